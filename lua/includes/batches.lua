@@ -5,7 +5,7 @@ local function leave_batch(rid, batch)
   local state, record = string.sub(redis.call('HGET', PAST, rid) or '', 1, 1), redis.call('HGET', JOBS, rid)
   if not record then
     state = ending[rid] or 'x'
-  elseif said(record, 'hourhand.batch') ~= batch or (moving_in[rid] and not moving_in[rid].is_member) then
+  elseif record_value(record, 'hourhand.batch') ~= batch or (moving_in[rid] and not moving_in[rid].is_member) then
     state = nil
   elseif not string.find(state, '[cdx]') or redis.call('HEXISTS', RUNNING, rid) == 1 then
     return
@@ -24,15 +24,25 @@ function made.mend_member(rid)
   refresh()
 end
 
--- Adds new jobs to their batches. A record may also be written again: a job that has ended once does not rejoin.
+-- Adds new jobs to their batches. A record may also be written again: that does not make a requeued job a member.
 local function join_batches(records)
   for i = 1, #records, 2 do
-    local batch = said(records[i + 1], 'hourhand.batch')
+    local batch = record_value(records[i + 1], 'hourhand.batch')
     local past = batch and redis.call('HGET', PAST, records[i])
     local copied = moving_in[records[i]]
     if batch and not string.find(past or '', '^[cdx]') and (copied and copied.is_member or not copied and not was_requeued(past)) then
       change(join_batch(records[i], batch))
     end
+  end
+end
+
+-- Takes back the end of a requeued job, if its batch is still open.
+function made.rejoin(job)
+  local batch = meta_value(meta_in(job.options), 'hourhand.batch')
+  local count = 'n' .. job.letter .. 'b/' .. batch
+  if batch_state('b/' .. batch) == 'o' and tonumber(redis.call('HGET', GATES, count) or '0') > 0 then
+    redis.call('HINCRBY', GATES, count, '-1')
+    show(join_batch(job.rid, batch))
   end
 end
 

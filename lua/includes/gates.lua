@@ -78,13 +78,6 @@ local function gates()
     changed, order = {}, {}
   end
 
-  -- What the metadata of a record has under a name.
-  local function said(record, name)
-    local options = string.match(record, '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31%w*\31([^\31]*)\31')
-    return options and meta_value(meta_in(options), name)
-  end
-  made.said = said
-
 --- @include batches
 --- @include rates
 
@@ -265,11 +258,11 @@ local function gates()
           change(job.gate)
         end
         if held and redis.call('HEXISTS', RUNNING, rid) == 0 then
-          first = first or (job.now and goes_first(held) and has_started(redis.call('HGET', PAST, rid))) and true or false
+          first = first or (job.now and goes_first(held) and has_run(redis.call('HGET', PAST, rid))) and true or false
           leave(rid, held, job.now)
         end
         if moving_in[rid] then
-          first = moving_in[rid].is_first and has_started(redis.call('HGET', PAST, rid)) and true or false
+          first = moving_in[rid].is_first and has_run(redis.call('HGET', PAST, rid)) and true or false
         end
         if taking[rid] then
           take(rid, taking[rid])
@@ -298,7 +291,7 @@ local function gates()
     local waits = job and job.letter == 'w' and string.sub(job.kind, -2) == KEYED
     if waits then
       local place = { lane = job.queue .. ':' .. job.kind, part = LETTERS[job.part], member = job.member, due = job.due }
-      line_up(rid, place, goes_first(held) and has_started(redis.call('HGET', PAST, rid)) and true or false)
+      line_up(rid, place, goes_first(held) and has_run(redis.call('HGET', PAST, rid)) and true or false)
     end
     leave(rid, held, waits)
     refresh()

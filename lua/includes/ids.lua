@@ -99,14 +99,7 @@ local function ended(rid)
 end
 
 --- @include facts
---- @include id_until
--- Whether others may have the id of a job by what it says of that itself.
-local function has_left_id(rid, past)
-  local text, lease = redis.call('HGET', JOBS, rid), redis.call('HGET', RUNNING, rid)
-  local accepted, options = string.match(text or '', '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31(%w+)\31%w*\31([^\31]*)')
-  local is_started = lease_runs(lease) or has_started(redis.call('HGET', PAST, rid))
-  return options and frees_id(options, tonumber(accepted, 36), past ~= nil, is_started)
-end
+--- @include holders
 
 -- The job that has an id, by the id's entry in the index; nil when it is free. `state` is that of a finished job, nil
 -- for one that waits or runs. `rid` is nil once the record is gone.
@@ -117,8 +110,8 @@ local function owner_of(value)
   elseif redis.call('HEXISTS', JOBS, value) == 0 then
     return nil
   end
-  local past = ended(value)
-  if has_left_id(value, past) then
+  local past, job = ended(value), stored(value)
+  if job and frees_id(job) then
     return nil
   elseif not past then
     return { rid = value }

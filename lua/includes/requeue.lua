@@ -1,22 +1,8 @@
 -- Requeues jobs. Attempts and crashes are reset, progress is removed, and the job gets a new place in the order. Its id,
 -- history and logs stay; later logs follow them.
-local sequence = nil
+local sequence, rejoining = nil, {}
 -- The time of each requeued job's last completion goes into its metadata: see runner/crates/core/src/job/hidden.rs.
 local META_COMPLETED, META_UNSURE, completions = 'hourhand.completed_us', 'hourhand.unsure_us', {}
-
--- The options of a record with this pair in their metadata, and all pairs. Unreadable metadata counts as none.
-local function options_with(options, name, value)
-  local ok, old = pcall(cjson.decode, meta_in(options) or '[]')
-  local meta = {}
-  for _, pair in ipairs(ok and type(old) == 'table' and old or {}) do
-    meta[#meta + 1] = type(pair) == 'table' and pair[1] ~= name and pair or nil
-  end
-  meta[#meta + 1] = { name, value }
-  local all = options == '' and '' or '\30' .. options
-  local from, to = string.find(all, '\30m[^\30]*')
-  from = from or string.find(all, '\30s') or #all + 1
-  return string.sub(string.sub(all, 1, from - 1) .. '\30m' .. cjson.encode(meta) .. string.sub(all, to and to + 1 or from), 2), meta
-end
 
 -- Writes a changed record. It can't be staged, because `flush` takes a staged record for a new job, which joins its batch.
 local function record_rewrite(rid, record)
@@ -63,6 +49,7 @@ local function requeue(job, lane, message)
     zrem(listed[DONE[job.letter]], member)
     hincr(SIZES, listed.done .. ':' .. job.letter, -past.bytes)
   end
+  rejoining[#rejoining + 1] = OPEN and DONE[job.letter] and meta_value(meta_in(job.options), 'hourhand.batch') and job or nil
   completions[job.rid] = completion_of(job)
   sequence = (sequence or sequence_read()) + 1
   past.state, past.attempt, past.crashes, past.result = 'w', 0, 0, ''
@@ -87,14 +74,15 @@ end
 -- Call this in place of `flush`. `edited` is nil, or has the `rid` and the new `record` of an edited job.
 local function flush_requeued(edited)
   flush()
+  for _, job in ipairs(rejoining) do
+    gates().rejoin(job)
+  end
   if edited then
     record_rewrite(edited.rid, edited.record)
   end
   -- Each record is read again, because `flush` may have written the numbers of a batch into it.
   for rid, pair in pairs(completions) do
-    local record = redis.call('HGET', JOBS, rid)
-    local head, options, at = string.match(record, '^(' .. string.rep('[^\31]*\31', 6) .. ')([^\31]*)()')
-    record_rewrite(rid, head .. options_with(options, pair[1], pair[2]) .. string.sub(record, at))
+    record_rewrite(rid, record_with(redis.call('HGET', JOBS, rid), pair[1], pair[2]))
   end
   if sequence then
     redis.call('SET', SEQ, digits(sequence))

@@ -1,5 +1,15 @@
 -- Puts jobs into the due indexes of their lanes, and signals lanes that have become claimable earlier.
+--- @include past
 local heads = {}
+
+-- The member of a new job. A record has no negative delay, so a job that is due before its enqueue gets a past.
+local function new_member(rid, due, accepted)
+  if tonumber(due) >= accepted then
+    return rid
+  end
+  hset(PAST, rid, past_text(past_fresh(0, 0, digits(tonumber(due)), rid)))
+  return member_long(rid, rid, 0, 0)
+end
 
 -- Stages a job for the index `key` of a lane, and notes the earliest for `publish_heads`.
 local function wait_in(key, lane, due, member)

@@ -1,5 +1,6 @@
 #!lua flags=allow-oom
--- cancel: cancels jobs that have not ended. The runner of a leased job is asked to stop it.
+-- cancel: cancels jobs that have not ended. The runner of a leased job is asked to stop it. Cancelling the job that has
+-- an id also cancels the earlier jobs of that id and kind.
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
 -- ARGV  bytes_max, lanes, the message of the events, retention in five arguments, then lane and record id of each job
@@ -27,7 +28,7 @@ local function note_request(job)
   hset(PAST, job.rid, past_text(past))
 end
 
-local answers = each_job(at + 6, tonumber(ARGV[1]), lanes, function(job, lane)
+local function cancel(job, lane)
   if job.lease then
     if job_recall(job, 'c') and message ~= '' then
       note_request(job)
@@ -42,6 +43,18 @@ local answers = each_job(at + 6, tonumber(ARGV[1]), lanes, function(job, lane)
   past_note(job.past, 'cancelled', '', '', message)
   finish(lane, job, job.past, 'x', policy_for(job.rid, policy))
   return 'done'
+end
+
+local verdicts = {}
+local answers = each_job(at + 6, tonumber(ARGV[1]), lanes, function(job, lane)
+  local earlier = string.find(job.letter, '[cd]') and {} or earlier_jobs(job)
+  for _, rid in ipairs(earlier[1] and entry_record(redis.call('HGET', IDS, job.queue .. '/' .. job.id)) == job.rid and earlier or {}) do
+    local other = job_load(rid)
+    local of_kind = other.kind == job.kind and lane or lane.twin and other.kind == lane.twin.kind and lane.twin
+    verdicts[rid] = verdicts[rid] or of_kind and cancel(other, of_kind)
+  end
+  verdicts[job.rid] = verdicts[job.rid] or cancel(job, lane)
+  return verdicts[job.rid]
 end)
 finish_counts()
 flush()

@@ -89,7 +89,8 @@ local function arrive(letter, more, record, is_taken)
   elseif is_taken or owner and not (owner.state and letter == 'c') then
     skipped[#skipped + 1] = field
   else
-    create(job, record, more, field)
+    local earlier = follows(stored(redis.call('HGET', IDS, field) or ''))
+    create(job, record_with(record, 'hourhand.follows', earlier), more, field)
     hincr(TOTALS, job.queue .. ':enqueued', 1)
   end
 end

@@ -33,7 +33,7 @@
 --- @include stage
 --- @include member
 --- @include leased
---- @include expiry
+--- @include holders
 
 local ARGS, PER_LANE, SET_ASIDE_MAX = 10, 3, 10000
 local session, first_token = ARGV[1], tonumber(ARGV[2])
@@ -385,6 +385,24 @@ local function pass_gates(lane, rid, member, expired)
   end
 end
 
+local function will_not_start(rid, record)
+  return (record_value(record, 'hourhand.deadline') or record_value(record, 'hourhand.expires_in')) and has_expired(stored(rid, record))
+end
+
+-- Gives a job a later due time if an earlier job of its id may still run, and returns whether it did.
+-- runner/crates/sqlite/src/work/claim.rs has the same numbers.
+local function postpone(n, job)
+  if not job or has_started(job.past) or has_expired(job) or not earlier_jobs(job)[1] then
+    return false
+  end
+--- @include past
+  local past = job.past and past_parse(job.past) or past_fresh(0, 0, '', job.rid)
+  past.due = digits(NOW_MS + look_ahead_ms + math.min(math.max(math.floor((NOW_MS - job.accepted) / 10), 100), 30000))
+  hset(PAST, job.rid, past_text(past))
+  zadd(from_lane[n][from_part[n]], past.due, member_long(past.order, job.rid, past.attempt, past.crashes))
+  return true
+end
+
 local reply = { NOW_US, '', '0', '0' }
 local running = stage(RUNNING, 'hash').set
 local claimed, filled, shown = 0, #running, #reply
@@ -394,13 +412,15 @@ for k, record in ipairs(hmget(JOBS, rids)) do
   local lease = lease_text(session, first_token + claimed, lane, from_part[n], rid, member, dues[n], record)
   if not lease then
     set_aside(n, ORPHANS)
+  elseif string.find(record, '"hourhand.follows"', 1, true) and postpone(n, stored(rid, record)) then
+    leave(n)
   else
     leave(n)
     running[filled + 1], running[filled + 2] = rid, lease
     filled = filled + 2
     lane.claimed = lane.claimed + 1
     if lane.name or lane.limits then
-      pass_gates(lane, rid, member, lane.limits and has_expired(rid, record, dues[n]))
+      pass_gates(lane, rid, member, lane.limits and will_not_start(rid, record))
     end
     reply[shown + 1], reply[shown + 2], reply[shown + 3] = rid, record, lease
     shown, claimed = shown + 3, claimed + 1

@@ -85,7 +85,7 @@ if claimed > 0 then
   for n = 1, claimed do
     local rid, record = rids[n], records[n]
     local lease = lease_text(session, token + n, lane, from_part[n], rid, members[n], dues[n], record)
-    if not lease then
+    if not lease or string.find(record, '"hourhand.follows"', 1, true) then
       return nil
     end
     leases[2 * n - 1], reply[3 * n + 2] = rid, rid

@@ -81,7 +81,7 @@ do
   for i = 1, class_count do
     local from = at + 1 + PER_CLASS * (i - 1)
     local sign, ms = string.match(ARGV[from + 2], '^([+@])(%d+)$')
-    local due = sign == '+' and NOW_MS + tonumber(ms) or math.max(tonumber(ms), NOW_MS)
+    local due = sign == '+' and NOW_MS + tonumber(ms) or math.max(tonumber(ms), 1)
     if due > NOW_MS + DELAY_MAX then
       return { err = 'HOURHAND_INVALID a job to enqueue: due time ' .. digits(due) .. ' ms: expected at most 100 years ahead' }
     end
@@ -232,19 +232,10 @@ local function rid_in(class, id)
 end
 
 -- Whether the job with this record id was enqueued by the job `field`, by its metadata (runner/crates/core/src/effects.rs).
-local metadata = {}
+local parents = {}
 local function was_enqueued_by(rid, field)
-  if not metadata[rid] then
-    local options = string.match(redis.call('HGET', JOBS, rid) or '', '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31%w*\31([^\31]*)\31')
-    local meta = string.match('\30' .. (options or ''), '\30m([^\30]*)')
-    metadata[rid] = meta and cjson.decode(meta) or {}
-  end
-  for _, pair in ipairs(metadata[rid]) do
-    if pair[1] == 'hourhand.parent' and pair[2] == field then
-      return true
-    end
-  end
-  return false
+  parents[rid] = parents[rid] or record_value(redis.call('HGET', JOBS, rid), 'hourhand.parent') or ''
+  return parents[rid] == field
 end
 
 -- The state of the job that has the new one's id; nil when the new one may have it. `value` is the id's entry in the
@@ -300,12 +291,15 @@ local function enqueue(item)
     elseif class.shard then
       local letter = (ids[i] == item.rid or was_enqueued_by(item.rid, field)) and 'c' or 'n'
       local record = class.before .. id .. class.after .. ARGV[from + 2]
-      post(KEYS[#KEYS - 1], class.shard, item.has_posted and letter or string.upper(letter), '', record)
+      local past = class.due < NOW_MS and cmsgpack.pack(past_text(past_fresh(0, 0, class.due_text, '0'))) or ''
+      post(KEYS[#KEYS - 1], class.shard, item.has_posted and letter or string.upper(letter), past, record)
       taken[field], item.has_posted = 'not ended', true
     else
       taken[field], sequence = 'not ended', sequence + 1
       local rid = string.format('%014.0f', sequence)
       local record = class.before .. id .. class.after .. ARGV[from + 2]
+      local member = new_member(rid, class.due, NOW_MS)
+      record = ids[i] and record_with(record, 'hourhand.follows', follows(stored(ids[i]), item.rid)) or record
       jobs_set[n + 1], jobs_set[n + 2], n = rid, record, n + 2
       ids_set[m + 1], ids_set[m + 2], m = field, rid, m + 2
       if #record > largest then
@@ -316,13 +310,13 @@ local function enqueue(item)
       lookalikes = lookalikes or class.numbered
       if index then
         local at_set = index.count
-        index.set[at_set + 1], index.set[at_set + 2], index.count = class.due_text, rid, at_set + 2
+        index.set[at_set + 1], index.set[at_set + 2], index.count = class.due_text, member, at_set + 2
         if class.due < index.head.due then
           index.head.due = class.due
         end
       else
         -- The first one goes through `wait_in`, so that runners get a signal.
-        wait_in(class.key, place.name, class.due_text, rid)
+        wait_in(class.key, place.name, class.due_text, member)
         local set = stage(class.key, 'zset').set
         indexes[class.key] = { set = set, count = #set, head = heads[class.key] }
       end

@@ -39,8 +39,8 @@ for n = 1, count do
   local at = 2 + 3 * n
   if ARGV[at + 1] ~= asked then
     asked = ARGV[at + 1]
-    local delay = tonumber(asked) or math.max(string.sub(asked, 2) - now, 0)
-    if delay > DELAY_MAX then
+    local delay = tonumber(asked) or string.sub(asked, 2) - now
+    if delay < 0 or delay > DELAY_MAX then
       return nil
     end
     due_text, times = delay == 0 and now_text or format('%.0f', now + delay), accepted .. base36(delay)

@@ -216,7 +216,9 @@ impl NewJob {
             // Redis takes the due time 0 for damage.
             Due::At(ms) => ms.max(1),
         };
-        (accepted_ms, self.put_off_ms().map_or(due_ms, |ms| due_ms.min(accepted_ms.saturating_add(ms))))
+        let debounces = matches!(self.on_conflict, OnConflict::Replace | OnConflict::Reschedule);
+        let latest_ms = self.put_off_ms().filter(|_| debounces);
+        (accepted_ms, latest_ms.map_or(due_ms, |ms| due_ms.min(accepted_ms.saturating_add(ms))))
     }
 
     /// The same job, which ends as cancelled if it has not started so many milliseconds after it was accepted. `now_ms`

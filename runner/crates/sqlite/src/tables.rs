@@ -4,6 +4,7 @@ pub(crate) mod batches;
 pub(crate) mod fair_share;
 pub(crate) mod finish;
 pub(crate) mod gates;
+pub(crate) mod holders;
 pub(crate) mod lane_heads;
 pub(crate) mod lanes;
 pub(crate) mod rates;

@@ -53,7 +53,7 @@ impl NewJob {
         self
     }
 
-    /// The same job, with a limit on debouncing. The job, or a waiting one that it replaces or reschedules, is due at most `ms`
+    /// The same job, with a limit on debouncing. With `replace` or `reschedule`, the job of its id is due at most `ms`
     /// milliseconds after its first enqueue.
     pub fn at_latest(mut self, ms: u64) -> Self {
         set(&mut self.meta, META_AT_LATEST, ms.to_string());

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use hourhand_core::job::hidden::is_hidden;
 use hourhand_core::job::reserved::{META_BATCHES, PREFIX};
-use hourhand_core::job::{Due, NewJob, OnConflict, State};
+use hourhand_core::job::{NewJob, OnConflict, State};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::generated_record;
 use hourhand_store::{Disposition, Enqueued, Lane, StoreError};
@@ -108,10 +108,7 @@ fn created(jobs: &[NewJob], suffix: &str, reply: &str) -> Option<Vec<Enqueued>> 
     let (now_ms, last) = reply.split_once(' ')?;
     let (now_ms, last): (u64, u64) = (now_ms.parse().ok()?, last.parse().ok()?);
     let answer = |(record, job): (u64, &NewJob)| {
-        let due_ms = match job.due {
-            Due::In(ms) => now_ms.saturating_add(ms),
-            Due::At(ms) => now_ms.max(ms),
-        };
+        let due_ms = job.times(now_ms).1;
         Some(Enqueued {
             id: job.id.clone().or_else(|| JobId::new(&format!("{record}-{suffix}")).ok())?,
             disposition: Disposition::Created,

@@ -6,7 +6,9 @@ use async_trait::async_trait;
 use hourhand_core::job::{DELAY_MS_MAX, Due, State};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::change::{CANCELLING, is_by_outbox, message_of};
-use hourhand_store::{BATCH_MAX, Change, ChangeJobs, Edit, JobRef, SessionId, StoreError, Verdict};
+use hourhand_store::{
+    BATCH_MAX, Change, ChangeJobs, Edit, JobRef, Retention, SessionId, StoreError, Verdict,
+};
 
 use super::edit;
 use super::ids::memory_of;
@@ -16,6 +18,7 @@ use crate::file::database::Durable;
 use crate::file::disk::check_room;
 use crate::file::tx::Tx;
 use crate::tables::finish::{Finished, Gone, Old, Policy, drop_record};
+use crate::tables::holders::Holder;
 use crate::tables::lane_heads::Heads;
 use crate::tables::rows::{JobRow, LeaseRow, Waiting};
 use crate::work::logs::{drop_progress, open_life};
@@ -131,8 +134,8 @@ impl<'a> Acting<'a> {
                 Ok(Verdict::Conflict(job.state(self.tx)))
             }
             Change::Cancel(retention) => {
-                let memory = memory_of(self.tx, job.record, self.tx.id_memory.untrimmed())?;
-                self.cancel(job, Policy { retention, memory })
+                self.cancel_earlier(job, retention)?;
+                self.cancel(job, retention)
             }
             Change::Reschedule(due) => self.reschedule(job, due),
             Change::Requeue | Change::RequeueDead(_) => self.requeue(job),
@@ -151,7 +154,22 @@ impl<'a> Acting<'a> {
         if lease.is_held(self.tx) { self.recall(lease, "r") } else { Ok(Verdict::Conflict(State::Running)) }
     }
 
-    fn cancel(&mut self, job: &JobRow, policy: Policy) -> Result<Verdict, StoreError> {
+    /// Cancels the earlier jobs of the same id and kind, if this job has the id.
+    fn cancel_earlier(&mut self, job: &JobRow, retention: Retention) -> Result<(), StoreError> {
+        let tx = self.tx;
+        let has_id = "SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3";
+        if !matches!(job.state(tx), State::Completed | State::Dead)
+            && tx.number(has_id, (job.queue, &job.id, job.record))? > 0
+            && let Some(holder) = Holder::load(tx, job.record)?
+        {
+            for other in holder.earlier_jobs(tx)?.iter().filter(|other| other.job.kind == holder.job.kind) {
+                self.cancel(&other.row, retention)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn cancel(&mut self, job: &JobRow, retention: Retention) -> Result<Verdict, StoreError> {
         if let Some(lease) = &job.lease {
             if !self.message.is_empty() && !lease.wants_cancel() {
                 self.note_request(job, lease)?;
@@ -166,6 +184,8 @@ impl<'a> Acting<'a> {
         job.waiting().delete(self.tx)?;
         let mut past = job.past_or_fresh();
         past.note(self.tx, "cancelled", "", "", self.message);
+        let policy =
+            Policy { retention, memory: memory_of(self.tx, job.record, self.tx.id_memory.untrimmed())? };
         self.finished.finish(self.tx, job.ending(), &mut past, State::Cancelled, policy)?;
         Ok(Verdict::Done)
     }
@@ -216,6 +236,7 @@ impl<'a> Acting<'a> {
         let mut past = job.past_or_fresh();
         match past.end.take() {
             Some(end) => {
+                crate::tables::batches::rejoin(tx, job.record, job.state(tx))?;
                 crate::tables::finish::count_kept(tx, end.lane, &past.state, -1, -(end.bytes as i64))?
             }
             None if job.due_ms() <= tx.now_ms => return Ok(Verdict::Conflict(State::Ready)),

@@ -4,8 +4,7 @@
 //! kept. Expiry is checked when a new job wants the id, so it does not depend on timely pruning.
 
 use async_trait::async_trait;
-use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{IdUntil, State, id_until};
+use hourhand_core::job::{State, id_until};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{generated_record, lasting_name, named_record};
 use hourhand_store::history::finished_state;
@@ -15,7 +14,7 @@ use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::tx::{LaneNumbers, Tx};
 use crate::tables::finish::{count_remembered, forget};
-use crate::tables::rows::JobRow;
+use crate::tables::holders::Holder;
 
 #[async_trait]
 impl JobIds for SqliteStore {
@@ -108,7 +107,7 @@ pub(crate) fn lead(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Lead>, 
 /// The job that has an id, or had it last.
 pub(crate) enum Owner {
     /// A job with a record.
-    Job { job: Box<JobRow>, lasting: bool },
+    Job { job: Box<Holder>, lasting: bool },
     /// A finished job whose record is gone.
     Remembered { state: State, due_ms: u64, until_ms: u64 },
 }
@@ -118,7 +117,7 @@ pub(crate) fn owner(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Owner>
     Ok(match lead(tx, queue, id)? {
         None => None,
         Some(Lead::Record { record, lasting }) => {
-            JobRow::load(tx, record)?.map(|job| Owner::Job { job: Box::new(job), lasting })
+            Holder::load(tx, record)?.map(|job| Owner::Job { job: Box::new(job), lasting })
         }
         Some(Lead::Remembered { state, due_ms, until_ms }) => {
             Some(Owner::Remembered { state, due_ms, until_ms })
@@ -131,57 +130,32 @@ impl Owner {
     pub(crate) fn until_ms(&self) -> Option<u64> {
         match self {
             Self::Job { lasting: true, .. } => None,
-            Self::Job { job, .. } => Some(job.past.as_ref()?.end.as_ref()?.forget_ms),
+            Self::Job { job, .. } => Some(job.row.past.as_ref()?.end.as_ref()?.forget_ms),
             Self::Remembered { until_ms, .. } => Some(*until_ms),
         }
     }
 
     /// Whether the id is free now.
     pub(crate) fn has_left(&self, tx: &Tx<'_>) -> bool {
-        self.until_ms().is_some_and(|until_ms| until_ms <= tx.now_ms)
+        matches!(self, Self::Job { job, lasting: false } if job.frees_id(tx))
+            || self.until_ms().is_some_and(|until_ms| until_ms <= tx.now_ms)
     }
 
     fn kept(self, tx: &Tx<'_>, queue: Name) -> Option<KeptId> {
         let until_ms = self.until_ms()?;
         Some(match self {
-            Self::Job { job, .. } => {
-                KeptId { queue, state: job.state(tx), due_ms: job.due_ms(), until_ms, has_record: true }
-            }
+            Self::Job { job, .. } => KeptId {
+                queue,
+                state: job.row.state(tx),
+                due_ms: job.row.due_ms(),
+                until_ms,
+                has_record: true,
+            },
             Self::Remembered { state, due_ms, .. } => {
                 KeptId { queue, state, due_ms, until_ms, has_record: false }
             }
         })
     }
-}
-
-/// Whether the job's `id_until` has freed its id.
-pub(crate) fn frees_id(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
-    let known = tx.row("SELECT meta, enqueued_ms FROM jobs WHERE record = ?1", [job.record], |row| {
-        Ok((row.get::<_, Option<String>>(0)?, row.get::<_, u64>(1)?))
-    })?;
-    let Some((Some(meta), enqueued_ms)) = known else { return Ok(false) };
-    let meta: Vec<(String, String)> = serde_json::from_str(&meta).unwrap_or_default();
-    let has_ended = job.lease.is_none() && !job.is_waiting();
-    Ok(match id_until(&meta) {
-        None => false,
-        Some(IdUntil::Ended) => has_ended,
-        Some(IdUntil::For(ms)) => has_ended && enqueued_ms.saturating_add(ms) <= tx.now_ms,
-        Some(IdUntil::Started) => has_started(tx, job),
-    })
-}
-
-pub(crate) fn has_started(tx: &Tx<'_>, job: &JobRow) -> bool {
-    let runs = job.lease.as_ref().is_some_and(|lease| !lease.is_held(tx));
-    let has_ended = job.lease.is_none() && !job.is_waiting();
-    runs || has_ended || job.past.as_ref().is_some_and(|past| past.started)
-}
-
-/// Whether the job's metadata names `place` (`queue/id`) as its parent.
-pub(crate) fn was_enqueued_by(tx: &Tx<'_>, record: u64, place: &str) -> Result<bool, StoreError> {
-    let meta =
-        tx.row("SELECT meta FROM jobs WHERE record = ?1", [record], |row| row.get::<_, Option<String>>(0))?;
-    let pairs = meta.flatten().and_then(|meta| serde_json::from_str::<Vec<(String, String)>>(&meta).ok());
-    Ok(pairs.is_some_and(|pairs| pairs.iter().any(|(key, value)| key == META_PARENT && value == place)))
 }
 
 /// Maps a chosen id to a record. Returns whether the id looks like a generated one.

@@ -1,5 +1,6 @@
 //! The parts of a batch's life that need the store's clock. The triggers in schema_11.sql have the others.
 
+use hourhand_core::job::State;
 use hourhand_store::{BatchState, StoreError};
 
 use crate::file::tx::Tx;
@@ -16,6 +17,30 @@ pub(crate) fn join(tx: &Tx<'_>, record: u64, batch: &str) -> Result<(), StoreErr
     let over = format!("DELETE FROM batches WHERE gate = ?2 AND {IS_OVER}");
     tx.exec(&over, (tx.now_ms.saturating_sub(KEPT_MS), &gate))?;
     tx.exec("INSERT OR REPLACE INTO members (record, gate) VALUES (?1, ?2)", (record, gate)).map(drop)
+}
+
+/// Takes a job out of its batch without counting it. `rewrite` runs first, and may let it join the same batch again.
+pub(crate) fn moving(
+    tx: &Tx<'_>,
+    record: u64,
+    rewrite: impl FnOnce() -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let was_member = tx.exec("UPDATE members SET record = -record WHERE record = ?1", [record])? > 0;
+    rewrite()?;
+    if was_member {
+        tx.note_gates();
+        tx.exec("DELETE FROM members WHERE record = -?1", [record])?;
+    }
+    Ok(())
+}
+
+/// Takes back the end of a job that is being requeued, if its batch is still open.
+pub(crate) fn rejoin(tx: &Tx<'_>, record: u64, ended: State) -> Result<(), StoreError> {
+    let holder = super::holders::Holder::load(tx, record)?;
+    let Some(batch) = holder.as_ref().and_then(|holder| holder.job.batch()) else { return Ok(()) };
+    let uncount =
+        format!("UPDATE batches SET {ended} = {ended} - 1 WHERE gate = ?1 AND state = 'o' AND {ended} > 0");
+    if tx.exec(&uncount, [format!("b{}/{batch}", tx.ns)])? > 0 { join(tx, record, batch) } else { Ok(()) }
 }
 
 /// Gives a batch the stage and the numbers that it has in another store. If it has ended there, its jobs here begin a new one.

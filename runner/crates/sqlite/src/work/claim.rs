@@ -18,9 +18,10 @@ use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::tx::Tx;
 use crate::tables::gates::{KindGate, give_keys, note_limits};
-use crate::tables::lane_heads::head;
+use crate::tables::holders::Holder;
+use crate::tables::lane_heads::{Heads, head};
 use crate::tables::lanes::listed_lanes;
-use crate::tables::rows::{JOB_COLUMNS, PastRow, SUSPECTS, delete_waiting, read_job};
+use crate::tables::rows::{JOB_COLUMNS, SUSPECTS, delete_waiting, read_job};
 
 mod fairness;
 
@@ -261,6 +262,9 @@ fn take(
         if bytes > BATCH_PAYLOAD_BYTES_MAX && !jobs.is_empty() {
             break;
         }
+        if job.follows().next().is_some() && postpone(tx, entry.record, request.look_ahead_ms)? {
+            continue;
+        }
         let claimed = ClaimedJob {
             lease: Lease {
                 record: entry.record,
@@ -290,12 +294,26 @@ fn take(
     Ok((jobs, damaged))
 }
 
-/// Whether a job has expired, and will not start. runner/crates/engine/src/run/start_check.rs has the same rule.
-fn has_expired(tx: &Tx<'_>, job: &ClaimedJob) -> Result<bool, StoreError> {
-    if job.job.expires_ms().is_none_or(|at| at >= tx.now_ms || at < job.due_ms) {
+/// Gives a job a later due time if an earlier job of its id may still run, and returns whether it did. The wait grows
+/// with the job's age, so that a long outage costs few claims.
+fn postpone(tx: &Tx<'_>, record: u64, look_ahead_ms: u64) -> Result<bool, StoreError> {
+    let Some(holder) = Holder::load(tx, record)? else { return Ok(false) };
+    if holder.has_started(tx) || holder.has_expired(tx) || holder.earlier_jobs(tx)?.is_empty() {
         return Ok(false);
     }
-    Ok(PastRow::load(tx, job.lease.record)?.is_none_or(|past| !past.started && !past.requeued))
+    let Holder { row, job } = holder;
+    row.waiting().delete(tx)?;
+    let mut past = row.past_or_fresh();
+    past.due_ms =
+        tx.now_ms + look_ahead_ms + (tx.now_ms.saturating_sub(job.enqueued_ms) / 10).clamp(100, 30_000);
+    past.save(tx, record)?;
+    Heads::default().put(tx, &row.waiting_with(&past, tx.anchor))?;
+    Ok(true)
+}
+
+fn has_expired(tx: &Tx<'_>, job: &ClaimedJob) -> Result<bool, StoreError> {
+    Ok(job.job.start_by_ms(job.due_ms, true).is_some_and(|ms| ms < tx.now_ms)
+        && Holder::load(tx, job.lease.record)?.is_some_and(|holder| holder.has_expired(tx)))
 }
 
 /// Leases a job, with a place and a start of its kind's limits. One that has expired only holds its key until it is settled.

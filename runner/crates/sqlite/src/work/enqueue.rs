@@ -3,7 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
-use hourhand_core::job::reserved::{META_AFTER_BATCH, META_EXPIRES};
+use hourhand_core::job::hidden::META_FOLLOWS;
+use hourhand_core::job::reserved::{META_PARENT, set, value};
 use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::{check_batch, random_text};
@@ -13,10 +14,12 @@ use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::disk::check_room;
 use crate::file::tx::{LaneNumbers, Tx};
-use crate::operate::ids::{Owner, bind_id, frees_id, has_started, owner, was_enqueued_by};
-use crate::tables::finish::drop_logs;
+use crate::operate::ids::{Owner, bind_id, owner};
+use crate::tables::holders::Holder;
 use crate::tables::lane_heads::Heads;
-use crate::tables::rows::{JobRow, PastRow, Waiting, insert_job, part_of};
+use crate::tables::rows::{Waiting, insert_job, part_of};
+
+mod debounce;
 
 #[async_trait]
 impl EnqueueJobs for SqliteStore {
@@ -74,13 +77,8 @@ pub(crate) fn enqueue_slots(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(), StoreErr
     let mut batch = Batch::begin(tx, String::new())?;
     for (index, job) in jobs.iter().enumerate() {
         let due_ms = batch.due_ms(index, job)?;
-        let queue = tx.find_queue(&job.queue)?;
-        let owner = match (queue, &job.id) {
-            (Some(queue), Some(id)) => owner(tx, queue, id)?,
-            _ => None,
-        };
-        if owner.is_none_or(|owner| owner.until_ms().is_some()) {
-            batch.create(job, job.id.as_ref(), due_ms)?;
+        if batch.owner(job)?.is_none_or(|owner| owner.until_ms().is_some()) {
+            batch.create(job, due_ms)?;
         }
     }
     batch.end()
@@ -137,25 +135,51 @@ impl<'a> Batch<'a> {
 
     fn take(&mut self, index: usize, job: &NewJob) -> Result<Enqueued, StoreError> {
         let due_ms = self.due_ms(index, job)?;
-        let Some(id) = &job.id else { return self.create(job, None, due_ms) };
-        let owner = match self.tx.find_queue(&job.queue)? {
-            Some(queue) => owner(self.tx, queue, id)?,
-            None => None,
+        let Some((id, owner)) = job.id.as_ref().zip(self.owner(job)?) else {
+            return self.create(job, due_ms);
         };
-        match owner {
-            None => self.create(job, Some(id), due_ms),
-            Some(ref owner) if self.is_next(job, owner)? => self.create(job, Some(id), due_ms),
-            Some(Owner::Job { job: old, lasting: false }) if frees_id(self.tx, &old)? => {
-                self.create(job, Some(id), due_ms)
-            }
-            Some(owner) if self.may_have_id(job, id, &owner)? => self.create(job, Some(id), due_ms),
-            Some(Owner::Remembered { state, due_ms, .. }) => {
-                let kept = job.on_conflict == OnConflict::Keep;
-                let disposition = if kept { Disposition::Kept } else { Disposition::Conflict };
-                Ok(Enqueued { id: id.clone(), disposition, state, due_ms })
-            }
-            Some(Owner::Job { job: old, lasting }) => self.conflict(job, id, (&old, lasting), due_ms),
+        if self.is_next(job, &owner)? || self.may_have_id(job, id, &owner)? {
+            return self.create(&self.following(job, &owner)?, due_ms);
         }
+        let (is_same, state, old_ms) = match &owner {
+            Owner::Remembered { state, due_ms, .. } => (true, *state, *due_ms),
+            Owner::Job { job: old, .. } => {
+                (old.job.kind == job.kind, old.row.state(self.tx), old.row.due_ms())
+            }
+        };
+        if let Owner::Job { job: old, lasting: false } = &owner
+            && is_same
+            && old.row.is_waiting()
+            && let Some(moved) = self.debounce(job, old, due_ms)?
+        {
+            return Ok(moved);
+        }
+        let is_kept = is_same && job.on_conflict == OnConflict::Keep;
+        let disposition = if is_kept { Disposition::Kept } else { Disposition::Conflict };
+        Ok(Enqueued { id: id.clone(), disposition, state, due_ms: old_ms })
+    }
+
+    fn owner(&self, job: &NewJob) -> Result<Option<Owner>, StoreError> {
+        let Some(id) = &job.id else { return Ok(None) };
+        self.tx.find_queue(&job.queue)?.map_or(Ok(None), |queue| owner(self.tx, queue, id))
+    }
+
+    /// A job that takes its id from `owner`, with the earlier jobs that it waits for.
+    fn following(&self, job: &NewJob, owner: &Owner) -> Result<NewJob, StoreError> {
+        let mut job = job.clone();
+        let Owner::Job { job: holder, .. } = owner else { return Ok(job) };
+        let earlier = holder.earlier_jobs(self.tx)?;
+        let counts = |other: &&Holder| other.may_run(self.tx) && Some(other.row.record) != self.completes;
+        let records: Vec<String> = earlier
+            .iter()
+            .chain([&**holder])
+            .filter(counts)
+            .map(|other| other.row.record.to_string())
+            .collect();
+        if !records.is_empty() {
+            set(&mut job.meta, META_FOLLOWS, records.join(" "));
+        }
+        Ok(job)
     }
 
     /// Whether `job` is a batch's follow-up job that may take over the id of `owner`. A new batch may reuse the name of
@@ -165,11 +189,10 @@ impl<'a> Batch<'a> {
         let is_over = match owner {
             Owner::Remembered { .. } => true,
             Owner::Job { lasting: true, .. } => false,
-            Owner::Job { job, .. } => {
-                let is_last = "SELECT 1 FROM jobs, json_each(meta) WHERE record = ?1 AND value ->> 0 = ?2";
-                job.state(self.tx).is_finished()
-                    || has_started(self.tx, job)
-                        && self.tx.number(is_last, (job.record, META_AFTER_BATCH))? > 0
+            Owner::Job { job: old, .. } => {
+                old.row.state(self.tx).is_finished()
+                    || (old.has_started(self.tx) || old.row.past.as_ref().is_some_and(|past| past.ran))
+                        && matches!(old.job.key(), Some(Key::AfterBatch(_)))
             }
         };
         let is_open = "SELECT 1 FROM members WHERE gate = ?1 UNION ALL \
@@ -181,14 +204,18 @@ impl<'a> Batch<'a> {
     /// expired. It need not wait for the expiry if it replaces or reschedules. A child job may also reuse the id of the
     /// job that is completing, or of that job's parent.
     fn may_have_id(&self, job: &NewJob, id: &JobId, owner: &Owner) -> Result<bool, StoreError> {
-        if matches!(owner, Owner::Job { job, lasting: false } if Some(job.record) == self.completes) {
+        if matches!(owner, Owner::Job { job, lasting: false } if Some(job.row.record) == self.completes) {
             return Ok(true);
         }
         if owner.until_ms().is_none() || owner.has_left(self.tx) {
             return Ok(owner.has_left(self.tx));
         }
         match self.completes {
-            Some(completes) => was_enqueued_by(self.tx, completes, &format!("{}/{id}", job.queue)),
+            Some(completes) => {
+                let place = format!("{}/{id}", job.queue);
+                Ok(Holder::load(self.tx, completes)?
+                    .is_some_and(|it| value(&it.job.meta, META_PARENT) == Some(&place)))
+            }
             None => Ok(matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)),
         }
     }
@@ -203,13 +230,13 @@ impl<'a> Batch<'a> {
         Ok(due_ms)
     }
 
-    fn create(&mut self, job: &NewJob, id: Option<&JobId>, due_ms: u64) -> Result<Enqueued, StoreError> {
+    fn create(&mut self, job: &NewJob, due_ms: u64) -> Result<Enqueued, StoreError> {
         let tx = self.tx;
         let lane = tx.lane(&Lane::from(job))?;
         let mut record = self.next_number();
-        let id = match id {
+        let id = match &job.id {
             Some(id) => {
-                self.bind(lane, id, record)?;
+                self.lookalikes |= bind_id(tx, lane, id, record)?;
                 id.clone()
             }
             None => loop {
@@ -246,113 +273,6 @@ impl<'a> Batch<'a> {
             .tx
             .row("SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2", (lane.queue, id), |_| Ok(()))?
             .is_none())
-    }
-
-    /// Maps a chosen id to a record.
-    fn bind(&mut self, lane: LaneNumbers, id: &JobId, record: u64) -> Result<(), StoreError> {
-        self.lookalikes |= bind_id(self.tx, lane, id, record)?;
-        Ok(())
-    }
-
-    fn conflict(
-        &mut self,
-        job: &NewJob,
-        id: &JobId,
-        (old, lasting): (&JobRow, bool),
-        due_ms: u64,
-    ) -> Result<Enqueued, StoreError> {
-        let lane = Lane::from(job).served();
-        let lanes = self.tx.with_keys([&lane].into_iter())?;
-        let free = old.is_waiting() && !lasting && lanes.iter().any(|(_, lane)| lane.lane == old.lane);
-        let first_ms = self.tx.number("SELECT enqueued_ms FROM jobs WHERE record = ?1", [old.record])?;
-        let latest_ms = job.put_off_ms().filter(|_| !has_started(self.tx, old));
-        let latest_ms = latest_ms.map(|ms| first_ms.saturating_add(ms));
-        let mut new = accepted(job, id, self.tx.now_ms);
-        let expires_ms = new.expires_ms();
-        let due_ms = due_ms.min(latest_ms.unwrap_or(u64::MAX));
-        match job.on_conflict {
-            OnConflict::Keep => Ok(Enqueued {
-                id: id.clone(),
-                disposition: Disposition::Kept,
-                state: old.state(self.tx),
-                due_ms: old.due_ms(),
-            }),
-            OnConflict::Replace if free => {
-                new.enqueued_ms = if latest_ms.is_some() { first_ms } else { new.enqueued_ms };
-                self.replace(job, &new, old, due_ms)?;
-                self.let_expire(old.record, expires_ms.filter(|_| latest_ms.is_some()))?;
-                Ok(self.answer(id.clone(), Disposition::Replaced, due_ms))
-            }
-            OnConflict::Reschedule if free => {
-                // The job's age (such as time in the spool) shortens its delay, but never below 0.
-                let mut due_ms = due_ms.max(self.tx.now_ms);
-                if job.put_off_ms().is_some() && has_started(self.tx, old) {
-                    // A debounce does not shorten the pause before a retry.
-                    due_ms = due_ms.max(old.due_ms());
-                }
-                self.reschedule(old, due_ms, self.tx.anchor_of(job.due))?;
-                self.let_expire(old.record, expires_ms)?;
-                Ok(self.answer(id.clone(), Disposition::Rescheduled, due_ms))
-            }
-            _ => Ok(Enqueued {
-                id: id.clone(),
-                disposition: Disposition::Conflict,
-                state: old.state(self.tx),
-                due_ms: old.due_ms(),
-            }),
-        }
-    }
-
-    /// Moves the expiry of a job that has one. Its metadata counts from its first enqueue.
-    fn let_expire(&self, record: u64, at_ms: Option<u64>) -> Result<(), StoreError> {
-        let Some(at_ms) = at_ms else { return Ok(()) };
-        let moved = "UPDATE jobs SET meta = json_set(meta, path, CAST(max(?2 - enqueued_ms, 0) AS TEXT)) \
-                     FROM (SELECT fullkey || '[1]' AS path FROM jobs, json_each(meta) WHERE record = ?1 AND value ->> 0 = ?3 LIMIT 1) \
-                     WHERE record = ?1";
-        self.tx.exec(moved, (record, at_ms, META_EXPIRES)).map(drop)
-    }
-
-    /// The new job gets the old one's record and a new place in the order. Nothing of the old history stays.
-    fn replace(&mut self, job: &NewJob, new: &Job, old: &JobRow, due_ms: u64) -> Result<(), StoreError> {
-        let (tx, record, lane) = (self.tx, old.record, self.tx.lane(&Lane::from(job))?.lane);
-        old.waiting().delete(tx)?;
-        if tx.uses_gates()? {
-            // The old job leaves its batch last, and without being counted. Until then, it has another number there.
-            tx.exec("UPDATE members SET record = -record WHERE record = ?1", [record])?;
-        }
-        tx.forget_jobs(record, record)?;
-        insert_job(tx, record, lane, new, due_ms, old.given)?;
-        if tx.uses_gates()? && tx.exec("DELETE FROM members WHERE record = -?1", [record])? > 0 {
-            tx.note_gates();
-        }
-        let mut place = record;
-        if !self.made.contains(&record) {
-            place = self.next_number();
-            self.told.insert(record);
-            PastRow::fresh(0, 0, due_ms, place).save(tx, record)?;
-            drop_logs(tx, record)?;
-        }
-        let (part, anchor) = (part_of(job.priority, 0), tx.anchor_of(job.due));
-        self.heads.put(tx, &Waiting { lane, part, due_ms, place, record, attempt: 0, crashes: 0, anchor })
-    }
-
-    /// Changes the due time only.
-    fn reschedule(&mut self, old: &JobRow, due_ms: u64, anchor: i64) -> Result<(), StoreError> {
-        let (tx, record) = (self.tx, old.record);
-        let entry = old.waiting();
-        entry.delete(tx)?;
-        if self.made.contains(&record) {
-            tx.exec("UPDATE jobs SET due_ms = ?2 WHERE record = ?1", (record, due_ms))?;
-        } else {
-            let fresh = PastRow::fresh(0, 0, due_ms, record);
-            let mut past = old.past.clone().unwrap_or(fresh);
-            past.due_ms = due_ms;
-            if self.told.insert(record) {
-                past.note(tx, "rescheduled", "", "", "");
-            }
-            past.save(tx, record)?;
-        }
-        self.heads.put(tx, &Waiting { due_ms, anchor, ..entry })
     }
 
     fn answer(&self, id: JobId, disposition: Disposition, due_ms: u64) -> Enqueued {

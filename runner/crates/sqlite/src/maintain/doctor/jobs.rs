@@ -245,7 +245,7 @@ fn look_at_job(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<(), Store
     if job.past.as_ref().is_some_and(|past| !is_sound(past)) && job.lease.is_none() {
         return job_aside(tx, sight, job, "bad-past", "its history cannot be read");
     }
-    if job.given && !may_have_lost_id(job) && !leaves_id_at_start(tx, job)? && look_at_id(tx, sight, job)? {
+    if job.given && !may_have_lost_id(job) && !may_free_id_early(tx, job)? && look_at_id(tx, sight, job)? {
         return Ok(());
     }
     if job.lease.is_some() {
@@ -344,10 +344,11 @@ fn may_have_lost_id(job: &JobRow) -> bool {
     past.state != "w" || past.requeued || past.events as usize >= HISTORY_FIRST + HISTORY_LAST
 }
 
-/// Whether the job frees its id when it starts: its `id_until` is `started`, or it is the follow-up job of a batch.
-fn leaves_id_at_start(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
+/// Whether the job can free its id before its end: it can expire, its `id_until` is `started`, or it is the follow-up job of a batch.
+fn may_free_id_early(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
     let said = r#"SELECT 1 FROM jobs WHERE record = ?1
-        AND (instr(meta, '"hourhand.id_until","started"') > 0 OR instr(meta, '"hourhand.after_batch"') > 0)"#;
+        AND (instr(meta, '"hourhand.id_until","started"') > 0 OR instr(meta, '"hourhand.after_batch"') > 0
+          OR instr(meta, '"hourhand.deadline"') > 0 OR instr(meta, '"hourhand.expires_in"') > 0)"#;
     Ok(tx.row(said, [job.record], |_| Ok(()))?.is_some())
 }
 

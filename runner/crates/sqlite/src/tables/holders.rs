@@ -1,0 +1,75 @@
+//! Whether a job still holds its id, and which earlier jobs of that id it waits for. lua/enqueue.lua has the same rules.
+
+use hourhand_core::job::{IdUntil, Job, State, id_until};
+use hourhand_core::names::Name;
+use hourhand_store::{Lane, StoreError};
+
+use super::rows::{JOB_COLUMNS, JobRow, read_job};
+use crate::file::tx::Tx;
+
+/// A job that has or had an id.
+pub(crate) struct Holder {
+    pub(crate) row: JobRow,
+    /// It has no payload.
+    pub(crate) job: Job,
+}
+
+impl Holder {
+    /// `None` if the record is missing or damaged.
+    pub(crate) fn load(tx: &Tx<'_>, record: u64) -> Result<Option<Self>, StoreError> {
+        let columns = JOB_COLUMNS.replace("payload", "X''");
+        let sql = format!(
+            "SELECT {columns}, name, kind FROM jobs JOIN lanes USING (lane) JOIN queues USING (queue) WHERE record = ?1"
+        );
+        let job = tx.row(&sql, [record], |row| {
+            let name = |column| Name::new(&row.get::<_, String>(column).ok()?).ok();
+            Ok(name(10).zip(name(11)).and_then(|(queue, kind)| read_job(row, Lane { queue, kind })))
+        })?;
+        Ok(JobRow::load(tx, record)?.zip(job.flatten()).map(|(row, (job, _))| Self { row, job }))
+    }
+
+    pub(crate) fn has_started(&self, tx: &Tx<'_>) -> bool {
+        !matches!(self.row.state(tx), State::Scheduled | State::Ready)
+            || self.row.past.as_ref().is_some_and(|past| past.started)
+    }
+
+    /// Whether no further attempt starts.
+    pub(crate) fn has_expired(&self, tx: &Tx<'_>) -> bool {
+        let Self { row, job } = self;
+        let began_in_time = row
+            .lease
+            .as_ref()
+            .is_some_and(|lease| !lease.is_held(tx) && Some(lease.claimed_ms) <= job.expires_ms());
+        let is_untouched =
+            !began_in_time && row.past.as_ref().is_none_or(|past| !past.started && !past.requeued);
+        job.start_by_ms(row.due_ms(), is_untouched).is_some_and(|ms| ms < tx.now_ms)
+    }
+
+    /// Whether it has given up its id before the usual time.
+    pub(crate) fn frees_id(&self, tx: &Tx<'_>) -> bool {
+        let state = self.row.state(tx);
+        match id_until(&self.job.meta) {
+            _ if !matches!(state, State::Completed | State::Dead) && self.has_expired(tx) => true,
+            None => false,
+            Some(IdUntil::Started) => self.has_started(tx),
+            Some(until) => state.is_finished() && until.stays_ms(self.job.enqueued_ms, tx.now_ms) == 0,
+        }
+    }
+
+    pub(crate) fn may_run(&self, tx: &Tx<'_>) -> bool {
+        self.row.lease.is_some() || self.row.is_waiting() && !self.has_expired(tx)
+    }
+
+    /// The jobs that had its id before it, and may still run.
+    pub(crate) fn earlier_jobs(&self, tx: &Tx<'_>) -> Result<Vec<Self>, StoreError> {
+        // After a copy from several shards, the number may be that of another job.
+        let counts = |other: &Self| {
+            (other.row.queue, &other.row.id) == (self.row.queue, &self.row.id) && other.may_run(tx)
+        };
+        let mut earlier = Vec::new();
+        for record in self.job.follows().filter(|record| *record < self.row.record) {
+            earlier.extend(Self::load(tx, record)?.filter(counts));
+        }
+        Ok(earlier)
+    }
+}
