@@ -377,7 +377,7 @@ tests:
           - exp_labels: { severity: warning, job: hourhand, name: sms }
             exp_annotations:
               summary: 'Most jobs of kind sms expire'
-              description: 'They never ran. `hourhand stats` has the next step.'
+              description: 'They were cancelled. `hourhand stats` has the next step.'
 
   - name: a database that is down
     interval: 1m

@@ -157,13 +157,13 @@ groups:
           description: '`hourhand stats` has the next step, and `hourhand events` the time.'
 
       - alert: HourhandJobsExpire
-        expr: max by (job, name) (hourhand_problem_size{cause="expired"}) > 0
+        expr: max by (job, name) (hourhand_problem_size{cause="expired", state="failing"}) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
           summary: 'Most jobs of kind {{ $labels.name }} expire'
-          description: 'They never ran. `hourhand stats` has the next step.'
+          description: 'They were cancelled. `hourhand stats` has the next step.'
 
       - alert: HourhandDatabaseDown
         expr: hourhand_database_up == 0

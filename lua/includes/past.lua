@@ -5,7 +5,8 @@
 -- attempt max_attempts crashes due_ms order bytes expire_ms forget_ms session token events\n`. The state is w waiting,
 -- c completed, x cancelled, d dead. bytes, expire and forget count for a finished job. session and token are those of
 -- the last settled lease. One \30 stands before the session for each conflict in a row (commit.lua), 11 at most.
--- The count of events also has the job's marks: see marks_of in enqueue.lua.
+-- The count of events also has the job's marks: see marks_of in enqueue.lua. max_attempts has a leading zero if the job
+-- has run, but no run was a start.
 --- @include facts
 local PAST_HEADER = '^(%a) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%d+) (%d+)\n(%d+):()'
 local EVENTS_FIRST, EVENTS_LAST = 10, 40
@@ -21,12 +22,12 @@ local function past_parse(text)
     state = state, attempt = tonumber(attempt), max = tonumber(max), crashes = tonumber(crashes), due = due,
     order = order, bytes = tonumber(bytes), expire = expire, forget = forget, session = session, token = token,
     events = tonumber(events), result = string.sub(text, at, at + length - 1), tail = string.sub(text, at + length + 1),
-    started = marks % 2 == 1, requeued = marks >= 2,
+    ran = marks % 2 == 1, started = has_started(text), requeued = marks >= 2,
   }
 end
 
 -- Adds an event. If there are more than the first 10 and the last 40, the eleventh is dropped.
-local function past_event(past, event)
+local function past_event(past, event, is_no_start)
   local tail = past.tail
   if past.events >= EVENTS_FIRST + EVENTS_LAST then
     local at = 1
@@ -37,14 +38,17 @@ local function past_event(past, event)
     local length, start = string.match(tail, '^(%d+):()', at)
     tail = string.sub(tail, 1, at - 1) .. string.sub(tail, start + length + 1)
   end
-  past.events, past.started = past.events + 1, past.started or string.byte(event) == string.byte('R')
+  local is_run = string.byte(event) == string.byte('R')
+  past.events, past.started = past.events + 1, past.started or is_run and not is_no_start
+  past.ran = past.ran or past.started or is_run
   past.tail = tail .. #event .. ':' .. event .. ','
 end
 
 local function past_text(past)
   -- A completed job needs no marks, and complete.lua writes none.
-  local events = past.state == 'c' and past.events or marked_count(past.events, (past.started and 1 or 0) + (past.requeued and 2 or 0))
-  return past.state .. ' ' .. past.attempt .. ' ' .. past.max .. ' ' .. past.crashes .. ' ' .. past.due .. ' '
+  local events = past.state == 'c' and past.events or marked_count(past.events, (past.ran and 1 or 0) + (past.requeued and 2 or 0))
+  local max = past.ran and not past.started and '0' .. past.max or past.max
+  return past.state .. ' ' .. past.attempt .. ' ' .. max .. ' ' .. past.crashes .. ' ' .. past.due .. ' '
     .. past.order .. ' ' .. past.bytes .. ' ' .. past.expire .. ' ' .. past.forget .. ' ' .. past.session .. ' '
     .. past.token .. ' ' .. events .. '\n' .. #past.result .. ':' .. past.result .. ',' .. past.tail
 end

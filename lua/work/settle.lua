@@ -5,7 +5,7 @@
 -- ARGV  once token, its seconds; lanes; count of policies, and five arguments for each (see includes/finish.lua);
 --       then for each settlement: lane, record id, session, token, op, delay_ms, policy, event, result. op is c
 --       completed, r retry, d dead, s snoozed, l released, x cancelled. event is empty, or `R` or `E` and what follows
---       its attempt (and, for E, its time).
+--       its attempt (and, for E, its time). After a run that was no start, op is L or S, and S has a due time as delay_ms.
 -- Returns a string with one letter for each settlement: D done, S stale
 --
 -- A settlement counts only with the lease's own session and token (rule 2). If the same lease has settled already, the
@@ -61,12 +61,13 @@ local function event_of(attempt, event)
 end
 
 local function settle(lane, i, lease, past)
-  local op = ARGV[i + 4]
+  local op = string.lower(ARGV[i + 4])
+  local is_no_start = op ~= ARGV[i + 4]
   past = past or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   past.session, past.token, past.max = lease.session, lease.token, lease.max
   past.attempt, past.crashes, past.due = lease.attempt, lease.crashes, lease.due
   if ARGV[i + 7] ~= '' then
-    past_event(past, event_of(lease.attempt, ARGV[i + 7]))
+    past_event(past, event_of(lease.attempt, ARGV[i + 7]), is_no_start)
   end
   local recall = recalls and redis.call('HGET', RECALLS, lease.rid)
   if recall then
@@ -87,7 +88,7 @@ local function settle(lane, i, lease, past)
     return
   end
   if op ~= 'l' then
-    past.due = digits(NOW_MS + tonumber(ARGV[i + 5]))
+    past.due = is_no_start and ARGV[i + 5] or digits(NOW_MS + tonumber(ARGV[i + 5]))
     -- The run came to its end, so its crashes in a row are over (rule 11).
     past.crashes = 0
   end

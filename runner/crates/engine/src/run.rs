@@ -1,5 +1,6 @@
 //! Starts claimed jobs on time, runs them, and decides their outcomes.
 
+mod deadline;
 pub(crate) mod events;
 pub(crate) mod executor;
 pub(crate) mod executor_pool;

@@ -382,7 +382,7 @@ pub fn event_text(run: Option<&RunFacts>, outcome: &Outcome) -> String {
             }
             None => ("", ""),
         },
-        _ => ("", ""),
+        _ => ("", run.and_then(|run| run.note.as_deref()).unwrap_or_default()),
     };
     let silent = matches!(outcome, Outcome::Released { message: None });
     let word = if silent { "" } else { outcome.as_str() };

@@ -41,7 +41,7 @@ spelled! {
         Failing = "failing",
         /// Jobs keep retrying, or wait long for a retry.
         Retrying = "retrying",
-        /// Many jobs have expired before their start.
+        /// It is too late to start the jobs.
         Expired = "expired",
         /// Its runners complete jobs, but too few.
         TooSlow = "too_slow",

@@ -130,6 +130,11 @@ impl Executor {
         }
     }
 
+    /// The settlement of a job whose history gets no run.
+    pub(super) fn without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
+        self.policy.settlement(job, self.served.handler(&job.job.kind).as_deref(), outcome, None)
+    }
+
     /// Releases a job that never started.
     fn release(&self, job: &ActiveJob) {
         self.outcomes.send(self.policy.release(job), None);
@@ -150,9 +155,7 @@ impl Executor {
     pub(crate) fn cancel_prefetched(&self, token: u64) -> bool {
         let taken = self.in_flight.take_prefetched(|job| job.lease.token == token);
         for job in &taken {
-            let handler = self.served.handler(&job.job.kind);
-            let settlement = self.policy.settlement(job, handler.as_deref(), Outcome::Cancelled, None);
-            self.outcomes.send(settlement, None);
+            self.outcomes.send(self.without_run(job, Outcome::Cancelled), None);
         }
         !taken.is_empty()
     }

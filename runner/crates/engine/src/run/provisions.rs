@@ -33,6 +33,8 @@ pub(super) enum Finished {
     NeverLast(RunReport),
     /// The application has not taken the job, so its history gets no start.
     Unstarted(RunReport),
+    /// The job waits for this reason, and has not done its work. Its history gets the run, which is no start.
+    Waits(RunReport, String),
 }
 
 impl<'a> Provisions<'a> {
@@ -51,9 +53,10 @@ impl<'a> Provisions<'a> {
             guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
             webhook = WebhookRun::begin(&executor.served, job, handler);
         }
+        let may_have_run = job.attempt > 1 || job.crashes > 0;
         let sql = match handler.grants.sql.is_empty() {
             true => None,
-            false => Box::pin(SqlRun::start(executor, job, handler)).await,
+            false => Some(Box::pin(SqlRun::start(executor, job, handler, may_have_run)).await?),
         };
         Some(Self { executor, job, handler, sql, webhook })
     }

@@ -7,15 +7,18 @@ use futures_util::FutureExt;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
 use hourhand_core::job::hidden::WARNINGS_NOTE;
-use hourhand_core::outcome::{Outcome, Reason, RunEnd};
+use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, RunEnd, capped};
 use hourhand_handlers::Handler;
+use hourhand_sandbox::RunReport;
 use hourhand_store::{ClaimedJob, RunFacts, Settlement};
 
+use super::deadline::{self, Timing};
 use super::executor::{Executor, Slot};
 use super::guest_job::guest_job;
 use super::provisions::{Finished, Provisions};
 use super::recording;
 use super::retry_policy::{Attempt, outcome_of, retried_on_stable, unkept};
+use super::sql_run::{SqlRun, with_receipts};
 use crate::canaries::runs;
 use crate::canaries::versions::Version;
 use crate::random_unit;
@@ -26,12 +29,16 @@ use crate::shared::active_job::ActiveJob;
 /// attempt, never the slot.
 pub(crate) async fn run_in_slot((executor, job): Slot) {
     executor.link.slots.begun(&job);
-    if let Some(outcome) = executor.start_check.refusal(&job).await {
-        let handler = executor.served.handler(&job.job.kind);
-        let settlement = executor.policy.settlement(&job, handler.as_deref(), outcome, None);
-        executor.in_flight.returned(job.token(), settlement_bytes(&settlement));
-        executor.outcomes.send(settlement, None);
-        return;
+    let refusal = match deadline::check(&executor, &job).await {
+        Timing::InTime => executor.start_check.refusal(&job).await.map(|it| executor.without_run(&job, it)),
+        Timing::Expired(by_ms) => Some(Box::pin(end_late(&executor, &job, by_ms)).await),
+        Timing::Unknown => Some(executor.policy.release(&job)),
+    };
+    if let Some(mut settlement) = refusal {
+        deadline::bound_wait(&job, &mut settlement);
+        executor.in_flight.returned(job.token(), job.log.bytes() + settlement_bytes(&settlement));
+        let with_log = settlement.run.is_some().then_some(job);
+        return executor.outcomes.send(settlement, with_log);
     }
     let events = executor.events.as_deref();
     events.inspect(|events| events.begun(&job, &job.log));
@@ -40,7 +47,8 @@ pub(crate) async fn run_in_slot((executor, job): Slot) {
         Some((tracer, job.trace.get_or_init(|| trace)))
     });
     let run = AssertUnwindSafe(run_job(&executor, &job)).catch_unwind();
-    let settlement = run.await.unwrap_or_else(|_| after_panic(&executor, &job));
+    let mut settlement = run.await.unwrap_or_else(|_| after_panic(&executor, &job));
+    deadline::bound_wait(&job, &mut settlement);
     if let Some((tracer, trace)) = traced {
         tracer.end(trace, &job, &job.log, &settlement);
     }
@@ -50,6 +58,29 @@ pub(crate) async fn run_in_slot((executor, job): Slot) {
     }
     executor.in_flight.returned(job.token(), job.log.bytes() + settlement_bytes(&settlement));
     executor.outcomes.send(settlement, Some(job));
+}
+
+/// Ends a job that has expired. If it has a receipt, it completes. Even a first attempt may have one, after a loss of data.
+async fn end_late(executor: &Arc<Executor>, job: &Arc<ActiveJob>, by_ms: u64) -> Settlement {
+    let Some(handler) = executor.served.handler(&job.job.kind) else { return executor.policy.release(job) };
+    if with_receipts(&handler).is_none() {
+        return deadline::expired(executor, job, by_ms);
+    }
+    let (started, began) = (monotonic(), boot_time());
+    let finished = match SqlRun::start(executor, job, &handler, true).await {
+        Some(run) if run.peer().is_some() => return deadline::expired(executor, job, by_ms),
+        Some(run) => run.finish(RunReport::before_start(RunEnd::Released(String::new()))).await,
+        None => return executor.policy.release(job),
+    };
+    let (Finished::Earlier(report) | Finished::Now(report)) = finished else {
+        return executor.policy.release(job);
+    };
+    // If the receipts can't be read, the job becomes a dead letter: a retry would lift `expires_in`.
+    let last = Attempt { max: job.attempt, keep_results: handler.keep_results, ..attempt(job) };
+    let (outcome, facts) =
+        (outcome_of(report.end, last, random_unit), facts(executor, job, &handler, started, began));
+    let settlement = executor.policy.settlement(job, Some(&handler), outcome, Some(facts));
+    Settlement { effects: report.effects, ..settlement }
 }
 
 async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
@@ -73,6 +104,10 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     let Some(provisions) = Provisions::obtain(executor, job, handler, &mut guest_job).await else {
         return executor.policy.release(job);
     };
+    // The wait for a connection may have been long. The next claim ends the job.
+    if deadline::check(executor, job).await != Timing::InTime {
+        return executor.policy.release(job);
+    }
     let recorder = recording::begin(&version, &guest_job);
     runs::begun(executor, job, &version);
 
@@ -83,6 +118,10 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     let journal = recorder.map(|recorder| recorder.journal(&report, boot_time().since(began)));
     // A further attempt on the stable version would write again.
     let gets_another = version.is_trial && !provisions.has_committed();
+    let mut waits_for = match &report.end {
+        RunEnd::NoRoom(why) if !provisions.has_committed() => Some(why.clone()),
+        _ => None,
+    };
     let finished = provisions.finish(report).await;
     let has_started = !matches!(finished, Finished::Unstarted(_));
     let mut attempt =
@@ -94,11 +133,16 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
         Finished::Now(report) | Finished::NeverLast(report) | Finished::Unstarted(report) => {
             (report, journal, version.counted_as.as_ref())
         }
+        Finished::Waits(report, why) => {
+            waits_for = Some(capped(why, MESSAGE_BYTES_MAX));
+            (report, journal, version.counted_as.as_ref())
+        }
         Finished::Earlier(report) => (report, None, None),
     };
 
-    let facts =
-        RunFacts { note: note(job, &report.end, attempt), ..facts(executor, job, handler, started, began) };
+    let note =
+        if matches!(report.end, RunEnd::Completed(_)) { note(job, &report.end, attempt) } else { waits_for };
+    let facts = RunFacts { note, ..facts(executor, job, handler, started, began) };
     if let Some(counted_as) = counted_as {
         Box::pin(runs::ended(executor, job, counted_as.clone(), &report, facts.duration_us)).await;
     }
@@ -113,7 +157,7 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
 
 /// The note for the event of a completion.
 fn note(job: &ActiveJob, end: &RunEnd, attempt: Attempt) -> Option<String> {
-    let count = if matches!(end, RunEnd::Completed(_)) { job.log.warnings() } else { 0 };
+    let count = job.log.warnings();
     let warnings = (count > 0).then(|| format!("{WARNINGS_NOTE}{count}"));
     unkept(end, attempt).into_iter().chain(warnings).reduce(|first, second| first + "; " + &second)
 }
@@ -139,9 +183,7 @@ fn after_panic(executor: &Executor, job: &ActiveJob) -> Settlement {
         message: "the runner failed while it ran this job; its log has the reason".to_owned(),
         after_ms: None,
     };
-    let handler = executor.served.handler(&job.job.kind);
-    let outcome: Outcome = outcome_of(end, attempt(job), random_unit);
-    executor.policy.settlement(job, handler.as_deref(), outcome, None)
+    executor.without_run(job, outcome_of(end, attempt(job), random_unit))
 }
 
 /// The job's attempt, with the default backoff and result retention.

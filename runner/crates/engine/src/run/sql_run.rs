@@ -69,11 +69,12 @@ struct SqlJob {
 }
 
 impl SqlRun {
-    /// Waits for a connection, and looks for a receipt. `None` if the job is stopped meanwhile.
+    /// Waits for a connection, and looks for a receipt if the job `may_have_run`. `None` if the job is stopped meanwhile.
     pub(super) async fn start(
         executor: &Arc<Executor>,
         job: &Arc<ActiveJob>,
         handler: &Arc<Handler>,
+        may_have_run: bool,
     ) -> Option<Self> {
         let (served, grants) = (&executor.served, &handler.grants.sql);
         let (key, label) = (
@@ -96,7 +97,6 @@ impl SqlRun {
                 key: key.clone().unwrap_or_default(),
                 label,
             });
-            let may_have_run = job.attempt > 1 || job.crashes > 0;
             let attempt = match key {
                 Ok(_) => {
                     Attempt::start(
@@ -139,6 +139,11 @@ impl SqlRun {
         let scrubbed = |message| job.log.scrub().message(message, MESSAGE_BYTES_MAX);
         let failed =
             |message| RunEnd::Failed { reason: Reason::Error, message: scrubbed(message), after_ms: None };
+        // A commit without an answer may have written.
+        let waits = |end, why, report: RunReport| match report.end {
+            RunEnd::Completed(_) => Finished::Now(RunReport { end, effects: None, ..report }),
+            _ => Finished::Waits(RunReport { end, effects: None, ..report }, scrubbed(why)),
+        };
         let end = match verdict {
             None => return Finished::Now(report),
             Some(Verdict::Receipt(outcome)) => return Finished::Earlier(self.of_receipt(&outcome, report)),
@@ -148,9 +153,11 @@ impl SqlRun {
             }
             Some(Verdict::Wait(why)) if count >= WAITS_MAX => {
                 job.log.note(&why);
-                RunEnd::Snoozed(ASIDE_MS)
+                return waits(RunEnd::Snoozed(ASIDE_MS), why, report);
             }
-            Some(Verdict::Wait(why) | Verdict::Again(why)) => RunEnd::Released(scrubbed(why)),
+            Some(Verdict::Wait(why) | Verdict::Again(why)) => {
+                return waits(RunEnd::Released(scrubbed(why.clone())), why, report);
+            }
             Some(Verdict::Failed(why)) => failed(why),
         };
         Finished::Now(RunReport { end, effects: None, ..report })
@@ -246,7 +253,7 @@ impl SqlRun {
 }
 
 /// The database in which the handler's jobs have receipts.
-fn with_receipts(handler: &Handler) -> Option<&Arc<Settings>> {
+pub(super) fn with_receipts(handler: &Handler) -> Option<&Arc<Settings>> {
     let write = handler.grants.sql.iter().find(|grant| grant.access == Access::Write)?;
     write.settings.as_ref().filter(|settings| settings.receipts)
 }

@@ -61,7 +61,10 @@ impl<'a> WebhookRun<'a> {
                 job.log.note(&why);
                 // A job that crashes its receiver must not meet the same others each time.
                 let time = time.mul_f64(1.0 - crate::random_unit() / 2.0);
-                Finished::Now(RunReport { end: RunEnd::Snoozed(time.as_millis() as u64), ..report })
+                let report = RunReport { end: RunEnd::Snoozed(time.as_millis() as u64), ..report };
+                // After a dropped connection, the application may have done the work.
+                let is_start = report.delivery == Some(Delivery::Dropped);
+                if is_start { Finished::Now(report) } else { Finished::Waits(report, why) }
             }
         }
     }

@@ -58,6 +58,8 @@ struct Waiting {
     /// How many there are in `own`.
     len: usize,
     others: Vec<KindMinute>,
+    /// The expired jobs of each kind, for the log.
+    expired: BTreeMap<Name, u64>,
 }
 
 /// The last report.
@@ -79,6 +81,7 @@ impl RunCounts {
                 waiting.of(minute, &kind, handler, |counts| counts.settled(settlement, *answer));
                 if matches!(settlement.outcome, Outcome::NotStarted { reason: Reason::Expired, .. }) {
                     *self.expired.lock().entry((minute, Name::clone(&kind))).or_default() += 1;
+                    *waiting.expired.entry(Name::clone(&kind)).or_default() += 1;
                 }
             }
             if let Some((counted_as, ends)) = self.of_canaries.settled(settlement, *answer) {
@@ -120,7 +123,11 @@ impl RunCounts {
         let mut report = self.report.lock().await;
         loop {
             if report.counts.is_empty() {
-                report.counts = std::mem::take(&mut *self.waiting.lock()).into_counts();
+                let waiting = std::mem::take(&mut *self.waiting.lock());
+                for (kind, jobs) in &waiting.expired {
+                    tracing::warn!(%kind, jobs, "jobs expired");
+                }
+                report.counts = waiting.into_counts();
                 if report.counts.is_empty() {
                     return;
                 }

@@ -2,6 +2,7 @@
 //! and `commit` has the completions that also write jobs or state.
 
 use async_trait::async_trait;
+use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::{check_settlements, random_text};
 use hourhand_store::history::event_text;
@@ -74,8 +75,9 @@ fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, once: String) -> 
         items.push(rid_text(lease.record).into());
         items.push(lease.session.0.as_bytes().to_vec());
         items.push(lease.token.to_string().into());
-        items.push(op.into());
-        items.push(delay_ms.min(hourhand_core::job::DELAY_MS_MAX).to_string().into());
+        let is_no_start = settlement.run.is_some() && !settlement.is_start();
+        items.push(if is_no_start { op.to_uppercase().into() } else { op.into() });
+        items.push(settlement.fixed_due_ms().unwrap_or(delay_ms.min(DELAY_MS_MAX)).to_string().into());
         items.push(policy.to_string().into());
         items.push(event_text(settlement.run.as_ref(), &settlement.outcome).into());
         items.push(result.to_vec());

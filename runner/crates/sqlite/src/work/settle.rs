@@ -164,6 +164,7 @@ impl Writing<'_> {
         past.max_attempts = lease.max_attempts;
         (past.attempt, past.crashes, past.due_ms) = (lease.attempt, lease.crashes, lease.due_ms);
         add_event(tx, &mut past, settlement, outcome, &skipped);
+        past.started |= settlement.is_start();
         let policy = Policy { retention: settlement.retention, memory: settlement.id_memory };
         let state = match outcome {
             Outcome::Completed { result } => {
@@ -184,7 +185,8 @@ impl Writing<'_> {
                     past.crashes = 0;
                 }
                 let wait_ms = (conflicts > 0).then(|| conflict_wait_ms(conflicts, lease.token));
-                self.send_back(&job, lease, past, outcome, wait_ms)?;
+                let due_ms = wait_ms.map(|ms| tx.now_ms + ms).or(settlement.fixed_due_ms());
+                self.send_back(&job, lease, past, outcome, due_ms)?;
                 return Ok(answer);
             }
         };
@@ -192,32 +194,27 @@ impl Writing<'_> {
         Ok(answer)
     }
 
-    /// Puts a job back into its lane. A released job keeps its due time, unless it has to wait for `wait_ms`.
+    /// Puts a job back into its lane. Without `due_ms`, a released job keeps its due time.
     fn send_back(
         &mut self,
         job: &JobRow,
         lease: &LeaseRow,
         mut past: PastRow,
         outcome: &Outcome,
-        wait_ms: Option<u64>,
+        due_ms: Option<u64>,
     ) -> Result<(), StoreError> {
         let tx = self.tx;
         let mut anchor = tx.anchor;
-        // The attempt count without this attempt, and without the attempts of the crashes that this run has reset.
-        let spared = lease.attempt.saturating_sub(1 + lease.crashes - past.crashes);
-        match outcome {
-            Outcome::Retry { delay_ms, .. } => past.due_ms = tx.now_ms + delay_ms.min(&DELAY_MS_MAX),
-            Outcome::Snoozed { delay_ms } => {
-                past.attempt = spared;
+        if !matches!(outcome, Outcome::Retry { .. }) {
+            // This attempt doesn't count, nor do those of the crashes that this run has reset.
+            past.attempt = lease.attempt.saturating_sub(1 + lease.crashes - past.crashes);
+        }
+        match (due_ms, outcome) {
+            (Some(due_ms), _) => past.due_ms = due_ms,
+            (None, Outcome::Retry { delay_ms, .. } | Outcome::Snoozed { delay_ms }) => {
                 past.due_ms = tx.now_ms + delay_ms.min(&DELAY_MS_MAX);
             }
-            _ => {
-                past.attempt = spared;
-                match wait_ms {
-                    Some(wait_ms) => past.due_ms = tx.now_ms + wait_ms,
-                    None => anchor = lease.anchor,
-                }
-            }
+            (None, _) => anchor = lease.anchor,
         }
         past.save(tx, job.record)?;
         self.heads.put(tx, &job.waiting_with(&past, anchor))

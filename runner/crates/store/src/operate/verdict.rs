@@ -39,7 +39,7 @@ pub struct Purged {
 /// What a job has been through since its enqueue, apart from its current lease. A `replace` clears both marks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Life {
-    /// A run of it has ended, or it was reclaimed from a lost runner.
+    /// A run that [was a start](crate::Settlement::is_start) has ended, or it was reclaimed from a lost runner.
     pub has_run: bool,
     /// An operator has requeued it. A store may forget that when the job completes.
     pub was_requeued: bool,

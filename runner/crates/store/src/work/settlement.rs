@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use hourhand_core::effects::Effects;
+use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::outcome::Outcome;
 
 use crate::{IdMemory, Lane, Lease, Retention};
@@ -33,6 +34,19 @@ impl Settlement {
         let effects = self.effects.as_deref().filter(|effects| !effects.is_empty())?;
         matches!(self.outcome, Outcome::Completed { .. }).then_some(effects)
     }
+
+    /// Whether the job counts as started from now on: see [`RunFacts::note`].
+    pub fn is_start(&self) -> bool {
+        let waits = matches!(self.outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
+        self.run.as_ref().is_some_and(|run| !waits || run.note.is_none())
+    }
+
+    /// When a snooze that is no start ends, in milliseconds since 1970. It counts from the end of the run, so that a slow
+    /// settle can't move the job beyond its `expires_in`, which would lift that.
+    pub fn fixed_due_ms(&self) -> Option<u64> {
+        let (Outcome::Snoozed { delay_ms }, Some(run)) = (&self.outcome, &self.run) else { return None };
+        (!self.is_start()).then(|| run.ended_ms() + delay_ms.min(&DELAY_MS_MAX))
+    }
 }
 
 /// The details of one run. Times are by the store's clock.
@@ -50,7 +64,17 @@ pub struct RunFacts {
     pub handler: String,
     /// An optional human-readable note for the history event of a completion. With a completion that has no result, a note
     /// means that the handler's result was not kept, and explains why, unless it only counts warnings.
+    ///
+    /// With a snooze or a release, a note names what the job waits for, and means that the run was no start. The job still
+    /// holds its ordering key.
     pub note: Option<String>,
+}
+
+impl RunFacts {
+    /// When it ended, in milliseconds since 1970.
+    pub fn ended_ms(&self) -> u64 {
+        self.started_us.saturating_add(self.duration_us) / 1_000
+    }
 }
 
 /// The answer to one settlement.

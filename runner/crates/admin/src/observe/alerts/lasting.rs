@@ -65,7 +65,7 @@ fn subject(problem: &Problem) -> Option<Subject> {
         // Its alert could only arrive once it is over.
         _ if problem.is_trouble(Trouble::AlertWebhook) => None,
         (_, Delay::Trouble | Delay::NotGranted | Delay::UnservedSchedule) => Some(Subject::Broken),
-        (_, Delay::StoreAtRisk | Delay::Expired) => Some(Subject::Failing),
+        (_, Delay::StoreAtRisk) | (State::Failing, Delay::Expired) => Some(Subject::Failing),
         _ => None,
     }
 }

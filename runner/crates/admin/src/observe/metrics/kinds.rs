@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
+use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_store::records::minutes::{OUTCOMES, outcome_place};
 use hourhand_store::{Settled, Settlement};
 
@@ -22,6 +23,8 @@ pub(super) struct Kinds {
 pub(super) struct KindCounts {
     /// In the order of [`OUTCOMES`].
     pub(super) outcomes: [u64; OUTCOMES.len()],
+    /// How many of the cancelled jobs had expired.
+    pub(super) expired: u64,
     /// Time from when jobs were due to when they started.
     pub(super) start_delay: Histogram,
     /// Time that runs took.
@@ -49,6 +52,8 @@ impl Kinds {
         }
         let counts = self.own.get_mut(&*kind).unwrap_or(&mut self.others);
         counts.outcomes[place] += 1;
+        counts.expired +=
+            u64::from(matches!(settlement.outcome, Outcome::NotStarted { reason: Reason::Expired, .. }));
         if let Some(run) = &settlement.run {
             counts.start_delay.observe_us(run.lateness_us);
             counts.run.observe_us(run.duration_us);

@@ -211,6 +211,11 @@ impl Page {
              because state that it read has changed",
             outcomes,
         )?;
+        metrics.counters(
+            "hourhand_expired_jobs",
+            "Jobs that this runner has cancelled, because it was too late to start them",
+            kinds.iter().map(|(kind, counts)| ([("kind", kind)], counts.expired)),
+        )?;
         let reclaimed =
             [("ready", reclaimed.ready), ("dead", reclaimed.dead), ("cancelled", reclaimed.cancelled)];
         metrics.counters(

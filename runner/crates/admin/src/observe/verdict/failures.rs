@@ -6,6 +6,7 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_store::Pile;
 use hourhand_store::store_view::{LastHour, Seen};
+use hourhand_util::units::counted;
 
 use super::words::listed;
 use super::{Problem, State};
@@ -15,7 +16,7 @@ use crate::fleet::work::{EXPIRED_LATELY, LATELY, Runs};
 
 /// Failures that are a problem at once: at least this many attempts, and more than this percentage.
 const ACUTE: [(u64, u64); 2] = [(3, 50), (20, 10)];
-/// Expired jobs are a problem from this number on, if more expire than complete.
+/// A kind is failing from this number of expired jobs on, if more expire than complete.
 const EXPIRED_MIN: u64 = 20;
 /// Up to this percentage, failures are occasional. A minute with more is bad.
 const OCCASIONAL_PERCENT: u64 = 1;
@@ -77,13 +78,15 @@ fn expired(hour: &LastHour, runners: &[LiveRunner]) -> Vec<Problem> {
     }
     let runs = runs_since(hour, (hour.minute + 1).saturating_sub(EXPIRED_LATELY));
     let completed = |kind: &Name| runs.get(kind.as_str()).map_or(0, |runs| runs.completed);
-    kinds.retain(|kind, jobs| *jobs >= EXPIRED_MIN && *jobs > completed(kind));
     let problem = |(kind, jobs): (&Name, u64)| {
-        let summary = format!("{kind}: {jobs} jobs expired in the last {EXPIRED_LATELY} minutes");
+        let state =
+            if jobs >= EXPIRED_MIN && jobs > completed(kind) { State::Failing } else { State::Waiting };
+        let summary =
+            format!("{kind}: {} expired in the last {EXPIRED_LATELY} minutes", counted(jobs, "job"));
         let list = format!("`hourhand job list --state cancelled --kind {kind}`");
-        let problem = Problem::new(State::Failing, Delay::Expired, summary)
+        let problem = Problem::new(state, Delay::Expired, summary)
             .about(kind.as_str(), jobs as usize)
-            .next(format!("{list} lists them; remove the cause of their delay, or raise `expires_in`"));
+            .next(format!("{list} lists them; remove the cause of their delay, or give them more time"));
         Problem { kinds: vec![kind.clone()], ..problem }
     };
     kinds.into_iter().map(problem).collect()

@@ -7,8 +7,9 @@ use hourhand_store::history::{Event, add_event, netstring, read_event};
 use crate::file::tx::Tx;
 
 /// The bits of the column `marks`.
-const STARTED: u8 = 1;
+const RAN: u8 = 1;
 const REQUEUED: u8 = 2;
+const NO_START: u8 = 4;
 
 /// The history of a job, its state, and its last settled lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +26,9 @@ pub(crate) struct PastRow {
     pub(crate) result: Option<Vec<u8>>,
     pub(crate) events: u32,
     pub(crate) history: Vec<u8>,
-    /// Whether a run of the job has ended, or was lost with its runner.
+    /// Whether a run of the job has ended, or was lost with its runner. Keys and batches go by this.
+    pub(crate) ran: bool,
+    /// Whether one of those runs [was a start](hourhand_store::Settlement::is_start).
     pub(crate) started: bool,
     /// Whether an operator has requeued it.
     pub(crate) requeued: bool,
@@ -57,6 +60,7 @@ impl PastRow {
             result: None,
             events: 0,
             history: Vec::new(),
+            ran: false,
             started: false,
             requeued: false,
         }
@@ -92,7 +96,7 @@ impl PastRow {
                     result: row.get(13)?,
                     events: row.get(14)?,
                     history: row.get(15)?,
-                    started: marks.is_some_and(|marks| marks & STARTED > 0),
+                    ran: marks.is_some_and(|marks| marks & RAN > 0), started: marks.is_some_and(|marks| marks & (RAN | NO_START) == RAN),
                     requeued: marks.is_some_and(|marks| marks & REQUEUED > 0),
                 };
                 if marks.is_none() {
@@ -113,6 +117,8 @@ impl PastRow {
     pub(crate) fn insert(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
         let (session, token) = self.settled.as_ref().map(|(session, token)| (session, token)).unzip();
         let end = self.end.as_ref();
+        let of_runs = if self.started { RAN } else { u8::from(self.ran) * (RAN | NO_START) };
+        let marks = of_runs + u8::from(self.requeued) * REQUEUED;
         tx.exec(
             "INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, lane, \
              ended_ms, bytes, expire_ms, forget_ms, result, events, history, marks) \
@@ -135,7 +141,7 @@ impl PastRow {
                 self.result,
                 self.events,
                 self.history,
-                u8::from(self.started) * STARTED + u8::from(self.requeued) * REQUEUED,
+                marks,
             ],
         )?;
         let Some(end) = end else { return Ok(()) };
@@ -157,7 +163,7 @@ impl PastRow {
                 None => {}
             }
         }
-        self.history = history;
+        (self.history, self.ran) = (history, self.started);
     }
 
     /// The time of the last completion in the history, in microseconds since 1970; 0 if it has none. Also whether the
@@ -183,7 +189,7 @@ impl PastRow {
 
     /// Adds an event in the form of runner/crates/store/src/history.rs.
     pub(crate) fn add(&mut self, event: &str) {
-        self.started |= event.starts_with('R');
+        self.ran |= self.started || event.starts_with('R');
         add_event(&mut self.history, &mut self.events, event);
     }
 
