@@ -1,12 +1,12 @@
 #!lua
--- edit: gives a job without a lease another payload. The job keeps its state, its place, its key and its batch.
+-- edit: gives a job without a lease another payload or metadata. The job keeps its state, its place, its key and its batch.
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
--- ARGV  bytes_max, lanes, the message of the events, 'requeue' or '', payload, name and value of a pair for its metadata
---       or two empty ones, then lane and record id of one job
+-- ARGV  bytes_max, lanes, the message of the events, 'requeue' or '', '=' and the payload or '' to keep it, pairs for its
+--       metadata as JSON, then lane and record id of one job
 -- Returns { done, asked, notfound or running }
--- Errors HOURHAND_INVALID: the last job of a batch, or no room for the pair. Redis itself refuses with OOM when it is at its
---        memory limit.
+-- Errors HOURHAND_INVALID: a payload for the last job of a batch, or no room for a pair. Redis itself refuses with OOM when
+--        it is at its memory limit.
 --- @include globals
 --- @include clock
 --- @include stage
@@ -26,11 +26,11 @@ local META_MAX = 4096
 -- The keys that don't count towards it: see runner/crates/core/src/job/hidden.rs.
 local HIDDEN = { ['hourhand.awaited'] = true, ['hourhand.request'] = true, [META_COMPLETED] = true, [META_UNSURE] = true }
 local lanes, _, at = lanes_read(2)
-local message, requeues, payload, name, value = ARGV[at], ARGV[at + 1] ~= '', ARGV[at + 2], ARGV[at + 3], ARGV[at + 4]
+local message, requeues, payload, new_pairs = ARGV[at], ARGV[at + 1] ~= '', ARGV[at + 2], cjson.decode(ARGV[at + 3])
 
 -- The options of a record with the pair in their metadata.
-local function with_pair(options)
-  if name == '' or meta_value(meta_in(options), name) == value then
+local function with_pair(options, name, value)
+  if meta_value(meta_in(options), name) == value then
     return options
   end
   local new, meta = options_with(options, name, value)
@@ -60,8 +60,8 @@ local function keep_place(job, lane)
 end
 
 local edited = nil
-local answers = each_job(at + 5, tonumber(ARGV[1]), lanes, function(job, lane)
-  if meta_value(meta_in(job.options), 'hourhand.after_batch') then
+local answers = each_job(at + 4, tonumber(ARGV[1]), lanes, function(job, lane)
+  if payload ~= '' and meta_value(meta_in(job.options), 'hourhand.after_batch') then
     error({ err = 'HOURHAND_INVALID the last job of a batch cannot be edited: its payload has the numbers of the batch' })
   elseif job_is_held(job) then
     job_recall(job, 'r')
@@ -70,7 +70,11 @@ local answers = each_job(at + 5, tonumber(ARGV[1]), lanes, function(job, lane)
     return 'running'
   end
   local old = redis.call('HGET', JOBS, job.rid)
-  local new = string.match(old, '^' .. string.rep('[^\31]*\31', 6)) .. with_pair(job.options) .. '\31' .. payload
+  local head, options, payload_at = string.match(old, '^(' .. string.rep('[^\31]*\31', 6) .. ')([^\31]*)\31()')
+  for _, pair in ipairs(new_pairs) do
+    options = with_pair(options, pair[1], pair[2])
+  end
+  local new = head .. options .. '\31' .. (payload == '' and string.sub(old, payload_at) or string.sub(payload, 2))
   if new ~= old then
     edited, job.record_bytes = { rid = job.rid, record = new }, #new
     past_note(job.past, 'edited', '', '', message)

@@ -19,7 +19,7 @@ pub use self::maintain::{ExamineStore, ExportJobs, ImportJobs, Maintain, RepairS
 pub use self::operate::batches::{BatchDeleted, BatchQuery, BatchSeen, BatchState, LAST_JOBS_SHOWN};
 pub use self::operate::change::Change;
 pub use self::operate::counts::{Backlog, Backlogs, Counted, Counts, LISTED_MAX, Pile, QueueCounts};
-pub use self::operate::edit::Edit;
+pub use self::operate::edit::{Amendment, Edit};
 pub use self::operate::keys::{HELD_KEYS_MAX, JobKeys, KeyRef, KeySeen, KeyWait};
 pub use self::operate::listing::{ListQuery, Page};
 pub use self::operate::verdict::{JobRef, Life, Purged, Verdict};

@@ -13,8 +13,8 @@ use hourhand_core::job::{Due, JobView};
 use hourhand_core::names::{JobId, Name};
 
 use crate::{
-    Backlogs, BatchDeleted, BatchQuery, BatchSeen, Change, Counted, Counts, Edit, JobKeys, JobRef, KeptId,
-    Life, ListQuery, Page, Purged, Retention, RunnerSessions, StoreError, Verdict,
+    Amendment, Backlogs, BatchDeleted, BatchQuery, BatchSeen, Change, Counted, Counts, Edit, JobKeys, JobRef,
+    KeptId, Life, ListQuery, Page, Purged, Retention, RunnerSessions, StoreError, Verdict,
 };
 
 /// The role of a store for operators: it finds, counts and changes jobs, and lists runners.
@@ -62,15 +62,21 @@ pub trait ChangeJobs: Send + Sync {
     /// empty.
     async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError>;
 
-    /// Gives a waiting or finished job another payload, and adds the event `edited`. The job keeps its id, state, due time,
+    /// Gives a waiting or finished job another payload or metadata, and adds the event `edited`. The job keeps its id, state, due time,
     /// attempts, key, batch and place. An edit that changes nothing adds no event, so a caller may repeat it.
     ///
     /// A prefetched job is only recalled, and a running job is in conflict. `by` is as for [`change`](Self::change).
     ///
     /// # Errors
-    /// [`StoreError::Invalid`] for a payload over the limit, and for the last job of a batch. [`StoreError::Full`] whenever an
+    /// [`StoreError::Invalid`] for a payload over the limit, or for the last job of a batch. [`StoreError::Full`] whenever an
     /// enqueue would fail so.
-    async fn edit(&self, job: &JobRef, edit: &Edit, by: &str) -> Result<Verdict, StoreError>;
+    async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError>;
+
+    /// [Amends](Self::amend) the payload of a job.
+    async fn edit(&self, job: &JobRef, edit: &Edit, by: &str) -> Result<Verdict, StoreError> {
+        let (payload, meta) = (Some(edit.payload.clone()), Vec::from_iter(edit.meta_pair()));
+        self.amend(job, &Amendment { payload, meta, requeue: edit.requeue }, by).await
+    }
 
     /// Asks the runner that has prefetched a job to release it. A job without a lease is [`Verdict::Done`], and a running job
     /// is in conflict.

@@ -7,7 +7,7 @@
 use async_trait::async_trait;
 use hourhand_core::job::Due;
 use hourhand_store::operate::change::message_of;
-use hourhand_store::{Change, ChangeJobs, Edit, JobRef, StoreError, Verdict};
+use hourhand_store::{Amendment, Change, ChangeJobs, JobRef, StoreError, Verdict};
 use redis::Value;
 
 use super::view::{Place, READ_BYTES_MAX};
@@ -44,12 +44,12 @@ impl ChangeJobs for RedisStore {
         self.act(script, &options, jobs).await
     }
 
-    async fn edit(&self, job: &JobRef, edit: &Edit, by: &str) -> Result<Verdict, StoreError> {
+    async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
         edit.check()?;
         let requeue = if edit.requeue { "requeue" } else { "" };
-        let (name, value) = edit.meta_pair().unwrap_or_default();
-        let options =
-            [message_of(by)?.into(), requeue.into(), edit.payload.to_vec(), name.into(), value.into()];
+        let payload = edit.payload.as_ref().map(|payload| [b"=", &payload[..]].concat()).unwrap_or_default();
+        let meta = serde_json::json!(edit.meta).to_string();
+        let options = [message_of(by)?.into(), requeue.into(), payload, meta.into()];
         Ok(self.act(&self.scripts.edit, &options, std::slice::from_ref(job)).await?[0])
     }
 

@@ -6,8 +6,8 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::check_logs;
 use hourhand_store::records::journals::check_journals;
 use hourhand_store::{
-    AttemptLog, Change, ChangeJobs, Edit, FindJobs, JobIds, JobLogs, JobRef, JournalWrite, Journals, KeptId,
-    Life, ListQuery, LogWrite, Page, Settled, StoreError, StoredJournal, Verdict,
+    Amendment, AttemptLog, Change, ChangeJobs, FindJobs, JobIds, JobLogs, JobRef, JournalWrite, Journals,
+    KeptId, Life, ListQuery, LogWrite, Page, Settled, StoreError, StoredJournal, Verdict,
 };
 
 use super::{ClusterStore, HOME, by_shard, in_shards};
@@ -110,9 +110,9 @@ impl ChangeJobs for ClusterStore {
         }
     }
 
-    async fn edit(&self, job: &JobRef, edit: &Edit, by: &str) -> Result<Verdict, StoreError> {
-        match self.shard_with(job).await?.edit(job, edit, by).await? {
-            Verdict::NotFound => self.shard_after_relay(job).await?.edit(job, edit, by).await,
+    async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
+        match self.shard_with(job).await?.amend(job, edit, by).await? {
+            Verdict::NotFound => self.shard_after_relay(job).await?.amend(job, edit, by).await,
             verdict => Ok(verdict),
         }
     }

@@ -7,7 +7,7 @@ use hourhand_core::job::{DELAY_MS_MAX, Due, State};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::change::{CANCELLING, is_by_outbox, message_of};
 use hourhand_store::{
-    BATCH_MAX, Change, ChangeJobs, Edit, JobRef, Retention, SessionId, StoreError, Verdict,
+    Amendment, BATCH_MAX, Change, ChangeJobs, JobRef, Retention, SessionId, StoreError, Verdict,
 };
 
 use super::edit;
@@ -38,11 +38,11 @@ impl ChangeJobs for SqliteStore {
         Ok(verdicts)
     }
 
-    async fn edit(&self, job: &JobRef, edit: &Edit, by: &str) -> Result<Verdict, StoreError> {
+    async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
         edit.check()?;
         let (jobs, edit, message) = ([job.clone()], edit.clone(), message_of(by)?);
         let work = move |tx: &Tx<'_>| {
-            check_room(tx, edit.payload.len() as u64)?;
+            check_room(tx, edit.payload.as_ref().map_or(0, |payload| payload.len() as u64))?;
             Acting::new(tx, &message).on_each(&jobs, |acting, job| acting.edit(job, &edit))
         };
         Ok(self.database.write(Durable::Yes, work).await?[0])
@@ -254,9 +254,9 @@ impl<'a> Acting<'a> {
         Ok(Verdict::Done)
     }
 
-    fn edit(&mut self, row: JobRow, edit: &Edit) -> Result<Verdict, StoreError> {
+    fn edit(&mut self, row: JobRow, edit: &Amendment) -> Result<Verdict, StoreError> {
         let Some((job, ..)) = load_own(self.tx, row.record)? else { return Ok(Verdict::NotFound) };
-        edit::check_editable(&job)?;
+        edit::check_editable(&job, edit)?;
         if let Some(lease) = &row.lease {
             return self.give_back(lease);
         }

@@ -5,15 +5,15 @@ use hourhand_core::job::reserved::{META_AFTER_BATCH, value};
 use hourhand_core::job::{Job, META_BYTES_MAX, State};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::edit::EDITED;
-use hourhand_store::{Edit, StoreError};
+use hourhand_store::{Amendment, StoreError};
 
 use crate::file::tx::Tx;
 use crate::tables::finish::count_again;
 use crate::tables::rows::{JobRow, PastRow};
 
-/// Refuses the last job of a batch.
-pub(super) fn check_editable(job: &Job) -> Result<(), StoreError> {
-    match value(&job.meta, META_AFTER_BATCH) {
+/// Refuses a payload for the last job of a batch.
+pub(super) fn check_editable(job: &Job, edit: &Amendment) -> Result<(), StoreError> {
+    match value(&job.meta, META_AFTER_BATCH).and(edit.payload.as_ref()) {
         None => Ok(()),
         Some(_) => Err(StoreError::Invalid(
             "the last job of a batch cannot be edited: its payload has the numbers of the batch".to_owned(),
@@ -27,15 +27,16 @@ pub(super) fn write(
     tx: &Tx<'_>,
     row: JobRow,
     job: Job,
-    edit: &Edit,
+    edit: &Amendment,
     message: &str,
 ) -> Result<JobRow, StoreError> {
     let meta = new_meta(job.meta, edit)?;
-    if meta.is_none() && job.payload == edit.payload {
+    let payload = edit.payload.as_ref().unwrap_or(&job.payload);
+    if meta.is_none() && job.payload == *payload {
         return Ok(row);
     }
     let update = "UPDATE jobs SET payload = ?2, meta = ifnull(?3, meta) WHERE record = ?1";
-    tx.exec(update, (row.record, &edit.payload[..], meta))?;
+    tx.exec(update, (row.record, &payload[..], meta))?;
     let mut row = JobRow::load_unleased(tx, row.record, row.numbers())?.unwrap_or(row);
     let mut past = row.past_or_fresh();
     past.note(tx, EDITED, "", "", message);
@@ -77,10 +78,12 @@ pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Resu
 }
 
 /// The stored text of the job's metadata after the edit; `None` if the edit leaves it as it is.
-fn new_meta(mut meta: Vec<(String, String)>, edit: &Edit) -> Result<Option<String>, StoreError> {
-    let Some(pair) = edit.meta_pair().filter(|pair| !meta.contains(pair)) else { return Ok(None) };
-    meta.retain(|(name, _)| *name != pair.0);
-    meta.push(pair);
+fn new_meta(mut meta: Vec<(String, String)>, edit: &Amendment) -> Result<Option<String>, StoreError> {
+    if edit.meta.iter().all(|pair| meta.contains(pair)) {
+        return Ok(None);
+    }
+    meta.retain(|(name, _)| value(&edit.meta, name).is_none());
+    meta.extend_from_slice(&edit.meta);
     let shown = meta.iter().filter(|(name, _)| !is_hidden(name));
     let bytes: usize = shown.map(|(name, value)| name.len() + value.len()).sum();
     if bytes > META_BYTES_MAX {

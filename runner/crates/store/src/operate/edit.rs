@@ -19,6 +19,24 @@ pub struct Edit {
     pub scope: Option<BatchScope>,
 }
 
+/// A change to the record of a job.
+#[derive(Debug, Clone, Default)]
+pub struct Amendment {
+    /// `None` keeps the payload.
+    pub payload: Option<Bytes>,
+    /// Pairs that replace those with their keys. They must not change the job's key, batch or id.
+    pub meta: Vec<(String, String)>,
+    /// See [`Edit::requeue`].
+    pub requeue: bool,
+}
+
+impl Amendment {
+    /// Checks the size of the payload.
+    pub fn check(&self) -> Result<(), StoreError> {
+        Edit { payload: self.payload.clone().unwrap_or_default(), ..Edit::default() }.check()
+    }
+}
+
 impl Edit {
     /// Checks the size of the payload.
     pub fn check(&self) -> Result<(), StoreError> {
