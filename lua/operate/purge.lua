@@ -1,6 +1,10 @@
 #!lua flags=allow-oom
 -- purge: deletes waiting jobs of a queue with a place up to a mark, up to a bound. Their ids are free.
 --
+-- No step lets a job start that a later step would delete. The line of an ordering key is deleted from its end, and the last
+-- jobs of a batch go with its first member. So each call needs all lanes for keys of the queue. They come last,
+-- because a job of another lane may still get a key from its handler.
+--
 -- KEYS  the globals, then seven for each lane of the queue (see includes/lanes.lua)
 -- ARGV  most jobs, most bytes of records to read, the mark (empty for the current sequence); lanes
 -- Returns { how many were deleted, the mark }. Only 0 means that none is left.
@@ -16,42 +20,69 @@
 local record_max = tonumber(redis.call('HGET', META, 'record_max') or '0')
 local left = math.min(tonumber(ARGV[1]), math.max(1, math.floor(tonumber(ARGV[2]) / math.max(record_max, 1))))
 local mark = tonumber(ARGV[3]) or sequence_read()
-local lanes = lanes_read(4)
-local purged = 0
+local lanes, by_name = lanes_read(4)
+local purged, rids, gone = 0, {}, {}
 
--- Goes through an index until enough jobs are deleted. Jobs after the mark may be due earlier than those before it.
-local function purge(lane, key)
-  local rids, from, members = {}, 0, nil
-  repeat
-    members = redis.call('ZRANGE', key, from, from + left - 1)
-    from = from + #members
-    for _, member in ipairs(members) do
-      local rid = member_parse(member)
-      if not rid or tonumber(string.sub(member, 1, 14)) <= mark then
-        zrem(key, member)
-        purged, left = purged + 1, left - 1
-        if rid then
-          rids[#rids + 1] = rid
-          hdel(JOBS, rid)
-          hdel(PAST, rid)
-          drop_logs(rid)
-        end
-      end
-    end
-  until #members == 0 or left == 0
-  for i, text in ipairs(hmget(JOBS, rids)) do
-    local record = text and record_parse(rids[i], text)
-    if record then
-      drop_id(lane.queue, record.id, rids[i])
-    end
+local function remove(key, member)
+  local rid = member_parse(member)
+  if not rid or not gone[member] and tonumber(string.sub(member, 1, 14)) <= mark then
+    zrem(key, member)
+    purged, left, gone[member], rids[#rids + 1] = purged + 1, left - 1, true, rid
   end
 end
 
-for _, lane in ipairs(lanes) do
-  for part = 1, 4 do
-    if left > 0 then
-      purge(lane, lane[part])
+-- Removes the job of an entry of LINES, if it waits in this queue.
+local function remove_lined(_, line)
+  local member, lane, part = string.match(line, '\31([%d%.]+)\31([^\31]*)\31(%a)\31%d+$')
+  local key = by_name[lane] and by_name[lane][PART[part] or 4]
+  if key and redis.call('ZSCORE', key, string.sub(member, 17)) then
+    remove(key, string.sub(member, 17))
+  end
+end
+
+-- Goes through a range of an index until enough jobs are deleted. It may begin with jobs after the mark.
+local function purge(each, key, from, to)
+  local seen = 0
+  while left > 0 do
+    local entries = from and redis.call('ZRANGE', key, from, to, 'BYLEX', 'REV', 'LIMIT', seen, left)
+      or redis.call('ZRANGE', key, seen, seen + left - 1)
+    if #entries == 0 then
+      return
     end
+    for _, entry in ipairs(entries) do
+      each(key, entry)
+    end
+    seen = seen + #entries
+  end
+end
+
+local has_lines, batches = false, {}
+for _, lane in ipairs(lanes) do
+  if OPEN and not has_lines and string.sub(lane.kind, -2) == '.-' then
+    has_lines = true
+    purge(remove_lined, LINES, '(o' .. lane.queue .. '0', '[o' .. lane.queue .. '/')
+  end
+  for part = 1, 4 do
+    purge(remove, lane[part])
+  end
+end
+-- The list grows: a last job may be a member of another batch.
+for _, rid in ipairs(has_lines and rids or {}) do
+  local batch = redis.call('HGET', MEMBERS, rid)
+  if batch and not batches[batch] then
+    batches[batch] = true
+    for _, line in ipairs(redis.call('ZRANGEBYLEX', LINES, '[b/' .. batch .. '\31', '(b/' .. batch .. ' ')) do
+      remove_lined(LINES, line)
+    end
+  end
+end
+for i, text in ipairs(hmget(JOBS, rids)) do
+  hdel(JOBS, rids[i])
+  hdel(PAST, rids[i])
+  drop_logs(rids[i])
+  local record = text and record_parse(rids[i], text)
+  if record then
+    drop_id(record.queue, record.id, rids[i])
   end
 end
 flush()

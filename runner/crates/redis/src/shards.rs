@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
+use hourhand_store::checks::RECORDS;
 use hourhand_store::{Lease, SessionId, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -46,8 +47,6 @@ mod upkeep;
 pub const SHARDS_MAX: usize = TAGS.len();
 /// The shard that every namespace has.
 const HOME: usize = 0;
-/// Record ids within a shard have 14 digits. In a lease, the shard's number is prefixed to them.
-const RECORDS: u64 = 100_000_000_000_000;
 
 /// The jobs of one namespace in a Redis Cluster, with any number of shards. Cheap to clone; all clones share their
 /// connections.
@@ -187,7 +186,7 @@ fn grouped<I>(items: impl IntoIterator<Item = (usize, I)>) -> BTreeMap<usize, Ve
 }
 
 /// The record id that callers see: the shard's number, then the record id within the shard.
-fn with_shard(shard: usize, record: u64) -> u64 {
+pub(crate) fn with_shard(shard: usize, record: u64) -> u64 {
     shard as u64 * RECORDS + record
 }
 

@@ -161,6 +161,9 @@ pub fn unique_id(prefix: &str) -> Result<JobId, StoreError> {
     JobId::new(&id).map_err(|error| StoreError::Refused(error.to_string()))
 }
 
+/// Record numbers within a shard have 14 digits. In leases and lasting names, the shard's number precedes them.
+pub const RECORDS: u64 = 100_000_000_000_000;
+
 /// A permanent name for a job, `<id>~<record>`. It is shown once a newer job has taken over the id. The id is truncated
 /// if the name would be too long. Keep in sync with lua/includes/name.lua.
 pub fn lasting_name(id: &JobId, record: u64) -> JobId {
@@ -175,7 +178,7 @@ pub fn lasting_name(id: &JobId, record: u64) -> JobId {
 /// The record in a [`lasting_name`].
 pub fn lasting_record(name: &JobId) -> Option<u64> {
     let (_, record) = name.as_str().rsplit_once('~')?;
-    let plain = !record.starts_with('0') && record.len() <= 14 && record.bytes().all(|b| b.is_ascii_digit());
+    let plain = !record.starts_with('0') && record.len() <= 16 && record.bytes().all(|b| b.is_ascii_digit());
     plain.then(|| record.parse().ok()).flatten()
 }
 
@@ -184,9 +187,9 @@ pub fn is_lasting_name_of(name: &JobId, id: &JobId) -> bool {
     lasting_record(name).is_some_and(|record| lasting_name(id, record) == *name)
 }
 
-/// The record in a generated id or in a [`lasting_name`].
+/// The record in a generated id or in a [`lasting_name`], without its shard.
 pub fn named_record(name: &JobId) -> Option<u64> {
-    generated_record(name).or_else(|| lasting_record(name))
+    generated_record(name).or_else(|| Some(lasting_record(name)? % RECORDS))
 }
 
 /// The record id in a generated id: `<sequence without leading zeros>-<5 characters>`.

@@ -17,6 +17,7 @@ use crate::connection::Repeat;
 use crate::format::lanes::Lanes;
 use crate::format::record::{read_lease, rid_text};
 use crate::format::reply::{Items, text};
+use crate::shards::with_shard;
 
 /// Indexes that one script reads.
 const STEP_INDEXES: usize = 256;
@@ -52,10 +53,15 @@ impl FindJobs for RedisStore {
         // Generated ids and lasting names (`<id>~<record>`) have no entry in `ids`. They contain the record id.
         let named: Vec<u64> = named_record(id).into_iter().collect();
         let mut found = self.views(&named).await?;
-        found.retain(|(record, view)| {
-            let is_called = view.job.id == *id || lasting_name(&view.job.id, *record) == *id;
-            is_called && queue.is_none_or(|queue| *queue == view.job.queue)
-        });
+        found.retain(|(_, view)| queue.is_none_or(|queue| *queue == view.job.queue));
+        if let Some((record, JobView { job, .. })) = found.first()
+            && job.id != *id
+            && lasting_name(&job.id, with_shard(self.keys.shard().unwrap_or(0), *record)) != *id
+        {
+            // It may be the name that version 0.3 printed.
+            let places = self.locate(&[JobRef { queue: job.queue.clone(), id: id.clone() }]).await?;
+            found.retain(|(record, _)| places.iter().flatten().any(|place| place.record == *record));
+        }
         let queues = match queue {
             Some(_) if !found.is_empty() => Vec::new(),
             Some(queue) => vec![queue.clone()],

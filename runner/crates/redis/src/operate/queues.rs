@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{ManageQueues, Purged, StoreError};
+use hourhand_store::{Lane, ManageQueues, Purged, StoreError};
 
 use crate::RedisStore;
 use crate::connection::Repeat;
@@ -74,13 +74,14 @@ impl RedisStore {
         Ok((purged, mark.unwrap_or_default()))
     }
 
-    /// The lanes of a queue, split into at least one script call.
+    /// The lanes of a queue, split into at least one script call. Each call ends with all lanes for keys, as a purge needs.
     async fn steps_of(&self, queue: &Name) -> Result<Vec<Lanes>, StoreError> {
-        let lanes = self.lanes_of(queue).await?;
-        if lanes.list.len() <= LANES_STEP {
-            return Ok(vec![lanes]);
+        let (keyed, plain): (Vec<_>, Vec<_>) =
+            self.lanes_of(queue).await?.list.into_iter().partition(Lane::is_for_keys);
+        if plain.is_empty() {
+            return Ok(vec![Lanes::of(keyed)]);
         }
-        Ok(lanes.list.chunks(LANES_STEP).map(|step| Lanes::of(step.iter().cloned())).collect())
+        Ok(plain.chunks(LANES_STEP).map(|step| Lanes::of([step, &keyed].concat())).collect())
     }
 
     /// Asks runners to release a queue's prefetched jobs, up to position `mark` in the enqueue order; all of them if `mark`

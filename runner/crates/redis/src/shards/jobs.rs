@@ -3,22 +3,30 @@
 use async_trait::async_trait;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::checks::check_logs;
+use hourhand_store::checks::{check_logs, lasting_record};
 use hourhand_store::records::journals::check_journals;
 use hourhand_store::{
     Amendment, AttemptLog, Change, ChangeJobs, FindJobs, JobIds, JobLogs, JobRef, JournalWrite, Journals,
     KeptId, Life, ListQuery, LogWrite, Page, Settled, StoreError, StoredJournal, Verdict,
 };
 
+use super::map::Map;
 use super::{ClusterStore, HOME, by_shard, in_shards};
 use crate::RedisStore;
 use crate::operate::list::list_of;
 
+/// The shards to search before shard 0, where a moving job ends up. Version 0.3 printed lasting names without the shard. Such a
+/// name is first that of a job in shard 0.
+fn searched_first(map: &Map, jobs: &[JobRef]) -> Vec<usize> {
+    if jobs.iter().any(|job| lasting_record(&job.id).is_some()) { map.used() } else { map.others() }
+}
+
 impl ClusterStore {
     /// The shard that holds this job; shard 0 if there is no such job.
     async fn shard_with(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
-        for shard in self.read_map().await?.others() {
-            if self.shard(shard).locate(std::slice::from_ref(job)).await?.iter().any(Option::is_some) {
+        let (map, jobs) = (self.read_map().await?, std::slice::from_ref(job));
+        for shard in searched_first(&map, jobs) {
+            if self.shard(shard).locate(jobs).await?.iter().any(Option::is_some) {
                 return Ok(self.shard(shard));
             }
         }
@@ -57,9 +65,9 @@ impl FindJobs for ClusterStore {
             self.relay_all().await?;
             found = self.in_all(|shard| shard.find(queue, id)).await?.concat();
         }
-        // A job that is moving between shards may be found in both.
+        // A job that is moving between shards may be found in both. For a lasting name, the first shard counts.
         found.sort_by(|a, b| a.job.queue.cmp(&b.job.queue));
-        found.dedup_by(|a, b| a.job == b.job);
+        found.dedup_by(|a, b| a.job == b.job || a.job.queue == b.job.queue && lasting_record(id).is_some());
         Ok(found)
     }
 
@@ -89,7 +97,7 @@ impl ChangeJobs for ClusterStore {
             return self.home().change(jobs, change, by).await;
         }
         let changed: Result<(), StoreError> = async {
-            for shard in self.map().others() {
+            for shard in searched_first(&self.map(), jobs) {
                 self.change_in(shard, jobs, (change, by), &mut verdicts).await?;
             }
             if relayed.is_ok() && verdicts.contains(&Verdict::NotFound) {

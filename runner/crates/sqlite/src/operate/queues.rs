@@ -1,5 +1,7 @@
 //! Operator actions on whole queues: pause, resume, purge.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{ManageQueues, Purged, SessionId, StoreError};
@@ -88,21 +90,42 @@ fn recall_held(tx: &Tx<'_>, queue: i64, mark: u64) -> Result<u64, StoreError> {
     tx.number(&format!("SELECT count(*) FROM leases WHERE {held}"), (tx.ns, tx.now_ms, queue, mark))
 }
 
+/// A waiting job: lane, part, due time, place and record.
+type Entry = (i64, i64, i64, i64, i64);
+
+/// Where a purge looks for jobs, in this order. A job without a key may still get one from its handler.
+const PURGED_FROM: [&str; 3] = [
+    "lanes CROSS JOIN waiting USING (lane) WHERE queue = ?1 AND lanes.lane > 0 AND place <= ?2 LIMIT ?3",
+    "lines CROSS JOIN waiting USING (lane, part, due_ms, place, record) \
+     WHERE gate >= 'o' || ?1 || '/' AND gate < 'o' || ?1 || '0' AND place <= ?2 \
+     ORDER BY gate DESC, later DESC, due_ms DESC, place DESC LIMIT ?3",
+    "lanes CROSS JOIN waiting USING (lane) WHERE queue = ?1 AND lanes.lane < 0 AND place <= ?2 LIMIT ?3",
+];
+/// The last jobs of the batch of a record.
+const LAST_JOBS: &str = "lines CROSS JOIN lanes USING (lane) \
+     WHERE gate = (SELECT gate FROM members WHERE record = ?3) AND queue = ?1 AND place <= ?2";
+
 /// Deletes waiting jobs of a queue with a place up to `mark`, up to a bound. Their ids are free.
+///
+/// No step lets a job start that a later step would delete. The line of an ordering key is deleted from its end, and the last
+/// jobs of a batch go with its first member.
 fn purge(tx: &Tx<'_>, queue: &Name, mark: u64) -> Result<Purged, StoreError> {
     let Some(number) = tx.find_queue(queue)? else { return Ok(Purged { jobs: 0, more: false, mark }) };
+    let select = |from: &str, value: i64| {
+        let sql = format!("SELECT lane, part, due_ms, place, record FROM {from}");
+        tx.rows(&sql, (number, mark, value), |row| Entry::try_from(row))
+    };
     let mut purged = 0;
-    for lane in lanes_of(tx, number)? {
-        let entries = tx.rows(
-            "SELECT part, due_ms, place, record FROM waiting WHERE lane = ?1 AND place <= ?3 LIMIT ?2",
-            (lane, PURGE_JOBS - purged, mark),
-            |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get::<_, i64>(3)? as u64)),
-        )?;
-        for (part, due_ms, place, record) in entries {
+    for from in PURGED_FROM {
+        let mut entries = BTreeSet::from_iter(select(from, PURGE_JOBS.saturating_sub(purged) as i64)?);
+        while let Some((lane, part, due_ms, place, record)) = entries.pop_first() {
+            if tx.uses_gates()? {
+                entries.extend(select(LAST_JOBS, record)?);
+            }
             crate::tables::rows::delete_waiting(tx, lane, part, due_ms, place)?;
             let id: Option<String> =
                 tx.row("SELECT id FROM jobs WHERE record = ?1 AND given = 1", [record], |row| row.get(0))?;
-            drop_record(tx, record, number, id.as_deref(), None)?;
+            drop_record(tx, record as u64, number, id.as_deref(), None)?;
             purged += 1;
         }
     }
