@@ -26,7 +26,7 @@ pub enum Priority {
 pub enum Due {
     /// So long after the job that enqueues it has completed.
     In(Duration),
-    /// At this instant; one in the past means at once.
+    /// At this instant; a job keeps one that has passed, and is ready at once.
     At(SystemTime),
 }
 

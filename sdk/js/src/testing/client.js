@@ -144,7 +144,7 @@ export class FakeClient extends Client {
       const why = "a call of the client can overtake its row";
       throw new Error(`job ${change.id} comes from the outbox, and ${why}: cancel or reschedule it with the outbox`);
     }
-    apply(entry, change);
+    if (!apply(entry, change)) throw conflict(change.id, "it would be due after its deadline");
     return entry;
   }
 
@@ -174,10 +174,12 @@ export class FakeClient extends Client {
  */
 const outboxOf = (write) => Reflect.construct(Rows, [write], Outbox);
 
-/** @type {(entry: Entry, change: Change) => void} */
+/** @type {(entry: Entry, change: Change) => boolean} */
 function apply(entry, { due }) {
+  if (due && missesDeadline({ ...entry.job, due }, Date.now())) return false;
   if (due) entry.job = { ...entry.job, due };
   else entry.state = "cancelled";
+  return true;
 }
 
 /** @type {(entry: Entry) => FakeJob} */

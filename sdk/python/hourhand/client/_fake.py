@@ -86,7 +86,7 @@ class FakeClient(Client):
             waiting = [each for each in waiting if job.keys.get("kind") in (None, each.kind)]
             if len(waiting) == 1 and action == "cancel":
                 waiting[0].state = "cancelled"
-            elif len(waiting) == 1:
+            elif len(waiting) == 1 and job.is_due_in_time(waiting[0].meta):
                 waiting[0].delay, waiting[0].at = _due(job)
         return [job.id for job in jobs]
 
@@ -126,6 +126,8 @@ class FakeClient(Client):
     def _reschedule(self, job: Checked) -> Rescheduled:
         found = self._to_change(job)
         if found and found.state == "waiting":
+            if not job.is_due_in_time(found.meta):
+                raise RequestError(f"job {job.id} would be due after its deadline", 409, False, [job.id])
             found.delay, found.at = _due(job)
             return "rescheduled"
         return "too_late" if found else "not_found"

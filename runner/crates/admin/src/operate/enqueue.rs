@@ -1,7 +1,7 @@
 //! Why a job was not enqueued, or may not have been.
 
 use hourhand_client::EnqueueError;
-use hourhand_core::job::{IdUntil, NewJob, OnConflict, id_until};
+use hourhand_core::job::{IdUntil, NewJob, OnConflict, id_until, reserved};
 use hourhand_core::names::JobId;
 use hourhand_store::{Enqueued, FindJobs, IdMemory};
 
@@ -27,11 +27,13 @@ pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> CliErr
     CliError::from(error).and(&format!("{what} may or may not have been enqueued: {advice}"))
 }
 
-/// Whether a repeat can create a second job as soon as this one has ended.
+/// Whether a repeat can create a second job as soon as this one has ended. After a deadline that is a time, the repeat expires too.
 pub fn frees_its_id(job: &NewJob) -> bool {
     let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
+    let deadline = reserved::value(&job.meta, reserved::META_DEADLINE).and_then(|ms| ms.parse().ok());
     matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)
         || !id_until(&job.meta).is_none_or(lasts)
+        || deadline.is_some_and(|ms| !lasts(IdUntil::For(ms)))
 }
 
 /// The error for a job whose id another one has.

@@ -183,6 +183,14 @@ impl EnqueuedJobs {
             on_conflict: OnConflict::Keep,
         };
         child.validate().map_err(Refusal::Invalid)?;
+        // Only two durations are compared: a replay or a receipt must get the same answer later.
+        let within_ms = reserved::value(&child.meta, reserved::META_DEADLINE).map(str::parse);
+        if let (Some(Ok(ms)), Due::In(_)) = (within_ms, child.due) {
+            child
+                .clone()
+                .with_deadline(Due::In(ms), 0)
+                .map_err(|e| Refusal::Invalid(format!("deadline: {e}")))?;
+        }
         not_too_far(child.due, clock::wall_ms()).map_err(Refusal::Invalid)?;
         let lane = (child.queue.clone(), child.kind.clone());
         if self.lanes.len() >= CHILDREN_LANES_MAX && !self.lanes.contains(&lane) {
