@@ -170,6 +170,7 @@ fn the_request_is_signed_and_the_response_decides() {
     assert_eq!(here.job("silent")["error"]["reason"], "timeout");
     for id in ["large", "cut", "stalls"] {
         assert_eq!(here.job_in(id, "completed", LONG)["result"], Value::Null);
+        assert!(here.job(id)["result_not_kept"].to_string().contains("is not kept as the result"), "{id}");
         assert!(here.ok(&["job", "logs", id]).contains("is not kept as the result"), "{id}");
     }
     here.job_in("slow0", "completed", LONG);

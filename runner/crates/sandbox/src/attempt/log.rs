@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use hourhand_core::outcome::MESSAGE_BYTES_MAX;
 use hourhand_sql::{Level, Listener};
 use parking_lot::Mutex;
 
@@ -32,6 +33,7 @@ struct Kept {
     has_ended: bool,
     version: u64,
     warnings: u64,
+    unkept: Option<String>,
 }
 
 impl JobLog {
@@ -132,6 +134,17 @@ impl JobLog {
     /// How often [`Self::warn`] was called.
     pub fn warnings(&self) -> u64 {
         self.kept.lock().warnings
+    }
+
+    /// Explains why the attempt completes without its result, here and in the job's record.
+    pub(crate) fn drop_result(&self, why: String) {
+        self.note(&why);
+        self.kept.lock().unkept = Some(self.scrub().message(why, MESSAGE_BYTES_MAX));
+    }
+
+    /// Why the attempt has completed without its result.
+    pub fn unkept(&self) -> Option<String> {
+        self.kept.lock().unkept.clone()
     }
 
     /// Takes the messages of a database server.

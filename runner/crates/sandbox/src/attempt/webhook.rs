@@ -55,7 +55,7 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
         }
         // The application has done the work, so a bad body must not repeat the job.
         let Some(why) = answer.cut else { return Ok(Ok(answer.bytes)) };
-        guest.log.line("WARN", &format!("the response's body is not kept as the result: {why}"));
+        guest.log.drop_result(format!("the response's body is not kept as the result: {why}"));
         return Ok(Ok(Vec::new()));
     }
     let text = guest.log.scrub().message(String::from_utf8_lossy(&answer.bytes).into_owned(), SHOWN_BYTES);
