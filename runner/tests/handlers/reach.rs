@@ -294,25 +294,22 @@ fn a_secret_is_read_only_where_the_manifest_says_so() {
 }
 
 #[test]
-fn bounds_are_told_and_are_the_reason_of_a_failure() {
+fn a_limit_explains_a_failure_and_is_no_denial() {
     let mut fixture = fixture(&[]);
     let many = json!({"do": "enqueue", "kind": "part", "times": 11});
     let report = fixture.run(&json!({"strict": true, "steps": [many]}));
     let (reason, message) = failed(&report);
-    assert_eq!(reason, Reason::Denied);
+    assert_eq!(reason, Reason::Error);
     assert!(message.contains("at most 10 jobs"), "{message}");
     fixture.meta = vec![(META_DEPTH.to_owned(), "3".to_owned())];
     let report = fixture.run(&json!({"strict": true, "steps": [{"do": "enqueue", "kind": "part"}]}));
     let (reason, message) = failed(&report);
-    assert_eq!(reason, Reason::Denied);
+    assert_eq!(reason, Reason::Error);
     assert!(message.contains("to depth 3, and the new job would have depth 4"), "{message}");
     // An invalid argument is not a denial.
     let steps = json!([{"do": "enqueue", "kind": "mail.x", "id": " "}]);
-    assert_eq!(
-        failed(&fixture.run(&json!({"strict": true, "steps": steps}))).0,
-        Reason::Denied,
-        "the depth comes first"
-    );
+    let report = fixture.run(&json!({"strict": true, "steps": steps}));
+    assert!(failed(&report).1.contains("to depth 3"), "the depth comes first");
     fixture.meta.clear();
     let report = fixture.run(&json!({"strict": true, "steps": steps}));
     let (reason, message) = failed(&report);
@@ -343,7 +340,7 @@ fn calls_of_the_host_are_bounded() {
     assert_eq!(completed(fixture.run(&ask(small_or_full(1_000, HOST_CALLS_MAX)))).0, [json!(false)]);
     let report = fixture.run(&ask(HOST_CALLS_MAX + 1));
     let (reason, message) = failed(&report);
-    assert_eq!(reason, Reason::Denied);
+    assert_eq!(reason, Reason::Trap);
     assert!(message.contains("10000000 host calls"), "{message}");
 }
 

@@ -163,7 +163,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
         let line = "the database \"bank\" needs steps.toml: [allow] sql = { bank = \"read\" }, or \"write\"";
         assert_eq!(denied.failure(), (Reason::Denied, &*format!("as it was told (after: {line})")));
         let limited = run(&[sql("limit", json!([])), json!({"do": "fail"})], &limits(60_000));
-        assert_eq!(limited.failure(), (Reason::Denied, "as it was told (after: too many)"));
+        assert_eq!(limited.failure(), (Reason::Error, "as it was told (after: too many)"));
 
         let steps = [sql("hangs", json!([]))];
         let mut journals =

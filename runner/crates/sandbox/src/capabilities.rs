@@ -50,8 +50,10 @@ pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
 pub(crate) struct Capabilities {
     outside: Arc<Outside>,
     calls: u64,
-    /// The last refusal for lack of a grant, or for a limit.
+    /// The last refusal for lack of a grant.
     denial: Option<String>,
+    /// The last refusal for a limit.
+    pub(crate) limit: Option<String>,
     pub(crate) http: GuestHttp,
     /// `None` without a grant.
     jobs: Option<Box<EnqueuedJobs>>,
@@ -62,7 +64,7 @@ pub(crate) struct Capabilities {
 impl Capabilities {
     pub(crate) fn new(outside: Arc<Outside>, http: GuestHttp, job: &GuestJob) -> Self {
         let jobs = outside.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
-        Self { outside, calls: 0, denial: None, http, jobs, state: None }
+        Self { outside, calls: 0, denial: None, limit: None, http, jobs, state: None }
     }
 
     pub(crate) fn grants(&self) -> &Grants {

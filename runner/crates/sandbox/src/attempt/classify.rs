@@ -47,7 +47,7 @@ pub(crate) fn stopped(why: Stop) -> RunEnd {
 /// The end of a run whose guest has ended. Its message is scrubbed, and has at most [`MESSAGE_BYTES_MAX`].
 pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunEnd {
     state.log.end();
-    let end = match ended {
+    let mut end = match ended {
         Ended::Called(Ok(Ok(result))) => completed(result, limits),
         // An interpreter turns the denied growth into an exception of the handler.
         Ended::Called(Ok(Err(Failure::Retry(retry)))) if state.memory.denied() => RunEnd::Failed {
@@ -64,31 +64,22 @@ pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunE
             failed(Reason::Trap, format!("the sandbox itself failed: {text}"))
         }
     };
-    let mut end = match state.capabilities.denied() {
-        Some(denial) => after_denial(end, &denial),
-        None => end,
-    };
-    if let RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. } = &mut end {
+    if let RunEnd::Failed { reason, message, .. } | RunEnd::Permanent { reason, message } = &mut end {
+        if matches!(reason, Reason::Error | Reason::Permanent | Reason::Panic | Reason::Trap | Reason::Exit) {
+            add_refusals(state, reason, message);
+        }
         *message = state.log.scrub().message(std::mem::take(message), MESSAGE_BYTES_MAX);
     }
     end
 }
 
-/// If a guest was denied something and then fails by itself, the denial is the reason.
-fn after_denial(end: RunEnd, denial: &str) -> RunEnd {
-    let explained = |message: String| {
-        if message.contains(denial) { message } else { format!("{message} (after: {denial})") }
-    };
-    match end {
-        RunEnd::Failed {
-            reason: Reason::Error | Reason::Panic | Reason::Trap | Reason::Exit,
-            message,
-            after_ms,
-        } => RunEnd::Failed { reason: Reason::Denied, message: explained(message), after_ms },
-        RunEnd::Permanent { reason: Reason::Permanent, message } => {
-            RunEnd::Permanent { reason: Reason::Denied, message: explained(message) }
+/// Refused calls explain why a guest then fails by itself. Only a missing grant changes the reason.
+fn add_refusals(state: &GuestState, reason: &mut Reason, message: &mut String) {
+    let denial = state.capabilities.denied().inspect(|_| *reason = Reason::Denied);
+    for refusal in denial.iter().chain(&state.capabilities.limit) {
+        if !message.contains(refusal) {
+            *message += &format!(" (after: {refusal})");
         }
-        other => other,
     }
 }
 
@@ -141,7 +132,7 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
         return timeout(limits);
     }
     if let Some(too_many) = error.downcast_ref::<TooManyCalls>() {
-        return failed(Reason::Denied, too_many.to_string());
+        return failed(Reason::Trap, too_many.to_string());
     }
     if let Some(panic) = &state.panic {
         // File and line come first, because a long message is truncated at its end.

@@ -249,7 +249,7 @@ async fn with_dirs(
     let threads = shared
         .file_calls
         .of(&grants.manifest_of(module.name()))
-        .map_err(|error| failed(Reason::Denied, format!("no thread for calls to files: {error}")))?;
+        .map_err(|error| failed(Reason::Trap, format!("no thread for calls to files: {error}")))?;
     if threads.are_all_kept() {
         return Err(silent("too many calls of earlier jobs have not returned"));
     }

@@ -124,8 +124,10 @@ impl<T: Lower + ToGuest + 'static> Reply for Result<T, Refusal> {
         // The host may hold the arguments now.
         guest.usage.count_soon();
         // It explains why the attempt fails, if it does.
-        if let Err(Refusal::Denied(text) | Refusal::Limit(text)) = &self {
-            guest.capabilities.denial = Some(text.clone());
+        match &self {
+            Err(Refusal::Denied(text)) => guest.capabilities.denial = Some(text.clone()),
+            Err(Refusal::Limit(text)) => guest.capabilities.limit = Some(text.clone()),
+            _ => {}
         }
         Ok((self,))
     }

@@ -103,8 +103,10 @@ pub(crate) async fn run(
 ) -> Result<Rows, StatementError> {
     let answer = send(guest, database, statement, excess).await;
     // It explains why the attempt fails, if it does.
-    if let Err(StatementError::Denied(why) | StatementError::Limit(why)) = &answer {
-        guest.capabilities.denial = Some(why.clone());
+    match &answer {
+        Err(StatementError::Denied(why)) => guest.capabilities.denial = Some(why.clone()),
+        Err(StatementError::Limit(why)) => guest.capabilities.limit = Some(why.clone()),
+        _ => {}
     }
     answer
 }
