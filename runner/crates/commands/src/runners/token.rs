@@ -154,7 +154,7 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
             roles.join(", "),
             listed(&item.rights.queues),
             listed(&item.rights.kinds),
-            if item.rights.payloads { "yes" } else { "no" }.to_owned(),
+            if item.rights.reads_payloads() { "yes" } else { "no" }.to_owned(),
             item.created_at,
             item.created_by,
         ]);

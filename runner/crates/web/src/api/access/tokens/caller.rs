@@ -40,21 +40,12 @@ impl Caller {
     }
 
     pub(super) fn of(name: &Name, record: StoredRecord) -> Self {
-        let StoredRecord {
-            rights: Rights { roles, queues, kinds, payloads }, sha256: mark, public_key, ..
-        } = record;
-        let is_admin = roles.contains(&Role::Admin);
+        let payloads = record.rights.reads_payloads();
+        let StoredRecord { rights: Rights { roles, queues, kinds, .. }, sha256: mark, public_key, .. } =
+            record;
         let [queues, kinds] =
             [queues, kinds].map(|names| (!names.is_empty()).then(|| names.into_iter().collect()));
-        Self {
-            name: name.as_str().into(),
-            mark,
-            public_key,
-            roles,
-            queues,
-            kinds,
-            payloads: payloads || is_admin,
-        }
+        Self { name: name.as_str().into(), mark, public_key, roles, queues, kinds, payloads }
     }
 
     pub(crate) fn may(&self, role: Role) -> bool {

@@ -42,9 +42,16 @@ pub struct Rights {
     /// The only kinds that it may use; all when empty. A token with kinds has queues too.
     #[serde(default)]
     pub kinds: Vec<Name>,
-    /// Whether it may read payloads, results and logs.
+    /// Whether it was made with `--payloads`.
     #[serde(default)]
     pub payloads: bool,
+}
+
+impl Rights {
+    /// Whether it may read payloads, results and logs.
+    pub fn reads_payloads(&self) -> bool {
+        self.payloads || self.roles.contains(&Role::Admin)
+    }
 }
 
 /// What the store has of a token, as JSON.
