@@ -48,6 +48,10 @@ impl Upload {
         let listed = std::fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
         let mut paths: Vec<PathBuf> = listed.map_err(|error| of_dir(format!("cannot read it: {error}")))?;
         paths.sort();
+        let files = paths.iter().filter(|path| path.is_file() && !path.ends_with(SCHEDULES_FILE));
+        let stems = files.filter_map(|path| file_check::stem(path.file_name()?.to_str()?));
+        // An empty set is refused later, after the files that may explain it.
+        check_count(BTreeSet::from_iter(stems).len().max(1)).map_err(of_dir)?;
         let (mut found, mut problems) = (Found::default(), Problems::default());
         for path in paths {
             if let Err(error) = found.add(&path) {
@@ -110,7 +114,6 @@ impl Found {
             return Ok(());
         }
         check_module(format, stem, id.len)?;
-        check_count(self.modules.len() + 1)?;
         match first {
             None => Err(NO_MODULE.to_owned()),
             Some(first) if first != path => Err(module_path::ignored_for(&first)),
