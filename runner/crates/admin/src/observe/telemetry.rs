@@ -93,11 +93,10 @@ fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
     // An error means that there is a subscriber already, as in tests.
     let _ = match settings.format {
         LogFormat::Json => base.json().flatten_event(true).try_init(),
-        LogFormat::Text if std::io::stderr().is_terminal() => {
-            let fields = debug_fn(field_on_terminal).delimited(" ");
-            base.with_ansi(colours_wanted()).fmt_fields(fields).try_init()
+        LogFormat::Text => {
+            let fields = debug_fn(escaped_field).delimited(" ");
+            base.with_ansi(std::io::stderr().is_terminal() && colours_wanted()).fmt_fields(fields).try_init()
         }
-        LogFormat::Text => base.with_ansi(false).try_init(),
     };
 }
 
@@ -124,7 +123,7 @@ impl Write for JsonOnTerminal<Box<dyn Write + '_>> {
 }
 
 /// Writes a field as `tracing` does, but escapes its value: a file name or an error may hold escape sequences.
-fn field_on_terminal(to: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+fn escaped_field(to: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
     let value = format!("{value:?}");
     let value = escaped(&value);
     match field.name() {
@@ -181,14 +180,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_in_log_lines_are_escaped_on_terminals() {
+    fn values_in_log_lines_are_escaped() {
         let (mut reader, writer) = std::io::pipe().unwrap();
         let log = tracing_subscriber::fmt()
             .with_writer(move || writer.try_clone().unwrap())
             .with_ansi(false)
             .with_target(false)
             .without_time()
-            .fmt_fields(debug_fn(field_on_terminal).delimited(" "))
+            .fmt_fields(debug_fn(escaped_field).delimited(" "))
             .finish();
         tracing::subscriber::with_default(log, || {
             tracing::warn!(file = %"a\u{1b}[2J", error = "b\u{7}", n = 1, "not read:\r{}", "\u{9b}x");

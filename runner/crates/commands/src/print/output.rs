@@ -3,7 +3,7 @@
 //! A closed stdout (`| head -1`) is no error: the rest is dropped, and the command keeps its exit code. Any other
 //! failure to write the answer is exit code 1. Nothing here panics.
 //!
-//! Pipes and files get every byte unchanged. For terminals, control characters are escaped.
+//! Control characters are escaped, except in an answer that goes to a pipe or a file.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -130,25 +130,19 @@ fn has_no_reader(fd: i32) -> bool {
 
 /// Writes a line to stderr. A closed stderr is no error.
 pub fn note(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", for_stderr(text));
-}
-
-/// Text for stderr, escaped for a terminal.
-fn for_stderr(text: &str) -> Cow<'_, str> {
-    if io::stderr().is_terminal() { escaped(text) } else { Cow::Borrowed(text) }
+    let _ = writeln!(io::stderr().lock(), "{}", escaped(text));
 }
 
 /// Prints help, or what is wrong with `args`. A closed output is no error.
 pub fn explain(message: &clap::Error, args: &[OsString]) {
     let is_unsafe = |arg: &OsString| matches!(escaped(&arg.to_string_lossy()), Cow::Owned(_));
-    let is_escaped = io::stderr().is_terminal() && args.iter().any(is_unsafe);
     let urls: Vec<&str> =
         args.iter().filter_map(|arg| arg.to_str()).filter(|arg| arg.contains("://")).collect();
-    let _ = if message.use_stderr() && (is_escaped || !urls.is_empty()) {
+    let _ = if message.use_stderr() && (args.iter().any(is_unsafe) || !urls.is_empty()) {
         // The message quotes the arguments, so it is redacted and escaped. Colours are escape sequences too, and are left out.
         let text =
             urls.iter().fold(message.render().to_string(), |text, url| text.replace(url, &redacted(url)));
-        io::stderr().lock().write_all(for_stderr(&text).as_bytes())
+        io::stderr().lock().write_all(escaped(&text).as_bytes())
     } else {
         message.print()
     };
@@ -157,7 +151,7 @@ pub fn explain(message: &clap::Error, args: &[OsString]) {
 /// Prints an error to stderr, with `error:` before each line.
 pub fn complain(error: &CliError) {
     let text: String = error.message.lines().map(|line| format!("error: {line}\n")).collect();
-    let text = for_stderr(&text);
+    let text = escaped(&text);
     if !telemetry::write_last(&text) {
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
@@ -165,7 +159,7 @@ pub fn complain(error: &CliError) {
 
 /// `text` with all control characters escaped, so that it stays on one line.
 pub fn plain(text: &str) -> String {
-    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+    escaped(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
 #[cfg(test)]
