@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::actions;
+use super::bulk::removal::{self, Ties, removes};
 use super::exit::{CliError, ExitCode};
 use super::find::{locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded};
 use super::follow::find_same;
@@ -67,17 +68,34 @@ pub async fn act<'a>(
     ids: &'a [JobId],
     queue: Option<&Name>,
 ) -> (Vec<Answer<'a>>, Result<(), CliError>) {
-    let mut answers = Vec::with_capacity(ids.len());
-    let mut ended = Ok(());
-    for ids in ids.chunks(BATCH_MAX) {
-        let mut slots: Vec<Option<Answer<'_>>> = ids.iter().map(|_| None).collect();
-        if ended.is_ok() {
-            ended = chunk(store, change, by, ids, queue, &mut slots).await;
+    let untried = |id| Answer::new(id, "untried", ExitCode::Unavailable, format!("{id} was not tried"));
+    let mut answers: Vec<_> = ids.iter().map(untried).collect();
+    let ended = async {
+        for step in steps(store, change, ids, queue).await? {
+            let ids = step.into_iter().map(|n| (n, &ids[n])).collect();
+            chunk(store, change, by, ids, queue, &mut answers).await?;
         }
-        let untried = |id| Answer::new(id, "untried", ExitCode::Unavailable, format!("{id} was not tried"));
-        answers.extend(slots.into_iter().zip(ids).map(|(slot, id)| slot.unwrap_or_else(|| untried(id))));
+        Ok(())
     }
+    .await;
     (answers, ended)
+}
+
+/// The positions of the ids of each call of the store.
+async fn steps(
+    store: &dyn Operate,
+    change: Change,
+    ids: &[JobId],
+    queue: Option<&Name>,
+) -> Result<Vec<Vec<usize>>, CliError> {
+    if ids.len() <= BATCH_MAX || !removes(change) {
+        return Ok(Vec::from_iter(0..ids.len()).chunks(BATCH_MAX).map(<[_]>::to_vec).collect());
+    }
+    let mut ties = Vec::new();
+    for id in ids {
+        ties.push(store.find(queue, id).await?.first().map(Ties::of).unwrap_or_default());
+    }
+    Ok(removal::steps(&Vec::from_iter(&ties), change))
 }
 
 /// Whether a change runs jobs again.
@@ -85,21 +103,26 @@ pub(super) fn requeues(change: Change) -> bool {
     matches!(change, Change::Requeue | Change::RequeueDead(_))
 }
 
-/// Fills `slots` with the answers for `ids`. After an error the remaining slots stay empty.
+/// Writes the answer for each id at its position. After an error the remaining answers stay as they are.
 async fn chunk<'a>(
     store: &dyn Operate,
     change: Change,
     by: &str,
-    ids: &'a [JobId],
+    ids: Vec<(usize, &'a JobId)>,
     queue: Option<&Name>,
-    slots: &mut [Option<Answer<'a>>],
+    answers: &mut [Answer<'a>],
 ) -> Result<(), CliError> {
     let mut places = Vec::new();
-    for (slot, id) in slots.iter_mut().zip(ids) {
-        match place(store, change, queue, id).await {
-            Ok(place) => places.push((slot, id, place)),
-            Err(Unfit::Answer(answer)) => *slot = Some(*answer),
-            Err(Unfit::CliError(error)) => return Err(error),
+    for (n, id) in ids {
+        match locate(store, queue, id).await {
+            Ok(place) => places.push((n, id, place)),
+            Err(CliError { code: ExitCode::NotFound, .. }) => {
+                answers[n] = absent(store, change, queue, id).await?
+            }
+            Err(CliError { code: code @ ExitCode::Conflict, message }) => {
+                answers[n] = Answer::new(id, "ambiguous", code, message)
+            }
+            Err(error) => return Err(error),
         }
     }
     let refs: Vec<JobRef> = places.iter().map(|(_, _, place)| place.clone()).collect();
@@ -110,57 +133,32 @@ async fn chunk<'a>(
         Ok(verdicts) => verdicts,
         Err(error) => {
             if matches!(error, StoreError::Unreachable(_)) {
-                for (slot, id, place) in places {
-                    *slot = Some(Answer::unsure(change, id, place));
+                for (n, id, place) in places {
+                    answers[n] = Answer::unsure(change, id, place);
                 }
             }
             return Err(error.into());
         }
     };
     let mut ended = Ok(());
-    for ((slot, id, place), verdict) in places.into_iter().zip(verdicts) {
+    for ((n, id, place), verdict) in places.into_iter().zip(verdicts) {
         // The store has failed: do not wait for runners, but still report what was done.
         if ended.is_err() && verdict == Verdict::Asked {
-            *slot = Some(Answer::asked(id, place, None));
+            answers[n] = Answer::asked(id, place, None);
             continue;
         }
         match settle(store, change, by, id, place.clone(), verdict).await {
-            Ok(answer) => *slot = Some(answer),
+            Ok(answer) => answers[n] = answer,
             Err(error) => {
-                *slot = Some(match change {
+                answers[n] = match change {
                     Change::Cancel(_) => Answer::asked(id, place, None),
                     _ => Answer::unsure(change, id, place),
-                });
+                };
                 ended = Err(error.into());
             }
         }
     }
     ended
-}
-
-enum Unfit<'a> {
-    Answer(Box<Answer<'a>>),
-    CliError(CliError),
-}
-
-/// Finds the queue of the job.
-async fn place<'a>(
-    store: &dyn Operate,
-    change: Change,
-    queue: Option<&Name>,
-    id: &'a JobId,
-) -> Result<JobRef, Unfit<'a>> {
-    match locate(store, queue, id).await {
-        Ok(place) => Ok(place),
-        Err(error) if error.code == ExitCode::NotFound => {
-            let answer = absent(store, change, queue, id).await;
-            Err(answer.map_or_else(|e| Unfit::CliError(e.into()), |answer| Unfit::Answer(Box::new(answer))))
-        }
-        Err(error) if error.code == ExitCode::Conflict => {
-            Err(Unfit::Answer(Box::new(Answer::new(id, "ambiguous", error.code, error.message))))
-        }
-        Err(error) => Err(Unfit::CliError(error)),
-    }
 }
 
 /// The answer for an id without a record. If the id is still taken, another delete frees it.
@@ -371,6 +369,18 @@ impl<'a> Answer<'a> {
 
     fn done(id: &'a JobId, result: &'static str, message: String) -> Self {
         Self::new(id, result, ExitCode::Done, message)
+    }
+
+    /// Frees the id of a finished job that was deleted.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn free_id(&mut self, store: &dyn JobIds, id: &JobId) -> Result<(), CliError> {
+        if let (Some(queue), Some(_)) = (&self.queue, &self.id_taken_until) {
+            store.free_ids(&[JobRef { queue: queue.clone(), id: id.clone() }]).await?;
+            (self.id_taken_until, self.message) = (None, format!("{id} deleted"));
+        }
+        Ok(())
     }
 
     /// Adds how long the id of a deleted job stays taken.

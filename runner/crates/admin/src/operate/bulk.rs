@@ -1,13 +1,15 @@
 //! Changes all jobs of a filter, page by page.
 
+use std::borrow::Borrow;
 use std::cmp::Reverse;
-use std::mem::replace;
+use std::mem::{replace, take};
 use std::str::FromStr;
 use std::time::Duration;
 
 use hourhand_core::job::{Due, JobView, State};
 use hourhand_core::spelled;
 use hourhand_store::checks::lasting_record;
+use hourhand_store::operate::listing::{Phase, reached};
 use hourhand_store::{
     BATCH_MAX, Change, Counted, JobRef, ListQuery, Operate, Page, Retention, StoreError, Verdict,
 };
@@ -19,6 +21,7 @@ use super::exit::CliError;
 use super::search::Wanted;
 
 pub mod order;
+pub(super) mod removal;
 
 /// How many jobs that [held their keys](Listed::held_key) a retry keeps in memory.
 const HOLDERS_MAX: usize = 100_000;
@@ -201,12 +204,21 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
         !(self.goes_on)(self.counts)
     }
 
+    /// A cancel or delete keeps the waiting jobs that may block others until it has listed all waiting jobs: see [`removal`].
     async fn as_listed(&mut self) -> Result<(), CliError> {
-        let mut cursor = None;
+        let (mut cursor, mut blocking) = (None, Vec::new());
         loop {
-            let page = self.read(cursor).await?;
-            self.apply(&page.items).await?;
+            let mut page = self.read(cursor).await?;
             cursor = page.cursor;
+            let more_wait = matches!(cursor.as_deref().and_then(reached), Some((Phase::Waiting, _)));
+            if more_wait && removal::removes(self.change) {
+                blocking.extend(page.items.extract_if(.., |job| job.ties.may_block()));
+                self.apply(&page.items, false).await?;
+            } else {
+                let is_stale = !blocking.is_empty();
+                blocking.extend(page.items);
+                self.apply(&take(&mut blocking), is_stale).await?;
+            }
             if self.is_stopped() || cursor.is_none() {
                 return Ok(());
             }
@@ -248,21 +260,21 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
             jobs.extend(self.still_kept(older).await?);
             jobs.sort_by_key(|job| job.turn);
             let rest = jobs.split_off(sure(&jobs));
-            self.apply(&replace(&mut jobs, rest)).await?;
+            self.apply(&replace(&mut jobs, rest), false).await?;
             if self.is_stopped() {
                 return Ok(());
             }
         }
         jobs.extend(newest.into_iter().chain(holders));
-        let mut jobs = if is_stale { self.still_kept(jobs).await? } else { jobs };
         jobs.sort_by_key(|job| job.turn);
-        self.apply(&jobs).await
+        self.apply(&jobs, is_stale).await
     }
 
-    async fn still_kept(&self, jobs: Vec<Listed>) -> Result<Vec<Listed>, StoreError> {
+    async fn still_kept<L: Borrow<Listed>>(&self, jobs: Vec<L>) -> Result<Vec<L>, StoreError> {
         let mut kept = Vec::new();
         for listed in jobs.into_iter().take_while(|_| !self.is_stopped()) {
-            if self.store.find(Some(&listed.job.queue), &listed.job.id).await?.iter_mut().any(&self.keeps) {
+            let JobRef { queue, id } = &listed.borrow().job;
+            if self.store.find(Some(queue), id).await?.iter_mut().any(&self.keeps) {
                 kept.push(listed);
             }
         }
@@ -279,9 +291,11 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
         Ok(Page { items: items.iter().map(Listed::from).collect(), cursor })
     }
 
-    async fn apply(&mut self, jobs: &[Listed]) -> Result<(), CliError> {
+    /// Changes jobs. Stale ones were listed some pages ago, and are read again first.
+    async fn apply(&mut self, jobs: &[Listed], is_stale: bool) -> Result<(), CliError> {
         let change = self.change;
         for jobs in steps(jobs, change) {
+            let jobs = if is_stale { self.still_kept(jobs).await? } else { jobs };
             if self.is_stopped() {
                 break;
             }

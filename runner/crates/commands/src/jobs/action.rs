@@ -21,7 +21,13 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, CliError> {
     let store = context.store()?;
     check_spool(context, &*store, ids, queue).await?;
-    let (answers, ended) = act(&*store, change, &context.machine.source(), ids, queue).await;
+    let (mut answers, mut ended) = act(&*store, change, &context.machine.source(), ids, queue).await;
+    // Only `job delete` does this: programs delete jobs over HTTP to erase their payloads, and still need the ids to reject duplicates.
+    for (answer, id) in answers.iter_mut().zip(ids) {
+        if change == Change::Delete && ended.is_ok() {
+            ended = answer.free_id(&*store, id).await;
+        }
+    }
     let worst = answers.iter().map(|a| a.code).max().unwrap_or(ExitCode::Done);
     report(context, answers);
     ended.map(|()| worst)

@@ -71,7 +71,7 @@ pub enum JobCommand {
     /// The exit code is 4 if the job is running. The last job of a batch can't be edited, because its payload is the
     /// batch's job counts.
     Edit(EditArgs),
-    /// Delete jobs that are not running, with their logs and history
+    /// Delete jobs that are not running, with their logs and history, and free their ids
     Delete(SomeJobs),
 }
 

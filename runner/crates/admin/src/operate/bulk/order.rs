@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use hourhand_core::job::{Due, JobView, Key, State};
+use hourhand_core::job::{Due, JobView, State};
 use hourhand_store::{BATCH_MAX, Change, Counted, JobRef, Operate, StoreError, Verdict};
 
+use super::removal::{self, Ties, removes};
 use crate::json::job_out::finished_us;
 use crate::operate::act::change_released_all;
 
@@ -16,8 +17,7 @@ const SOON_MS: u64 = 1_000;
 /// A job of a list, with what decides its turn.
 pub struct Listed {
     pub job: JobRef,
-    /// Its ordering key.
-    key: Option<String>,
+    pub(super) ties: Ties,
     /// Jobs are changed by this time in microseconds, then by this due time. Finished jobs come before waiting ones.
     pub turn: (u64, u64),
     /// Whether it was cancelled while it held its key. It goes by its start: the jobs behind it may have ended before it.
@@ -28,11 +28,8 @@ pub struct Listed {
 
 impl From<&JobView> for Listed {
     fn from(view: &JobView) -> Self {
-        let key = match view.job.key() {
-            Some(Key::Ordering(key)) => Some(key.to_owned()),
-            _ => None,
-        };
-        let was_in_line = key.is_some() && view.state == State::Cancelled;
+        let ties = Ties::of(view);
+        let was_in_line = ties.line.is_some() && view.state == State::Cancelled;
         let requeued = view.history.iter().rfind(|event| event.event == "requeued");
         let held_us = view.started_us.filter(|us| was_in_line && requeued.is_none_or(|at| at.at_us <= *us));
         let turn = match (held_us, finished_us(view)) {
@@ -42,7 +39,7 @@ impl From<&JobView> for Listed {
         };
         let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
         let scheduled_ms = (view.state == State::Scheduled).then_some(view.due_ms);
-        Self { job, key, turn, held_key: held_us.is_some(), scheduled_ms }
+        Self { job, ties, turn, held_key: held_us.is_some(), scheduled_ms }
     }
 }
 
@@ -56,11 +53,15 @@ pub(super) fn sure(jobs: &[Listed]) -> usize {
 /// Parts sorted jobs into calls of [`change_step`]. Jobs that get one due time go by their order of enqueue, so each due time
 /// of a key needs a call of its own.
 pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
+    if removes(change) {
+        let steps = removal::steps(&Vec::from_iter(jobs.iter().map(|job| &job.ties)), change);
+        return steps.iter().map(|step| step.iter().map(|n| &jobs[*n]).collect()).collect();
+    }
     let (mut rounds, mut last) = (Vec::<Vec<&Listed>>::new(), HashMap::new());
-    for listed @ Listed { job, key, turn, .. } in jobs {
+    for listed @ Listed { ties, turn, .. } in jobs {
         let mut round = 0;
-        if let (Some(key), Change::Reschedule(_)) = (key, change) {
-            let before = last.entry((&job.queue, key)).or_insert((0, turn));
+        if let (Some(line), Change::Reschedule(_)) = (&ties.line, change) {
+            let before = last.entry(line).or_insert((0, turn));
             round = before.0 + usize::from(before.1 != turn);
             *before = (round, turn);
         }

@@ -1,0 +1,74 @@
+//! The order in which many jobs are cancelled or deleted, so that no call of the store unblocks a job of a later call.
+
+use std::collections::HashSet;
+
+use hourhand_core::job::{JobView, Key};
+use hourhand_core::names::Name;
+use hourhand_store::{BATCH_MAX, Change};
+
+/// What makes a job wait for other jobs, or those for it.
+#[derive(Default)]
+pub(crate) struct Ties {
+    /// Its queue and its ordering key.
+    pub(super) line: Option<(Name, String)>,
+    batch: Option<String>,
+    after_batch: Option<String>,
+    /// A job that has run holds its key, whenever it is due.
+    has_run: bool,
+    is_blocked: bool,
+}
+
+impl Ties {
+    pub(crate) fn of(view: &JobView) -> Self {
+        let (line, after_batch) = match view.job.key() {
+            Some(Key::Ordering(key)) => (Some((view.job.queue.clone(), key.to_owned())), None),
+            Some(Key::AfterBatch(batch)) => (None, Some(batch.to_owned())),
+            _ => (None, None),
+        };
+        let has_run = view.attempt > 0 || view.started_us.is_some();
+        Self {
+            line,
+            batch: view.job.batch().map(str::to_owned),
+            after_batch,
+            has_run,
+            is_blocked: view.blocked.is_some(),
+        }
+    }
+
+    /// Whether other jobs may wait for this one.
+    pub(super) fn may_block(&self) -> bool {
+        self.line.is_some() || self.batch.is_some()
+    }
+}
+
+pub(crate) fn removes(change: Change) -> bool {
+    matches!(change, Change::Cancel(_) | Change::Delete)
+}
+
+/// Parts jobs in the order of a list into calls of the store. Returns their positions.
+///
+/// Last jobs go before the members of their batches. A line goes in one call if it fits, and its holder goes last. A delete
+/// begins with the last blocked job. A cancel can't, because a retry follows the order in which jobs were cancelled.
+pub(crate) fn steps(jobs: &[&Ties], change: Change) -> Vec<Vec<usize>> {
+    let (mut last_jobs, mut others): (Vec<_>, Vec<_>) =
+        (0..jobs.len()).partition(|n| jobs[*n].after_batch.is_some());
+    let mut order = Vec::new();
+    // A last job may be a member of another batch.
+    for _ in 0..last_jobs.len() {
+        let awaited: HashSet<_> = last_jobs.iter().map(|n| &jobs[*n].after_batch).collect();
+        order.extend(last_jobs.extract_if(.., |n| !awaited.contains(&jobs[*n].batch)));
+    }
+    if change.deletes() {
+        others.reverse();
+        others.sort_by_key(|n| !jobs[*n].is_blocked);
+    }
+    others.sort_by_key(|n| (&jobs[*n].line, jobs[*n].has_run));
+    let mut steps: Vec<Vec<usize>> = Vec::new();
+    for line in [order, last_jobs, others].concat().chunk_by(|a, b| jobs[*a].line == jobs[*b].line) {
+        match steps.last_mut().filter(|step| step.len() + line.len() <= BATCH_MAX) {
+            Some(step) => step.extend(line),
+            None => steps.extend(line.chunks(BATCH_MAX).map(<[_]>::to_vec)),
+        }
+    }
+    steps
+}
