@@ -22,7 +22,7 @@ public class Enqueue {
     /**
      * Enqueues a job that is due after the delay. The payload is JSON. The job gets a new id if the id is null.
      *
-     * <p>While Hourhand is busy or out of reach, the call is repeated. The id makes that safe: the job is enqueued once.
+     * <p>While Hourhand is busy or out of reach, the call is repeated. A store that has the id ignores the repeat.
      */
     static Enqueued enqueue(String kind, String payload, Duration delay, String id)
             throws IOException, InterruptedException {

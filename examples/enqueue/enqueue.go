@@ -33,7 +33,7 @@ type enqueued struct{ ID, Result, Detail string }
 
 // Enqueues a job that is due after delay. It gets a new id if id is empty.
 //
-// While Hourhand is busy or out of reach, the call is repeated. The id makes that safe: the job is enqueued once.
+// While Hourhand is busy or out of reach, the call is repeated. A store that has the id ignores the repeat.
 func enqueue(kind string, payload any, delay time.Duration, id string) (enqueued, error) {
 	id = cmp.Or(id, rand.Text())
 	job, err := json.Marshal(map[string]any{

@@ -11,7 +11,7 @@ const GIVE_UP_AFTER_S = 30;
 /**
  * Enqueues a job that is due after $delay, such as '30m'. Returns its id and the result: created, or kept if there was one.
  *
- * While Hourhand is busy or out of reach, the call is repeated. The id makes that safe: the job is enqueued once.
+ * While Hourhand is busy or out of reach, the call is repeated. A store that has the id ignores the repeat.
  *
  * @return array{id: string, result: string}
  */

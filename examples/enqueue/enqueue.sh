@@ -7,7 +7,7 @@ set -eu
 # enqueue KIND PAYLOAD [DELAY [ID]]: enqueues a job that is due after DELAY, such as 30m. PAYLOAD is JSON.
 # Prints the id of the job and the result: created, or kept if there was one.
 #
-# While Hourhand is busy or out of reach, curl repeats the call. The id makes that safe: the job is enqueued once.
+# While Hourhand is busy or out of reach, curl repeats the call. A store that has the id ignores the repeat.
 enqueue() {
     url=${HOURHAND_URL:-http://127.0.0.1:7676}
     id=${4:-$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')}

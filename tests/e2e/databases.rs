@@ -2,6 +2,7 @@
 
 mod crossings;
 mod differential;
+mod failover;
 mod half_written;
 mod hosts;
 mod isolation;
@@ -20,5 +21,6 @@ mod sqlite;
 mod testing;
 mod times;
 mod tls;
+mod two_users;
 mod values;
 pub(crate) mod waiting;

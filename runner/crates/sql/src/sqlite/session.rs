@@ -82,8 +82,11 @@ impl Session {
         let [log, index] = ["wal", "shm"].map(|end| file.with_file_name(format!("{name}-{end}")));
         // SQLite creates both with this user's group, which locks out the application. Where this fails, as under the
         // systemd unit, only a setgid directory helps, which the doctor checks.
-        for companion in [&log, &index] {
-            let _ = file.metadata().and_then(|file| lchown(companion, None, Some(file.gid())));
+        let group_of = |path: &Path| path.metadata().ok().map(|file| file.gid());
+        for companion in
+            [&log, &index].into_iter().filter(|it| it.exists() && group_of(it) != group_of(&file))
+        {
+            let _ = lchown(companion, None, group_of(&file));
         }
         files.extend(identity(&log).map(|id| (log, Some(id))));
         Ok(Self { connection, guard, path: path.into(), files, is_in_session: false, end: None })
