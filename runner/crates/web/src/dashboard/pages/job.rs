@@ -208,7 +208,7 @@ fn due_form(visit: &Visit, place: &JobRef, view: &JobView, fields: &Fields<'_>) 
             (Mark::of_job(view).field())
             div.fields #ask-due popover[!is_open] role=(if is_open { "group" } else { "dialog" }) aria-labelledby="ask-due-title" {
                 h2.whole #ask-due-title { "Change the due time" }
-                (fields.due("A time in the past means now.", true))
+                (fields.due("A past time puts the job before those that are due later.", true))
                 p.row.whole {
                     button.main name="action" value="reschedule" { "Change" } " "
                     @if !is_open { button type="button" popovertarget="ask-due" popovertargetaction="hide" { "Close" } }
