@@ -14,3 +14,4 @@ pub(crate) mod doctor_server;
 pub(crate) mod doctor_smoke;
 pub(crate) mod lost_replies;
 pub(crate) mod planning;
+pub(crate) mod true_reports;

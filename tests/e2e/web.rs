@@ -29,3 +29,4 @@ pub(crate) mod tenants_later;
 pub(crate) mod tenants_random;
 pub(crate) mod troubles;
 pub(crate) mod versions;
+pub(crate) mod ways_in;

@@ -87,3 +87,13 @@ test("a row with a kind changes only a job of that kind", () => {
   fake.syncOutbox.cancel("7", { kind: "b" });
   assert.deepEqual([fake.jobs[0].state, fake.jobs[1].state], ["waiting", "cancelled"]);
 });
+
+test("a reschedule beyond the deadline needs a new one", async () => {
+  const fake = new FakeClient();
+  await fake.enqueue("a", 1, { id: "x", deadline: "1h" });
+  const later = { id: "x", delay: "2h", onConflict: "reschedule" };
+  await assert.rejects(fake.enqueue("a", 1, later), { status: 409 });
+  await assert.rejects(fake.reschedule("x", { delay: "2h" }), /deadline/);
+  await fake.enqueue("a", 1, { ...later, deadline: "3h" });
+  assert.equal(await fake.reschedule("x", { delay: "2h" }), "rescheduled");
+});

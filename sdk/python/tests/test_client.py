@@ -240,3 +240,14 @@ def test_the_fake_gives_results():
 
     fake = FakeClient(answer=answer)
     assert asyncio.run(AsyncClient(fake).result(fake.enqueue("a", 7).id)) == 7
+
+
+def test_a_reschedule_beyond_the_deadline_needs_a_new_one():
+    fake = FakeClient()
+    fake.enqueue("a", id="x", deadline="1h")
+    with pytest.raises(RequestError):
+        fake.enqueue("a", id="x", delay="2h", on_conflict="reschedule")
+    with pytest.raises(RequestError, match="deadline"):
+        fake.reschedule("x", delay="2h")
+    fake.enqueue("a", id="x", delay="2h", on_conflict="reschedule", deadline="3h")
+    assert fake.reschedule("x", delay="2h") == "rescheduled"

@@ -49,7 +49,7 @@ fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
     let refused = shop.post("/v1/jobs", r#"{"kind":"echo","id":"order 7/é","on_conflict":"reject"}"#);
     assert_eq!(refused.status, 409, "{refused:?}");
     assert!(
-        refused.json()["detail"].as_str().is_some_and(|text| text.ends_with("nothing was enqueued")),
+        refused.json()["detail"].as_str().is_some_and(|text| text.ends_with("on_conflict is reject")),
         "{refused:?}"
     );
 
