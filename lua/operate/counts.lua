@@ -14,6 +14,7 @@
 --- @include stage
 --- @include lease
 --- @include lanes
+--- @include due_since
 
 local LEASES_READ_MAX, OVERDUE_MS, NEW_DEAD_MS = 1000, 1000, 600000
 local lanes = lanes_read(1)
@@ -34,6 +35,12 @@ local reply = {
 local function add(value)
   reply[#reply + 1] = value
 end
+local function read_due(member, due)
+  return due, member
+end
+local function read_open(entry)
+  return string.match(entry, '^[^\31]*\31%a(' .. string.rep('%d', 16) .. ')([%d%.]+)')
+end
 for _, lane in ipairs(lanes) do
   local waiting, ready, overdue, blocked, head, first = 0, 0, 0, 0, nil, nil
   local keyed = OPEN and string.sub(lane.kind, -2) == KEYED
@@ -42,24 +49,25 @@ for _, lane in ipairs(lanes) do
     if jobs > 0 then
       waiting = waiting + jobs
       local due_now = redis.call('ZCOUNT', lane[part], '-inf', digits(NOW_MS))
-      local due = tonumber(redis.call('ZRANGE', lane[part], '0', '0', 'WITHSCORES')[2])
+      local due = due_since(lane[part], 0, math.max(due_now - 1, 0), read_due)
       if keyed then
         first = math.min(first or due, due)
         local free = math.min(gates().count(lane.name, part, NOW_MS), due_now)
         blocked, due_now = blocked + due_now - free, free
         overdue = overdue + gates().count(lane.name, part, NOW_MS - OVERDUE_MS)
-        due = gates().head(lane.name, part)
+        local at = free > 0 and redis.call('ZLEXCOUNT', OPEN, '-', '(' .. lane.name .. '\31' .. string.sub(lane[part], -1))
+        due = at and due_since(OPEN, at, at + free - 1, read_open) or gates().head(lane.name, part)
       end
       ready = ready + due_now
       head = head and due and math.min(head, due) or head or due
-      if not keyed and due <= NOW_MS - OVERDUE_MS then
+      if not keyed and due_now > 0 then
         overdue = overdue + redis.call('ZCOUNT', lane[part], '-inf', digits(NOW_MS - OVERDUE_MS))
       end
     end
   end
   add(waiting)
   add(ready)
-  add(overdue)
+  add(head and head <= NOW_MS - OVERDUE_MS and overdue or 0)
   add(blocked)
   add(held[lane.name] or 0)
   add(head and digits(head) or '')

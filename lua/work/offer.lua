@@ -66,7 +66,7 @@ local function find(offer)
   local value = not same and redis.call('HGET', IDS, offer.field)
   if value then
     local due, forget = string.match(value, '^~%a (%d+) (%d+)$')
-    if forget and tonumber(forget) > NOW_MS and tonumber(due) >= offer.enqueued then
+    if forget and tonumber(forget) > NOW_MS and (tonumber(due) >= offer.enqueued or due == offer.due) then
       return nil, true
     elseif not forget then
       job, same = with_id(offer, entry_record(value))

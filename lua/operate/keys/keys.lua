@@ -14,6 +14,11 @@
 --- @include past
 --- @include job
 --- @include keys
+--- @include due_since
+
+local function read_line(line)
+  return string.match(line, '\31(%d+)$'), string.match(line, '\31' .. string.rep('%d', 16) .. '([%d%.]+)')
+end
 
 local bytes = 0
 local function seen(gate)
@@ -27,10 +32,11 @@ local function seen(gate)
   end
   bytes = bytes + job.record_bytes
   local due, oldest = redis.call('ZLEXCOUNT', LINES, from, '(' .. gate .. '\31' .. rank(NOW_MS + 1)), nil
-  for _, line in ipairs(lines) do
-    local due_ms = tonumber(string.match(line, '%d+$', #gate + 18))
-    if due_ms <= NOW_MS then
-      oldest = math.min(oldest or due_ms, due_ms)
+  local before = redis.call('ZLEXCOUNT', LINES, '-', from) - 1
+  local last = before + due
+  for n, line in ipairs(lines) do
+    if tonumber((read_line(line))) <= NOW_MS then
+      oldest = math.min(oldest or math.huge, due_since(LINES, before + n, last, read_line))
     elseif string.sub(line, #gate + 2, #gate + 17) == rank(0) then
       -- A job that has run comes first, also before its next attempt is due.
       due = due - 1

@@ -1,5 +1,6 @@
 //! Sending jobs to a store that may have some of them already: no job is stored twice.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +8,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{JobView, NewJob, OnConflict};
+use hourhand_core::job::{Due, JobView, Key, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Disposition, Enqueued, Store, StoreError};
+use hourhand_store::{Change, Counted, Disposition, Enqueued, JobRef, Store, StoreError};
 use tokio::time::timeout_at;
 
 /// How many jobs are looked up at the same time.
@@ -29,6 +30,10 @@ pub(super) trait EnqueueStore: Send + Sync {
 
     /// The job with this id in this queue.
     async fn find(&self, queue: &Name, id: &JobId) -> Result<Option<JobView>, StoreError>;
+
+    /// Gives jobs that the store took late, from a call that had timed out, the due times that count from that call.
+    /// Otherwise the next jobs of their keys would overtake them.
+    async fn backdate(&self, jobs: &[&NewJob]) -> Result<(), StoreError>;
 }
 
 #[async_trait]
@@ -47,6 +52,24 @@ impl EnqueueStore for Arc<dyn Store> {
 
     async fn find(&self, queue: &Name, id: &JobId) -> Result<Option<JobView>, StoreError> {
         Ok((**self).find(Some(queue), id).await?.into_iter().next())
+    }
+
+    async fn backdate(&self, jobs: &[&NewJob]) -> Result<(), StoreError> {
+        let (now_ms, mut late) = (self.counts_of(Counted::None).await?.now_ms, BTreeMap::<_, Vec<_>>::new());
+        for (job, id) in jobs.iter().filter_map(|job| Some((job, job.id.as_ref()?))) {
+            let Some(view) = EnqueueStore::find(self, &job.queue, id).await? else { continue };
+            let (accepted_ms, due_ms) = job.times(now_ms);
+            let late_ms = view.job.enqueued_ms.saturating_sub(accepted_ms);
+            let is_as_sent =
+                view.history.len() == 1 && view.job.key() == job.key() && view.job.payload == job.payload;
+            if is_as_sent && late_ms > 0 && view.due_ms == due_ms + late_ms {
+                late.entry(due_ms).or_default().push(JobRef { queue: view.job.queue, id: view.job.id });
+            }
+        }
+        for (due_ms, jobs) in late {
+            self.change(&jobs, Change::Reschedule(Due::At(due_ms)), "spool").await?;
+        }
+        Ok(())
     }
 }
 
@@ -117,6 +140,15 @@ pub(super) async fn deliver(
     time: ReplyTime,
 ) -> Result<Vec<Enqueued>, StoreError> {
     let call = async {
+        let spooled = pending.iter().filter(|item| item.unsure && item.job.age_ms > 0).map(|item| &item.job);
+        let ordered: Vec<_> = spooled.filter(|job| matches!(job.key(), Some(Key::Ordering(_)))).collect();
+        // A user of Redis who may only enqueue must still get rid of the jobs.
+        if !ordered.is_empty()
+            && let Err(error) = store.backdate(&ordered).await
+            && error.is_passing()
+        {
+            return Err(error);
+        }
         let looks: Vec<_> = pending.iter().map(|item| is_there(store, item)).collect();
         let looks: Vec<Look> = stream::iter(looks).buffered(FINDS_AT_ONCE).try_collect().await?;
         let mut jobs: Vec<NewJob> = pending.iter().map(|item| item.job.clone()).collect();

@@ -1,15 +1,14 @@
 //! Draining the spool: its jobs go to the store in order, batch by batch.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
-use hourhand_core::job::{Due, Key, META_EXPIRES, NewJob, OnConflict, reserved};
+use hourhand_core::job::{Key, NewJob, OnConflict};
 use hourhand_core::names::Name;
 use hourhand_sqlite::spool::{Drainer, RowKey, Spool, SpoolError, Waiting};
 use hourhand_store::{BATCH_MAX, Disposition, Enqueued, StoreError};
-use parking_lot::Mutex;
 
 use super::blocking;
 use super::deliver::{EnqueueStore, PendingJob, ReplyTime, deliver};
@@ -76,13 +75,6 @@ pub(super) async fn drain(
     Ok((drain.drained, drain.refusals.why))
 }
 
-/// The ordering keys of jobs that a store has taken although their call had timed out. They count until the spool is
-/// empty. That can take several drains, by any client of this process.
-static TAKEN_LATE: LazyLock<Mutex<HashSet<Order>>> = LazyLock::new(Mutex::default);
-
-/// The address of a store, a queue, and an ordering key.
-type Order = (String, Name, String);
-
 /// A drain in progress.
 struct Drain<'a> {
     store: &'a dyn EnqueueStore,
@@ -135,11 +127,8 @@ impl Drain<'_> {
             let after = self.refusals.after;
             let mut batch = self.on_spool(move |spool, drainer| spool.next(drainer, after, size_max)).await?;
             let has_timed_out = size == 1 && size_max < BATCH_MAX;
-            batch.truncate(if has_timed_out { 1 } else { size.max(self.inseparable(&batch)) });
-            self.cut_at_doubt(&mut batch);
+            batch.truncate(if has_timed_out { 1 } else { size.max(inseparable(&batch)) });
             if batch.is_empty() {
-                let address = self.store.address();
-                TAKEN_LATE.lock().retain(|(of, ..)| *of != address);
                 return Ok(());
             }
             // The first batch goes out in any case: it shows whether the store answers.
@@ -149,8 +138,6 @@ impl Drain<'_> {
             }
             let jobs = batch.len();
             match self.send(batch).await? {
-                // The order by due time holds only within a batch then.
-                Ok(()) if !TAKEN_LATE.lock().is_empty() => size = size_max,
                 Ok(()) => size = (size * 2).min(size_max),
                 Err(StoreError::Unreachable(_)) if jobs > 1 => (size, size_max) = (1, jobs / 2),
                 Err(error) => return Err(error.into()),
@@ -170,70 +157,12 @@ impl Drain<'_> {
         blocking(self.spool, move |spool| work(spool, &drainer)).await
     }
 
-    fn order_of(&self, job: &NewJob) -> Option<Order> {
-        let Key::Ordering(key) = job.key()? else { return None };
-        Some((self.store.address(), job.queue.clone(), key.to_owned()))
-    }
-
-    /// How many rows must go in one call, or a runner would start an overdue job before an earlier due one of its key arrives.
-    fn inseparable(&self, page: &[Waiting]) -> usize {
-        let (now_ms, mut latest, mut rows) = (wall_ms(), HashMap::new(), 0);
-        for (at, row) in page.iter().enumerate() {
-            let Ok(job) = &row.job else { continue };
-            let due_ms = job.times(now_ms).1;
-            let Some(key) = self.order_of(job).filter(|_| due_ms <= now_ms) else { continue };
-            match latest.entry(key).or_insert(0) {
-                latest_ms if due_ms < *latest_ms => rows = at + 1,
-                latest_ms => *latest_ms = due_ms,
-            }
-        }
-        rows
-    }
-
-    /// Ends a batch before the second job of an ordering key whose first the store may have. The answer shows whether it has.
-    fn cut_at_doubt(&self, batch: &mut Vec<Waiting>) {
-        let mut open = HashSet::new();
-        let follows_unsure = |row: &Waiting| {
-            let key = row
-                .job
-                .as_ref()
-                .ok()
-                .and_then(|job| self.order_of(job))
-                .filter(|key| !TAKEN_LATE.lock().contains(key));
-            key.is_some_and(|key| if row.unsure { !open.insert(key) } else { open.contains(&key) })
-        };
-        batch.truncate(batch.iter().position(follows_unsure).unwrap_or(batch.len()));
-    }
-
-    /// Puts the jobs of a key behind the one that the store took late. The overdue ones all become due on arrival, so they are
-    /// sent in the order of their due times. Rows with one id keep their order, and a batch's last job stays last.
-    fn line_up(&self, batch: Vec<Waiting>) -> Vec<Waiting> {
-        if TAKEN_LATE.lock().is_empty() {
-            return batch;
-        }
-        let (now_ms, mut ids) = (wall_ms(), HashMap::new());
-        let with_rank = |mut row: Waiting| {
-            let Ok(job) = &mut row.job else { return (0, row) };
-            let rank = ids.entry(job.id.clone()).or_insert(0);
-            if self.order_of(job).is_some_and(|key| TAKEN_LATE.lock().contains(&key)) {
-                *rank = job.times(now_ms).1.max(*rank);
-                *job = due_on_arrival(job.clone());
-            } else if matches!(job.key(), Some(Key::AfterBatch(_))) {
-                *rank = u64::MAX;
-            }
-            (*rank, row)
-        };
-        let mut ranked: Vec<_> = batch.into_iter().map(with_rank).collect();
-        ranked.sort_by_key(|(rank, _)| *rank);
-        ranked.into_iter().map(|(_, row)| row).collect()
-    }
-
     /// Sends a batch, and records the result in the spool.
     async fn send(&mut self, batch: Vec<Waiting>) -> Result<Result<(), StoreError>, SpoolError> {
         let mut result = BatchResult::default();
         let (mut keys, mut pending) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         let last = batch.last().map_or(0, |last| last.key.place());
-        for Waiting { key, job, unsure, later } in self.line_up(batch) {
+        for Waiting { key, job, unsure, later } in batch {
             match job {
                 // An earlier job of its queue is refused: the order stays.
                 Ok(job) if self.refusals.queues.contains(&job.queue) => {}
@@ -287,12 +216,6 @@ impl Drain<'_> {
             Ok(answers) => {
                 self.refusals.in_a_row = 0;
                 for ((key, item), answer) in keys.iter().zip(pending.iter()).zip(answers) {
-                    if item.unsure
-                        && answer.disposition != Disposition::Created
-                        && !answer.state.is_finished()
-                    {
-                        TAKEN_LATE.lock().extend(self.order_of(&item.job));
-                    }
                     settle(key.clone(), item, &answer, result);
                 }
                 Ok(())
@@ -323,26 +246,19 @@ impl Drain<'_> {
     }
 }
 
-/// Makes an overdue job due when the store gets it. An earlier due time would put it before a job that the store took late.
-fn due_on_arrival(mut job: NewJob) -> NewJob {
-    let expires_in = reserved::value(&job.meta, META_EXPIRES).and_then(|ms| ms.parse::<u64>().ok());
-    // A job that is due only after its deadline would not expire.
-    if expires_in.is_some_and(|ms| ms <= job.age_ms) {
-        return job;
-    }
-    match job.due {
-        Due::In(ms) => job.due = Due::In(ms.max(job.age_ms)),
-        // Only the store can tell whether this time has passed. It makes no job due before its acceptance.
-        Due::At(_) => {
-            let age_ms = std::mem::take(&mut job.age_ms);
-            if let Some(((_, value), ms)) =
-                job.meta.iter_mut().find(|(key, _)| key == META_EXPIRES).zip(expires_in)
-            {
-                *value = (ms - age_ms).to_string();
-            }
+/// How many rows must go in one call, or a runner would start an overdue job before an earlier due one of its key arrives.
+fn inseparable(page: &[Waiting]) -> usize {
+    let (now_ms, mut latest, mut rows) = (wall_ms(), HashMap::new(), 0);
+    for (at, row) in page.iter().enumerate() {
+        let Ok(job) = &row.job else { continue };
+        let due_ms = job.times(now_ms).1;
+        let Some(Key::Ordering(key)) = job.key().filter(|_| due_ms <= now_ms) else { continue };
+        match latest.entry((&job.queue, key)).or_insert(0) {
+            latest_ms if due_ms < *latest_ms => rows = at + 1,
+            latest_ms => *latest_ms = due_ms,
         }
     }
-    job
+    rows
 }
 
 /// The rows of jobs with another `on_conflict` than `keep` that the store cannot have yet.

@@ -96,6 +96,10 @@ impl EnqueueStore for FakeStore {
         }
     }
 
+    async fn backdate(&self, _: &[&NewJob]) -> Result<(), StoreError> {
+        unreachable!("no job of these tests has an ordering key")
+    }
+
     async fn find(&self, queue: &Name, id: &JobId) -> Result<Option<JobView>, StoreError> {
         if *self.behaviour.lock() == Behaviour::Full {
             return Err(StoreError::Full("not now".to_owned()));

@@ -19,7 +19,7 @@ use self::text::{READ_ONLY, Text};
 use crate::database::{Database, in_time, own, own_bounds};
 use crate::driver::Query;
 use crate::pool::Seat;
-use crate::{Error, Rows, Settings, Trouble, Value};
+use crate::{Bounds, Error, Rows, Settings, Trouble, Value};
 
 /// The most bytes of a job that come with its row.
 const START_BYTES: usize = 8 << 10;
@@ -227,7 +227,9 @@ impl Session {
 
     /// Runs a statement in the transaction, which the first one begins.
     async fn write(&mut self, text: &str, parameters: &[Value]) -> Result<Rows, Error> {
-        let query = Query { text, parameters, bounds: own_bounds() };
+        // SQLite writes a whole row again, however long its job is.
+        let query =
+            Query { text, parameters, bounds: Bounds { bytes_max: i32::MAX as usize, ..own_bounds() } };
         match self.used.replace(monotonic()) {
             Some(_) => in_time(self.seat.run(query)).await,
             None => in_time(self.seat.begin(None, query)).await,

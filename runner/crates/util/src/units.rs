@@ -99,7 +99,7 @@ pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
     }
 }
 
-/// Parses the due time of a job, in milliseconds since 1970, rounded up. A time in the past means now.
+/// Parses the due time of a job, in milliseconds since 1970, rounded up.
 ///
 /// # Errors
 /// When the text is not RFC 3339 with an offset, before 1970, or over 100 years after `now_ms`.

@@ -63,7 +63,7 @@ pub fn waits_for(
     if paused {
         add(Delay::PausedQueue, format!("its queue, which is paused: hourhand queue resume {}", lane.queue));
     }
-    let mut why = why_waiting(&lane, Some(view.due_ms), live);
+    let mut why = why_waiting(&lane, Some(view.due_ms.max(view.job.enqueued_ms)), live);
     if let Some((backlog, runs)) = late {
         why = why.when_late(&backlog, runs);
     }

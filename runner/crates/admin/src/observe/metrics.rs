@@ -122,7 +122,7 @@ impl Metrics {
     pub fn claimed(&self, took: Duration, jobs: &[ClaimedJob]) {
         let mut recorded = self.recorded.lock();
         recorded.claims.observe(took);
-        recorded.due_together.claimed(jobs.iter().map(|job| job.due_ms), monotonic());
+        recorded.due_together.claimed(jobs.iter().map(|job| job.ready_ms()), monotonic());
     }
 
     /// The store has answered a heartbeat after this time.

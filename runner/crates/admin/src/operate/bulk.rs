@@ -176,8 +176,7 @@ pub async fn change_all(
     keeps: impl Fn(&mut JobView) -> bool,
     goes_on: impl Fn(Counts) -> bool,
 ) -> (Counts, Result<(), CliError>) {
-    let mut pages =
-        Pages { store, change, by, query, wanted, keeps, goes_on, counts: Counts::default(), last_ms: 0 };
+    let mut pages = Pages { store, change, by, query, wanted, keeps, goes_on, counts: Counts::default() };
     let ended = match requeues(change) {
         true => pages.oldest_first().await,
         false => pages.as_listed().await,
@@ -195,8 +194,6 @@ struct Pages<'a, K, G> {
     keeps: K,
     goes_on: G,
     counts: Counts,
-    /// For [`change_step`].
-    last_ms: u64,
 }
 
 impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
@@ -301,8 +298,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
             }
             let unsure =
                 |error| CliError::unsure(error, &format!("up to {} more", jobs.len()), change.done());
-            let verdicts =
-                change_step(self.store, &jobs, change, self.by, &mut self.last_ms).await.map_err(unsure)?;
+            let verdicts = change_step(self.store, &jobs, change, self.by).await.map_err(unsure)?;
             let before = self.counts.done + self.counts.asked;
             jobs.iter().zip(verdicts).for_each(|(job, verdict)| self.counts.add(&job.job, change, verdict));
             actions::report_many(self.counts.done + self.counts.asked - before, self.in_words());

@@ -21,6 +21,8 @@ pub const META_UNSURE: &str = "hourhand.unsure_us";
 /// The records of the earlier jobs of its id that had not ended when the job took that id, separated by spaces. Claims
 /// postpone the job until they have. The stores write it, even beyond [`META_BYTES_MAX`].
 pub const META_FOLLOWS: &str = "hourhand.follows";
+/// Of the job of an outbox row that committed late: the later row that had the id before it, as `SEQ/CREATED`.
+pub const META_OUTBOX_AFTER: &str = "hourhand.outbox_after";
 /// The time of a completion whose result was not kept, once for each. Only a view has it: the stored event has the fact.
 pub const META_UNKEPT: &str = "hourhand.unkept_us";
 
@@ -37,7 +39,8 @@ pub const MAY_HAVE_WORKED: &str = "its runner was lost during an attempt, which 
 
 /// Whether a key of the metadata is one of these facts. Keep the stored ones in sync with lua/operate/edit.lua.
 pub fn is_hidden(key: &str) -> bool {
-    [META_AWAITED, META_REQUEST, META_COMPLETED, META_UNSURE, META_FOLLOWS, META_UNKEPT].contains(&key)
+    [META_AWAITED, META_REQUEST, META_COMPLETED, META_UNSURE, META_FOLLOWS, META_OUTBOX_AFTER, META_UNKEPT]
+        .contains(&key)
 }
 
 /// Whether a requeue has stored what it knew of the job's last completion.

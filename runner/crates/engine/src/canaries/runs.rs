@@ -92,7 +92,7 @@ impl CanaryRuns {
 pub(crate) fn begun(executor: &Executor, job: &ActiveJob, version: &Version) {
     let Some(counted_as) = version.counted_as.as_ref().filter(|_| job.attempt <= 1) else { return };
     let now_us = job.clock.now_us();
-    let count = CanaryCount::Begun { delay_us: now_us.saturating_sub(job.due_ms.saturating_mul(1_000)) };
+    let count = CanaryCount::Begun { delay_us: now_us.saturating_sub(job.ready_ms().saturating_mul(1_000)) };
     executor.link.runs.of_canary(now_us / 60_000_000, &counted_as.kind, &counted_as.name, count);
 }
 

@@ -5,15 +5,17 @@ use std::time::Duration;
 use hourhand_admin::json::job_in::{self, Target};
 use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::hex;
-use hourhand_core::job::reserved::{self, META_EXPIRES, META_OUTBOX_ROW};
-use hourhand_core::job::{AGE_MS_MAX, Due, Job, JobView, Key, NewJob, SOURCE_OUTBOX};
+use hourhand_core::job::hidden::META_OUTBOX_AFTER;
+use hourhand_core::job::reserved::{self, META_AT_LATEST, META_DEADLINE, META_EXPIRES, META_OUTBOX_ROW};
+use hourhand_core::job::{AGE_MS_MAX, Due, Job, JobView, Key, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::HistoryEvent;
 use hourhand_sandbox::grants::kind_covers;
 use hourhand_sql::outbox::{Outbox, Row};
-use hourhand_store::operate::change::is_by_outbox;
 use sha2::{Digest, Sha256};
 
+/// How a row is named in the history of a job, before the name of its database.
+const SOURCE: &str = "outbox:";
 /// The longest `job`, in bytes. The largest payload fits in base64, with the largest metadata.
 pub(super) const ROW_BYTES_MAX: usize = 2 << 20;
 /// No call of a store makes a cancelled job. So a job that its own batch cancels or replaces is first enqueued with at least
@@ -50,14 +52,33 @@ pub(super) enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Origin {
     pub(super) seq: i64,
-    created_ms: u64,
+    pub(super) created_ms: u64,
 }
 
 impl Origin {
     /// The row that has made a job.
     pub(super) fn of(job: &Job) -> Option<Self> {
-        let (seq, created_ms) = reserved::value(&job.meta, META_OUTBOX_ROW)?.split_once('/')?;
+        Self::read(job, META_OUTBOX_ROW)
+    }
+
+    /// The last row that has made a job with the id of this job. It differs if the job's own row has committed late.
+    pub(super) fn last_of(job: &Job) -> Option<Self> {
+        Self::read(job, META_OUTBOX_AFTER).or_else(|| Self::of(job))
+    }
+
+    fn read(job: &Job, key: &str) -> Option<Self> {
+        let (seq, created_ms) = reserved::value(&job.meta, key)?.split_once('/')?;
         Some(Self { seq: seq.parse().ok()?, created_ms: created_ms.parse().ok()? })
+    }
+
+    /// The pair for a job's metadata.
+    pub(super) fn under(self, key: &str) -> (String, String) {
+        (key.to_owned(), format!("{}/{}", self.seq, self.created_ms))
+    }
+
+    /// Whether it is that row or a later one.
+    pub(super) fn is_from(self, row: Self) -> bool {
+        self.seq >= row.seq && self.created_ms >= row.created_ms
     }
 }
 
@@ -81,7 +102,7 @@ impl Request {
                 let is_named = job.id.is_some();
                 let id = job.id.clone().map_or_else(|| id_of(row), Ok)?;
                 job.id = Some(id.clone());
-                job.meta.push((META_OUTBOX_ROW.to_owned(), format!("{}/{}", row.seq, row.created_ms)));
+                job.meta.push(origin.under(META_OUTBOX_ROW));
                 job.validate()?;
                 (id, Action::Enqueue(Box::new(job), is_named))
             }
@@ -108,11 +129,10 @@ impl Request {
 
     /// A due time on the store's clock. `offset_ms` turns a time of the database into one of the store.
     pub(super) fn due_ms(&self, due: Due, offset_ms: i64) -> u64 {
-        let inserted_ms = self.inserted_ms.saturating_add_signed(offset_ms);
         match due {
-            Due::In(ms @ 1..) => inserted_ms + ms,
-            Due::At(ms) if ms > inserted_ms => ms,
-            _ => self.in_turn_ms.saturating_add_signed(offset_ms),
+            Due::NOW => self.in_turn_ms.saturating_add_signed(offset_ms),
+            Due::In(ms) => self.inserted_ms.saturating_add_signed(offset_ms) + ms,
+            Due::At(ms) => ms,
         }
     }
 
@@ -121,9 +141,10 @@ impl Request {
     }
 
     /// The new due time of a job, for a call of the store that is made now.
-    pub(super) fn due_now(&self, due: Due, job: &Job, offset_ms: i64) -> Due {
+    pub(super) fn due_now(&self, due: Due, view: &JobView, offset_ms: i64) -> Due {
         match (due, self.age_ms()) {
-            (Due::In(ms), age_ms) if ms > age_ms && !is_ordered(job.key()) => Due::In(ms - age_ms),
+            (Due::In(ms), age_ms) if ms > age_ms && !is_ordered(view.job.key()) => Due::In(ms - age_ms),
+            (Due::NOW, _) => Due::At(self.due_ms(due, offset_ms).min(view.due_ms)),
             _ => Due::At(self.due_ms(due, offset_ms)),
         }
     }
@@ -133,11 +154,20 @@ impl Request {
         let (mut job, age_ms) = (job.clone(), self.age_ms());
         job.age_ms = age_ms.min(AGE_MS_MAX);
         let excess_ms = age_ms - job.age_ms;
-        if let Some((_, text)) = job.meta.iter_mut().find(|(key, _)| excess_ms > 0 && key == META_EXPIRES) {
-            *text = text.parse::<u64>().map_or(1, |ms| ms.saturating_sub(excess_ms).max(1)).to_string();
+        for (_, text) in job.meta.iter_mut().filter(|(key, _)| key == META_EXPIRES || key == META_DEADLINE) {
+            if let Ok(ms) = text.parse::<u64>() {
+                *text = ms.saturating_sub(excess_ms).max(1).to_string();
+            }
+        }
+        if decider.is_some_and(|later| !matches!(later.action, Action::Enqueue(..))) {
+            // Its bound would let the job start before that row.
+            job.meta.retain(|(key, _)| key != META_AT_LATEST);
         }
         let at = |request: &Self, due| request.due_ms(due, offset_ms);
         job.due = match (decider, job.due) {
+            (Some(later @ Self { action: Action::Reschedule(_, Due::NOW), .. }), due) => {
+                Due::At(at(later, Due::NOW).min(at(self, due)))
+            }
             (Some(later @ Self { action: Action::Reschedule(_, due), .. }), _) => Due::At(at(later, *due)),
             (Some(_), due) if at(self, due) < at(self, Due::In(age_ms + DOOMED_DELAY_MS)) => {
                 Due::In(job.age_ms + DOOMED_DELAY_MS)
@@ -145,10 +175,6 @@ impl Request {
             (_, Due::In(ms)) if !is_ordered(job.key()) => Due::In(ms.saturating_sub(excess_ms)),
             (_, due) => Due::At(at(self, due)),
         };
-        if let Due::At(_) = job.due {
-            // Without an age, a store moves a past time to the present.
-            job.age_ms = job.age_ms.max(1);
-        }
         job
     }
 
@@ -164,9 +190,15 @@ impl Request {
             .is_some_and(|by| by == self.by(database))
     }
 
-    /// Whether this row or a later one has made the job; `None` if no row has.
-    pub(super) fn is_overtaken_by(&self, job: &Job) -> Option<bool> {
-        Origin::of(job).map(|it| it.seq >= self.origin.seq && it.created_ms >= self.origin.created_ms)
+    /// Whether this row's `job` would change that of a later row which is still to start. Rows apply in insert order.
+    pub(super) fn is_superseded_by(&self, job: &NewJob, view: &JobView, offset_ms: i64) -> bool {
+        let now_ms = self.due_ms(Due::In(self.age_ms()), offset_ms);
+        matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)
+            && Origin::of(&view.job).is_some_and(|row| row.is_from(self.origin))
+            && view.job.kind == job.kind
+            && view.started_us.is_none()
+            && !view.state.is_finished()
+            && view.job.start_by_ms(view.due_ms, true).is_none_or(|ms| ms >= now_ms)
     }
 
     /// Whether the job was enqueued, or retried by an operator, after this row was inserted. A cancel or a reschedule then doesn't
@@ -176,11 +208,11 @@ impl Request {
         let overrules = |event: &&HistoryEvent| match (&*event.event, &self.action) {
             ("requeued", _) => true,
             ("rescheduled", Action::Reschedule(..)) => {
-                event.message.as_ref().is_some_and(|by| !is_by_outbox(by))
+                event.message.as_ref().is_some_and(|by| !by.trim_start_matches("by ").starts_with(SOURCE))
             }
             _ => false,
         };
-        self.is_overtaken_by(&view.job).unwrap_or_else(|| is_later(view.job.enqueued_ms))
+        Origin::of(&view.job).map_or_else(|| is_later(view.job.enqueued_ms), |row| row.is_from(self.origin))
             || view.history.iter().filter(overrules).any(|event| is_later(event.at_us / 1_000))
     }
 }
@@ -192,7 +224,7 @@ pub(super) fn is_ordered(key: Option<Key<'_>>) -> bool {
 
 /// Who has enqueued or changed a job, in its history.
 pub(super) fn source(database: &Name) -> String {
-    format!("{SOURCE_OUTBOX}{database}")
+    format!("{SOURCE}{database}")
 }
 
 /// The id for a row without one.

@@ -8,13 +8,16 @@ use hourhand_admin::json::job_in::Target;
 use hourhand_admin::operate::act::change_released_all;
 use hourhand_admin::operate::enqueue::conflict;
 use hourhand_client::prefetched;
-use hourhand_core::job::{Due, Job, JobView, Key, NewJob, OnConflict, State, id_until};
+use hourhand_core::job::hidden::META_OUTBOX_AFTER;
+use hourhand_core::job::reserved::{META_DEADLINE, META_EXPIRES, META_ID_UNTIL};
+use hourhand_core::job::{Due, Job, JobView, Key, NewJob, OnConflict, State};
 use hourhand_core::names::Name;
-use hourhand_sql::outbox::{Drain, Outbox, RowResult};
+use hourhand_sql::outbox::{Drain, Outbox, Row, RowResult};
 use hourhand_store::batch::calls;
 use hourhand_store::{
     BATCH_MAX, Cause, Change, Disposition, Enqueued, JobRef, Retention, Store, StoreError, Verdict,
 };
+use hourhand_util::units::rfc3339;
 
 use super::Stop;
 use super::fold::{Fold, has_made, means};
@@ -23,8 +26,6 @@ use super::request::{Action, NEWER_BY_MS, Origin, Request, check, is_ordered, so
 
 /// The calls of the store that are under way at once.
 const CALLS_AT_ONCE: usize = 32;
-/// A job without a record counts as that of a row if their due times differ by less than this, in milliseconds.
-const SAME_DUE_MS: u64 = 100;
 /// How long a runner gets to release a job that it has claimed at the end of an outage.
 const RELEASE_WITHIN: Duration = Duration::from_millis(500);
 
@@ -103,15 +104,13 @@ impl Sender<'_> {
         let keeps = |later: &&Request| matches!(&later.action, Action::Enqueue(job, _) if job.on_conflict == OnConflict::Keep);
         let due = match &request.action {
             Action::Reschedule(_, due) if fold.around(request).1.iter().all(keeps) => *due,
-            Action::Enqueue(job, _) if is_ordered(job.key()) => {
-                match fold.decider(request, &job.kind, &job.queue) {
-                    Some(later @ Request { action: Action::Reschedule(..), .. }) => {
-                        return self.due_since(later, fold);
-                    }
-                    Some(_) => return None,
-                    None => job.due,
+            Action::Enqueue(job, _) if is_ordered(job.key()) => match fold.decider_of(request, job) {
+                Some(later @ Request { action: Action::Reschedule(..), .. }) => {
+                    return self.due_since(later, fold);
                 }
-            }
+                Some(_) => return None,
+                None => job.due,
+            },
             _ => return None,
         };
         let at = |due| request.due_ms(due, self.offset_ms);
@@ -120,7 +119,7 @@ impl Sender<'_> {
 
     /// A row whose id is in several queues will be refused, so it must not change the rows before it.
     async fn fold<'a>(&self, requests: &'a [Request]) -> Result<Fold<'a>, StoreError> {
-        let mut fold = Fold::of(requests);
+        let mut fold = Fold::of(requests, self.offset_ms);
         let checks = requests.iter().map(|request| self.is_ambiguous(request, fold.around(request).0));
         let ambiguous = all(checks.collect()).await?;
         requests.iter().zip(ambiguous).filter(|(_, is)| *is).for_each(|(request, _)| fold.remove(request));
@@ -157,17 +156,17 @@ impl Sender<'_> {
         fold: &Fold<'_>,
         answers: &mut Answers,
     ) -> Result<(), Stop> {
-        let seen =
-            all(call.iter().map(|(request, job)| self.earlier_result(request, job, fold)).collect()).await?;
-        answers.extend(call.iter().zip(seen).filter_map(|((it, _), seen)| Some((it.origin.seq, Ok(seen?)))));
+        let overtakers = self.answer_repeats(drain, &call, fold, answers).await?;
         call.retain(|(request, _)| !answers.contains_key(&request.origin.seq));
         let mut parts = vec![&call[..]];
         while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
             drain.hold().await?;
-            let jobs: Vec<NewJob> = part
-                .iter()
-                .map(|(it, job)| it.job_now(job, self.offset_ms, fold.decider(it, &job.kind, &job.queue)))
-                .collect();
+            let job_now = |(request, job): &(&Request, &NewJob)| {
+                let mut job = request.job_now(job, self.offset_ms, fold.decider_of(request, job));
+                job.meta.extend(overtakers.get(&request.origin.seq).map(|row| row.under(META_OUTBOX_AFTER)));
+                job
+            };
+            let jobs: Vec<NewJob> = part.iter().map(job_now).collect();
             match (prefetched::enqueue(self.store, &jobs).await, part) {
                 (Ok(replies), _) => {
                     let each =
@@ -189,19 +188,50 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// `Some` if the store has the job of this row, or of a later one. It is asked only if the id would not stop a repeat.
-    async fn earlier_result(
+    /// Answers the rows that must not be sent. For those that have committed late, returns the later row that had their id.
+    async fn answer_repeats(
+        &self,
+        drain: &mut Drain,
+        call: &[(&Request, &NewJob)],
+        fold: &Fold<'_>,
+        answers: &mut Answers,
+    ) -> Result<HashMap<i64, Origin>, Stop> {
+        let holders =
+            all(call.iter().map(|(request, job)| self.holder(request, job, fold)).collect()).await?;
+        let makers = |job| [Origin::of(job), Origin::last_of(job)].into_iter().flatten();
+        let numbers = holders.iter().flatten().flat_map(|view| makers(&view.job)).map(|row| row.seq);
+        let rows = drain.numbered(&Vec::from_iter(numbers)).await?;
+        let mut overtakers = HashMap::new();
+        for ((request, job), holder) in call.iter().zip(&holders) {
+            let (Some(view), own) = (holder, request.origin) else { continue };
+            if makers(&view.job).any(|maker| is_repeat(request, maker, &rows)) {
+                answers.insert(own.seq, Ok(id_taken(request, &view.job, fold)));
+            } else if request.is_superseded_by(job, view, self.offset_ms) {
+                answers.insert(own.seq, Ok(RowResult::Superseded));
+            } else if let Some(later) = Origin::last_of(&view.job).filter(|row| row.is_from(own)) {
+                overtakers.insert(own.seq, later);
+            }
+        }
+        Ok(overtakers)
+    }
+
+    /// The last job with a row's id, if this row or a later one has had that id. `None` if the id itself stops a repeat.
+    async fn holder(
         &self,
         request: &Request,
         job: &NewJob,
         fold: &Fold<'_>,
-    ) -> Result<Option<RowResult>, StoreError> {
-        if self.keeps_ids && job.on_conflict == OnConflict::Keep && id_until(&job.meta).is_none() {
+    ) -> Result<Option<JobView>, StoreError> {
+        let frees_id = job
+            .meta
+            .iter()
+            .any(|(key, _)| [META_ID_UNTIL, META_EXPIRES, META_DEADLINE].contains(&key.as_str()));
+        let is_last = !request.was_sent && fold.around(request).1.is_empty();
+        if self.keeps_ids && job.on_conflict == OnConflict::Keep && !frees_id && is_last {
             return Ok(None);
         }
-        let found = self.store.find(Some(&job.queue), &request.id).await?;
-        let owner = found.iter().find(|view| request.is_overtaken_by(&view.job) == Some(true));
-        Ok(owner.map(|view| id_taken(request, &view.job, fold)))
+        let mut found = self.store.find(Some(&job.queue), &request.id).await?.into_iter();
+        Ok(found.find(|view| Origin::last_of(&view.job).is_some_and(|row| row.seq >= request.origin.seq)))
     }
 
     async fn answer(
@@ -211,7 +241,12 @@ impl Sender<'_> {
         reply: Enqueued,
         fold: &Fold<'_>,
     ) -> Result<Answer, StoreError> {
+        let holder = || self.store.find(Some(&job.queue), &request.id);
+        let waits = |view: &JobView| view.job.kind == job.kind && reply.state != State::Running;
+        let is_put_off = job.on_conflict != OnConflict::Reject && fold.decider_of(request, job).is_some();
         Ok(Ok(match reply.disposition {
+            // The delay that was to keep the job from starting is beyond its deadline.
+            Disposition::Conflict if is_put_off && holder().await?.iter().any(waits) => RowResult::Superseded,
             Disposition::Conflict => return Ok(Err(conflict(self.store, job, &reply).await.message)),
             Disposition::Created => RowResult::Created,
             Disposition::Replaced => RowResult::Replaced,
@@ -219,13 +254,9 @@ impl Sender<'_> {
             Disposition::Kept if matches!(request.action, Action::Enqueue(_, false)) => RowResult::Created,
             // The row keeps its first result.
             Disposition::Kept if request.was_sent => RowResult::Kept,
-            Disposition::Kept => match self.store.find(Some(&job.queue), &request.id).await?.first() {
-                Some(view) => id_taken(request, &view.job, fold),
-                None if reply.due_ms.abs_diff(request.due_ms(job.due, self.offset_ms)) < SAME_DUE_MS => {
-                    RowResult::Created
-                }
-                None => RowResult::Kept,
-            },
+            Disposition::Kept => {
+                holder().await?.first().map_or(RowResult::Kept, |view| id_taken(request, &view.job, fold))
+            }
         }))
     }
 
@@ -273,23 +304,29 @@ impl Sender<'_> {
         due: Due,
         fold: &Fold<'_>,
     ) -> Result<Answer, StoreError> {
-        let job = &view.job;
+        let (job, due_ms) = (&view.job, request.due_ms(due, self.offset_ms));
+        if let Some(ms) = job.deadline_ms().filter(|ms| *ms < due_ms && !view.state.is_finished()) {
+            let [deadline, due] = [ms, due_ms].map(rfc3339);
+            return Ok(Err(format!(
+                "expected a time by the job's deadline {deadline}, got {due}: enqueue it with a new deadline"
+            )));
+        }
         // A job that has started may have freed its id, so that a later enqueue makes a second job.
         let overrides = |later: &Request| view.attempt == 0 || !matches!(later.action, Action::Enqueue(..));
-        if fold.decider(request, &job.kind, &job.queue).is_some_and(overrides) {
+        if fold.decider(request, &job.kind, &job.queue, job.deadline_ms()).is_some_and(overrides) {
             return Ok(Ok(RowResult::Superseded));
         }
         // Such a job was enqueued with this due time, and may have started.
         let is_folded = has_made(fold.around(request).0, job)
             && view.state != State::Cancelled
-            && view.due_ms + NEWER_BY_MS > request.due_ms(due, self.offset_ms);
+            && (due == Due::NOW || view.due_ms + NEWER_BY_MS > due_ms);
         if is_folded && view.attempt > 0 || request.has_moved(view, self.database) {
             return Ok(Ok(RowResult::Rescheduled));
         }
         let (place, by, mut may_be_held) =
             ([place_of(job)], request.by(self.database), request.age_ms() > BEHIND_MS_MAX);
         loop {
-            let change = Change::Reschedule(request.due_now(due, job, self.offset_ms));
+            let change = Change::Reschedule(request.due_now(due, view, self.offset_ms));
             return Ok(match change_released_all(self.store, &place, change, &by).await.as_deref() {
                 Ok([Verdict::Done]) => Ok(RowResult::Rescheduled),
                 Ok(_) if is_folded => Ok(RowResult::Rescheduled),
@@ -345,6 +382,14 @@ impl Sender<'_> {
             }
         }
     }
+}
+
+/// Whether a job of the row `maker` shows that the store has had this row. That of a later row does only if both wait for the
+/// same reason: their marks were not written, or were taken back. Otherwise this row has committed late.
+fn is_repeat(request: &Request, maker: Origin, rows: &[Row]) -> bool {
+    let row = rows.iter().find(|row| (row.seq, row.created_ms) == (maker.seq, maker.created_ms));
+    maker.seq >= request.origin.seq
+        && row.is_some_and(|row| row.is_waiting && (request.was_sent || !row.was_sent))
 }
 
 /// The result of an enqueue whose id this job has. A runner may have sent the batch before, and failed to mark its rows.

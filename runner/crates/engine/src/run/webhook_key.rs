@@ -18,7 +18,7 @@ use crate::shared::active_job::ActiveJob;
 /// `None` if the store fails, or the job is stopped meanwhile.
 pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
     // An operator's retry moves the due time to the present, so a job that is due since its enqueue has had none.
-    let life = match job.due_ms <= job.job.enqueued_ms {
+    let life = match job.due_ms == job.job.enqueued_ms {
         true => job.job.life_us(&[], job.taken_ms),
         false => life_of(executor, job).await?,
     };

@@ -115,6 +115,7 @@ includes!(
     "batch_seen",
     "batches",
     "clock",
+    "due_since",
     "ended",
     "finding",
     "finish",

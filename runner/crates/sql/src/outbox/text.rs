@@ -175,7 +175,10 @@ impl Text {
                  else 'UTF8' end), 1, {length})"
             ),
             Dialect::Mysql => format!("substr({column}, 1, {length})"),
-            Dialect::Sqlite => format!("substr(cast({column} as blob), 1, {length})"),
+            // SQLite loads a whole value for its start. Dots stand for one that is far too long for any job.
+            Dialect::Sqlite => format!(
+                "iif(octet_length({column}) > 16 << 20, printf('%.*c', {length}, '.'), substr(cast({column} as blob), 1, {length}))"
+            ),
         }
     }
 

@@ -10,10 +10,10 @@ use rusqlite::hooks::{Action, AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
-use crate::{Dialect, Statement, Token, tokens};
+use crate::{Bounds, Dialect, Statement, Token, tokens};
 
 /// The longest value or row, in bytes. Above the limit of an answer, so that a statement can work on a value that it
-/// does not return.
+/// does not return. A statement of the runner with a higher `bytes_max` raises this limit and the next.
 pub(super) const VALUE_BYTES_MAX: i32 = 64 << 20;
 /// How much SQLite's memory may grow during one statement, in bytes.
 pub(super) const GROWTH_BYTES_MAX: i64 = 256 << 20;
@@ -103,8 +103,8 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    pub(super) fn new(deadline: Monotonic, is_vacuum: bool) -> Self {
-        let memory_max = memory_used() + GROWTH_BYTES_MAX;
+    pub(super) fn new(Bounds { deadline, bytes_max, .. }: Bounds, is_vacuum: bool) -> Self {
+        let memory_max = memory_used() + GROWTH_BYTES_MAX.max(bytes_max as i64);
         Self {
             deadline,
             memory_max,

@@ -12,7 +12,7 @@ use rusqlite::limits::Limit;
 use rusqlite::{Batch, Connection, MAIN_DB, OpenFlags, Params, ffi};
 
 use super::errors::{convert, failed, over_memory};
-use super::guard::{Guard, Watched, fits_in_transaction};
+use super::guard::{Guard, VALUE_BYTES_MAX, Watched, fits_in_transaction};
 use super::{times, values};
 use crate::driver::Query;
 use crate::error::SYNTAX_ERROR;
@@ -329,7 +329,9 @@ impl Session {
         let is_vacuum = Statement::of(query.text).starts_with(Dialect::Sqlite, "vacuum");
         let attach = |most| drop(self.connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, most));
         attach(is_vacuum.into());
-        self.guard.lock().statement = Some(Watched::new(query.bounds.deadline, is_vacuum));
+        let value_max = VALUE_BYTES_MAX.max(query.bounds.bytes_max.try_into().unwrap_or(0));
+        drop(self.connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, value_max));
+        self.guard.lock().statement = Some(Watched::new(query.bounds, is_vacuum));
         let result = self.answer(query, is_read_only);
         attach(0);
         let watched = self.guard.lock().statement.take();

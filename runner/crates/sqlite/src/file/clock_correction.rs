@@ -2,8 +2,8 @@
 //!
 //! Delays, retention ages and id reservations are stored as end times by the old clock. They are shifted by the size of
 //! the correction, so ten minutes stay ten minutes. This begins in the transaction that corrects the clock, and
-//! continues in later ones. Absolute due times are not shifted. Nor is anything from before the last boot, when the
-//! clock may have been right.
+//! continues in later ones. An absolute due time is shifted only if it had passed when it was set, so that its job stays
+//! ready and in order. Nothing from before the last boot is shifted: the clock may have been right then.
 //!
 //! Meanwhile nothing is claimed or pruned, because deadlines that are not yet shifted may seem to have passed.
 

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use async_trait::async_trait;
 use hourhand_core::job::{DELAY_MS_MAX, Due, State};
 use hourhand_store::history::letter_of;
-use hourhand_store::operate::change::{CANCELLING, is_by_outbox, message_of};
+use hourhand_store::operate::change::{CANCELLING, message_of};
 use hourhand_store::{
     Amendment, BATCH_MAX, Change, ChangeJobs, JobRef, Retention, SessionId, StoreError, Verdict,
 };
@@ -203,9 +203,9 @@ impl<'a> Acting<'a> {
     fn reschedule(&mut self, job: &JobRow, due: Due) -> Result<Verdict, StoreError> {
         let tx = self.tx;
         let due_ms = match due {
+            Due::NOW => tx.now_ms.min(job.due_ms()),
             Due::In(ms) => tx.now_ms.saturating_add(ms),
-            Due::At(ms) if is_by_outbox(self.message) => ms,
-            Due::At(ms) => ms.max(tx.now_ms),
+            Due::At(ms) => ms.max(1),
         };
         if due_ms > tx.now_ms + DELAY_MS_MAX {
             return Err(StoreError::Invalid(format!(

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::operate::counts::{NEW_DEAD_MS, OVERDUE_MS};
 use hourhand_store::{Backlog, Backlogs, CountJobs, Counted, Counts, Lane, Pile, QueueCounts, StoreError};
+use rusqlite::ToSql;
 
 use crate::SqliteStore;
 use crate::file::disk::check_room;
@@ -119,21 +120,25 @@ fn count_lane(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<(Pile,
             )?
             .unwrap_or_default();
         due += ready;
-        counts.overdue += overdue;
-        let oldest = tx.row(
-            &format!("SELECT {time} FROM {table} WHERE lane = ?1 AND part = ?2 ORDER BY {time} LIMIT 1"),
-            (lane, part),
-            |row| row.get::<_, i64>(0),
-        )?;
-        let oldest = oldest.and_then(|due_ms| u64::try_from(due_ms).ok());
+        let oldest_in = |table, time| {
+            due_since(tx, time, &format!("FROM {table} WHERE lane = ?1 AND part = ?2"), (lane, part))
+        };
+        let oldest = oldest_in(table, time)?;
+        if lane < 0 {
+            blocked.add(Pile { jobs: 0, since_ms: oldest_in("waiting", "due_ms")? });
+        }
         counts.oldest_due_ms = [counts.oldest_due_ms, oldest].into_iter().flatten().min();
         late.add(Pile::new(overdue, oldest));
     }
+    if late.since_ms.is_some_and(|ms| ms + OVERDUE_MS > tx.now_ms) {
+        late = Pile::default();
+    }
+    counts.overdue += late.jobs;
     counts.ready += due;
     if lane < 0 {
-        let all = "SELECT count(*), min(due_ms) FROM waiting WHERE lane = ?1 AND due_ms <= ?2";
-        let all = pile(tx, all, (lane, tx.now_ms))?;
-        blocked = Pile::new(all.jobs.saturating_sub(due), all.since_ms);
+        let all =
+            tx.number("SELECT count(*) FROM waiting WHERE lane = ?1 AND due_ms <= ?2", (lane, tx.now_ms))?;
+        blocked = Pile::new(all.saturating_sub(due), blocked.since_ms);
         counts.blocked += blocked.jobs;
         due += blocked.jobs;
     }
@@ -142,10 +147,26 @@ fn count_lane(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<(Pile,
     Ok((late, blocked))
 }
 
-/// The number and the earliest time that a query returns.
-fn pile(tx: &Tx<'_>, query: &str, of: (i64, u64)) -> Result<Pile, StoreError> {
-    let since = |ms: Option<i64>| u64::try_from(ms?).ok();
-    Ok(tx.row(query, of, |row| Ok(Pile::new(row.get(0)?, since(row.get(1)?))))?.unwrap_or_default())
+/// The earliest `time` of some waiting jobs, where none counts as due before its enqueue. `from` selects them with two
+/// parameters. Of many jobs that were enqueued with a past time, it reads the 1,000 that were stored first.
+pub(super) fn due_since(
+    tx: &Tx<'_>,
+    time: &str,
+    from: &str,
+    of: (impl ToSql, u64),
+) -> Result<Option<u64>, StoreError> {
+    // A job is enqueued in the future if the clock was set back since.
+    let earliest = |which: &str| {
+        format!(
+            "SELECT min(max(ms, iif(enqueued_ms <= ?3, enqueued_ms, ms))) \
+             FROM (SELECT {time} AS ms, record {from} {which}) LEFT JOIN jobs USING (record)"
+        )
+    };
+    let first = earliest("ORDER BY ms LIMIT 1");
+    let before = earliest(&format!("AND ms < ({first}) ORDER BY record LIMIT 1000"));
+    let query = format!("SELECT min(since) FROM (SELECT ({first}) AS since UNION ALL {before})");
+    let since = tx.row(&query, (of.0, of.1, tx.now_ms), |row| row.get::<_, Option<i64>>(0))?;
+    Ok(since.flatten().and_then(|ms| ms.try_into().ok()))
 }
 
 /// Adds the kept finished jobs of a lane. Returns its new dead letters.
@@ -165,7 +186,8 @@ fn count_finished(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<Pi
         return Ok(Pile::default());
     }
     let new = "SELECT count(*), min(ended_ms) FROM past WHERE lane = ?1 AND state = 'd' AND ended_ms >= ?2";
-    pile(tx, new, (lane, tx.now_ms.saturating_sub(NEW_DEAD_MS)))
+    let of = (lane, tx.now_ms.saturating_sub(NEW_DEAD_MS));
+    Ok(tx.row(new, of, |row| Ok(Pile::new(row.get(0)?, row.get(1)?)))?.unwrap_or_default())
 }
 
 /// The prefetched and the running jobs of each lane.

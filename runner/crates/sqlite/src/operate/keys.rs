@@ -6,6 +6,7 @@ use hourhand_core::names::Name;
 use hourhand_store::operate::keys::{BACKLOG_STEP, BacklogStep, FirstJob, HELD_STEP};
 use hourhand_store::{JobKeys, KeyRef, KeySeen, Lane, Page, StoreError, served_kind};
 
+use super::counts::due_since;
 use super::view::view_job;
 use crate::SqliteStore;
 use crate::file::tx::Tx;
@@ -88,15 +89,11 @@ fn seen(tx: &Tx<'_>, name: KeyRef) -> Result<Option<KeySeen>, StoreError> {
     let Some((record, is_over_rate)) = first else { return Ok(None) };
     let Some(JobView { job, state, .. }) = view_job(tx, record)? else { return Ok(None) };
     let has_run = tx.number("SELECT 1 FROM jobs_that_ran WHERE record = ?1", [record])? > 0;
-    let numbers = format!(
-        "SELECT (SELECT count(*) {DUE}), \
-           (SELECT count(*) FROM lines WHERE gate = ?1 AND later IN (0, 1) AND due_ms > ?2), \
-           (SELECT min(due_ms) FROM (SELECT due_ms {DUE} ORDER BY later, due_ms LIMIT 2))"
-    );
-    let numbers = tx.row(&numbers, (&gate, tx.now_ms), |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
-    let (due, not_due, oldest_due_ms): (u64, u64, _) = numbers.unwrap_or_default();
+    let waiting = tx.number("SELECT count(*) FROM lines WHERE gate = ?1", [&gate])?;
+    let due = tx.number(&format!("SELECT count(*) {DUE}"), (&gate, tx.now_ms))?;
+    let oldest_due_ms = due_since(tx, "due_ms", DUE, (&gate, tx.now_ms))?;
     let first = FirstJob { id: job.id, kind: job.kind, state, has_run, is_over_rate };
-    Ok(Some(KeySeen { name, waiting: due + not_due, due, oldest_due_ms, first }))
+    Ok(Some(KeySeen { name, waiting, due, oldest_due_ms, first }))
 }
 
 /// What the gates of one queue, or of all, begin with, in order. Those of ordering keys come last.

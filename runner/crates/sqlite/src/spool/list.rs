@@ -60,7 +60,7 @@ impl Spool {
             let mut statement = tx
                 .prepare(
                     "SELECT place, store, id, queue, kind, wall_ms - age_ms, \
-                     coalesce(max(at_ms, wall_ms - age_ms), wall_ms - age_ms + delay_ms, 0), length(payload), aside \
+                     coalesce(at_ms, wall_ms - age_ms + delay_ms, 0), length(payload), aside \
                      FROM jobs WHERE place > ?1 ORDER BY place LIMIT ?2",
                 )
                 .map_err(sql(self))?;

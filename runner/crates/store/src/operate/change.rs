@@ -1,6 +1,6 @@
 //! The changes that operators make to jobs, and how the history names the actor.
 
-use hourhand_core::job::{Due, SOURCE_OUTBOX, State};
+use hourhand_core::job::{Due, State};
 
 use crate::{Retention, StoreError};
 
@@ -16,7 +16,7 @@ pub enum Change {
     /// Cancels a scheduled, ready or running job, and keeps its record for this time. A cancelled job is
     /// [`Verdict::Done`](crate::Verdict::Done); other finished jobs are in conflict.
     Cancel(Retention),
-    /// Changes the due time of a scheduled or ready job.
+    /// Changes the due time of a scheduled or ready job. [`Due::NOW`] postpones no job, so an overdue one keeps its place.
     Reschedule(Due),
     /// Restarts a finished job: due now, with attempts and crashes at 0, and a new position in the order. A scheduled
     /// retry becomes due now. Running and ready jobs are in conflict.
@@ -64,11 +64,6 @@ impl Change {
     pub fn only_if_dead(self) -> bool {
         matches!(self, Self::RequeueDead(_) | Self::DeleteDead(_))
     }
-}
-
-/// Whether this is the message of a change by an outbox row.
-pub fn is_by_outbox(message: &str) -> bool {
-    message.strip_prefix("by ").is_some_and(|by| by.starts_with(SOURCE_OUTBOX))
 }
 
 /// The message of the events of a change, such as `by http:shop`. Empty if nobody is named.

@@ -1,4 +1,4 @@
-//! Counts of jobs by queue.
+//! Counts of jobs by queue. They measure delays, so here no job counts as due before its enqueue.
 
 use std::collections::BTreeMap;
 

@@ -46,7 +46,7 @@ pub struct KeySeen {
     pub waiting: u64,
     /// The waiting jobs that are due.
     pub due: u64,
-    /// The earliest due time of those, in milliseconds since 1970.
+    /// The earliest due time of those, in milliseconds since 1970. None counts as due before its enqueue.
     pub oldest_due_ms: Option<u64>,
     /// The job that goes first.
     pub first: FirstJob,

@@ -202,6 +202,11 @@ pub struct ClaimedJob {
 }
 
 impl ClaimedJob {
+    /// From when its start delay counts, in milliseconds since 1970. A job can be due before it was enqueued.
+    pub fn ready_ms(&self) -> u64 {
+        self.due_ms.max(self.job.enqueued_ms)
+    }
+
     /// One crash may be the fault of another job. After two, a job runs without other suspects (rule 11).
     pub fn is_suspect(&self) -> bool {
         self.crashes + 1 >= hourhand_core::job::CRASHES_MAX

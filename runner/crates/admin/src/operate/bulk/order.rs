@@ -3,16 +3,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use hourhand_core::job::{Due, JobView, State};
-use hourhand_store::{BATCH_MAX, Change, Counted, JobRef, Operate, StoreError, Verdict};
+use hourhand_core::job::{JobView, State};
+use hourhand_store::{BATCH_MAX, Change, JobRef, Operate, StoreError, Verdict};
 
 use super::removal::{self, Ties, removes};
 use crate::json::job_out::finished_us;
 use crate::operate::act::change_released_all;
-
-/// "Run now" leaves a job that is due within this time. It could become due before the store gets the call, which would
-/// then put it behind the next jobs of its key.
-const SOON_MS: u64 = 1_000;
 
 /// A job of a list, with what decides its turn.
 pub struct Listed {
@@ -22,8 +18,6 @@ pub struct Listed {
     pub turn: (u64, u64),
     /// Whether it was cancelled while it held its key. It goes by its start: the jobs behind it may have ended before it.
     pub(super) held_key: bool,
-    /// Its due time, if it is scheduled.
-    scheduled_ms: Option<u64>,
 }
 
 impl From<&JobView> for Listed {
@@ -38,8 +32,7 @@ impl From<&JobView> for Listed {
             (None, None) => (u64::MAX, view.due_ms),
         };
         let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
-        let scheduled_ms = (view.state == State::Scheduled).then_some(view.due_ms);
-        Self { job, ties, turn, held_key: held_us.is_some(), scheduled_ms }
+        Self { job, ties, turn, held_key: held_us.is_some() }
     }
 }
 
@@ -71,28 +64,17 @@ pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
     rounds.iter().flat_map(|round| round.chunks(BATCH_MAX)).map(<[_]>::to_vec).collect()
 }
 
-/// Changes the jobs of one of the [`steps`]. For "run now", `last_ms` carries a time from step to step, after which the next jobs
-/// become due. It is 0 at first.
+/// Changes the jobs of one of the [`steps`].
 pub async fn change_step(
     store: &dyn Operate,
     jobs: &[&Listed],
-    mut change: Change,
+    change: Change,
     by: &str,
-    last_ms: &mut u64,
 ) -> Result<Vec<Verdict>, StoreError> {
-    let mut soon_ms = 0;
     if matches!(change, Change::Reschedule(_)) {
-        // Stores take a time in the past as now, so now must be later than in the step before.
+        // Now must be later than in the step before.
         tokio::time::sleep(Duration::from_millis(1)).await;
-        soon_ms = (store.counts_of(Counted::None).await?.now_ms + SOON_MS).max(*last_ms);
-        let left = jobs.iter().filter_map(|job| job.scheduled_ms).filter(|ms| *ms <= soon_ms);
-        *last_ms = left.fold(*last_ms, u64::max) + 1;
-        change = Change::Reschedule(Due::At(*last_ms));
     }
-    let moves = |job: &Listed| job.scheduled_ms.is_none_or(|ms| ms > soon_ms);
-    let moved: Vec<JobRef> = jobs.iter().filter(|job| moves(job)).map(|job| job.job.clone()).collect();
-    let verdicts =
-        if moved.is_empty() { Vec::new() } else { change_released_all(store, &moved, change, by).await? };
-    let mut verdicts = verdicts.into_iter();
-    Ok(jobs.iter().filter_map(|job| if moves(job) { verdicts.next() } else { Some(Verdict::Done) }).collect())
+    let jobs: Vec<JobRef> = jobs.iter().map(|job| job.job.clone()).collect();
+    change_released_all(store, &jobs, change, by).await
 }

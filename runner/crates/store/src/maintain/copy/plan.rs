@@ -337,7 +337,9 @@ fn contest(step: &mut Step, owner: &mut Step, terms: Terms) {
         step.takes = !is_reserved || owner.takes && (owner.source.is_some() || leaves);
         return;
     };
-    let (is_later, state) = (since_ms >= job.enqueued_ms, job.end.map(|end| end.state));
+    // A remembered id has only a due time, which can be before the enqueue.
+    let is_later = since_ms >= job.enqueued_ms || record == 0 && since_ms == job.due_ms;
+    let state = job.end.map(|end| end.state);
     // A job that replaces another gets a new place in the order.
     let has_replaced = job.place != job.record;
     let owner_state = end.map(|(state, _)| state);

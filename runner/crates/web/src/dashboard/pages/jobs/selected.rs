@@ -76,10 +76,8 @@ async fn change_all(
     mut gone: u64,
 ) -> Result<String, Problem> {
     let (mut done, mut asked, mut unfit, mut superseded) = (0, 0, 0, 0);
-    let mut last_ms = 0;
     for some in steps(jobs, change) {
-        let verdicts =
-            change_step(&*opened.store, &some, change, &visit.caller().source(), &mut last_ms).await?;
+        let verdicts = change_step(&*opened.store, &some, change, &visit.caller().source()).await?;
         for (Listed { job, .. }, verdict) in some.into_iter().zip(verdicts) {
             superseded += u64::from(is_superseded(job, change, verdict));
             if verdict == Verdict::Done {
