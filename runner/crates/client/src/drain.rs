@@ -10,8 +10,8 @@ use hourhand_core::names::Name;
 use hourhand_sqlite::spool::{Drainer, RowKey, Spool, SpoolError, Waiting};
 use hourhand_store::{BATCH_MAX, Disposition, Enqueued, StoreError};
 
-use super::blocking;
 use super::deliver::{EnqueueStore, PendingJob, ReplyTime, deliver};
+use super::{blocking, conflict};
 
 /// How long a store may take for a batch when no caller waits.
 pub(super) const REPLY_MAX: Duration = Duration::from_secs(5);
@@ -216,7 +216,7 @@ impl Drain<'_> {
             Ok(answers) => {
                 self.refusals.in_a_row = 0;
                 for ((key, item), answer) in keys.iter().zip(pending.iter()).zip(answers) {
-                    settle(key.clone(), item, &answer, result);
+                    settle(self.store, key.clone(), item, &answer, result).await;
                 }
                 Ok(())
             }
@@ -268,7 +268,13 @@ fn unmarked(keys: &[RowKey], pending: &[PendingJob]) -> impl Iterator<Item = Row
         .map(|(key, _)| key.clone())
 }
 
-fn settle(key: RowKey, item: &PendingJob, answer: &Enqueued, result: &mut BatchResult) {
+async fn settle(
+    store: &dyn EnqueueStore,
+    key: RowKey,
+    item: &PendingJob,
+    answer: &Enqueued,
+    result: &mut BatchResult,
+) {
     let PendingJob { job, unsure, .. } = item;
     if answer.disposition != Disposition::Conflict {
         if answer.disposition == Disposition::Kept && answer.state.is_finished() && !unsure {
@@ -280,7 +286,9 @@ fn settle(key: RowKey, item: &PendingJob, answer: &Enqueued, result: &mut BatchR
         result.done.push(key);
         return;
     }
-    if *unsure && job.on_conflict == OnConflict::Reschedule {
+    let holder = store.find(&job.queue, &answer.id).await.ok().flatten();
+    if *unsure && job.on_conflict == OnConflict::Reschedule && conflict::cause(job, holder.as_ref()).is_none()
+    {
         // A reschedule leaves no mark on the job. Most likely it was done, and the job started when it was due.
         tracing::warn!(
             id = %answer.id, queue = %job.queue, state = %answer.state,
@@ -289,13 +297,7 @@ fn settle(key: RowKey, item: &PendingJob, answer: &Enqueued, result: &mut BatchR
         result.done.push(key);
         return;
     }
-    let why = format!(
-        "{} exists in queue {} and is {}: not enqueued, because on_conflict is {}",
-        answer.id,
-        job.queue,
-        answer.state,
-        job.on_conflict.as_str()
-    );
+    let why = conflict::text(job, answer, holder.as_ref());
     warn_refused(job, &why);
     result.refused.push((key, why));
 }

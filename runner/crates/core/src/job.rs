@@ -37,8 +37,6 @@ pub const DELAY_MS_MAX: u64 = 3_155_760_000_000;
 pub const DUE_MS_MAX: u64 = (1 << 53) - 1;
 /// Largest age of a job that was accepted elsewhere (by a spool), in milliseconds: 30 days.
 pub const AGE_MS_MAX: u64 = 2_592_000_000;
-/// How the source of an enqueue or a change by an outbox row begins.
-pub const SOURCE_OUTBOX: &str = "outbox:";
 /// Attempts when neither the job nor its handler says otherwise.
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 /// The upper limit of `max_attempts`.

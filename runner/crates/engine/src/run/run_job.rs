@@ -222,7 +222,7 @@ fn facts(
     RunFacts {
         started_us,
         duration_us: boot_time().since(began).as_micros() as u64,
-        lateness_us: started_us.saturating_sub(job.due_ms.saturating_mul(1_000)),
+        lateness_us: started_us.saturating_sub(job.ready_ms().saturating_mul(1_000)),
         runner: executor.name.clone(),
         handler: handler.hash.clone(),
         note: None,

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use hourhand_core::clock::HostClock;
-use hourhand_core::job::{AGE_MS_MAX, Due, NewJob, OnConflict};
+use hourhand_core::job::{AGE_MS_MAX, Due, NewJob, OnConflict, reserved};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::BATCH_MAX;
 use hourhand_store::batch::CallSize;
@@ -188,8 +188,9 @@ fn job_of(row: &Row<'_>, waited_ms: u64) -> rusqlite::Result<Result<NewJob, Stri
             ..NewJob::new(kind)
         })
     };
-    let facts = NewJob {
-        age_ms: waited_ms.saturating_add(row.get("age_ms")?).min(AGE_MS_MAX),
+    let age_ms = waited_ms.saturating_add(row.get("age_ms")?);
+    let mut facts = NewJob {
+        age_ms: age_ms.min(AGE_MS_MAX),
         payload: row.get::<_, Vec<u8>>("payload")?.into(),
         max_attempts: row.get("max_attempts")?,
         timeout_ms: row.get("timeout_ms")?,
@@ -200,6 +201,11 @@ fn job_of(row: &Row<'_>, waited_ms: u64) -> rusqlite::Result<Result<NewJob, Stri
             Err(problem) => return Ok(Err(problem)),
         }
     };
+    if let Some((_, text)) = facts.meta.iter_mut().find(|(key, _)| key == reserved::META_DEADLINE)
+        && let Ok(ms) = text.parse::<u64>()
+    {
+        *text = ms.saturating_sub(age_ms - facts.age_ms).to_string();
+    }
     Ok(facts.validate().map(|()| facts))
 }
 
