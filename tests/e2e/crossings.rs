@@ -6,4 +6,5 @@ mod limits;
 mod operators;
 mod order;
 mod random;
+mod removal;
 mod schedules;

@@ -8,6 +8,7 @@ mod hosts;
 mod isolation;
 mod limits;
 mod mysql;
+mod names;
 mod once;
 mod postgres;
 mod recipes;

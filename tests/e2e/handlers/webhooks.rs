@@ -17,6 +17,7 @@ use crate::examples::webhook::{assert_verified, first_retry};
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::guests::guest;
 use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::cluster::Cluster;
 use crate::harness::servers::web::{Reply, Seen, Web};
 use crate::harness::waiting::eventually;
 
@@ -205,6 +206,18 @@ fn the_request_is_signed_and_the_response_decides() {
 fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
+    check_webhook_ids(here);
+}
+
+#[test]
+fn webhook_ids_follow_the_same_rules_outside_shard_0() {
+    let cluster = Cluster::start();
+    let here = Hourhand::patient(&cluster.url(), &[]);
+    here.ok(&["shards", "set", "3"]);
+    check_webhook_ids(here);
+}
+
+fn check_webhook_ids(here: Hourhand) {
     let is_down = Arc::new(AtomicBool::new(false));
     let down = Arc::clone(&is_down);
     let web = Web::start(move |seen| match job_of(seen) {

@@ -9,3 +9,4 @@ pub(crate) mod ids;
 pub(crate) mod keys;
 pub(crate) mod list;
 pub(crate) mod queues;
+pub(crate) mod removal;
