@@ -110,7 +110,7 @@ impl RedisStore {
             _ => Ok(Value::Nil),
         };
         if reply == Ok(Value::Nil) {
-            reply = self.connection.script(&self.scripts.claim, &keys, &args, Repeat::Never).await;
+            reply = self.run_claim(&self.scripts.claim, &keys, &args).await;
         }
         if matches!(reply, Err(StoreError::Unreachable(_))) {
             // The runner lists the leases over the heartbeat connection, which may be dead too.
@@ -144,7 +144,7 @@ impl RedisStore {
             claim.max_attempts.to_string(),
             part_number(lowest).to_owned(),
         ];
-        self.connection.script(&self.scripts.claim_lane, &keys, &args, Repeat::Never).await
+        self.run_claim(&self.scripts.claim_lane, &keys, &args).await
     }
 }
 
