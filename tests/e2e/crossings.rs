@@ -1,6 +1,7 @@
 //! Features in combination: keys, limits, batches, ids, expiry and schedules.
 
 mod batches;
+mod deadlines;
 mod debounce;
 mod limits;
 mod operators;

@@ -1,6 +1,7 @@
 //! SQL from handlers, on real databases.
 
 mod crossings;
+pub(crate) mod deadlines;
 mod differential;
 mod failover;
 mod half_written;

@@ -21,6 +21,7 @@ use crate::harness::servers::cluster::Cluster;
 use crate::harness::servers::web::{Reply, Seen, Web};
 use crate::harness::waiting::eventually;
 
+mod deadlines;
 mod failures;
 mod origins;
 mod patterns;

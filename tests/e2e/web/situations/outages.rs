@@ -29,7 +29,7 @@ pub fn outages() -> Vec<Situation> {
         // Celery revoked the tasks of a backlog, and the application kept waiting: https://github.com/google/turbinia/issues/1539
         row(Busy, "all jobs of a backlog expire",
             &[Handler("analyse", ""), Jobs(30, r#"{"kind":"analyse","payload":200,"expires_in":"1ms"}"#)],
-            [problem("failing expired analyse", 30, Calm("failing")).saying("`expires_in`")]),
+            [problem("failing expired analyse", 30, Calm("failing")).saying("more time")]),
         // One SQS message failed every 10 minutes, and blocked the others: https://github.com/RobotLocomotion/drake/issues/11192
         row(Busy, "the first job of an ordering key waits for a long retry",
             &[Handler("parse", "retry.base = '1h'"), Jobs(9, r#"{"kind":"parse","payload":200}"#),

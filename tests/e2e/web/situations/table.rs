@@ -283,7 +283,8 @@ fn own() -> Vec<Situation> {
         row(Busy, "a burst that has passed", &[Handler("flood", ""), Jobs(200, r#"{"kind":"flood","payload":200}"#)], []),
         row(Busy, "one retry among many successes",
             &[Handler("sync", "retry.base = '1h'"), Jobs(9, r#"{"kind":"sync","payload":200}"#), Jobs(1, r#"{"kind":"sync","payload":503}"#)], []),
-        row(Busy, "a few expired jobs", &[Handler("ping", ""), Jobs(5, r#"{"kind":"ping","expires_in":"1ms"}"#)], []),
+        row(Busy, "a few expired jobs", &[Handler("ping", ""), Jobs(5, r#"{"kind":"ping","expires_in":"1ms"}"#)],
+            [problem("waiting expired ping", 5, Silent)]),
         row(Busy, "a job that keeps snoozing",
             &[File("faults.toml", "kinds = ['snooze']"), Module("faults"), Jobs(1, r#"{"kind":"snooze","payload":{"ms":1000}}"#)], []),
     ]

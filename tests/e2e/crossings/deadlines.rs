@@ -1,0 +1,46 @@
+//! What operators see of expired jobs, and what they can do with them.
+
+use crate::databases::waiting::shows;
+use crate::harness::api::runner_with_api;
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::PATIENCE;
+
+on_both_stores! {
+    an_expired_job_is_seen_and_runs_only_with_a_new_deadline
+}
+
+fn an_expired_job_is_seen_and_runs_only_with_a_new_deadline(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::patient(&store.url(), &["echo"]);
+    let ok = |words: &str| here.ok(&Vec::from_iter(words.split(' ')));
+    let refuses = |words: &str| {
+        let output = here.run(&Vec::from_iter(words.split(' ')));
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.code() == Some(4) && said.contains("--deadline"), "{words}: {said}");
+    };
+    ok("enqueue echo 7 --id a --deadline 1ms");
+    ok("enqueue echo 7 --id b --deadline 1ms --ordering-key k");
+    ok("enqueue echo 7 --expires-in 1ms");
+    ok("enqueue echo 7 --id later --delay 1h --deadline 2h");
+    assert_eq!(here.job("a")["waits_for"][0]["reason"], "expired");
+    refuses("job edit a 8");
+    refuses("job reschedule later --delay 3h");
+    refuses("job edit later --deadline 30m");
+    ok("job edit later --deadline 4h");
+    ok("job reschedule later --delay 3h");
+
+    let (runner, api) = runner_with_api(&here, &[]);
+    shows(&["hourhand_expired_jobs_total{kind=\"echo\"} 3"], || api.get("/metrics").text);
+    refuses("job retry a");
+    refuses("job edit a 8 --retry");
+    assert_eq!(api.post("/v1/jobs/a/retry", "").status, 409);
+    let all = api.post("/v1/bulk?action=retry&state=cancelled&kind=echo", "").text;
+    assert!(all.contains("2 left out, past their deadline"), "{all}");
+
+    ok("job edit a --deadline 1h --retry");
+    assert_eq!(api.post("/v1/jobs/b/edit", r#"{"deadline":"1h","payload":8,"retry":true}"#).status, 200);
+    assert_eq!(["a", "b"].map(|id| here.job_in(id, "completed", PATIENCE)["payload"].clone()), [7, 8]);
+    runner.signal(libc::SIGTERM);
+    runner.logs("jobs expired");
+}

@@ -1,0 +1,71 @@
+//! Deadlines of jobs that wait for a database, or have a receipt.
+
+use hourhand::clock::wall_ms;
+
+use super::shop::{PATIENCE, Shop, events, job, with};
+use crate::harness::backing::StoreKind;
+use crate::harness::servers::database::DatabaseKind;
+use crate::harness::waiting::eventually;
+
+/// Plays a scenario with a duration in milliseconds. It returns false if the machine was too slow to set it up within that
+/// time, and then gets more.
+pub(crate) fn with_enough_time(scenario: impl FnMut(u64) -> bool) {
+    assert!([1_500, 6_000, 30_000, 100_000].into_iter().any(scenario), "the scenario was never set up");
+}
+
+fn wait_until(at_ms: u64) {
+    eventually("the time passes", PATIENCE, || (wall_ms() > at_ms).then_some(()));
+}
+
+#[test]
+fn after_its_deadline_a_job_completes_from_its_receipt_and_no_other_starts() {
+    let mut shop = Shop::new(StoreKind::Redis, DatabaseKind::Sqlite.start());
+    shop.enqueue(&[job("write", "wrote", &[shop.write()])]);
+    shop.run_and_forget();
+    shop.here.ok(&["job", "edit", "wrote", "--deadline", "1ms"]);
+    shop.enqueue(&[with(job("write", "new", &[shop.write()]), "deadline", "1ms")]);
+    let _runner = shop.runner();
+    let jobs = shop.ended();
+    assert_eq!(jobs["wrote"]["state"], "completed");
+    assert_eq!(jobs["new"]["error"]["reason"], "expired");
+    assert_eq!([shop.writes("wrote"), shop.writes("new")], [1, 0]);
+}
+
+#[test]
+fn finding_the_database_down_is_no_start() {
+    let mut shop = Shop::new(StoreKind::Sqlite, DatabaseKind::Postgres.start());
+    let _runner = shop.runner();
+    with_enough_time(|ms| {
+        let id = format!("code-{ms}");
+        shop.enqueue(&[with(
+            job("write", &id, &[shop.gates.step(&id), shop.write()]),
+            "expires_in",
+            format!("{ms}ms"),
+        )]);
+        let expires_ms = wall_ms() + ms;
+        let is_decided = || shop.gates.arrivals(&id) > 0 || shop.here.job(&id)["state"] == "cancelled";
+        eventually("it starts or expires", PATIENCE, || is_decided().then_some(()));
+        shop.db.stop();
+        shop.gates.open(&id);
+        eventually("its run ends", PATIENCE, || (shop.here.job(&id)["state"] != "running").then_some(()));
+        wait_until(expires_ms);
+        shop.db.start();
+        shop.ended();
+        let ended = shop.here.job(&id);
+        assert_eq!((ended["error"]["reason"].as_str(), shop.writes(&id)), (Some("expired"), 0), "{ended:#}");
+        !events(&ended, "released").is_empty()
+    });
+}
+
+#[test]
+fn a_job_expires_while_it_waits_for_a_connection() {
+    let shop = Shop::new(StoreKind::Sqlite, DatabaseKind::Sqlite.start());
+    let _runner = shop.runner();
+    shop.enqueue(&[job("write", "long", &[shop.write(), shop.gates.step("long")])]);
+    shop.gates.wait_for("long", 1);
+    shop.enqueue(&[with(job("write", "late", &[shop.write()]), "deadline", "400ms")]);
+    wait_until(wall_ms() + 500);
+    shop.gates.open("long");
+    assert_eq!(shop.ended()["late"]["error"]["reason"], "expired");
+    assert_eq!(shop.writes("late"), 0);
+}
