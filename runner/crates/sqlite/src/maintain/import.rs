@@ -112,7 +112,7 @@ fn make_way(
     if new.has_id
         && let Some(ref owner @ Owner::Job { ref job, .. }) = owner(tx, lane.queue, &new.job.id)?
         && owner.until_ms().is_none()
-        && ![id_from, new.record].contains(&job.record)
+        && ![id_from, new.record].contains(&job.row.record)
     {
         return Ok(false);
     }

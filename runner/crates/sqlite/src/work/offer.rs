@@ -117,23 +117,21 @@ fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<
     }
     let Some(queue) = tx.find_queue(&job.queue)? else { return Ok(Found::Nothing) };
     match owner(tx, queue, &job.id)? {
-        Some(Owner::Job { job, .. }) if is_same(job.record)? => Ok(Found::Job(job)),
-        Some(owner) if !came_before(tx, &owner, claimed)? => Ok(Found::Other),
+        Some(Owner::Job { job, .. }) if is_same(job.row.record)? => Ok(Found::Job(Box::new(job.row))),
+        Some(owner) if !came_before(tx, &owner, claimed) => Ok(Found::Other),
         _ => Ok(Found::Nothing),
     }
 }
 
 /// Whether the id's owner is a finished job that is older than `later`, or whose remembered id has expired.
-fn came_before(tx: &Tx<'_>, owner: &Owner, later: &ClaimedJob) -> Result<bool, StoreError> {
-    Ok(match owner {
-        Owner::Job { job, .. } if owner.until_ms().is_some() => {
-            tx.number("SELECT enqueued_ms FROM jobs WHERE record = ?1", [job.record])? < later.job.enqueued_ms
-        }
+fn came_before(tx: &Tx<'_>, owner: &Owner, later: &ClaimedJob) -> bool {
+    match owner {
+        Owner::Job { job, .. } if owner.until_ms().is_some() => job.job.enqueued_ms < later.job.enqueued_ms,
         Owner::Job { .. } => false,
         Owner::Remembered { due_ms, .. } => {
             *due_ms < later.job.enqueued_ms && *due_ms != later.due_ms || owner.has_left(tx)
         }
-    })
+    }
 }
 
 fn load(tx: &Tx<'_>, record: u64) -> Result<Found, StoreError> {
