@@ -65,7 +65,7 @@ local function owner_here(job, field)
   local value = redis.call('HGET', IDS, field)
   local number = not value and (string.match(job.id, '~(%d+)$') or string.match(job.id, '^(%d+)%-%w%w%w%w%w$'))
   if number then
-    local rid = string.rep('0', 14 - #number) .. number
+    local rid = string.sub(string.rep('0', 14) .. number, -14)
     local named = record_parse(rid, redis.call('HGET', JOBS, rid) or '')
     value = named and named.queue == job.queue and is_called(named, job.id) and rid
     if value and string.find(job.id, '~', 1, true) then

@@ -225,7 +225,7 @@ end
 -- The record in an id that has no entry in the index.
 local function rid_in(class, id)
   local number = string.match(id, '~(%d+)$') or string.match(id, '^%d+')
-  local rid = string.rep('0', 14 - #number) .. number
+  local rid = string.sub(string.rep('0', 14) .. number, -14)
   local text = redis.call('HGET', JOBS, rid)
   local job = text and record_parse(rid, text)
   return job and job.queue == class.place.queue and is_called(job, id) and rid

@@ -214,7 +214,8 @@ fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
 fn webhook_ids_follow_the_same_rules_outside_shard_0() {
     let cluster = Cluster::start();
     let here = Hourhand::patient(&cluster.url(), &[]);
-    here.ok(&["shards", "set", "3"]);
+    // The queue `hook` is then in shard 1.
+    here.ok(&["shards", "set", "2"]);
     check_webhook_ids(here);
 }
 

@@ -23,6 +23,8 @@ pub const META_UNSURE: &str = "hourhand.unsure_us";
 pub const META_FOLLOWS: &str = "hourhand.follows";
 /// Of the job of an outbox row that committed late: the later row that had the id before it, as `SEQ/CREATED`.
 pub const META_OUTBOX_AFTER: &str = "hourhand.outbox_after";
+/// The prefix of the ids that the job's parent generated, if the job has one of them.
+const META_MADE_ID: &str = "hourhand.made_id";
 /// The time of a completion whose result was not kept, once for each. Only a view has it: the stored event has the fact.
 pub const META_UNKEPT: &str = "hourhand.unkept_us";
 
@@ -39,8 +41,17 @@ pub const MAY_HAVE_WORKED: &str = "its runner was lost during an attempt, which 
 
 /// Whether a key of the metadata is one of these facts. Keep the stored ones in sync with lua/operate/edit.lua.
 pub fn is_hidden(key: &str) -> bool {
-    [META_AWAITED, META_REQUEST, META_COMPLETED, META_UNSURE, META_FOLLOWS, META_OUTBOX_AFTER, META_UNKEPT]
-        .contains(&key)
+    [
+        META_AWAITED,
+        META_REQUEST,
+        META_COMPLETED,
+        META_UNSURE,
+        META_FOLLOWS,
+        META_MADE_ID,
+        META_OUTBOX_AFTER,
+        META_UNKEPT,
+    ]
+    .contains(&key)
 }
 
 /// Whether a requeue has stored what it knew of the job's last completion.
@@ -64,6 +75,12 @@ pub fn set_request(job: &mut NewJob, hashes: &str) {
     add(job, META_REQUEST, hashes);
 }
 
+/// Stores which jobs of an attempt have one of the ids that it generated with this prefix.
+pub fn set_made_ids(jobs: &mut [NewJob], prefix: &str) {
+    let is_made = |job: &&mut NewJob| job.id.as_ref().is_some_and(|id| id.as_str().starts_with(prefix));
+    jobs.iter_mut().filter(is_made).for_each(|job| add(job, META_MADE_ID, prefix));
+}
+
 /// Adds a pair if the producer's metadata leaves room. Otherwise the job has only the mark in its `source`.
 fn add(job: &mut NewJob, key: &str, value: &str) {
     let used: usize = job.meta.iter().map(|(key, value)| key.len() + value.len()).sum();
@@ -84,6 +101,11 @@ impl Job {
             .unwrap_or_default()
             .split(' ')
             .filter_map(|record| record.parse().ok())
+    }
+
+    /// Whether its parent generated its id. Under version 0.3, a handler may have passed the key on to another job.
+    pub fn has_made_id(&self) -> bool {
+        value(&self.meta, META_MADE_ID).is_some_and(|prefix| self.id.as_str().starts_with(prefix))
     }
 
     /// Whether a command waits for its end.

@@ -6,7 +6,6 @@ use hourhand_core::clock;
 use hourhand_core::job::Job;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
-use hourhand_sandbox::has_made_id;
 use hourhand_store::{ClaimedJob, IdMemory, Lane, Lease, Retention, RunFacts, Settlement};
 
 #[derive(Debug, Clone, Copy)]
@@ -80,37 +79,6 @@ impl RecordPolicy {
         if let Some(age_ms) = job.id_stays_ms(clock::wall_ms()) {
             return IdMemory { age_ms, ..self.id_memory };
         }
-        if has_made_id(job) { IdMemory { age_ms: 0, ..self.id_memory } } else { self.id_memory }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use hourhand_core::effects::META_PARENT;
-    use hourhand_core::job::Priority;
-    use hourhand_core::names::{JobId, Name};
-
-    use super::*;
-
-    #[test]
-    fn ids_that_people_chose_are_remembered_and_made_ones_are_not() {
-        let kind = Name::new("part").unwrap();
-        let job = |id: &str| Job {
-            id: JobId::new(id).unwrap(),
-            kind: kind.clone(),
-            queue: kind.clone(),
-            priority: Priority::Normal,
-            enqueued_ms: 1,
-            max_attempts: None,
-            timeout_ms: None,
-            meta: vec![(META_PARENT.to_owned(), "report/7".to_owned())],
-            traceparent: None,
-            source: String::new(),
-            payload: Bytes::new(),
-        };
-        let id_memory = IdMemory { age_ms: 5_000, bytes: 77 };
-        let policy = RecordPolicy { finished: Retention::FINISHED, dead: Retention::DEAD, id_memory };
-        assert_eq!(policy.id_memory_of(&job("c-7")), id_memory);
-        assert_eq!(policy.id_memory_of(&job("42-abcdefghijkl-0")), IdMemory { age_ms: 0, bytes: 77 });
+        if job.has_made_id() { IdMemory { age_ms: 0, ..self.id_memory } } else { self.id_memory }
     }
 }

@@ -8,4 +8,4 @@ mod tests;
 
 pub use host::enqueued_again;
 pub(crate) use host::{EnqueuedJobs, link};
-pub use run_id::{RunId, has_made_id};
+pub use run_id::RunId;

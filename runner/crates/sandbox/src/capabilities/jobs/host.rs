@@ -254,7 +254,7 @@ impl EnqueuedJobs {
         Ok(())
     }
 
-    /// Generates the id of the next job. See [`has_made_id`](super::has_made_id).
+    /// Generates the id of the next job.
     fn made_id(&mut self) -> Result<JobId, hourhand_core::names::InvalidName> {
         let run_id = &self.parent.run_id;
         let prefix = self.id_prefix.get_or_insert_with(|| run_id.id_prefix());

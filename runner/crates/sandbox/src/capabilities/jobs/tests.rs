@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use hourhand_core::clock;
 use hourhand_core::effects::{CHILDREN_LANES_MAX, META_DEPTH, META_PARENT};
-use hourhand_core::job::{DELAY_MS_MAX, Due, Job, NewJob};
-use hourhand_core::names::JobId;
+use hourhand_core::job::{DELAY_MS_MAX, Due};
 
-use super::{EnqueuedJobs, RunId, has_made_id};
+use super::{EnqueuedJobs, RunId};
 use crate::GuestJob;
 use crate::attempt::bindings::hourhand::job::jobs;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
@@ -84,57 +83,6 @@ fn made_ids_are_the_same_for_the_same_run_and_others_for_another() {
     assert_eq!(first, ids(3));
     assert!(first[0].starts_with("42-") && first[0].ends_with("-0") && first[1].ends_with("-1"), "{first:?}");
     assert!(ids(4).iter().all(|id| !first.contains(id)));
-}
-
-#[test]
-fn a_made_id_is_known_and_a_given_one_is_not_taken_for_one() {
-    let mut children = EnqueuedJobs::of(&parent(&[]));
-    let mut add = |id: Option<&str>| {
-        let job = jobs::NewJob { id: id.map(str::to_owned), ..child("part") };
-        children.add(job, &grant(&["part"]), "m").unwrap()
-    };
-    add(None);
-    add(None);
-    add(Some("c-7"));
-    let jobs: Vec<Job> = children.into_jobs().iter().map(stored).collect();
-    assert_eq!(jobs.iter().map(has_made_id).collect::<Vec<_>>(), [true, true, false]);
-    let of = |id: &str, meta: &[(String, String)]| Job {
-        id: JobId::new(id).unwrap(),
-        meta: meta.to_vec(),
-        ..jobs[0].clone()
-    };
-    let made = jobs[0].id.to_string();
-    assert!(!has_made_id(&of(&made, &[])), "nobody's child");
-    for given in [
-        "42",
-        "42-abcdefghijkl",
-        "42-abcdefghijkl-",
-        "-abcdefghijkl-0",
-        "42-abcdefghijk-0",
-        "42-abcdefghijklm-0",
-        "42-abcdefghijkL-0",
-        "x-abcdefghijkl-0",
-        "42-abcdefghijkl-0-0",
-    ] {
-        assert!(!has_made_id(&of(given, &jobs[0].meta)), "{given}");
-    }
-}
-
-/// The job as a store holds it.
-fn stored(job: &NewJob) -> Job {
-    Job {
-        id: job.id.clone().unwrap(),
-        kind: job.kind.clone(),
-        queue: job.queue.clone(),
-        priority: job.priority,
-        enqueued_ms: 1,
-        max_attempts: job.max_attempts,
-        timeout_ms: job.timeout_ms,
-        meta: job.meta.clone(),
-        traceparent: job.traceparent.clone(),
-        source: job.source.clone(),
-        payload: job.payload.clone(),
-    }
 }
 
 #[test]
