@@ -1,16 +1,16 @@
 //! A job as its handler sees it, and the limits of its run.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::Arc;
 
 use hourhand_core::job::BatchScope;
 use hourhand_core::outcome::{Reason, RunEnd};
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{GuestJob, Limits, RunId, RunReport};
+use hourhand_sandbox::{GuestJob, Limits, RunReport};
 use hourhand_store::ClaimedJob;
 
 use super::retry_policy::backoff_fact;
 use crate::shared::active_job::ActiveJob;
+use crate::shared::record_policy::run_id;
 
 /// What the guest sees of its job.
 pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
@@ -38,11 +38,7 @@ pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
         meta,
         facts,
         payload,
-        run_id: RunId {
-            record: claimed.lease.record,
-            session: Arc::clone(&claimed.lease.session.0),
-            token: claimed.lease.token,
-        },
+        run_id: run_id(&claimed.lease),
     }
 }
 

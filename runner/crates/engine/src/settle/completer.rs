@@ -22,6 +22,7 @@ use crate::run::executor::Executor;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::gathering::{self, Gathering};
 use crate::shared::next_due::NextDue;
+use crate::shared::record_policy::mark_made_ids;
 use crate::shared::shutdown::Shutdown;
 
 /// A lane is barred once the store has refused this many of its outcomes.
@@ -40,7 +41,8 @@ impl Outcomes {
     }
 
     /// Queues an outcome for the completer. `job` is `Some` if the job ran.
-    pub(crate) fn send(&self, settlement: Settlement, job: Option<Arc<ActiveJob>>) {
+    pub(crate) fn send(&self, mut settlement: Settlement, job: Option<Arc<ActiveJob>>) {
+        mark_made_ids(&mut settlement);
         let outcomes = self.0.lock();
         let sent = outcomes.as_ref().is_some_and(|it| it.send(PendingOutcome { settlement, job }).is_ok());
         if !sent {

@@ -4,8 +4,10 @@ use bytes::Bytes;
 use hourhand_admin::config::RunSettings;
 use hourhand_core::clock;
 use hourhand_core::job::Job;
+use hourhand_core::job::hidden::set_made_ids;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
+use hourhand_sandbox::RunId;
 use hourhand_store::{ClaimedJob, IdMemory, Lane, Lease, Retention, RunFacts, Settlement};
 
 #[derive(Debug, Clone, Copy)]
@@ -81,4 +83,15 @@ impl RecordPolicy {
         }
         if job.has_made_id() { IdMemory { age_ms: 0, ..self.id_memory } } else { self.id_memory }
     }
+}
+
+/// Marks the follow-up jobs whose ids the attempt has generated. Journals and receipts have those jobs without the mark.
+pub(crate) fn mark_made_ids(Settlement { lease, effects, .. }: &mut Settlement) {
+    if let Some(effects) = effects.as_mut().filter(|effects| !effects.children.is_empty()) {
+        set_made_ids(&mut effects.children, &run_id(lease).id_prefix());
+    }
+}
+
+pub(crate) fn run_id(lease: &Lease) -> RunId {
+    RunId { record: lease.record, session: lease.session.0.clone(), token: lease.token }
 }
