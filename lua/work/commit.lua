@@ -61,7 +61,7 @@ do
   local policies = {}
   for i = 1, tonumber(ARGV[at]) do
     local queue, kind = ARGV[at + 2 * i - 1], ARGV[at + 2 * i]
-    places[i] = { queue = queue, name = queue .. ':' .. kind, KEYS[key_at + 1], KEYS[key_at + 2], KEYS[key_at + 3] }
+    places[i] = { queue = queue, kind = kind, name = queue .. ':' .. kind, KEYS[key_at + 1], KEYS[key_at + 2], KEYS[key_at + 3] }
     key_at = key_at + 3
   end
   at = at + 1 + 2 * #places
@@ -267,6 +267,7 @@ local function left_out_text(left)
   local named = table.concat(left, ', ', 1, math.min(#left, LEFT_OUT_NAMED))
   local more = #left > LEFT_OUT_NAMED and ' and ' .. #left - LEFT_OUT_NAMED .. ' more' or ''
   return 'not enqueued, because another job has the id: ' .. named .. more
+    .. (left.is_conflict and '. A job of another kind is no duplicate: choose another id' or '')
 end
 
 -- Stages the new jobs of a completion, in their order. Returns the text about skipped ones, or ''.
@@ -285,17 +286,19 @@ local function enqueue(item)
   for i = 1, item.jobs do
     local from, field = first + PER_JOB * (i - 1), fields[i]
     local class, id = classes[ARGV[from]], ARGV[from + 1]
-    local other = taken[field] or ((ids[i] or class.numbered) and in_the_way(item, class, id, ids[i]))
+    local other = taken[field] and 'not ended' or ((ids[i] or class.numbered) and in_the_way(item, class, id, ids[i]))
     if other then
+      local kind = (taken[field] or stored(ids[i] or rid_in(class, id)) or class.place).kind
+      left.is_conflict = left.is_conflict or string.gsub(kind, '%.%-$', '') ~= string.gsub(class.place.kind, '%.%-$', '')
       left[#left + 1] = field .. ' (' .. other .. ')'
     elseif class.shard then
       local letter = (ids[i] == item.rid or was_enqueued_by(item.rid, field)) and 'c' or 'n'
       local record = class.before .. id .. class.after .. ARGV[from + 2]
       local past = class.due < NOW_MS and cmsgpack.pack(past_text(past_fresh(0, 0, class.due_text, '0'))) or ''
       post(KEYS[#KEYS - 1], class.shard, item.has_posted and letter or string.upper(letter), past, record)
-      taken[field], item.has_posted = 'not ended', true
+      taken[field], item.has_posted = class.place, true
     else
-      taken[field], sequence = 'not ended', sequence + 1
+      taken[field], sequence = class.place, sequence + 1
       local rid = string.format('%014.0f', sequence)
       local record = class.before .. id .. class.after .. ARGV[from + 2]
       local member = new_member(rid, class.due, NOW_MS)

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict};
 use hourhand_store::checks::check_batch;
-use hourhand_store::{Disposition, EnqueueJobs, Enqueued, StoreError};
+use hourhand_store::{Disposition, EnqueueJobs, Enqueued, FindJobs, StoreError};
 
 use super::placing::{Guard, Place, TRIES, Wish, before_writing};
 use super::{ClusterStore, each, grouped};
@@ -64,9 +64,12 @@ impl ClusterStore {
                 Place::In(shard) | Place::Beside(shard) => placed.push((shard, (n, place))),
                 Place::Behind(shard) => return self.relay(shard).await.map_err(before_writing),
                 Place::Taken(state, due_ms) => {
-                    let is_kept = jobs[n].on_conflict == OnConflict::Keep;
+                    let NewJob { id: Some(id), queue, kind, on_conflict, .. } = &jobs[n] else { continue };
+                    let holders = self.find(Some(queue), id).await.map_err(before_writing)?;
+                    let is_kept =
+                        *on_conflict == OnConflict::Keep && holders.iter().all(|it| it.job.kind == *kind);
                     let disposition = if is_kept { Disposition::Kept } else { Disposition::Conflict };
-                    answers[n] = jobs[n].id.clone().map(|id| Enqueued { id, disposition, state, due_ms });
+                    answers[n] = Some(Enqueued { id: id.clone(), disposition, state, due_ms });
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Commits the jobs and state that a handler wrote, together with its completion.
 
 use hourhand_core::effects::{Effects, StateChange, StateEffects, whole_number};
-use hourhand_core::job::State;
-use hourhand_store::{JobRef, StoreError};
+use hourhand_core::names::Name;
+use hourhand_store::{Enqueued, StoreError};
 
 use super::enqueue::enqueue_children;
 use crate::file::tx::Tx;
@@ -18,7 +18,7 @@ enum Judged {
 /// What became of the effects.
 pub(crate) enum Committed {
     /// The effects are written, except for the `skipped` jobs, whose ids are taken.
-    Done { skipped: Vec<(JobRef, State)> },
+    Done { skipped: Vec<(Name, Enqueued)> },
     /// Nothing is written, because of this conflict.
     Conflict(String),
 }

@@ -6,9 +6,9 @@ use async_trait::async_trait;
 use hourhand_core::job::hidden::META_FOLLOWS;
 use hourhand_core::job::reserved::{META_PARENT, set, value};
 use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
-use hourhand_core::names::JobId;
+use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{check_batch, random_text};
-use hourhand_store::{Disposition, EnqueueJobs, Enqueued, JobRef, Lane, StoreError};
+use hourhand_store::{Disposition, EnqueueJobs, Enqueued, Lane, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::Durable;
@@ -46,12 +46,12 @@ impl EnqueueJobs for SqliteStore {
 }
 
 /// Enqueues the jobs of a completion; `completes` is the completed job's record. All have ids. Returns those that were
-/// skipped because another job has the id, with that job's state.
+/// skipped because another job has the id, each with its queue.
 pub(crate) fn enqueue_children(
     tx: &Tx<'_>,
     completes: u64,
     children: &[NewJob],
-) -> Result<Vec<(JobRef, State)>, StoreError> {
+) -> Result<Vec<(Name, Enqueued)>, StoreError> {
     if children.is_empty() {
         return Ok(Vec::new());
     }
@@ -60,9 +60,9 @@ pub(crate) fn enqueue_children(
     batch.completes = Some(completes);
     let mut skipped = Vec::new();
     for (index, child) in children.iter().enumerate() {
-        let Enqueued { id, disposition, state, .. } = batch.take(index, child)?;
-        if disposition != Disposition::Created {
-            skipped.push((JobRef { queue: child.queue.clone(), id }, state));
+        let answer = batch.take(index, child)?;
+        if answer.disposition != Disposition::Created {
+            skipped.push((child.queue.clone(), answer));
         }
     }
     batch.end()?;
