@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 mod follow;
 mod overlap;
 mod record;
+mod removal;
+mod settings;
 mod slots;
 mod spent;
 mod times;
@@ -24,6 +26,7 @@ mod wanted;
 pub use follow::{Followed, SlotJob};
 pub use overlap::LeftOut;
 pub use record::{CLOCK_MS, Declared, LastRun, Origin, Record, Upheld};
+pub use settings::JobSettings;
 pub use slots::{is_missed, unseen};
 pub use spent::Spent;
 pub use times::{Times, zone_data};
@@ -65,6 +68,9 @@ pub struct Schedule {
     /// The scope of the bound token that has defined it. Its jobs use that token's batches, and an operator can take its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<BatchScope>,
+    /// The other settings of its jobs.
+    #[serde(default, skip_serializing_if = "JobSettings::is_default")]
+    pub job: JobSettings,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -160,13 +166,13 @@ impl Schedule {
         slot_ms + self.delay_ms(name, slot_ms)
     }
 
-    /// The job of a slot. `moved_ms` replaces its due time.
-    fn job_of(&self, name: &Name, times: &Times, slot_ms: u64, moved_ms: Option<u64>) -> Option<NewJob> {
+    /// The job of a slot.
+    fn job_of(&self, name: &Name, times: &Times, slot_ms: u64) -> Option<NewJob> {
         let mut job = self.job_now(name, times, slot_ms);
         if self.overlap == Overlap::Skip {
             job.meta.push((META_OVERLAP.to_owned(), Overlap::Skip.as_str().to_owned()));
         }
-        let due = Due::At(moved_ms.unwrap_or_else(|| self.due_ms(name, slot_ms)));
+        let due = Due::At(self.due_ms(name, slot_ms));
         Some(NewJob { id: Some(slot_id(name, slot_ms)?), due, ..job })
     }
 
@@ -179,13 +185,14 @@ impl Schedule {
         if let Some(scope) = &self.scope {
             scope.put(&mut meta);
         }
-        NewJob {
+        let job = NewJob {
             meta,
             queue: self.queue.clone(),
             payload: Bytes::copy_from_slice(self.payload.as_bytes()),
             source: source_of(name),
             ..NewJob::new(self.kind.clone())
-        }
+        };
+        self.job.apply(job, at_ms)
     }
 
     /// The jitter of a slot's job, in milliseconds. It is a hash of name and slot, so every runner computes the same value.

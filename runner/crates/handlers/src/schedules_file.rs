@@ -174,20 +174,27 @@ pub fn parse(text: &str) -> FileSchedules {
 
 fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
     let keys = item.keys("a table for each schedule, as in [nightly]")?;
-    let (mut wanted, mut is_fine) = (Wanted::default(), true);
-    for key in Wanted::KEYS {
+    if let Some(key) = Wanted::REFUSED.into_iter().find(|key| item.value().get(*key).is_some()) {
+        return keys.take(key, |item| item.wrong(Wanted::WHY_REFUSED));
+    }
+    let mut is_fine = true;
+    let mut wanted = Wanted::of(Wanted::KEYS.map(|key| {
         let value = keys.take(key, |item| {
             let read = match (key, item.value()) {
-                ("payload", _) => payload(&item),
+                ("payload", _) | ("max_attempts" | "ordering_key" | "limit_key", DeValue::Integer(_)) => {
+                    payload(&item)
+                }
                 ("cron" | "until", DeValue::Datetime(time)) => Some(time.to_string()),
                 _ => item.text("a text in quotes").map(str::to_owned),
             };
             is_fine &= read.is_some();
             read
         });
-        if let Some(part) = wanted.part(key) {
-            *part = value;
-        }
+        (key, value)
+    }));
+    match keys.take("meta", |item| Some(meta(&item))) {
+        Some(None) => is_fine = false,
+        meta => wanted.meta = meta.flatten().unwrap_or_default(),
     }
     let schedule = is_fine.then(|| wanted.read(name));
     if let Some(Err(wrong)) = &schedule {
@@ -201,6 +208,13 @@ fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
     }
     let has_strangers = keys.end();
     schedule?.ok().filter(|_| !has_strangers)
+}
+
+fn meta(item: &Item<'_>) -> Option<Vec<(String, String)>> {
+    let pair =
+        |key: &str, value: Item<'_>| Some((key.to_owned(), value.text("a text in quotes")?.to_owned()));
+    let pairs = item.keys("a table of texts")?.each(pair);
+    (pairs.len() == item.value().as_table()?.len()).then_some(pairs)
 }
 
 /// Reads a payload: a string is used as it is, and any other value is converted to JSON.
@@ -291,7 +305,7 @@ mod tests {
         for ((_, problem), part) in errors.iter().zip([
             "schedules.toml:17: wrong.cron: minute: expected 0 to 59",
             "schedules.toml:19: none: cron: expected an expression",
-            "schedules.toml:23: typo.zone: unknown key: expected one of cron, jitter,",
+            "schedules.toml:23: typo.zone: unknown key: expected one of cron, deadline, jitter,",
             "schedules.toml:25: ",
             "schedules.toml:30: inf.payload: expected a text, a number that JSON has",
         ]) {

@@ -1,7 +1,9 @@
 //! The JSON of schedules: in answers, and in requests that add one.
 
 use hourhand_core::names::Name;
-use hourhand_handlers::schedule::{LastRun, Missed, Origin, Overlap, Record, SCHEDULES_FILE, Spent, Wanted};
+use hourhand_handlers::schedule::{
+    JobSettings, LastRun, Missed, Origin, Overlap, Record, SCHEDULES_FILE, Spent, Wanted,
+};
 use hourhand_util::document::units_of_ms;
 use hourhand_util::problems::cut_short;
 use hourhand_util::units::rfc3339;
@@ -10,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use super::fields::cause;
-use super::schema;
+use super::{job_in, schema};
 use crate::fleet::differences::runners;
 
 /// How many of its next times an answer about one schedule has.
@@ -41,6 +43,8 @@ pub struct ScheduleOut {
     #[schemars(with = "String", extend("enum" = Overlap::ALL))]
     overlap: Overlap,
     jitter_ms: u64,
+    #[serde(flatten)]
+    job: JobSettings,
     /// The latest time at which the schedule fires.
     #[schemars(with = "Option<schema::Time>")]
     until: Option<String>,
@@ -172,6 +176,7 @@ impl ScheduleOut {
             missed: schedule.missed,
             overlap: schedule.overlap,
             jitter_ms: schedule.jitter_ms,
+            job: schedule.job.clone(),
             until: schedule.until_ms.map(rfc3339),
             paused: *paused,
             next_at: next_ms.map(rfc3339),
@@ -198,7 +203,7 @@ impl ScheduleOut {
         let last = last.into_iter().chain(left_out_words(self.left_out)).reduce(|a, b| format!("{a}, {b}"));
         [
             self.name.to_string(),
-            self.kind.to_string(),
+            self.job.in_words().map_or_else(|| self.kind.to_string(), |job| format!("{} ({job})", self.kind)),
             self.cron.clone(),
             self.tz.clone(),
             self.words.clone(),
@@ -237,7 +242,12 @@ impl ScheduleDetails {
         lines.extend((it.jitter_ms > 0).then(|| ("jitter", units_of_ms(it.jitter_ms))));
         lines.extend(it.until.clone().map(|until| ("until", until)));
         lines.extend([("from", source), ("last", last), ("next", next)]);
-        lines.extend(self.next.iter().skip(1).map(|slot| ("", slot.local.clone())));
+        lines.extend(
+            self.next
+                .iter()
+                .filter(|slot| Some(&slot.at) != it.next_at.as_ref())
+                .map(|slot| ("", slot.local.clone())),
+        );
         lines.extend(self.broken.iter().map(|broken| ("error", broken.to_string())));
         lines
     }
@@ -300,6 +310,18 @@ pub struct ScheduleIn {
     jitter: Option<String>,
     /// The latest time at which the schedule fires.
     until: Option<String>,
+    /// No attempt of a job starts later than this after its scheduled time.
+    #[schemars(with = "Option<schema::Duration>")]
+    deadline: Option<String>,
+    /// The priority of its jobs. This and the following keys are those of a new job.
+    priority: Option<String>,
+    max_attempts: Option<u32>,
+    #[schemars(with = "Option<schema::Duration>")]
+    timeout: Option<String>,
+    ordering_key: Option<String>,
+    limit_key: Option<String>,
+    #[schemars(with = "Option<std::collections::BTreeMap<String, String>>")]
+    meta: Option<Box<RawValue>>,
 }
 
 fn any_value<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Box<RawValue>>, D::Error> {
@@ -315,15 +337,36 @@ pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
     if text.trim_ascii_start().starts_with(b"\"") {
         return Err("expected a schedule as one JSON object, got a text".to_owned());
     }
-    let schedule: ScheduleIn = serde_json::from_slice(text).map_err(|error| {
-        cut_short(format!("expected a schedule as one JSON object: {error}{}", cause(text)))
+    let given: ScheduleIn = serde_json::from_slice(text).map_err(|error| {
+        let error = cut_short(error.to_string());
+        match Wanted::REFUSED.iter().find(|key| error.starts_with(&format!("unknown field `{key}`"))) {
+            Some(key) => format!("{key}: {}", Wanted::WHY_REFUSED),
+            None => format!("expected a schedule as one JSON object: {error}{}", cause(text)),
+        }
     })?;
-    let ScheduleIn { name, cron, tz, kind, queue, payload, payload_text, missed, overlap, jitter, until } =
-        schedule;
-    let name = Name::new(&name).map_err(|error| format!("name: {error}"))?;
-    if payload.is_some() && payload_text.is_some() {
+    let name = Name::new(&given.name).map_err(|error| format!("name: {error}"))?;
+    if given.payload.is_some() && given.payload_text.is_some() {
         return Err("payload_text: expected either payload or payload_text, got both".to_owned());
     }
-    let payload = payload_text.or(payload.map(|payload| payload.get().to_owned()));
-    Ok((name, Wanted { cron, tz, kind, queue, payload, missed, overlap, jitter, until }))
+    let mut wanted = Wanted::of([
+        ("payload", given.payload_text.or(given.payload.map(|payload| payload.get().to_owned()))),
+        ("max_attempts", given.max_attempts.map(|number| number.to_string())),
+        ("cron", given.cron),
+        ("tz", given.tz),
+        ("kind", given.kind),
+        ("queue", given.queue),
+        ("missed", given.missed),
+        ("overlap", given.overlap),
+        ("jitter", given.jitter),
+        ("until", given.until),
+        ("deadline", given.deadline),
+        ("priority", given.priority),
+        ("timeout", given.timeout),
+        ("ordering_key", given.ordering_key),
+        ("limit_key", given.limit_key),
+    ]);
+    if let Some(meta) = given.meta {
+        wanted.meta = job_in::parse(format!(r#"{{"kind":"any","meta":{meta}}}"#).as_bytes(), 0, "")?.meta;
+    }
+    Ok((name, wanted))
 }

@@ -1,21 +1,22 @@
 //! Looking at schedules, and changing them. A change and what it does to waiting jobs are one step of the store.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::{NewJob, State};
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{
-    Declared, Origin, Record, SCHEDULES_FILE, Schedule, Slot, SlotJob, Spent, unseen,
+    Declared, Origin, Record, SCHEDULES_FILE, Schedule, Slot, SlotJob, Spent, slot_id,
 };
 use hourhand_store::{
-    Counted, Enqueued, Lane, ListQuery, Records, ScheduleChange, ScheduleChanged, SessionSeen, Store,
-    StoreError, StoredSchedule,
+    Change, Counted, Enqueued, JobRef, ListQuery, Page, Records, Retention, ScheduleChange, ScheduleChanged,
+    SessionSeen, Store, StoreError, StoredSchedule,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::slot_jobs::{follow, jobs_of};
+use self::slot_jobs::{follow, job_of, jobs_of};
 use super::actions;
 use super::exit::CliError;
 use crate::json::schema;
@@ -54,18 +55,12 @@ type Unreadable = Vec<(Name, StoreError)>;
 /// All schedules in order of name, and the store's clock. Those that this version cannot read are returned as errors.
 pub async fn all(store: &dyn Records) -> Result<(Vec<(Name, Record)>, Unreadable, u64), StoreError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let (mut schedules, mut errors, mut cursor) = (Vec::new(), Vec::new(), None);
-    loop {
-        let page = store.schedules(cursor).await?;
-        for stored in page.items {
-            match Record::read(&stored) {
-                Ok(record) => schedules.push((stored.name, record)),
-                Err(error) => errors.push((stored.name, error)),
-            }
-        }
-        cursor = page.cursor;
-        if cursor.is_none() {
-            break;
+    let (mut schedules, mut errors) = (Vec::new(), Vec::new());
+    for stored in Page::all(|cursor| store.schedules(cursor)).await? {
+        match Record::read(&stored) {
+            Ok(record) if record.is_removed() => {}
+            Ok(record) => schedules.push((stored.name, record)),
+            Err(error) => errors.push((stored.name, error)),
         }
     }
     schedules.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -79,9 +74,9 @@ pub async fn all(store: &dyn Records) -> Result<(Vec<(Name, Record)>, Unreadable
 /// When there is none of this name, or the store fails.
 pub async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), CliError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let stored =
-        store.schedules_named(std::slice::from_ref(name)).await?.pop().ok_or_else(|| unknown(name))?;
-    Ok((follow(store, name, Record::read(&stored)?, now_ms).await?, now_ms))
+    let stored = store.schedules_named(std::slice::from_ref(name)).await?.pop();
+    let record = stored.as_ref().map(Record::read).transpose()?.filter(|record| !record.is_removed());
+    Ok((follow(store, name, record.ok_or_else(|| unknown(name))?, now_ms).await?, now_ms))
 }
 
 pub fn unknown(name: &Name) -> CliError {
@@ -118,11 +113,13 @@ pub async fn add(
         yielded: None,
         spent: record.spent.clone(),
     };
-    let added = change(store, name, guard, Deleted::StayGone, |known, now_ms| {
+    let added = change(store, name, guard, &[], |known, now_ms| {
         schedule.first_ms(&times, now_ms).map_err(CliError::usage)?;
         let fresh = || Record::new(schedule.clone(), origin(), now_ms);
-        let Some((stored, record)) = known else {
-            return Ok((done("added", &fresh()), Some(fresh().look_after(name, 0, now_ms, None)?)));
+        let Ok((stored, record)) = existing(known, name) else {
+            let new = fresh().after(known.map(|(_, removed)| removed));
+            let version = known.map_or(0, |(stored, _)| stored.version);
+            return Ok((done("added", &new), Some(new.look_after(name, version, now_ms, None)?)));
         };
         if record.schedule.yields_to(schedule) {
             let added = Added { yielded: Some(record.yielded()), ..done("added", &fresh()) };
@@ -149,11 +146,17 @@ pub async fn add(
     Ok(added)
 }
 
-/// Deletes a schedule, with its jobs that have not started.
+/// Removes a schedule with its upcoming jobs, and cancels its due and rescheduled ones.
 ///
 /// # Errors
 /// When there is none, when it is in a file of a live runner, or the store fails.
-pub async fn remove(store: &dyn Store, name: &Name, guard: Guard<'_>) -> Result<(), CliError> {
+pub async fn remove(
+    store: &dyn Store,
+    name: &Name,
+    by: &str,
+    retention: Retention,
+    guard: Guard<'_>,
+) -> Result<(), CliError> {
     let live = store.sessions().await?;
     let is_live = |session: &str| live.iter().any(|seen: &SessionSeen| &*seen.session.0 == session);
     if let Some(stored) = store.schedules_named(std::slice::from_ref(name)).await?.pop()
@@ -169,8 +172,8 @@ pub async fn remove(store: &dyn Store, name: &Name, guard: Guard<'_>) -> Result<
             _ => Err(CliError::conflict(format!("schedule {name} has just changed: try again"))),
         };
     }
-    let lane = change(store, name, guard, Deleted::StayGone, |known, now_ms| {
-        let (stored, record) = known.ok_or_else(|| unknown(name))?;
+    let (record, now_ms) = change(store, name, guard, &[], |known, now_ms| {
+        let (stored, record) = existing(known, name)?;
         if let Origin::Declared(declared) = &record.origin
             && declared.upheld.iter().any(|by| is_live(&by.session))
         {
@@ -179,16 +182,32 @@ pub async fn remove(store: &dyn Store, name: &Name, guard: Guard<'_>) -> Result<
                 declared.file
             )));
         }
-        Ok((record.lane(), Some(record.remove(stored, now_ms))))
+        let record = Record { paused: false, ..record.clone() }.restored(now_ms);
+        let change = record.remove(stored, now_ms);
+        Ok(((record, now_ms), Some(change)))
     })
     .await?;
     actions::report(format!("schedule {name} removed"));
-    withdraw_late(store, name, &lane).await
+    let queue = &record.schedule.queue;
+    // One by one, because a cancel would stop a job that has started since the list was read.
+    for slot in slots_left(store, name, &record, now_ms).await?.into_iter().rev() {
+        if let (SlotJob::Waits { .. }, Some(id)) =
+            (job_of(store, name, queue, slot).await?, slot_id(name, slot))
+        {
+            store.change(&[JobRef { queue: queue.clone(), id }], Change::Cancel(retention), by).await?;
+        }
+    }
+    Ok(())
 }
 
-/// Deletes the jobs of a removed or paused schedule that wait although many later times have passed too, as in a paused
-/// queue: a change of a schedule withdraws only the last ones.
-async fn withdraw_late(store: &dyn Store, name: &Name, lane: &Lane) -> Result<(), CliError> {
+/// The slots that still have a job from before the removal at `now_ms`. The record tracks only the latest ones.
+async fn slots_left(
+    store: &dyn Store,
+    name: &Name,
+    record: &Record,
+    now_ms: u64,
+) -> Result<BTreeSet<u64>, StoreError> {
+    let (lane, mut slots) = (record.lane(), BTreeSet::from_iter(record.followed.postponed(now_ms)));
     for (state, pages) in [(State::Ready, usize::MAX), (State::Scheduled, SCHEDULED_PAGES)] {
         let mut query = ListQuery {
             queue: Some(lane.queue.clone()),
@@ -199,49 +218,47 @@ async fn withdraw_late(store: &dyn Store, name: &Name, lane: &Lane) -> Result<()
         };
         for _ in 0..pages {
             let page = store.list(&query).await?;
-            let jobs = page.items.into_iter().map(|view| view.job);
-            let own =
-                jobs.filter(|job| Slot::of(&job.id, &job.meta).is_some_and(|slot| slot.schedule == *name));
-            let late: Vec<_> = own.map(|job| (lane.clone(), job.id)).collect();
-            if !late.is_empty() {
-                change(store, name, ANY, Deleted::StayGone, |known, _| {
-                    let unchanged = match known {
-                        None => Some(ScheduleChange::new(name.clone(), 0, None)),
-                        // If it was added or resumed meanwhile, its jobs stay.
-                        Some((stored, record)) => record.paused.then(|| record.noted(stored)),
-                    };
-                    Ok(((), unchanged.map(|change| ScheduleChange { withdrawn: late.clone(), ..change })))
-                })
-                .await?;
-            }
+            let jobs = page.items.into_iter().map(|view| view.job).filter(|job| job.enqueued_ms <= now_ms);
+            let all = jobs.filter_map(|job| Slot::of(&job.id, &job.meta));
+            slots.extend(all.filter(|slot| slot.schedule == *name).map(|slot| slot.slot_ms));
             query.cursor = page.cursor;
             if query.cursor.is_none() {
                 break;
             }
         }
     }
-    Ok(())
+    Ok(slots)
 }
 
-/// Pauses or resumes a schedule. Slots that pass while it is paused are left out.
+/// Pauses or resumes a schedule. Slots that pass while it is paused are left out. Due and rescheduled jobs stay.
 ///
 /// # Errors
 /// When there is none, or the store fails.
 pub async fn pause(store: &dyn Store, name: &Name, paused: bool, guard: Guard<'_>) -> Result<(), CliError> {
-    let (lane, was_paused) = change(store, name, guard, Deleted::StayGone, |known, now_ms| {
-        let (stored, record) = known.ok_or_else(|| unknown(name))?;
-        let before = (record.lane(), record.paused);
+    let was_paused = change(store, name, guard, &[], |known, now_ms| {
+        let (stored, record) = existing(known, name)?;
         if record.paused == paused {
-            return Ok((before, None));
+            return Ok((paused, None));
         }
         let new = Record { paused, ..record.clone() };
-        Ok((before, Some(record.change_to(new, stored, now_ms, None)?)))
+        Ok((!paused, Some(record.change_to(new, stored, now_ms, None)?)))
     })
     .await?;
     if was_paused != paused {
         actions::report(format!("schedule {name} {}", if paused { "paused" } else { "resumed" }));
     }
-    if paused { withdraw_late(store, name, &lane).await } else { Ok(()) }
+    Ok(())
+}
+
+/// Enqueues the cancelled and deleted jobs of a schedule's coming times again.
+pub async fn restore(store: &dyn Store, name: &Name) -> Result<(), CliError> {
+    change(store, name, ANY, &[], |known, now_ms| {
+        let (stored, record) = existing(known, name)?;
+        Ok(((), Some(record.change_to(record.clone().restored(now_ms), stored, now_ms, None)?)))
+    })
+    .await?;
+    actions::report(format!("cancelled times of schedule {name} restored"));
+    Ok(())
 }
 
 /// Enqueues a job of a schedule now, beside its slots.
@@ -264,38 +281,42 @@ pub async fn trigger(
     answers.pop().ok_or_else(|| CliError::failed("the store returned no answer for the job"))
 }
 
-/// Enqueues the next jobs of the schedules of a queue again, after all that waited there were deleted. Returns how many
-/// schedules there are.
-pub async fn renew(store: &dyn Store, queue: &Name) -> Result<usize, CliError> {
-    let (all, ..) = self::all(store).await?;
-    let of_queue = all.iter().filter(|(_, record)| record.schedule.queue == *queue && !record.paused);
-    let mut renewed = 0;
-    for (name, _) in of_queue {
-        change(store, name, ANY, Deleted::ComeAgain, |known, now_ms| {
-            let Some((stored, record)) = known else { return Ok(((), None)) };
+/// The jobs of the coming slots of some schedules.
+type NextJobs = Vec<(Name, Vec<(u64, SlotJob)>)>;
+
+/// Reads the next jobs of a queue's schedules, before a purge.
+pub async fn next_jobs(store: &dyn Store, queue: &Name) -> Result<NextJobs, CliError> {
+    let ((all, _, now_ms), mut jobs) = (self::all(store).await?, Vec::new());
+    for (name, record) in all.iter().filter(|(_, record)| record.schedule.queue == *queue && !record.paused) {
+        jobs.push((name.clone(), jobs_of(store, name, record, |slot| slot > now_ms).await?));
+    }
+    Ok(jobs)
+}
+
+/// Enqueues the [`next_jobs`] again that a purge has deleted. Returns how many schedules there are.
+pub async fn renew(store: &dyn Store, purged: &NextJobs) -> Result<usize, CliError> {
+    for (name, jobs) in purged {
+        change(store, name, ANY, jobs, |known, now_ms| {
+            let Ok((stored, record)) = existing(known, name) else { return Ok(((), None)) };
             Ok(((), Some(record.change_to(record.clone(), stored, now_ms, None)?)))
         })
         .await?;
-        renewed += 1;
     }
-    Ok(renewed)
+    Ok(purged.len())
 }
 
 type Known<'a> = Option<(&'a StoredSchedule, &'a Record)>;
 
-/// Whether a change enqueues the deleted jobs of slots that lie ahead.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Deleted {
-    StayGone,
-    ComeAgain,
+fn existing<'a>(known: Known<'a>, name: &Name) -> Result<(&'a StoredSchedule, &'a Record), CliError> {
+    known.filter(|(_, record)| !record.is_removed()).ok_or_else(|| unknown(name))
 }
 
-/// Makes the change that `decide` wants of the schedule as it is, until the store has taken it.
+/// Makes the change that `decide` wants of the schedule as it is, until the store has taken it. `purged` jobs count as not deleted.
 async fn change<T>(
     store: &dyn Store,
     name: &Name,
     guard: Guard<'_>,
-    deleted: Deleted,
+    purged: &[(u64, SlotJob)],
     decide: impl Fn(Known<'_>, u64) -> Result<(T, Option<ScheduleChange>), CliError>,
 ) -> Result<T, CliError> {
     let began = monotonic();
@@ -306,14 +327,12 @@ async fn change<T>(
         let stored = store.schedules_named(std::slice::from_ref(name)).await?.pop();
         let mut record = stored.as_ref().map(Record::read).transpose()?;
         // Also after a try: the schedule is then another's, who was first.
-        record.as_ref().map_or(Ok(()), guard)?;
+        record.as_ref().filter(|record| !record.is_removed()).map_or(Ok(()), guard)?;
         if let Some(known) = record.take() {
-            // The jobs of past slots stay as they are, unless runners have missed them.
-            let has_missed =
-                unseen(stored.as_ref().and_then(|stored| stored.wake_ms), now_ms, None).is_some();
-            let is_wanted = |slot| slot > now_ms || has_missed;
-            let mut jobs = jobs_of(store, name, &known, is_wanted).await?;
-            jobs.retain(|(_, job)| *job != SlotJob::Gone || deleted == Deleted::StayGone);
+            let mut jobs = jobs_of(store, name, &known, |_| true).await?;
+            for gone in jobs.iter_mut().filter(|(_, job)| *job == SlotJob::Gone) {
+                *gone = *purged.iter().find(|(slot, _)| *slot == gone.0).unwrap_or(gone);
+            }
             record = Some(known.following(name, &jobs, now_ms));
         }
         let decided = decide(stored.as_ref().zip(record.as_ref()), now_ms);

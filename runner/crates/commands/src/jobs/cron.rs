@@ -1,6 +1,7 @@
 //! `cron`: lists, adds, changes and removes schedules, and prints when they fire.
 
 use clap::{Args, Subcommand};
+use hourhand_admin::config;
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_admin::json::schedule_out::{ScheduleDetails, ScheduleOut, SchedulesOut, slots};
 use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
@@ -14,7 +15,7 @@ use hourhand_store::Store;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::input::payload;
+use crate::input::{args, payload};
 use crate::print::output::{note, plain};
 use crate::print::table::Table;
 
@@ -41,13 +42,13 @@ pub enum CronCommand {
         file: Option<std::path::PathBuf>,
     },
     /// Add a schedule, or replace the one with this name
-    Add(AddArgs),
-    /// Remove a schedule, with its jobs that have not started
+    Add(Box<AddArgs>),
+    /// Remove a schedule, and cancel its due and rescheduled jobs
     Remove {
         /// Name of the schedule
         name: Name,
     },
-    /// Pause a schedule: its times are skipped until you resume it
+    /// Pause a schedule: its times are skipped until you resume it, but due and rescheduled jobs still run
     Pause {
         /// Name of the schedule
         name: Name,
@@ -56,6 +57,9 @@ pub enum CronCommand {
     Resume {
         /// Name of the schedule
         name: Name,
+        /// Also restore its coming times whose jobs were cancelled or deleted
+        #[arg(long)]
+        cancelled: bool,
     },
     /// Enqueue an extra job of a schedule now
     Trigger {
@@ -101,6 +105,31 @@ pub struct AddArgs {
     /// Last time or day on which the schedule fires
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
+    /// Start no attempt of a job later than this after its scheduled time
+    #[arg(long, value_name = "DURATION")]
+    deadline: Option<String>,
+    /// Priority of its jobs: high, normal or low [default: normal]
+    #[arg(long)]
+    priority: Option<String>,
+    /// Maximum number of attempts of a job [default: the handler's value, else 5]
+    #[arg(long, value_name = "N")]
+    max_attempts: Option<String>,
+    /// Timeout of an attempt, at most that of the handler [default: the handler's value, else 30s]
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<String>,
+    /// Jobs with the same ordering key in a queue run one at a time, in order
+    #[arg(long, value_name = "KEY", conflicts_with = "limit_key")]
+    ordering_key: Option<String>,
+    /// Jobs with the same limit key share the limits in [fleet.key] of their kind
+    #[arg(long, value_name = "KEY")]
+    limit_key: Option<String>,
+    /// Metadata of its jobs; may be given several times
+    #[arg(long, value_name = "KEY=VALUE", value_parser = args::meta)]
+    meta: Vec<(String, String)>,
+    /// Flags of `enqueue` that are refused with the reason
+    #[arg(long = "id", hide = true)]
+    #[arg(aliases = ["id-until", "on-conflict", "at-latest", "delay", "at", "expires-in", "batch", "then"])]
+    refused: Vec<String>,
 }
 
 /// Arguments of `cron next`.
@@ -129,14 +158,18 @@ pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCod
         CronCommand::Add(args) => add(context, args).await?,
         CronCommand::Next(args) => next(context, args).await?,
         CronCommand::Remove { name } => {
-            schedules::remove(&*context.store()?, name, schedules::ANY).await?;
+            let (by, retention) = (context.machine.source(), config::retention(&context.layers)?.finished);
+            schedules::remove(&*context.store()?, name, &by, retention, schedules::ANY).await?;
             say(context, name, "removed");
         }
         CronCommand::Pause { name } => {
             schedules::pause(&*context.store()?, name, true, schedules::ANY).await?;
             say(context, name, "paused");
         }
-        CronCommand::Resume { name } => {
+        CronCommand::Resume { name, cancelled } => {
+            if *cancelled {
+                schedules::restore(&*context.store()?, name).await?;
+            }
             schedules::pause(&*context.store()?, name, false, schedules::ANY).await?;
             say(context, name, "resumed");
         }
@@ -206,22 +239,31 @@ async fn warn_of_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
 }
 
 async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
-    let mut wanted = Wanted {
-        cron: Some(args.cron.clone()),
-        tz: args.tz.clone(),
-        kind: args.kind.as_ref().map(Name::to_string),
-        queue: args.queue.as_ref().map(Name::to_string),
-        payload: None,
-        missed: args.missed.clone(),
-        overlap: args.overlap.clone(),
-        jitter: args.jitter.clone(),
-        until: args.until.clone(),
-    };
+    if !args.refused.is_empty() {
+        return Err(CliError::usage(Wanted::WHY_REFUSED));
+    }
+    let mut wanted = Wanted::of([
+        ("cron", Some(args.cron.clone())),
+        ("kind", args.kind.as_ref().map(Name::to_string)),
+        ("queue", args.queue.as_ref().map(Name::to_string)),
+        ("tz", args.tz.clone()),
+        ("missed", args.missed.clone()),
+        ("overlap", args.overlap.clone()),
+        ("jitter", args.jitter.clone()),
+        ("until", args.until.clone()),
+        ("deadline", args.deadline.clone()),
+        ("priority", args.priority.clone()),
+        ("max_attempts", args.max_attempts.clone()),
+        ("timeout", args.timeout.clone()),
+        ("ordering_key", args.ordering_key.clone()),
+        ("limit_key", args.limit_key.clone()),
+    ]);
+    wanted.meta.clone_from(&args.meta);
     let read = |wanted: &Wanted| {
         wanted.read(&args.name).map_err(|wrong| match wrong.key {
             "cron" => CliError::usage(format!("EXPRESSION: {}", wrong.message)),
             "payload" => CliError::usage(format!("PAYLOAD: {}", wrong.message)),
-            key => flag(&format!("--{key}"), &wrong.message),
+            key => flag(&format!("--{}", key.replace('_', "-")), &wrong.message),
         })
     };
     let schedule = read(&wanted)?;
@@ -230,7 +272,7 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     let payload = payload::read(args.payload.as_deref(), None)?;
     let text = String::from_utf8(payload.to_vec())
         .map_err(|_| CliError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload"))?;
-    wanted.payload = Some(text).filter(|text| !text.is_empty());
+    wanted.parts.insert("payload", text);
     let schedule = read(&wanted)?;
     let store = context.store_or_new()?;
     let schedules::Added { result, is_paused, yielded, spent } =

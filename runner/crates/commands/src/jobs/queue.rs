@@ -5,7 +5,7 @@ use hourhand_admin::json::stats_out::{QueueOut, StatsOut};
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::queues::{PausedOut, QueueDetails, details, look, pause, resume, unknown};
-use hourhand_admin::operate::schedules::renew;
+use hourhand_admin::operate::schedules::{next_jobs, renew};
 use hourhand_core::names::Name;
 use hourhand_store::{Counted, Registered, Store};
 use serde::Serialize;
@@ -117,6 +117,7 @@ async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool
         })
         .await?;
     }
+    let next_jobs = next_jobs(store, queue).await?;
     let mut deleted = 0;
     loop {
         let step = store.purge_step(queue, Some(mark)).await.map_err(|error| {
@@ -131,7 +132,7 @@ async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool
             break;
         }
     }
-    let schedules = renew(store, queue).await?;
+    let schedules = renew(store, &next_jobs).await?;
     if schedules > 0 {
         note(&format!(
             "the next jobs of {schedules} schedules were enqueued again: hourhand cron pause stops them"

@@ -1,7 +1,7 @@
 //! Syncs the schedules in this runner's handlers directory to the store: those in `schedules.toml`, and those in modules. An
 //! entry in the file overrides a module's schedule of the same name.
 //!
-//! A schedule stays while the files of a live runner declare it. If the runners' files differ, the newest one wins. The
+//! A schedule stays until its runners, or their successors, no longer declare it. If the runners' files differ, the newest one wins. The
 //! files of a release are as old as its switch, so a rollback counts as the newest.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,9 +31,7 @@ mod log;
 
 /// How often the files are compared with the store: a schedule that overrode them may be gone.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
-/// How long a runner must be up before it treats a schedule as abandoned: other runners may still be starting.
-const SETTLED_AFTER: Duration = Duration::from_secs(60);
-/// A schedule is removed once all its runners have been gone this long, in milliseconds. A runner may have stopped only briefly.
+/// A successor removes a schedule once all its runners have been gone this long, in milliseconds. They may be restarting.
 const LEFT_MS: u64 = 60_000;
 /// The home of all runners whose handlers come from the store.
 pub(crate) const RELEASES: &str = "releases";
@@ -46,7 +44,8 @@ pub(crate) struct DeclaredSchedules {
     release_ms: Option<u64>,
     file: watch::Receiver<Arc<FileSchedules>>,
     generations: watch::Receiver<u64>,
-    started: Monotonic,
+    /// The files that this runner has, by name.
+    files: BTreeSet<String>,
     /// Whether all modules found at startup have been loaded.
     is_loaded: bool,
     /// When to compare the files with the store again.
@@ -94,7 +93,7 @@ impl DeclaredSchedules {
                 started_ms: wall_ms(),
             },
             release_ms: None,
-            started: monotonic(),
+            files: BTreeSet::new(),
             is_loaded: false,
             due: None,
             told: BTreeMap::new(),
@@ -131,6 +130,10 @@ impl DeclaredSchedules {
                 Some((handler.kind.clone(), handler.schedule.clone()?, handler.file.clone()))
             })
             .collect();
+        self.files = snapshot.files.iter().map(|file| name_of(&file.file)).collect();
+        if file.changed_ms > 0 || !file.schedules.is_empty() {
+            self.files.insert(SCHEDULES_FILE.to_owned());
+        }
         let broken = snapshot.files.iter().filter(|file| file.status == Status::Broken);
         let mut unreadable: BTreeSet<String> = broken.map(|file| name_of(&file.file)).collect();
         // A network file system may block for any time.
@@ -172,8 +175,11 @@ impl DeclaredSchedules {
         let mut records = Vec::with_capacity(known.len());
         for (name, stored) in &known {
             let Ok(record) = Record::read(stored) else { continue };
-            let differs =
-                matches!(self.told.get(name), Some(Some(entry)) if entry.schedule != record.schedule);
+            let differs = match (self.told.get(name), &record.origin) {
+                (Some(Some(entry)), _) => entry.schedule != record.schedule,
+                (None, Origin::Declared(declared)) => self.had(declared) || declared.left_ms.is_some(),
+                _ => false,
+            };
             let may_change = differs || record.is_ahead(now_ms);
             records
                 .push((stored, if may_change { follow(store, name, record, now_ms).await? } else { record }));
@@ -202,7 +208,6 @@ impl DeclaredSchedules {
         seen: SchedulesSeen,
     ) -> Compared {
         let (mut compared, now_ms) = (Compared::default(), seen.now_ms);
-        let is_settled = monotonic().duration_since(self.started) > SETTLED_AFTER;
         for (name, entry) in &self.told {
             let Some(entry) = entry.clone().filter(|_| !known.contains_key(name)) else { continue };
             compared.changes.extend(self.new_record(entry, now_ms).look_after(name, 0, now_ms, None));
@@ -213,6 +218,16 @@ impl DeclaredSchedules {
             let told = self.told.get(name).cloned();
             let before = compared.changes.len();
             match (&record.origin, told) {
+                (_, Some(Some(entry))) if record.is_removed() => {
+                    let new = self.new_record(entry, now_ms).after(Some(&record));
+                    compared.changes.extend(new.look_after(name, stored.version, now_ms, None));
+                    compared.added.push(name.clone());
+                }
+                _ if record.is_removed() => {
+                    compared
+                        .changes
+                        .extend((!record.is_needed(now_ms)).then(|| record.remove(stored, now_ms)));
+                }
                 _ if !is_current && self.is_behind(&record) => {}
                 (Origin::Declared(declared), told)
                     if self.had(declared)
@@ -240,21 +255,8 @@ impl DeclaredSchedules {
                         compared.changes.extend(with_upheld(&record, declared, others, stored));
                     }
                 }
-                (Origin::Declared(declared), None)
-                    if is_settled && self.upheld(declared, live, None).is_empty() =>
-                {
-                    match declared.left_ms {
-                        Some(left_ms) if left_ms + LEFT_MS <= now_ms => {
-                            compared.changes.push(record.let_go(stored, now_ms));
-                            compared.removed.push(name.clone());
-                        }
-                        Some(_) => {}
-                        None => {
-                            let left = Declared { left_ms: Some(now_ms), ..declared.clone() };
-                            let noted = Record { origin: Origin::Declared(left), ..record.clone() };
-                            compared.changes.push(noted.noted(stored));
-                        }
-                    }
+                (Origin::Declared(declared), None) if self.upheld(declared, live, None).is_empty() => {
+                    self.compare_left(&mut compared, stored, &record, declared, now_ms);
                 }
                 _ => {}
             }
@@ -263,6 +265,32 @@ impl DeclaredSchedules {
             }
         }
         compared
+    }
+
+    /// Handles a schedule whose runners are gone. Only a successor removes it: a runner that serves its jobs, and has its
+    /// file without it. For other runners, its own may just be down.
+    fn compare_left(
+        &mut self,
+        compared: &mut Compared,
+        stored: &StoredSchedule,
+        record: &Record,
+        declared: &Declared,
+        now_ms: u64,
+    ) {
+        let (name, file) = (&stored.name, &declared.file);
+        let Some(left_ms) = declared.left_ms else {
+            let origin = Origin::Declared(Declared { left_ms: Some(now_ms), ..declared.clone() });
+            return compared.changes.push(Record { origin, ..record.clone() }.noted(stored));
+        };
+        if now_ms < left_ms + LEFT_MS {
+            return;
+        }
+        if self.served.has(&record.lane()) && self.files.contains(file) && !self.unreadable.contains(file) {
+            compared.changes.push(record.remove(stored, now_ms));
+            compared.removed.push(name.clone());
+        } else if self.warned.insert(name.clone()) {
+            tracing::warn!(schedule = %name, file, "no live runner declares a schedule: it stays");
+        }
     }
 
     /// Whether a runner with a later release has declared the schedule.

@@ -167,7 +167,7 @@ impl ScheduleKeeper {
     }
 }
 
-/// A schedule's record and its update. Reads the jobs of past slots only if some of them may be deleted.
+/// A schedule's record and its update. Reads the jobs of past slots only if some of them may be deleted or rescheduled.
 async fn change_of(
     store: &dyn Store,
     stored: &StoredSchedule,
@@ -178,7 +178,7 @@ async fn change_of(
         record.look_after(name, stored.version, now_ms, unseen(stored.wake_ms, now_ms, away))
     };
     let mut change = update(record.clone())?;
-    if !change.withdrawn.is_empty() || record.may_pile_up(name, now_ms) {
+    if !change.withdrawn.is_empty() || record.may_have_moved(now_ms) || record.may_pile_up(name, now_ms) {
         let jobs = jobs_of(store, name, &record, |slot| slot <= now_ms).await?;
         change = update(record.clone().following(name, &jobs, now_ms))?;
     }

@@ -132,12 +132,8 @@ pub fn effective(
     };
     let schedule = match declared.and_then(|declared| declared.cron.clone()) {
         Some((cron, tz)) => {
-            let wanted = Wanted { cron: Some(cron), tz, ..Wanted::default() };
-            Some(
-                wanted
-                    .read(kind)
-                    .map_err(|wrong| Problems::one(format!("the schedule of {kind}: {wrong}")))?,
-            )
+            let read = Wanted::of([("cron", Some(cron)), ("tz", tz)]).read(kind);
+            Some(read.map_err(|wrong| Problems::one(format!("the schedule of {kind}: {wrong}")))?)
         }
         None => None,
     };

@@ -12,8 +12,8 @@ use super::{Followed, JITTER_MS_MAX, Schedule, Spent, Times, slot_id};
 
 /// A clock that is set back by less than this changes nothing, in milliseconds.
 pub const CLOCK_MS: u64 = 60_000;
-/// How many past slots are checked for waiting jobs when a schedule changes.
-const LATE_KNOWN: usize = 100;
+/// The start of a record with settings of jobs. Earlier versions can't read it, so they can't drop the settings.
+const WITH_SETTINGS: &str = r#"{"with_job_settings":"#;
 
 /// A schedule's definition and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +49,9 @@ pub struct Record {
     /// The slots that never get a job again.
     #[serde(default, skip_serializing_if = "Spent::is_empty")]
     pub spent: Spent,
+    /// The latest slot whose job has run ahead of its time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub early_ms: Option<u64>,
     /// See [`following`](Self::following).
     #[serde(skip)]
     pub followed: Followed,
@@ -132,6 +135,7 @@ impl Record {
             ran_until_ms: None,
             chosen_ms: None,
             spent: Spent::default(),
+            early_ms: None,
             followed: Followed::default(),
             last: None,
         }
@@ -142,7 +146,9 @@ impl Record {
     /// # Errors
     /// When it is damaged, or a newer version of Hourhand has written it.
     pub fn read(stored: &StoredSchedule) -> Result<Self, StoreError> {
-        let record = serde_json::from_str(&stored.record).map_err(|error| cut_short(error.to_string()));
+        let inner = stored.record.strip_prefix(WITH_SETTINGS).and_then(|rest| rest.strip_suffix('}'));
+        let text = inner.unwrap_or(&stored.record);
+        let record = serde_json::from_str(text).map_err(|error| cut_short(error.to_string()));
         record.and_then(Self::in_range).map_err(|error| {
             StoreError::Refused(format!("schedule {} cannot be read by this version: {error}", stored.name))
         })
@@ -158,10 +164,11 @@ impl Record {
         Ok(self)
     }
 
-    /// The next slot; `None` while it is paused, and after its end.
+    /// The next slot, or the earlier time of a rescheduled job; `None` while it is paused, and after its end.
     pub fn next_ms(&self, times: &Times, now_ms: u64) -> Option<u64> {
         let waiting = self.waiting.iter().copied().find(|slot| self.is_to_come(*slot, now_ms));
-        waiting.or_else(|| self.slot_after(times, now_ms)).filter(|_| !self.paused)
+        let moved = self.followed.postponed(now_ms).filter_map(|slot| self.followed.moved_to(slot));
+        moved.chain(waiting.or_else(|| self.slot_after(times, now_ms))).min().filter(|_| !self.paused)
     }
 
     /// Whether it has a next slot.
@@ -177,6 +184,11 @@ impl Record {
     /// Whether a slot lies ahead, and its job has not been taken early.
     pub(super) fn is_to_come(&self, slot: u64, now_ms: u64) -> bool {
         slot > now_ms && !self.spent.has(slot)
+    }
+
+    /// Whether the job of a slot is neither due nor rescheduled. A change of the schedule deletes no other job.
+    pub(super) fn is_upcoming(&self, name: &Name, slot: u64, now_ms: u64) -> bool {
+        self.schedule.due_ms(name, slot) > now_ms && self.followed.moved_to(slot).is_none()
     }
 
     /// The change that writes this record, and leaves its jobs and its stored `wake_ms` alone.
@@ -206,12 +218,14 @@ impl Record {
         if settled_ms > self.settled_ms.max(now_ms) {
             self.planned = times.fixed_offset_s(settled_ms).map(|offset_s| (settled_ms, offset_s));
         }
-        let lane = self.lane();
         (self.waiting, self.settled_ms, self.looked_ms, self.spent) = (waiting, settled_ms, now_ms, spent);
+        self.waiting.extend(self.followed.postponed(now_ms));
+        self.waiting.sort_unstable();
+        self.waiting.dedup();
         let mut change = self.written(name, version, wake_ms);
-        change.withdrawn.extend(jobs_of(name, &lane, &withdrawn));
-        let job_of = |slot| self.schedule.job_of(name, &times, slot, self.followed.moved_to(slot));
-        change.jobs.extend(slots.into_iter().filter_map(job_of));
+        change.withdrawn = self.jobs_of(name, &withdrawn);
+        let unmoved = slots.into_iter().filter(|slot| self.followed.moved_to(*slot).is_none());
+        change.jobs.extend(unmoved.filter_map(|slot| self.schedule.job_of(name, &times, slot)));
         Ok(change)
     }
 
@@ -238,9 +252,18 @@ impl Record {
         if self.looked_ms > now_ms + REMEMBERED_MS {
             new.spent = Spent::default();
         }
-        // Jobs that are already due stay, unless the schedule is being paused.
-        let stays = |slot: &u64| !new.is_to_come(*slot, now_ms) && !new.paused;
-        let (mut stay, go): (Vec<u64>, Vec<u64>) = self.not_started(now_ms).into_iter().partition(stays);
+        let name = &stored.name;
+        let goes = |slot: &&u64| {
+            self.is_upcoming(name, **slot, now_ms) && (new.paused || new.is_to_come(**slot, now_ms))
+        };
+        let (mut go, mut stay): (Vec<u64>, Vec<u64>) = self.waiting.iter().partition(goes);
+        // Rescheduled jobs get the new definition. A pause enqueues nothing, so that a full store takes it.
+        let mut moved = Vec::new();
+        for slot in self.followed.postponed(now_ms).filter(|_| new.paused == self.paused) {
+            let job = new.schedule.times().ok().and_then(|times| new.schedule.job_of(name, &times, slot));
+            moved.extend(job.and_then(|job| self.followed.moving(slot, job)));
+            go.push(slot);
+        }
         if new.lane() != self.lane() {
             stay.clear();
         }
@@ -248,12 +271,13 @@ impl Record {
         let rule = |record: &Self| (record.schedule.cron.clone(), record.schedule.tz.clone(), record.paused);
         let settled_ms = if rule(&new) == rule(self) { self.settled_ms.min(now_ms) } else { now_ms };
         // A slot that falls due before the store takes the change has its job, and must not get another one.
-        let due_ms = |slot: &u64| new.followed.moved_to(*slot).map_or(*slot, |moved| moved.min(*slot));
-        let before_ms = go.iter().map(due_ms).filter(|due_ms| *due_ms > now_ms && !new.paused).min();
+        let due_ms = |slot: &u64| new.followed.moved_to(*slot).unwrap_or(*slot);
+        let before_ms = go.iter().map(due_ms).filter(|due_ms| *due_ms > now_ms).min();
         let new = Self { waiting: stay, settled_ms, ..new };
-        let away = unseen(stored.wake_ms, now_ms, away);
+        let away = unseen(stored.wake_ms, now_ms, away).filter(|_| !new.paused);
         let mut change = new.look_after(&stored.name, stored.version, now_ms, away)?;
-        change.withdrawn.extend(jobs_of(&stored.name, &self.lane(), &go));
+        change.withdrawn.extend(self.jobs_of(name, &go));
+        change.jobs.extend(moved);
         Ok(ScheduleChange { before_ms, ..change })
     }
 
@@ -268,7 +292,9 @@ impl Record {
         now_ms: u64,
     ) -> Result<ScheduleChange, StoreError> {
         let mut change = new.look_after(&stored.name, stored.version, now_ms, None)?;
-        change.withdrawn.extend(self.remove(stored, now_ms).withdrawn);
+        // Also rescheduled jobs, because `new` may need their ids.
+        let later = Vec::from_iter(self.waiting.iter().copied().filter(|slot| *slot > now_ms));
+        change.withdrawn.extend(self.jobs_of(&stored.name, &later));
         Ok(change)
     }
 
@@ -278,42 +304,9 @@ impl Record {
         format!("a schedule of a bound token had this name, and is removed (kind {kind}, queue {queue})")
     }
 
-    /// The change that deletes it with the jobs that have not started.
-    pub fn remove(&self, stored: &StoredSchedule, now_ms: u64) -> ScheduleChange {
-        ScheduleChange {
-            becomes: None,
-            withdrawn: jobs_of(&stored.name, &self.lane(), &self.not_started(now_ms)).collect(),
-            ..self.noted(stored)
-        }
-    }
-
-    /// The same, but a job that is due already stays.
-    pub fn let_go(&self, stored: &StoredSchedule, now_ms: u64) -> ScheduleChange {
-        let later: Vec<u64> = self.waiting.iter().copied().filter(|slot| *slot > now_ms).collect();
-        ScheduleChange {
-            withdrawn: jobs_of(&stored.name, &self.lane(), &later).collect(),
-            ..self.remove(stored, now_ms)
-        }
-    }
-
     /// Whether the record's last update is in the future, which means that the store's clock was wrong.
     pub fn is_ahead(&self, now_ms: u64) -> bool {
         self.looked_ms > now_ms + CLOCK_MS
-    }
-
-    /// The slots whose jobs may still be waiting: those in `waiting`, and the latest past slots, whose jobs may be in a paused queue.
-    fn not_started(&self, now_ms: u64) -> Vec<u64> {
-        let mut slots = self.waiting.clone();
-        let Ok(times) = self.schedule.times() else { return slots };
-        let mut at = now_ms;
-        for _ in 0..LATE_KNOWN {
-            let Some(slot) = times.until(at).filter(|slot| *slot > 0) else { break };
-            slots.push(slot);
-            at = slot - 1;
-        }
-        slots.sort_unstable();
-        slots.dedup();
-        slots
     }
 
     /// The change by which a copy writes it. Slots that have had a job by the `other` store's record get no second one. Unless
@@ -329,13 +322,15 @@ impl Record {
         Lane { queue: self.schedule.queue.clone(), kind: self.schedule.kind.clone() }
     }
 
-    fn written(&self, name: &Name, version: u64, wake_ms: Option<u64>) -> ScheduleChange {
+    pub(super) fn written(&self, name: &Name, version: u64, wake_ms: Option<u64>) -> ScheduleChange {
         // Cannot fail: strings, numbers and names all serialize to JSON.
         let record = serde_json::to_string(self).unwrap_or_default();
+        let record =
+            if self.schedule.job.is_default() { record } else { [WITH_SETTINGS, &record, "}"].concat() };
         ScheduleChange::new(name.clone(), version, Some(ScheduleText { wake_ms, record }))
     }
-}
 
-fn jobs_of(name: &Name, lane: &Lane, slots: &[u64]) -> impl Iterator<Item = (Lane, JobId)> {
-    slots.iter().filter_map(|slot| Some((lane.clone(), slot_id(name, *slot)?)))
+    pub(super) fn jobs_of(&self, name: &Name, slots: &[u64]) -> Vec<(Lane, JobId)> {
+        slots.iter().filter_map(|slot| Some((self.lane(), slot_id(name, *slot)?))).collect()
+    }
 }

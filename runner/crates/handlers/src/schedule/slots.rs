@@ -10,7 +10,7 @@ use super::{Overlap, Record, Schedule, Spent, Times};
 mod tests;
 
 /// Jobs are enqueued this many milliseconds ahead of their slots.
-const AHEAD_MS: u64 = 10_000;
+pub(super) const AHEAD_MS: u64 = 10_000;
 /// If slots are closer together than this, in milliseconds, a runner updates the schedule this long before its first slot without a job.
 const SPARE_MS: u64 = 5_000;
 /// Most slots to catch up on if a schedule was not updated although runners were alive.

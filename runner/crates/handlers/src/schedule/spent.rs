@@ -56,6 +56,10 @@ impl Spent {
         self.0.retain(|(_, to)| to + REMEMBERED_MS > now_ms);
     }
 
+    pub(super) fn forget_after(&mut self, ms: u64) {
+        self.0.retain(|(from, _)| *from <= ms);
+    }
+
     fn end_of(&self, slot: u64) -> Option<u64> {
         self.0.iter().find(|(from, to)| (*from..=*to).contains(&slot)).map(|(_, to)| *to)
     }

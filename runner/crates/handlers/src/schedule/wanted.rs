@@ -1,32 +1,21 @@
 //! Validates a schedule as users write it, in a file, a command or a request.
 
+use std::collections::BTreeMap;
+
+use hourhand_core::job::{BatchScope, DELAY_MS_MAX, reserved};
 use hourhand_core::names::Name;
 use hourhand_util::problems::cut_short;
 use hourhand_util::units;
 
-use super::{JITTER_MS_MAX, Missed, Overlap, PAYLOAD_BYTES_MAX, Schedule, Times, named};
+use super::{JITTER_MS_MAX, JobSettings, Missed, Overlap, PAYLOAD_BYTES_MAX, Schedule, Times, named};
 
-/// The parts of a schedule as unparsed text. `None` for a part that was not given.
+/// The parts of a schedule as unparsed text.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// When it fires.
-    pub cron: Option<String>,
-    /// The time zone of `cron`. Defaults to UTC.
-    pub tz: Option<String>,
-    /// The kind of its jobs. Defaults to the schedule's name.
-    pub kind: Option<String>,
-    /// Their queue. Defaults to the kind's name.
-    pub queue: Option<String>,
-    /// Their payload.
-    pub payload: Option<String>,
-    /// `skip`, `once` or `all`.
-    pub missed: Option<String>,
-    /// `allow` or `skip`.
-    pub overlap: Option<String>,
-    /// A duration.
-    pub jitter: Option<String>,
-    /// A time, with an offset or in the zone, or a day.
-    pub until: Option<String>,
+    /// The parts that were given, by their [key](Self::KEYS).
+    pub parts: BTreeMap<&'static str, String>,
+    /// The metadata of its jobs.
+    pub meta: Vec<(String, String)>,
 }
 
 /// What is wrong with a part.
@@ -46,23 +35,34 @@ impl std::fmt::Display for Wrong {
 
 impl Wanted {
     /// The names of its parts.
-    pub const KEYS: [&str; 9] =
-        ["cron", "tz", "kind", "queue", "payload", "missed", "overlap", "jitter", "until"];
+    pub const KEYS: [&str; 15] = [
+        "cron",
+        "tz",
+        "kind",
+        "queue",
+        "payload",
+        "missed",
+        "overlap",
+        "jitter",
+        "until",
+        "deadline",
+        "priority",
+        "max_attempts",
+        "timeout",
+        "ordering_key",
+        "limit_key",
+    ];
+    /// The settings of a job that a schedule refuses.
+    pub const REFUSED: [&str; 9] =
+        ["id", "id_until", "on_conflict", "at_latest", "delay", "at", "expires_in", "batch", "after_batch"];
+    /// Why it refuses them.
+    pub const WHY_REFUSED: &str = "a schedule sets the id and the due time of each job, and would keep a batch open \
+        forever: leave out such settings. For an expiry, set deadline";
 
-    /// The part with this name.
-    pub fn part(&mut self, key: &str) -> Option<&mut Option<String>> {
-        Some(match key {
-            "cron" => &mut self.cron,
-            "tz" => &mut self.tz,
-            "kind" => &mut self.kind,
-            "queue" => &mut self.queue,
-            "payload" => &mut self.payload,
-            "missed" => &mut self.missed,
-            "overlap" => &mut self.overlap,
-            "jitter" => &mut self.jitter,
-            "until" => &mut self.until,
-            _ => return None,
-        })
+    /// Those of the parts that are given.
+    pub fn of(parts: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Self {
+        let parts = parts.into_iter().filter_map(|(key, text)| Some((key, text?)));
+        Self { parts: parts.collect(), meta: Vec::new() }
     }
 
     /// Validates the parts and builds the schedule called `name`.
@@ -70,19 +70,15 @@ impl Wanted {
     /// # Errors
     /// The first part that is wrong.
     pub fn read(&self, name: &Name) -> Result<Schedule, Wrong> {
-        let wrong = |key| move |message: String| Wrong { key, message: cut_short(message) };
-        let text = |part: &Option<String>| part.clone().unwrap_or_default();
-        let named_part = |key, part: &Option<String>, otherwise: &Name| match part {
-            Some(text) => Name::new(text).map_err(|error| wrong(key)(error.to_string())),
-            None => Ok(otherwise.clone()),
-        };
-        let times = Times::parse(&text(&self.cron), self.tz.as_deref())
+        let text = |key| self.parts.get(key).map(String::as_str);
+        let name_of = |key| self.parsed(key, |text| Name::new(text).map_err(|error| error.to_string()));
+        let times = Times::parse(text("cron").unwrap_or_default(), text("tz"))
             .map_err(|(key, message)| wrong(key)(message))?;
-        let kind = named_part("kind", &self.kind, name)?;
-        let payload = text(&self.payload);
+        let kind = name_of("kind")?.unwrap_or_else(|| name.clone());
+        let payload = text("payload").unwrap_or_default();
         // As the store keeps it: in JSON, a line break is two characters.
         let bytes = match payload.len() {
-            0..=PAYLOAD_BYTES_MAX => serde_json::Value::from(&*payload).to_string().len(),
+            0..=PAYLOAD_BYTES_MAX => serde_json::Value::from(payload).to_string().len(),
             more => more,
         };
         if bytes > PAYLOAD_BYTES_MAX {
@@ -90,35 +86,69 @@ impl Wanted {
                 "expected at most {PAYLOAD_BYTES_MAX} bytes as a text in JSON, got {bytes}"
             )));
         }
-        let jitter_ms = match &self.jitter {
-            Some(span) => units::duration_ms(span).map_err(wrong("jitter"))?,
-            None => 0,
-        };
-        if jitter_ms > JITTER_MS_MAX {
-            return Err(wrong("jitter")(format!("expected at most 24h, got {}", text(&self.jitter))));
-        }
-        Ok(Schedule {
+        let jitter_ms = self.parsed("jitter", |text| match units::duration_ms(text)? {
+            ms @ ..=JITTER_MS_MAX => Ok(ms),
+            _ => Err(format!("expected at most 24h, got {text}")),
+        })?;
+        let missed = self.parsed("missed", |text| named(&Missed::ALL, Missed::as_str, text))?;
+        let overlap = self.parsed("overlap", |text| named(&Overlap::ALL, Overlap::as_str, text))?;
+        let schedule = Schedule {
             cron: times.expression().to_owned(),
             tz: times.zone().to_owned(),
-            queue: named_part("queue", &self.queue, &kind)?,
+            queue: name_of("queue")?.unwrap_or_else(|| kind.clone()),
             kind,
-            payload,
-            missed: match &self.missed {
-                Some(text) => named(&Missed::ALL, Missed::as_str, text).map_err(wrong("missed"))?,
-                None => Missed::default(),
-            },
-            overlap: match &self.overlap {
-                Some(text) => named(&Overlap::ALL, Overlap::as_str, text).map_err(wrong("overlap"))?,
-                None => Overlap::default(),
-            },
-            jitter_ms,
-            until_ms: self
-                .until
-                .as_deref()
-                .map(|text| times.end_ms(text))
-                .transpose()
-                .map_err(wrong("until"))?,
+            payload: payload.to_owned(),
+            missed: missed.unwrap_or_default(),
+            overlap: overlap.unwrap_or_default(),
+            jitter_ms: jitter_ms.unwrap_or_default(),
+            // 0 is the end of a removed schedule.
+            until_ms: self.parsed("until", |text| Ok(times.end_ms(text)?.max(1)))?,
             scope: None,
-        })
+            job: JobSettings::default(),
+        };
+        Ok(Schedule { job: self.settings(name, &times, schedule.clone())?, ..schedule })
     }
+
+    /// Reads the settings of the jobs. A job of `trial` is validated after each, so that an error has its key.
+    fn settings(&self, name: &Name, times: &Times, mut trial: Schedule) -> Result<JobSettings, Wrong> {
+        // The metadata must leave room for a token's scope, and for a deadline of any length.
+        trial.scope = Some(BatchScope::new(&[0; 32]));
+        let check =
+            |trial: &Schedule| trial.job_of(name, times, DELAY_MS_MAX).map_or(Ok(()), |job| job.validate());
+        for (key, text) in &self.parts {
+            if trial.job.set(key, text).map_err(wrong(key))? {
+                if trial.job.deadline_ms.is_some_and(|ms| ms <= trial.jitter_ms || ms > DELAY_MS_MAX) {
+                    return Err(wrong(key)(format!(
+                        "expected more than 0s and any jitter, up to 100y, got {text}"
+                    )));
+                }
+                check(&trial).map_err(wrong(key))?;
+            }
+        }
+        for (key, value) in &self.meta {
+            if key.starts_with(reserved::PREFIX)
+                || trial.job.meta.insert(key.clone(), value.clone()).is_some()
+            {
+                return Err(wrong("meta")(format!(
+                    "expected each key once, and no reserved one, got {key:?}"
+                )));
+            }
+        }
+        if !self.meta.is_empty() {
+            check(&trial).map_err(wrong("meta"))?;
+        }
+        Ok(trial.job)
+    }
+
+    fn parsed<T>(
+        &self,
+        key: &'static str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Wrong> {
+        self.parts.get(key).map(|text| parse(text).map_err(wrong(key))).transpose()
+    }
+}
+
+fn wrong(key: &'static str) -> impl Fn(String) -> Wrong {
+    move |message| Wrong { key, message: cut_short(message) }
 }

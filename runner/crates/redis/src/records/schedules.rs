@@ -75,6 +75,9 @@ impl Schedules for RedisStore {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
+        if changes.iter().flat_map(|change| &change.jobs).any(|job| job.key().is_some()) {
+            self.need_gates().await?;
+        }
         if let Some(answers) = self.send_changes(changes, false).await? {
             self.connection.store_database().await;
             return Ok(answers);

@@ -32,6 +32,7 @@ impl Listed {
         let (mut schedules, mut unreadable) = (Vec::new(), Vec::new());
         for stored in store.schedules_named(std::slice::from_ref(name)).await? {
             match Record::read(&stored) {
+                Ok(record) if record.is_removed() => {}
                 Ok(record) => schedules.push((stored.name, follow(store, name, record, now_ms).await?)),
                 Err(error) => unreadable.push((stored.name, error)),
             }

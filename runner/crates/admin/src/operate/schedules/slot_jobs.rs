@@ -20,12 +20,18 @@ pub async fn job_of(
 ) -> Result<SlotJob, StoreError> {
     let Some(id) = slot_id(name, slot_ms) else { return Ok(SlotJob::Gone) };
     let Some(view) = store.find(Some(queue), &id).await?.pop() else { return Ok(SlotJob::Gone) };
-    Ok(if view.state.is_finished() {
+    Ok(if view.state == State::Cancelled {
+        SlotJob::Gone
+    } else if view.state.is_finished() {
         SlotJob::Ended
     } else if view.state == State::Running || has_run(store, &view).await? {
         SlotJob::Started
     } else {
-        SlotJob::Waits { enqueued_ms: view.job.enqueued_ms, due_ms: view.due_ms }
+        SlotJob::Waits {
+            enqueued_ms: view.job.enqueued_ms,
+            due_ms: view.due_ms,
+            deadline_ms: view.job.deadline_ms(),
+        }
     })
 }
 
@@ -59,14 +65,14 @@ pub async fn follow(
     Ok(record.following(name, &jobs, now_ms))
 }
 
-/// The schedules for a list: a time whose job was cancelled or run early is not their next one.
+/// The schedules for a list: a time whose job was cancelled, moved or run early is not their next one.
 pub async fn follow_next(
     store: &dyn FindJobs,
     schedules: Vec<(Name, Record)>,
     now_ms: u64,
 ) -> Result<Vec<(Name, Record)>, StoreError> {
     let followed = stream::iter(schedules).map(|(name, record)| async move {
-        let jobs = jobs_of(store, &name, &record, |slot| slot > now_ms).await?;
+        let jobs = jobs_of(store, &name, &record, |slot| !record.has_ended(slot) || slot > now_ms).await?;
         let record = record.following(&name, &jobs, now_ms);
         Ok((name, record))
     });

@@ -23,6 +23,7 @@ fn schedule(cron: &str, missed: Missed) -> Schedule {
         jitter_ms: 0,
         until_ms: None,
         scope: None,
+        job: crate::schedule::JobSettings::default(),
     }
 }
 
@@ -217,7 +218,9 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
         let (name, oldest) = (store.stored.name.clone(), store.waiting.first().copied());
         for now in (0..900).map(|second| START + second * 1_000) {
             if store.stored.wake_ms.is_some_and(|wake| wake <= now) {
-                let waits = |slot: &u64| (*slot, SlotJob::Waits { enqueued_ms: START, due_ms: *slot });
+                let waits = |slot: &u64| {
+                    (*slot, SlotJob::Waits { enqueued_ms: START, due_ms: *slot, deadline_ms: None })
+                };
                 let jobs: Vec<_> = store.waiting.iter().map(waits).collect();
                 let record = store.record().following(&name, &jobs, now);
                 store.take(record.look_after(&name, 1, now, None).expect("known"));

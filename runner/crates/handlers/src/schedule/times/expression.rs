@@ -1,4 +1,4 @@
-//! Translates what people write for cron, Kubernetes, Spring, Quartz and AWS into the form that is stored.
+//! Translates what people write for cron, Kubernetes, Spring, Quartz, AWS and pg_cron into the form that is stored.
 //!
 //! Plain cron, with or without seconds, is stored as it is. Other forms become plain cron, which earlier versions read too.
 //! Only a year and `L-3` have no such form. Translating a stored form changes nothing.
@@ -83,12 +83,12 @@ pub(super) fn is_time(text: &str) -> bool {
 pub(super) fn translate(text: &str) -> Result<String, String> {
     let inside = |name| Some(text.strip_prefix(name)?.strip_prefix('(')?.strip_suffix(')')?.trim());
     if let Some(rate) = inside("rate") {
-        return match rate.split_whitespace().collect::<Vec<_>>()[..] {
-            [count, unit @ ("minute" | "minutes" | "hour" | "hours" | "day" | "days")] => {
-                Ok(format!("@every {count}{}", &unit[..1]))
-            }
-            _ => Err(format!("expected minutes, hours or days, as in \"rate(5 minutes)\", got {text:?}")),
-        };
+        return interval(rate).ok_or_else(|| {
+            format!("expected minutes, hours or days, as in \"rate(5 minutes)\", got {text:?}")
+        });
+    }
+    if let Some(every) = interval(text) {
+        return Ok(every);
     }
     if let Some(time) = inside("at").filter(|time| is_time(time)) {
         return Ok(time.to_owned());
@@ -142,6 +142,7 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
     let order = if (first, words.len()) == (0, 6) { " (6 fields begin with the second)" } else { "" };
     for (place, word) in (first..).zip(&words) {
         fields[place] = match word.to_ascii_uppercase() {
+            last if place == DAY && last == "$" => "L".to_owned(),
             // The last day of Quartz's week. Spring rejects it.
             last if place == WEEKDAY && last == "L" && words.len() > 5 => "SAT".to_owned(),
             _ => field(place, word, is_quartz)
@@ -167,6 +168,14 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
     }
     let stored = &fields[first..YEAR];
     Ok(if stored == words { text.to_owned() } else { stored.join(" ") })
+}
+
+/// The stored form of `5 seconds`, also after `every` or `@every`.
+fn interval(text: &str) -> Option<String> {
+    let words: Vec<&str> = text.split_whitespace().take(4).collect();
+    let (["every" | "@every", count, unit] | [count, unit]) = words[..] else { return None };
+    let is_unit = ["second", "minute", "hour", "day"].contains(&unit.strip_suffix('s').unwrap_or(unit));
+    (is_unit && count.parse::<f64>().is_ok()).then(|| format!("@every {count}{}", &unit[..1]))
 }
 
 /// Whether a whole expression is followed by a word that is no field.

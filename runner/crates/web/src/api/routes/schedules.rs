@@ -44,7 +44,7 @@ pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
 
 pub(crate) async fn add(call: Call) -> Result<Answer, Problem> {
     let (name, mut wanted) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
-    let quoted = keep_shown_payload(&call, &name, &mut wanted.payload).await?;
+    let quoted = keep_shown_payload(&call, &name, wanted.parts.entry("payload").or_default()).await?;
     let schedule = wanted.read(&name).map_err(|wrong| Problem::wrong(wrong.to_string()))?;
     let (caller, opened) = (call.caller()?, call.store()?);
     let schedule = of_caller(caller, schedule)?;
@@ -74,13 +74,13 @@ pub(crate) fn taken(name: &Name) -> CliError {
 async fn keep_shown_payload(
     call: &Call,
     name: &Name,
-    payload: &mut Option<String>,
+    payload: &mut String,
 ) -> Result<Option<&'static str>, Problem> {
-    let shown = payload.as_deref().and_then(|json| serde_json::from_str::<Option<String>>(json).ok());
+    let shown = serde_json::from_str::<Option<String>>(payload).ok();
     let Some(text) = shown.map(Option::unwrap_or_default) else { return Ok(None) };
     match schedules::find(&*call.store()?.store, name).await {
         Ok((known, _)) if reaches(call.caller()?, &known) && known.schedule.payload == text => {
-            *payload = Some(text)
+            *payload = text
         }
         Err(error) if error.code != ExitCode::NotFound => return Err(error.into()),
         _ if text.starts_with(['{', '[']) => {
@@ -95,7 +95,8 @@ async fn keep_shown_payload(
 
 pub(crate) async fn remove(call: Call) -> Result<Answer, Problem> {
     let name = found(&call).await?;
-    schedules::remove(&*call.store()?.store, &name, &own(call.caller()?, &name)).await?;
+    let (by, retention) = (call.caller()?.source(), call.api.retention.finished);
+    schedules::remove(&*call.store()?.store, &name, &by, retention, &own(call.caller()?, &name)).await?;
     changed(&call, &name, "removed")
 }
 

@@ -48,6 +48,8 @@ async fn page(visit: &Visit, wrong: Option<Wrong>, preview: Option<Markup>) -> A
             (fields.select("overlap", "Overlap", &["allow", "skip"], "While the job before has not ended: run both, or leave the new one out."))
             (fields.input("jitter", "Jitter", "Start up to so much later, such as 30s. Empty: on time."))
             (fields.input("until", "Until", "The last day or time, such as 2030-12-31. Empty: no end."))
+            (fields.input("deadline", "Deadline", "How late an attempt may start, such as 10m. Empty: any time."))
+            (fields.select("priority", "Priority", &["normal", "high", "low"], "Jobs with a higher priority start first."))
             p.whole { button.main[preview.is_none()] { @if preview.is_some() { "Preview again" } @else { "Preview" } } }
         }
     };
@@ -84,7 +86,8 @@ async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
         tracing::info!(token = %visit.caller().name, schedule = %name, result, "a schedule was changed over HTTP");
         return Ok(lead_to(&link("/schedule", &[("name", name.as_str())])));
     }
-    if !opened.store.schedules_named(std::slice::from_ref(&name)).await?.is_empty() {
+    let stored = opened.store.schedules_named(std::slice::from_ref(&name)).await?;
+    if stored.iter().any(|stored| !Record::read(stored).is_ok_and(|record| record.is_removed())) {
         return Err(Wrong::of("name", taken(&name)));
     }
     let warnings = warnings(visit, &schedule, now_ms).await;
@@ -105,11 +108,8 @@ async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
 fn read(visit: &Visit) -> Result<(Name, Schedule), Wrong> {
     let name =
         Name::new(typed(visit, "name").unwrap_or_default()).map_err(|error| Wrong::input("name", error))?;
-    let mut wanted = Wanted::default();
-    for key in Wanted::KEYS {
-        wanted.part(key).into_iter().for_each(|part| *part = typed(visit, key).map(str::to_owned));
-    }
-    wanted.payload = Some(fields::payload(visit));
+    let mut wanted = Wanted::of(Wanted::KEYS.map(|key| (key, typed(visit, key).map(str::to_owned))));
+    wanted.parts.insert("payload", fields::payload(visit));
     let schedule = wanted.read(&name).map_err(|wrong| Wrong::input(wrong.key, wrong.message))?;
     fields::check_bounds(visit, &schedule.queue, &schedule.kind)?;
     Ok((name, of_caller(visit.caller(), schedule)?))

@@ -121,6 +121,7 @@ fn settings(record: &Record, times: Option<&Times>) -> Markup {
                 dt { "Overlap" } dd { (schedule.overlap.as_str()) ": " span.dim { (overlap) } }
                 @if schedule.jitter_ms > 0 { dt { "Jitter" } dd { (units_of_ms(schedule.jitter_ms)) } }
                 @if let Some((ms, times)) = schedule.until_ms.zip(times) { dt { "Until" } dd { (times.local(ms)) } }
+                @if let Some(job) = schedule.job.in_words() { dt { "Jobs" } dd { (job) } }
                 dt { "From" } dd { (source(record)) }
             }
         }

@@ -182,7 +182,7 @@ pub(super) fn actions(visit: &Visit, address: &str, name: &Name, record: &Record
             }
             @if is_added {
                 button.small.bad type="button" popovertarget=(id) { "Remove…" }
-                @let text = html! { p { "Its jobs that have not started are deleted too. This can’t be undone." } };
+                @let text = html! { p { "Its due and rescheduled jobs are cancelled. This can’t be undone." } };
                 (question(&id, &format!("Remove {name}?"), text, html! { button.bad name="action" value="remove" { "Remove" } }, "Keep"))
             }
         }
@@ -213,7 +213,10 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
             return Ok(lead_to(&job_link("/job", &job)));
         }
         "pause" | "resume" => schedules::pause(store, &name, action == "pause", &guard).await?,
-        "remove" => schedules::remove(store, &name, &guard).await?,
+        "remove" => {
+            let retention = visit.dashboard.api.retention.finished;
+            schedules::remove(store, &name, &visit.caller().source(), retention, &guard).await?;
+        }
         other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
     }
     tracing::info!(token = %visit.caller().name, schedule = %name, action, "a schedule was changed over HTTP");

@@ -1,0 +1,47 @@
+//! Removes schedules. The record stays while it has state that the schedule needs if it comes back.
+
+use hourhand_store::{ScheduleChange, StoredSchedule};
+
+use super::{JobSettings, Origin, Record, Schedule};
+
+/// The end of a removed schedule. Earlier versions keep it too, and fire nothing after it.
+const REMOVED: Option<u64> = Some(0);
+/// How long a record stays for a job whose end is never reported, in milliseconds.
+const UNFINISHED_MS: u64 = 30 * 86_400_000;
+
+impl Record {
+    /// Whether the schedule is removed. Users don't see its record.
+    pub fn is_removed(&self) -> bool {
+        self.schedule.until_ms == REMOVED
+    }
+
+    /// Whether it has a pause, a coming time that must not fire, or a job that others must not overlap.
+    pub fn is_needed(&self, now_ms: u64) -> bool {
+        let may_run = self.unfinished_ms().is_some() && now_ms < self.looked_ms + UNFINISHED_MS;
+        self.paused || self.spent.latest_ms() > now_ms || may_run
+    }
+
+    /// The change that removes it with its upcoming jobs. Due and rescheduled jobs stay.
+    pub fn remove(&self, stored: &StoredSchedule, now_ms: u64) -> ScheduleChange {
+        let (upcoming, waiting): (Vec<u64>, Vec<u64>) =
+            self.waiting.iter().partition(|slot| self.is_upcoming(&stored.name, **slot, now_ms));
+        let (payload, job) = (String::new(), JobSettings::default());
+        let schedule = Schedule { until_ms: REMOVED, payload, job, ..self.schedule.clone() };
+        let mut removed = Self { schedule, waiting, ..self.clone() };
+        if let Origin::Declared(declared) = &mut removed.origin {
+            declared.upheld.clear();
+        }
+        let mut change = removed.written(&stored.name, stored.version, None);
+        change.becomes = change.becomes.filter(|_| self.is_needed(now_ms));
+        ScheduleChange { withdrawn: self.jobs_of(&stored.name, &upcoming), ..change }
+    }
+
+    /// A new record with the state of the `removed` one of the same owner. Only a file's schedule comes back paused.
+    #[must_use]
+    pub fn after(self, removed: Option<&Self>) -> Self {
+        let Some(old) = removed.filter(|old| old.schedule.scope == self.schedule.scope) else { return self };
+        let Self { schedule, origin, settled_ms, looked_ms, .. } = self;
+        let paused = old.paused && matches!(origin, Origin::Declared(_));
+        Self { schedule, origin, paused, settled_ms, looked_ms, ..old.clone() }
+    }
+}

@@ -1,0 +1,76 @@
+//! The settings that a schedule gives to each of its jobs.
+
+use std::collections::BTreeMap;
+
+use hourhand_core::job::reserved::{META_DEADLINE, META_LIMIT_KEY, META_ORDERING_KEY};
+use hourhand_core::job::{NewJob, Priority};
+use hourhand_util::document::units_of_ms;
+use hourhand_util::units;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The settings of a schedule's jobs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct JobSettings {
+    /// No attempt starts later than this after the scheduled time.
+    pub(super) deadline_ms: Option<u64>,
+    #[schemars(with = "String", extend("enum" = Priority::ALL))]
+    priority: Priority,
+    max_attempts: Option<u32>,
+    timeout_ms: Option<u64>,
+    ordering_key: Option<String>,
+    limit_key: Option<String>,
+    pub(super) meta: BTreeMap<String, String>,
+}
+
+impl JobSettings {
+    pub(super) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Parses one setting. Returns false if the key is none of a job.
+    pub(super) fn set(&mut self, key: &str, text: &str) -> Result<bool, String> {
+        match key {
+            "deadline" => self.deadline_ms = Some(units::rounded_ms(text)?),
+            "priority" => self.priority = text.parse()?,
+            "max_attempts" => self.max_attempts = Some(units::whole(text)?.try_into().unwrap_or(u32::MAX)),
+            "timeout" => self.timeout_ms = Some(units::rounded_ms(text)?),
+            "ordering_key" => self.ordering_key = Some(text.to_owned()),
+            "limit_key" => self.limit_key = Some(text.to_owned()),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// The job of the scheduled time `at_ms`, with these settings.
+    pub(super) fn apply(&self, mut job: NewJob, at_ms: u64) -> NewJob {
+        let reserved = [
+            (META_DEADLINE, self.deadline_ms.map(|ms| format!("@{}", at_ms.saturating_add(ms)))),
+            (META_ORDERING_KEY, self.ordering_key.clone()),
+            (META_LIMIT_KEY, self.limit_key.clone()),
+        ];
+        job.meta.extend(self.meta.clone());
+        job.meta.extend(reserved.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
+        NewJob {
+            priority: self.priority,
+            max_attempts: self.max_attempts,
+            timeout_ms: self.timeout_ms,
+            ..job
+        }
+    }
+
+    /// Those that differ from the defaults, if any: `deadline 10m, priority high`.
+    pub fn in_words(&self) -> Option<String> {
+        let named = [
+            ("deadline", self.deadline_ms.map(units_of_ms)),
+            ("priority", (self.priority != Priority::Normal).then(|| self.priority.as_str().to_owned())),
+            ("max attempts", self.max_attempts.map(|number| number.to_string())),
+            ("timeout", self.timeout_ms.map(units_of_ms)),
+            ("ordering key", self.ordering_key.clone()),
+            ("limit key", self.limit_key.clone()),
+        ];
+        let named = named.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?)));
+        let meta = self.meta.iter().map(|(key, value)| format!("{key}={value}"));
+        named.chain(meta).reduce(|a, b| format!("{a}, {b}"))
+    }
+}
