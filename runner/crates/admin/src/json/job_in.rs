@@ -4,10 +4,10 @@
 //! white space and repeated keys. Unknown and repeated keys are errors. `null` means "not given", but a payload of `null`
 //! is the text `null`. A value of another type is accepted if it has one meaning, such as a number as an id.
 
-use bytes::Bytes;
 use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::words;
+use hourhand_store::Amendment;
 use hourhand_util::units;
 
 use self::values::{label, meta, parsed, payload, string};
@@ -145,11 +145,11 @@ pub fn parse_id(text: &[u8]) -> Option<JobId> {
     JobId::new(&label("id", raw.get()).ok()?).ok()
 }
 
-/// Parses an edit of a job: its new payload, and whether to retry it.
+/// Parses an edit of a job: its new payload, whether to retry it, and its new deadline.
 ///
 /// # Errors
 /// When the edit is wrong. The message names the key.
-pub fn parse_edit(text: &[u8]) -> Result<(Bytes, bool), String> {
+pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(Amendment, Option<Due>), String> {
     let fields = fields(text, keys::EDIT)?;
     let field = |key: &str| fields.iter().find(|(name, _)| *name == key).map(|(_, raw)| raw.get());
     let retry = match field("retry") {
@@ -157,10 +157,14 @@ pub fn parse_edit(text: &[u8]) -> Result<(Bytes, bool), String> {
         Some("true") => true,
         Some(raw) => return Err(format!("retry: expected true or false, got {}", shown(raw))),
     };
-    match (field("payload"), field("payload_base64").filter(|raw| *raw != "null")) {
-        (None, None) => Err("payload: expected payload or payload_base64, got neither".to_owned()),
-        (text, base64) => Ok((payload(text, base64)?, retry)),
-    }
+    let deadline = field("deadline").filter(|raw| *raw != "null");
+    let deadline = deadline.map(|raw| parsed("deadline", raw, |text| when(text, now_ms))).transpose()?;
+    let payload = match (field("payload"), field("payload_base64").filter(|raw| *raw != "null")) {
+        (None, None) if deadline.is_some() => None,
+        (None, None) => return Err("payload: expected payload or payload_base64, got neither".to_owned()),
+        (text, base64) => Some(payload(text, base64)?),
+    };
+    Ok((Amendment { payload, meta: Vec::new(), requeue: retry }, deadline))
 }
 
 /// How long others may not have an id: `started`, `ended` or a duration.

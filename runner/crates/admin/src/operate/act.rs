@@ -6,9 +6,12 @@
 use std::time::Duration;
 
 use hourhand_core::clock;
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::reserved::META_DEADLINE;
+use hourhand_core::job::{Due, JobView, State};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{BATCH_MAX, Change, ChangeJobs, Edit, JobIds, JobRef, Operate, StoreError, Verdict};
+use hourhand_store::{
+    Amendment, BATCH_MAX, Change, ChangeJobs, JobIds, JobRef, Operate, StoreError, Verdict,
+};
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -20,6 +23,7 @@ use super::find::{locate, not_found, removed_job, removed_jobs, removed_text, st
 use super::follow::find_same;
 use crate::json::schema;
 
+mod deadline;
 mod reschedule;
 
 pub use reschedule::reschedule;
@@ -115,6 +119,13 @@ async fn chunk<'a>(
     let mut places = Vec::new();
     for (n, id) in ids {
         match locate(store, queue, id).await {
+            Ok(place) if requeues(change) => match deadline::check(store, &place, Some(change), None).await {
+                Ok(_) => places.push((n, id, place)),
+                Err(CliError { code: code @ ExitCode::Conflict, message }) => {
+                    answers[n] = Answer::new(id, "conflict", code, message)
+                }
+                Err(error) => return Err(error),
+            },
             Ok(place) => places.push((n, id, place)),
             Err(CliError { code: ExitCode::NotFound, .. }) => {
                 answers[n] = absent(store, change, queue, id).await?
@@ -243,21 +254,25 @@ async fn settle<'a>(
     Ok(answer)
 }
 
-/// Gives a job another payload. It keeps its id, its key and its place.
+/// Gives a job another payload, or a deadline that counts from now. It keeps its id, its key and its place.
 ///
 /// # Errors
-/// When there is no such job, it runs, it can't have this payload, or the store fails.
+/// When there is no such job, it runs, it can't have this payload, it would expire, or the store fails.
 pub async fn edit<'a>(
     store: &dyn Operate,
     place: &'a JobRef,
-    edit: &Edit,
+    mut edit: Amendment,
+    deadline: Option<Due>,
     by: &str,
 ) -> Result<Answer<'a>, CliError> {
     let JobRef { queue, id } = place;
+    let deadline_ms =
+        deadline::check(store, place, edit.requeue.then_some(Change::Requeue), deadline).await?;
+    edit.meta.extend(deadline.and(deadline_ms).map(|ms| (META_DEADLINE.to_owned(), format!("@{ms}"))));
     let began = clock::monotonic();
     loop {
         match store
-            .edit(place, edit, by)
+            .amend(place, &edit, by)
             .await
             .map_err(|error| CliError::unsure(error, id.as_str(), "edited"))?
         {

@@ -14,7 +14,7 @@ use hourhand_store::{
     BATCH_MAX, Change, Counted, JobRef, ListQuery, Operate, Page, Retention, StoreError, Verdict,
 };
 
-use self::order::{Listed, change_step, steps, sure};
+use self::order::{Listed, change_step, drop_expired, steps, sure};
 use super::act::requeues;
 use super::actions;
 use super::exit::CliError;
@@ -123,6 +123,8 @@ pub struct Counts {
     pub later: u64,
     /// How many of `done` were retried although newer jobs have taken their ids.
     pub superseded: u64,
+    /// Jobs that are past their deadline.
+    pub expired: u64,
 }
 
 impl Counts {
@@ -134,6 +136,7 @@ impl Counts {
             changed: self.changed + other.changed,
             later: self.later + other.later,
             superseded: self.superseded + other.superseded,
+            expired: self.expired + other.expired,
         }
     }
 
@@ -158,10 +161,21 @@ pub fn is_superseded(job: &JobRef, change: Change, verdict: Verdict) -> bool {
     requeues(change) && verdict == Verdict::Done && lasting_record(&job.id).is_some()
 }
 
-/// The warning for `count` retried jobs whose ids newer jobs have.
-pub fn superseded_text(count: u64) -> Option<String> {
-    (count > 0)
-        .then(|| format!("newer jobs have taken the ids of {count} of them: a retry does not replace those"))
+/// The warning for retried jobs whose ids newer jobs have, and for jobs that are past their deadline.
+pub fn warning_text(superseded: u64, expired: u64) -> Option<String> {
+    let texts = [
+        (
+            superseded,
+            format!("newer jobs have taken the ids of {superseded} of them: a retry does not replace those"),
+        ),
+        (
+            expired,
+            format!(
+                "{expired} left out, past their deadline: `hourhand job edit ID --deadline WHEN` sets a new one"
+            ),
+        ),
+    ];
+    texts.into_iter().filter(|it| it.0 > 0).map(|it| it.1).reduce(|first, second| first + "; " + &second)
 }
 
 /// Changes the wanted jobs of a query for which `keeps` is true, page by page, while `goes_on` returns true for what was done so
@@ -292,10 +306,11 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     async fn apply(&mut self, jobs: &[Listed], is_stale: bool) -> Result<(), CliError> {
         let change = self.change;
         for jobs in steps(jobs, change) {
-            let jobs = if is_stale { self.still_kept(jobs).await? } else { jobs };
+            let mut jobs = if is_stale { self.still_kept(jobs).await? } else { jobs };
             if self.is_stopped() {
                 break;
             }
+            self.counts.expired += drop_expired(self.store, &mut jobs, change).await?;
             let unsure =
                 |error| CliError::unsure(error, &format!("up to {} more", jobs.len()), change.done());
             let verdicts = change_step(self.store, &jobs, change, self.by).await.map_err(unsure)?;

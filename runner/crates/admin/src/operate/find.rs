@@ -8,6 +8,7 @@ use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::CliError;
+use crate::fleet::delay::Delay;
 use crate::fleet::report::live;
 use crate::fleet::waits_out::{WaitOut, waits_for};
 use crate::fleet::work::{LATELY, Runs};
@@ -130,7 +131,19 @@ pub async fn what_waits(store: &dyn Store, view: &JobView) -> Result<(Vec<WaitOu
             minutes.iter().filter(|it| it.kind == lane.kind.as_str() && !it.is_of_canary()).map(Runs::of),
         );
     }
-    Ok((waits_for(view, before.as_ref(), &runners, paused, late), counts.now_ms))
+    let mut waits = waits_for(view, before.as_ref(), &runners, paused, late);
+    let missed = |is_untouched| {
+        view.job.start_by_ms(view.due_ms, is_untouched).filter(|ms| *ms < view.due_ms.max(counts.now_ms))
+    };
+    if view.state != State::Running
+        && missed(true).is_some()
+        && let Some(life) = store.life(&JobRef { queue: queue.clone(), id: view.job.id.clone() }).await?
+        && let Some(by_ms) = missed(!life.has_run && !life.was_requeued)
+    {
+        let message = format!("a runner to end it: it can't start by {}", rfc3339(by_ms));
+        waits.insert(0, WaitOut { reason: Delay::Expired, message });
+    }
+    Ok((waits, counts.now_ms))
 }
 
 /// The word that `job show` prints for a job in this state. The verdicts of a store call a blocked job `ready`.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
-use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms, superseded_text};
+use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms, warning_text};
 use hourhand_admin::operate::dead::{Group, OTHER, coarse_group, error_group};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::search::Wanted;
@@ -253,7 +253,7 @@ async fn change(
     )
     .await;
     let Counts { done, changed, later, superseded, .. } = counts;
-    let warning = superseded_text(superseded);
+    let warning = warning_text(superseded, counts.expired);
     let requeued = matches!(change, Change::RequeueDead(_)).then_some(done);
     let deleted = matches!(change, Change::DeleteDead(_)).then_some(done);
     context.out.answer(

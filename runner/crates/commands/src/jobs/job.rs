@@ -7,14 +7,16 @@ use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 use hourhand_admin::config;
+use hourhand_admin::json::job_in::when;
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::find::{RemovedOut, find, locate, removed_jobs, what_waits};
 use hourhand_admin::operate::search::Wanted;
+use hourhand_core::clock::wall_ms;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, Edit, ListQuery, Store};
+use hourhand_store::{Amendment, Change, ListQuery, Store};
 
 use super::{action, listing};
 use crate::context::Context;
@@ -60,7 +62,7 @@ pub enum JobCommand {
         #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "delay")]
         at: Option<String>,
     },
-    /// Change the payload of a job that is not running
+    /// Change the payload or the deadline of a job that is not running
     ///
     /// The job keeps its id, history, key and batch, even a limit key that came from its old payload. A ready or blocked
     /// job keeps its place.
@@ -68,8 +70,8 @@ pub enum JobCommand {
     /// Without --retry, a scheduled job keeps its due time and its attempts, and a finished job stays finished. With
     /// --retry, a dead letter that holds its ordering key runs before the other jobs of that key.
     ///
-    /// The exit code is 4 if the job is running. The last job of a batch can't be edited, because its payload is the
-    /// batch's job counts.
+    /// The exit code is 4 if the job is running, or can't start by its deadline. The last job of a batch keeps its payload,
+    /// which is the batch's job counts.
     Edit(EditArgs),
     /// Delete jobs that are not running, with their logs and history, and free their ids
     Delete(SomeJobs),
@@ -91,11 +93,14 @@ pub struct EditArgs {
     #[command(flatten)]
     job: OneJob,
     /// New payload: text, @FILE for the bytes of a file, or - for stdin
-    #[arg(allow_negative_numbers = true, required_unless_present = "payload_file")]
+    #[arg(allow_negative_numbers = true, required_unless_present_any = ["payload_file", "deadline"])]
     payload: Option<OsString>,
     /// Use the bytes of this file as payload
     #[arg(long, value_name = "FILE", conflicts_with = "payload")]
     payload_file: Option<PathBuf>,
+    /// New deadline: a duration from now, or a time in RFC 3339
+    #[arg(long, value_name = "WHEN", allow_hyphen_values = true)]
+    deadline: Option<String>,
     /// Also retry the job: run a finished one again as new, and a scheduled one now
     #[arg(long)]
     retry: bool,
@@ -201,12 +206,15 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
 }
 
 async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, CliError> {
-    let payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
+    let (text, file) = (args.payload.as_deref(), args.payload_file.as_deref());
+    let payload = (text.is_some() || file.is_some()).then(|| payload::read(text, file)).transpose()?;
+    let deadline = args.deadline.as_deref().map(|text| when(text, wall_ms())).transpose();
+    let deadline = deadline.map_err(|error| CliError::usage(format!("--deadline: {error}")))?;
     let store = context.store()?;
     action::check_spool(context, &*store, slice::from_ref(&args.job.id), args.job.queue.as_ref()).await?;
     let place = locate(&*store, args.job.queue.as_ref(), &args.job.id).await?;
-    let edit = Edit { payload, requeue: args.retry, scope: None };
-    let answer = act::edit(&*store, &place, &edit, &context.machine.source()).await?;
+    let edit = Amendment { payload, meta: Vec::new(), requeue: args.retry };
+    let answer = act::edit(&*store, &place, edit, deadline, &context.machine.source()).await?;
     context.out.answer(&answer, &answer.message);
     if let Some(warning) = &answer.warning {
         note(&format!("warning: {warning}"));

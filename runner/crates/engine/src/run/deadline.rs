@@ -38,7 +38,7 @@ pub(super) async fn check(executor: &Executor, job: &ActiveJob) -> Timing {
 }
 
 /// `None` if the store doesn't answer, or has lost the job.
-async fn stored_life(executor: &Executor, job: &ActiveJob) -> Option<Life> {
+pub(super) async fn stored_life(executor: &Executor, job: &ActiveJob) -> Option<Life> {
     let id = lasting_name(&job.job.id, job.current_lease().record);
     let (store, place) = (executor.link.store.clone(), JobRef { queue: job.job.queue.clone(), id });
     executor.state.io.spawn(async move { store.life(&place).await }).await.ok()?.ok()?

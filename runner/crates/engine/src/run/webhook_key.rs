@@ -4,9 +4,8 @@ use hourhand_core::job::State;
 use hourhand_core::job::hidden::has_life;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
-use hourhand_store::JobRef;
-use hourhand_store::checks::lasting_name;
 
+use super::deadline::stored_life;
 use super::executor::Executor;
 use super::receipt::key_of;
 use super::sql_run::views_of;
@@ -41,14 +40,6 @@ async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     let is_unknown = !has_life(&job.job.meta)
         && history.len() >= HISTORY_FIRST + HISTORY_LAST
         && !history[HISTORY_FIRST..].iter().any(is_end)
-        && was_requeued(executor, job).await?;
+        && stored_life(executor, job).await?.was_requeued;
     Some(if is_unknown { job.taken_ms } else { job.job.life_us(history, job.taken_ms) })
-}
-
-async fn was_requeued(executor: &Executor, job: &ActiveJob) -> Option<bool> {
-    let place =
-        JobRef { queue: job.job.queue.clone(), id: lasting_name(&job.job.id, job.current_lease().record) };
-    let store = executor.link.store.clone();
-    let life = executor.state.io.spawn(async move { store.life(&place).await }).await.ok()?.ok()?;
-    Some(life.is_none_or(|life| life.was_requeued))
 }

@@ -79,7 +79,7 @@ keys! {
 }
 
 keys! {
-    /// A new payload for a job.
+    /// A new payload or deadline for a job.
     Edit, EDIT {
         /// The handler gets the text of this JSON, byte for byte.
         payload: Option<Value>,
@@ -88,5 +88,7 @@ keys! {
         payload_base64: Option<String>,
         /// Also run a finished job again as new, or a scheduled one now.
         retry: Option<bool>,
+        /// A new deadline: a time, or a duration from now.
+        deadline: Option<String>,
     }
 }

@@ -3,7 +3,7 @@
 use hourhand_core::job::{Due, JobView};
 use hourhand_store::{Change, JobRef, Operate, Verdict};
 
-use super::change_released;
+use super::{change_released, deadline};
 use crate::operate::actions;
 use crate::operate::exit::{CliError, Refusal};
 use crate::operate::find::not_found;
@@ -11,7 +11,7 @@ use crate::operate::find::not_found;
 /// Changes the due time of a waiting job. Returns the job; `None` if it has ended since, and its record is gone.
 ///
 /// # Errors
-/// When there is no such job, its state does not allow it, or the store fails.
+/// When there is no such job, its state or deadline does not allow it, or the store fails.
 pub async fn reschedule(
     store: &dyn Operate,
     place: &JobRef,
@@ -19,6 +19,7 @@ pub async fn reschedule(
     by: &str,
 ) -> Result<Option<JobView>, Refusal> {
     let JobRef { queue, id } = place;
+    deadline::check(store, place, Some(Change::Reschedule(due)), None).await?;
     let unsure = |error| CliError::unsure(error, id.as_str(), "rescheduled");
     match change_released(store, place, Change::Reschedule(due), by).await.map_err(unsure)? {
         Verdict::Done => actions::report_job(place, "rescheduled"),

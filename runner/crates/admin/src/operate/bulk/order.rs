@@ -18,6 +18,7 @@ pub struct Listed {
     pub turn: (u64, u64),
     /// Whether it was cancelled while it held its key. It goes by its start: the jobs behind it may have ended before it.
     pub(super) held_key: bool,
+    deadline_ms: Option<u64>,
 }
 
 impl From<&JobView> for Listed {
@@ -32,7 +33,7 @@ impl From<&JobView> for Listed {
             (None, None) => (u64::MAX, view.due_ms),
         };
         let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
-        Self { job, ties, turn, held_key: held_us.is_some() }
+        Self { job, ties, turn, held_key: held_us.is_some(), deadline_ms: view.job.deadline_ms() }
     }
 }
 
@@ -62,6 +63,20 @@ pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
         rounds[round].push(listed);
     }
     rounds.iter().flat_map(|round| round.chunks(BATCH_MAX)).map(<[_]>::to_vec).collect()
+}
+
+/// Removes the jobs that this change would run after their deadline, and counts them.
+pub async fn drop_expired(
+    store: &dyn Operate,
+    jobs: &mut Vec<&Listed>,
+    change: Change,
+) -> Result<u64, StoreError> {
+    let (before, runs) = (jobs.len(), change.state_after().is_some_and(|state| !state.is_finished()));
+    if runs && jobs.iter().any(|job| job.deadline_ms.is_some()) {
+        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        jobs.retain(|job| job.deadline_ms.is_none_or(|ms| now_ms < ms));
+    }
+    Ok((before - jobs.len()) as u64)
 }
 
 /// Changes the jobs of one of the [`steps`].

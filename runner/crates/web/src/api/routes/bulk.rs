@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand_admin::json::schema;
-use hourhand_admin::operate::bulk::{cutoff_ms, superseded_text};
+use hourhand_admin::operate::bulk::{cutoff_ms, warning_text};
 use hourhand_util::units::{instant_ms, rfc3339};
 use http::StatusCode;
 use schemars::JsonSchema;
@@ -35,7 +35,7 @@ pub(crate) struct BulkOut {
     /// Jobs that were enqueued or changed after this time stay as they are.
     #[schemars(with = "schema::Time")]
     until: String,
-    /// Only if newer jobs have taken the ids of retried jobs.
+    /// Only if newer jobs have taken the ids of retried jobs, or jobs are past their deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     warning: Option<String>,
@@ -80,6 +80,6 @@ pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
         }
     };
     let (done, asked, skipped) = (counts.done, counts.asked, counts.skipped());
-    let warning = superseded_text(counts.superseded);
+    let warning = warning_text(counts.superseded, counts.expired);
     Answer::json(status, &BulkOut { state, done, asked, skipped, until, warning })
 }

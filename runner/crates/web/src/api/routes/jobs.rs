@@ -1,6 +1,5 @@
 //! Routes of jobs.
 
-use bytes::Bytes;
 use hourhand_admin::json::job_in;
 use hourhand_admin::json::job_out::{List, LogOut};
 use hourhand_admin::operate::act;
@@ -11,7 +10,7 @@ use hourhand_client::SpoolEntry;
 use hourhand_core::clock;
 use hourhand_core::job::{Due, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, Edit, FindJobs, JobRef, Operate, Store};
+use hourhand_store::{Amendment, Change, FindJobs, JobRef, Operate, Store};
 use hourhand_util::units;
 use http::StatusCode;
 
@@ -120,13 +119,14 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn edit(call: Call) -> Result<Answer, Problem> {
-    let (payload, retry) = job_in::parse_edit(&call.body).map_err(Problem::wrong)?;
+    let (edit, deadline) = job_in::parse_edit(&call.body, clock::wall_ms()).map_err(Problem::wrong)?;
+    let retry = edit.requeue;
     let opened = call.store()?;
     let (queue, id) = place_to_change(&call).await?;
     let place = find::locate(&*opened.store, queue.as_ref(), &id).await?;
     let answer = Answer::json(
         StatusCode::OK,
-        &edit_as(call.caller()?, &*opened.store, &place, payload, retry).await?,
+        &edit_as(call.caller()?, &*opened.store, &place, edit, deadline).await?,
     )?;
     Ok(if retry { idempotency::warned(&call.headers, answer) } else { answer })
 }
@@ -136,12 +136,14 @@ pub(crate) async fn edit_as<'a>(
     caller: &Caller,
     store: &dyn Store,
     place: &'a JobRef,
-    payload: Bytes,
-    requeue: bool,
+    mut edit: Amendment,
+    deadline: Option<Due>,
 ) -> Result<act::Answer<'a>, Problem> {
     // If a bound token chooses the payload, the handler opens that token's batches.
-    let edit = Edit { payload, requeue, scope: caller.batches() };
-    let answer = act::edit(store, place, &edit, &caller.source()).await?;
+    if let Some(scope) = caller.batches().filter(|_| edit.payload.is_some()) {
+        scope.put(&mut edit.meta);
+    }
+    let answer = act::edit(store, place, edit, deadline, &caller.source()).await?;
     tracing::info!(token = %caller.name, id = %place.id, done = answer.result(), "a job was changed over HTTP");
     Ok(answer)
 }

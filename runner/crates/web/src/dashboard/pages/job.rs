@@ -8,7 +8,7 @@ use hourhand_admin::operate::find::what_waits;
 use hourhand_admin::operate::{act, find};
 use hourhand_core::job::hidden::MAY_HAVE_WORKED;
 use hourhand_core::job::{Due, JobView, Key, State};
-use hourhand_store::{Change, JobRef};
+use hourhand_store::{Amendment, Change, JobRef};
 use http::HeaderValue;
 use http::header::{CONTENT_DISPOSITION, HeaderName};
 use maud::{Markup, html};
@@ -291,8 +291,9 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         action @ ("save" | "edit") => {
             let text =
                 visit.field("payload").ok_or_else(|| Problem::wrong("expected a payload, got none"))?;
-            let payload = typed(text, &view.job.payload).into();
-            edit_as(visit.caller(), &*opened.store, &place, payload, action == "edit").await?;
+            let payload = Some(typed(text, &view.job.payload).into());
+            let edit = Amendment { payload, meta: Vec::new(), requeue: action == "edit" };
+            edit_as(visit.caller(), &*opened.store, &place, edit, None).await?;
             return Ok(lead_to(&job_link("/job", &place)));
         }
         other => return Err(Problem::wrong(format!("unknown action {other:?}"))),

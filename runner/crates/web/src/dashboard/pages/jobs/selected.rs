@@ -1,8 +1,8 @@
 //! Changes the jobs that are selected in a list.
 
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::bulk::order::{Listed, change_step, steps};
-use hourhand_admin::operate::bulk::{Action, is_superseded, superseded_text};
+use hourhand_admin::operate::bulk::order::{Listed, change_step, drop_expired, steps};
+use hourhand_admin::operate::bulk::{Action, is_superseded, warning_text};
 use hourhand_core::job::State;
 use hourhand_store::{Change, JobRef, Verdict};
 use maud::{Markup, html};
@@ -75,8 +75,9 @@ async fn change_all(
     change: Change,
     mut gone: u64,
 ) -> Result<String, Problem> {
-    let (mut done, mut asked, mut unfit, mut superseded) = (0, 0, 0, 0);
-    for some in steps(jobs, change) {
+    let (mut done, mut asked, mut unfit, mut superseded, mut expired) = (0, 0, 0, 0, 0);
+    for mut some in steps(jobs, change) {
+        expired += drop_expired(&*opened.store, &mut some, change).await?;
         let verdicts = change_step(&*opened.store, &some, change, &visit.caller().source()).await?;
         for (Listed { job, .. }, verdict) in some.into_iter().zip(verdicts) {
             superseded += u64::from(is_superseded(job, change, verdict));
@@ -93,7 +94,8 @@ async fn change_all(
     }
     let what = change.done();
     tracing::info!(token = %visit.caller().name, done, change = what, "jobs were changed over HTTP");
-    let warning = superseded_text(superseded).map(|warning| format!(" ({warning})")).unwrap_or_default();
+    let warning =
+        warning_text(superseded, expired).map(|warning| format!(" ({warning})")).unwrap_or_default();
     let mut said = vec![format!("{done} {what}{warning}")];
     let mut add = |count: u64, text: &str| {
         if count > 0 {
