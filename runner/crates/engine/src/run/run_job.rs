@@ -53,9 +53,7 @@ pub(crate) async fn run_in_slot((executor, job): Slot) {
         tracer.end(trace, &job, &job.log, &settlement);
     }
     events.inspect(|events| events.ended(&settlement));
-    if settlement.run.is_some() {
-        executor.start_check.ended(&job).await;
-    }
+    executor.start_check.ended(&job, settlement.is_start()).await;
     executor.in_flight.returned(job.token(), job.log.bytes() + settlement_bytes(&settlement));
     executor.outcomes.send(settlement, Some(job));
 }
@@ -159,7 +157,8 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
 fn note(job: &ActiveJob, end: &RunEnd, attempt: Attempt) -> Option<String> {
     let count = job.log.warnings();
     let warnings = (count > 0).then(|| format!("{WARNINGS_NOTE}{count}"));
-    unkept(end, attempt).into_iter().chain(warnings).reduce(|first, second| first + "; " + &second)
+    let unkept = unkept(end, attempt).or_else(|| job.log.unkept());
+    unkept.into_iter().chain(warnings).reduce(|first, second| first + "; " + &second)
 }
 
 /// What becomes of the job after this end of its run.
