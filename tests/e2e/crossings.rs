@@ -3,9 +3,11 @@
 mod batches;
 mod deadlines;
 mod debounce;
+mod ids;
 mod limits;
 mod operators;
 mod order;
 mod random;
 mod removal;
+mod schedule_life;
 mod schedules;

@@ -25,7 +25,7 @@ on_both_stores! {
 on_one_store! {
     Redis:
         an_event_changes_a_prefetched_job_by_every_way
-        at_latest_does_not_shorten_the_wait_of_a_retry
+        at_latest_does_not_change_the_wait_of_a_retry
         expiry_counts_from_the_last_event;
     Sqlite:
         an_event_changes_a_job_that_got_its_key_from_its_payload
@@ -233,33 +233,31 @@ fn an_event_changes_a_job_that_got_its_key_from_its_payload(kind: StoreKind) {
     assert_eq!(site.view("s").result, Some(r#"{"c":2}"#.into()));
 }
 
-fn at_latest_does_not_shorten_the_wait_of_a_retry(kind: StoreKind) {
+fn at_latest_does_not_change_the_wait_of_a_retry(kind: StoreKind) {
     let backing = kind.start();
     let site = Site::new(&backing, &["command"]);
     let mut runner = site.here.runner(&[]);
     site.here.ok(&["enqueue", "command", "do exit 7", "--id", "b", "--max-attempts", "100"]);
     eventually("an attempt has failed", PATIENCE, || site.view("b").error);
     runner.stop();
-    let before_ms = site.now_ms();
-    assert_eq!(
-        site.enqueue("command --id b --on-conflict reschedule --delay 1h --at-latest 1h"),
-        "rescheduled"
-    );
-    let job = site.view("b");
-    assert!(job.due_ms >= before_ms + HOUR_MS, "the bound from the first enqueue applies no more: {job:?}");
-    assert_eq!(
-        site.enqueue("command --id b --on-conflict reschedule --delay 1s --at-latest 2s"),
-        "rescheduled"
-    );
-    assert_eq!(site.view("b").due_ms, job.due_ms);
+    let due_ms = site.view("b").due_ms;
+    for delay in ["1h", "1ms"] {
+        assert_eq!(
+            site.enqueue(&format!("command --id b --on-conflict reschedule --delay {delay} --at-latest 2h")),
+            "rescheduled"
+        );
+        assert_eq!(site.view("b").due_ms, due_ms);
+    }
 }
 
 fn a_rescheduled_job_expires(kind: StoreKind) {
     let backing = kind.start();
     let site = Site::new(&backing, &["echo"]);
-    for result in ["created", "rescheduled"] {
+    for (expiry, result) in [("1h", "created"), ("1s", "rescheduled")] {
         assert_eq!(
-            site.enqueue("echo --id event --delay 1ms --expires-in 1s --on-conflict reschedule"),
+            site.enqueue(&format!(
+                "echo --id event --delay 1ms --expires-in {expiry} --on-conflict reschedule"
+            )),
             result
         );
     }

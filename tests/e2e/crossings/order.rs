@@ -32,7 +32,6 @@ on_one_store! {
     Sqlite:
         a_retried_job_with_a_key_runs_although_no_other_has_one
         spooled_jobs_of_a_key_run_by_their_due_times
-        a_member_that_a_new_client_replaces_leaves_its_batch
         a_blocked_job_names_a_holder_that_has_lost_its_id;
 }
 
@@ -261,16 +260,6 @@ fn a_replace_lists_no_lane_that_gets_no_job() {
     let here = Hourhand::patient(&redis.url(), &[]);
     here.ok(&["enqueue", "c", "1", "--id", "a", "--on-conflict", "replace"]);
     assert_eq!(command(&redis, &["SCARD", "hourhand:{0}:lanes"]), redis::Value::Int(1));
-}
-
-fn a_member_that_a_new_client_replaces_leaves_its_batch(on: StoreKind) {
-    let store = on.start();
-    let here = site(&store.url(), "");
-    let member = json!({"kind": "c", "id": "member", "batch": "b", "delay": "1h"});
-    enqueue(&here, [member, json!({"kind": "c", "id": "last", "after_batch": "b"})]);
-    assert_eq!(here.job("last")["state"], "blocked");
-    here.ok(&["enqueue", "c", "1", "--id", "member", "--delay", "1h", "--on-conflict", "replace"]);
-    assert_eq!(here.job("last")["state"], "ready");
 }
 
 fn a_limit_spares_dead_letters_that_hold_up_jobs(on: StoreKind) {

@@ -1,0 +1,122 @@
+//! One id over several enqueues: its kind, its expiry, its order, its key and its batch.
+
+use serde_json::Value;
+
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::{PATIENCE, eventually};
+
+on_both_stores! {
+    a_job_waits_for_the_retry_of_the_earlier_job_of_its_id
+    only_a_live_job_of_the_same_kind_is_a_duplicate
+    a_due_job_keeps_its_time
+    a_replaced_job_keeps_its_key_and_its_batch
+    a_batch_waits_for_rescheduled_and_retried_jobs
+}
+
+/// The options of a job whose attempts fail.
+const FAILS: &str = "--meta early=7";
+
+/// A deployment with the handler `command` as the kind `c`. A retry waits for an hour.
+fn site(store: &str) -> Hourhand {
+    let here = Hourhand::patient(store, &[]);
+    here.install("command", "c");
+    here.manifest("c", "[retry]\nbase = '1h'\n");
+    here
+}
+
+/// Returns the result, also for a conflict.
+fn enqueue(here: &Hourhand, words: &str) -> Value {
+    let output = here.run(&Vec::from_iter(["--json", "enqueue"].into_iter().chain(words.split(' '))));
+    let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    answer["result"].clone()
+}
+
+fn awaits_retry(here: &Hourhand, id: &str) {
+    eventually("an attempt has failed", PATIENCE, || here.job(id)["error"].is_object().then_some(()));
+}
+
+fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
+    let store = on.start();
+    let here = site(&store.url());
+    let _runner = here.runner(&[]);
+    let follow = |id: &str| {
+        let event = format!("c --id {id} --id-until started --on-conflict replace");
+        enqueue(&here, &format!("{event} {FAILS}"));
+        awaits_retry(&here, id);
+        assert_eq!([enqueue(&here, &event), enqueue(&here, &event)], ["created", "replaced"]);
+        let due = here.job(id)["due_at"].clone();
+        let job = eventually("a claim postpones it", PATIENCE, || {
+            Some(here.job(id)).filter(|job| job["due_at"] != due)
+        });
+        assert_eq!(job["attempt"], 0);
+        let earlier = here.all_jobs(&["--state", "scheduled"]).into_iter().find(|job| job["attempt"] == 1);
+        earlier.expect("the retry")["id"].as_str().expect("a name").to_owned()
+    };
+    here.ok(&["job", "cancel", &follow("price")]);
+    here.job_in("price", "completed", PATIENCE);
+
+    let earlier = follow("stock");
+    here.ok(&["job", "cancel", "stock"]);
+    assert_eq!(here.job(&earlier)["state"], "cancelled");
+}
+
+fn only_a_live_job_of_the_same_kind_is_a_duplicate(on: StoreKind) {
+    let store = on.start();
+    let here = site(&store.url());
+    for limit in ["deadline", "expires-in"] {
+        enqueue(&here, &format!("c --id {limit} --{limit} 1ms"));
+        let again = || enqueue(&here, &format!("c --id {limit} --{limit} 1h"));
+        eventually("the id is free", PATIENCE, || (again() == "created").then_some(()));
+        assert_eq!(again(), "kept");
+    }
+    assert_eq!(enqueue(&here, "other --queue c --id deadline"), "conflict");
+    let later = "c --id deadline --on-conflict reschedule --delay 2h";
+    assert_eq!(enqueue(&here, later), "conflict");
+    assert_eq!(enqueue(&here, &format!("{later} --deadline 3h")), "rescheduled");
+}
+
+fn a_due_job_keeps_its_time(on: StoreKind) {
+    let store = on.start();
+    let here = site(&store.url());
+    for how in ["replace", "reschedule"] {
+        let event = format!("c --id {how} --on-conflict {how}");
+        enqueue(&here, &format!("{event} --delay 1h --at-latest 1ms"));
+        let due = here.job_in(how, "ready", PATIENCE)["due_at"].clone();
+        enqueue(&here, &format!("{event} --delay 1h --at-latest 1ms"));
+        enqueue(&here, &event);
+        assert!(due.is_string() && here.job(how)["due_at"] == due, "{how}");
+    }
+}
+
+fn a_replaced_job_keeps_its_key_and_its_batch(on: StoreKind) {
+    let store = on.start();
+    let here = site(&store.url());
+    let _runner = here.runner(&[]);
+    enqueue(&here, &format!("c --id a --ordering-key k --batch import {FAILS}"));
+    enqueue(&here, "c --id b --ordering-key k");
+    enqueue(&here, "c --id last --after-batch import");
+    awaits_retry(&here, "a");
+    assert_eq!(enqueue(&here, "c --id a --ordering-key k --on-conflict replace --delay 1h"), "replaced");
+    here.ok(&["job", "reschedule", "a", "--delay", "2h"]);
+    assert_eq!(["b", "last"].map(|id| here.job(id)["state"].clone()), ["blocked"; 2]);
+    enqueue(&here, "c --id a --ordering-key k --on-conflict replace");
+    here.job_in("b", "completed", PATIENCE);
+    assert_eq!(here.job_in("last", "completed", PATIENCE)["payload"]["completed"], 1);
+}
+
+fn a_batch_waits_for_rescheduled_and_retried_jobs(on: StoreKind) {
+    let store = on.start();
+    let here = site(&store.url());
+    enqueue(&here, "c --id a --delay 1h");
+    assert_eq!(enqueue(&here, "c --id a --on-conflict reschedule --batch import"), "rescheduled");
+    enqueue(&here, "c --id last --after-batch import");
+    assert_eq!(here.job("last")["state"], "blocked");
+    for (verb, state) in [("cancel", "ready"), ("retry", "blocked")] {
+        here.ok(&["job", verb, "a"]);
+        assert_eq!(here.job("last")["state"], state);
+    }
+    let _runner = here.runner(&[]);
+    let counts = &here.job_in("last", "completed", PATIENCE)["payload"];
+    assert_eq!([&counts["jobs"], &counts["completed"]], [1, 1]);
+}
