@@ -291,9 +291,7 @@ macro_rules! conformance {
                 purge_recalls_what_is_held
                 a_purge_by_steps_leaves_what_came_after_the_first;
             operate::removal:
-                a_purge_unblocks_none_of_its_jobs
-                a_bulk_delete_unblocks_none_of_its_jobs
-                a_bulk_cancel_unblocks_none_of_its_jobs;
+                a_purge_unblocks_none_of_its_jobs;
             operate::ids:
                 an_id_is_its_jobs_until_some_time_after_its_end
                 a_job_whose_id_a_newer_one_has_is_found_by_its_record

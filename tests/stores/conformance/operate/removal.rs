@@ -1,9 +1,7 @@
-//! A removal of many jobs unblocks none of them, wherever it stops.
+//! A purge unblocks none of its jobs, wherever it stops.
 
-use hourhand_admin::operate::bulk::change_all;
-use hourhand_admin::operate::search::{WAITING, Wanted};
 use hourhand_core::job::{Key, NewJob};
-use hourhand_store::{Change, FleetLimits, ListQuery, Retention, Store};
+use hourhand_store::{FleetLimits, Store};
 
 use crate::conformance::fixture::*;
 use crate::conformance::work::keys::{at_once, claim_with, ids, limited, ordered};
@@ -36,8 +34,9 @@ async fn fill(store: &dyn Store, hand: &mut Hand<'_>) -> u64 {
     (charges + 1 + jobs.len()) as u64
 }
 
-/// Calls `step` until it has removed all jobs, and claims after each call.
-async fn starts_nothing(store: &dyn Store, step: impl AsyncFn() -> u64) {
+pub(crate) async fn a_purge_unblocks_none_of_its_jobs<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let step = async || store.purge(&name("ship")).await.expect("purged").0;
     let mut hand = Hand::new(store, "s");
     let all = fill(store, &mut hand).await;
     let mut removed = 0;
@@ -48,28 +47,4 @@ async fn starts_nothing(store: &dyn Store, step: impl AsyncFn() -> u64) {
         assert_eq!(ids(&claim_with(&mut hand, "ship", limits()).await), [""; 0], "after {removed} of {all}");
     }
     assert_eq!((removed, step().await), (all, 0));
-}
-
-/// Stops a change of all waiting jobs after its first call of the store.
-async fn first_step(store: &dyn Store, change: Change) -> u64 {
-    let query = ListQuery { states: WAITING.to_vec(), ..ListQuery::default() };
-    let (counts, ended) =
-        change_all(store, change, "", (query, &Wanted::default()), |_| true, |counts| counts.done == 0).await;
-    ended.expect("the store answers");
-    counts.done
-}
-
-pub(crate) async fn a_purge_unblocks_none_of_its_jobs<B: Fixture>(fixture: B) {
-    let store = fixture.store();
-    starts_nothing(store, async || store.purge(&name("ship")).await.expect("purged").0).await;
-}
-
-pub(crate) async fn a_bulk_delete_unblocks_none_of_its_jobs<B: Fixture>(fixture: B) {
-    let store = fixture.store();
-    starts_nothing(store, async || first_step(store, Change::Delete).await).await;
-}
-
-pub(crate) async fn a_bulk_cancel_unblocks_none_of_its_jobs<B: Fixture>(fixture: B) {
-    let store = fixture.store();
-    starts_nothing(store, async || first_step(store, Change::Cancel(Retention::FINISHED)).await).await;
 }

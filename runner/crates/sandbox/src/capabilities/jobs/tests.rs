@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hourhand_core::clock;
 use hourhand_core::effects::{CHILDREN_LANES_MAX, META_DEPTH, META_PARENT};
-use hourhand_core::job::{DELAY_MS_MAX, Due};
+use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob};
 
 use super::{EnqueuedJobs, RunId};
 use crate::GuestJob;
