@@ -1,11 +1,66 @@
-//! Commands that remove many jobs with ordering keys, beside a runner.
+//! A removal of many jobs unblocks none of them.
 
 use std::fs;
 
+use hourhand::job::{Key, NewJob};
+use hourhand::names::Name;
+use hourhand_admin::operate::bulk::change_all;
+use hourhand_admin::operate::search::{WAITING, Wanted};
+use hourhand_store::{Change, ListQuery, Retention};
 use serde_json::json;
+use tokio::runtime::Runtime;
 
-use crate::harness::backing::StoreKind;
+use crate::harness::backing::{Backing, StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::{PATIENCE, eventually};
+
+on_both_stores! {
+    a_bulk_removal_that_stops_half_way_has_unblocked_nothing
+}
+
+/// Enqueues jobs of the kind `ship` that are blocked: in a long line behind an overdue retry, in short lines, and behind nested
+/// batches. Returns how many jobs wait.
+fn fill(here: &Hourhand, backing: &Backing) -> u64 {
+    here.ok(&["enqueue", "boom", "1", "--id", "holder", "--queue", "q", "--ordering-key", "long"]);
+    let mut runner = here.runner(&[]);
+    eventually("a retry", PATIENCE, || (here.job("holder")["state"] == "scheduled").then_some(()));
+    runner.stop();
+    here.ok(&["job", "reschedule", "holder", "--delay", "0s"]);
+
+    let job = |kind| NewJob { queue: Name::new("q").unwrap(), ..NewJob::new(Name::new(kind).unwrap()) };
+    let keys = Vec::from_iter((0..100).map(|key| format!("order-{key}")));
+    let mut jobs = vec![
+        job("charge").in_batch("inner"),
+        job("ship").with_key(Key::AfterBatch("inner")).in_batch("outer"),
+    ];
+    jobs.extend(keys.iter().map(|key| job("charge").with_key(Key::Ordering(key))));
+    for key in keys.iter().cycle().take(270) {
+        jobs.extend([key.as_str(), "long"].map(|key| job("ship").with_key(Key::Ordering(key))));
+    }
+    jobs.push(job("ship").with_key(Key::AfterBatch("outer")));
+    jobs.chunks(250).for_each(|some| backing.enqueue(some));
+    jobs.len() as u64 + 1
+}
+
+fn a_bulk_removal_that_stops_half_way_has_unblocked_nothing(on: StoreKind) {
+    let (backing, io) = (on.start(), Runtime::new().unwrap());
+    let here = Hourhand::patient(&backing.url(), &["boom"]);
+    here.manifest("boom", "retry = { attempts = 5, base = '1h', max = '1h' }");
+    for change in [Change::Delete, Change::Cancel(Retention::FINISHED)] {
+        let mut left = fill(&here, &backing);
+        let store = backing.open();
+        while left > 0 {
+            let waiting =
+                (ListQuery { states: WAITING.to_vec(), ..ListQuery::default() }, &Wanted::default());
+            let (counts, ended) =
+                io.block_on(change_all(&*store, change, "", waiting, |_| true, |counts| counts.done == 0));
+            assert!(ended.is_ok() && (1..=250).contains(&counts.done), "{counts:?} {ended:?}");
+            left -= counts.done;
+            let ready = here.all_jobs(&["--kind", "ship", "--state", "ready"]);
+            assert!(ready.is_empty(), "{change:?}, {left} left: {ready:?}");
+        }
+    }
+}
 
 #[test]
 fn commands_start_none_of_the_jobs_that_they_remove() {

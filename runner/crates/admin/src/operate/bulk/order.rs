@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use hourhand_core::job::{JobView, State};
-use hourhand_store::{BATCH_MAX, Change, JobRef, Operate, StoreError, Verdict};
+use hourhand_store::{BATCH_MAX, Change, Counted, JobRef, Operate, StoreError, Verdict};
 
 use super::removal::{self, Ties, removes};
 use crate::json::job_out::finished_us;
