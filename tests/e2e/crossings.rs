@@ -7,6 +7,7 @@ mod ids;
 mod limits;
 mod operators;
 mod order;
+mod overlap;
 mod random;
 mod removal;
 mod schedule_life;

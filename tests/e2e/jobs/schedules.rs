@@ -321,7 +321,7 @@ fn a_slot_is_left_out_while_the_job_before_has_not_ended() {
     eventually("two slots are left out", PATIENCE, || {
         let says_why = |job: &&Value| {
             let text = job["error"]["message"].as_str().unwrap_or_default();
-            text.starts_with("the job of ") && text.ends_with(" had not ended")
+            text.starts_with("job alone@") && text.ends_with(" had not ended")
         };
         slots(&here, "alone", "cancelled").values().filter(says_why).nth(1).map(drop)
     });

@@ -187,8 +187,9 @@ impl Core {
         serving.spawn(keep_databases(served, store, shutdown(), monitored("databases")));
         serving.spawn(follow_fleet(link(), self.heartbeat.share.clone(), shutdown(), monitored("share")));
         serving.spawn(report_runs(link(), session(), shutdown(), monitored("counts")));
-        let declared = self.declared_schedules();
-        let keeper = ScheduleKeeper::new(link(), heartbeat(), declared, shutdown(), monitored("schedules"));
+        let (declared, retention) = (self.declared_schedules(), self.executor.policy.finished);
+        let keeper =
+            ScheduleKeeper::new(link(), heartbeat(), declared, retention, shutdown(), monitored("schedules"));
         serving.spawn(keeper.run());
         let reporter = status.reporter.clone();
         let keeper =

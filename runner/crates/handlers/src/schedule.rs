@@ -24,10 +24,10 @@ mod times;
 mod wanted;
 
 pub use follow::{Followed, SlotJob};
-pub use overlap::LeftOut;
+pub use overlap::Holder;
 pub use record::{CLOCK_MS, Declared, LastRun, Origin, Record, Upheld};
 pub use settings::JobSettings;
-pub use slots::{is_missed, unseen};
+pub use slots::unseen;
 pub use spent::Spent;
 pub use times::{Times, zone_data};
 pub use wanted::{Wanted, Wrong};
@@ -141,7 +141,7 @@ impl Schedule {
     pub fn surprise(&self) -> Option<&'static str> {
         (self.missed == Missed::All && self.overlap == Overlap::Skip).then_some(
             "with overlap = skip, only the last of the missed times runs, despite missed = all. To run all, one after the \
-             other, allow overlaps and set concurrency = 1 under [fleet] in the handler's manifest",
+             other, allow overlaps and give the schedule an ordering key",
         )
     }
 
@@ -229,8 +229,6 @@ pub struct Slot {
     pub schedule: Name,
     /// Its time, in milliseconds since 1970.
     pub slot_ms: u64,
-    /// Whether the job is skipped if an earlier slot's job has not ended.
-    pub alone: bool,
 }
 
 impl Slot {
@@ -241,7 +239,7 @@ impl Slot {
         let slot_ms = units::instant_ms(value(META_SCHEDULED_FOR)?).ok()?;
         // A handler may have passed its own metadata on to a job that it enqueued.
         (slot_id(&schedule, slot_ms)? == *id).then_some(())?;
-        Some(Self { schedule, slot_ms, alone: value(META_OVERLAP) == Some(Overlap::Skip.as_str()) })
+        Some(Self { schedule, slot_ms })
     }
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
+use hourhand_core::job::reserved::META_OVERLAP;
 use hourhand_core::job::{NewJob, State};
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{
-    Declared, Origin, Record, SCHEDULES_FILE, Schedule, Slot, SlotJob, Spent, slot_id,
+    Declared, Origin, Overlap, Record, SCHEDULES_FILE, Schedule, Slot, SlotJob, Spent, slot_id,
 };
 use hourhand_store::{
     Change, Counted, Enqueued, JobRef, ListQuery, Page, Records, Retention, ScheduleChange, ScheduleChanged,
@@ -16,7 +17,7 @@ use hourhand_store::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::slot_jobs::{follow, job_of, jobs_of};
+use self::slot_jobs::{WAIT, follow, holder_of, job_of, jobs_of};
 use super::actions;
 use super::exit::CliError;
 use crate::json::schema;
@@ -261,20 +262,32 @@ pub async fn restore(store: &dyn Store, name: &Name) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Enqueues a job of a schedule now, beside its slots.
+/// Enqueues a job of a schedule now, beside its slots. With `force`, the job may overlap others.
 ///
 /// # Errors
-/// When there is none, or the store fails.
+/// When there is none, when a job holds it, or the store fails.
 pub async fn trigger(
     store: &dyn Store,
     name: &Name,
+    force: bool,
     by: &str,
     guard: Guard<'_>,
 ) -> Result<Enqueued, CliError> {
     let (record, now_ms) = find(store, name).await?;
     guard(&record)?;
     let times = record.schedule.times().map_err(CliError::failed)?;
-    let job = NewJob { source: by.to_owned(), ..record.schedule.job_now(name, &times, now_ms) };
+    let mut job = NewJob { source: by.to_owned(), ..record.schedule.job_now(name, &times, now_ms) };
+    if record.schedule.overlap == Overlap::Skip {
+        if !force && let Some(holder) = holder_of(store, name, &record, now_ms).await? {
+            return Err(CliError::conflict(format!(
+                "schedule {name} skips overlaps, and its job {} has not ended. To run another one beside it, use \
+                 `hourhand cron trigger {name} --force`, or `force=true` in the HTTP API",
+                holder.id
+            )));
+        }
+        let overlap = if force { Overlap::Allow.as_str() } else { WAIT };
+        job.meta.push((META_OVERLAP.to_owned(), overlap.to_owned()));
+    }
     let mut answers =
         store.enqueue(&[job]).await.map_err(|error| CliError::unsure(error, "a job", "enqueued"))?;
     actions::report(format!("schedule {name} triggered"));

@@ -65,6 +65,9 @@ pub enum CronCommand {
     Trigger {
         /// Name of the schedule
         name: Name,
+        /// Run the job beside other jobs of the schedule, despite `--overlap skip`
+        #[arg(long)]
+        force: bool,
     },
     /// Print the next times of a schedule, or of an expression that is not in use yet
     Next(NextArgs),
@@ -173,9 +176,10 @@ pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCod
             schedules::pause(&*context.store()?, name, false, schedules::ANY).await?;
             say(context, name, "resumed");
         }
-        CronCommand::Trigger { name } => {
+        CronCommand::Trigger { name, force } => {
             let source = context.machine.source();
-            let enqueued = schedules::trigger(&*context.store()?, name, &source, schedules::ANY).await?;
+            let enqueued =
+                schedules::trigger(&*context.store()?, name, *force, &source, schedules::ANY).await?;
             context.out.answer(&EnqueuedOut::from(&enqueued), enqueued.id.as_str());
         }
     }
@@ -229,8 +233,8 @@ async fn warn_of_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
     let piling = piling_up(store, schedules).await.unwrap_or_default();
     for (name, why) in piling.iter().take(PILES_SHOWN) {
         note(&format!(
-            "warning: {why}, but schedule {name} adds a job for every time, and all run later. To stop that: hourhand cron \
-             pause {name}"
+            "warning: {why}, but schedule {name} adds a job for every time, and all run later. To stop that, give it a \
+             deadline, or run: hourhand cron pause {name}"
         ));
     }
     if piling.len() > PILES_SHOWN {

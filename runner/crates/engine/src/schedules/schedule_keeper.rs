@@ -14,12 +14,13 @@ use hourhand_admin::operate::schedules::skipping::Skipping;
 use hourhand_admin::operate::schedules::slot_jobs::{jobs_of, piling_up};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
+use hourhand_core::retention::Retention;
 use hourhand_core::troubles::Trouble;
-use hourhand_handlers::schedule::{CLOCK_MS, Record, unseen};
+use hourhand_handlers::schedule::{CLOCK_MS, Record, SlotJob, slot_id, source_of, unseen};
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ScheduleChange, ScheduleChanged, Schedules, Store, StoreError,
-    StoredSchedule,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, JobRef, ScheduleChange, ScheduleChanged, Schedules, Store,
+    StoreError, StoredSchedule,
 };
 use hourhand_util::loop_monitor::MonitoredLoop;
 
@@ -43,6 +44,8 @@ pub(crate) struct ScheduleKeeper {
     link: Arc<StoreLink>,
     heartbeat: Arc<Heartbeat>,
     declared: DeclaredSchedules,
+    /// For the jobs that it cancels.
+    retention: Retention,
     shutdown: Arc<Shutdown>,
     monitored: MonitoredLoop,
     /// The number of restores at the last check. `latest_ms` is the latest time seen on the store's clock.
@@ -58,12 +61,24 @@ impl ScheduleKeeper {
         link: Arc<StoreLink>,
         heartbeat: Arc<Heartbeat>,
         declared: DeclaredSchedules,
+        retention: Retention,
         shutdown: Arc<Shutdown>,
         monitored: MonitoredLoop,
     ) -> Self {
         let (restored, latest_ms, refused_until) = (0, 0, None);
         let piles_at = monotonic() + PILES_AFTER;
-        Self { link, heartbeat, declared, shutdown, monitored, restored, latest_ms, refused_until, piles_at }
+        Self {
+            link,
+            heartbeat,
+            declared,
+            retention,
+            shutdown,
+            monitored,
+            restored,
+            latest_ms,
+            refused_until,
+            piles_at,
+        }
     }
 
     /// Runs until shutdown is complete. An idle runner makes no call.
@@ -142,7 +157,7 @@ impl ScheduleKeeper {
             let due = store.schedules_due().await?;
             let (count, mut changes, mut updated) = (due.len(), Vec::new(), Vec::new());
             for stored in due {
-                match change_of(store, &stored, seen).await {
+                match change_of(store, &stored, seen, self.retention).await {
                     Ok((record, change)) => {
                         changes.push(change);
                         updated.push((stored.name, record));
@@ -167,21 +182,25 @@ impl ScheduleKeeper {
     }
 }
 
-/// A schedule's record and its update. Reads the jobs of past slots only if some of them may be deleted or rescheduled.
+/// A schedule's record and its update. Cancels the jobs that will not run, so that they don't pile up.
 async fn change_of(
     store: &dyn Store,
     stored: &StoredSchedule,
     SchedulesSeen { now_ms, away, .. }: SchedulesSeen,
+    retention: Retention,
 ) -> Result<(Record, ScheduleChange), StoreError> {
-    let (name, record) = (&stored.name, Record::read(stored)?);
-    let update = |record: Record| {
-        record.look_after(name, stored.version, now_ms, unseen(stored.wake_ms, now_ms, away))
-    };
-    let mut change = update(record.clone())?;
-    if !change.withdrawn.is_empty() || record.may_have_moved(now_ms) || record.may_pile_up(name, now_ms) {
-        let jobs = jobs_of(store, name, &record, |slot| slot <= now_ms).await?;
-        change = update(record.clone().following(name, &jobs, now_ms))?;
+    let (name, mut record) = (&stored.name, Record::read(stored)?);
+    if record.may_have_moved(now_ms) || !record.surplus(stored, now_ms, away).is_empty() {
+        let mut jobs = jobs_of(store, name, &record, |slot| slot <= now_ms).await?;
+        record = record.following(name, &jobs, now_ms);
+        let surplus = record.surplus(stored, now_ms, away);
+        jobs.retain(|(slot, job)| surplus.contains(slot) && matches!(job, SlotJob::Waits { .. }));
+        let ids = jobs.iter().filter_map(|(slot, _)| slot_id(name, *slot));
+        let places: Vec<_> = ids.map(|id| JobRef { queue: record.schedule.queue.clone(), id }).collect();
+        store.change(&places, Change::Cancel(retention), &source_of(name)).await?;
     }
+    let change =
+        record.clone().look_after(name, stored.version, now_ms, unseen(stored.wake_ms, now_ms, away))?;
     Ok((record, change))
 }
 

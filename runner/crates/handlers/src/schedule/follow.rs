@@ -32,8 +32,6 @@ pub enum SlotJob {
 pub struct Followed {
     /// Slots whose jobs have another due time than the schedule gave them, with that time and their deadline.
     moved: Vec<(u64, u64, Option<u64>)>,
-    /// The other slots whose jobs are due.
-    pub(super) ready: Vec<u64>,
 }
 
 impl Followed {
@@ -67,8 +65,6 @@ impl Record {
                     // Version 0.3 makes no job due in the past.
                     if due_ms != own_ms && due_ms != own_ms.max(enqueued_ms) {
                         self.followed.moved.push((slot, due_ms, deadline_ms));
-                    } else if due_ms <= now_ms {
-                        self.followed.ready.push(slot);
                     }
                 }
                 SlotJob::Started => {}

@@ -1,24 +1,36 @@
-//! Decides which of the due slots runs, if a schedule leaves out slots that overlap.
+//! The state of `overlap = "skip"` in a schedule's record.
 //!
-//! A slot that fell due before the last run ended is left out. Of several others that are due, the oldest gives way to the
-//! newest. That one never gives way itself: in a queue that is always behind, no slot would run.
+//! Only the job that holds the schedule runs. A slot that was due before [`Record::ran_until_ms`] is left out.
 
-use hourhand_core::names::Name;
+use hourhand_core::names::{JobId, Name};
+use serde::{Deserialize, Serialize};
 
-use super::{CLOCK_MS, Overlap, Record, Times};
+use super::{CLOCK_MS, Overlap, Record, Times, slot_id};
 
-/// Why a slot is left out. Each has a slot, in milliseconds since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeftOut {
-    /// The job of this slot had not ended.
-    During(u64),
-    /// This later slot runs instead.
-    For(u64),
+/// The job that took a schedule last. It holds the schedule until it ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    /// Its queue, which the schedule may have left.
+    pub queue: Name,
+    /// Its id.
+    pub id: JobId,
+    /// When it took the schedule, in milliseconds since 1970.
+    pub since_ms: u64,
 }
 
 impl Record {
     /// Where [`count_left_out`](Self::count_left_out) stops.
     pub const LEFT_OUT_MAX: usize = 100;
+
+    /// The job that took the schedule last. Version 0.3 stores only its slot. With overlaps, it is that of the last slot.
+    pub fn last_holder(&self, name: &Name, now_ms: u64) -> Option<Holder> {
+        let since_ms = match self.schedule.overlap {
+            Overlap::Skip if self.holder.is_some() => return self.holder.clone(),
+            Overlap::Skip => self.started_ms?,
+            Overlap::Allow => self.schedule.times().ok()?.until(now_ms)?,
+        };
+        Some(Holder { queue: self.schedule.queue.clone(), id: slot_id(name, since_ms)?, since_ms })
+    }
 
     /// The slot that has started last, if the schedule leaves out overlaps and no end of its job is recorded.
     pub fn unfinished_ms(&self) -> Option<u64> {
@@ -26,71 +38,38 @@ impl Record {
         self.started_ms.filter(|slot| self.schedule.overlap == Overlap::Skip && is_open(slot))
     }
 
-    /// How many slots are left out since the last one that started: those that fell due during its run, and those that give
-    /// way to the newest one.
+    /// How many slots are left out since the last job started.
     pub fn count_left_out(&self, name: &Name, times: &Times, now_ms: u64) -> usize {
-        if self.schedule.overlap == Overlap::Allow {
-            return 0;
-        }
-        let after = |slot: u64| {
-            let next = |slot: &u64| self.schedule.slot_after(times, *slot);
-            std::iter::successors(Some(slot), next).skip(1).take(Self::LEFT_OUT_MAX)
+        let holder =
+            (self.schedule.overlap == Overlap::Skip).then(|| self.last_holder(name, now_ms)).flatten();
+        let (from_ms, to_ms) = match (holder, &self.contenders(name, now_ms)[..]) {
+            (Some(holder), _) if self.unfinished_ms().is_some() => (holder.since_ms, now_ms),
+            (_, [oldest, .., newest]) => (oldest.saturating_sub(1), self.schedule.due_ms(name, *newest)),
+            (Some(holder), _) => (holder.since_ms, self.skips_until_ms(now_ms)),
+            (None, _) => return 0,
         };
-        let during = |started: u64, end_ms: u64| {
-            let is_due = |slot: &u64| *slot <= self.settled_ms && self.schedule.due_ms(name, *slot) < end_ms;
-            after(started).take_while(is_due).count()
-        };
-        if let Some(started) = self.unfinished_ms() {
-            return during(started, now_ms);
-        }
-        let ended = self.last.as_ref().filter(|last| Some(last.slot_ms) == self.started_ms);
-        let gave_way = match self.contenders(name, now_ms)[..] {
-            [oldest, .., newest] => after(oldest).take_while(|slot| *slot <= newest).count(),
-            _ => 0,
-        };
-        (ended.map_or(0, |last| during(last.slot_ms, last.ended_ms)) + gave_way).min(Self::LEFT_OUT_MAX)
+        self.count_due(name, times, from_ms, to_ms)
     }
 
-    /// Why the job of a slot is left out, as far as the record shows. The job fell due at `due_ms`.
-    pub fn left_out(&self, slot: u64, due_ms: u64, now_ms: u64) -> Option<LeftOut> {
-        // A time in the future is from before the store's clock was set back.
-        let is_past = |ms: &u64| *ms <= now_ms + CLOCK_MS;
-        let has_overlapped = self.ran_until_ms.filter(is_past).is_some_and(|until| due_ms < until);
-        let during = self.started_ms.filter(|started| has_overlapped && *started != slot);
-        let chosen = self.chosen_ms.filter(is_past).filter(|chosen| slot < *chosen);
-        during.map(LeftOut::During).or(chosen.map(LeftOut::For))
+    /// How many slots after `from_ms` were due before `to_ms`.
+    pub fn count_due(&self, name: &Name, times: &Times, from_ms: u64, to_ms: u64) -> usize {
+        let slots = std::iter::successors(Some(from_ms), |ms| self.schedule.slot_after(times, *ms));
+        let is_due = |slot: &u64| *slot <= self.settled_ms && self.schedule.due_ms(name, *slot) < to_ms;
+        slots.skip(1).take(Self::LEFT_OUT_MAX).take_while(is_due).count()
     }
 
-    /// The newest due slot, if the job of `slot` is to give way to it.
-    pub fn newer_than(&self, name: &Name, slot: u64, due_ms: u64, now_ms: u64) -> Option<u64> {
-        let is_newer = |newest: &u64| *newest > slot && self.schedule.due_ms(name, *newest) > due_ms;
-        self.contenders(name, now_ms).pop().filter(is_newer).filter(|_| self.chosen_ms != Some(slot))
-    }
-
-    /// Whether more jobs may be due than [`look_after`](Self::look_after) keeps.
-    pub fn may_pile_up(&self, name: &Name, now_ms: u64) -> bool {
-        self.contenders(name, now_ms).len() > 2
+    /// Slots that were due before this time are left out. A time in the future is from before the store's clock was set back.
+    pub fn skips_until_ms(&self, now_ms: u64) -> u64 {
+        self.ran_until_ms.filter(|ms| *ms <= now_ms + CLOCK_MS).unwrap_or(0)
     }
 
     /// The due slots that may still start, in order. Empty if the schedule allows overlaps.
-    pub(super) fn contenders(&self, name: &Name, now_ms: u64) -> Vec<u64> {
+    pub fn contenders(&self, name: &Name, now_ms: u64) -> Vec<u64> {
         let contends = |slot: &u64| {
-            let due_ms = self.schedule.due_ms(name, *slot);
-            due_ms <= now_ms
+            self.schedule.overlap == Overlap::Skip
                 && self.started_ms != Some(*slot)
-                && self.left_out(*slot, due_ms, now_ms).is_none()
+                && (self.skips_until_ms(now_ms)..=now_ms).contains(&self.schedule.due_ms(name, *slot))
         };
-        match self.schedule.overlap {
-            Overlap::Allow => Vec::new(),
-            Overlap::Skip => self.waiting.iter().copied().filter(contends).collect(),
-        }
-    }
-
-    /// The due slots whose jobs are deleted: all but the newest, and the oldest, which keeps the schedule's place in the queue.
-    pub(super) fn surplus(&self, name: &Name, now_ms: u64) -> Vec<u64> {
-        let mut ready = self.contenders(name, now_ms);
-        ready.retain(|slot| self.followed.ready.contains(slot));
-        ready.pop();
-        ready.into_iter().skip(1).collect()
+        self.waiting.iter().copied().filter(contends).collect()
     }
 }

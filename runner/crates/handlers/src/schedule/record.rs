@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::slots::{Plan, plan, unseen};
 use super::spent::REMEMBERED_MS;
-use super::{Followed, JITTER_MS_MAX, Schedule, Spent, Times, slot_id};
+use super::{Followed, Holder, JITTER_MS_MAX, Overlap, Schedule, Spent, Times, slot_id};
 
 /// A clock that is set back by less than this changes nothing, in milliseconds.
 pub const CLOCK_MS: u64 = 60_000;
@@ -40,12 +40,12 @@ pub struct Record {
     /// The last slot that has started, if the schedule leaves out slots that overlap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,
-    /// When the last run of such a slot ended, in milliseconds since 1970.
+    /// The end of the last attempt, or the due time of a slot to which an older one gave way. In milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ran_until_ms: Option<u64>,
-    /// The slot to which an older one has given way, until a slot starts.
+    /// See [`last_holder`](Self::last_holder).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub chosen_ms: Option<u64>,
+    pub holder: Option<Holder>,
     /// The slots that never get a job again.
     #[serde(default, skip_serializing_if = "Spent::is_empty")]
     pub spent: Spent,
@@ -133,7 +133,7 @@ impl Record {
             waiting: Vec::new(),
             started_ms: None,
             ran_until_ms: None,
-            chosen_ms: None,
+            holder: None,
             spent: Spent::default(),
             early_ms: None,
             followed: Followed::default(),
@@ -213,8 +213,7 @@ impl Record {
             .times()
             .map_err(|error| StoreError::Refused(format!("schedule {name}: {error}")))?;
         self.spend_planned(&times);
-        let Plan { withdrawn, slots, waiting, settled_ms, wake_ms, spent } =
-            plan(&self, name, &times, now_ms, away);
+        let Plan { slots, waiting, settled_ms, wake_ms, spent } = plan(&self, name, &times, now_ms, away);
         if settled_ms > self.settled_ms.max(now_ms) {
             self.planned = times.fixed_offset_s(settled_ms).map(|offset_s| (settled_ms, offset_s));
         }
@@ -223,7 +222,6 @@ impl Record {
         self.waiting.sort_unstable();
         self.waiting.dedup();
         let mut change = self.written(name, version, wake_ms);
-        change.withdrawn = self.jobs_of(name, &withdrawn);
         let unmoved = slots.into_iter().filter(|slot| self.followed.moved_to(*slot).is_none());
         change.jobs.extend(unmoved.filter_map(|slot| self.schedule.job_of(name, &times, slot)));
         Ok(change)
@@ -273,7 +271,8 @@ impl Record {
         // A slot that falls due before the store takes the change has its job, and must not get another one.
         let due_ms = |slot: &u64| new.followed.moved_to(*slot).unwrap_or(*slot);
         let before_ms = go.iter().map(due_ms).filter(|due_ms| *due_ms > now_ms).min();
-        let new = Self { waiting: stay, settled_ms, ..new };
+        let holder = self.last_holder(name, now_ms).filter(|_| new.schedule.overlap == Overlap::Skip);
+        let new = Self { waiting: stay, holder, settled_ms, ..new };
         let away = unseen(stored.wake_ms, now_ms, away).filter(|_| !new.paused);
         let mut change = new.look_after(&stored.name, stored.version, now_ms, away)?;
         change.withdrawn.extend(self.jobs_of(name, &go));

@@ -17,7 +17,9 @@ impl Record {
 
     /// Whether it has a pause, a coming time that must not fire, or a job that others must not overlap.
     pub fn is_needed(&self, now_ms: u64) -> bool {
-        let may_run = self.unfinished_ms().is_some() && now_ms < self.looked_ms + UNFINISHED_MS;
+        let ended_ms = self.last.as_ref().map_or(0, |last| last.ended_ms);
+        let is_held = self.holder.as_ref().is_some_and(|holder| ended_ms < holder.since_ms);
+        let may_run = (is_held || self.unfinished_ms().is_some()) && now_ms < self.looked_ms + UNFINISHED_MS;
         self.paused || self.spent.latest_ms() > now_ms || may_run
     }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobSettings {
     /// No attempt starts later than this after the scheduled time.
-    pub(super) deadline_ms: Option<u64>,
+    pub deadline_ms: Option<u64>,
     #[schemars(with = "String", extend("enum" = Priority::ALL))]
     priority: Priority,
     max_attempts: Option<u32>,

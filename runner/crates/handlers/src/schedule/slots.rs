@@ -1,8 +1,8 @@
 //! Plans which slots of a schedule get a job, and when a runner must update the schedule next.
 
 use hourhand_core::names::Name;
-use hourhand_store::Away;
 use hourhand_store::records::schedules::AWAY_MS;
+use hourhand_store::{Away, StoredSchedule};
 
 use super::{Overlap, Record, Schedule, Spent, Times};
 
@@ -22,8 +22,6 @@ const WAITING_MAX: usize = 1_000;
 /// What is to be done for a schedule now. Slots are in milliseconds since 1970.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// Slots whose jobs are withdrawn, unless they have started.
-    pub(super) withdrawn: Vec<u64>,
     /// Slots that get their job.
     pub(super) slots: Vec<u64>,
     /// Slots whose jobs may be waiting afterwards.
@@ -46,49 +44,59 @@ pub fn unseen(wake_ms: Option<u64>, now_ms: u64, away: Option<Away>) -> Option<A
     Some(Away { from_ms, to_ms: now_ms })
 }
 
-/// The slots of a period without runners that are caught up on: the last ones, newest first.
-fn made_up(schedule: &Schedule, times: &Times, away: Away) -> Vec<u64> {
-    let mut slots = Vec::new();
-    let mut at = schedule.until_ms.map_or(away.to_ms, |until| until.min(away.to_ms));
-    while slots.len() < schedule.missed.most() {
-        let Some(slot) = times.until(at).filter(|slot| *slot > away.from_ms) else { break };
-        slots.push(slot);
-        at = slot - 1;
+/// The slots until a time, newest first.
+fn slots_until(schedule: &Schedule, times: &Times, ms: u64) -> impl Iterator<Item = u64> {
+    let last = times.until(schedule.until_ms.map_or(ms, |until| until.min(ms)));
+    std::iter::successors(last, |slot| times.until(slot.checked_sub(1)?))
+}
+
+/// The slots that fell due in a period without runners and are caught up on: the last ones, newest first.
+fn made_up(schedule: &Schedule, name: &Name, times: &Times, away: Away) -> Vec<u64> {
+    let near =
+        slots_until(schedule, times, away.to_ms).take_while(|slot| slot + schedule.jitter_ms > away.from_ms);
+    let missed = near.take(WAITING_MAX).filter(|slot| passed_in(away, schedule.due_ms(name, *slot)));
+    missed.take(schedule.missed.most()).collect()
+}
+
+fn passed_in(away: Away, ms: u64) -> bool {
+    away.from_ms < ms && ms <= away.to_ms
+}
+
+impl Record {
+    /// Those of `slots` that fell due without a runner and are not caught up on. A slot from before a change of the schedule's
+    /// times is never missed.
+    pub fn missed(&self, stored: &StoredSchedule, slots: &[u64], away: Away) -> Vec<u64> {
+        // A runner that was gone again before it updated the schedule has not ended the outage.
+        let away = unseen(stored.wake_ms, away.to_ms, Some(away)).unwrap_or(away);
+        let mut slots = slots.to_vec();
+        slots.retain(|slot| passed_in(away, self.schedule.due_ms(&stored.name, *slot)));
+        let Some(Ok(times)) = slots.first().map(|_| self.schedule.times()) else { return Vec::new() };
+        let made_up = made_up(&self.schedule, &stored.name, &times, away);
+        slots.retain(|slot| times.until(*slot) == Some(*slot) && !made_up.contains(slot));
+        slots
     }
-    slots
-}
 
-fn passed_in(away: Away, slot: u64) -> bool {
-    away.from_ms < slot && slot <= away.to_ms
-}
-
-/// Whether a slot's job is skipped, because no runner was alive at its time and the slot is not caught up on.
-pub fn is_missed(schedule: &Schedule, times: &Times, slot: u64, away: Away) -> bool {
-    is_left_out(times, slot, away, || made_up(schedule, times, away).contains(&slot))
-}
-
-/// Whether a slot was missed and is not caught up on. A slot from before a change of the schedule's times is never skipped.
-fn is_left_out(times: &Times, slot: u64, away: Away, is_made_up: impl Fn() -> bool) -> bool {
-    passed_in(away, slot) && times.until(slot) == Some(slot) && !is_made_up()
+    /// The waiting slots that will not run: the missed ones, and all contenders but the newest and the oldest, which keeps
+    /// the schedule's place in the queue.
+    pub fn surplus(&self, stored: &StoredSchedule, now_ms: u64, away: Option<Away>) -> Vec<u64> {
+        let is_unmoved = |slot: &u64| self.followed.moved_to(*slot).is_none();
+        let missed = away.map(|away| self.missed(stored, &self.waiting, away)).unwrap_or_default();
+        let mut contenders = self.contenders(&stored.name, now_ms);
+        contenders.retain(|slot| is_unmoved(slot) && !missed.contains(slot));
+        contenders.pop();
+        missed.into_iter().filter(is_unmoved).chain(contenders.into_iter().skip(1)).collect()
+    }
 }
 
 pub(super) fn plan(record: &Record, name: &Name, times: &Times, now_ms: u64, away: Option<Away>) -> Plan {
     let Record { schedule, settled_ms, .. } = record;
-    let kept = away.map(|away| (away, made_up(schedule, times, away)));
-    let is_missed = |slot: &u64| {
-        let is_in =
-            |(away, made_up): &(Away, Vec<u64>)| is_left_out(times, *slot, *away, || made_up.contains(slot));
-        // An operator may have moved the job to a time after the runners were back.
-        kept.as_ref().is_some_and(is_in) && record.followed.moved_to(*slot).is_none()
-    };
-    let surplus = record.surplus(name, now_ms);
-    let (withdrawn, mut waiting): (Vec<u64>, Vec<u64>) =
-        record.waiting.iter().partition(|slot| is_missed(slot) || surplus.contains(slot));
+    let kept = away.map(|away| (away, made_up(schedule, name, times, away)));
+    let mut waiting = record.waiting.clone();
     let spent = spent(record, now_ms, kept.as_ref());
     if record.paused {
-        return Plan { withdrawn, slots: Vec::new(), waiting, settled_ms: now_ms, wake_ms: None, spent };
+        return Plan { slots: Vec::new(), waiting, settled_ms: now_ms, wake_ms: None, spent };
     }
-    let mut slots = passed(record, times, now_ms, kept.as_ref());
+    let mut slots = passed(record, name, times, now_ms, kept.as_ref());
     slots.retain(|slot| !record.spent.has(*slot));
     waiting.extend(&slots);
 
@@ -109,7 +117,7 @@ pub(super) fn plan(record: &Record, name: &Name, times: &Times, now_ms: u64, awa
     waiting.sort_unstable();
     waiting.drain(..waiting.len().saturating_sub(WAITING_MAX));
     let wake_ms = ahead.then(|| next.map_or(last, |next| last.min(next - SPARE_MS)));
-    Plan { withdrawn, slots, waiting, settled_ms: last, wake_ms, spent }
+    Plan { slots, waiting, settled_ms: last, wake_ms, spent }
 }
 
 /// The record's spent times, and those since its last update. Missed slots are not spent: the clock may have jumped over
@@ -118,7 +126,7 @@ fn spent(record: &Record, now_ms: u64, kept: Option<&(Away, Vec<u64>)>) -> Spent
     let mut spent = record.spent.clone();
     let mut from_ms = record.looked_ms + 1;
     if let Some((away, made_up)) = kept {
-        // Gaps that lie close together count as one, so slots may have run in it: those that the last update enqueued.
+        // Slots may have run while no runner updated the schedule: those that the last update enqueued.
         spent.add(from_ms, away.from_ms.max(record.looked_ms + AHEAD_MS).min(now_ms));
         from_ms = from_ms.max(made_up.last().copied().unwrap_or(away.to_ms + 1));
     }
@@ -128,22 +136,26 @@ fn spent(record: &Record, now_ms: u64, kept: Option<&(Away, Vec<u64>)>) -> Spent
 }
 
 /// The slots until now that have no job yet and still get one, in order.
-fn passed(record: &Record, times: &Times, now_ms: u64, kept: Option<&(Away, Vec<u64>)>) -> Vec<u64> {
-    let mut slots = Vec::new();
-    let mut at = record.schedule.until_ms.map_or(now_ms, |until| until.min(now_ms));
-    while let Some(slot) = times.until(at).filter(|slot| *slot > record.settled_ms && slots.len() < LATE_MAX)
-    {
-        match kept.filter(|(away, _)| passed_in(*away, slot)) {
-            Some((away, made_up)) => {
-                slots.extend(made_up.iter().filter(|slot| **slot > record.settled_ms));
-                at = away.from_ms;
-            }
-            None => {
-                slots.push(slot);
-                at = slot - 1;
-            }
+fn passed(
+    record: &Record,
+    name: &Name,
+    times: &Times,
+    now_ms: u64,
+    kept: Option<&(Away, Vec<u64>)>,
+) -> Vec<u64> {
+    let Record { schedule, settled_ms, .. } = record;
+    let until = |ms| slots_until(schedule, times, ms).take_while(|slot| slot > settled_ms);
+    let mut slots: Vec<u64> = match kept {
+        None => until(now_ms).take(LATE_MAX).collect(),
+        Some((away, made_up)) => {
+            let after = until(now_ms).take_while(|slot| slot + schedule.jitter_ms > away.to_ms);
+            let outside = after
+                .chain(until(away.from_ms))
+                .filter(|slot| !passed_in(*away, schedule.due_ms(name, *slot)));
+            outside.take(LATE_MAX).chain(made_up.iter().copied().filter(|slot| slot > settled_ms)).collect()
         }
-    }
-    slots.reverse();
+    };
+    slots.sort_unstable();
+    slots.dedup();
     slots
 }

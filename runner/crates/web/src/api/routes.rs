@@ -148,7 +148,7 @@ routes! {
     resumeSchedule: POST "/v1/schedules/{name}/resume" ADMIN, "Resume a paused schedule",
         &[], None, &[(200, of::<ScheduleAnswer>)], schedules::resume;
     triggerSchedule: POST "/v1/schedules/{name}/trigger" ADMIN, "Enqueue an extra job of a schedule now",
-        &[], None, &[(200, of::<EnqueuedOut>)], schedules::trigger;
+        &["force"], None, &[(200, of::<EnqueuedOut>)], schedules::trigger;
     listHandlers: GET "/v1/handlers" Needs::AllQueues, "List the handlers of this runner", &[], None, &[(200, page_of::<HandlerOut>)], runner::handlers;
     listRunners: GET "/v1/runners" Needs::AllQueues, "List the runners that the store knows", &[], None, &[(200, of::<RunnersOut>)], runner::runners;
     listEvents: GET "/v1/events" Needs::AllQueues, "List the events of the fleet, the latest first", &[], None, &[(200, page_of::<EventOut>)], events::list;

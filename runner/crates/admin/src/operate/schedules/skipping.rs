@@ -1,10 +1,10 @@
 //! Finds schedules with `overlap = "skip"` that no longer run, because one of their jobs doesn't end.
 
 use hourhand_core::names::{JobId, Name};
-use hourhand_handlers::schedule::{Record, SlotJob, slot_id};
+use hourhand_handlers::schedule::{Holder, Overlap, Record};
 use hourhand_store::{Store, StoreError};
 
-use super::slot_jobs::job_of;
+use super::slot_jobs::holder_of;
 use crate::observe::events::{Event, Sort};
 
 /// This many skipped times in a row are a problem.
@@ -19,7 +19,7 @@ pub struct Skipping {
     pub(crate) kind: Name,
     /// The job that blocks it.
     pub(crate) job: JobId,
-    slot_ms: u64,
+    since_ms: u64,
     pub(crate) skipped: usize,
 }
 
@@ -32,17 +32,16 @@ impl Skipping {
         now_ms: u64,
     ) -> Result<Option<Self>, StoreError> {
         let Some(found) = Self::in_record(name, record, now_ms) else { return Ok(None) };
-        // The record doesn't show that an operator has ended the job.
-        let job = job_of(store, name, &record.schedule.queue, found.slot_ms).await?;
-        Ok(matches!(job, SlotJob::Started).then_some(found))
+        Ok(holder_of(store, name, record, now_ms).await?.map(|_| found))
     }
 
     fn in_record(name: &Name, record: &Record, now_ms: u64) -> Option<Self> {
-        let slot_ms = record.unfinished_ms().filter(|_| !record.paused)?;
-        let skipped = record.count_left_out(name, &record.schedule.times().ok()?, now_ms);
-        let enough = if slot_ms + LONG_MS <= now_ms { 1 } else { SKIPPED_MIN };
-        let (kind, job) = (record.schedule.kind.clone(), slot_id(name, slot_ms)?);
-        (skipped >= enough).then(|| Self { schedule: name.clone(), kind, job, slot_ms, skipped })
+        (record.schedule.overlap == Overlap::Skip && !record.paused).then_some(())?;
+        let Holder { id: job, since_ms, .. } = record.last_holder(name, now_ms)?;
+        let skipped = record.count_due(name, &record.schedule.times().ok()?, since_ms, now_ms);
+        let enough = if since_ms + LONG_MS <= now_ms { 1 } else { SKIPPED_MIN };
+        let kind = record.schedule.kind.clone();
+        (skipped >= enough).then(|| Self { schedule: name.clone(), kind, job, since_ms, skipped })
     }
 
     /// Of the schedules that these events are about, those that still skip their times.
@@ -66,8 +65,8 @@ impl Skipping {
 
     /// Each blocking job counts once.
     pub fn event(&self) -> Event {
-        let Self { schedule, job, slot_ms, .. } = self;
+        let Self { schedule, job, since_ms, .. } = self;
         let text = format!("schedule {schedule} skips its times, because job {job} has not ended");
-        Event::new(Sort::ScheduleSkipped, schedule.as_str(), text).after(*slot_ms)
+        Event::new(Sort::ScheduleSkipped, schedule.as_str(), text).after(*since_ms)
     }
 }

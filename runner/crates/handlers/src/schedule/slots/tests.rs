@@ -79,10 +79,9 @@ impl Store {
                 continue;
             }
             let record = self.record();
-            let times = record.schedule.times().expect("known");
             for slot in self.waiting.clone().range(..=now) {
                 self.waiting.remove(slot);
-                if !self.away.is_some_and(|away| is_missed(&record.schedule, &times, *slot, away)) {
+                if self.away.is_none_or(|away| record.missed(&self.stored, &[*slot], away).is_empty()) {
                     self.ran.push(*slot);
                 }
             }
@@ -223,10 +222,32 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
                 };
                 let jobs: Vec<_> = store.waiting.iter().map(waits).collect();
                 let record = store.record().following(&name, &jobs, now);
-                store.take(record.look_after(&name, 1, now, None).expect("known"));
+                let surplus = record.surplus(&store.stored, now, None);
+                store.waiting.retain(|slot| !surplus.contains(slot));
+                let cancelled: Vec<_> = surplus.iter().map(|slot| (*slot, SlotJob::Gone)).collect();
+                store.take(
+                    record.following(&name, &cancelled, now).look_after(&name, 1, now, None).expect("known"),
+                );
             }
             assert!(store.waiting.len() <= most, "{cron}: {:?}", store.waiting);
             assert_eq!(store.waiting.first().copied(), oldest, "{cron}");
         }
     }
+}
+
+#[test]
+fn with_jitter_a_slot_is_missed_by_its_due_time() {
+    let jittery = Schedule { jitter_ms: 30_000, ..schedule("@every 2s", Missed::Skip) };
+    let mut store = Store::new(jittery.clone());
+    let away = Away { from_ms: START + 1_000, to_ms: START + 60_000 };
+    let name = store.stored.name.clone();
+    store.take(store.record().look_after(&name, 1, away.to_ms, Some(away)).expect("known"));
+    let missed = store.record().missed(&store.stored, &Vec::from_iter(store.waiting.clone()), away);
+    for slot in (1..=30).map(|step| START + step * 2_000) {
+        let runs = store.waiting.contains(&slot) && !missed.contains(&slot);
+        assert_eq!(runs, jittery.due_ms(&name, slot) > away.to_ms, "{slot}");
+    }
+    let due_ms = jittery.due_ms(&name, START);
+    let at_due_time = Away { from_ms: due_ms - 1, to_ms: due_ms };
+    assert_eq!(store.record().missed(&store.stored, &[START], at_due_time), [START]);
 }

@@ -114,9 +114,10 @@ pub(crate) async fn resume(call: Call) -> Result<Answer, Problem> {
 
 pub(crate) async fn trigger(call: Call) -> Result<Answer, Problem> {
     let name = found(&call).await?;
-    let caller = call.caller()?;
+    let (caller, force) = (call.caller()?, call.query.parsed("force")?.unwrap_or(false));
     let enqueued =
-        schedules::trigger(&*call.store()?.store, &name, &caller.source(), &own(caller, &name)).await?;
+        schedules::trigger(&*call.store()?.store, &name, force, &caller.source(), &own(caller, &name))
+            .await?;
     tracing::info!(token = %caller.name, schedule = %name, id = %enqueued.id, "a schedule was triggered over HTTP");
     Ok(idempotency::warned(&call.headers, Answer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))?))
 }

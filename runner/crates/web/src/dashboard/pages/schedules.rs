@@ -208,7 +208,7 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     let action = visit.field("action").unwrap_or_default();
     match action {
         "trigger" => {
-            let enqueued = schedules::trigger(store, &name, &visit.caller().source(), &guard).await?;
+            let enqueued = schedules::trigger(store, &name, false, &visit.caller().source(), &guard).await?;
             let job = JobRef { queue: record.schedule.queue, id: enqueued.id };
             return Ok(lead_to(&job_link("/job", &job)));
         }
