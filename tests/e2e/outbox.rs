@@ -4,6 +4,7 @@ mod bad_rows;
 mod cancels;
 mod faults;
 mod holds;
+mod ids;
 mod losses;
 mod model;
 mod operating;

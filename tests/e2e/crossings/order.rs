@@ -182,7 +182,7 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
     let redis = RedisServer::start();
     let here = site(&redis.url(), "");
     let mut jobs: Vec<Value> = numbered(4, json!({"ordering_key": "k"})).collect();
-    (jobs[2]["at"], jobs[2]["expires_in"]) = (json!("2020-01-01T00:00:00Z"), json!("1h"));
+    jobs[2]["expires_in"] = json!("1h");
     // It is overdue too, but due after the jobs that follow it.
     jobs.insert(1, numbered(5, json!({"ordering_key": "k", "delay": "300ms"})).last().unwrap());
     // The call times out, and Redis drops it. The test makes it again, as a server that was only slow would have.
@@ -197,7 +197,7 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
     let _runner = here.runner(&[]);
     here.job_in("0004", "completed", PATIENCE);
     let started = |id| here.job_in(id, "completed", PATIENCE)["started_at"].to_string();
-    assert!(["0002", "0003", "0004"].map(started).is_sorted());
+    assert!(["0000", "0001", "0002", "0003", "0004"].map(started).is_sorted());
 }
 
 fn spooled_jobs_of_a_key_run_by_their_due_times(on: StoreKind) {
@@ -216,6 +216,26 @@ fn spooled_jobs_of_a_key_run_by_their_due_times(on: StoreKind) {
         (&here.job("pay")["state"], &here.job("close")["state"]),
         (&json!("ready"), &json!("blocked"))
     );
+}
+
+#[test]
+fn a_past_due_time_survives_copies_and_is_no_start_delay() {
+    let stores = [StoreKind::Sqlite, StoreKind::Redis, StoreKind::Sqlite].map(|kind| kind.start());
+    let (sites, at) = (stores.each_ref().map(|store| site(&store.url(), "")), "2020-01-01T00:00:00.000Z");
+    enqueue(
+        &sites[0],
+        [ordered("now", "k"), json!({"kind": "c", "id": "past", "ordering_key": "k", "at": at})],
+    );
+    for pair in stores.windows(2) {
+        sites[0].ok(&["store", "copy", "--from", &pair[0].url(), "--to", &pair[1].url()]);
+    }
+    for here in &sites[1..] {
+        here.ok(&["job", "reschedule", "past", "--delay", "0s"]);
+        assert_eq!(here.job("now")["state"], "blocked");
+        let _runner = here.runner(&[]);
+        let job = here.job_in("past", "completed", PATIENCE);
+        assert!(job["due_at"] == at && job["lateness_ms"].as_f64().unwrap() < 864e5, "{job:#}");
+    }
 }
 
 fn debounces_across_lanes(here: &Hourhand) {

@@ -49,6 +49,8 @@ pub(super) fn a_bad_row_keeps_its_reason_and_stops_no_other(shop: &Shop) {
         // The servers refuse such an insert themselves.
         let job = r#"'{"kind": "order_close", "payload": "' || cast(x'ff' as text) || '"}'"#;
         cases.push(("enqueue", job.to_owned(), "UTF-8"));
+        // More than a handler's statement may read or write.
+        cases.push(("enqueue", "zeroblob(65 << 20)".to_owned(), "2 MiB"));
     }
     let good =
         |number: usize| format!("('enqueue', {})", text(&order(&format!("good-{number}")).to_string()));

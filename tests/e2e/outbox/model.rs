@@ -31,6 +31,10 @@ enum Verb {
     Cancel,
     Reschedule,
     Replace,
+    /// Enqueues a job whose deadline has passed.
+    Expired,
+    /// Enqueues another kind with an id that is taken.
+    OtherKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -59,7 +63,9 @@ impl Model {
     fn apply(&mut self, id: &str, verb: Verb, is_due: bool, name: &str) {
         let waiting = if is_due { "ready" } else { "scheduled" };
         let (result, state) = match (verb, self.jobs.get(id).map(|job| job.0)) {
-            (Verb::Enqueue, Some(_)) => ("kept", None),
+            (Verb::OtherKind, _) => ("refused", None),
+            (Verb::Enqueue | Verb::Expired, Some(_)) => ("kept", None),
+            (Verb::Expired, None) => ("created", None),
             (Verb::Replace, Some("ready" | "scheduled")) => ("replaced", Some(waiting)),
             (Verb::Enqueue | Verb::Replace, _) => ("created", Some(waiting)),
             (_, None) => ("not_found", None),
@@ -109,6 +115,8 @@ impl Fleet {
         match verb {
             Verb::Enqueue => enqueue(job),
             Verb::Replace => enqueue(with(job, "on_conflict", "replace")),
+            Verb::Expired => enqueue(with(with(job, "delay", "0s"), "deadline", "2020-01-01T00:00:00Z")),
+            Verb::OtherKind => enqueue(with(with(job, "kind", "order_mail"), "queue", "write")),
             Verb::Cancel => cancel(id),
             Verb::Reschedule => reschedule(id, delay),
         }
@@ -119,9 +127,14 @@ impl Fleet {
         let ids = small_or_full(12, 60);
         let row = |_| {
             let id = self.round * ids + self.dice.below(ids * 3 / 2);
-            self.row(&format!("job-{id}"), verbs)
+            let steps: &[&[Verb]] = match self.dice.below(10) {
+                0 => &[&[Verb::Expired], &[Verb::Enqueue]],
+                1 => &[&[Verb::Enqueue], &[Verb::OtherKind]],
+                _ => &[verbs],
+            };
+            Vec::from_iter(steps.iter().map(|verbs| self.row(&format!("job-{id}"), verbs)))
         };
-        (0..ids * 3).map(row).collect()
+        (0..ids * 3).flat_map(row).collect()
     }
 
     fn play(&mut self, fault: Fault) {
@@ -203,8 +216,10 @@ impl Fleet {
             wrong.is_empty().then_some(())
         });
         assert_eq!((wrong.first(), &shop.all_writes()), (None, &model.writes));
-        assert_eq!(shop.refusals(), BTreeMap::new());
-        let results = shop.db.rows("select result from hourhand_outbox order by seq").concat();
+        let results = shop
+            .db
+            .rows("select case state when 2 then 'refused' else result end from hourhand_outbox order by seq")
+            .concat();
         for (place, (id, expected)) in model.rows.iter().enumerate().skip(first_row) {
             let is_right = match (&*results[place], *expected) {
                 ("superseded", _) => model.rows[place + 1..].iter().any(|(later, _)| later == id),

@@ -314,11 +314,6 @@ fn the_jobs_of_a_key_keep_their_order(site: &Site) {
     site.enqueue([keyed("soon", 2, Due::In(HOUR_MS)), keyed("soon", 1, Due::In(900))]);
     Site::bulk(&site.api, "action=run-now&state=scheduled&kind=soon");
     assert_eq!(line("soon"), "1 2");
-    assert_eq!(
-        whole_list(&site.api, "/v1/jobs?kind=soon").to_string().matches("rescheduled").count(),
-        1,
-        "1 keeps its time"
-    );
 
     // The first job is cancelled last, and the others are due against their order of enqueue, over two pages of the store.
     site.enqueue([keyed("line", 0, Due::NOW)]);

@@ -44,8 +44,8 @@ macro_rules! conformance {
                 a_batch_is_taken_whole_or_not_at_all
                 what_passes_the_check_is_taken
                 what_passes_the_check_is_taken_whatever_is_in_it
-                instants_in_the_past_mean_now
-                an_outbox_keeps_instants_in_the_past
+                instants_in_the_past_are_kept
+                a_past_due_time_neither_is_a_delay_nor_hides_one
                 delays_of_a_millisecond_to_a_century_are_exact
                 what_was_accepted_a_while_ago_is_due_by_its_acceptance
                 an_id_that_exists_is_kept

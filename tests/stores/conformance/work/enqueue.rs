@@ -1,9 +1,10 @@
 //! Enqueueing: what is taken, what is refused, and what happens to an existing id.
 
 use bytes::Bytes;
-use hourhand_core::job::{AGE_MS_MAX, DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, State};
+use hourhand_core::job::{AGE_MS_MAX, DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, State, reserved};
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, Disposition, Enqueued, Lane, Store, StoreError,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, Counted, Disposition, Enqueued, KeyRef, Lane, Store,
+    StoreError,
 };
 
 use crate::conformance::fixture::*;
@@ -127,26 +128,52 @@ pub(crate) async fn a_batch_is_taken_whole_or_not_at_all<B: Fixture>(fixture: B)
     assert_eq!(store.enqueue(&[]).await, Ok(vec![]), "an empty batch is nothing");
 }
 
-pub(crate) async fn instants_in_the_past_mean_now<B: Fixture>(fixture: B) {
+pub(crate) async fn instants_in_the_past_are_kept<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = enqueue(store, job("a")).await.due_ms;
-    for due in [Due::At(0), Due::At(1), Due::At(now - 1_000), Due::In(0)] {
-        let enqueued = enqueue(store, NewJob { due, ..job("a") }).await;
-        assert_eq!(enqueued.state, State::Ready, "{due:?}");
-        assert!(enqueued.due_ms >= now && enqueued.due_ms < now + 60_000, "{due:?}");
+    for (asked, kept) in [(0, 1), (now - 1_000, now - 1_000)] {
+        let enqueued = enqueue(store, NewJob { due: Due::At(asked), ..job("a") }).await;
+        assert_eq!((enqueued.state, enqueued.due_ms), (State::Ready, kept));
+        for (due, expected) in [(Due::NOW, kept), (Due::At(7), 7), (Due::At(0), 1)] {
+            store
+                .change(&[job_ref("a", enqueued.id.as_str())], Change::Reschedule(due), "")
+                .await
+                .expect("a reschedule");
+            let view = view(store, &enqueued.id).await;
+            assert!(view.due_ms == expected && view.job.enqueued_ms >= now, "{due:?}: {view:?}");
+        }
     }
 }
 
-pub(crate) async fn an_outbox_keeps_instants_in_the_past<B: Fixture>(fixture: B) {
+pub(crate) async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let past = enqueue(store, job("a")).await.due_ms - 3_600_000;
-    for (text, source, keeps) in [("row", "outbox:shop", true), ("call", "http:shop", false)] {
-        let new =
-            NewJob { id: Some(id(text)), due: Due::At(past), age_ms: 1, source: source.into(), ..job("a") };
-        assert_eq!(enqueue(store, new).await.due_ms == past, keeps, "enqueued by {source}");
-        let change = Change::Reschedule(Due::At(past + 1));
-        store.change(&[job_ref("a", text)], change, source).await.expect("a reschedule");
-        assert_eq!(view(store, &id(text)).await.due_ms == past + 1, keeps, "rescheduled by {source}");
+    for (queue, keys) in [("plain", 0), ("one-key", 1), ("many-keys", 1_000)] {
+        let numbered = |n: u64| {
+            let key =
+                n.checked_rem(keys).map(|key| (reserved::META_ORDERING_KEY.to_owned(), key.to_string()));
+            NewJob { meta: Vec::from_iter(key), ..job(queue) }
+        };
+        let queue = name(queue);
+        let counts = async || store.counts_by_lane(Counted::One(&queue)).await.expect("counts");
+        let past: Vec<_> = (1..200).map(|n| NewJob { due: Due::At(n), ..numbered(n) }).collect();
+        let first = store.enqueue(&past).await.expect("enqueued").remove(0);
+        let enqueued_ms = view(store, &first.id).await.job.enqueued_ms;
+        let (seen, _) = counts().await;
+        assert!(seen.queues[0].oldest_due_ms.is_some_and(|ms| ms + 60_000 > enqueued_ms), "{seen:?}");
+        assert!(
+            seen.queues[0].overdue == 0 || seen.queues[0].oldest_due_ms <= Some(seen.now_ms - 1_000),
+            "{seen:?}"
+        );
+
+        let late_ms = enqueue(store, NewJob { age_ms: 3_600_000, ..numbered(0) }).await.due_ms;
+        let backlog = counts().await.1.0.into_values().next().expect("a backlog");
+        assert_eq!(
+            if keys == 1 { backlog.blocked } else { backlog.overdue }.since_ms,
+            Some(late_ms),
+            "{queue}"
+        );
+        let key = store.keys(&[KeyRef { queue, kind: None, key: "0".into() }]).await.expect("keys").pop();
+        assert_eq!(key.and_then(|key| key.oldest_due_ms), (keys > 0).then_some(late_ms));
     }
 }
 
