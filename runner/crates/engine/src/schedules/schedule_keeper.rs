@@ -14,13 +14,12 @@ use hourhand_admin::operate::schedules::skipping::Skipping;
 use hourhand_admin::operate::schedules::slot_jobs::{jobs_of, piling_up};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_core::retention::Retention;
 use hourhand_core::troubles::Trouble;
 use hourhand_handlers::schedule::{CLOCK_MS, Record, SlotJob, slot_id, source_of, unseen};
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, JobRef, ScheduleChange, ScheduleChanged, Schedules, Store,
-    StoreError, StoredSchedule,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, JobRef, Retention, ScheduleChange, ScheduleChanged,
+    Schedules, Store, StoreError, StoredSchedule,
 };
 use hourhand_util::loop_monitor::MonitoredLoop;
 
