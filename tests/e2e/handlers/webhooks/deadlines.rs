@@ -23,8 +23,7 @@ fn a_job_that_waits_holds_its_key_until_it_expires(on: StoreKind) {
             web
         });
         let _runner = here.runner(&[]);
-        let first =
-            |(kind, key)| json!({"kind": kind, "id": kind, "ordering_key": "k", key: format!("{ms}ms")});
+        let first = |(kind, key): (&str, &str)| json!({"kind": kind, "id": kind, "ordering_key": "k", key: format!("{ms}ms")});
         let next = |(kind, _)| json!({"kind": kind, "id": format!("after-{kind}"), "ordering_key": "k"});
         enqueue(&here, [cases.map(first), cases.map(next)].concat());
         cases.iter().zip(&webs).all(|((kind, key), web)| {
