@@ -13,7 +13,6 @@ use hourhand::queue::{
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use super::api::whole_list;
 use super::dashboard::Browser;
 use crate::harness::api::{Api, api_of};
 use crate::harness::backing::{StoreKind, on_both_stores};
