@@ -40,7 +40,7 @@ fn an_expired_job_is_seen_and_runs_only_with_a_new_deadline(on: StoreKind) {
 
     ok("job edit a --deadline 1h --retry");
     assert_eq!(api.post("/v1/jobs/b/edit", r#"{"deadline":"1h","payload":8,"retry":true}"#).status, 200);
-    assert_eq!(["a", "b"].map(|id| here.job_in(id, "completed", PATIENCE)["payload"].clone()), [7, 8]);
+    assert_eq!(["a", "b"].map(|id| here.job_in(id, "completed", PATIENCE)["payload"].clone()), ["7", "8"]);
     runner.signal(libc::SIGTERM);
     runner.logs("jobs expired");
 }

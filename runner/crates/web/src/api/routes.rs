@@ -122,7 +122,7 @@ routes! {
         JOB, None, &[(200, of::<act::Answer>)], jobs::retry;
     rescheduleJob: POST "/v1/jobs/{id}/reschedule" CANCEL, "Change the due time of a waiting job",
         &["queue", "job", "delay", "at"], None, &[(200, of::<JobOut>)], jobs::reschedule;
-    editJob: POST "/v1/jobs/{id}/edit" ADMIN, "Change the payload of a job that is not running: it keeps its id, its key and its place",
+    editJob: POST "/v1/jobs/{id}/edit" ADMIN, "Change the payload or deadline of a job that is not running: it keeps its id, its key and its place",
         JOB, Some(of::<Edit>), &[(200, of::<act::Answer>)], jobs::edit;
     changeJobs: POST "/v1/bulk" CANCEL, "Retry, run now, cancel or delete all jobs that match a filter. The roles depend on the action",
         &["action", "kind", "queue", "state", "retrying", "error", "since", "until", "wait"],
