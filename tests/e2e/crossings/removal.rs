@@ -21,7 +21,17 @@ on_both_stores! {
 /// Enqueues jobs of the kind `ship` that are blocked: in a long line behind an overdue retry, in short lines, and behind nested
 /// batches. Returns how many jobs wait.
 fn fill(here: &Hourhand, backing: &Backing) -> u64 {
-    here.ok(&["enqueue", "boom", "1", "--id", "holder", "--queue", "q", "--ordering-key", "long"]);
+    here.ok(&[
+        "enqueue",
+        "boom",
+        r#"{"msg": "no"}"#,
+        "--id",
+        "holder",
+        "--queue",
+        "q",
+        "--ordering-key",
+        "long",
+    ]);
     let mut runner = here.runner(&[]);
     eventually("a retry", PATIENCE, || (here.job("holder")["state"] == "scheduled").then_some(()));
     runner.stop();

@@ -23,7 +23,9 @@ fn a_receipt_finds_its_job_outside_shard_0() {
         )]);
         shop.ended();
     }
-    let old = "x~200000000000001";
+    let jobs = shop.jobs();
+    let old = jobs.keys().last().unwrap();
+    assert!(old.starts_with("x~2000000000000"), "{jobs:#?}");
     shop.here.ok(&["job", "retry", old]);
     shop.ended();
     assert_eq!((shop.writes("old"), shop.writes("new")), (2, 1));
@@ -36,7 +38,7 @@ fn a_receipt_finds_its_job_outside_shard_0() {
     let _runner = shop.runner();
     let left = || shop.db.sql("select job from hourhand_receipts");
     eventually("old receipts are deleted", PATIENCE, || (left().lines().count() <= 1).then_some(()));
-    assert!(left().ends_with("/200000000000001/mail/x"), "{}", left());
+    assert!(left().ends_with(&format!("/{}/mail/x", &old[2..])), "{}", left());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A job has one lasting name in all shards. Of three shards, queue `a` is in shard 2.
 
-use hourhand_core::job::{NewJob, OnConflict, State};
+use hourhand_core::job::{IdUntil, State};
 use hourhand_store::checks::{RECORDS, lasting_name};
 use hourhand_store::{ListQuery, Verdict};
 
@@ -13,7 +13,7 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     let fixture = Three::start().await;
     let store = connect(&fixture.cluster, "other", Default::default());
     let mut hand = Hand::new(&store, "s");
-    let again = NewJob { on_conflict: OnConflict::Replace, ..job_with_id("a", "x") };
+    let again = job_with_id("a", "x").id_until(IdUntil::Ended);
     let mut records = Vec::new();
     for outcome in [dead(), completed(b"")] {
         enqueue_one(&store, &again).await;
