@@ -401,48 +401,53 @@ local function known(item)
   return 'S'
 end
 
--- The answers of this call by lease, because a removed job keeps no trace.
-local answers, notes, told, volatile, stale = {}, {}, {}, false, 0
-for n, item in ipairs(completions) do
-  local lease, owner = lease_of(item), item.rid .. ' ' .. item.session .. ' ' .. item.token
-  if not lease then
-    answers[n] = told[owner] or known(item)
-    stale = stale + (answers[n] == 'S' and 1 or 0)
-  else
-    local values, why = judge(item)
-    local note = ''
-    if values then
-      note = enqueue(item)
-      change(item, values)
-    end
-    if note ~= '' then
-      notes[#notes + 1] = '\n' .. n .. ' ' .. note
-    end
-    if not settle(item, lease, why, note) then
-      volatile = true
-    end
-    answers[n] = values and 'D' or 'C'
-    told[owner] = answers[n]
-    finish_counts()
-    flush()
-    redis.call('SET', SEQ, digits(sequence))
-    for _, place in ipairs(places) do
-      if place.new then
-        redis.call('SADD', LANES, place.name)
-        place.new = nil
+-- A function of its own, because Lua allows 200 local variables in each, and the includes use most of the script's.
+local function commit_all()
+  -- The answers of this call by lease, because a removed job keeps no trace.
+  local answers, notes, told, volatile, stale = {}, {}, {}, false, 0
+  for n, item in ipairs(completions) do
+    local lease, owner = lease_of(item), item.rid .. ' ' .. item.session .. ' ' .. item.token
+    if not lease then
+      answers[n] = told[owner] or known(item)
+      stale = stale + (answers[n] == 'S' and 1 or 0)
+    else
+      local values, why = judge(item)
+      local note = ''
+      if values then
+        note = enqueue(item)
+        change(item, values)
       end
+      if note ~= '' then
+        notes[#notes + 1] = '\n' .. n .. ' ' .. note
+      end
+      if not settle(item, lease, why, note) then
+        volatile = true
+      end
+      answers[n] = values and 'D' or 'C'
+      told[owner] = answers[n]
+      finish_counts()
+      flush()
+      redis.call('SET', SEQ, digits(sequence))
+      for _, place in ipairs(places) do
+        if place.new then
+          redis.call('SADD', LANES, place.name)
+          place.new = nil
+        end
+      end
+      drop_empty_holders({ [lease.session] = true })
+      retain()
+      publish_heads()
     end
-    drop_empty_holders({ [lease.session] = true })
-    retain()
-    publish_heads()
   end
+  if stale > 0 then
+    hincr(META, 'stale', stale)
+    flush()
+  end
+  local answer = table.concat(answers) .. table.concat(notes)
+  if volatile or stale > 0 then
+    redis.call('SET', once, answer, 'EX', ARGV[1])
+  end
+  return answer
 end
-if stale > 0 then
-  hincr(META, 'stale', stale)
-  flush()
-end
-local answer = table.concat(answers) .. table.concat(notes)
-if volatile or stale > 0 then
-  redis.call('SET', once, answer, 'EX', ARGV[1])
-end
-return answer
+
+return commit_all()
