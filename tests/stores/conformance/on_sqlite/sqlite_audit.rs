@@ -56,7 +56,8 @@ const CHECKS: [(&str, &str); 21] = [
         "an id that does not lead to its record, although that has never ended",
         "SELECT jobs.record FROM jobs JOIN lanes USING (lane) LEFT JOIN ids \
          ON ids.queue = lanes.queue AND ids.id = jobs.id WHERE given = 1 AND ids.record IS NOT jobs.record \
-         AND ifnull(instr(meta, '\"hourhand.id_until\",\"started\"') + instr(meta, '\"hourhand.after_batch\"'), 0) = 0 \
+         AND ifnull(instr(meta, '\"hourhand.id_until\",\"started\"') + instr(meta, '\"hourhand.after_batch\"') \
+         + instr(meta, '\"hourhand.deadline\"') + instr(meta, '\"hourhand.expires_in\"'), 0) = 0 \
          AND NOT EXISTS (SELECT 1 FROM past WHERE past.record = jobs.record \
          AND (state <> 'w' OR instr(history, x'1f72657175657565641f') > 0))",
     ),
