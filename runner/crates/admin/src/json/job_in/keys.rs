@@ -34,8 +34,8 @@ keys! {
         delay: Option<Duration>,
         /// In place of `delay`: when the job is due.
         at: Option<Time>,
-        /// Unique within the queue, which makes the request safe to repeat with the default `on_conflict` and `id_until`. By
-        /// default, an id is generated.
+        /// Unique within the queue, which makes the request safe to repeat with the default `on_conflict` and `id_until`,
+        /// unless the store has lost the job. By default, an id is generated.
         id: Option<String>,
         /// What to do if another job has the id. The default is `keep`.
         #[schemars(extend("enum" = OnConflict::ALL))]
