@@ -28,6 +28,9 @@ fn site(store: &str) -> Hourhand {
 /// Returns the result, also for a conflict.
 fn enqueue(here: &Hourhand, words: &str) -> Value {
     let output = here.run(&Vec::from_iter(["--json", "enqueue"].into_iter().chain(words.split(' '))));
+    if output.status.code() == Some(4) {
+        return "conflict".into();
+    }
     let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     answer["result"].clone()
 }
@@ -95,7 +98,7 @@ fn a_replaced_job_keeps_its_key_and_its_batch(on: StoreKind) {
     let _runner = here.runner(&[]);
     enqueue(&here, &format!("c --id a --ordering-key k --batch import {FAILS}"));
     enqueue(&here, "c --id b --ordering-key k");
-    enqueue(&here, "c --id last --after-batch import");
+    enqueue(&here, "c --id last --meta hourhand.after_batch=import");
     awaits_retry(&here, "a");
     assert_eq!(enqueue(&here, "c --id a --ordering-key k --on-conflict replace --delay 1h"), "replaced");
     here.ok(&["job", "reschedule", "a", "--delay", "2h"]);
@@ -110,7 +113,7 @@ fn a_batch_waits_for_rescheduled_and_retried_jobs(on: StoreKind) {
     let here = site(&store.url());
     enqueue(&here, "c --id a --delay 1h");
     assert_eq!(enqueue(&here, "c --id a --on-conflict reschedule --batch import"), "rescheduled");
-    enqueue(&here, "c --id last --after-batch import");
+    enqueue(&here, "c --id last --meta hourhand.after_batch=import");
     assert_eq!(here.job("last")["state"], "blocked");
     for (verb, state) in [("cancel", "ready"), ("retry", "blocked")] {
         here.ok(&["job", verb, "a"]);
