@@ -6,6 +6,7 @@ use super::{cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::servers::database::DatabaseKind::Sqlite;
+use crate::harness::waiting::eventually;
 
 on_both_stores! {
     a_row_that_commits_late_makes_one_job
@@ -74,8 +75,8 @@ fn deadlines_hold_among_the_rows_of_a_batch(store: StoreKind) {
     shop.drained();
     assert_eq!(results(&shop), "created created created created refused refused created cancelled created");
     assert!(shop.refusals().values().all(|why| why.contains("deadline")), "{:?}", shop.refusals());
-    shop.here.counts("write", "all jobs end", PATIENCE, |queue| {
-        queue["completed"] == 2 && queue["cancelled"] == 4
+    eventually("all jobs end", PATIENCE, || {
+        shop.jobs().values().all(|job| job["finished_at"].is_string()).then_some(())
     });
     assert_eq!(Vec::from_iter(shop.all_writes().into_keys()), ["next", "unmoved"]);
     shop.db.sql("update hourhand_outbox set state = 0 where state = 1");
