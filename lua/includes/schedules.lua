@@ -50,7 +50,7 @@ end
 
 -- Stages a new job, unless one that has not ended has its id. `gone` has the records that this change deletes.
 local function add(lane, i, gone)
-  local id, due = ARGV[i + 2], math.max(tonumber(ARGV[i + 3]), NOW_MS)
+  local id, due = ARGV[i + 2], math.max(tonumber(ARGV[i + 3]), 1)
   local field = lane.queue .. '/' .. id
   local owner = entry_record(redis.call('HGET', IDS, field))
   if owner and not gone[owner] and redis.call('HEXISTS', JOBS, owner) == 1 and not ended(owner) then
@@ -62,7 +62,7 @@ local function add(lane, i, gone)
   hset(JOBS, rid, record)
   hset(IDS, field, rid)
   hincr(TOTALS, lane.queue .. ':enqueued', 1)
-  wait_in(lane[tonumber(ARGV[i + 1])], lane.name, digits(due), rid)
+  wait_in(lane[tonumber(ARGV[i + 1])], lane.name, digits(due), new_member(rid, due, NOW_MS))
   record_max = math.max(record_max, #record)
 end
 

@@ -212,11 +212,12 @@ fn a_moved_job_follows_its_schedule(on: StoreKind) {
     let changed = next_job(&here, "a");
     assert_eq!((&changed["payload"], &changed["due_at"]), (&json!("2"), &moved["due_at"]));
     here.ok(&["cron", "pause", "a"]);
-    assert_eq!(slots(&here, "a", WAITING), BTreeMap::new());
+    assert_eq!(next_job(&here, "a"), changed);
     here.ok(&["cron", "resume", "a"]);
     postpone();
     here.ok(&["cron", "remove", "a"]);
     assert_eq!(slots(&here, "a", WAITING), BTreeMap::new());
+    assert_eq!(slots(&here, "a", "cancelled").len(), 1);
 }
 
 fn a_time_that_was_cancelled_or_run_early_stays_so(on: StoreKind) {
@@ -285,8 +286,9 @@ fn jobs_that_wait_for_their_key_follow_their_schedule(on: StoreKind) {
     runner.stop();
     for verb in ["pause", "remove"] {
         here.ok(&["cron", verb, verb]);
-        assert_eq!(slots(&here, verb, WAITING), BTreeMap::new());
     }
+    assert!(slots(&here, "pause", "blocked").len() >= 2 && slots(&here, "remove", "cancelled").len() >= 2);
+    assert_eq!(slots(&here, "remove", WAITING), BTreeMap::new());
 }
 
 fn an_idle_runner_ends_beside_a_schedule_a_held_key_and_a_paused_queue(on: StoreKind) {
