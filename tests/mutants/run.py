@@ -21,9 +21,9 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 STORES = {"redis": ("mutants.json", "HOURHAND_MUTANT"), "sqlite": ("sql_mutants.json", "HOURHAND_SQL_MUTANT")}
 # The bulk tests take half of the suite's time and find nothing that the others do not; of the runs against the
-# model two are enough.
+# model, one of each mix is enough.
 SKIP = ["a_backlog_of_many_batches", "operators_verbs_take_thousands", "a_lost_runner_with_thousands",
-        "dead_letters_without_a_cap", "ten_thousand_and_fifty_dead_letters", *(f"model_{run}" for run in range(3, 5))]
+        "dead_letters_without_a_cap", "ten_thousand_and_fifty_dead_letters", "model_2", "model_4"]
 PATIENCE_SECONDS = 180
 
 

@@ -2,7 +2,7 @@
 //! and operators. After each step, the answer and the data of the store must agree with the model. So the rules are
 //! tested in unexpected orders.
 //!
-//! Some runs also mix keys, limits, batches, `id_until`, `at_latest`, expiry and schedules. They print how often each
+//! Some runs also mix keys, limits, batches, `id_until`, `at_latest`, deadlines and schedules. They print how often each
 //! of these rules decided something (`hits`), and go on until each has.
 //!
 //! The store has its own clock. The model only knows that a step happened between two readings of it. If a due time

@@ -1,16 +1,17 @@
 //! The model's claim: which jobs may start, what they count against, and when the next ones may start.
 
+mod postponed;
 mod shares;
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::Priority;
 use hourhand_store::{ClaimRequest, Claimed, ClaimedJob, FleetLimits, LaneClaim, LaneHead};
 
-use self::shares::{Eligible, Rooms};
+use self::shares::{Eligible, Picked, Rooms};
 use super::gates::Gate;
 use super::hits::Rule;
 use super::job::{ModelJob, Spot, Taken};
-use super::state::{Key, Model};
+use super::state::{Key, Model, Seen};
 use super::window::Window;
 
 /// When a runner should look again at a kind without a free place, in milliseconds.
@@ -60,7 +61,7 @@ fn eligible(candidates: &[Candidate<'_>], is_wanted: impl Fn(&Candidate<'_>) -> 
 }
 
 impl Model {
-    pub(super) fn claim(&mut self, request: &ClaimRequest, claimed: &Claimed) -> Result<()> {
+    pub(super) fn claim(&mut self, request: &ClaimRequest, claimed: &Claimed, seen: &Seen) -> Result<()> {
         let (now_us, now_ms) = (claimed.now_us, claimed.now_us / 1_000);
         ensure!(claimed.damaged == 0, "{} damaged entries", claimed.damaged);
         let open: Vec<&LaneClaim> =
@@ -69,7 +70,9 @@ impl Model {
             self.adopt_limits(&request.lanes, now_us);
             self.count_blocked(|job| asking_for(&open, job).is_some(), now_ms);
         }
-        self.check_choice(request, &open, claimed)?;
+        let postponed = self.postponed(claimed, seen)?;
+        self.check_choice(request, &open, claimed, &postponed)?;
+        postponed.iter().for_each(|key| self.postpone(key, request, now_ms));
         for (i, job) in claimed.jobs.iter().enumerate() {
             self.end_batch_of(&self.key_of(job), Window::exact(now_ms));
             self.check_claimed(request, &open, job, request.first_token + i as u64)
@@ -126,7 +129,13 @@ impl Model {
     }
 
     /// Checks which jobs were claimed, and their order.
-    fn check_choice(&mut self, request: &ClaimRequest, open: &[&LaneClaim], claimed: &Claimed) -> Result<()> {
+    fn check_choice(
+        &mut self,
+        request: &ClaimRequest,
+        open: &[&LaneClaim],
+        claimed: &Claimed,
+        postponed: &[Key],
+    ) -> Result<()> {
         let now_ms = claimed.now_us / 1_000;
         let candidates = self.candidates(open);
         let mut rooms = Rooms(Default::default());
@@ -154,11 +163,15 @@ impl Model {
             want -= 1;
         }
         let (due, ahead) = jobs.split_at(jobs.iter().take_while(|got| got.due_ms <= now_ms).count());
+        let (overdue, early) = postponed.iter().cloned().partition(|key| self.jobs[key].due() <= now_ms);
+        let (due, ahead) =
+            (Picked { leased: due, postponed: overdue }, Picked { leased: ahead, postponed: early });
         let there = eligible(&candidates, |job| job.start_ms <= now_ms);
-        self.check_shares(open, &mut rooms, &there, due, want, true).context("of those that are due")?;
+        self.check_shares(open, &mut rooms, &there, &due, want, true).context("of those that are due")?;
         let soon = now_ms + 1..=now_ms.saturating_add(request.look_ahead_ms);
         let there = eligible(&candidates, |job| soon.contains(&job.start_ms) && job.may_be_prefetched());
-        self.check_shares(open, &mut rooms, &there, ahead, request.ahead_max, false).context("of those ahead")
+        self.check_shares(open, &mut rooms, &there, &ahead, request.ahead_max, false)
+            .context("of those ahead")
     }
 
     /// Checks one claimed job without its order.

@@ -13,7 +13,7 @@ use super::look;
 use super::ops::{Op, perform};
 use super::state::{Key, Model, Seen};
 use super::window::Window;
-use crate::conformance::fixture::{Fixture, leases, list_all};
+use crate::conformance::fixture::{self, Fixture, leases, list_all};
 use crate::conformance::random::{Random, SEED_VARIABLE};
 
 /// Steps between two complete comparisons.
@@ -45,7 +45,7 @@ pub(super) struct World<'a, B: Fixture> {
 impl<'a, B: Fixture> World<'a, B> {
     pub(super) async fn new(fixture: &'a B, seed: u64, mix: Mix) -> Self {
         let mut sides = Vec::new();
-        for namespace in [crate::conformance::fixture::NAMESPACE, "beside"] {
+        for namespace in [fixture::NAMESPACE, "beside"] {
             let handles = vec![fixture.open(namespace).await, fixture.open(namespace).await];
             sides.push(Side { namespace, handles, model: Model::default(), actors: Actors::new(mix) });
         }
@@ -180,6 +180,25 @@ async fn look_after(store: &dyn Store, model: &Model, op: &Op, answer: super::op
         let mut found = store.find(Some(&key.0), &key.1).await?;
         ensure!(found.len() < 2, "two jobs have one id: {found:?}");
         views.insert(key, found.pop());
+    }
+    for (queue, id) in model.contested_ids(op) {
+        let old = model.jobs.get(&(queue.clone(), id.clone()));
+        let found = match old.and_then(|old| old.record).filter(|_| op.new_ids().len() == 1) {
+            Some(record) => store.find(Some(&queue), &fixture::id(&format!("{id}~{record}"))).await?,
+            None => {
+                list_all(
+                    store,
+                    &ListQuery {
+                        queue: Some(queue.clone()),
+                        limit: look::INDEX_LIMIT,
+                        ..ListQuery::default()
+                    },
+                )
+                .await
+            }
+        };
+        let renamed = found.into_iter().filter(|view| view.job.id.as_str().starts_with(&format!("{id}~")));
+        views.extend(renamed.map(|view| ((queue.clone(), view.job.id.clone()), Some(view))));
     }
     let mut kept = HashMap::new();
     for (lane, state) in model.watched(op) {

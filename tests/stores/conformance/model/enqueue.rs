@@ -1,23 +1,27 @@
 //! The model's enqueue: who gets an id, and how a debounce changes a waiting job.
 
-use std::collections::BTreeMap;
+mod ids;
+
+use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, OnConflict, State, id_until};
+use hourhand_core::job::reserved::{META_BATCH, set};
+use hourhand_core::job::{Due, Key as JobKey, NewJob, OnConflict, State};
 use hourhand_core::names::JobId;
 use hourhand_store::{Disposition, Enqueued};
 
 use super::history::Life;
 use super::hits::Rule;
-use super::job::{ModelJob, expires_in};
+use super::job::ModelJob;
+use super::job::deadline::{deadline_of, expiry_of};
 use super::state::{Key, Model};
 use super::window::Window;
 
 impl Model {
     pub(super) fn enqueue(&mut self, jobs: &[NewJob], answers: &[Enqueued], now: Window) -> Result<()> {
         ensure!(jobs.len() == answers.len(), "{} answers to {} jobs", answers.len(), jobs.len());
-        // The jobs that this call made (true) or moved: one call is one event.
-        let mut fresh = BTreeMap::new();
+        // The jobs that this call made or moved: one call is one event.
+        let mut fresh = BTreeSet::new();
         for (i, (job, answer)) in jobs.iter().zip(answers).enumerate() {
             self.enqueue_one(job, answer, now, &mut fresh).with_context(|| format!("job {i}"))?;
         }
@@ -29,7 +33,7 @@ impl Model {
         asked: &NewJob,
         answer: &Enqueued,
         now: Window,
-        fresh: &mut BTreeMap<Key, bool>,
+        fresh: &mut BTreeSet<Key>,
     ) -> Result<()> {
         let key = (asked.queue.clone(), answer.id.clone());
         match &asked.id {
@@ -41,13 +45,12 @@ impl Model {
         if matches!(expected, Disposition::Kept | Disposition::Conflict) {
             return self.left_alone(&key, answer, now);
         }
-        let mut due = due_window(asked.due, now.minus(asked.age_ms));
-        if expected != Disposition::Created {
-            due = self.debounce(&key, asked, due);
-        }
-        if expected == Disposition::Rescheduled {
-            due = due.later(now);
-        }
+        let due = if expected == Disposition::Created {
+            first_due(asked, now)
+        } else {
+            self.debounce(&key, asked, now)
+        };
+        self.hits.add_if(due.hi + asked.age_ms < now.lo, Rule::PastDueTimeIsKept);
         ensure!(due.holds(answer.due_ms), "due at {}, expected {due:?}", answer.due_ms);
         let expected_state = if answer.due_ms <= now.hi { State::Ready } else { State::Scheduled };
         ensure!(
@@ -57,53 +60,34 @@ impl Model {
         );
         match expected {
             Disposition::Created => self.create(asked, &answer.id, Window::exact(answer.due_ms), now),
-            Disposition::Replaced => {
-                self.replace(&key, asked, answer, now, fresh.get(&key) == Some(&true));
-            }
-            _ => self.move_old(&key, asked, answer, now, fresh.contains_key(&key)),
+            Disposition::Replaced => self.replace(&key, asked, answer, now),
+            _ => self.move_old(&key, asked, answer, now, fresh.contains(&key)),
         }
-        fresh.entry(key).or_insert(expected == Disposition::Created);
+        fresh.insert(key);
         Ok(())
     }
 
-    /// The due time of a waiting job that is put off. `at_latest` limits only the wait before its first start.
-    fn debounce(&mut self, key: &Key, asked: &NewJob, due: Window) -> Window {
-        let old = &self.jobs[key];
+    /// The new due time of a waiting job. A due job that stays due keeps its place.
+    fn debounce(&mut self, key: &Key, asked: &NewJob, now: Window) -> Window {
+        let (due, before) = (self.bounded(key, asked, now), self.jobs[key].due());
+        let keeps_place = (before..=now.hi).contains(&due.lo);
+        self.hits.add_if(keeps_place && before < due.lo, Rule::DueJobKeepsPlace);
+        if keeps_place { Window::exact(before) } else { due }
+    }
+
+    /// The requested due time within `at_latest`, which limits only the wait before the first start.
+    fn bounded(&mut self, key: &Key, asked: &NewJob, now: Window) -> Window {
+        let (old, due) = (&self.jobs[key], first_due(asked, now));
         self.hits.add_if(old.is_keyed != asked.key().is_some(), Rule::DebounceCrossesLanes);
         let Some(latest) = asked.put_off_ms().map(|ms| old.enqueued.plus(ms)) else { return due };
         let rule = if old.has_run { Rule::AtLatestSparesStartedJob } else { Rule::AtLatestLimitsDelay };
         self.hits.add_if(latest.hi < due.lo, rule);
         match (old.has_run, asked.on_conflict) {
             (false, _) => due.earlier(latest),
-            // An event does not cut a backoff short.
-            (true, OnConflict::Reschedule) => due.later(Window::exact(old.due())),
+            // An event neither shortens a backoff nor extends it.
+            (true, OnConflict::Reschedule) => Window::exact(old.due()),
             (true, _) => due,
         }
-    }
-
-    /// Whether a job has given up its id before the usual time.
-    fn has_freed_id(&mut self, asked: &NewJob, key: &Key, now: Window) -> bool {
-        let old = self.jobs.get(key);
-        if old.is_some_and(|old| old.followed) {
-            return false;
-        }
-        let has_ended = old.is_none_or(|old| old.finished().is_some());
-        let has_started = has_ended || old.is_some_and(|old| old.has_started(now));
-        // The last job of the next batch of a name may have the id of the one before.
-        let is_last_job = old.is_some_and(|old| matches!(old.job.key(), Some(JobKey::AfterBatch(_))));
-        let is_over = has_ended || is_last_job && has_started;
-        if is_over && matches!(asked.key(), Some(JobKey::AfterBatch(batch)) if self.has_begun(batch)) {
-            return true;
-        }
-        let Some(old) = old else { return false };
-        let is_free = match id_until(&old.job.meta) {
-            None => false,
-            Some(IdUntil::Started) => has_started,
-            Some(IdUntil::Ended) => has_ended,
-            Some(IdUntil::For(ms)) => has_ended && old.enqueued.hi + ms <= now.lo,
-        };
-        self.hits.add_if(is_free, if has_ended { Rule::EndFreesId } else { Rule::StartFreesId });
-        is_free
     }
 
     /// What should happen to a job. If it depends on the exact moment whether its id is free, the store's answer
@@ -132,13 +116,25 @@ impl Model {
         let free = job.is_some_and(|job| job.waits() && !job.followed);
         let is_prefetched = job.is_some_and(|job| job.taken().is_some() && !job.runs(now));
         self.hits.add_if(takes_place && is_prefetched, Rule::DebounceMeetsPrefetchedJob);
-        let kind = job.map(|job| &job.job.kind);
+        if job.is_some_and(|job| job.job.kind != asked.kind) {
+            self.hits.add_if(asked.on_conflict == OnConflict::Keep, Rule::OtherKindConflicts);
+            return Disposition::Conflict;
+        }
         match asked.on_conflict {
             OnConflict::Keep => Disposition::Kept,
-            OnConflict::Replace if free && kind == Some(&asked.kind) => Disposition::Replaced,
-            OnConflict::Reschedule if free && kind == Some(&asked.kind) => Disposition::Rescheduled,
+            OnConflict::Replace if free => Disposition::Replaced,
+            OnConflict::Reschedule if free && self.could_start(key, asked, now) => Disposition::Rescheduled,
             _ => Disposition::Conflict,
         }
+    }
+
+    /// Whether a job could still start after a reschedule: it is due by its deadline, and does not wait for itself.
+    fn could_start(&mut self, key: &Key, asked: &NewJob, now: Window) -> bool {
+        let (due, old) = (self.debounce(key, asked, now), &self.jobs[key]);
+        let deadline = deadline_of(&asked.meta, now.minus(asked.age_ms)).or(old.deadline);
+        let is_late = deadline.is_some_and(|deadline| deadline.lo < due.lo);
+        self.hits.add_if(is_late, Rule::RescheduleMeetsDeadline);
+        !is_late && asked.batch().is_none_or(|batch| old.job.key() != Some(JobKey::AfterBatch(batch)))
     }
 
     fn left_alone(&self, key: &Key, answer: &Enqueued, now: Window) -> Result<()> {
@@ -157,16 +153,14 @@ impl Model {
     pub(super) fn create(&mut self, asked: &NewJob, id: &JobId, due: Window, now: Window) {
         let order = self.next_order();
         let mut job = ModelJob::new(asked, id, due, order, now.minus(asked.age_ms));
-        job.at = time_of_day(asked.due, now);
+        job.at = time_of_day(asked.due);
         let key = (asked.queue.clone(), id.clone());
         self.remembered.remove(&key);
-        if let Some(mut old) = self.insert(&key, job, now) {
-            if let Some(record) = old.record {
-                old.follow(record);
-                self.jobs.insert((key.0, old.job.id.clone()), old);
-            } else {
-                self.followed.push((key, old));
-            }
+        job.follows = self.open_of_id(&key, now.lo);
+        self.hits.add_if(!job.follows.is_empty(), Rule::JobFollowsEarlierJob);
+        self.hits.add_if(due.hi < due_window(asked.due, job.enqueued).lo, Rule::AtLatestLimitsFirstEnqueue);
+        if let Some(old) = self.insert(&key, job, now) {
+            self.rename(old);
         }
         self.totals.entry(asked.queue.clone()).or_default().enqueued += 1;
     }
@@ -178,19 +172,30 @@ impl Model {
         self.jobs.insert(key.clone(), job)
     }
 
-    /// The new job has the old one's id and record. With `at_latest`, it also has the time of the first enqueue.
-    fn replace(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window, made: bool) {
+    /// The new job has the old one's id, record and place. With `at_latest`, it also has the time of the first enqueue.
+    fn replace(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window) {
         let Some(old) = self.jobs.get(key).cloned() else { return };
-        let order = if made { old.order } else { self.next_order() };
         let due = Window::exact(answer.due_ms);
-        let mut job = ModelJob::new(asked, &answer.id, due, order, now.minus(asked.age_ms));
+        let mut job = ModelJob::new(asked, &answer.id, due, old.order, now.minus(asked.age_ms));
         (job.explicit, job.record) = (old.explicit, old.record);
-        job.at = time_of_day(asked.due, now);
+        job.at = time_of_day(asked.due);
         if asked.put_off_ms().is_some() && !old.has_run {
             job.enqueued = old.enqueued;
             job.life = Life::new(old.enqueued);
-            job.deadline = job.deadline.map(|deadline| deadline.later(old.enqueued));
-            self.hits.add_if(job.deadline.is_some(), Rule::DebounceMovesDeadline);
+            job.expiry = job.expiry.map(|expiry| expiry.later(old.enqueued));
+            self.hits.add_if(job.expiry.is_some(), Rule::DebounceMovesExpiry);
+        }
+        if !old.has_run {
+            job.follows.clone_from(&old.follows);
+        }
+        job.holds_key = old.holds_key && job.gate() == old.gate();
+        job.has_had_turn = job.holds_key;
+        self.hits.add_if(job.holds_key, Rule::ReplaceKeepsKey);
+        let stays = |batch: &&str| old.is_member && !job.is_member && job.awaited_batch() != Some(batch);
+        if let Some(batch) = old.job.batch().filter(stays) {
+            set(&mut job.job.meta, META_BATCH, batch.to_owned());
+            job.is_member = true;
+            self.hits.add(Rule::ReplaceKeepsBatch);
         }
         self.insert(key, job, now);
         self.leave_batches(&old, None, now);
@@ -199,28 +204,45 @@ impl Model {
     fn move_old(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window, told: bool) {
         let Some(job) = self.jobs.get_mut(key) else { return };
         job.set_due(Window::exact(answer.due_ms));
-        job.at = time_of_day(asked.due, now);
-        if let Some(ms) = expires_in(&asked.meta).filter(|_| job.deadline.is_some()) {
-            job.deadline = Some(now.minus(asked.age_ms).plus(ms).later(job.enqueued));
-            self.hits.add(Rule::DebounceMovesDeadline);
+        job.at = time_of_day(asked.due);
+        let accepted = now.minus(asked.age_ms);
+        if let Some(expiry) = job.expiry.and(expiry_of(&asked.meta, accepted)) {
+            job.expiry = Some(expiry.later(job.enqueued));
+            self.hits.add(Rule::DebounceMovesExpiry);
+        }
+        if let Some(deadline) = deadline_of(&asked.meta, accepted) {
+            job.deadline = Some(deadline);
+            self.hits.add(Rule::RescheduleSetsDeadline);
         }
         if !told {
             job.life.rescheduled(job.attempt, now);
         }
+        if let Some(batch) = asked.batch() {
+            self.move_to_batch(key, batch, now);
+        }
     }
 }
 
-/// The requested time of day, if it may lie in the future.
-pub(super) fn time_of_day(due: Due, now: Window) -> Option<u64> {
-    if let Due::At(ms) = due { Some(ms).filter(|ms| *ms >= now.lo) } else { None }
+/// The requested time of day.
+pub(super) fn time_of_day(due: Due) -> Option<u64> {
+    if let Due::At(ms) = due { Some(ms) } else { None }
 }
 
-/// When a job is due that was enqueued at `now`. A time in the past means now.
+/// When a job is due that was enqueued at `now`. A time in the past is kept.
 pub(super) fn due_window(due: Due, now: Window) -> Window {
     match due {
         Due::In(ms) => now.plus(ms),
-        Due::At(ms) => now.later(Window::exact(ms)),
+        Due::At(ms) => Window::exact(ms.max(1)),
     }
+}
+
+/// When a new job is due that reaches the store at `now`.
+pub(super) fn first_due(asked: &NewJob, now: Window) -> Window {
+    let accepted = now.minus(asked.age_ms);
+    let latest_ms = asked
+        .put_off_ms()
+        .filter(|_| matches!(asked.on_conflict, OnConflict::Replace | OnConflict::Reschedule));
+    due_window(asked.due, accepted).earlier(accepted.plus(latest_ms.unwrap_or(u64::MAX)))
 }
 
 fn due_is_open(due_ms: u64, now: Window) -> bool {

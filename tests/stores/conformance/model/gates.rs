@@ -160,8 +160,8 @@ impl Model {
     pub(super) fn end_lease(&mut self, key: &Key, has_run: bool, now: Window) {
         let Some(job) = self.jobs.get_mut(key) else { return };
         let Spot::Leased(taken) = std::mem::replace(&mut job.spot, Spot::Waiting) else { return };
-        job.has_run |= has_run;
-        job.holds_key = job.has_run && job.has_ordering_key();
+        job.has_had_turn |= has_run;
+        job.holds_key = job.has_had_turn && job.has_ordering_key();
         for start in taken.starts.iter().filter(|_| !has_run) {
             self.hits.add_if(self.rates.refund(start, now), Rule::StartIsRefunded);
         }

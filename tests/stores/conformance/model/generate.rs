@@ -2,6 +2,7 @@
 
 pub(super) mod crossed;
 mod effects;
+mod ids;
 mod jobs;
 
 use hourhand_core::effects::Progress;

@@ -56,6 +56,13 @@ struct Fault {
     at_us: Window,
 }
 
+/// A new job of a completion whose id an unfinished job has.
+pub(super) struct Skipped {
+    pub(super) name: String,
+    /// Whether that job has the same kind.
+    pub(super) is_duplicate: bool,
+}
+
 /// The history of one job.
 #[derive(Debug, Clone)]
 pub(super) struct Life {
@@ -111,7 +118,10 @@ impl Life {
         self.ended_us = Some(Window::exact(ended_us));
         self.lateness_us = Some(run.lateness_us);
         (self.runner, self.handler) = (runner.clone(), handler.clone());
-        let (reason, message) = reason_of(outcome);
+        let (reason, message) = match outcome {
+            Outcome::Snoozed { .. } => (None, run.note.clone()),
+            _ => reason_of(outcome),
+        };
         if matches!(outcome, Outcome::Released { message: None }) {
             return;
         }
@@ -146,9 +156,13 @@ impl Life {
     }
 
     /// The completion has skipped these new jobs.
-    pub(super) fn completed_without(&mut self, left_out: &[String]) {
+    pub(super) fn completed_without(&mut self, left_out: &[Skipped]) {
         if let Some(told) = self.told.last_mut() {
-            let text = format!("not enqueued, because another job has the id: {}", left_out.join(", "));
+            let names: Vec<_> = left_out.iter().map(|job| format!("{} (not ended)", job.name)).collect();
+            let mut text = format!("not enqueued, because another job has the id: {}", names.join(", "));
+            if left_out.iter().any(|job| !job.is_duplicate) {
+                text.push_str(". A job of another kind is no duplicate: choose another id");
+            }
             told.message = Message::Exactly(Some(text));
         }
     }

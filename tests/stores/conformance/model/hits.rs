@@ -41,7 +41,24 @@ rules! {
     AtLatestSparesStartedJob
     DebounceCrossesLanes
     DebounceMeetsPrefetchedJob
-    DebounceMovesDeadline
+    DebounceMovesExpiry
+    PastDueTimeIsKept
+    AtLatestLimitsFirstEnqueue
+    DueJobKeepsPlace
+    RunIsNoStart
+    ExpiryFreesId
+    DeadlineOutlastsStart
+    OtherKindConflicts
+    JobFollowsEarlierJob
+    ClaimPostponesLaterJob
+    CancelReachesEarlierJob
+    ChildTakesId
+    ReplaceKeepsKey
+    ReplaceKeepsBatch
+    RescheduleSetsDeadline
+    RescheduleMeetsDeadline
+    RescheduleJoinsBatch
+    RequeueRejoinsBatch
     JobWithKeyIsEdited
     SlotIsAdded
     SlotIsWithdrawn

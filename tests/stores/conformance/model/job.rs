@@ -1,13 +1,15 @@
 //! A job of the model, and its comparison with the store's view.
 
+pub(super) mod deadline;
+
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use hourhand_core::effects::Progress;
-use hourhand_core::job::reserved::{META_EXPIRES, value};
 use hourhand_core::job::{CRASHES_MAX, Job, JobView, MAX_ATTEMPTS_DEFAULT, NewJob, State};
 use hourhand_core::names::JobId;
 use hourhand_store::{ClaimedJob, Lane, Lease, RecallAction, SessionId};
 
+use self::deadline::{deadline_of, expiry_of};
 use super::gates::rates::Start;
 use super::history::Life;
 use super::window::Window;
@@ -75,13 +77,19 @@ pub(super) struct Finished {
 pub(super) struct ModelJob {
     pub(super) job: Job,
     pub(super) enqueued: Window,
-    /// When it expires. The metadata has this as the time since `enqueued`.
+    /// The latest time of its first start, by `expires_in`.
+    pub(super) expiry: Option<Window>,
+    /// The latest time of any start.
     pub(super) deadline: Option<Window>,
+    /// The records of the earlier jobs of its id that were open when it took the id.
+    pub(super) follows: Vec<u64>,
     /// Whether it is in the lane for keys.
     pub(super) is_keyed: bool,
-    /// Whether a run or a crash is recorded.
+    /// Whether a crash is recorded, or a run that counts as a start.
     pub(super) has_run: bool,
     pub(super) was_requeued: bool,
+    /// Whether it has had any run, or has replaced a job that held their ordering key.
+    pub(super) has_had_turn: bool,
     /// Whether it keeps its ordering key without a lease.
     pub(super) holds_key: bool,
     /// Whether it keeps its ordering key as a dead letter, by its last claim.
@@ -102,7 +110,7 @@ pub(super) struct ModelJob {
     pub(super) order: u64,
     pub(super) spot: Spot,
     due: Window,
-    /// The requested time of day. It is due then, unless that had passed.
+    /// The requested time of day. It does not follow a correction of the clock.
     pub(super) at: Option<u64>,
     /// Attempts used.
     pub(super) attempt: u32,
@@ -144,10 +152,13 @@ impl ModelJob {
         Self {
             job,
             enqueued: now,
-            deadline: expires_in(&asked.meta).map(|ms| now.plus(ms)),
+            expiry: expiry_of(&asked.meta, now),
+            deadline: deadline_of(&asked.meta, now),
+            follows: Vec::new(),
             is_keyed: asked.key().is_some(),
             has_run: false,
             was_requeued: false,
+            has_had_turn: false,
             holds_key: false,
             dead_keeps_key: false,
             is_member: asked.batch().is_some(),
@@ -220,12 +231,6 @@ impl ModelJob {
 
     pub(super) fn is_leased_for_key(&self) -> bool {
         self.taken().is_some_and(|taken| taken.is_for_key)
-    }
-
-    /// Whether a claim at this time finds it expired.
-    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
-        let is_late = self.deadline.is_some_and(|deadline| (self.due()..now_ms).contains(&deadline.lo));
-        is_late && !self.has_run && !self.was_requeued
     }
 
     /// Asks its runner to release it, but keeps an earlier cancel. Returns whether it has a lease.
@@ -343,25 +348,14 @@ impl ModelJob {
         self.log_life += u32::from(self.last_logged().is_some());
     }
 
-    /// Compares the deadline, and takes the text of it from the store.
-    fn agree_on_deadline(&mut self, seen: &Job) -> Result<()> {
-        let Some(deadline) = &mut self.deadline else { return Ok(()) };
-        deadline
-            .pin("the deadline", seen.enqueued_ms + expires_in(&seen.meta).context("it does not expire")?)?;
-        let others =
-            |job: &Job| job.shown_meta().filter(|pair| pair.0 != META_EXPIRES).cloned().collect::<Vec<_>>();
-        if others(&self.job) == others(seen) {
-            self.job.meta = seen.meta.clone();
-        }
-        Ok(())
-    }
-
     /// Whether the store's view at some moment of `now` is as expected. Exact times that were unknown are known
     /// afterwards. `runner` is the name of the runner with the lease.
     pub(super) fn agree(&mut self, seen: &JobView, runner: Option<&str>, now: Window) -> Result<()> {
         self.enqueued.pin("the time of the enqueue", seen.job.enqueued_ms)?;
         self.job.enqueued_ms = seen.job.enqueued_ms;
-        self.agree_on_deadline(&seen.job)?;
+        self.agree_on_deadlines(&seen.job)?;
+        let follows: Vec<u64> = seen.job.follows().collect();
+        ensure!(follows == self.follows, "it follows {follows:?}, expected {:?}", self.follows);
         if self.awaited_batch().is_some() {
             // The numbers count only from the end of the batch on.
             self.job.payload = seen.job.payload.clone();
@@ -399,13 +393,13 @@ impl ModelJob {
     }
 }
 
-/// The `expires_in` of some metadata, in milliseconds.
-pub(super) fn expires_in(meta: &[(String, String)]) -> Option<u64> {
-    value(meta, META_EXPIRES)?.parse().ok()
-}
-
 /// Whether two jobs are equal apart from their hidden metadata, which operate/hidden.rs tests.
 pub(super) fn is_shown_alike(one: &Job, other: &Job) -> bool {
-    let shown = |job: &Job| Job { meta: job.shown_meta().cloned().collect(), ..job.clone() };
+    let shown = |job: &Job| {
+        let mut meta: Vec<_> = job.shown_meta().cloned().collect();
+        // Only the caller's own keys keep their order.
+        meta.sort_by_key(|(key, _)| key.starts_with("hourhand.").then(|| key.clone()));
+        Job { meta, ..job.clone() }
+    };
     shown(one) == shown(other)
 }

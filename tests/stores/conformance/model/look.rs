@@ -82,6 +82,12 @@ impl Model {
             failed_total: totals.failed,
             dead_dropped_total: totals.dropped.0,
         };
+        // A job does not wait before its enqueue, even if its due time is earlier.
+        let since_ms = |key: &Key| Some(self.jobs[key].enqueued.lo.max(*starts.get(key)?));
+        let late = starts
+            .keys()
+            .filter(|key| key.0 == *queue && since_ms(key).is_some_and(|ms| ms + 1_000 <= now_ms));
+        let late_lanes: BTreeSet<Lane> = late.map(|key| self.jobs[*key].stored_lane()).collect();
         for (key, job) in self.jobs.iter().filter(|(key, _)| key.0 == *queue) {
             let start_ms = starts.get(key).copied();
             match job.states(Window::exact(now_ms))[0] {
@@ -91,7 +97,8 @@ impl Model {
                 State::Ready => match start_ms.filter(|at_ms| *at_ms <= now_ms) {
                     Some(at_ms) => {
                         counts.ready += 1;
-                        counts.overdue += u64::from(at_ms + 1_000 <= now_ms);
+                        counts.overdue +=
+                            u64::from(at_ms + 1_000 <= now_ms && late_lanes.contains(&job.stored_lane()));
                     }
                     None => counts.blocked += 1,
                 },
@@ -100,7 +107,7 @@ impl Model {
                 State::Dead => counts.dead += 1,
                 State::Cancelled => counts.cancelled += 1,
             }
-            counts.oldest_due_ms = counts.oldest_due_ms.into_iter().chain(start_ms).min();
+            counts.oldest_due_ms = counts.oldest_due_ms.into_iter().chain(since_ms(key)).min();
         }
         counts
     }

@@ -52,7 +52,7 @@ impl Model {
             self.remembered.remove(&key);
             let made = ModelJob::made_again(offered, record, order, now);
             if let Some(old) = self.jobs.insert(key.clone(), made) {
-                self.followed.push((key.clone(), old));
+                self.rename(old);
             }
             let job = &self.jobs[&key];
             self.lanes.insert(job.lane());
@@ -84,7 +84,7 @@ impl Model {
                     (&job.job.kind, job.job.enqueued_ms) == (&offered.job.kind, offered.job.enqueued_ms);
                 same && job.waits() && job.attempt < offered.attempt
             }
-            (None, Some(old)) if old.due_ms < offered.job.enqueued_ms => true,
+            (None, Some(old)) if old.due_ms < offered.job.enqueued_ms && old.due_ms != offered.due_ms => true,
             (None, Some(old)) => match (now.reached(old.forget.lo), now.reached(old.forget.hi)) {
                 (_, Some(true)) => true,
                 (Some(false), _) if !old.maybe_gone => false,

@@ -27,7 +27,22 @@ impl Model {
         Ok(())
     }
 
+    /// Cancelling by an id also cancels the open jobs of its kind that its holder follows.
     pub(super) fn cancel(&mut self, key: &Key, retention: Retention, now: Window) -> Verdict {
+        let is_cancelled = |job: &ModelJob| job.finished().is_none_or(|end| end.state == State::Cancelled);
+        let holder = self.jobs.get(key).filter(|job| !job.followed && is_cancelled(job));
+        let mut all = holder.map(|job| self.earlier_jobs(job)).unwrap_or_default();
+        all.retain(|other| {
+            self.jobs[other].is_open(now.lo) && self.jobs[other].lane() == self.jobs[key].lane()
+        });
+        for earlier in all {
+            self.hits.add(Rule::CancelReachesEarlierJob);
+            self.cancel_one(&earlier, retention, now);
+        }
+        self.cancel_one(key, retention, now)
+    }
+
+    fn cancel_one(&mut self, key: &Key, retention: Retention, now: Window) -> Verdict {
         let Some(job) = self.jobs.get_mut(key) else { return Verdict::NotFound };
         match &mut job.spot {
             Spot::Leased(taken) => {
@@ -51,8 +66,10 @@ impl Model {
             Spot::Finished(finished) => Verdict::Conflict(finished.state),
             Spot::Waiting => {
                 job.life.rescheduled(job.attempt, now);
-                job.set_due(due_window(due, now));
-                job.at = time_of_day(due, now);
+                // "Run now" keeps the place of a due job.
+                let latest_ms = if due == Due::NOW { job.due() } else { u64::MAX };
+                job.set_due(due_window(due, now).earlier(Window::exact(latest_ms)));
+                job.at = time_of_day(due);
                 Verdict::Done
             }
         }
@@ -60,6 +77,7 @@ impl Model {
 
     pub(super) fn requeue(&mut self, key: &Key, now: Window) -> Verdict {
         let order = self.next_order();
+        self.rejoin_batch(key, now);
         let no_key_is_in_use =
             !self.jobs.values().any(|job| job.is_keyed && (job.finished().is_none() || job.holds_key));
         let Some(job) = self.jobs.get_mut(key) else { return Verdict::NotFound };

@@ -14,6 +14,7 @@ use hourhand_store::{
 };
 
 use super::generate::{KINDS, MIXED};
+use super::state::Key;
 use crate::conformance::fixture::{info, leases, list_all, name};
 
 /// Most calls that one purge or prune of a small store takes.
@@ -62,13 +63,24 @@ pub(super) enum Op {
 }
 
 impl Op {
-    /// The jobs that it enqueues, without those of handlers.
+    /// The jobs that it enqueues.
     pub(super) fn new_jobs(&self) -> Vec<&NewJob> {
         match self {
             Self::Enqueue(jobs) => jobs.iter().collect(),
             Self::ChangeSchedules(changes) => changes.iter().flat_map(|change| &change.jobs).collect(),
+            Self::Settle(all) => {
+                all.iter().flat_map(|one| &one.effects).flat_map(|of| &of.children).collect()
+            }
             _ => Vec::new(),
         }
+    }
+
+    /// The chosen ids of the jobs that it enqueues or offers.
+    pub(super) fn new_ids(&self) -> Vec<Key> {
+        if let Self::Offer(jobs) = self {
+            return jobs.iter().map(|of| (of.job.queue.clone(), of.job.id.clone())).collect();
+        }
+        self.new_jobs().into_iter().filter_map(|job| Some((job.queue.clone(), job.id.clone()?))).collect()
     }
 
     /// Whether only a runner takes this step.

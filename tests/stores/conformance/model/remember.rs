@@ -9,7 +9,9 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::Settlement;
 
-use super::enqueue::due_window;
+use super::enqueue::first_due;
+use super::history::Skipped;
+use super::hits::Rule;
 use super::state::Model;
 use super::window::Window;
 
@@ -34,8 +36,8 @@ fn size(entries: &BTreeMap<String, ModelEntry>) -> (u64, u64) {
 }
 
 impl Model {
-    /// Writes effects. Returns the skipped jobs; `None` after a conflict.
-    pub(super) fn commit(&mut self, effects: &Effects, now: Window) -> Option<Vec<String>> {
+    /// Writes the effects of the job with the record `parent`. Returns the skipped jobs; `None` after a conflict.
+    pub(super) fn commit(&mut self, parent: u64, effects: &Effects, now: Window) -> Option<Vec<Skipped>> {
         let values = match effects.state.as_ref().map(|state| self.judge(state)) {
             None => Vec::new(),
             Some(Some(values)) => values,
@@ -46,11 +48,14 @@ impl Model {
             let Some(id) = &child.id else { continue };
             let key = (child.queue.clone(), id.clone());
             // No child has the id of a finished job: whether that is remembered depends on the exact moment.
-            if self.jobs.contains_key(&key) {
-                left_out.push(format!("{}/{id} (not ended)", child.queue));
+            if self.jobs.contains_key(&key) && !self.has_freed_id(child, &key, now) {
+                let is_duplicate = self.jobs[&key].job.kind == child.kind;
+                left_out.push(Skipped { name: format!("{}/{id}", child.queue), is_duplicate });
                 continue;
             }
-            self.create(child, id, due_window(child.due, now), now);
+            self.hits.add_if(self.jobs.contains_key(&key), Rule::ChildTakesId);
+            self.create(child, id, first_due(child, now), now);
+            self.jobs.entry(key).and_modify(|job| job.follows.retain(|record| *record != parent));
         }
         if let Some(state) = &effects.state {
             for ((key, _), value) in state.changes.iter().zip(values) {

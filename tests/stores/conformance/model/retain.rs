@@ -9,8 +9,8 @@ use hourhand_store::{IdMemory, Lane, Retention};
 
 use super::hits::Rule;
 use super::job::{Finished, ModelJob, Spot};
-use super::ops::Op;
-use super::state::{Index, Key, Model, Remembered, Seen, key_of};
+use super::ops::{Answer, Op};
+use super::state::{Index, Key, Model, Remembered, Seen};
 use super::window::Window;
 
 /// The most bytes of a record beyond its payload and result, for a job and for an event.
@@ -87,18 +87,6 @@ impl Model {
             lanes.into_iter().map(Lane::served).flat_map(of).collect()
         };
         match op {
-            // The name of a job whose id a new one gets. Only the store knows the record of a job that was never
-            // claimed.
-            Op::Enqueue(_) | Op::ChangeSchedules(_) => {
-                let old = op
-                    .new_jobs()
-                    .into_iter()
-                    .filter_map(|job| self.jobs.get(&(job.queue.clone(), job.id.clone()?)));
-                let ended = old
-                    .filter(|old| old.record.is_none())
-                    .filter_map(|old| Some((old.lane(), old.finished()?.state)));
-                ended.collect()
-            }
             Op::Settle(settlements) => {
                 let some = settlements.iter().filter(|s| limited(&s.retention));
                 indexes(some.map(|s| s.lane.clone()).collect(), &ends)
@@ -106,8 +94,9 @@ impl Model {
             Op::Reclaim(leases, _) => {
                 indexes(leases.iter().map(|seen| seen.lane.clone()).collect(), &ends[1..])
             }
-            Op::Cancel(jobs, kept) if limited(kept) => {
-                let jobs = jobs.iter().filter_map(|job| self.jobs.get(&key_of(job)));
+            Op::Cancel(_, kept) if limited(kept) => {
+                let jobs =
+                    self.touched(op, &Answer::Nothing).into_iter().filter_map(|key| self.jobs.get(&key));
                 indexes(jobs.map(ModelJob::lane).collect(), &ends[2..])
             }
             Op::Prune => indexes(self.lanes.iter().cloned().collect(), &ends),

@@ -72,8 +72,9 @@ impl Model {
         }
         for job in &change.jobs {
             let Some(id) = &job.id else { continue };
-            if self.jobs.get(&(job.queue.clone(), id.clone())).is_none_or(|old| old.finished().is_some()) {
-                self.create(job, id, super::enqueue::due_window(job.due, now), now);
+            let old = self.jobs.get(&(job.queue.clone(), id.clone()));
+            if old.is_none_or(|old| old.finished().is_some()) {
+                self.create(job, id, super::enqueue::first_due(job, now), now);
                 self.hits.add(Rule::SlotIsAdded);
             }
         }

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::{CRASHES_MAX, State};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{LeaseSeen, LogWrite, RecallAction, Reclaimed, Retention, Settled, Settlement};
+use hourhand_store::{
+    LeaseSeen, LogWrite, RecallAction, Reclaimed, Retention, RunFacts, Settled, Settlement,
+};
 
+use super::hits::Rule;
 use super::job::ModelJob;
 use super::remember::commits;
 use super::state::{Key, Model};
@@ -75,7 +78,9 @@ impl Model {
     }
 
     fn settle_one(&mut self, key: &Key, settlement: &Settlement, now: Window) -> Settled {
-        let committed = commits(settlement).map(|effects| self.commit(effects, now));
+        let committed = commits(settlement).map(|effects| self.commit(settlement.lease.record, effects, now));
+        // A child may have taken its id.
+        let key = &self.leased(&settlement.lease).unwrap_or_else(|| key.clone());
         let conflicted = matches!(committed, Some(None));
         let released = Outcome::Released { message: Some(String::new()) };
         let outcome = if conflicted { &released } else { &settlement.outcome };
@@ -89,6 +94,8 @@ impl Model {
         let Some(taken) = self.jobs.get(key).and_then(ModelJob::taken).cloned() else { return answer };
         self.end_lease(key, settlement.run.is_some(), now);
         let Some(job) = self.jobs.get_mut(key) else { return answer };
+        job.has_run |= settlement.run.is_some() && turned_away(settlement).is_none();
+        self.hits.add_if(settlement.run.is_some() && !job.has_run, Rule::RunIsNoStart);
         let before = job.conflicts;
         job.conflicts = if conflicted { before + 1 } else { 0 };
         job.last = Some((taken.lease.session.clone(), taken.lease.token));
@@ -125,7 +132,9 @@ impl Model {
             Outcome::Retry { delay_ms, .. } => job.set_due(now.plus(*delay_ms)),
             Outcome::Snoozed { delay_ms } => {
                 job.attempt = spared;
-                job.set_due(now.plus(*delay_ms));
+                let ended = turned_away(settlement)
+                    .map(|run| Window::exact((run.started_us + run.duration_us) / 1_000));
+                job.set_due(ended.unwrap_or(now).plus(*delay_ms));
             }
             _ => job.attempt = spared,
         }
@@ -182,7 +191,7 @@ impl Model {
         let job = self.jobs.get_mut(key)?;
         (job.last, job.max, job.conflicts) = (None, Some(taken.max), 0);
         if started {
-            job.attempt = taken.attempt;
+            (job.attempt, job.has_run) = (taken.attempt, true);
             job.crashes += 1;
             job.life.reclaimed(taken.attempt, runner, now);
             let own = (taken.lease.session.clone(), taken.lease.token);
@@ -214,4 +223,10 @@ fn end_of(outcome: &Outcome) -> Option<State> {
         Outcome::Cancelled => Some(State::Cancelled),
         _ => None,
     }
+}
+
+/// A run that is no start, because the runner has put the job back for a reason of its own.
+fn turned_away(settlement: &Settlement) -> Option<&RunFacts> {
+    let is_put_back = matches!(settlement.outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
+    settlement.run.as_ref().filter(|run| is_put_back && run.note.is_some())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use hourhand_core::job::{Due, JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
@@ -69,7 +69,7 @@ pub(super) struct Model {
     /// The registered sessions with their last beats.
     pub(super) sessions: BTreeMap<SessionId, u64>,
     /// Jobs whose ids new ones have got in this step, and whose records are unknown.
-    pub(super) followed: Vec<(Key, ModelJob)>,
+    pub(super) unnamed: Vec<Key>,
     /// What this step has added to each finished index, and the limits.
     pub(super) added: HashMap<Index, (usize, Retention)>,
     order: u64,
@@ -104,7 +104,7 @@ impl Model {
     /// milliseconds since 1970.
     pub(super) fn step(&mut self, op: &Op, seen: &Seen, window: Window) -> Result<()> {
         let narrow = narrowed(op, &seen.answer, window)?;
-        let parts = narrow.parts(self.marks(op, &seen.answer).into_iter());
+        let parts = narrow.parts(self.marks(op, &seen.answer, narrow).into_iter());
         let looked = |part: Window| Window { lo: part.lo, hi: window.hi };
         if let [part] = parts[..] {
             return self.try_step(op, seen, part, looked(part));
@@ -117,53 +117,43 @@ impl Model {
                     *self = next;
                     return Ok(());
                 }
-                Err(error) => errors.push(format!("at {part:?}: {error:#}")),
+                Err(error) => errors.push(format!("{error:#}")),
             }
         }
-        bail!("at no moment of {window:?}: {}", errors.join("; "))
+        errors.dedup();
+        bail!("at no moment of {window:?}: {}", errors.join("\nor "))
     }
 
-    /// The due times that decide what a step does. The store's answer shows whether each had come.
-    fn marks(&self, op: &Op, answer: &Answer) -> Vec<u64> {
+    /// The due times and deadlines that decide what a step does. The store's answer shows whether each had come.
+    fn marks(&self, op: &Op, answer: &Answer, window: Window) -> Vec<u64> {
+        let jobs: Vec<&ModelJob> =
+            self.touched(op, answer).iter().filter_map(|key| self.jobs.get(key)).collect();
         let waiting_too = match op {
+            // Durations meet fixed times, so each millisecond may have another result.
+            Op::Enqueue(new) if new.len() > 1 || !jobs.is_empty() => {
+                return (window.lo..=window.hi).collect();
+            }
             Op::Requeue(_) | Op::Edit(..) => true,
             Op::Reclaim(..) | Op::Reschedule(..) | Op::Delete(_) | Op::Release(_) => false,
-            Op::Enqueue(_) | Op::ChangeSchedules(_) => false,
+            Op::Cancel(..) | Op::ChangeSchedules(_) => false,
+            Op::Settle(settlements) if settlements.len() == 1 => false,
             _ => return Vec::new(),
         };
-        let touched = self.touched(op, answer);
-        let jobs = touched.iter().filter_map(|key| self.jobs.get(key));
-        jobs.filter(|job| job.taken().is_some() || waiting_too && job.waits()).map(ModelJob::due).collect()
+        let ends = jobs.iter().flat_map(|job| [job.expiry, job.deadline]).flatten().map(|end| end.lo + 1);
+        let starting = jobs.iter().filter(|job| job.taken().is_some() || waiting_too && job.waits());
+        starting.map(|job| job.due()).chain(ends).collect()
     }
 
     /// Compares for a store that acted within `now`, in which no such due time lies, and was read within `looked`.
     fn try_step(&mut self, op: &Op, seen: &Seen, now: Window, looked: Window) -> Result<()> {
         self.apply(op, seen, now, looked)?;
-        self.rename_followed(seen)?;
+        self.learn_names(seen)?;
         self.trim(seen, now)?;
         for (key, view) in &seen.views {
             self.agree(key, view.as_ref(), looked)?;
         }
         self.check_blocked(seen.views.values().flatten(), looked)?;
         self.check_batches(&seen.batches, looked)
-    }
-
-    /// A job whose id a newer one has is named after its record. The store shows it.
-    fn rename_followed(&mut self, seen: &Seen) -> Result<()> {
-        for ((queue, id), mut job) in std::mem::take(&mut self.followed) {
-            let state = job.finished().context("it has not ended, and lost its id")?.state;
-            let of_made = id.as_str().split_once('-').filter(|_| !job.explicit);
-            let listed = seen.kept.get(&(job.lane(), state)).into_iter().flatten();
-            let names = listed.filter(|key| !self.jobs.contains_key(*key));
-            let mut records = names.filter_map(|(_, name)| name.as_str().strip_prefix(&format!("{id}~")));
-            let record = match of_made {
-                Some((record, _)) => record.parse()?,
-                None => records.next().context("it is not listed any more")?.parse()?,
-            };
-            job.follow(record);
-            self.jobs.insert((queue, job.job.id.clone()), job);
-        }
-        Ok(())
     }
 
     /// The key of a claimed or offered job.
@@ -176,7 +166,7 @@ impl Model {
     fn apply(&mut self, op: &Op, seen: &Seen, now: Window, looked: Window) -> Result<()> {
         match (op, &seen.answer) {
             (Op::Enqueue(jobs), Answer::Enqueued(answers)) => self.enqueue(jobs, answers, now),
-            (Op::Claim(request), Answer::Claimed(claimed)) => self.claim(request, claimed),
+            (Op::Claim(request), Answer::Claimed(claimed)) => self.claim(request, claimed, seen),
             (Op::GiveKeys(jobs), Answer::Given(given)) => self.give_keys(jobs, *given, now),
             (Op::Settle(settlements), Answer::Settled(answers)) => self.settle(settlements, answers, now),
             (Op::WriteLogs(logs), Answer::Settled(answers)) => self.write_logs(logs, answers),
@@ -284,27 +274,19 @@ impl Model {
 
     /// The jobs that a step may have changed.
     pub(super) fn touched(&self, op: &Op, answer: &Answer) -> BTreeSet<Key> {
-        let mut keys = BTreeSet::new();
+        let mut keys = BTreeSet::from_iter(op.new_ids());
         match (op, answer) {
             (Op::Enqueue(jobs), Answer::Enqueued(answers)) => {
-                for (job, got) in jobs.iter().zip(answers) {
-                    let key = (job.queue.clone(), got.id.clone());
-                    let old = self.jobs.get(&key).filter(|_| got.disposition == Disposition::Created);
-                    if let Some(record) = old.and_then(|old| old.record) {
-                        let name = JobId::new(&format!("{}~{record}", key.1)).expect("an id");
-                        keys.insert((key.0.clone(), name));
-                    }
-                    keys.insert(key);
-                }
+                keys.extend(jobs.iter().zip(answers).map(|(job, got)| (job.queue.clone(), got.id.clone())));
             }
             (Op::Claim(_), Answer::Claimed(claimed)) => {
                 keys.extend(claimed.jobs.iter().map(|got| self.key_of(got)).take(2));
+                let later = self.jobs.iter().filter(|(_, job)| job.waits() && !job.follows.is_empty());
+                keys.extend(later.map(|(key, _)| key.clone()));
+                return keys;
             }
             (Op::Settle(settlements), _) => {
                 keys.extend(settlements.iter().filter_map(|s| self.of_record(s.lease.record)));
-                let children =
-                    settlements.iter().filter_map(|s| s.effects.as_ref()).flat_map(|e| &e.children);
-                keys.extend(children.filter_map(|child| Some((child.queue.clone(), child.id.clone()?))));
             }
             (Op::Reclaim(leases, _), _) => {
                 keys.extend(leases.iter().filter_map(|seen| self.of_record(seen.lease.record)));
@@ -319,14 +301,13 @@ impl Model {
             (Op::ChangeSchedules(changes), _) => {
                 let withdrawn = changes.iter().flat_map(|change| &change.withdrawn);
                 keys.extend(withdrawn.map(|(lane, id)| (lane.queue.clone(), id.clone())));
-                keys.extend(
-                    op.new_jobs().into_iter().filter_map(|job| Some((job.queue.clone(), job.id.clone()?))),
-                );
             }
             (Op::Reschedule(job, _) | Op::Edit(job, _) | Op::Release(job), _) => keys.extend([key_of(job)]),
             (Op::Refused(op), _) => return self.touched(op, answer),
             _ => {}
         }
+        let jobs: Vec<&ModelJob> = keys.iter().filter_map(|key| self.jobs.get(key)).collect();
+        keys.extend(jobs.into_iter().flat_map(|job| self.earlier_jobs(job)));
         keys
     }
 
@@ -345,16 +326,10 @@ fn narrowed(op: &Op, answer: &Answer, mut window: Window) -> Result<Window> {
                 if matches!(got.disposition, Disposition::Kept | Disposition::Conflict) {
                     continue;
                 }
-                let age = job.age_ms;
-                match job.due {
-                    _ if job.put_off_ms().is_some() && got.disposition != Disposition::Created => {}
-                    _ if age > 0 && got.disposition == Disposition::Rescheduled => {}
-                    Due::In(ms) => window.pin("the clock", got.due_ms.saturating_sub(ms) + age)?,
-                    Due::At(ms) if got.due_ms > ms => window.pin("the clock", got.due_ms + age)?,
-                    Due::At(ms) => {
-                        ensure!(window.lo <= ms + age, "due at {ms}, although it was {window:?}");
-                        window.hi = window.hi.min(ms + age);
-                    }
+                if let (Due::In(ms), None) = (job.due, job.put_off_ms())
+                    && (got.disposition == Disposition::Created || ms > job.age_ms)
+                {
+                    window.pin("the clock", got.due_ms.saturating_sub(ms) + job.age_ms)?;
                 }
             }
         }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::job::{Due, JobView, Key, NewJob, OnConflict};
+use hourhand_core::job::reserved::META_DEADLINE;
+use hourhand_core::job::{Due, IdUntil, JobView, Key, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::RedisOptions;
-use hourhand_store::{Change, ClaimedJob, IdMemory, ListQuery, QueueCounts, Settlement, Store};
+use hourhand_store::{Change, ClaimRequest, ClaimedJob, IdMemory, ListQuery, QueueCounts, Settlement, Store};
 
 use super::cluster_fixture::{ClusterFixture, connect};
 use crate::conformance::fixture::*;
@@ -34,8 +35,20 @@ enum Step {
 
 fn any_job(random: &mut Random) -> NewJob {
     let text = format!("j{}", random.below(25));
-    let (due, payload) = (Due::In(random.pick(&[0, 0, FAR_MS])), random.below(1_000).to_string().into());
-    let job = NewJob { due, payload, max_attempts: Some(1_000), ..job_with_id(random.pick(&QUEUES), &text) };
+    let (due, payload) = (Due::In(random.pick(&[0, 0, FAR_MS])), random.below(1 << 30).to_string().into());
+    let mut job =
+        NewJob { due, payload, max_attempts: Some(1_000), ..job_with_id(random.pick(&QUEUES), &text) };
+    match random.below(12) {
+        0 => job.due = Due::At(1_000),
+        1 => job.kind = name("unserved"),
+        2..6 => job = job.id_until(IdUntil::Started),
+        _ => {}
+    }
+    if random.once_in(5) {
+        // It has passed, or it lies before a far due time, or after it.
+        let deadline = random.pick(&["@2000", "1800000", "7200000"]);
+        job.meta.push((META_DEADLINE.to_owned(), deadline.to_owned()));
+    }
     if random.once_in(5) { job.with_key(Key::Limit(&text)) } else { job }
 }
 
@@ -95,8 +108,10 @@ async fn take(step: &Step, hand: &mut Hand<'_>, running: &mut Vec<ClaimedJob>) -
         Step::Claim(queue) => {
             // As a runner does: it learns which lanes have keys.
             store.lanes().await.expect("lanes");
-            running.extend(hand.claim(&[queue], 250).await);
-            running.sort_by_key(|it| (it.job.queue.clone(), it.job.id.to_string()));
+            // A job that follows another one of its id is postponed beyond the test.
+            let request = ClaimRequest { look_ahead_ms: FAR_MS, ..hand.request(&[queue], 250) };
+            running.extend(hand.send(request).await.jobs);
+            running.sort_by_key(|it| (it.job.queue.clone(), it.job.id.to_string(), it.job.payload.clone()));
             running.iter().map(|it| format!("{} {} {:?}", it.job.id, it.attempt, it.job.payload)).collect()
         }
         Step::Settle(..) if running.is_empty() => Vec::new(),

@@ -12,6 +12,12 @@ use crate::conformance::model::state::{Key, Model};
 /// Jobs that may be claimed, of each priority and requested lane, in order.
 pub(super) type Eligible = BTreeMap<Priority, BTreeMap<Lane, Vec<Key>>>;
 
+/// The jobs that use up the places of a claim.
+pub(super) struct Picked<'a> {
+    pub(super) leased: &'a [&'a ClaimedJob],
+    pub(super) postponed: Vec<Key>,
+}
+
 impl Model {
     /// Checks the number of jobs, the strict priorities and the fair shares. Prefetched jobs come by due time, the
     /// others in turns.
@@ -20,32 +26,36 @@ impl Model {
         open: &[&LaneClaim],
         rooms: &mut Rooms,
         eligible: &Eligible,
-        got: &[&ClaimedJob],
+        Picked { leased, postponed }: &Picked<'_>,
         want: usize,
         ordered: bool,
     ) -> Result<()> {
         let there: usize = within(rooms, eligible.values().flatten());
-        ensure!(
-            got.len() == want.min(there),
-            "{} jobs, asked for {want} of {there}: {eligible:?}",
-            got.len()
-        );
-        let mut rest = got;
+        let mut got: Vec<Key> = leased.iter().map(|got| self.key_of(got)).collect();
+        ensure!(leased.is_sorted_by_key(|got| got.job.priority), "{got:?} are not sorted by priority");
+        got.extend_from_slice(postponed);
+        let priority_of = |key: &Key| self.jobs.get(key).map(|job| job.job.priority);
+        got.sort_by_key(priority_of);
+        ensure!(got.len() == want.min(there), "{got:?}, asked for {want} of {there}: {eligible:?}");
+        let mut rest = &got[..];
         for (priority, lanes) in eligible {
             let here = within(rooms, lanes.iter());
-            let (some, others) = rest.split_at(here.min(rest.len()));
+            let (keys, others) = rest.split_at(here.min(rest.len()));
             rest = others;
-            ensure!(some.iter().all(|c| c.job.priority == *priority), "not all of {priority} came first");
-            let keys: Vec<Key> = some.iter().map(|c| self.key_of(c)).collect();
+            ensure!(
+                keys.iter().all(|key| priority_of(key) == Some(*priority)),
+                "not all of {priority} came first"
+            );
             // The rules do not say whether a lane without jobs counts for the order of the kinds.
             let all = kinds_of(open.iter().map(|of| &of.lane));
             let busy = kinds_of(open.iter().map(|of| &of.lane).filter(|lane| lanes.contains_key(lane)));
-            let expected = [turns(rooms, &all, lanes, &keys)?, turns(rooms, &busy, lanes, &keys)?];
+            let expected =
+                [turns(rooms, &all, lanes, keys, postponed)?, turns(rooms, &busy, lanes, keys, postponed)?];
             ensure!(
-                !ordered || expected.contains(&keys),
+                !ordered || expected.contains(&without(keys, postponed)),
                 "the order is {keys:?}, expected one of {expected:?}"
             );
-            for key in &keys {
+            for key in keys {
                 let lane = lanes.iter().find(|(_, there)| there.contains(key));
                 rooms.take(lane.with_context(|| format!("{key:?} may not start: {lanes:?}"))?.0)?;
             }
@@ -127,6 +137,7 @@ fn turns(
     kinds: &[(&Name, Vec<&Lane>)],
     there: &BTreeMap<Lane, Vec<Key>>,
     got: &[Key],
+    postponed: &[Key],
 ) -> Result<Vec<Key>> {
     let (mut of_kinds, mut kind_shares) = (Vec::new(), Vec::new());
     for (kind, lanes) in kinds {
@@ -135,9 +146,12 @@ fn turns(
             let there = there.get(lane).map(Vec::as_slice).unwrap_or_default();
             let got: Vec<Key> = got.iter().filter(|key| there.contains(key)).cloned().collect();
             let first = &there[..got.len()];
-            ensure!(got == first, "{lane:?} gave {got:?}, expected {first:?}");
+            ensure!(
+                without(&got, postponed) == without(first, postponed),
+                "{lane:?} gave {got:?}, expected {first:?}"
+            );
             lane_shares.push(Share { got: got.len(), there: there.len(), weight: 1 });
-            of_lanes.push((1, got));
+            of_lanes.push((1, first.to_vec()));
         }
         check_fair("lanes of a kind", &lane_shares)?;
         let sum = |of: fn(&Share) -> usize| lane_shares.iter().map(of).sum::<usize>();
@@ -147,5 +161,9 @@ fn turns(
         of_kinds.push((weight, in_turns(&of_lanes)));
     }
     check_fair("kinds", &kind_shares)?;
-    Ok(in_turns(&of_kinds))
+    Ok(without(&in_turns(&of_kinds), postponed))
+}
+
+fn without(keys: &[Key], others: &[Key]) -> Vec<Key> {
+    keys.iter().filter(|key| !others.contains(key)).cloned().collect()
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
+use hourhand_core::job::reserved::{META_BATCH, set};
 use hourhand_core::job::{Key as JobKey, State};
 use hourhand_store::{BatchDeleted, BatchSeen, BatchState};
 
@@ -13,6 +14,8 @@ use crate::conformance::model::window::Window;
 
 /// How long a batch without open members and last jobs is kept, in milliseconds.
 pub(crate) const KEPT_MS: u64 = 12 * 3_600_000;
+/// The states that a batch counts.
+const ENDS: [State; 3] = [State::Completed, State::Dead, State::Cancelled];
 
 #[derive(Debug, Clone)]
 pub(crate) struct Batch {
@@ -67,16 +70,47 @@ impl Model {
     /// Call this before a new job is added to the list.
     pub(crate) fn join_batches(&mut self, job: &ModelJob, now: Window) {
         if let Some(name) = job.job.batch() {
-            let is_over = self.batches.get(name).is_some_and(|batch| batch.state != BatchState::Open);
-            if self.members(name).is_empty() && (is_over || self.is_old(name, now)) {
-                self.batches.remove(name);
-                self.hits.add(Rule::BatchBeginsAgain);
-            }
-            self.batches.entry(name.to_owned()).or_insert(Batch::new(now)).changed = now;
+            self.add_member(name, now);
         }
         if let Some(name) = job.awaited_batch() {
             self.await_batch(name, now);
         }
+    }
+
+    fn add_member(&mut self, name: &str, now: Window) {
+        let is_over = self.batches.get(name).is_some_and(|batch| batch.state != BatchState::Open);
+        if self.members(name).is_empty() && (is_over || self.is_old(name, now)) {
+            self.batches.remove(name);
+            self.hits.add(Rule::BatchBeginsAgain);
+        }
+        self.batches.entry(name.to_owned()).or_insert(Batch::new(now)).changed = now;
+    }
+
+    /// A rescheduled job joins a batch. Its former batch does not count it.
+    pub(crate) fn move_to_batch(&mut self, key: &Key, name: &str, now: Window) {
+        if self.members(name).contains(&key) {
+            return;
+        }
+        self.add_member(name, now);
+        let Some(job) = self.jobs.get_mut(key) else { return };
+        let former = job.job.batch().filter(|_| job.is_member);
+        if let Some(batch) = former.and_then(|name| self.batches.get_mut(name)) {
+            batch.changed = now;
+        }
+        set(&mut job.job.meta, META_BATCH, name.to_owned());
+        job.is_member = true;
+        self.hits.add(Rule::RescheduleJoinsBatch);
+    }
+
+    /// A finished job that is requeued rejoins its batch, if that is open and counts a job in its state.
+    pub(crate) fn rejoin_batch(&mut self, key: &Key, now: Window) -> Option<()> {
+        let job = self.jobs.get_mut(key)?;
+        let (state, batch) = (job.finished()?.state, self.batches.get_mut(job.job.batch()?)?);
+        let number = &mut batch.ended[ENDS.iter().position(|end| *end == state)?];
+        *number = number.checked_sub(1).filter(|_| batch.state == BatchState::Open)?;
+        (job.is_member, batch.changed) = (true, now);
+        self.hits.add(Rule::RequeueRejoinsBatch);
+        Some(())
     }
 
     /// A last job begins to wait.
@@ -91,8 +125,7 @@ impl Model {
     pub(crate) fn leave_batches(&mut self, job: &ModelJob, end: Option<State>, now: Window) {
         let of_member = job.job.batch().filter(|_| job.is_member);
         if let Some(batch) = of_member.and_then(|name| self.batches.get_mut(name)) {
-            let states = [State::Completed, State::Dead, State::Cancelled];
-            for (number, state) in batch.ended.iter_mut().zip(states) {
+            for (number, state) in batch.ended.iter_mut().zip(ENDS) {
                 *number += u64::from(end == Some(state));
             }
             batch.changed = now;

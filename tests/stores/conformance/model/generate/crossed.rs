@@ -1,8 +1,8 @@
 //! Random steps that mix keys, limits, batches, ids, expiry and schedules.
 
 use bytes::Bytes;
-use hourhand_core::job::reserved::META_EXPIRES;
-use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, OnConflict, id_until};
+use hourhand_core::job::reserved::{META_DEADLINE, META_EXPIRES};
+use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, OnConflict, Priority, id_until};
 use hourhand_store::{
     ClaimRequest, Edit, FleetLimits, GetsKey, JobRef, Lane, LaneClaim, Limits, Rate, Retention,
     ScheduleChange, ScheduleText, Settlement,
@@ -18,7 +18,7 @@ use crate::conformance::model::state::{Model, key_of};
 use crate::conformance::random::Random;
 
 const KEYS: [&str; 3] = ["x", "x", "y"];
-const BATCHES: [&str; 2] = ["day", "night"];
+pub(super) const BATCHES: [&str; 2] = ["day", "night"];
 /// With more leases than this, steps settle more than they claim.
 const LEASES_MAX: usize = 8;
 /// No run lasts so long, so a start at this rate is never earned back.
@@ -49,14 +49,21 @@ pub(super) fn next(random: &mut Random, model: &Model, actors: &mut Actors, now_
     if actors.clears_keys || random.once_in(150) {
         return clear_keys(random, model, actors, now_ms);
     }
+    let is_leased_slot = |job: &ModelJob| job.taken().is_some() && job.job.id.as_str().starts_with("a@");
+    if model.jobs.values().any(is_leased_slot) && random.once_in(8) {
+        return Some(Op::ChangeSchedules(changes(random, model, now_ms)));
+    }
     if model.leases().len() > LEASES_MAX && random.once_in(2) {
         return Some(super::jobs::settle(random, model, actors, now_ms));
+    }
+    if random.once_in(5) {
+        return Some(super::ids::next(random, model, actors, now_ms));
     }
     Some(match random.below(100) {
         0..=16 => Op::Claim(claim(random, model, actors)),
         17..=19 => Op::Claim(prefetch(random, model, actors)),
-        20..=29 => super::jobs::settle(random, model, actors, now_ms),
-        30..=33 => dies(random, model, actors, now_ms)?,
+        20..=26 => super::jobs::settle(random, model, actors, now_ms),
+        27..=33 => dies(random, model, actors, now_ms)?,
         34..=38 => Op::GiveKeys(gets_keys(random, model, actors)?),
         39..=45 => Op::Enqueue(related(random)),
         46..=56 => Op::Enqueue(unambiguous(vec![again(random, model, now_ms)?], model)),
@@ -101,15 +108,15 @@ fn clear_keys(random: &mut Random, model: &Model, actors: &mut Actors, now_ms: u
 
 /// A job with an ordering key dies, often under a retention that keeps nothing.
 fn dies(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Option<Op> {
+    let runs = |job: &ModelJob| job.taken().is_some() && job.has_ordering_key() && job.due() <= now_ms;
+    let blocks =
+        |job: &ModelJob| model.jobs.values().any(|other| other.waits() && other.gate() == job.gate());
     let job =
-        one_of(random, model, |job| job.taken().is_some() && job.has_ordering_key() && job.due() <= now_ms)?;
-    let lease = &model.jobs.get(&key_of(&job))?.taken()?.lease;
-    let seen = model.leases().into_iter().find(|seen| seen.lease == *lease)?;
-    let settlement = super::jobs::settlement(random, model, actors, seen, now_ms);
+        one_of(random, model, |job| runs(job) && blocks(job)).or_else(|| one_of(random, model, runs))?;
+    let end = super::ids::ended(random, model, actors, &model.jobs[&key_of(&job)], dead(), now_ms)?;
     let retention =
         random.pick(&[KEEP, Retention { count: Some(0), ..KEEP }, Retention { age_ms: Some(0), ..KEEP }]);
-    let has_run = settlement.run.is_some();
-    has_run.then(|| Op::Settle(vec![Settlement { outcome: dead(), retention, ..settlement }]))
+    Some(Op::Settle(vec![Settlement { retention, ..end }]))
 }
 
 /// A claim of jobs that are due much later, by a runner whose manifests have no limits.
@@ -127,7 +134,7 @@ fn related(random: &mut Random) -> Vec<NewJob> {
         job.meta.push((META_EXPIRES.to_owned(), "0".to_owned()));
     }
     match random.below(3) {
-        0 => vec![job.with_key(JobKey::Ordering(key)); 3],
+        0 => vec![NewJob { priority: Priority::High, ..job }.with_key(JobKey::Ordering(key)); 3],
         1 => vec![job.with_key(JobKey::Limit(key)); 4],
         _ => {
             let last = |kind| NewJob::new(name(kind)).with_key(JobKey::AfterBatch(batch));
@@ -141,7 +148,11 @@ fn all(model: &Model, is_wanted: impl Fn(&ModelJob) -> bool) -> Vec<JobRef> {
     wanted.map(|((queue, id), _)| JobRef { queue: queue.clone(), id: id.clone() }).collect()
 }
 
-fn one_of(random: &mut Random, model: &Model, is_wanted: impl Fn(&ModelJob) -> bool) -> Option<JobRef> {
+pub(super) fn one_of(
+    random: &mut Random,
+    model: &Model,
+    is_wanted: impl Fn(&ModelJob) -> bool,
+) -> Option<JobRef> {
     let wanted = all(model, is_wanted);
     (!wanted.is_empty()).then(|| random.pick(&wanted))
 }
@@ -185,8 +196,8 @@ pub(super) fn limit(request: &mut ClaimRequest, model: &Model, actors: &Actors) 
     }
 }
 
-/// The same job, often with a key, a batch or an expiry.
-pub(super) fn with_gates(random: &mut Random, mut job: NewJob) -> NewJob {
+/// The same job, often with a key, a batch, an expiry or a deadline.
+pub(super) fn with_gates(random: &mut Random, mut job: NewJob, now_ms: u64) -> NewJob {
     let (key, batch) = (random.pick(&KEYS), random.pick(&BATCHES));
     job = match random.below(10) {
         0..=2 => job.with_key(JobKey::Ordering(key)),
@@ -201,6 +212,14 @@ pub(super) fn with_gates(random: &mut Random, mut job: NewJob) -> NewJob {
     if random.once_in(3) {
         job.meta.push((META_EXPIRES.to_owned(), random.pick(&[0, 0, 20, 2 * FAR_MS]).to_string()));
     }
+    if random.once_in(5) { with_deadline(random, job, now_ms) } else { job }
+}
+
+/// The same job with a deadline, as a duration or as a time, which may have passed.
+pub(super) fn with_deadline(random: &mut Random, mut job: NewJob, now_ms: u64) -> NewJob {
+    let ms = random.pick(&[0, 20, 1_000, FAR_MS / 4, 2 * FAR_MS]);
+    let text = if random.once_in(2) { ms.to_string() } else { format!("@{}", now_ms + ms - 10) };
+    job.meta.push((META_DEADLINE.to_owned(), text));
     job
 }
 
@@ -239,6 +258,13 @@ pub(super) fn unambiguous(mut jobs: Vec<NewJob>, model: &Model) -> Vec<NewJob> {
             job.on_conflict = OnConflict::Reschedule;
         }
     }
+    for job in jobs.iter_mut().filter(|job| has_others && job.on_conflict == OnConflict::Reschedule) {
+        let old = job.id.clone().and_then(|id| model.jobs.get(&(job.queue.clone(), id)));
+        if job.batch().is_some() && old.is_none_or(|old| old.is_member) {
+            // It may leave a batch that another job of the call joins.
+            job.on_conflict = OnConflict::Keep;
+        }
+    }
     jobs
 }
 
@@ -248,7 +274,7 @@ fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
         |job| job.taken().is_some_and(|taken| taken.claimed_ms < job.due()),
         |job| job.has_run && job.waits(),
         |job| id_until(&job.job.meta).is_some() && (job.has_run || !job.waits()),
-        |job| job.waits() && job.deadline.is_some(),
+        |job| job.waits() && job.can_expire(),
         |_| true,
     ];
     let is_chosen = |job: &ModelJob| job.explicit && job.job.id.as_str().starts_with("id");
@@ -260,7 +286,7 @@ fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
         random.pick(&[OnConflict::Replace, OnConflict::Reschedule, OnConflict::Replace, OnConflict::Keep]);
     let due = if random.once_in(3) { Due::In(FAR_MS) } else { due(random, now_ms) };
     let job = NewJob { id: Some(old.id), queue: old.queue, due, on_conflict, ..NewJob::new(kind) };
-    let job = with_gates(random, job);
+    let job = with_gates(random, job, now_ms);
     Some(with_id_rules(random, job))
 }
 
@@ -314,7 +340,11 @@ fn change(random: &mut Random, model: &Model, kind: &str, now_ms: u64) -> Schedu
         }
         if random.once_in(3) {
             let due = Due::At(now_ms + random.pick(&[0, 20, FAR_MS, FAR_MS]));
-            change.jobs.push(with_gates(random, NewJob { id: Some(id), due, ..NewJob::new(name(kind)) }));
+            change.jobs.push(with_gates(
+                random,
+                NewJob { id: Some(id), due, priority: Priority::High, ..NewJob::new(name(kind)) },
+                now_ms,
+            ));
         }
     }
     change.jobs.retain(is_without_batch);

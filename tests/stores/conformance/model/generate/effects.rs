@@ -52,7 +52,7 @@ fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op
     let queue = if random.once_in(3) { queue(random) } else { kind.clone() };
     let id = id(&format!("child{}", random.below(CHILDREN)));
     let place = (queue.clone(), id.clone());
-    let settled = model.jobs.get(&place).is_some_and(|job| !job.waits());
+    let settled = model.jobs.get(&place).is_some_and(|job| !job.waits() || job.can_expire());
     if settled || model.remembered.contains_key(&place) {
         return None;
     }
@@ -67,7 +67,7 @@ fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op
         ..NewJob::new(kind)
     };
     let is_new = !model.jobs.contains_key(&place);
-    Some(if actors.is_crossed && is_new { crossed::with_gates(random, job) } else { job })
+    Some(if actors.is_crossed && is_new { crossed::with_gates(random, job, now_ms) } else { job })
 }
 
 fn state(random: &mut Random, model: &Model) -> StateEffects {

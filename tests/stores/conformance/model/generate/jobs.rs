@@ -1,7 +1,9 @@
 //! Random jobs to enqueue, and random outcomes of claimed jobs.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use hourhand_core::job::{AGE_MS_MAX, Due, NewJob, OnConflict, Priority};
+use hourhand_core::job::{AGE_MS_MAX, NewJob, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_store::{IdMemory, Lane, LeaseSeen, RunFacts, Settlement};
@@ -31,14 +33,12 @@ fn job(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> NewJ
     let text = |random: &mut Random| "xyz".repeat(random.below(5));
     let due = due(random, now_ms);
     let age_ms = if random.once_in(6) { random.pick(&[1, 30, AGE_MS_MAX]) } else { 0 };
-    // Whether a time of day had passed at the enqueue decides whether it moves with the clock, and an age hides that.
-    let is_hidden = matches!(due, Due::At(ms) if (now_ms..now_ms + 1_000).contains(&ms));
     let job = NewJob {
         id,
         queue,
         priority: random.pick(&[Priority::High, Priority::Normal, Priority::Normal, Priority::Low]),
         due,
-        age_ms: if is_hidden { 0 } else { age_ms },
+        age_ms,
         payload: payload(random),
         max_attempts: random.pick(&[None, None, Some(1), Some(2), Some(4), Some(1_000)]),
         timeout_ms: random.pick(&[None, Some(1_000)]),
@@ -51,9 +51,9 @@ fn job(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> NewJ
     // A job with a generated id gets that name back when the next job of its id is forgotten. So it keeps its id here.
     let is_chosen = |id: &JobId| id.as_str().starts_with("id");
     match job.id.as_ref().map(is_chosen) {
-        None if actors.is_crossed => crossed::with_gates(random, job),
+        None if actors.is_crossed => crossed::with_gates(random, job, now_ms),
         Some(true) if actors.is_crossed => {
-            let job = crossed::with_gates(random, job);
+            let job = crossed::with_gates(random, job, now_ms);
             crossed::with_id_rules(random, job)
         }
         _ => job,
@@ -105,6 +105,12 @@ pub(super) fn settle(random: &mut Random, model: &Model, actors: &Actors, now_ms
             settlements.iter_mut().filter_map(|one| one.effects.as_mut()).map(|of| &mut of.children);
         children.for_each(|children| children.retain(crossed::is_without_batch));
     }
+    if actors.is_crossed {
+        // A child may expire between two settlements, and so free its id for another child.
+        let mut ids = BTreeSet::new();
+        let effects = settlements.iter_mut().filter_map(|one| one.effects.as_mut());
+        effects.for_each(|effects| effects.children.retain(|child| ids.insert(child.id.clone())));
+    }
     if random.once_in(10) {
         settlements.extend(settlements.first().cloned());
     }
@@ -132,7 +138,7 @@ pub(super) fn settlement(
     now_ms: u64,
 ) -> Settlement {
     let job = model.leased(&seen.lease).and_then(|key| model.jobs.get(&key));
-    let run = run_facts(random, actors, job, &seen, now_ms);
+    let mut run = run_facts(random, actors, job, &seen, now_ms);
     // A prefetched job that has not started can only be released.
     let outcome = match (run.is_some(), random.below(14)) {
         (true, 0..=3) => Outcome::Completed { result: random.pick(&[None, Some(Bytes::from("result"))]) },
@@ -146,6 +152,10 @@ pub(super) fn settlement(
         (_, 0..=11) => Outcome::Released { message: random.pick(&[None, Some("stopping".to_owned())]) },
         _ => Outcome::Cancelled,
     };
+    let is_put_back = matches!(outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
+    if let Some(run) = run.as_mut().filter(|_| is_put_back && actors.is_crossed && random.once_in(2)) {
+        run.note = Some("the database is down".to_owned());
+    }
     let effects = super::effects::effects(random, model, actors, now_ms);
     let age_ms = job.and_then(|job| job.job.id_stays_ms(now_ms)).unwrap_or(random.pick(&[0, 30, FAR_MS]));
     let id_memory = IdMemory { age_ms, ..IdMemory::default() };

@@ -1,0 +1,40 @@
+//! A claim postpones a job while an earlier job of its id is open.
+
+use anyhow::{Result, ensure};
+use hourhand_store::{ClaimRequest, Claimed};
+
+use crate::conformance::model::hits::Rule;
+use crate::conformance::model::job::ModelJob;
+use crate::conformance::model::state::{Key, Model, Seen};
+use crate::conformance::model::window::Window;
+
+impl Model {
+    /// The jobs that a claim has postponed. Checks that they must wait, and that the claimed ones need not.
+    pub(super) fn postponed(&self, claimed: &Claimed, seen: &Seen) -> Result<Vec<Key>> {
+        let now_ms = claimed.now_us / 1_000;
+        let leased: Vec<Key> = claimed.jobs.iter().map(|got| self.key_of(got)).collect();
+        let must_wait = |job: &ModelJob, leased: &[Key]| {
+            let is_open = |key: &Key| self.jobs[key].is_open(now_ms) || leased.contains(key);
+            !job.has_run && !job.has_expired(now_ms) && self.earlier_jobs(job).iter().any(is_open)
+        };
+        let mut postponed = Vec::new();
+        for (key, job) in &self.jobs {
+            if leased.contains(key) {
+                ensure!(!must_wait(job, &[]), "{key:?} overtakes one of {:?}", job.follows);
+            } else if matches!(seen.views.get(key), Some(Some(view)) if view.due_ms != job.due()) {
+                // An expired job that this claim leases may count as open, or not.
+                ensure!(must_wait(job, &leased), "{key:?} is postponed without a reason");
+                postponed.push(key.clone());
+            }
+        }
+        Ok(postponed)
+    }
+
+    /// The longer a job has waited, the later it is due again.
+    pub(super) fn postpone(&mut self, key: &Key, request: &ClaimRequest, now_ms: u64) {
+        let Some(job) = self.jobs.get_mut(key) else { return };
+        let delay_ms = (now_ms.saturating_sub(job.enqueued.lo) / 10).clamp(100, 30_000);
+        job.set_due(Window::exact(now_ms + request.look_ahead_ms + delay_ms));
+        self.hits.add(Rule::ClaimPostponesLaterJob);
+    }
+}

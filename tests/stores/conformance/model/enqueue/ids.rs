@@ -1,0 +1,83 @@
+//! Several jobs of one id: when the id is free, whom its next job follows, and the names of the earlier ones.
+
+use anyhow::{Context, Result};
+use hourhand_core::job::{IdUntil, Key as JobKey, NewJob, State, id_until};
+
+use crate::conformance::model::hits::Rule;
+use crate::conformance::model::job::ModelJob;
+use crate::conformance::model::ops::Op;
+use crate::conformance::model::state::{Key, Model, Seen};
+use crate::conformance::model::window::Window;
+
+impl Model {
+    /// Whether a job has given up its id before the usual time.
+    pub(crate) fn has_freed_id(&mut self, asked: &NewJob, key: &Key, now: Window) -> bool {
+        let old = self.jobs.get(key);
+        if old.is_some_and(|old| old.followed) {
+            return false;
+        }
+        let has_ended = old.is_none_or(|old| old.finished().is_some());
+        let has_started = has_ended || old.is_some_and(|old| old.has_started(now));
+        // The last job of the next batch of a name may have the id of the one before.
+        let is_last_job = old.is_some_and(|old| matches!(old.job.key(), Some(JobKey::AfterBatch(_))));
+        let is_over = has_ended || is_last_job && (has_started || old.is_some_and(|old| old.has_had_turn));
+        if is_over && matches!(asked.key(), Some(JobKey::AfterBatch(batch)) if self.has_begun(batch)) {
+            return true;
+        }
+        let Some(old) = old else { return false };
+        if old.has_expired(now.lo) && old.finished().is_none_or(|end| end.state == State::Cancelled) {
+            self.hits.add(if old.has_run { Rule::DeadlineOutlastsStart } else { Rule::ExpiryFreesId });
+            return true;
+        }
+        let is_free = match id_until(&old.job.meta) {
+            None => false,
+            Some(IdUntil::Started) => has_started,
+            Some(IdUntil::Ended) => has_ended,
+            Some(IdUntil::For(ms)) => has_ended && old.enqueued.hi + ms <= now.lo,
+        };
+        self.hits.add_if(is_free, if has_ended { Rule::EndFreesId } else { Rule::StartFreesId });
+        is_free
+    }
+
+    /// The records that the next job of an id follows, oldest first.
+    pub(super) fn open_of_id(&self, key: &Key, now_ms: u64) -> Vec<u64> {
+        let Some(holder) = self.jobs.get(key) else { return Vec::new() };
+        let all = self.earlier_jobs(holder).into_iter().map(|key| &self.jobs[&key]).chain([holder]);
+        all.filter(|job| job.is_open(now_ms)).filter_map(|job| job.record).collect()
+    }
+
+    /// The jobs that a job follows, as far as they exist.
+    pub(crate) fn earlier_jobs(&self, job: &ModelJob) -> Vec<Key> {
+        job.follows.iter().filter_map(|record| self.of_record(*record)).collect()
+    }
+
+    /// Names a job that has lost its id after its record. An unknown record has a placeholder until the end of the step.
+    pub(crate) fn rename(&mut self, mut old: ModelJob) {
+        let known = old.record;
+        old.follow(known.unwrap_or(u64::MAX - self.unnamed.len() as u64));
+        let key = (old.job.queue.clone(), old.job.id.clone());
+        self.unnamed.extend(known.is_none().then(|| key.clone()));
+        self.jobs.insert(key, old);
+    }
+
+    /// The ids that a step may take from a job. Only the store knows the record of a job that was never claimed.
+    pub(crate) fn contested_ids(&self, op: &Op) -> Vec<Key> {
+        let ids = op.new_ids();
+        let is_contested =
+            |key: &&Key| self.jobs.contains_key(*key) || ids.iter().filter(|other| other == key).count() > 1;
+        ids.iter().filter(is_contested).cloned().collect()
+    }
+
+    /// Replaces the placeholders by the records that the store shows.
+    pub(crate) fn learn_names(&mut self, seen: &Seen) -> Result<()> {
+        for key in std::mem::take(&mut self.unnamed) {
+            let Some(mut job) = self.jobs.remove(&key) else { continue };
+            let prefix = format!("{}~", job.own_id);
+            let names = seen.views.keys().filter(|name| name.0 == key.0 && !self.jobs.contains_key(*name));
+            let records = names.filter_map(|(_, name)| name.as_str().strip_prefix(&prefix)?.parse().ok());
+            job.record = Some(records.min().with_context(|| format!("no new name begins with {prefix}"))?);
+            self.rename(job);
+        }
+        Ok(())
+    }
+}
