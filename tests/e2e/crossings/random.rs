@@ -5,9 +5,11 @@
 
 mod book;
 mod enqueues;
+mod events;
 mod job;
 mod rest;
 mod rules;
+mod schedule;
 mod steps;
 mod ticks;
 mod verbs;

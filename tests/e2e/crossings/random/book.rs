@@ -36,11 +36,17 @@ impl Book {
         let words: Vec<&str> = line.splitn(5, ' ').collect();
         let (run, at_us) = (words[1], words[2].parse().expect("a time"));
         let id = run.rsplit_once('~').expect("an id and a time").0;
-        if let Some(ticks) = self.ticks.as_mut().filter(|_| id.starts_with(TICK)) {
-            return if words[0] == "start" { ticks.start(run, id, at_us) } else { ticks.end(run, at_us) };
+        if let Some(ticks) = &mut self.ticks {
+            if words[0] == "start" && words[4].starts_with(TICK) {
+                return ticks.start(run, id, at_us);
+            }
+            if let Some(tick) = ticks.runs.iter_mut().find(|tick| tick.run == run) {
+                tick.end_us = Some(at_us);
+                return Ok(());
+            }
         }
         if words[0] == "end" {
-            return self.end(run);
+            return self.end(run, at_us);
         }
         let payload: Value = serde_json::from_str(words[4]).map_err(|_| format!("no JSON in: {line}"))?;
         let name = payload["name"].as_str().unwrap_or(id);
@@ -66,11 +72,13 @@ impl Book {
         self.starts.push(n);
     }
 
-    fn end(&mut self, run: &str) -> Checked {
+    fn end(&mut self, run: &str, at_us: u64) -> Checked {
         let job = self.jobs.iter_mut().find(|job| job.run().is_some_and(|its| its.name == run));
         let job = job.ok_or(format!("every job ends once: {run} ended, but was not running"))?;
         if job.does("fails") && job.attempts == 1 {
             job.state = State::Waiting;
+            // After a run that outlasts the deadline, no claim is in time.
+            job.expires_us = job.deadline_us.map(|deadline| if deadline < at_us { 0 } else { deadline });
         } else if job.does("dies") {
             let keeps_key = job.has_key && job.run().is_some_and(|run| run.holds);
             job.end("dead");
@@ -93,6 +101,9 @@ impl Book {
         let has_expired = job.expires_us.is_some_and(|deadline| deadline < self.rested.1);
         ensure(!has_expired, || format!("{name} started after it had expired"))?;
         self.is_within_limits(job, at_us)?;
+        if let Some(earlier) = self.jobs.iter().find(|other| other.is_followed_by(job)) {
+            return Err(format!("order broken: {name} overtook {} of its id", earlier.name));
+        }
         if let Key::AfterBatch(batch) = job.key.clone() {
             return self.is_after(n, &batch, payload);
         }
@@ -151,6 +162,19 @@ impl Book {
             "batch": batch, "jobs": ends.len(), "completed": completed, "dead": dead, "cancelled": cancelled
         });
         ensure(was_requeued || *payload == numbers, || format!("{name} got {payload}, not {numbers}"))
+    }
+
+    /// A finished job that is requeued rejoins its batch, if that is open and counts a job in its state.
+    pub fn rejoin_batch(&mut self, n: usize) {
+        let Job { batch: Some(batch), state: State::Ended(how), .. } = self.jobs[n].clone() else { return };
+        let is_last = |job: &Job| job.key == Key::AfterBatch(batch.clone());
+        let is_open =
+            self.started_since(0, is_last) == 0 && self.jobs.iter().any(|job| is_last(job) && job.waits());
+        let is_counted = |job: &Job| job.batch.as_ref() == Some(&batch) && job.first_end == Some(how);
+        if let Some(counted) = self.jobs.iter().position(is_counted).filter(|_| is_open) {
+            self.jobs[counted].first_end = self.jobs[n].first_end;
+            self.jobs[n].first_end = None;
+        }
     }
 
     /// How many of these jobs run.

@@ -1,4 +1,4 @@
-//! The steps that enqueue: files of jobs, batches, the spool, and debounced events.
+//! The steps that enqueue: files of jobs, batches and the spool.
 
 use std::fs;
 use std::net::TcpListener;
@@ -6,12 +6,36 @@ use std::net::TcpListener;
 use hourhand::clock::wall_us;
 use serde_json::{Value, json};
 
-use super::book::ensure;
 use super::job::{Job, KINDS, Key, PARKED_MS, PRIORITIES, Place, State};
 use super::world::World;
 
 /// A job, and its line in a file.
-type Drawn = (Job, Value);
+pub type Drawn = (Job, Value);
+
+/// A deadline that has passed before the enqueue.
+pub const PASSED: &str = "2020-01-01T00:00:00Z";
+
+/// The line of a job, without its batch and its deadline.
+pub fn line_of(job: &Job) -> Value {
+    let mut text = json!({
+        "kind": KINDS[job.kind], "queue": job.queue, "id": job.id, "priority": PRIORITIES[job.priority],
+        "delay": format!("{}ms", job.place.delay_ms), "payload": job.payload,
+    });
+    match &job.key {
+        Key::Ordering(key) => text["ordering_key"] = json!(key),
+        Key::Limit(key) if !job.gets_key => text["limit_key"] = json!(key),
+        _ => {}
+    }
+    text
+}
+
+/// No later than this, an `expires_in` or a `deadline` of a job that the store has got is over.
+fn over_us(setting: &Value) -> Option<u64> {
+    Some(match setting.as_str()? {
+        PASSED => 0,
+        text => wall_us() + (text.trim_end_matches("ms").parse::<u64>().expect("a number") + 1) * 1_000,
+    })
+}
 
 impl World {
     /// No delay, a short one, or one that doesn't end.
@@ -20,7 +44,7 @@ impl World {
     }
 
     /// `does` is for the handler.
-    fn draw_job(&mut self, does: &str, delay_ms: u64) -> Drawn {
+    pub fn draw_job(&mut self, does: &str, delay_ms: u64) -> Drawn {
         self.drawn += 1;
         let (line, dice) = (self.drawn, &mut self.dice);
         let name = format!("j{line}");
@@ -29,20 +53,11 @@ impl World {
         let priority = if dice.percent(20) { dice.below(3) as usize } else { 1 };
         let customer = dice.percent(75).then(|| format!("c{}", dice.below(2)));
         let payload = json!({ "name": name, "customer": customer, "does": does });
-        let mut text = json!({
-            "kind": KINDS[kind], "queue": queue, "id": name, "priority": PRIORITIES[priority],
-            "delay": format!("{delay_ms}ms"), "payload": payload,
-        });
         let (mut key, mut gets_key) = (Key::None, false);
         match dice.below(10) {
             0..=3 => key = Key::Ordering(format!("o{}", dice.below(3))),
             4..=5 => key = Key::Limit(format!("c{}", dice.below(2))),
             _ if self.book.rules[kind].from => (key, gets_key) = (customer.map_or(key, Key::Limit), true),
-            _ => {}
-        }
-        match &key {
-            Key::Ordering(key) => text["ordering_key"] = json!(key),
-            Key::Limit(key) if !gets_key => text["limit_key"] = json!(key),
             _ => {}
         }
         let job = Job {
@@ -63,8 +78,11 @@ impl World {
             last_start: 0,
             has_key: false,
             expires_us: None,
+            deadline_us: None,
+            follows: Vec::new(),
             may_be_gone: false,
         };
+        let text = line_of(&job);
         (job, text)
     }
 
@@ -79,30 +97,32 @@ impl World {
             if self.dice.percent(20) && delay_ms == 0 {
                 text["expires_in"] = json!(if self.dice.percent(70) { "1ms" } else { "100ms" });
             }
+            if self.mixes_all && delay_ms == 0 && !job.does("dies") && self.dice.percent(25) {
+                text["deadline"] = json!([PASSED, "1ms", "100ms", "400ms"][self.dice.below(4) as usize]);
+            }
             (job, text)
         };
         (0..count).map(draw).collect()
     }
 
     /// Writes the file `jobs.ndjson`.
-    fn write(&mut self, drawn: &[Drawn]) {
+    pub fn write(&mut self, drawn: &[Drawn]) {
         let lines: Vec<String> = drawn.iter().map(|(_, text)| text.to_string()).collect();
         fs::write(self.here.dir.path().join("jobs.ndjson"), lines.join("\n")).expect("a file");
         self.note(format!("  {}", lines.join("\n  ")));
     }
 
     /// Adds jobs that the store has got just now, and waits for what follows.
-    fn enqueued(&mut self, drawn: Vec<Drawn>) {
+    pub fn enqueued(&mut self, drawn: Vec<Drawn>) {
         for (mut job, text) in drawn {
-            let expires_in = text["expires_in"].as_str().map(|text| text.trim_end_matches("ms"));
-            job.expires_us =
-                expires_in.map(|ms| wall_us() + (ms.parse::<u64>().expect("a number") + 1) * 1_000);
+            job.deadline_us = over_us(&text["deadline"]);
+            job.expires_us = over_us(&text["expires_in"]).into_iter().chain(job.deadline_us).min();
             self.book.jobs.push(job);
         }
         self.rest();
     }
 
-    fn enqueue(&mut self, drawn: Vec<Drawn>) {
+    pub fn enqueue(&mut self, drawn: Vec<Drawn>) {
         self.write(&drawn);
         if self.dice.percent(30) {
             // The new jobs meet claims and outcomes on their way.
@@ -118,10 +138,15 @@ impl World {
         self.enqueue(drawn);
     }
 
-    /// A batch with one or two last jobs.
     pub fn enqueue_batch(&mut self) {
-        let (batch, count) = (format!("b{}", self.book.step), self.dice.of(1..=4));
-        let mut drawn = self.draw_jobs(count);
+        let count = self.dice.of(1..=4);
+        let drawn = self.draw_jobs(count);
+        self.enqueue_as_batch(drawn);
+    }
+
+    /// Adds one or two last jobs.
+    pub fn enqueue_as_batch(&mut self, mut drawn: Vec<Drawn>) {
+        let batch = format!("b{}", self.book.step);
         for (job, text) in &mut drawn {
             (job.batch, text["batch"]) = (Some(batch.clone()), json!(batch));
         }
@@ -151,39 +176,6 @@ impl World {
         let address = format!("redis://{}", silent.local_addr().expect("its address"));
         self.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--spool", "--store", &address]);
         self.ok(&["spool", "drain", "--all"]);
-        self.enqueued(drawn);
-    }
-
-    /// An event that replaces or reschedules the job of its id, unless that job has started.
-    pub fn debounce(&mut self) {
-        let delay_ms = if self.dice.percent(40) { PARKED_MS } else { self.draw_delay_ms() };
-        let does = if self.dice.percent(40) { "waits" } else { "" };
-        let (mut job, mut text) = self.draw_job(does, delay_ms);
-        let how = if self.dice.percent(50) { "replace" } else { "reschedule" };
-        (job.id, job.queue) = (format!("event-{}", KINDS[job.kind]), self.queues[0]);
-        for (name, value) in
-            [("id", &*job.id), ("queue", job.queue), ("id_until", "started"), ("on_conflict", how)]
-        {
-            text[name] = json!(value);
-        }
-        let (id, place) = (job.id.clone(), job.place);
-        let mut drawn = vec![(job, text)];
-        self.write(&drawn);
-        let answer = self.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--json"]);
-        let result = match self.book.jobs.iter_mut().find(|job| job.id == id && job.waits()) {
-            None => "created",
-            Some(waiting) if how == "replace" => {
-                waiting.remove();
-                "replaced"
-            }
-            Some(waiting) => {
-                waiting.place = Place { line: waiting.place.line, ..place };
-                drawn.clear();
-                "rescheduled"
-            }
-        };
-        let counts: Value = serde_json::from_str(&answer).expect("JSON");
-        self.must(ensure(counts[result] == 1, || format!("{id} was not {result}: {answer}")));
         self.enqueued(drawn);
     }
 }

@@ -71,14 +71,18 @@ pub struct Job {
     pub state: State,
     /// Starts since its enqueue or its last requeue.
     pub attempts: u32,
-    /// How it ended before any requeue, which is what its batch counts.
+    /// The end that its batch counts. A requeue takes it back only while the batch is open.
     pub first_end: Option<&'static str>,
     /// The number of its last start among all starts.
     pub last_start: usize,
     /// It has its ordering key, until it ends. A dead letter may keep the key.
     pub has_key: bool,
-    /// It has not started, and its deadline is not later than this, in microseconds since 1970.
+    /// It waits, and expires no later than this, in microseconds since 1970.
     pub expires_us: Option<u64>,
+    /// The same for each of its attempts.
+    pub deadline_us: Option<u64>,
+    /// The names of the open jobs of its id when it took that id. Claims postpone it, so its due time is unknown.
+    pub follows: Vec<String>,
     /// Retention may have dropped it since the last rest: as a dead letter that holds its key, or before its requeue.
     pub may_be_gone: bool,
 }
@@ -110,6 +114,15 @@ impl Job {
         self.id != self.name
     }
 
+    /// Whether later jobs of its id wait for it. The only deadline that such jobs get is one that has passed.
+    pub fn is_open(&self) -> bool {
+        self.waits() && self.expires_us.is_none() || self.run().is_some()
+    }
+
+    pub fn is_followed_by(&self, later: &Self) -> bool {
+        self.is_open() && later.follows.contains(&self.name)
+    }
+
     pub fn does(&self, what: &str) -> bool {
         self.payload["does"].as_str().is_some_and(|does| does.contains(what))
     }
@@ -121,6 +134,13 @@ impl Job {
             Key::Ordering(_) => is_same,
             Key::Limit(_) => is_same && self.kind == other.kind,
             Key::None | Key::AfterBatch(_) => false,
+        }
+    }
+
+    /// Gives a waiting job another due time. A due job that stays due keeps its place.
+    pub fn move_to(&mut self, step: usize, delay_ms: u64) {
+        if delay_ms > 0 || self.is_parked() {
+            self.place = Place { step, delay_ms, ..self.place };
         }
     }
 
@@ -143,7 +163,10 @@ impl Job {
     pub fn end_unseen(&mut self) -> bool {
         match self.expires_us {
             Some(_) => self.end("cancelled"),
-            None if self.may_be_gone => self.remove(),
+            None if self.may_be_gone => {
+                self.end("dead");
+                self.remove();
+            }
             None => return false,
         }
         true

@@ -12,7 +12,12 @@ impl Book {
         for job in &self.jobs {
             let name = &job.name;
             ensure(job.run().is_none_or(|run| run.is_held), || format!("{name} does not end"))?;
-            let has_reason = || self.has_no_runner(job) || self.is_kind_full(job) || self.is_blocked(job);
+            let has_reason = || {
+                self.has_no_runner(job)
+                    || self.is_kind_full(job)
+                    || self.is_blocked(job)
+                    || self.waits_for_id(job)
+            };
             ensure(!job.is_in_line() || has_reason(), || {
                 format!("{name} waits, though its limits let it start")
             })?;
@@ -27,6 +32,10 @@ impl Book {
         self.paused.contains(&job.queue)
             || self.running(|_| true) + ticks >= self.slots * self.runners
             || self.rules[job.kind].each_runner.is_some_and(|most| of_kind >= most * self.runners)
+    }
+
+    pub fn waits_for_id(&self, job: &Job) -> bool {
+        self.jobs.iter().any(|other| other.is_followed_by(job)) && job.expires_us.is_none()
     }
 
     fn is_kind_full(&self, job: &Job) -> bool {
@@ -61,7 +70,12 @@ impl Book {
         let waits_for_turn = |job: &Job| {
             let is_late = matches!(job.key, Key::Limit(_)) && self.rules[job.kind].has_had_key_rate;
             let is_first = !self.is_blocked(job) && !self.has_others_before(job);
-            job.is_in_line() && job.attempts == 0 && !job.gets_key && !is_late && is_first
+            job.is_in_line()
+                && job.attempts == 0
+                && !job.gets_key
+                && job.follows.is_empty()
+                && !is_late
+                && is_first
         };
         (0..self.jobs.len()).filter(|n| waits_for_turn(&self.jobs[*n])).collect()
     }
@@ -91,6 +105,7 @@ impl Book {
         let state = record.and_then(|record| record["state"].as_str()).unwrap_or("gone");
         let agrees = match job.state {
             State::Waiting if job.is_parked() => state == "scheduled",
+            State::Waiting if state == "scheduled" => self.waits_for_id(job),
             State::Waiting => state == "ready" || state == "blocked",
             State::Running(_) => state == "running",
             State::Ended(how) => state == how || state == "gone" && self.may_be_dropped(job),
@@ -99,7 +114,9 @@ impl Book {
         ensure(agrees, || format!("{} is {:?}, but {state} in the store", job.name, job.state))?;
         let needs_key = job.is_in_line() && job.gets_key && job.key != Key::None && !self.has_no_runner(job);
         let has_key = record.is_some_and(|record| record["meta"]["hourhand.limit_key"].is_string());
-        ensure(!needs_key || has_key, || format!("{} waits for its key, which no limit delays", job.name))
+        ensure(!needs_key || has_key || self.waits_for_id(job), || {
+            format!("{} waits for its key, which no limit delays", job.name)
+        })
     }
 
     /// Whether retention may drop a finished job.

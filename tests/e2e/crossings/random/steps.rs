@@ -1,14 +1,14 @@
 //! The course of a world: random steps, and then an end in which every job must end.
 
-use hourhand::clock::wall_us;
+use std::ops::RangeInclusive;
 
 use super::book::ensure;
 use super::job::{Job, Key};
-use super::ticks::TICK;
 use super::verbs::can_run_again;
 use super::world::World;
 use crate::harness::backing::StoreKind;
 use crate::harness::doctor::assert_healthy;
+use crate::harness::scenario::dice::Dice;
 
 /// A step, and its weight.
 type Step = (fn(&mut World), u64);
@@ -30,19 +30,27 @@ const SOMETIMES: [Step; 12] = [
     (World::purge, 1),
     (World::change_a_manifest, 3),
 ];
+/// The second part of each course adds these steps, and gives jobs deadlines.
+const LATER: [Step; 8] = [
+    (World::debounce_during_a_run, 14),
+    (World::replace, 5),
+    (World::replace_before_a_retry, 12),
+    (World::fail_after_the_deadline, 10),
+    (World::purge, 4),
+    (World::trigger, 14),
+    (World::retry_a_tick, 6),
+    (World::pause_or_resume_schedule, 8),
+];
 
 pub fn play(on: StoreKind, seed: u64) {
     let mut world = World::draw(on, seed);
     let some: Vec<Step> = SOMETIMES.into_iter().filter(|_| world.dice.percent(65)).collect();
-    let weighted = ALWAYS.into_iter().chain(some).flat_map(|(step, weight)| (0..weight).map(move |_| step));
-    let steps: Vec<fn(&mut World)> = weighted.collect();
     let mut course = world.dice.apart();
     world.enqueue_file();
-    for _ in 0..course.of(18..=30) {
-        // Dice of its own, so that a step that goes another way leaves the later ones as they are.
-        world.dice = course.apart();
-        steps[course.below(steps.len() as u64) as usize](&mut world);
-    }
+    world.take_steps(&[&ALWAYS[..], &some].concat(), 18..=30, &mut course);
+    world.mixes_all = true;
+    world.make_room();
+    world.take_steps(&[&ALWAYS[..], &some, &LATER].concat(), 10..=14, &mut course);
     assert_healthy(world.here.command(&[]));
     world.drain();
     world.end_schedule();
@@ -58,6 +66,16 @@ pub fn play(on: StoreKind, seed: u64) {
 }
 
 impl World {
+    fn take_steps(&mut self, steps: &[Step], count: RangeInclusive<u64>, course: &mut Dice) {
+        let weighted: Vec<_> =
+            steps.iter().flat_map(|(step, weight)| (0..*weight).map(move |_| step)).collect();
+        for _ in 0..course.of(count) {
+            // Dice of its own, so that a step that goes another way leaves the later ones as they are.
+            self.dice = course.apart();
+            weighted[course.below(weighted.len() as u64) as usize](self);
+        }
+    }
+
     /// Lets one of the running jobs end, or all.
     pub fn let_some_end(&mut self) {
         let all = self.dice.percent(25);
@@ -76,45 +94,26 @@ impl World {
         }
     }
 
-    /// Takes away every reason to wait, one after the other.
-    fn drain(&mut self) {
+    /// Lifts pauses and slow rates, and lets all jobs end that can.
+    fn make_room(&mut self) {
         self.resume();
         for kind in 0..self.book.rules.len() {
             self.change_rules(kind, self.book.rules[kind].opened());
         }
         self.is_draining = true;
         self.rest();
+        self.is_draining = false;
+    }
+
+    /// Takes away every reason to wait, one after the other.
+    fn drain(&mut self) {
+        self.make_room();
+        self.is_draining = true;
         let is_stuck = |job: &Job| job.is_parked() || job.holds_as_dead();
         while let Some(n) = self.pick(is_stuck) {
             self.retry(n);
         }
         let open = self.book.jobs.iter().find(|job| job.waits() || job.run().is_some());
         self.must(ensure(open.is_none(), || format!("every job ends once: not {open:?}")));
-    }
-
-    /// Lets a time of the schedule come during a run, waits for the next run, and removes the schedule.
-    fn end_schedule(&mut self) {
-        let Some(skips) = self.book.ticks.as_ref().map(|ticks| ticks.skips) else { return };
-        let runs = |world: &World| world.book.ticks.as_ref().map_or(0, |ticks| ticks.runs.len());
-        self.until(|world| {
-            world.read();
-            let mut held = world.book.ticks.iter().flat_map(|ticks| ticks.held());
-            let has_passed = held.any(|tick| tick.start_us / 1_000_000 < wall_us() / 1_000_000);
-            ensure(has_passed || !skips, || "the schedule does not fire".to_owned())
-        });
-        let before = if skips { runs(self) } else { 0 };
-        self.let_tick_end();
-        self.until(|world| {
-            world.read();
-            ensure(runs(world) > before, || "the schedule does not go on".to_owned())
-        });
-        self.book.ticks.iter_mut().for_each(|ticks| ticks.is_removed = true);
-        self.ok(&["cron", "remove", TICK]);
-        self.until(|world| {
-            world.read();
-            world.let_tick_end();
-            let open = world.here.all_jobs(&["--queue", TICK, "--state", "scheduled,ready,running"]);
-            ensure(open.is_empty(), || format!("every job ends once: not {open:?}"))
-        });
     }
 }

@@ -10,7 +10,7 @@ use crate::harness::waiting::{PATIENCE, poll};
 
 /// Whether `job retry` takes it. A debounced job is left out, because a newer one may have its id.
 pub fn can_run_again(job: &Job) -> bool {
-    matches!(job.state, State::Ended(_)) && !job.is_debounced()
+    matches!(job.state, State::Ended(_)) && !job.is_debounced() && job.deadline_us.is_none()
 }
 
 impl World {
@@ -45,17 +45,18 @@ impl World {
     }
 
     /// Puts a job at the end of its line.
-    fn requeued(&mut self, n: usize, delay_ms: u64) {
+    fn requeued(&mut self, n: usize) {
+        self.book.rejoin_batch(n);
         let job = &mut self.book.jobs[n];
         if !job.waits() {
             (job.state, job.attempts) = (State::Waiting, 0);
         }
-        job.place = Place { step: self.book.step, delay_ms, ..job.place };
+        job.place = Place { step: self.book.step, delay_ms: 0, ..job.place };
     }
 
     pub fn retry(&mut self, n: usize) {
         if self.command("retry", n, &[]) {
-            self.requeued(n, 0);
+            self.requeued(n);
         }
         self.rest();
     }
@@ -82,7 +83,7 @@ impl World {
         self.ok(&["dead", "retry", "--all"]);
         for n in dead {
             self.book.jobs[n].may_be_gone = self.book.may_be_dropped(&self.book.jobs[n]);
-            self.requeued(n, 0);
+            self.requeued(n);
         }
         self.rest();
     }
@@ -93,7 +94,10 @@ impl World {
         // The slot of a running job is free before its key is.
         let next = self.book.next_in_lanes();
         self.command("cancel", n, &[]);
-        self.book.jobs[n].end("cancelled");
+        let job = self.book.jobs[n].clone();
+        let is_by_id = job.listed_as.as_ref() == Some(&job.id);
+        let is_meant = |other: &&mut Job| other.name == job.name || is_by_id && other.is_followed_by(&job);
+        self.book.jobs.iter_mut().filter(is_meant).for_each(|job| job.end("cancelled"));
         self.rest_after(&next);
     }
 
@@ -110,7 +114,7 @@ impl World {
         let delay_ms = self.draw_delay_ms();
         let Some(n) = self.pick(Job::waits) else { return };
         self.command("reschedule", n, &["--delay", &format!("{delay_ms}ms")]);
-        self.requeued(n, delay_ms);
+        self.book.jobs[n].move_to(self.book.step, delay_ms);
         self.rest();
     }
 
@@ -127,19 +131,19 @@ impl World {
         if self.command("edit", n, more) {
             self.book.jobs[n].payload = payload;
             if !waits {
-                self.requeued(n, 0);
+                self.requeued(n);
             }
         }
         self.rest();
     }
 
-    fn set_paused(&mut self, queue: &'static str, is_paused: bool) {
+    pub fn set_paused(&mut self, queue: &'static str, is_paused: bool) {
         self.ok(&["queue", if is_paused { "pause" } else { "resume" }, queue]);
         self.book.paused.retain(|paused| *paused != queue);
         self.book.paused.extend(is_paused.then_some(queue));
     }
 
-    fn draw_queue(&mut self) -> &'static str {
+    pub fn draw_queue(&mut self) -> &'static str {
         self.queues[self.dice.below(self.queues.len() as u64) as usize]
     }
 
@@ -156,16 +160,19 @@ impl World {
         }
     }
 
-    /// Purges a paused queue. In another one, a purge frees keys, and their jobs race with it.
     pub fn purge(&mut self) {
-        self.pause();
-        let queue = *self.book.paused.last().expect("a paused queue");
+        let queue = self.draw_queue();
+        self.purge_queue(queue);
+        self.resume();
+    }
+
+    /// A purge frees keys and ends batches, but starts none of the queue's jobs.
+    pub fn purge_queue(&mut self, queue: &str) {
         if self.book.jobs.iter().any(|job| job.queue == queue) {
             self.ok(&["queue", "purge", queue, "--yes"]);
             self.book.jobs.iter_mut().filter(|job| job.queue == queue && job.waits()).for_each(Job::remove);
             self.rest();
         }
-        self.resume();
     }
 
     /// Deploys other rules for a kind.

@@ -32,6 +32,8 @@ pub struct World {
     pub drawn: usize,
     /// The test lets each job end as soon as it has started.
     pub is_draining: bool,
+    /// The second part of its course has begun.
+    pub mixes_all: bool,
     /// Seed and store.
     title: String,
     /// All commands and all lines of the logbook, for a failure.
@@ -76,6 +78,7 @@ impl World {
             book,
             drawn: 0,
             is_draining: false,
+            mixes_all: false,
             title: format!("HOURHAND_TEST_SEED={seed} on {on:?}"),
             diary: vec![format!("{runners} runners with {slots} slots")],
             logbook: here.dir.path().canonicalize().expect("a path").join("logbook"),
@@ -105,7 +108,7 @@ impl World {
         let log = self.runners[0].log();
         self.must(ensure(!log.contains("manifest rejected"), || log.clone()));
         if let Some(ticks) = &self.book.ticks {
-            let (does, overlap) = if ticks.skips { ("waits", "skip") } else { ("nothing", "allow") };
+            let (does, overlap) = if ticks.skips { ("tick waits", "skip") } else { (TICK, "allow") };
             self.ok(&["cron", "add", TICK, "@every 1s", TICK, does, "--overlap", overlap]);
         }
     }
