@@ -10,6 +10,7 @@ use crate::harness::hourhand::Hourhand;
 fn an_admin_token_is_listed_as_reading_payloads() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
+    store.make();
     for (role, shown) in [("admin", " yes "), ("read", " no ")] {
         here.ok(&["token", "add", role, "--role", role]);
         let list = here.ok(&["token", "list"]);
