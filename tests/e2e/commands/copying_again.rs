@@ -22,6 +22,7 @@ on_one_store! {
     Redis:
         jobs_that_use_the_ids_of_ended_jobs_wait_after_the_way_back
         a_replaced_job_comes_back_with_its_new_payload_and_due_time
+        a_copied_job_still_follows_the_earlier_job_of_its_id
         decisions_after_a_rehearsal_reach_the_target
         a_job_from_a_backup_waits_in_both_stores_although_a_copy_has_cancelled_it
         a_last_job_with_its_numbers_does_not_wait_for_the_next_batch_of_that_name;
@@ -116,6 +117,24 @@ fn a_replaced_job_comes_back_with_its_new_payload_and_due_time(on: StoreKind) {
     b.ok(&["enqueue", "k", "new", "--id", "x", "--on-conflict", "replace", "--at", "2090-01-01T00:00:00Z"]);
     copy(&b, &a);
     assert_eq!(waiting(&a), [json!(["x", "new", "2090-01-01T00:00:00.000Z"])]);
+}
+
+fn a_copied_job_still_follows_the_earlier_job_of_its_id(on: StoreKind) {
+    let stores = stores(on);
+    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &["logbook"]));
+    // Without its directory, this handler fails.
+    a.manifest("logbook", "retry = { base = '1h', jitter = 0 }\n");
+    let event = ["enqueue", "logbook", "--id", "x", "--id-until", "started"];
+    a.ok(&event);
+    let mut runner = a.runner(&[]);
+    a.counts("logbook", "the job waits for its retry", SOON, |counts| counts["scheduled"] == 1);
+    assert!(runner.stop().success());
+    a.ok(&event);
+    // So the two jobs get other record numbers in the target.
+    b.ok(&["enqueue", "other"]);
+    copy(&a, &b);
+    b.ok(&["job", "cancel", "x"]);
+    assert_eq!(b.json(&["queue", "show", "logbook"])["cancelled"], 2);
 }
 
 /// Runs a schedule of the handler `nonce` until so many times have completed. Returns their ids, and their results, which are all different.

@@ -1,5 +1,6 @@
 //! Random work on one store, as programs, runners and operators do it.
 
+use hourhand::job::reserved::META_DEADLINE;
 use hourhand::job::{Due, IdUntil, Key, NewJob, OnConflict, Priority, State};
 use hourhand::names::JobId;
 use hourhand::outcome::{Outcome, Reason};
@@ -19,6 +20,8 @@ const NO_RECORD: Retention = Retention { age_ms: Some(0), count: None, bytes: No
 const HOUR_MS: u64 = 3_600_000;
 /// 2090-01-01, so that no job becomes due by itself.
 const LATER_MS: u64 = 3_786_912_000_000;
+/// 2020-01-01: a due time before the enqueue.
+const EARLIER_MS: u64 = 1_577_836_800_000;
 
 impl World {
     /// Takes one step in a store.
@@ -55,8 +58,13 @@ impl World {
     fn new_job(&mut self, queue: &str) -> NewJob {
         self.serial += 1;
         let due = if self.dice.percent(50) { Due::NOW } else { Due::At(self.later_ms()) };
+        // No deadline comes during the test.
+        let due =
+            if due == Due::NOW && self.serial % 7 == 3 { Due::At(EARLIER_MS + self.serial) } else { due };
+        let deadline = (self.serial % 5 == 2).then(|| format!("@{}", LATER_MS + 100 * HOUR_MS));
         NewJob {
             queue: name(queue),
+            meta: deadline.map(|text| (META_DEADLINE.to_owned(), text)).into_iter().collect(),
             due,
             payload: format!("j{}", self.serial).into(),
             ..NewJob::new(name(KIND))
@@ -145,7 +153,8 @@ impl World {
             lanes: vec![LaneClaim::new(lane, 100)],
             due_max: self.dice.of(1..=4) as usize,
             ahead_max: 0,
-            look_ahead_ms: 0,
+            // A job that follows another one of its id is postponed beyond the test.
+            look_ahead_ms: HOUR_MS,
             suspect: true,
             first_token: 1,
             beat: 0,

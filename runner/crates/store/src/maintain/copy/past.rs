@@ -10,7 +10,7 @@ use hourhand_core::names::Name;
 use super::line::marks_before;
 use super::merge::{ABSENT, digest};
 use super::plan::{Plan, Step};
-use super::survey::{Seen, Survey, Thing, key_of};
+use super::survey::{JobSeen, Seen, Survey, Thing, key_of};
 use super::{CopyNotes, Ledger, Line};
 use crate::{Maintain, StoreError};
 
@@ -106,6 +106,13 @@ impl Past {
         std::array::from_fn(|i| self.ledger.get(&total_key(queue, i)).copied().unwrap_or(0))
     }
 
+    /// The target's record of a job of the source, if a copy in either direction has brought it.
+    pub(super) fn record_in_target(&self, job: &JobSeen) -> Option<u64> {
+        let came =
+            self.back.as_ref().and_then(|back| back.record_in_source(job.record)).filter(|_| job.part == 0);
+        came.or_else(|| self.lines.get(job.part)?.as_ref()?.record_in_target(job.record))
+    }
+
     /// What was decided of a thing; `None` if that is unknown.
     pub(super) fn decided(&self, step: &Step) -> Option<u64> {
         let key = step.key;
@@ -142,6 +149,7 @@ impl Past {
             // A job keeps its numbers when it changes, so its history must decide.
             Thing::Job(_) if step.source.is_some() && step.target.is_some() => None,
             Thing::Record(..) => None,
+            _ if step.is_replacement => Some(ABSENT),
             _ => Some(came.or(went).map_or(ABSENT, |seen| seen.version.decided)),
         }
     }

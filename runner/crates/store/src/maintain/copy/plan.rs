@@ -61,6 +61,8 @@ pub struct Step {
     pub(super) was_there: bool,
     /// Whether the source may be an outbox that has handed this job to the runners of the target. Nothing shows that it has run there.
     may_be_purged: bool,
+    /// Whether the other store has an older job in this one's record.
+    pub(super) is_replacement: bool,
     /// Whether it is a job that takes the place of another one with its id, or that other one.
     pub(super) replaces: bool,
     /// Whether the job comes as a dead letter, because it may have run since the backup was made.
@@ -142,6 +144,7 @@ impl Plan {
         steps.retain(|_, step| step.source.is_some() || !source.unread.contains(&step.thing().name().0));
         // No command removes all releases, so a source without any has lost them or never had them.
         steps.retain(|_, step| step.source.is_some() || !matches!(step.thing(), Thing::Record(RELEASE, ..)));
+        mark_replacements(steps, past);
         for (key, step) in steps {
             step.key = *key;
             let has_run = |queue| plan.queues.get(queue).is_some_and(|(_, more)| more[COMPLETED] > 0);
@@ -263,6 +266,22 @@ impl Plan {
     }
 }
 
+/// A job that replaces another keeps its record, but has another key. So does a job that a reschedule puts into a batch.
+fn mark_replacements(steps: &mut HashMap<u64, Step>, past: &Past) {
+    let age = |seen: &Seen| (seen.job().map(|job| job.enqueued_ms), seen.version.history.len());
+    let unpaired = steps.values_mut().filter(|step| step.source.is_none() || step.target.is_none());
+    let (in_source, in_target): (Vec<_>, Vec<_>) = unpaired.partition(|step| step.source.is_some());
+    let mut by_record: HashMap<_, _> =
+        in_target.into_iter().filter_map(|step| Some((step.target_job()?.record, step))).collect();
+    for step in in_source {
+        if let Some(other) = step.source_job().and_then(|job| by_record.remove(&past.record_in_target(job)?))
+        {
+            step.is_replacement = step.source.as_ref().map(age) >= other.target.as_ref().map(age);
+            other.is_replacement = !step.is_replacement;
+        }
+    }
+}
+
 /// Decides about a thing by itself.
 fn decide(step: &mut Step, last: Option<u64>, terms: Terms) {
     step.was_there = last != Some(ABSENT);
@@ -340,8 +359,8 @@ fn contest(step: &mut Step, owner: &mut Step, terms: Terms) {
     // A remembered id has only a due time, which can be before the enqueue.
     let is_later = since_ms >= job.enqueued_ms || record == 0 && since_ms == job.due_ms;
     let state = job.end.map(|end| end.state);
-    // A job that replaces another gets a new place in the order.
-    let has_replaced = job.place != job.record;
+    // Up to version 0.3, a job that replaces another gets a new place in the order.
+    let has_replaced = step.is_replacement || job.place != job.record;
     let owner_state = end.map(|(state, _)| state);
     // The source has decided who has the id, if it knows both jobs.
     let waits_there = owner.source_job().map(|job| job.end.is_none());

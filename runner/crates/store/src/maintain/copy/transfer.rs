@@ -1,8 +1,9 @@
 //! Writes what a plan has decided, in an order that is right also while runners work on the target.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::Key;
+use hourhand_core::job::hidden::META_FOLLOWS;
+use hourhand_core::job::{Key, reserved};
 
 use super::past::total_entries;
 use super::plan::{Plan, Step, Terms};
@@ -14,6 +15,9 @@ use crate::{BatchState, Store, StoreError, Verdict};
 const STEP: usize = 150;
 /// Why a thing is left out that a plan has taken.
 pub const CHANGED: &str = "it changed during the copy: copy again";
+
+/// The target's record for a part and record of the source, where the line may not give it.
+type Records = HashMap<(usize, u64), u64>;
 
 /// The order of writes. A job that leaves its batch changes that, so batches are set afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,8 +89,7 @@ impl Transfer<'_> {
             Vec::from_iter(plan.queues.values().map(put).map(Put::Queue))
         };
         self.put(queues(false)).await?;
-        let stays = plan.steps.values().filter(|step| !step.replaces);
-        let records: HashSet<u64> = stays.filter_map(|step| Some(step.target_job()?.record)).collect();
+        let records = self.records(plan).await?;
         let taken = plan.steps.values_mut().filter(|step| step.takes);
         let mut steps: Vec<_> = taken.filter_map(|step| Some((order(step)?, step))).collect();
         steps.sort_unstable_by_key(|(order, _)| *order);
@@ -151,11 +154,26 @@ impl Transfer<'_> {
         Ok(done)
     }
 
-    /// `records` has the numbers that jobs of the target have.
+    /// A job that has replaced another has the same record in the source. It needs a new one if that other job stays in the target.
+    async fn records(&self, plan: &Plan) -> Result<Records, StoreError> {
+        let stays = plan.steps.values().filter(|step| !step.replaces);
+        let used: HashSet<u64> = stays.filter_map(|step| Some(step.target_job()?.record)).collect();
+        let mut records = Records::new();
+        for step in plan.steps.values() {
+            let Some(job) = step.source_job() else { continue };
+            if let Some(old) = step.target_job() {
+                records.insert((job.part, job.record), old.record);
+            } else if step.takes && used.contains(&self.lines[job.part].stretches.place(job.record)) {
+                records.insert((job.part, job.record), self.to.reserve_numbers(1).await?);
+            }
+        }
+        Ok(records)
+    }
+
     async fn bring(
         &self,
         steps: &mut [&mut Step],
-        records: &HashSet<u64>,
+        records: &Records,
         terms: Terms,
     ) -> Result<Vec<bool>, StoreError> {
         let (mut done, mut puts, mut places) = (vec![true; steps.len()], Vec::new(), Vec::new());
@@ -217,15 +235,19 @@ impl Transfer<'_> {
     }
 
     /// A job with the target's numbers.
-    fn placed(&self, mut job: ExportedJob, step: &mut Step, records: &HashSet<u64>, terms: Terms) -> Put {
-        let numbers = &self.lines[step.source_job().map_or(0, |job| job.part)].stretches;
-        let (old, over) = step.target_job().map(|old| (old.record, old.last_event.clone())).unzip();
+    fn placed(&self, mut job: ExportedJob, step: &mut Step, records: &Records, terms: Terms) -> Put {
+        let part = step.source_job().map_or(0, |job| job.part);
+        let numbers = &self.lines[part].stretches;
+        let over = step.target_job().map(|old| old.last_event.clone());
         let placed_by = step.source_job().map(|job| job.placed_by);
         let stays = step.target_job().filter(|old| Some(old.placed_by) == placed_by);
         job.place = stays.map_or(numbers.place(job.place), |old| old.place);
-        // A job that has replaced another has the same record in the source, but a place of its own.
-        let record = Some(numbers.place(job.record)).filter(|record| !records.contains(record));
-        job.record = old.or(record).unwrap_or(job.place);
+        let in_target = |record| records.get(&(part, record)).copied().unwrap_or(numbers.place(record));
+        job.record = in_target(job.record);
+        let earlier = Vec::from_iter(job.job.follows().map(|record| in_target(record).to_string()));
+        if !earlier.is_empty() {
+            reserved::set(&mut job.job.meta, META_FOLLOWS, earlier.join(" "));
+        }
         job.has_id = step.id_from.is_some();
         if step.is_doubtful {
             job.doubt(terms.now_ms * 1_000);
