@@ -47,7 +47,9 @@ end
 
 local verdicts = {}
 local answers = each_job(at + 6, tonumber(ARGV[1]), lanes, function(job, lane)
-  local earlier = string.find(job.letter, '[cd]') and {} or earlier_jobs(job)
+  -- The earlier jobs of a batch's last job belong to other batches.
+  local is_alone = string.find(job.letter, '[cd]') or meta_value(meta_in(job.options), 'hourhand.after_batch')
+  local earlier = is_alone and {} or earlier_jobs(job)
   for _, rid in ipairs(earlier[1] and entry_record(redis.call('HGET', IDS, job.queue .. '/' .. job.id)) == job.rid and earlier or {}) do
     local other = job_load(rid)
     local of_kind = other.kind == job.kind and lane or lane.twin and other.kind == lane.twin.kind and lane.twin

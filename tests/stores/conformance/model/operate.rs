@@ -31,6 +31,8 @@ impl Model {
     pub(super) fn cancel(&mut self, key: &Key, retention: Retention, now: Window) -> Verdict {
         let is_cancelled = |job: &ModelJob| job.finished().is_none_or(|end| end.state == State::Cancelled);
         let holder = self.jobs.get(key).filter(|job| !job.followed && is_cancelled(job));
+        let holder =
+            holder.filter(|job| !matches!(job.job.key(), Some(hourhand_core::job::Key::AfterBatch(_))));
         let mut all = holder.map(|job| self.earlier_jobs(job)).unwrap_or_default();
         all.retain(|other| {
             self.jobs[other].is_open(now.lo) && self.jobs[other].lane() == self.jobs[key].lane()

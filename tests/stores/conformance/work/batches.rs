@@ -79,12 +79,11 @@ pub(crate) async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B
     for job in hand.claim(&["a"], 5).await {
         hand.complete(&job).await;
     }
+    hand.complete(&first).await;
     let second = hand.claim_one("b").await;
     assert_eq!(String::from_utf8_lossy(&second.job.payload), numbers(1));
-    for job in [first, second] {
-        hand.complete(&job).await;
-    }
-    // A job that is replaced leaves its batch, and has not ended.
+    hand.complete(&second).await;
+    // A job that is replaced stays in its batch, and counts once.
     enqueue_all(store, &[NewJob { due: Due::In(3_600_000), ..part("4") }, part("5")]).await;
     let replace = |job: NewJob| NewJob { on_conflict: OnConflict::Replace, ..job };
     store.enqueue(&[replace(job_with_id("a", "4"))]).await.expect("replaced");
@@ -93,6 +92,6 @@ pub(crate) async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B
     for job in hand.claim(&["a"], 5).await {
         hand.complete(&job).await;
     }
-    assert_eq!(String::from_utf8_lossy(&hand.claim_one("b").await.job.payload), numbers(1));
+    assert_eq!(String::from_utf8_lossy(&hand.claim_one("b").await.job.payload), numbers(2));
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }

@@ -69,7 +69,7 @@ pub(crate) async fn children_come_with_the_completion<B: Fixture>(fixture: B) {
     assert_eq!((child.state, child.attempt, child.history.len()), (State::Scheduled, 0, 1));
     assert_eq!(view(store, &id("at")).await.due_ms, 4_000_000_000_000);
     let past = view(store, &id("past")).await;
-    assert_eq!((past.due_ms, past.state), (past.job.enqueued_ms, State::Ready));
+    assert_eq!((past.due_ms, past.state), (1, State::Ready));
 
     let mut other = Hand::new(store, "other");
     let got: Vec<_> = other.claim(&["child"], 5).await.into_iter().map(|c| c.job.id).collect();

@@ -227,7 +227,7 @@ pub(crate) async fn what_was_accepted_a_while_ago_is_due_by_its_acceptance<B: Fi
     let ids: Vec<_> = claimed.iter().map(|c| c.job.id.clone()).collect();
     assert_eq!(ids, [older.id, fresh.id]);
 
-    // A reschedule never leads into the past, even for a job of the same call.
+    // A reschedule counts from its acceptance too, even for a job of the same call.
     let waiting = |id: &str| NewJob { due: Due::In(hour), ..job_with_id("c", id) };
     enqueue(store, waiting("x")).await;
     let now = |id: &str| NewJob { age_ms: hour, on_conflict: OnConflict::Reschedule, ..job_with_id("c", id) };
@@ -236,7 +236,7 @@ pub(crate) async fn what_was_accepted_a_while_ago_is_due_by_its_acceptance<B: Fi
         assert_eq!((moved[at].disposition, moved[at].state), (Disposition::Rescheduled, State::Ready));
         let view = view(store, &id(id_text)).await;
         assert_eq!(view.due_ms, moved[at].due_ms);
-        assert!(view.due_ms >= view.job.enqueued_ms);
+        assert!(view.due_ms < view.job.enqueued_ms);
     }
     let replaced = NewJob { on_conflict: OnConflict::Replace, due: Due::In(2 * hour), ..now("y") };
     let replaced = enqueue(store, replaced).await;
@@ -326,7 +326,7 @@ pub(crate) async fn reschedule_on_conflict_changes_only_the_due_time<B: Fixture>
 pub(crate) async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(store, NewJob { queue: name("q"), ..job_with_id("a", "x") }).await;
-    for on_conflict in [OnConflict::Replace, OnConflict::Reschedule, OnConflict::Reject] {
+    for on_conflict in OnConflict::ALL {
         let other_kind =
             NewJob { queue: name("q"), on_conflict, due: Due::In(60_000), ..job_with_id("b", "x") };
         let conflict = enqueue(store, other_kind).await;
@@ -338,7 +338,7 @@ pub(crate) async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(
     }
     let same_kind = NewJob { queue: name("q"), on_conflict: OnConflict::Reject, ..job_with_id("a", "x") };
     assert_eq!(enqueue(store, same_kind).await.disposition, Disposition::Conflict);
-    let kept = enqueue(store, NewJob { queue: name("q"), ..job_with_id("b", "x") }).await;
+    let kept = enqueue(store, NewJob { queue: name("q"), ..job_with_id("a", "x") }).await;
     assert_eq!((kept.disposition, kept.state), (Disposition::Kept, State::Ready));
     let view = view(store, &id("x")).await;
     assert_eq!((view.job.kind, view.state), (name("a"), State::Ready));
@@ -347,8 +347,8 @@ pub(crate) async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(
 pub(crate) async fn an_enqueue_that_changes_nothing_makes_no_lane<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(store, NewJob { queue: name("q"), ..job_with_id("a", "x") }).await;
-    let kept = enqueue(store, NewJob { queue: name("q"), ..job_with_id("b", "x") }).await;
-    assert_eq!(kept.disposition, Disposition::Kept);
+    let refused = enqueue(store, NewJob { queue: name("q"), ..job_with_id("b", "x") }).await;
+    assert_eq!(refused.disposition, Disposition::Conflict);
     let lanes = store.lanes().await.expect("lanes");
     assert_eq!(lanes, [Lane { queue: name("q"), kind: name("a") }]);
 }

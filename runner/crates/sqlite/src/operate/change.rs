@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
-use hourhand_core::job::{DELAY_MS_MAX, Due, State};
+use hourhand_core::job::{DELAY_MS_MAX, Due, Key, State};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::change::{CANCELLING, message_of};
 use hourhand_store::{
@@ -154,13 +154,14 @@ impl<'a> Acting<'a> {
         if lease.is_held(self.tx) { self.recall(lease, "r") } else { Ok(Verdict::Conflict(State::Running)) }
     }
 
-    /// Cancels the earlier jobs of the same id and kind, if this job has the id.
+    /// Cancels the earlier jobs of the same id and kind, if this job has the id. Those of a batch's last job belong to other batches.
     fn cancel_earlier(&mut self, job: &JobRow, retention: Retention) -> Result<(), StoreError> {
         let tx = self.tx;
         let has_id = "SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3";
         if !matches!(job.state(tx), State::Completed | State::Dead)
             && tx.number(has_id, (job.queue, &job.id, job.record))? > 0
             && let Some(holder) = Holder::load(tx, job.record)?
+            && !matches!(holder.job.key(), Some(Key::AfterBatch(_)))
         {
             for other in holder.earlier_jobs(tx)?.iter().filter(|other| other.job.kind == holder.job.kind) {
                 self.cancel(&other.row, retention)?;

@@ -157,16 +157,20 @@ pub(super) fn due_since(
 ) -> Result<Option<u64>, StoreError> {
     // A job is enqueued in the future if the clock was set back since.
     let earliest = |which: &str| {
-        format!(
-            "SELECT min(max(ms, iif(enqueued_ms <= ?3, enqueued_ms, ms))) \
+        let query = format!(
+            "SELECT min(ms), min(max(ms, iif(enqueued_ms <= ?3, enqueued_ms, ms))) \
              FROM (SELECT {time} AS ms, record {from} {which}) LEFT JOIN jobs USING (record)"
-        )
+        );
+        let times = |row: &rusqlite::Row<'_>| Ok((row.get::<_, u64>(0).ok(), row.get::<_, u64>(1).ok()));
+        tx.row(&query, (&of.0, of.1, tx.now_ms), times).map(Option::unwrap_or_default)
     };
-    let first = earliest("ORDER BY ms LIMIT 1");
-    let before = earliest(&format!("AND ms < ({first}) ORDER BY record LIMIT 1000"));
-    let query = format!("SELECT min(since) FROM (SELECT ({first}) AS since UNION ALL {before})");
-    let since = tx.row(&query, (of.0, of.1, tx.now_ms), |row| row.get::<_, Option<i64>>(0))?;
-    Ok(since.flatten().and_then(|ms| ms.try_into().ok()))
+    match earliest("ORDER BY ms LIMIT 1")? {
+        // This goes through entries that are due, as their count does.
+        (Some(due_ms), Some(since_ms)) if due_ms < since_ms => {
+            Ok(earliest(&format!("AND ms < {since_ms} ORDER BY record LIMIT 1000"))?.1.min(Some(since_ms)))
+        }
+        (_, since_ms) => Ok(since_ms),
+    }
 }
 
 /// Adds the kept finished jobs of a lane. Returns its new dead letters.
