@@ -73,6 +73,27 @@ fn a_bulk_removal_that_stops_half_way_has_unblocked_nothing(on: StoreKind) {
 }
 
 #[test]
+fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
+    let (backing, io) = (StoreKind::Sqlite.start(), Runtime::new().unwrap());
+    let here = Hourhand::patient(&backing.url(), &["boom"]);
+    here.manifest("boom", "retry = { attempts = 5, base = '1h', max = '1h' }");
+    here.ok(&["enqueue", "boom", r#"{"msg": "no"}"#, "--id", "x", "--id-until", "started", "--queue", "q"]);
+    let mut runner = here.runner(&[]);
+    here.job_in("x", "scheduled", PATIENCE);
+    runner.stop();
+    here.ok(&["job", "retry", "x"]);
+    backing.enqueue(&vec![NewJob::new(Name::new("other").unwrap()); 250]);
+    here.ok(&["enqueue", "ship", "--id", "x", "--queue", "q"]);
+
+    let waiting = (ListQuery { states: WAITING.to_vec(), ..ListQuery::default() }, &Wanted::default());
+    let store = backing.open();
+    io.block_on(change_all(&*store, Change::Delete, "", waiting, |_| true, |counts| counts.done == 0))
+        .1
+        .unwrap();
+    assert_eq!(here.all_jobs(&["--queue", "q"]).len(), 2);
+}
+
+#[test]
 fn commands_start_none_of_the_jobs_that_they_remove() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);

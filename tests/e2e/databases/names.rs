@@ -52,7 +52,7 @@ fn a_chosen_id_that_looks_generated_stays_taken_until_its_job_is_deleted() {
         shop.writes("chosen")
     };
     assert_eq!((run("first"), run("second")), (1, 1));
-    let deleted = &shop.here.json(&["job", "delete", id])["items"][0];
+    let deleted = &shop.here.json(&["job", "delete", id, "--free-id"])["items"][0];
     assert_eq!((&deleted["result"], &deleted["id_taken_until"]), (&json!("deleted"), &json!(null)));
     assert_eq!(run("third"), 2);
 

@@ -23,7 +23,7 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
     shop.send(&[enqueue(shop.writing("autocommit", "ended"))]);
     shop.here.job_in("ended", "completed", PATIENCE);
     shop.here.ok(&["job", "cancel", "deleted"]);
-    shop.here.ok(&["job", "delete", "deleted", "ended"]);
+    shop.here.ok(&["job", "delete", "--free-id", "deleted", "ended"]);
     shop.send(&[enqueue(order("safe"))]);
     let backup = shop.store.backup();
 

@@ -393,7 +393,7 @@ impl<'a> Answer<'a> {
     pub async fn free_id(&mut self, store: &dyn JobIds, id: &JobId) -> Result<(), CliError> {
         if let (Some(queue), Some(_)) = (&self.queue, &self.id_taken_until) {
             store.free_ids(&[JobRef { queue: queue.clone(), id: id.clone() }]).await?;
-            (self.id_taken_until, self.message) = (None, format!("{id} deleted"));
+            (self.id_taken_until, self.message) = (None, format!("{id} deleted, and its id is free"));
         }
         Ok(())
     }

@@ -12,19 +12,19 @@ use super::listing;
 use crate::context::Context;
 use crate::print::output::note;
 
-/// Makes a change to the jobs with these ids, and prints an answer for each, in the same order.
+/// Makes a change to the jobs with these ids, and prints an answer for each, in the same order. `frees_ids` is for deletes.
 pub(crate) async fn run(
     context: &mut Context,
     change: Change,
     ids: &[JobId],
     queue: Option<&Name>,
+    frees_ids: bool,
 ) -> Result<ExitCode, CliError> {
     let store = context.store()?;
     check_spool(context, &*store, ids, queue).await?;
     let (mut answers, mut ended) = act(&*store, change, &context.machine.source(), ids, queue).await;
-    // Only `job delete` does this: programs delete jobs over HTTP to erase their payloads, and still need the ids to reject duplicates.
     for (answer, id) in answers.iter_mut().zip(ids) {
-        if change == Change::Delete && ended.is_ok() {
+        if frees_ids && ended.is_ok() {
             ended = answer.free_id(&*store, id).await;
         }
     }

@@ -230,7 +230,8 @@ async fn change(
     selection: &DeadSelection,
 ) -> Result<ExitCode, CliError> {
     if !selection.id.is_empty() {
-        return action::run(context, to(u64::MAX), &selection.id, selection.filter.queue.as_ref()).await;
+        return action::run(context, to(u64::MAX), &selection.id, selection.filter.queue.as_ref(), false)
+            .await;
     }
     let filter = &selection.filter;
     if !selection.all && filter.kind.is_none() && filter.error.is_none() && selection.since.is_none() {

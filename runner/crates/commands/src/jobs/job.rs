@@ -73,8 +73,14 @@ pub enum JobCommand {
     /// The exit code is 4 if the job is running, or can't start by its deadline. The last job of a batch keeps its payload,
     /// which is the batch's job counts.
     Edit(EditArgs),
-    /// Delete jobs that are not running, with their logs and history, and free their ids
-    Delete(SomeJobs),
+    /// Delete jobs that are not running, with their logs and history
+    Delete {
+        #[command(flatten)]
+        jobs: SomeJobs,
+        /// Also free the ids of finished jobs, which otherwise stay taken
+        #[arg(long)]
+        free_id: bool,
+    },
 }
 
 /// One job.
@@ -168,10 +174,14 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
         JobCommand::Replay(args) => replay::run(context, args).await,
         JobCommand::Cancel(jobs) => {
             let retention = config::retention(&context.layers)?.finished;
-            action::run(context, Change::Cancel(retention), &jobs.id, jobs.queue.as_ref()).await
+            action::run(context, Change::Cancel(retention), &jobs.id, jobs.queue.as_ref(), false).await
         }
-        JobCommand::Retry(jobs) => action::run(context, Change::Requeue, &jobs.id, jobs.queue.as_ref()).await,
-        JobCommand::Delete(jobs) => action::run(context, Change::Delete, &jobs.id, jobs.queue.as_ref()).await,
+        JobCommand::Retry(jobs) => {
+            action::run(context, Change::Requeue, &jobs.id, jobs.queue.as_ref(), false).await
+        }
+        JobCommand::Delete { jobs, free_id } => {
+            action::run(context, Change::Delete, &jobs.id, jobs.queue.as_ref(), *free_id).await
+        }
         JobCommand::Edit(args) => edit(context, args).await,
         JobCommand::Reschedule { job, delay, at } => {
             reschedule(context, job, delay.as_deref(), at.as_deref()).await

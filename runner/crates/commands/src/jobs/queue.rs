@@ -38,7 +38,8 @@ pub enum QueueCommand {
     },
     /// Delete the scheduled, ready and blocked jobs of a queue
     ///
-    /// The command asks for confirmation, and spares jobs that arrive while it asks. Schedules continue with their next time.
+    /// The command asks for confirmation, and spares jobs that are created while it asks, but not replaced ones.
+    /// Schedules continue with their next time.
     Purge {
         /// Name of the queue
         queue: Name,

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use hourhand_core::job::{JobView, Key};
 use hourhand_core::names::Name;
+use hourhand_store::checks::lasting_record;
 use hourhand_store::{BATCH_MAX, Change};
 
 /// What makes a job wait for other jobs, or those for it.
@@ -16,6 +17,8 @@ pub(crate) struct Ties {
     /// A job that has run holds its key, whenever it is due.
     has_run: bool,
     is_blocked: bool,
+    /// The job that has taken its id waits for it.
+    is_superseded: bool,
 }
 
 impl Ties {
@@ -32,12 +35,13 @@ impl Ties {
             after_batch,
             has_run,
             is_blocked: view.blocked.is_some(),
+            is_superseded: lasting_record(&view.job.id).is_some(),
         }
     }
 
     /// Whether other jobs may wait for this one.
     pub(super) fn may_block(&self) -> bool {
-        self.line.is_some() || self.batch.is_some()
+        self.line.is_some() || self.batch.is_some() || self.is_superseded
     }
 }
 
