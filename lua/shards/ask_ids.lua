@@ -3,8 +3,8 @@
 --
 -- KEYS  the globals without those of gates, reserved
 -- ARGV  for each: `queue/id`; the record id in it or '' (see includes/name.lua); letters: t if the new job takes the id
---       from a finished one, r if the id is to be reserved for shard 0; after them ` shard number` if the job is an
---       entry of an outbox that is addressed to this shard
+--       from a finished one, r if the id is to be reserved for shard 0, f if the new job can come here to follow earlier
+--       ones of its id; after them ` shard number` if the job is an entry of an outbox that is addressed to this shard
 -- Returns for each: `free`; `reserved`; `moving number` if its job has this entry of the outbox; or `state due_ms` of the
 --       job that has it
 --- @include globals
@@ -46,15 +46,16 @@ end
 --- @include job
 
 -- The state and due time of the job that keeps the id from the new one.
-local function in_the_way(field, rid, takes)
+local function in_the_way(field, rid, how)
   local value = redis.call('HGET', IDS, field)
   local job = rid ~= '' and job_load(rid)
   local queue, id = string.match(field, '^([^/]*)/(.*)$')
   -- An id with the number of a record would still lead to that, so it stays in this shard.
   if not (job and job.queue == queue and is_called(job, id)) then
-    local owner = value and owner_of(value)
+    local is_followed = value and string.find(how, 'f', 1, true) and follows(stored(value))
+    local owner = is_followed and { rid = value } or value and owner_of(value)
     if not owner or owner.state then
-      return owner and not takes and owner.state .. ' ' .. owner.due
+      return owner and not string.find(how, 't', 1, true) and owner.state .. ' ' .. owner.due
     end
     job = job_load(owner.rid)
   end
@@ -69,7 +70,7 @@ end
 
 for _, n in ipairs(known) do
   local field = ARGV[3 * n - 2]
-  reply[n] = in_the_way(field, ARGV[3 * n - 1], string.find(ARGV[3 * n], 't', 1, true))
+  reply[n] = in_the_way(field, ARGV[3 * n - 1], ARGV[3 * n])
   if not reply[n] then
     if not has_arrived(ARGV[3 * n]) then
       redis.call('HDEL', IDS, field)

@@ -390,9 +390,10 @@ local function will_not_start(rid, record)
 end
 
 -- Gives a job a later due time if an earlier job of its id may still run, and returns whether it did.
--- runner/crates/sqlite/src/work/claim.rs has the same numbers.
+-- runner/crates/sqlite/src/work/claim.rs has the same rule.
 local function postpone(n, job)
-  if not job or has_started(job.past) or has_expired(job) or not earlier_jobs(job)[1] then
+  if not job or meta_value(meta_in(job.options), 'hourhand.ordering_key')
+    or has_started(job.past) or has_expired(job) or not earlier_jobs(job)[1] then
     return false
   end
 --- @include past

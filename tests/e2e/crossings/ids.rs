@@ -54,7 +54,9 @@ fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
         });
         assert_eq!(job["attempt"], 0);
         let earlier = here.all_jobs(&["--state", "scheduled"]).into_iter().find(|job| job["attempt"] == 1);
-        earlier.expect("the retry")["id"].as_str().expect("a name").to_owned()
+        let name = earlier.expect("the retry")["id"].as_str().expect("a name").to_owned();
+        assert!(job["waits_for"][0].to_string().contains(&format!("{name} goes first")), "{job}");
+        name
     };
     here.ok(&["job", "cancel", &follow("price")]);
     here.job_in("price", "completed", PATIENCE);
@@ -62,6 +64,11 @@ fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
     let earlier = follow("stock");
     here.ok(&["job", "cancel", "stock"]);
     assert_eq!(here.job(&earlier)["state"], "cancelled");
+
+    // Postponing it would let the other jobs of its key overtake.
+    follow("order");
+    enqueue(&here, "c --id order --on-conflict replace --ordering-key k");
+    here.job_in("order", "completed", PATIENCE);
 }
 
 fn only_a_live_job_of_the_same_kind_is_a_duplicate(on: StoreKind) {

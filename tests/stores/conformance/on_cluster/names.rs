@@ -43,3 +43,16 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     enqueue_one(&store, &job_with_id("a", second.as_str())).await;
     assert_eq!(tally(&store, "a").await[&State::Ready], 2, "no new job gets a lasting name");
 }
+
+#[tokio::test]
+async fn a_job_follows_the_earlier_job_of_its_id_into_another_shard() {
+    let fixture = Three::start().await;
+    let store = connect(&fixture.cluster, "other", Default::default());
+    let mut hand = Hand::new(&store, "s");
+    let event = job_with_id("a", "x").id_until(IdUntil::Started);
+    enqueue_one(&store, &event).await;
+    let earlier = hand.claim_when_due("a").await;
+    store.set_shards(3).await.expect("set");
+    enqueue_one(&store, &event).await;
+    assert!(view(&store, &id("x")).await.job.follows().eq([earlier.lease.record]));
+}

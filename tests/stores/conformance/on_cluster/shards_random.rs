@@ -34,22 +34,25 @@ enum Step {
 }
 
 fn any_job(random: &mut Random) -> NewJob {
-    let text = format!("j{}", random.below(25));
+    let number = random.below(25);
+    // A job with a key can't follow one in another shard. So an id that is freed early has a key always, or never.
+    let (text, frees_early) = (format!("j{number}"), number < 12);
     let (due, payload) = (Due::In(random.pick(&[0, 0, FAR_MS])), random.below(1 << 30).to_string().into());
     let mut job =
         NewJob { due, payload, max_attempts: Some(1_000), ..job_with_id(random.pick(&QUEUES), &text) };
     match random.below(12) {
         0 => job.due = Due::At(1_000),
         1 => job.kind = name("unserved"),
-        2..6 => job = job.id_until(IdUntil::Started),
+        2..9 if frees_early => job = job.id_until(IdUntil::Started),
         _ => {}
     }
     if random.once_in(5) {
         // It has passed, or it lies before a far due time, or after it.
-        let deadline = random.pick(&["@2000", "1800000", "7200000"]);
+        let deadline = random.pick(&["@2000", "1800000", "7200000"][usize::from(!frees_early)..]);
         job.meta.push((META_DEADLINE.to_owned(), deadline.to_owned()));
     }
-    if random.once_in(5) { job.with_key(Key::Limit(&text)) } else { job }
+    let has_key = if frees_early { number < 3 } else { random.once_in(5) };
+    if has_key { job.with_key(Key::Limit(&text)) } else { job }
 }
 
 /// Jobs with different ids.

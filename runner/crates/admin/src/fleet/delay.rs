@@ -9,7 +9,7 @@ spelled! {
     pub enum Delay: Serialize {
         /// Its due time has not come.
         DueTime = "due_time",
-        /// Its ordering key, limit key or batch blocks it.
+        /// Its ordering key, limit key or batch blocks it, or an earlier job of its id.
         Key = "key",
         /// Its queue is paused.
         PausedQueue = "paused_queue",

@@ -78,7 +78,7 @@ pub fn waits_for(
 }
 
 /// What the job that goes first is doing, and what helps. It follows the words "goes first".
-fn doing(before: &JobView) -> String {
+pub(crate) fn doing(before: &JobView) -> String {
     match before.state {
         State::Dead => {
             ", and is a dead letter that holds the key: retry it, edit and retry it, or delete it".to_owned()

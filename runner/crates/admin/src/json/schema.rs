@@ -55,7 +55,7 @@ pub struct Priority(#[schemars(extend("enum" = job::Priority::ALL))] pub String)
 /// | `rate`, `fleet_limit` | the rate of its kind, or its other limits over all runners |
 /// | `limit` | room under the `concurrency` of its manifest, or memory |
 /// | `full_runners` | a free slot |
-/// | `key` | another job with its key, or the end of a batch |
+/// | `key` | another job with its key or id, or the end of a batch |
 /// | `expired` | a runner to end it, because it is too late to start it |
 /// | `turn` | its turn, although slots are free |
 /// | `failing`, `too_slow` | its turn among late jobs: most attempts fail, or its runners lag behind |

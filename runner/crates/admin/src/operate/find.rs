@@ -2,7 +2,7 @@
 
 use hourhand_core::job::{JobView, Key, State};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::checks::is_lasting_name_of;
+use hourhand_store::checks::{is_lasting_name_of, lasting_name};
 use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, Lane, Operate, Store, StoreError};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::exit::CliError;
 use crate::fleet::delay::Delay;
 use crate::fleet::report::live;
-use crate::fleet::waits_out::{WaitOut, waits_for};
+use crate::fleet::waits_out::{WaitOut, doing, waits_for};
 use crate::fleet::work::{LATELY, Runs};
 
 /// What is known of a job whose record was removed, while its id is taken.
@@ -132,6 +132,10 @@ pub async fn what_waits(store: &dyn Store, view: &JobView) -> Result<(Vec<WaitOu
         );
     }
     let mut waits = waits_for(view, before.as_ref(), &runners, paused, late);
+    if let Some(earlier) = earlier_job(store, view).await? {
+        let message = format!("the earlier job of its id: {} goes first{}", earlier.job.id, doing(&earlier));
+        waits.insert(0, WaitOut { reason: Delay::Key, message });
+    }
     let missed = |is_untouched| {
         view.job.start_by_ms(view.due_ms, is_untouched).filter(|ms| *ms < view.due_ms.max(counts.now_ms))
     };
@@ -144,6 +148,18 @@ pub async fn what_waits(store: &dyn Store, view: &JobView) -> Result<(Vec<WaitOu
         waits.insert(0, WaitOut { reason: Delay::Expired, message });
     }
     Ok((waits, counts.now_ms))
+}
+
+/// The job for which claims postpone this one.
+async fn earlier_job(store: &dyn FindJobs, view: &JobView) -> Result<Option<JobView>, StoreError> {
+    let may_wait = view.attempt == 0 && !matches!(view.job.key(), Some(Key::Ordering(_)));
+    for record in view.job.follows().filter(|_| may_wait) {
+        let found = store.find(Some(&view.job.queue), &lasting_name(&view.job.id, record)).await?.pop();
+        if found.as_ref().is_some_and(|earlier| !earlier.state.is_finished()) {
+            return Ok(found);
+        }
+    }
+    Ok(None)
 }
 
 /// The word that `job show` prints for a job in this state. The verdicts of a store call a blocked job `ready`.

@@ -65,7 +65,7 @@ impl<'a> From<&'a NewJob> for Wish<'a> {
 pub(super) enum Place {
     /// Into this shard. No other shard holds its id.
     In(usize),
-    /// Into this shard, where an existing job holds the same id.
+    /// Into this shard, where an existing job holds the same id, or had it and may still run.
     Beside(usize),
     /// Nowhere: the job must be in shard 0, but a job in another shard holds its id. The fields are that job's state and due time.
     Taken(State, u64),
@@ -216,8 +216,8 @@ impl ClusterStore {
         for (wish, reserves) in &asked {
             args.push(format!("{}/{}", wish.queue, wish.id.map_or("", JobId::as_str)));
             args.push(wish.id.and_then(named_record).map(rid_text).unwrap_or_default());
-            let letters = [(wish.takes_id && wish.has_gate).then_some('t'), reserves.then_some('r')];
-            let mut how: String = letters.into_iter().flatten().collect();
+            let letter = if wish.has_gate { wish.takes_id.then_some('t') } else { Some('f') };
+            let mut how: String = [letter, reserves.then_some('r')].into_iter().flatten().collect();
             how.extend(
                 wish.relayed.filter(|it| it.to == shard).map(|it| format!(" {} {}", it.from, it.number)),
             );

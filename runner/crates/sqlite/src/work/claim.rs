@@ -262,7 +262,9 @@ fn take(
         if bytes > BATCH_PAYLOAD_BYTES_MAX && !jobs.is_empty() {
             break;
         }
-        if job.follows().next().is_some() && postpone(tx, entry.record, request.look_ahead_ms)? {
+        // A later due time would cost a job its place in an ordering key, and the earlier job may wait behind it.
+        let may_wait = job.follows().next().is_some() && !matches!(job.key(), Some(Key::Ordering(_)));
+        if may_wait && postpone(tx, entry.record, request.look_ahead_ms)? {
             continue;
         }
         let claimed = ClaimedJob {

@@ -1,6 +1,7 @@
 //! A claim postpones a job while an earlier job of its id is open.
 
 use anyhow::{Result, ensure};
+use hourhand_core::job::Key as JobKey;
 use hourhand_store::{ClaimRequest, Claimed};
 
 use crate::conformance::model::hits::Rule;
@@ -15,7 +16,10 @@ impl Model {
         let leased: Vec<Key> = claimed.jobs.iter().map(|got| self.key_of(got)).collect();
         let must_wait = |job: &ModelJob, leased: &[Key]| {
             let is_open = |key: &Key| self.jobs[key].is_open(now_ms) || leased.contains(key);
-            !job.has_run && !job.has_expired(now_ms) && self.earlier_jobs(job).iter().any(is_open)
+            !matches!(job.job.key(), Some(JobKey::Ordering(_)))
+                && !job.has_run
+                && !job.has_expired(now_ms)
+                && self.earlier_jobs(job).iter().any(is_open)
         };
         let mut postponed = Vec::new();
         for (key, job) in &self.jobs {
