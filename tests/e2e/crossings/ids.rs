@@ -35,6 +35,12 @@ fn enqueue(here: &Hourhand, words: &str) -> Value {
     answer["result"].clone()
 }
 
+/// The payload of the job `last`, once it has completed.
+fn counts(here: &Hourhand) -> Value {
+    let last = here.job_in("last", "completed", PATIENCE);
+    serde_json::from_str(last["payload"].as_str().expect("a payload")).expect("JSON")
+}
+
 fn awaits_retry(here: &Hourhand, id: &str) {
     eventually("an attempt has failed", PATIENCE, || here.job(id)["error"].is_object().then_some(()));
 }
@@ -112,7 +118,7 @@ fn a_replaced_job_keeps_its_key_and_its_batch(on: StoreKind) {
     assert_eq!(["b", "last"].map(|id| here.job(id)["state"].clone()), ["blocked"; 2]);
     enqueue(&here, "c --id a --ordering-key k --on-conflict replace");
     here.job_in("b", "completed", PATIENCE);
-    assert_eq!(here.job_in("last", "completed", PATIENCE)["payload"]["completed"], 1);
+    assert_eq!(counts(&here)["completed"], 1);
 }
 
 fn a_batch_waits_for_rescheduled_and_retried_jobs(on: StoreKind) {
@@ -127,6 +133,6 @@ fn a_batch_waits_for_rescheduled_and_retried_jobs(on: StoreKind) {
         assert_eq!(here.job("last")["state"], state);
     }
     let _runner = here.runner(&[]);
-    let counts = &here.job_in("last", "completed", PATIENCE)["payload"];
+    let counts = counts(&here);
     assert_eq!([&counts["jobs"], &counts["completed"]], [1, 1]);
 }

@@ -108,7 +108,9 @@ impl Model {
         let (state, batch) = (job.finished()?.state, self.batches.get_mut(job.job.batch()?)?);
         let number = &mut batch.ended[ENDS.iter().position(|end| *end == state)?];
         *number = number.checked_sub(1).filter(|_| batch.state == BatchState::Open)?;
-        (job.is_member, batch.changed) = (true, now);
+        let name = job.job.batch()?.to_owned();
+        self.add_member(&name, now);
+        self.jobs.get_mut(key)?.is_member = true;
         self.hits.add(Rule::RequeueRejoinsBatch);
         Some(())
     }
