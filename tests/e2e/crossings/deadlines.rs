@@ -1,10 +1,12 @@
 //! What operators see of expired jobs, and what they can do with them.
 
+use serde_json::json;
+
 use crate::databases::waiting::shows;
 use crate::harness::api::runner_with_api;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::PATIENCE;
+use crate::harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     an_expired_job_is_seen_and_runs_only_with_a_new_deadline
@@ -43,4 +45,36 @@ fn an_expired_job_is_seen_and_runs_only_with_a_new_deadline(on: StoreKind) {
     assert_eq!(["a", "b"].map(|id| here.job_in(id, "completed", PATIENCE)["payload"].clone()), ["7", "8"]);
     runner.signal(libc::SIGTERM);
     runner.logs("jobs expired");
+}
+
+#[test]
+fn a_wait_reports_the_expired_job_and_not_the_next_one_of_its_id() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["echo"]);
+    let _runner = here.runner(&[]);
+    let first =
+        here.command(&["enqueue", "command", "--queue", "echo", "--id", "a", "--deadline", "1ms", "--wait"]);
+    let mut waits = here.spawned(first, |_| {});
+    eventually("it is enqueued", PATIENCE, || here.run(&["job", "show", "a"]).status.success().then_some(()));
+    here.ok(&["enqueue", "echo", "--id", "a", "--wait"]);
+    here.install("command", "command");
+    assert!(!waits.wait(PATIENCE).success(), "{}", waits.log());
+    waits.logs("expired");
+}
+
+#[test]
+fn a_job_that_is_claimed_within_expires_in_runs() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["echo"]);
+    let (_runner, api) = runner_with_api(&here, &[]);
+    let jobs = json!(vec![json!({"kind": "echo", "delay": "200ms", "expires_in": "201ms"}); 8]).to_string();
+    // A runner that stalls claims them too late, and gets another round.
+    eventually("all prefetched jobs run", PATIENCE, || {
+        let answer = api.post("/v1/jobs", &jobs).json();
+        let mut ended = answer["items"].as_array().expect("items").iter().map(|item| {
+            let job = || here.job(item["id"].as_str().expect("an id"));
+            eventually("it ends", PATIENCE, || Some(job()).filter(|job| job["finished_at"].is_string()))
+        });
+        ended.all(|job| job["state"] == "completed").then_some(())
+    });
 }

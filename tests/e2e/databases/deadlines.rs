@@ -47,8 +47,8 @@ fn finding_the_database_down_is_no_start() {
         eventually("it starts or expires", PATIENCE, || is_decided().then_some(()));
         shop.db.stop();
         shop.gates.open(&id);
-        eventually("its run ends", PATIENCE, || (shop.here.job(&id)["state"] != "running").then_some(()));
         wait_until(expires_ms);
+        eventually("its run ends", PATIENCE, || (shop.here.job(&id)["state"] != "running").then_some(()));
         shop.db.start();
         shop.ended();
         let ended = shop.here.job(&id);

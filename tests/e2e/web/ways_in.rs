@@ -50,6 +50,9 @@ fn each_way_takes_a_deadline_and_explains_a_conflict(on: StoreKind) {
     let refused = api.post("/v1/jobs", &other);
     assert!(refused.status == 409 && refused.text.contains(OTHER_ID), "{refused:?}");
     assert_eq!(api.post("/v1/jobs", &format!("[{other}]")).json()["items"][0]["result"], "conflict");
+    let copied =
+        api.post("/v1/jobs", r#"{"kind": "a", "delay": "1h", "meta": {"hourhand.deadline": "5000"}}"#);
+    assert!(copied.text.contains("hourhand.deadline: expected later"), "{copied:?}");
     for (deadline, is_warned) in [("1h", true), ("1d", false), (TIME, false)] {
         let headers = [("Content-Type", "application/json"), ("Idempotency-Key", deadline)];
         let body = json!({"kind": "a", "deadline": deadline}).to_string();

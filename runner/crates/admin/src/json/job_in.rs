@@ -68,6 +68,11 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     if let Some(raw) = given("deadline") {
         let deadline = parsed("deadline", raw, |text| when(text, now_ms))?;
         job = job.with_deadline(deadline, now_ms).map_err(|e| format!("deadline {}: {e}", shown(raw)))?;
+    } else if let Some(ms) = job.deadline_ms(now_ms) {
+        // The metadata may be a copy of another job's.
+        job.clone()
+            .with_deadline(Due::At(ms), now_ms)
+            .map_err(|e| format!("meta: hourhand.deadline: {e}"))?;
     }
     job.payload = payload(field("payload"), given("payload_base64"))?;
     job.validate()?;

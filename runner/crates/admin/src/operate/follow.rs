@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hourhand_core::effects::META_PARENT;
+use hourhand_core::job::reserved::{META_DEADLINE, META_EXPIRES};
 use hourhand_core::job::{IdUntil, JobView, NewJob, State, awaited, hidden, id_until};
 use hourhand_store::checks::{is_lasting_name_of, unique_id};
 use hourhand_store::{Disposition, Enqueued, FindJobs, JobRef, ListQuery, StoreError};
@@ -37,11 +38,16 @@ pub struct Followed {
     /// Known once the job was read. Until then, its due time tells it from others of its source.
     enqueued_ms: Option<u64>,
     due_ms: u64,
-    /// Whether a newer job can take its id before its end.
     yields_early: bool,
     /// Whether a newer job with its id can have taken its place, instead of coming after it.
     is_replaceable: bool,
     pause: Duration,
+}
+
+/// Whether a newer job can take the id of a job before its end.
+fn yields_early(meta: &[(String, String)]) -> bool {
+    id_until(meta) == Some(IdUntil::Started)
+        || meta.iter().any(|(key, _)| key == META_DEADLINE || key == META_EXPIRES)
 }
 
 impl Followed {
@@ -53,7 +59,7 @@ impl Followed {
             source: if is_own { job.source.clone() } else { String::new() },
             enqueued_ms: None,
             due_ms: answer.due_ms,
-            yields_early: id_until(&job.meta) == Some(IdUntil::Started),
+            yields_early: yields_early(&job.meta),
             is_replaceable: true,
             pause: PAUSES.0,
         }
@@ -61,15 +67,14 @@ impl Followed {
 
     pub fn seen(view: &JobView) -> Self {
         let job = &view.job;
-        let yields_early = id_until(&job.meta) == Some(IdUntil::Started);
         Self {
             place: JobRef { queue: job.queue.clone(), id: job.id.clone() },
             source: job.source.clone(),
             enqueued_ms: Some(job.enqueued_ms),
             due_ms: view.due_ms,
-            yields_early,
+            yields_early: yields_early(&job.meta),
             // Also if it runs: it can fail and be replaced between two reads.
-            is_replaceable: !(yields_early && view.attempt > 0),
+            is_replaceable: view.attempt == 0 || id_until(&job.meta) != Some(IdUntil::Started),
             pause: PAUSES.0,
         }
     }

@@ -11,7 +11,6 @@ use crate::shared::active_job::ActiveJob;
 /// A shortened wait ends this long after the deadline, in milliseconds: runners only estimate the store's clock.
 const MARGIN_MS: u64 = 100;
 
-#[derive(PartialEq, Eq)]
 pub(super) enum Timing {
     InTime,
     /// The job was to start by this time, in milliseconds since 1970.
@@ -22,19 +21,22 @@ pub(super) enum Timing {
 
 /// Whether an attempt may start now. Calls the store only if `expires_in` has passed.
 pub(super) async fn check(executor: &Executor, job: &ActiveJob) -> Timing {
-    let passed = |is_untouched| {
-        let by_ms = job.job.start_by_ms(job.due_ms, is_untouched)?;
-        (by_ms < job.taken_ms.max(job.clock.now_us() / 1_000)).then_some(by_ms)
-    };
-    let Some(by_ms) = passed(job.attempt <= 1) else { return Timing::InTime };
-    if let Some(deadline_ms) = passed(false) {
+    if let Some(deadline_ms) = passed(job) {
         return Timing::Expired(deadline_ms);
     }
+    // `expires_in` goes by the claim, as in the stores: a job that was taken in time keeps its id, so it must run.
+    let by_ms = job.job.start_by_ms(job.due_ms, job.attempt <= 1);
+    let Some(by_ms) = by_ms.filter(|ms| *ms < job.taken_ms) else { return Timing::InTime };
     match Box::pin(stored_life(executor, job)).await {
         Some(life) if life.has_run || life.was_requeued => Timing::InTime,
         Some(_) => Timing::Expired(by_ms),
         None => Timing::Unknown,
     }
+}
+
+/// The job's `deadline`, if it has passed.
+pub(super) fn passed(job: &ActiveJob) -> Option<u64> {
+    job.job.deadline_ms().filter(|ms| *ms < job.taken_ms.max(job.clock.now_us() / 1_000))
 }
 
 /// `None` if the store doesn't answer, or has lost the job.

@@ -103,7 +103,7 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
         return executor.policy.release(job);
     };
     // The wait for a connection may have been long. The next claim ends the job.
-    if deadline::check(executor, job).await != Timing::InTime {
+    if deadline::passed(job).is_some() {
         return executor.policy.release(job);
     }
     let recorder = recording::begin(&version, &guest_job);
