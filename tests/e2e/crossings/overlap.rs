@@ -16,7 +16,9 @@ on_both_stores! {
 
 on_one_store! {
     Redis: retried_jobs_with_an_ordering_key_do_not_wait_for_each_other_forever;
-    Sqlite: after_an_outage_of_the_database_the_newest_time_runs;
+    Sqlite:
+        after_an_outage_of_the_database_the_newest_time_runs
+        times_are_counted_as_left_out_until_a_triggered_job_is_cancelled;
 }
 
 /// Adds or changes the schedule `s`. Returns the id of its next job.
@@ -66,6 +68,23 @@ fn only_a_forced_job_runs_beside_the_one_that_holds_the_schedule(on: StoreKind) 
     assert!(!gate.started(3).contains(&slot));
     gate.open();
     assert_eq!(gate.started(4)[3], slot);
+}
+
+fn times_are_counted_as_left_out_until_a_triggered_job_is_cancelled(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let gate = Gate::new(&here);
+    add(&here, &[HELD, WAITS]);
+    let holder = trigger(&here, &[]);
+    let _runner = here.runner(&[]);
+    gate.started(1);
+    here.ok(&["cron", "add", "s", "@every 1s", HELD, WAITS, "--overlap", "skip"]);
+    eventually("a time is left out", PATIENCE, || {
+        here.all_jobs(&["--state", "cancelled"]).pop()?;
+        here.json(&["cron", "show", "s"])["left_out"].as_u64().filter(|count| *count > 0)
+    });
+    here.ok(&["job", "cancel", &holder]);
+    gate.started(2);
 }
 
 fn retried_jobs_with_an_ordering_key_do_not_wait_for_each_other_forever(on: StoreKind) {

@@ -100,6 +100,7 @@ fn a_pause_keeps_due_jobs_and_a_correction_reaches_a_job_whose_time_has_passed(o
     add("1");
     let mut all = ids(&here, "scheduled,ready");
     all.sort();
+    all.dedup();
     let (moved, due) = (&all[0], &all[1]);
     let due_at = run(&here, &format!("job reschedule {moved} --delay 1h"))["due_at"].clone();
     here.job_in(due, "ready", PATIENCE);
@@ -164,14 +165,19 @@ fn a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule(on: StoreKin
     assert!(runner.stop().success());
     leave_long_ago(&store);
 
-    // This runner is the successor for only one of the kinds.
+    // This runner is the successor for only one of the kinds. Its image has no file of schedules.
     let other = Hourhand::patient(&store.url(), &["echo"]);
-    declare(&other, "");
-    let successor = other.runner(&[]);
+    let mut successor = other.runner(&[]);
     successor.logs("no live runner declares a schedule");
     schedules_become(&here, &["nap"]);
-    declare(&other, BOTH);
-    schedules_become(&here, &["echo", "nap"]);
-    assert_eq!(run(&here, "cron show echo")["paused"], true);
-    assert_eq!(ids(&here, "scheduled").len(), 1);
+    assert!(successor.stop().success());
+
+    let copy = on.start();
+    let there = Hourhand::patient(&copy.url(), &["echo"]);
+    here.ok(&["store", "copy", "--from", &store.url(), "--to", &copy.url()]);
+    declare(&there, BOTH);
+    let _runner = there.runner(&[]);
+    schedules_become(&there, &["echo", "nap"]);
+    assert_eq!(run(&there, "cron show echo")["paused"], true);
+    assert_eq!(ids(&there, "scheduled").len(), 1);
 }

@@ -9,7 +9,7 @@ use hourhand_core::job::reserved::{self, META_OVERLAP, META_SCHEDULE};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_handlers::schedule::{Holder, Overlap, Record, Slot, SlotJob, slot_text};
-use hourhand_store::{JobRef, ScheduleChanged, Store, StoreError};
+use hourhand_store::{JobRef, ScheduleChanged, Store, StoreError, StoredSchedule};
 use tokio::runtime::Handle;
 
 use crate::liveness::heartbeat::Heartbeat;
@@ -22,6 +22,9 @@ const LATE_MS: u64 = 250;
 const TRIES: usize = 100;
 /// How long an outcome waits until the end of its run is in the schedule's record.
 const NOTE_END_WITHIN: Duration = Duration::from_secs(2);
+
+/// The outcome of a job that must not start now.
+type Checked = Result<Option<Outcome>, StoreError>;
 
 #[derive(Clone)]
 pub(crate) struct StartCheck {
@@ -65,7 +68,7 @@ impl StartCheck {
     async fn note_end(&self, name: &Name, job: &ActiveJob, has_started: bool) -> Result<(), StoreError> {
         while let Some(stored) = self.store.schedules_named(std::slice::from_ref(name)).await?.pop() {
             let record = Record::read(&stored)?;
-            if !record.last_holder(name, now_ms(job)).is_some_and(|holder| is_same(&holder, job)) {
+            if own_hold(name, &record, job).is_none() {
                 break;
             }
             let ended = if has_started || job.attempt > 1 {
@@ -81,55 +84,81 @@ impl StartCheck {
         Ok(())
     }
 
-    async fn check(&self, name: &Name, job: &ActiveJob) -> Result<Option<Outcome>, StoreError> {
+    async fn check(&self, name: &Name, job: &ActiveJob) -> Checked {
         let place = JobRef { queue: job.job.queue.clone(), id: job.job.id.clone() };
         let life = self.store.life(&place).await?.unwrap_or_default();
-        let firing = slot_of(job).filter(|_| !life.has_run && !life.was_requeued);
+        let is_firing = slot_of(job).is_some() && !life.has_run && !life.was_requeued;
         for _ in 0..TRIES {
             let stored = self.store.schedules_named(std::slice::from_ref(name)).await?.pop();
             let Some(stored) = stored else { return Ok(None) };
-            let (mut record, now_ms) = (Record::read(&stored)?, now_ms(job));
-            if let Some(slot) = firing.filter(|_| now_ms > job.ready_ms() + LATE_MS)
-&& let Some(away) = self.heartbeat.away_after(job.ready_ms()).await?
-// An operator may have moved the job to a time after the runners were back.
-&& job.ready_ms() <= away.to_ms && record.missed(&stored, &[slot], away) == [slot]
-            {
+            let record = Record::read(&stored)?;
+            if is_firing && self.is_missed(&stored, &record, job).await? {
                 let message = "no runner was there at its time".to_owned();
                 return Ok(Some(Outcome::NotStarted { reason: Reason::Expired, message }));
             }
             if record.schedule.overlap == Overlap::Allow || !is_job_of(name, &record.schedule, &job.job) {
                 return Ok(None);
             }
-            let own = record.last_holder(name, now_ms).filter(|holder| is_same(holder, job));
-            if own.is_none()
-                && let Some(Holder { id, since_ms, .. }) =
-                    holder_of(&*self.store, name, &record, now_ms).await?
-            {
-                return Ok(Some(match firing {
-                    Some(_) => left_out(format!("job {id} had not ended")),
-                    None => wait(now_ms.saturating_sub(since_ms)),
-                }));
-            }
-            if firing.is_some() && job.due_ms < record.skips_until_ms(now_ms) {
-                return Ok(Some(left_out(
-                    "another job ran at its time, or a newer one was due too".to_owned(),
-                )));
-            }
-            let newer = if firing.is_some() { self.newer(name, &record, job).await? } else { None };
-            if let Some(newer) = newer {
-                record.ran_until_ms = Some(record.schedule.due_ms(name, newer));
+            let mut new = record.clone();
+            let refusal = if is_firing {
+                self.skip(name, &mut new, job).await?
             } else {
+                self.other_holder(name, &record, job).await?.map(|holder| wait_for(&holder, job))
+            };
+            if refusal.is_none() {
+                let continues = job.attempt > 1 || !life.was_requeued;
+                let kept = own_hold(name, &record, job).filter(|_| continues);
                 let JobRef { queue, id } = place.clone();
-                let kept = own.filter(|_| job.attempt > 1 || !life.was_requeued);
-                record.holder = kept.or(Some(Holder { queue, id, since_ms: job.taken_ms }));
-                record.started_ms = slot_of(job).or(record.started_ms);
+                new.holder = kept.or(Some(Holder { queue, id, since_ms: job.taken_ms }));
+                new.started_ms = slot_of(job).or(record.started_ms);
+            } else if new == record {
+                return Ok(refusal);
             }
-            if self.store.change_schedules(&[record.noted(&stored)]).await? == [ScheduleChanged::Done] {
-                let why = |newer| format!("the job of {} was due too, and runs instead", slot_text(newer));
-                return Ok(newer.map(why).map(left_out));
+            if self.store.change_schedules(&[new.noted(&stored)]).await? == [ScheduleChanged::Done] {
+                return Ok(refusal);
             }
         }
         Err(StoreError::NotReady(format!("schedule {name} keeps changing")))
+    }
+
+    async fn is_missed(
+        &self,
+        stored: &StoredSchedule,
+        record: &Record,
+        job: &ActiveJob,
+    ) -> Result<bool, StoreError> {
+        let ready_ms = job.ready_ms();
+        let Some(slot) = slot_of(job).filter(|_| now_ms(job) > ready_ms + LATE_MS) else { return Ok(false) };
+        // An operator may have moved the job to a time after the runners were back.
+        let away = self.heartbeat.away_after(ready_ms).await?.filter(|away| ready_ms <= away.to_ms);
+        Ok(away.is_some_and(|away| record.missed(stored, &[slot], away) == [slot]))
+    }
+
+    async fn other_holder(
+        &self,
+        name: &Name,
+        record: &Record,
+        job: &ActiveJob,
+    ) -> Result<Option<Holder>, StoreError> {
+        let holder = holder_of(&*self.store, name, record, now_ms(job)).await?;
+        Ok(holder.filter(|holder| !is_same(holder, job)))
+    }
+
+    /// Leaves out a slot that overlaps or gives way. `record` gets the time up to which slots are left out.
+    async fn skip(&self, name: &Name, record: &mut Record, job: &ActiveJob) -> Checked {
+        let until_ms = record.skips_until_ms(now_ms(job));
+        let message = if let Some(holder) = self.other_holder(name, record, job).await? {
+            record.ran_until_ms = Some(until_ms.max(job.due_ms + 1));
+            format!("job {} had not ended", holder.id)
+        } else if job.due_ms < until_ms && own_hold(name, record, job).is_none() {
+            "another job ran at its time, or a newer one was due too".to_owned()
+        } else if let Some(newer) = self.newer(name, record, job).await? {
+            record.ran_until_ms = Some(record.schedule.due_ms(name, newer));
+            format!("the job of {} was due too, and runs instead", slot_text(newer))
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(Outcome::NotStarted { reason: Reason::Cancelled, message }))
     }
 
     /// The newest due slot, if it is to run instead of this job. A job to which another gave way does not give way itself:
@@ -170,11 +199,12 @@ fn is_same(holder: &Holder, job: &ActiveJob) -> bool {
     holder.id == job.job.id && holder.queue == job.job.queue
 }
 
-fn left_out(message: String) -> Outcome {
-    Outcome::NotStarted { reason: Reason::Cancelled, message }
+fn own_hold(name: &Name, record: &Record, job: &ActiveJob) -> Option<Holder> {
+    record.last_holder(name, now_ms(job)).filter(|holder| is_same(holder, job))
 }
 
 /// The longer a schedule has been held, the longer the wait. Jitter keeps it out of step with the schedule's slots.
-fn wait(held_ms: u64) -> Outcome {
+fn wait_for(holder: &Holder, job: &ActiveJob) -> Outcome {
+    let held_ms = now_ms(job).saturating_sub(holder.since_ms);
     Outcome::Snoozed { delay_ms: ((held_ms / 4).clamp(1_000, 20_000) as f64 * (0.5 + random_unit())) as u64 }
 }

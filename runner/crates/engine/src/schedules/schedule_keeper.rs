@@ -233,7 +233,7 @@ pub(crate) async fn write(
 ) -> Result<Vec<ScheduleChanged>, StoreError> {
     let answers = write_batches(store, changes).await;
     if matches!(answers, Err(StoreError::Full(_))) {
-        let removals = changes.iter().filter(|change| change.becomes.is_none());
+        let removals = changes.iter().filter(|change| change.jobs.is_empty());
         write_batches(store, &Vec::from_iter(removals.cloned())).await?;
     }
     answers

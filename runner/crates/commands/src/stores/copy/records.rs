@@ -6,7 +6,9 @@ use hourhand_handlers::schedule::Record;
 use hourhand_store::maintain::copy::{
     CANARY, CHANGED, Ledger, Plan, SCHEDULE, Seen, Step, Survey, TOKEN, Thing, Version, digest,
 };
-use hourhand_store::{Records, ScheduleChange, ScheduleChanged, StoreError, StoredSchedule, StoredToken};
+use hourhand_store::{
+    Page, Records, ScheduleChange, ScheduleChanged, StoreError, StoredSchedule, StoredToken,
+};
 use serde_json::json;
 
 /// Adds them to a survey. Those that the store's user may not see, or this version can't read, are noted as unread.
@@ -45,12 +47,20 @@ async fn read_all(store: &dyn Records, what: &'static str, survey: &mut Survey) 
         }
         super::releases::add(&all.releases, survey);
     } else {
-        let (schedules, errors, _) = hourhand_admin::operate::schedules::all(store).await?;
-        for (name, record) in schedules {
+        let mut read = Ok(());
+        for stored in Page::all(|cursor| store.schedules(cursor)).await? {
+            let (name, record) = match Record::read(&stored) {
+                // A rollback may bring a removed schedule back, and must find its pause.
+                Ok(record) if record.paused || !record.is_removed() => (stored.name, record),
+                other => {
+                    read = read.and(other.map(drop));
+                    continue;
+                }
+            };
             let progress = record.looked_ms.max(record.last.as_ref().map_or(0, |last| last.ended_ms));
             add(name, json!(record).to_string(), json!([record.schedule, record.paused]), progress);
         }
-        return errors.into_iter().next().map_or(Ok(()), |(_, error)| Err(error));
+        return read;
     }
     Ok(())
 }
