@@ -153,7 +153,7 @@ impl Model {
     pub(super) fn create(&mut self, asked: &NewJob, id: &JobId, due: Window, now: Window) {
         let order = self.next_order();
         let mut job = ModelJob::new(asked, id, due, order, now.minus(asked.age_ms));
-        job.at = time_of_day(asked.due);
+        job.at = time_of_day(asked.due, now);
         let key = (asked.queue.clone(), id.clone());
         self.remembered.remove(&key);
         job.follows = self.open_of_id(&key, now.lo);
@@ -178,7 +178,7 @@ impl Model {
         let due = Window::exact(answer.due_ms);
         let mut job = ModelJob::new(asked, &answer.id, due, old.order, now.minus(asked.age_ms));
         (job.explicit, job.record) = (old.explicit, old.record);
-        job.at = time_of_day(asked.due);
+        job.at = time_of_day(asked.due, now);
         if asked.put_off_ms().is_some() && !old.has_run {
             job.enqueued = old.enqueued;
             job.life = Life::new(old.enqueued);
@@ -204,7 +204,7 @@ impl Model {
     fn move_old(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window, told: bool) {
         let Some(job) = self.jobs.get_mut(key) else { return };
         job.set_due(Window::exact(answer.due_ms));
-        job.at = time_of_day(asked.due);
+        job.at = time_of_day(asked.due, now);
         let accepted = now.minus(asked.age_ms);
         if let Some(expiry) = job.expiry.and(expiry_of(&asked.meta, accepted)) {
             job.expiry = Some(expiry.later(job.enqueued));
@@ -223,9 +223,9 @@ impl Model {
     }
 }
 
-/// The requested time of day.
-pub(super) fn time_of_day(due: Due) -> Option<u64> {
-    if let Due::At(ms) = due { Some(ms) } else { None }
+/// The requested time of day, unless it has passed. Overdue jobs keep their order when the clock is corrected.
+pub(super) fn time_of_day(due: Due, now: Window) -> Option<u64> {
+    if let Due::At(ms) = due { Some(ms).filter(|ms| *ms >= now.lo) } else { None }
 }
 
 /// When a job is due that was enqueued at `now`. A time in the past is kept.

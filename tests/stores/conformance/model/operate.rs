@@ -71,7 +71,7 @@ impl Model {
                 // "Run now" keeps the place of a due job.
                 let latest_ms = if due == Due::NOW { job.due() } else { u64::MAX };
                 job.set_due(due_window(due, now).earlier(Window::exact(latest_ms)));
-                job.at = time_of_day(due);
+                job.at = time_of_day(due, now);
                 Verdict::Done
             }
         }

@@ -9,6 +9,7 @@ use hourhand_store::{
     BatchSeen, ClaimedJob, Disposition, JobRef, Lane, LeaseSeen, Limits, Retention, SessionId, StoredSchedule,
 };
 
+use super::enqueue::time_of_day;
 use super::gates::batches::Batch;
 use super::gates::rates::Rates;
 use super::hits::Hits;
@@ -130,7 +131,7 @@ impl Model {
             self.touched(op, answer).iter().filter_map(|key| self.jobs.get(key)).collect();
         let waiting_too = match op {
             // Durations meet fixed times, so each millisecond may have another result.
-            Op::Enqueue(new) if new.len() > 1 || !jobs.is_empty() => {
+            Op::Enqueue(_) => {
                 return (window.lo..=window.hi).collect();
             }
             Op::Requeue(_) | Op::Edit(..) => true,
@@ -141,7 +142,12 @@ impl Model {
         };
         let ends = jobs.iter().flat_map(|job| [job.expiry, job.deadline]).flatten().map(|end| end.lo + 1);
         let starting = jobs.iter().filter(|job| job.taken().is_some() || waiting_too && job.waits());
-        starting.map(|job| job.due()).chain(ends).collect()
+        let mut asked: Vec<Due> = op.new_jobs().iter().map(|job| job.due).collect();
+        if let Op::Reschedule(_, due) = op {
+            asked.push(*due);
+        }
+        let passed = asked.into_iter().filter_map(|due| Some(time_of_day(due, window)? + 1));
+        starting.map(|job| job.due()).chain(ends).chain(passed).collect()
     }
 
     /// Compares for a store that acted within `now`, in which no such due time lies, and was read within `looked`.

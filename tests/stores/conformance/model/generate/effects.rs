@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hourhand_core::effects::{Effects, StateChange, StateEffects};
-use hourhand_core::job::{NewJob, OnConflict};
+use hourhand_core::job::{Due, NewJob, OnConflict};
 use hourhand_core::names::Name;
 
 use super::{KINDS, crossed, due, queue};
@@ -60,7 +60,11 @@ fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op
     let job = NewJob {
         id: Some(id),
         queue,
-        due: due(random, now_ms),
+        // Each settlement may have its own moment, so no time of day passes during the call.
+        due: match due(random, now_ms) {
+            Due::At(ms) => Due::At(ms - 1_000),
+            delay => delay,
+        },
         payload,
         on_conflict: OnConflict::Keep,
         meta: vec![("hourhand.depth".to_owned(), "1".to_owned())],
