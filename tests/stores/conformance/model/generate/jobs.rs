@@ -65,8 +65,8 @@ fn place(random: &mut Random, model: &Model, actors: &Actors, kind: &Name) -> (N
     let made = actors.made.len();
     if made > 0 && random.once_in(20) {
         let key = actors.made[random.below(made)].clone();
-        // Once a job with a generated id has ended, its name depends on when the next job of that id is forgotten.
-        let has_ended = |job: &ModelJob| !job.followed && job.finished().is_some();
+        // Once a job with a generated id has ended or expired, its name depends on when the next job of that id is forgotten.
+        let has_ended = |job: &ModelJob| !job.followed && (job.finished().is_some() || job.can_expire());
         if !model.jobs.get(&key).is_some_and(has_ended) {
             return (key.0, Some(key.1));
         }
