@@ -165,12 +165,20 @@ fn a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule(on: StoreKin
     assert!(runner.stop().success());
     leave_long_ago(&store);
 
-    // This runner is the successor for only one of the kinds. Its image has no file of schedules.
+    // This runner is the successor for only one of the kinds.
     let other = Hourhand::patient(&store.url(), &["echo"]);
+    declare(&other, "");
     let mut successor = other.runner(&[]);
     successor.logs("no live runner declares a schedule");
     schedules_become(&here, &["nap"]);
     assert!(successor.stop().success());
+
+    // The hidden record gives way to a new schedule of its name.
+    let newer = on.start();
+    let added = Hourhand::patient(&newer.url(), &[]);
+    added.ok(&["cron", "add", "echo", "2099-01-01 00:00"]);
+    here.ok(&["store", "copy", "--from", &store.url(), "--to", &newer.url()]);
+    assert_eq!(run(&added, "cron show echo")["paused"], false);
 
     let copy = on.start();
     let there = Hourhand::patient(&copy.url(), &["echo"]);

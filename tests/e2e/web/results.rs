@@ -66,7 +66,7 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
     assert_eq!(later["waits_for"][0]["reason"], "due_time");
     // The id is that of another kind, in a shared queue.
     let foreign = other.post("/v1/jobs?wait=0", r#"{"kind":"mail","queue":"echo","id":".."}"#);
-    assert_eq!(foreign.status, 404, "{foreign:?}");
+    assert_eq!(foreign.status, 409, "{foreign:?}");
     // Another process ends the job.
     thread::scope(|scope| {
         let waits = scope.spawn(|| shop.get("/v1/jobs/-/result?job=..&wait=25s"));

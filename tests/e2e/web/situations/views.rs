@@ -127,7 +127,7 @@ pub fn of_html(html: &str) -> Vec<Shown> {
         }
     };
     let shown: Vec<Shown> = html.match_indices("data-state=").map(shown).collect();
-    let is_well = shown.iter().all(|one| one.state == "waiting");
+    let is_well = shown.iter().all(|one| one.state == "waiting" && one.cause != "expired");
     assert_eq!(html.contains("All on time"), is_well, "{html}");
     shown
 }

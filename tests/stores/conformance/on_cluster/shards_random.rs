@@ -36,10 +36,11 @@ enum Step {
 fn any_job(random: &mut Random) -> NewJob {
     let number = random.below(25);
     // A job with a key can't follow one in another shard. So an id that is freed early has a key always, or never.
-    let (text, frees_early) = (format!("j{number}"), number < 12);
+    // Nor can a job that moves to shard 0, as those of `b` do.
+    let queue = random.pick(&QUEUES);
+    let (text, frees_early) = (format!("j{number}"), number < 12 && queue != "b");
     let (due, payload) = (Due::In(random.pick(&[0, 0, FAR_MS])), random.below(1 << 30).to_string().into());
-    let mut job =
-        NewJob { due, payload, max_attempts: Some(1_000), ..job_with_id(random.pick(&QUEUES), &text) };
+    let mut job = NewJob { due, payload, max_attempts: Some(1_000), ..job_with_id(queue, &text) };
     match random.below(12) {
         0 => job.due = Due::At(1_000),
         1 => job.kind = name("unserved"),

@@ -33,8 +33,6 @@ mod log;
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
 /// A successor removes a schedule once all its runners have been gone this long, in milliseconds. They may be restarting.
 const LEFT_MS: u64 = 60_000;
-/// How long a deploy may run new runners beside the old ones, in milliseconds.
-const ROLLOUT_MS: u64 = 600_000;
 /// The home of all runners whose handlers come from the store.
 pub(crate) const RELEASES: &str = "releases";
 
@@ -270,7 +268,7 @@ impl DeclaredSchedules {
     }
 
     /// Handles a schedule whose runners are gone. Only a successor removes it: a runner that serves its jobs, and has its
-    /// file without it or has started in their place. For other runners, its own may just be down.
+    /// file without it. For other runners, its own may just be down.
     fn compare_left(
         &mut self,
         compared: &mut Compared,
@@ -287,9 +285,7 @@ impl DeclaredSchedules {
         if now_ms < left_ms + LEFT_MS {
             return;
         }
-        let is_newer = declared.upheld.iter().all(|by| by.started_ms < self.me.started_ms);
-        let succeeds = self.files.contains(file) || is_newer && left_ms < self.me.started_ms + ROLLOUT_MS;
-        if succeeds && self.served.has(&record.lane()) && !self.unreadable.contains(file) {
+        if self.served.has(&record.lane()) && self.files.contains(file) && !self.unreadable.contains(file) {
             compared.changes.push(record.remove(stored, now_ms));
             compared.removed.push(name.clone());
         } else if self.warned.insert(name.clone()) {

@@ -113,7 +113,7 @@ impl Problem {
 
     /// Whether its jobs are on time: they keep to a limit, or wait for their turn.
     pub fn is_calm(&self) -> bool {
-        self.state == State::Waiting && !self.is_overdue()
+        self.state == State::Waiting && !self.is_overdue() && self.cause != Delay::Expired
     }
 
     /// Its age for people. Only the last minutes of failures are known.

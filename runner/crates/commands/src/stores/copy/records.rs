@@ -23,14 +23,14 @@ pub(super) async fn read(store: &dyn Records, survey: &mut Survey) -> Result<(),
 }
 
 async fn read_all(store: &dyn Records, what: &'static str, survey: &mut Survey) -> Result<(), StoreError> {
-    let mut add = |name: Name, text: String, decided: serde_json::Value, progress: u64| {
-        let version =
-            Version { decided: digest(&[decided.to_string().as_bytes()]), progress, ..Version::default() };
+    let mut add = |name: Name, text: String, decided: serde_json::Value, progress: u64, is_over: bool| {
+        let decided = digest(&[decided.to_string().as_bytes()]);
+        let version = Version { decided, progress, is_over, ..Version::default() };
         survey.add(Thing::Record(what, name, text), version);
     };
     if what == TOKEN {
         for StoredToken { name, record } in store.tokens().await? {
-            add(name, record.clone(), json!(record), 0);
+            add(name, record.clone(), json!(record), 0, false);
         }
     } else if what == CANARY {
         let all = Canaries::read(&store.canaries().await?.record)?;
@@ -43,6 +43,7 @@ async fn read_all(store: &dyn Records, what: &'static str, survey: &mut Survey) 
                 own.record(),
                 json!([canary.versions, canary.state, canary.ramp]),
                 started.map_or(0, |event| event.at_ms) << 8 | canary.step as u64,
+                false,
             );
         }
         super::releases::add(&all.releases, survey);
@@ -58,7 +59,8 @@ async fn read_all(store: &dyn Records, what: &'static str, survey: &mut Survey) 
                 }
             };
             let progress = record.looked_ms.max(record.last.as_ref().map_or(0, |last| last.ended_ms));
-            add(name, json!(record).to_string(), json!([record.schedule, record.paused]), progress);
+            let decided = json!([record.schedule, record.paused]);
+            add(name, json!(record).to_string(), decided, progress, record.is_removed());
         }
         return read;
     }

@@ -286,7 +286,11 @@ fn mark_replacements(steps: &mut HashMap<u64, Step>, past: &Past) {
 fn decide(step: &mut Step, last: Option<u64>, terms: Terms) {
     step.was_there = last != Some(ABSENT);
     let [source, target] = [&step.source, &step.target].map(|seen| Some(&seen.as_ref()?.version));
+    let is_schedule = matches!(step.thing(), Thing::Record(SCHEDULE, ..));
+    let removed = [source, target].map(|version| is_schedule && version.is_some_and(|it| it.is_over));
     match (merge(source, target, last), last) {
+        // Users don't see the record of a removed schedule, so it gives way to a new schedule of its name.
+        (Merged::Conflict, Some(ABSENT)) if removed.contains(&true) => step.takes = removed[1],
         (Merged::Conflict, None) => {
             step.conflict("the stores differ, and the last copy doesn't show which has changed", terms)
         }
