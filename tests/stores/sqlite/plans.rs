@@ -154,6 +154,8 @@ async fn no_statement_scans_a_table_that_grows_with_the_jobs() {
         while let Some(row) = rows.next().expect("a step") {
             let step: String = row.get(3).expect("a text");
             let scanned = step.strip_prefix("SCAN ").and_then(|rest| rest.split(' ').next());
+            // A subquery has steps of its own.
+            let scanned = scanned.filter(|table| !table.starts_with("(subquery"));
             let sorted = step.contains("TEMP B-TREE") && !sql.contains("FROM leases");
             if scanned.is_some_and(|table| !SMALL.contains(&table)) || sorted {
                 wrong.push(format!("{step}: {sql}"));
