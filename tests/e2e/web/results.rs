@@ -94,10 +94,13 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
             let waits = scope.spawn(|| shop.post("/v1/jobs?wait=25s", &body(&first, 2)));
             let is_there = || (local.get(&format!("/v1/jobs/{kind}")).json()["state"] == state).then_some(());
             eventually("the first job has started", SOON, is_there);
-            assert_eq!(shop.post("/v1/jobs?wait=20s", &body(&newer, 1)).status, 200);
-            let renamed = here.all_jobs(&["--kind", kind, "--state", state]).remove(0)["id"].clone();
+            assert_eq!(shop.post("/v1/jobs", &body(&newer, 1)).status, 201);
+            let mut ids =
+                here.all_jobs(&["--kind", kind, "--state", state]).into_iter().map(|job| job["id"].clone());
+            let renamed = ids.find(|id| id != kind).expect("the first job");
             here.ok(&["job", "cancel", renamed.as_str().expect("an id")]);
             assert_eq!(job(&waits.join().expect("an answer"), 200, "cancelled")["id"], renamed);
+            assert_eq!(shop.get(&format!("/v1/jobs/{kind}/result?wait=20s")).status, 200);
         });
     }
 

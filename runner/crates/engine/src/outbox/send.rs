@@ -199,7 +199,13 @@ impl Sender<'_> {
         let holders =
             all(call.iter().map(|(request, job)| self.holder(request, job, fold)).collect()).await?;
         let makers = |job| [Origin::of(job), Origin::last_of(job)].into_iter().flatten();
-        let numbers = holders.iter().flatten().flat_map(|view| makers(&view.job)).map(|row| row.seq);
+        let numbers = call.iter().zip(&holders).flat_map(|((request, _), holder)| {
+            holder
+                .iter()
+                .flat_map(|view| makers(&view.job))
+                .filter(|row| *row != request.origin)
+                .map(|row| row.seq)
+        });
         let rows = drain.numbered(&Vec::from_iter(numbers)).await?;
         let mut overtakers = HashMap::new();
         for ((request, job), holder) in call.iter().zip(&holders) {
@@ -388,8 +394,9 @@ impl Sender<'_> {
 /// same reason: their marks were not written, or were taken back. Otherwise this row has committed late.
 fn is_repeat(request: &Request, maker: Origin, rows: &[Row]) -> bool {
     let row = rows.iter().find(|row| (row.seq, row.created_ms) == (maker.seq, maker.created_ms));
-    maker.seq >= request.origin.seq
-        && row.is_some_and(|row| row.is_waiting && (request.was_sent || !row.was_sent))
+    maker == request.origin
+        || maker.seq >= request.origin.seq
+            && row.is_some_and(|row| row.is_waiting && (request.was_sent || !row.was_sent))
 }
 
 /// The result of an enqueue whose id this job has. A runner may have sent the batch before, and failed to mark its rows.

@@ -156,7 +156,8 @@ impl Site {
             }
         }
         let path = self.folder.path().to_owned();
-        if let Err(error) = self.folder.close() {
+        // A store's thread that is still closing may create a file meanwhile.
+        if let Err(error) = self.folder.close().or_else(|_| fs::remove_dir_all(&path)) {
             left.push(format!("cannot delete {}: {error}", path.display()));
         }
         if left.is_empty() { Ok(()) } else { Err(CliError::failed(left.join("\n"))) }
