@@ -53,7 +53,9 @@ fn any_job(random: &mut Random) -> NewJob {
         job.meta.push((META_DEADLINE.to_owned(), deadline.to_owned()));
     }
     let has_key = if frees_early { number < 3 } else { random.once_in(5) };
-    if has_key { job.with_key(Key::Limit(&text)) } else { job }
+    // A key of its own: a script takes one job of a key, and a claim with shards may run several scripts.
+    let key = String::from_utf8_lossy(&job.payload).into_owned();
+    if has_key { job.with_key(Key::Limit(&key)) } else { job }
 }
 
 /// Jobs with different ids.
