@@ -16,7 +16,7 @@ use crate::liveness::heartbeat::Heartbeat;
 use crate::random_unit;
 use crate::shared::active_job::ActiveJob;
 
-/// A job that starts within so many milliseconds of its time is punctual.
+/// The longest start delay that counts as punctual, in milliseconds.
 const LATE_MS: u64 = 250;
 /// Most tries of an update of the schedule that conflicts with other writers.
 const TRIES: usize = 100;
