@@ -19,6 +19,7 @@ mod outbox;
 mod projects;
 mod runners;
 mod shipping;
+mod steps;
 mod stores;
 mod web;
 

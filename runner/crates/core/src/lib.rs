@@ -7,6 +7,7 @@ pub mod hex;
 pub mod job;
 pub mod names;
 pub mod outcome;
+pub mod steps;
 pub mod throttled;
 pub mod tls;
 pub mod troubles;

@@ -57,6 +57,7 @@ mod lane;
 pub mod maintain;
 pub mod operate;
 pub mod records;
+pub mod run;
 pub mod store_view;
 pub mod work;
 

@@ -27,6 +27,13 @@ pub const META_OUTBOX_AFTER: &str = "hourhand.outbox_after";
 const META_MADE_ID: &str = "hourhand.made_id";
 /// The time of a completion whose result was not kept, once for each. Only a view has it: the stored event has the fact.
 pub const META_UNKEPT: &str = "hourhand.unkept_us";
+/// When a run stored its first step, in microseconds since 1970. The stores write it with a step, even beyond
+/// [`META_BYTES_MAX`], unless it is later than [`META_COMPLETED`] already.
+pub const META_STEPPED: &str = "hourhand.stepped_us";
+/// The steps of a completed run. Only a view has it: the event of the completion has the fact.
+pub const META_SUMMARY: &str = "hourhand.steps";
+/// Of the child of a call, and of the events of that call: the run that waits, as JSON.
+pub const META_CALLER: &str = "hourhand.caller";
 
 /// The marks in `source` of `enqueue --wait` and of the doctor's smoke job.
 const AWAITED_MARKS: [&str; 2] = [" --wait", " --smoke"];
@@ -50,6 +57,9 @@ pub fn is_hidden(key: &str) -> bool {
         META_MADE_ID,
         META_OUTBOX_AFTER,
         META_UNKEPT,
+        META_STEPPED,
+        META_SUMMARY,
+        META_CALLER,
     ]
     .contains(&key)
 }

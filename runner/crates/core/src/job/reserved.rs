@@ -3,7 +3,8 @@
 
 use super::hidden::is_hidden;
 use super::{DELAY_MS_MAX, deadline, id_until, key};
-use crate::names::shortened;
+use crate::names::{JobId, shortened};
+use crate::steps::event::check_event_name;
 
 /// What all reserved keys begin with.
 pub const PREFIX: &str = "hourhand.";
@@ -43,6 +44,10 @@ pub const META_RECEIPT: &str = "hourhand.receipt";
 pub const META_OUTBOX_ROW: &str = "hourhand.outbox_row";
 /// Metadata of a job that the dashboard of an earlier version made from another one: `queue/id`.
 pub const META_EDITED_FROM: &str = "hourhand.edited_from";
+/// Metadata of an event: the id of its run.
+pub const META_TO: &str = "hourhand.to";
+/// Metadata of an event: its name.
+pub const META_EVENT: &str = "hourhand.event";
 
 /// Metadata of the jobs of a bound token, and of all that they lead to: see [`BatchScope`](super::BatchScope).
 pub const META_BATCHES: &str = "hourhand.batches";
@@ -54,7 +59,7 @@ enum SetBy {
     Hourhand,
 }
 
-const RESERVED: [(&str, SetBy); 17] = [
+const RESERVED: [(&str, SetBy); 19] = [
     (META_ORDERING_KEY, SetBy::Anyone(key::check)),
     (META_LIMIT_KEY, SetBy::Anyone(key::check)),
     (META_BATCH, SetBy::Anyone(key::check_batch)),
@@ -65,6 +70,8 @@ const RESERVED: [(&str, SetBy); 17] = [
     (META_AT_LATEST, SetBy::Anyone(milliseconds)),
     (META_DEPTH, SetBy::Anyone(depth)),
     (META_SCHEDULED_FOR, SetBy::Anyone(instant)),
+    (META_TO, SetBy::Anyone(|id| JobId::new(id).map(drop).map_err(|error| error.to_string()))),
+    (META_EVENT, SetBy::Anyone(check_event_name)),
     (META_SCHEDULE, SetBy::Hourhand),
     (META_OVERLAP, SetBy::Hourhand),
     (META_PARENT, SetBy::Hourhand),

@@ -1,0 +1,1 @@
+//! Runs: jobs whose handler has steps.
