@@ -50,6 +50,7 @@ pub fn job(payload: impl Into<Bytes>) -> GuestJob {
         facts: Vec::new(),
         payload: payload.into(),
         run_id: hourhand_sandbox::RunId::default(),
+        steps: None,
     }
 }
 

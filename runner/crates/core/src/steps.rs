@@ -77,6 +77,15 @@ impl Step {
         self.started_ms.saturating_add(self.wait_ms.unwrap_or(0))
     }
 
+    /// The kind and name with which the note of a step begins, or the message of a failure inside it.
+    pub fn named_in(text: &str) -> Option<Self> {
+        let (word, rest) = text.split_once(" \"")?;
+        let kind = StepKind::ALL.into_iter().find(|kind| kind.as_str() == word.trim_end_matches(" for"))?;
+        let end = ["\": ", "\"; "].iter().filter_map(|end| rest.find(end)).min();
+        let name = end.map(|end| &rest[..end]).or(rest.strip_suffix('"'))?;
+        Some(Self { kind, name: name.to_owned(), ..Self::default() })
+    }
+
     /// Whether it is a wait for this event.
     pub fn is_wait_for(&self, event: &str) -> bool {
         self.kind == StepKind::Wait && self.name == event

@@ -41,6 +41,7 @@ mod run;
 mod schedules;
 mod settle;
 mod shared;
+mod steps;
 mod upkeep;
 mod wiring;
 

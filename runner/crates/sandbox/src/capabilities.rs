@@ -13,6 +13,7 @@ mod linkers;
 pub(crate) mod outside;
 pub(crate) mod sql;
 pub(crate) mod state;
+pub(crate) mod steps;
 
 use std::sync::Arc;
 
@@ -43,7 +44,8 @@ pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
     http::link(linkers)?;
     jobs::link(linkers)?;
     sql::link(linkers)?;
-    state::link(linkers)
+    state::link(linkers)?;
+    steps::link(linkers)
 }
 
 /// What the capabilities keep for one attempt.
@@ -59,12 +61,16 @@ pub(crate) struct Capabilities {
     jobs: Option<Box<EnqueuedJobs>>,
     /// `None` until the first access.
     state: Option<Box<StateBuffer>>,
+    /// `None` for a handler without steps.
+    steps: Option<Box<steps::Position>>,
 }
 
 impl Capabilities {
-    pub(crate) fn new(outside: Arc<Outside>, http: GuestHttp, job: &GuestJob) -> Self {
+    pub(crate) fn new(outside: Arc<Outside>, mut http: GuestHttp, job: &GuestJob) -> Self {
         let jobs = outside.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
-        Self { outside, calls: 0, denial: None, limit: None, http, jobs, state: None }
+        let steps = job.steps.as_ref().map(steps::Position::at_the_top);
+        http.hooks.refused_outside_step = steps.is_some().then_some(false);
+        Self { outside, calls: 0, denial: None, limit: None, http, jobs, state: None, steps }
     }
 
     pub(crate) fn grants(&self) -> &Grants {
@@ -102,7 +108,10 @@ impl Capabilities {
         (!effects.is_empty()).then(|| Box::new(effects))
     }
 
-    fn count_call(&mut self) -> wasmtime::Result<()> {
+    fn admit_call(&mut self, (interface, function): (&str, &str)) -> wasmtime::Result<()> {
+        if let Some(steps) = &self.steps {
+            steps.admit(interface, function)?;
+        }
         self.calls += 1;
         if self.calls > HOST_CALLS_MAX { Err(TooManyCalls.into()) } else { Ok(()) }
     }

@@ -146,6 +146,7 @@ impl Journal {
             facts: job.facts,
             payload: job.payload.bytes(),
             run_id: RunId { record, session: session.into(), token },
+            steps: None,
         }
     }
 }

@@ -42,6 +42,7 @@ pub use capabilities::http::webhook::Delivery;
 pub use capabilities::http::{HttpConnections, NoProxy, OwnClient, Proxy, Resolver};
 pub use capabilities::jobs::{RunId, enqueued_again};
 pub use capabilities::outside::{HostAccess, HostServices, HttpAnswers};
+pub use capabilities::steps::{NewStep, RunSteps};
 pub use journal::{Journal, Outputs, Recorder};
 pub use limits::kernel::has_pagemap_scan;
 pub use module::compile::compile_with;

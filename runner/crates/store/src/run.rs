@@ -1,5 +1,7 @@
 //! Reads the steps of a run from a store, and makes the changes of state that write them back.
 
+use std::collections::BTreeMap;
+
 use hourhand_core::effects::{STATE_VALUE_BYTES_MAX, StateChange, StateEffects, StateValue};
 use hourhand_core::job::JobView;
 use hourhand_core::steps::stored::{Head, RunKey, bucket};
@@ -16,7 +18,7 @@ pub struct Run {
     pub steps: Vec<Step>,
     pages: Vec<Option<StateValue>>,
     /// The keys and versions of the events that were looked for; 0 for a missing one.
-    events: Vec<(String, u64)>,
+    events: BTreeMap<String, u64>,
 }
 
 /// An event that no step has yet.
@@ -33,7 +35,23 @@ impl Run {
     /// # Errors
     /// [`StoreError::Invalid`] if its steps are damaged, or of a newer version.
     pub async fn read(store: &dyn HandlerState, key: RunKey, head: Head) -> Result<Self, StoreError> {
-        let pages = store.read_state(&bucket(), &key.pages()).await?.values;
+        Ok(Self::read_with_event(store, key, head, None).await?.0)
+    }
+
+    /// Reads a run, and at the same moment its stored event of this name.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_with_event(
+        store: &dyn HandlerState,
+        key: RunKey,
+        head: Head,
+        name: Option<&str>,
+    ) -> Result<(Self, Option<StoredEvent>), StoreError> {
+        let mut keys = key.pages();
+        keys.extend(name.map(|name| key.event(name)));
+        let mut pages = store.read_state(&bucket(), &keys).await?.values;
+        let event = event(name.and_then(|_| pages.pop()?))?;
         let text = pages.iter().flatten().map(|page| &page.value[..]).collect::<Vec<_>>().concat();
         let (head, steps) = match text.is_empty() {
             true => (head, Vec::new()),
@@ -41,7 +59,7 @@ impl Run {
                 .and_then(|(head, steps)| Some((head, serde_json::from_slice(steps).ok()?)))
                 .ok_or_else(unreadable)?,
         };
-        Ok(Self { key, head, steps, pages, events: Vec::new() })
+        Ok((Self { key, head, steps, pages, events: BTreeMap::new() }, event))
     }
 
     /// The sleep, wait or call at which the run is parked.
@@ -80,11 +98,7 @@ impl Run {
         let keys: Vec<String> = names.iter().map(|name| self.key.event(name)).collect();
         let values = store.read_state(&bucket(), &keys).await?.values;
         self.events.extend(keys.into_iter().zip(values.iter().map(version)));
-        let event = |entry: StateValue| {
-            let (head, payload) = Head::split(&entry.value).ok_or_else(unreadable)?;
-            Ok(StoredEvent { sent_ms: head.sent_ms.unwrap_or(0), payload: payload.to_vec() })
-        };
-        values.into_iter().map(|entry| entry.map(event).transpose()).collect()
+        values.into_iter().map(event).collect()
     }
 
     /// Writes the pages that have changed, unless another writer has changed one. A run without steps has no pages.
@@ -93,9 +107,10 @@ impl Run {
             (!self.steps.is_empty()).then(|| self.head.with(Json::of(&self.steps).as_str().as_bytes()));
         let text = text.unwrap_or_default();
         let mut pages = text.chunks(STATE_VALUE_BYTES_MAX).map(|page| text.slice_ref(page));
-        let taken = self.events.iter().filter(|(_, version)| *version > 0);
+        let taken = self.events.iter().filter(|(_, version)| **version > 0);
         let changes = taken.map(|(key, _)| (key.clone(), StateChange::Delete)).collect();
-        let mut effects = StateEffects { reads: self.events, changes, ..StateEffects::unbounded(bucket()) };
+        let mut effects =
+            StateEffects { reads: Vec::from_iter(self.events), changes, ..StateEffects::unbounded(bucket()) };
         for (key, old) in self.key.pages().into_iter().zip(self.pages) {
             let new = pages.next();
             if old.is_some() || new.is_some() {
@@ -127,6 +142,12 @@ pub async fn find_job(
         }
     }
     Ok(None)
+}
+
+fn event(entry: Option<StateValue>) -> Result<Option<StoredEvent>, StoreError> {
+    let Some(entry) = entry else { return Ok(None) };
+    let (head, payload) = Head::split(&entry.value).ok_or_else(unreadable)?;
+    Ok(Some(StoredEvent { sent_ms: head.sent_ms.unwrap_or(0), payload: payload.to_vec() }))
 }
 
 fn version(entry: &Option<StateValue>) -> u64 {

@@ -208,5 +208,6 @@ fn guest_job(handler: &Handler, job: &TrialJob, max_attempts: u32) -> GuestJob {
         meta: job.meta.clone(),
         facts: vec![backoff_fact(&handler.backoff, job.attempt, 0.0)],
         payload: job.payload.clone(),
+        steps: None,
     }
 }

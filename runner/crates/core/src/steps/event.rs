@@ -18,7 +18,7 @@ spelled! {
         Delivered = "delivered",
         /// The run has an earlier event of this name.
         Repeat = "repeat",
-        /// The run has ended, or its wait has timed out.
+        /// The run has ended without it. After a timeout, the event waits for that end: the run may wait for it again.
         TooLate = "too_late",
     }
 }
@@ -63,6 +63,9 @@ impl NewJob {
             ("id", self.id.as_ref().is_some_and(|id| *id != event_id(to, name))),
             ("due time", self.due != Due::NOW),
             ("key", self.key().is_some()),
+            ("priority", self.priority == Priority::Low),
+            ("timeout", self.timeout_ms.is_some()),
+            ("id_until", value(&self.meta, META_ID_UNTIL).is_some_and(|until| until != "ended")),
             ("on_conflict", self.on_conflict != OnConflict::Keep),
         ];
         match settings.iter().find(|(_, is_set)| *is_set) {

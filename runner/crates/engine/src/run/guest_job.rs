@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use hourhand_core::job::BatchScope;
 use hourhand_core::outcome::{Reason, RunEnd};
+use hourhand_core::steps::EVENT_BYTES_MAX;
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{GuestJob, Limits, RunReport};
 use hourhand_store::ClaimedJob;
@@ -11,6 +12,7 @@ use hourhand_store::ClaimedJob;
 use super::retry_policy::backoff_fact;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::record_policy::run_id;
+use crate::steps::call::is_called;
 
 /// What the guest sees of its job.
 pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
@@ -39,14 +41,18 @@ pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
         facts,
         payload,
         run_id: run_id(&claimed.lease),
+        steps: claimed.steps.get().cloned(),
     }
 }
 
-/// The handler's limits. The timeout is the smaller of the job's and the handler's.
+/// The handler's limits. The timeout is the smaller of the job's and the handler's. The result of a child must fit an event.
 pub(super) fn limits(claimed: &ClaimedJob, handler: &Handler) -> Limits {
     let mut limits = handler.limits.clone();
     if let Some(timeout_ms) = claimed.job.timeout_ms {
         limits.timeout_ms = limits.timeout_ms.min(timeout_ms);
+    }
+    if is_called(&claimed.job) {
+        limits.output_bytes = limits.output_bytes.min(EVENT_BYTES_MAX);
     }
     limits
 }

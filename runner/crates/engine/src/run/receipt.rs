@@ -9,6 +9,7 @@ use hourhand_core::job::reserved::{self, META_AFTER_BATCH, META_OUTBOX_ROW, META
 use hourhand_core::job::{Due, Job, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_handlers::schedule::Slot;
+use hourhand_sandbox::RunSteps;
 use hourhand_sql::receipts::Key;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,16 @@ const FORMAT: u32 = 1;
 /// is part of it, because a replaced job may keep its time of enqueue.
 pub(crate) fn key_of(namespace: &Name, job: &Job) -> Key {
     hash(namespace, job, &job.payload)
+}
+
+/// The key of a run. It has no payload, because an edit keeps the run, and a `replace` gives a started job a new time.
+pub(crate) fn key_of_run(namespace: &Name, job: &Job, life_us: u64) -> Key {
+    hash(namespace, job, format!("\0run {life_us}").as_bytes())
+}
+
+/// The key of a run's next step. It goes by the number, because the receipt is looked for before the handler names its step.
+pub(super) fn key_of_step(run: &RunSteps) -> Key {
+    Sha256::digest(format!("{} {}", run.key, run.done.len())).into()
 }
 
 /// For the last job of a batch: what identifies it without its payload. The store makes that from the batch's counts, which
@@ -65,6 +76,7 @@ pub(crate) fn job_in(label: &str) -> Option<(u64, Name, JobId)> {
 pub(crate) struct Written {
     /// When the attempt was claimed, in milliseconds since 1970 on the store's clock.
     pub(crate) taken_ms: u64,
+    /// For a step, the whole step as JSON.
     pub(crate) result: Bytes,
     pub(crate) children: Vec<NewJob>,
 }

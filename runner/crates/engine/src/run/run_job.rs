@@ -24,6 +24,8 @@ use crate::canaries::versions::Version;
 use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
+use crate::steps::call::send_result;
+use crate::steps::turn::{Attempted, Turn};
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs the job an
 /// attempt, never the slot.
@@ -61,24 +63,35 @@ pub(crate) async fn run_in_slot((executor, job): Slot) {
 /// Ends a job that has expired. If it has a receipt, it completes. Even a first attempt may have one, after a loss of data.
 async fn end_late(executor: &Arc<Executor>, job: &Arc<ActiveJob>, by_ms: u64) -> Settlement {
     let Some(handler) = executor.served.handler(&job.job.kind) else { return executor.policy.release(job) };
-    if with_receipts(&handler).is_none() {
+    if with_receipts(&handler).is_none() || job.job.event().is_some() {
         return deadline::expired(executor, job, by_ms);
     }
+    let ending = from_receipt(executor, job, &handler, by_ms);
+    if handler.steps { Turn::new(executor, job, &handler).take(ending, true).await } else { ending.await.0 }
+}
+
+async fn from_receipt(
+    executor: &Arc<Executor>,
+    job: &Arc<ActiveJob>,
+    handler: &Arc<Handler>,
+    by_ms: u64,
+) -> Attempted {
     let (started, began) = (monotonic(), boot_time());
-    let finished = match SqlRun::start(executor, job, &handler, true).await {
-        Some(run) if run.peer().is_some() => return deadline::expired(executor, job, by_ms),
+    let finished = match SqlRun::start(executor, job, handler, true).await {
+        Some(run) if run.peer().is_some() => return (deadline::expired(executor, job, by_ms), None),
         Some(run) => run.finish(RunReport::before_start(RunEnd::Released(String::new()))).await,
-        None => return executor.policy.release(job),
+        None => return (executor.policy.release(job), None),
     };
-    let (Finished::Earlier(report) | Finished::Now(report)) = finished else {
-        return executor.policy.release(job);
+    let (Finished::Earlier(mut report) | Finished::Now(mut report)) = finished else {
+        return (executor.policy.release(job), None);
     };
+    send_result(job, &mut report);
     // If the receipts can't be read, the job becomes a dead letter: a retry would lift `expires_in`.
     let last = Attempt { max: job.attempt, keep_results: handler.keep_results, ..attempt(job) };
     let (outcome, facts) =
-        (outcome_of(report.end, last, random_unit), facts(executor, job, &handler, started, began));
-    let settlement = executor.policy.settlement(job, Some(&handler), outcome, Some(facts));
-    Settlement { effects: report.effects, ..settlement }
+        (outcome_of(report.end, last, random_unit), facts(executor, job, handler, started, began));
+    let settlement = executor.policy.settlement(job, Some(handler), outcome, Some(facts));
+    (Settlement { effects: report.effects, ..settlement }, report.step)
 }
 
 async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
@@ -91,20 +104,31 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
         _ if executor.link.holds.holds(&job.job.kind, || job.clock.now_us() / 1_000) => {
             executor.policy.release(job)
         }
-        Some(version) => run_on(executor, job, version).await,
+        Some(version) if version.handler.steps || job.job.event().is_some() => {
+            Box::pin(run_with_steps(executor, job, version)).await
+        }
+        Some(version) => run_on(executor, job, version).await.0,
         None => executor.policy.release(job),
     }
 }
 
-async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Settlement {
+async fn run_with_steps(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Settlement {
+    let turn = Turn::new(executor, job, &version.handler);
+    match job.job.event() {
+        Some(_) => turn.deliver().await,
+        None => turn.take(Box::pin(run_on(executor, job, version)), false).await,
+    }
+}
+
+async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Attempted {
     let handler = &version.handler;
     let mut guest_job = guest_job(job, handler);
     let Some(provisions) = Provisions::obtain(executor, job, handler, &mut guest_job).await else {
-        return executor.policy.release(job);
+        return (executor.policy.release(job), None);
     };
     // The wait for a connection may have been long. The next claim ends the job.
     if deadline::passed(job).is_some() {
-        return executor.policy.release(job);
+        return (executor.policy.release(job), None);
     }
     let recorder = recording::begin(&version, &guest_job);
     runs::begun(executor, job, &version);
@@ -127,7 +151,7 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     if matches!(finished, Finished::NeverLast(_)) {
         attempt.max = u32::MAX;
     }
-    let (report, journal, counted_as) = match finished {
+    let (mut report, journal, counted_as) = match finished {
         Finished::Now(report) | Finished::NeverLast(report) | Finished::Unstarted(report) => {
             (report, journal, version.counted_as.as_ref())
         }
@@ -145,12 +169,13 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
         Box::pin(runs::ended(executor, job, counted_as.clone(), &report, facts.duration_us)).await;
     }
     if !has_started {
-        return executor.policy.release(job);
+        return (executor.policy.release(job), None);
     }
+    send_result(job, &mut report);
     let outcome = outcome(job, &version.handler, gets_another, report.end, attempt);
     recording::end(executor, job, &version, journal, &outcome);
     let settlement = executor.policy.settlement(job, Some(handler), outcome, Some(facts));
-    Settlement { effects: report.effects, ..settlement }
+    (Settlement { effects: report.effects, ..settlement }, report.step)
 }
 
 /// The note for the event of a completion.
@@ -186,7 +211,7 @@ fn after_panic(executor: &Executor, job: &ActiveJob) -> Settlement {
 }
 
 /// The job's attempt, with the default backoff and result retention.
-fn attempt(claimed: &ClaimedJob) -> Attempt {
+pub(crate) fn attempt(claimed: &ClaimedJob) -> Attempt {
     Attempt {
         number: claimed.attempt,
         max: claimed.max_attempts,
@@ -210,7 +235,7 @@ fn whose_timeout(end: RunEnd, claimed: &ClaimedJob, handler: &Handler) -> RunEnd
 
 /// The run's metadata, with times on the store's clock. `began` is the same moment as `started`, on the boot clock: a run's
 /// duration includes time in which the machine slept.
-fn facts(
+pub(crate) fn facts(
     executor: &Executor,
     job: &ActiveJob,
     handler: &Handler,

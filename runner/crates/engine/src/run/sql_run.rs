@@ -9,8 +9,9 @@ use async_trait::async_trait;
 use hourhand_core::effects::Effects;
 use hourhand_core::job::JobView;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
+use hourhand_core::steps::Json;
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{Format, RunReport, Stop, enqueued_again};
+use hourhand_sandbox::{Format, NewStep, RunReport, Stop, enqueued_again};
 use hourhand_sql::receipts::{Key, Receipt, first_key};
 use hourhand_sql::{Access, Attempt, Peer, Settings, Verdict};
 use hourhand_store::checks::lasting_name;
@@ -19,10 +20,11 @@ use parking_lot::Mutex;
 use super::executor::Executor;
 use super::guest_job::{guest_job, in_scope_of, limits};
 use super::provisions::Finished;
-use super::receipt::{Written, alias_of, key_of, label};
+use super::receipt::{Written, alias_of, key_of, key_of_step, label};
 use super::retry_policy::kept;
 use super::sql_spans::{self, Traced};
 use crate::shared::active_job::ActiveJob;
+use crate::steps::call::is_called;
 
 /// With so many of [`Verdict::Again`] in a row, the job is their cause, and the last one uses an attempt.
 const REPEATS_MAX: u32 = 10;
@@ -78,11 +80,12 @@ impl SqlRun {
     ) -> Option<Self> {
         let (served, grants) = (&executor.served, &handler.grants.sql);
         let (key, label) = (
-            key_of(&served.namespace, &job.job),
+            job.steps.get().map_or_else(|| key_of(&served.namespace, &job.job), key_of_step),
             label(&executor.store_name.borrow(), job.lease.record, &job.job),
         );
         let starting = async {
-            let key = match alias_of(&served.namespace, &job.job).zip(with_receipts(handler)) {
+            let alias = alias_of(&served.namespace, &job.job).filter(|_| !handler.steps);
+            let key = match alias.zip(with_receipts(handler)) {
                 Some((alias, settings)) => {
                     let (database, now) =
                         (served.databases.get(settings), Receipt { key: &key, job: &label });
@@ -185,11 +188,19 @@ impl SqlRun {
 
     async fn end(&self, attempt: &Attempt, mut report: RunReport) -> (RunReport, Option<Verdict>) {
         let job = &self.job.job;
+        // The end of a run has no statements and no jobs, so it needs no receipt.
+        if self.handler.steps && report.step.is_none() && matches!(report.end, RunEnd::Completed(_)) {
+            return (report, attempt.stop().await);
+        }
         let mut outcome = Vec::new();
         if let (RunEnd::Completed(result), true) = (&report.end, with_receipts(&self.handler).is_some()) {
             let written = Written {
                 taken_ms: job.taken_ms,
-                result: kept(result.clone(), self.handler.keep_results).unwrap_or_default(),
+                result: match &report.step {
+                    Some(new) => Json::of(&new.step).as_str().to_owned().into(),
+                    None => kept(result.clone(), self.handler.keep_results || is_called(&job.job))
+                        .unwrap_or_default(),
+                },
                 children: report.effects.take().map(|effects| effects.children).unwrap_or_default(),
             };
             outcome = written.bytes();
@@ -222,7 +233,12 @@ impl SqlRun {
     /// Completes the job as the attempt that wrote the receipt would have.
     fn of_receipt(&self, outcome: &[u8], report: RunReport) -> RunReport {
         let (job, handler) = (&self.job.job, &self.handler);
-        let Some(mut written) = Written::read(outcome) else {
+        let written = Written::read(outcome);
+        let step =
+            written.as_ref().filter(|_| handler.steps).and_then(|it| serde_json::from_slice(&it.result).ok());
+        let report =
+            RunReport { step: step.map(|step| Box::new(NewStep { step, catches: false })), ..report };
+        let Some(mut written) = written.filter(|_| report.step.is_some() == handler.steps) else {
             let why = format!(
                 "its receipt has no outcome that this version can read, so it may have written only a part: check the \
                  database; to run it again, delete the row of hourhand_receipts whose job is {:?}",
@@ -238,7 +254,10 @@ impl SqlRun {
                 return dead(Reason::Denied, why, report);
             }
         }
-        job.log.note("an earlier attempt has written to the database: the job completes from its receipt");
+        let part = if handler.steps { "step" } else { "job" };
+        job.log.note(&format!(
+            "an earlier attempt has written to the database: the {part} completes from its receipt"
+        ));
         let report = RunReport { end: RunEnd::Completed(written.result.clone()), ..report };
         in_scope_of(job, self.with_children(&written, report))
     }

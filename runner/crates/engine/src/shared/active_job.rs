@@ -9,7 +9,8 @@ use bytes::Bytes;
 use hourhand_core::clock::StoreClock;
 use hourhand_core::effects::{Progress, StateFound};
 use hourhand_core::names::Name;
-use hourhand_sandbox::{HostServices, JobLog, StopSignal, Trace};
+use hourhand_core::steps::log_heading;
+use hourhand_sandbox::{HostServices, JobLog, RunSteps, StopSignal, Trace};
 use hourhand_store::{ClaimedJob, HandlerState, JournalWrite, Lease, LogWrite};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -34,6 +35,8 @@ pub(crate) struct ActiveJob {
     journal: Mutex<Option<Bytes>>,
     /// Set when its run begins, if the runner exports traces.
     pub(crate) trace: OnceLock<Arc<Trace>>,
+    /// Set before a handler with steps starts.
+    pub(crate) steps: OnceLock<RunSteps>,
 }
 
 /// Reads state for running jobs.
@@ -65,6 +68,7 @@ impl ActiveJob {
             state,
             journal: Mutex::default(),
             trace: OnceLock::new(),
+            steps: OnceLock::new(),
         }
     }
 
@@ -121,10 +125,14 @@ impl ActiveJob {
     /// Its log so far, and its progress.
     pub(crate) fn log_write(&self) -> LogWrite {
         let has_progress = self.progress_version.load(Ordering::Acquire) > 0;
+        let mut text = self.log.text();
+        if let Some(steps) = self.steps.get().filter(|_| !text.is_empty()) {
+            text.insert_str(0, &log_heading(steps.done.len() + 1));
+        }
         LogWrite {
             lease: self.current_lease(),
             attempt: self.claimed.attempt,
-            text: self.log.text(),
+            text,
             progress: if has_progress { self.progress.lock().clone() } else { None },
         }
     }

@@ -36,7 +36,7 @@ use crate::limits::host_usage::{self, HostUsage};
 use crate::limits::limiter::{JobMemory, Meter};
 use crate::limits::ticker::Ticker;
 use crate::module::load::{Entry, Module};
-use crate::{HostAccess, Limits, Recorder, RunId, Sandbox, Scrub};
+use crate::{HostAccess, Limits, NewStep, Recorder, RunId, RunSteps, Sandbox, Scrub};
 
 /// Time after the deadline for a checkpoint to stop a computing guest, before its future is dropped.
 const GRACE: Duration = Duration::from_millis(20);
@@ -70,6 +70,8 @@ pub struct GuestJob {
     pub payload: Bytes,
     /// Identifies the run. The guest does not see it.
     pub run_id: RunId,
+    /// `None` for a handler without steps.
+    pub steps: Option<RunSteps>,
 }
 
 impl GuestJob {
@@ -90,12 +92,14 @@ pub struct RunReport {
     pub effects: Option<Box<Effects>>,
     /// What became of a webhook's request. `None` if the run shows nothing about a server.
     pub delivery: Option<Delivery>,
+    /// With a step, a completion is the end of that step, and its result is the step's value.
+    pub step: Option<Box<NewStep>>,
 }
 
 impl RunReport {
     /// The report of a run that ends before its handler starts.
     pub fn before_start(end: RunEnd) -> Self {
-        Self { end, memory_bytes_peak: 0, effects: None, delivery: None }
+        Self { end, memory_bytes_peak: 0, effects: None, delivery: None, step: None }
     }
 }
 
@@ -194,7 +198,13 @@ impl Sandbox {
         let (memory_bytes_peak, delivery) =
             (store.data().memory.peak(), store.data().capabilities.http.delivery);
         module.has_wanted(store.data().memory.wanted(), store.data().usage.files_wanted());
+        let (ended, step) = store.data_mut().capabilities.end_step(ended);
         let mut end = classify::run_end(ended, store.data(), limits);
+        if let (RunEnd::Completed(result), Some(value)) =
+            (&mut end, step.as_ref().and_then(|new| new.step.value.as_ref()))
+        {
+            *result = value.as_str().to_owned().into();
+        }
         let completed = matches!(end, RunEnd::Completed(_));
         // A cancelled job counts as completed only if `is-cancelled` never returned true to the guest.
         if stop.is_known_to_the_guest() || (stop.get() == Some(Stop::Cancel) && !completed) {
@@ -215,7 +225,7 @@ impl Sandbox {
         if catch_unwind(AssertUnwindSafe(move || drop(store))).is_err() {
             tracing::error!(handler = module.name(), "panic while dropping a sandbox");
         }
-        RunReport { end, memory_bytes_peak, effects, delivery }
+        RunReport { end, memory_bytes_peak, effects, delivery, step }
     }
 }
 

@@ -88,6 +88,8 @@ pub(crate) struct Hooks {
     log: Arc<JobLog>,
     /// Created at the first request: most jobs send none.
     calls: Option<(Arc<JobRequests>, JoinSet<()>)>,
+    /// `Some` while a handler with steps is outside a step: whether it has tried a request. This hook can't end the attempt.
+    pub(super) refused_outside_step: Option<bool>,
 }
 
 impl GuestHttp {
@@ -108,6 +110,7 @@ impl GuestHttp {
             deadline,
             log: Arc::clone(log),
             calls: None,
+            refused_outside_step: None,
         };
         Self {
             context,

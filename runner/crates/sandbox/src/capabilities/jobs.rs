@@ -7,5 +7,5 @@ mod run_id;
 mod tests;
 
 pub use host::enqueued_again;
-pub(crate) use host::{EnqueuedJobs, link};
+pub(crate) use host::{EnqueuedJobs, enqueue, link, refusal_text};
 pub use run_id::RunId;

@@ -18,19 +18,19 @@ impl Linkers {
     /// Adds `async fn(&mut GuestState, (arguments,)) -> reply`. Each call counts against the attempt's limit.
     pub(super) fn add<A: Arguments, R: Reply>(
         &mut self,
-        interface: &str,
-        name: &str,
+        interface: &'static str,
+        name: &'static str,
         function: impl for<'a> HostFunction<'a, A, R>,
     ) -> Result<()> {
-        let interface = full_name(interface);
+        let (names, interface) = ((interface, name), full_name(interface));
         self.component.instance(&interface)?.func_wrap_async(name, move |mut store, arguments| {
-            Box::new(async move { call(store.data_mut(), function, arguments).await })
+            Box::new(async move { call(store.data_mut(), names, function, arguments).await })
         })?;
         let (core, ty) = CoreFunction::of(self.direct.engine(), &interface, name)?;
         self.direct.func_new_async(&interface, name, ty, move |mut caller, arguments, results| {
             Box::new(async move {
                 let read = core.arguments(&caller, arguments)?;
-                let reply = call(caller.data_mut(), function, read).await?;
+                let reply = call(caller.data_mut(), names, function, read).await?;
                 core.reply(caller, arguments, results, &reply).await
             })
         })?;
@@ -69,10 +69,11 @@ fn full_name(interface: &str) -> String {
 
 async fn call<A, R: Reply>(
     guest: &mut GuestState,
+    names: (&str, &str),
     function: impl for<'a> HostFunction<'a, A, R>,
     arguments: A,
 ) -> Result<R::Results> {
-    guest.capabilities.count_call()?;
+    guest.capabilities.admit_call(names)?;
     function(guest, arguments).await.finish(guest)
 }
 

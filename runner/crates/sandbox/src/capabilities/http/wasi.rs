@@ -54,6 +54,10 @@ impl WasiHttpHooks for Hooks {
         options: Option<RequestOptions>,
         _processed: Box<Beside>,
     ) -> Box<Sent> {
+        if let Some(refused) = &mut self.refused_outside_step {
+            *refused = true;
+            return Box::new(async { Err(Error::HttpRequestDenied) });
+        }
         let io = self.io();
         let (answered, answer) = oneshot::channel();
         let (calls, running) = self.calls();

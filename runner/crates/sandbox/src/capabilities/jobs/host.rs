@@ -8,6 +8,7 @@ use hourhand_core::effects::{CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MA
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, reserved};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::capped;
+use hourhand_core::steps::event;
 
 use super::RunId;
 use super::grant::EnqueueGrant;
@@ -30,7 +31,7 @@ pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
     linkers.add("jobs", "enqueue", enqueue)
 }
 
-async fn enqueue(guest: &mut GuestState, (job,): (jobs::NewJob,)) -> Result<String, Refusal> {
+pub(crate) async fn enqueue(guest: &mut GuestState, (job,): (jobs::NewJob,)) -> Result<String, Refusal> {
     let manifest = guest.manifest();
     match (&mut guest.capabilities.jobs, &guest.capabilities.outside.grants.enqueue) {
         (Some(jobs), Some(grant)) => jobs.add(job, grant, &manifest),
@@ -56,14 +57,15 @@ pub fn enqueued_again(
             Some(grant) => jobs.add(as_asked(child), grant, &manifest),
             None => Err(not_granted(&child.kind, None, &manifest)),
         };
-        added.map_err(
-            |(Refusal::Denied(why)
-             | Refusal::Limit(why)
-             | Refusal::Invalid(why)
-             | Refusal::Unavailable(why))| why,
-        )?;
+        added.map_err(refusal_text)?;
     }
     Ok(jobs.into_jobs())
+}
+
+pub(crate) fn refusal_text(refusal: Refusal) -> String {
+    let (Refusal::Denied(why) | Refusal::Limit(why) | Refusal::Invalid(why) | Refusal::Unavailable(why)) =
+        refusal;
+    why
 }
 
 fn as_asked(job: NewJob) -> jobs::NewJob {
@@ -111,6 +113,7 @@ struct Parent {
     source: String,
     traceparent: Option<String>,
     depth: u32,
+    has_steps: bool,
 }
 
 impl EnqueuedJobs {
@@ -130,6 +133,7 @@ impl EnqueuedJobs {
                 .map(|(_, t)| t.clone()),
             // Programs that enqueue jobs may have put any value into this metadata.
             depth: depths.filter_map(|(_, depth)| depth.parse().ok()).max().unwrap_or(0),
+            has_steps: job.steps.is_some(),
         };
         Self {
             jobs: Vec::new(),
@@ -152,16 +156,24 @@ impl EnqueuedJobs {
         if !grant.allows(kind.as_str()) {
             return Err(not_granted(&kind, Some(grant), manifest));
         }
+        // An event gets its id from its run and its name.
+        let has_id = job.id.is_some() || reserved::value(&job.meta, reserved::META_EVENT).is_none();
         let made = || self.made_id().map(|id| id.to_string());
         let id = job.id.map_or_else(made, Ok).map_err(|error| Refusal::Invalid(error.to_string()))?;
         let queue = job.queue.unwrap_or_else(|| kind.to_string());
         // Check first whether the job is allowed, then whether it is valid.
-        let depth = self.depth_of(&format!("{queue}/{id}"));
+        let place = format!("{queue}/{id}");
+        if self.parent.has_steps && place == self.parent.place {
+            return Err(Refusal::Invalid(format!(
+                "the run keeps its own id {id:?} until it ends: choose another id"
+            )));
+        }
+        let depth = self.depth_of(&place);
         self.check_room(grant, depth, job.payload.len(), manifest)?;
         let id = JobId::new(&id).map_err(|error| Refusal::Invalid(error.to_string()))?;
         let queue = Name::new(&queue).map_err(|error| Refusal::Invalid(error.to_string()))?;
         let child = NewJob {
-            id: Some(id.clone()),
+            id: has_id.then(|| id.clone()),
             kind,
             queue,
             priority: match job.priority {
@@ -182,6 +194,8 @@ impl EnqueuedJobs {
             source: self.parent.source.clone(),
             on_conflict: OnConflict::Keep,
         };
+        let child = event::from_meta(child).map_err(Refusal::Invalid)?;
+        let id = child.id.clone().unwrap_or(id);
         child.validate().map_err(Refusal::Invalid)?;
         // Only two durations are compared: a replay or a receipt must get the same answer later.
         let within_ms = reserved::value(&child.meta, reserved::META_DEADLINE).map(str::parse);

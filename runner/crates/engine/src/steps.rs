@@ -1,0 +1,5 @@
+//! Runs: jobs whose handler has steps. `core/steps/stored.rs` has their stored form.
+
+pub(crate) mod call;
+pub(crate) mod deliver;
+pub(crate) mod turn;
