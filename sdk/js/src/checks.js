@@ -101,8 +101,14 @@ const BATCH = [
 ];
 /** @type {Rule} */
 const MS = [(value) => /^\d{1,19}$/.test(value), "milliseconds"];
+/** @type {Rule} */
+export const STEP_NAME = [(name) => isLine(name, 100) && name.trim() === name, "a trimmed line of 1 to 100 bytes"];
+/** @type {Rule} */
+export const EVENT_NAME = [(name) => STEP_NAME[0](name) && !name.includes("@"), `${STEP_NAME[1]}, without @`];
 /** @type {Record<string, Rule | undefined>} */
 const RESERVED = {
+  "hourhand.to": [(id) => isLine(id, 200) && id.trim() === id, "the id of a job"],
+  "hourhand.event": EVENT_NAME,
   "hourhand.ordering_key": KEY,
   "hourhand.limit_key": KEY,
   "hourhand.batch": BATCH,
@@ -132,7 +138,8 @@ function checkMeta(job, inherited) {
   }
   const keys = meta.filter(([key]) => KEYS.includes(key));
   expect(keys.length <= 1, "ordering key, limit key and after_batch: expected one of them, got more");
-  const { "hourhand.batch": batch, "hourhand.after_batch": after } = Object.fromEntries(meta);
+  const { "hourhand.batch": batch, "hourhand.after_batch": after, "hourhand.event": event } = Object.fromEntries(meta);
+  expect(!event || job.payload.length <= 60 * KIB, `event of ${job.payload.length} bytes: expected at most 60 KiB`);
   if (after === undefined) return;
   expect(after !== batch, "a job cannot come after its own batch");
   expect(job.payload.length === 0, "payload of a job that comes after a batch: expected none");

@@ -23,6 +23,12 @@ export function enqueue(jobs, kind, payload, options = {}) {
   return refusable(() => jobs.enqueue(job));
 }
 
+/** @type {(id: string, event: string, options: EnqueueOptions, more?: string[]) => EnqueueOptions} */
+export function asEvent(id, event, options, more = []) {
+  checkKeys("options of send", options, ["queue", ...more]);
+  return { queue: options.queue, meta: { "hourhand.to": toText(id, "id"), "hourhand.event": toText(event, "event") } };
+}
+
 /** @type {(kind: string | Handler, payload: unknown, options: EnqueueOptions) => WitNewJob} */
 export function toNewJob(kind, payload, options) {
   const { id, queue, priority = "normal", maxAttempts, timeout } = options;

@@ -23,6 +23,10 @@ export class Permanent extends Error {
   name = "Permanent";
 }
 
+export class StepFailed extends Permanent {
+  name = "StepFailed";
+}
+
 export class Decode extends Error {
   name = "Decode";
 }

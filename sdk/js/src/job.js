@@ -1,9 +1,9 @@
 // The second argument of a handler. Its parts are made on first use, so a job pays only for what it uses.
 // Methods are getters too, so that `{ enqueue, sql }` works in a parameter list.
 /** @import * as api from "../types/index.js" */
-/** @import { Imports, WitJob } from "../types/runtime.js" */
-import { enqueue } from "./enqueue.js";
-import { describe, refusable } from "./errors.js";
+/** @import { Imports, Stepper, WitJob } from "../types/runtime.js" */
+import { asEvent, enqueue } from "./enqueue.js";
+import { describe, Permanent, refusable } from "./errors.js";
 import { line } from "./log.js";
 import { database } from "./sql.js";
 import { state } from "./state.js";
@@ -18,6 +18,7 @@ const BEYOND_BACKOFF_MS_MAX = 2 * 3_600_000;
 export class Job {
   #job;
   #imports;
+  #steps;
   /** @type {Record<string, string> | undefined} */
   #meta;
   /** @type {api.Bytes | undefined} */
@@ -30,10 +31,12 @@ export class Job {
   /**
    * @param {WitJob} job
    * @param {Imports} imports
+   * @param {Stepper} steps
    */
-  constructor(job, imports) {
+  constructor(job, imports, steps) {
     this.#job = job;
     this.#imports = imports;
+    this.#steps = steps;
     this.id = job.id;
     this.kind = job.kind;
     this.queue = job.queue;
@@ -130,6 +133,32 @@ export class Job {
   /** @returns {(kind: string | api.Handler, payload?: unknown, options?: api.EnqueueOptions) => string} */
   get enqueue() {
     return (kind, payload, options) => enqueue(this.#imports.jobs, kind, payload, options);
+  }
+
+  /** @returns {api.Job["send"]} */
+  get send() {
+    return (kind, id, event, payload, options = {}) => void this.enqueue(kind, payload, asEvent(id, event, options));
+  }
+
+  get step() {
+    return this.#steps.step;
+  }
+
+  get sleep() {
+    return this.#steps.sleep;
+  }
+
+  get waitFor() {
+    return this.#steps.waitFor;
+  }
+
+  get call() {
+    return this.#steps.call;
+  }
+
+  get stepKey() {
+    if (this.#steps.key) return this.#steps.key;
+    throw new Permanent("stepKey outside a step: read it in the function that you pass to job.step");
   }
 
   /** @returns {api.Job["sql"]} */

@@ -23,14 +23,14 @@ export function declarations() {
 }
 
 /** @type {typeof api.run} */
-export async function run(job) {
+export async function run(job, steps) {
   try {
     const handler = find(job.kind);
     if (!handler) {
       const kinds = handlers.map(({ kind }) => kind).join(", ");
       throw new Retry(`this module has no handler for the kind ${job.kind}, only for ${kinds}`);
     }
-    return toResult(await handler.attempt(new Job(job, imports), job.payload));
+    return toResult(await handler.attempt(new Job(job, imports, /** @type {api.Stepper} */ (steps)), job.payload));
   } catch (thrown) {
     throw toFailure(thrown, imports);
   }

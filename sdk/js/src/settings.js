@@ -89,6 +89,7 @@ const SETTINGS = {
   maxAttempts: ["max_attempts", attempts],
   backoff: ["backoff", backoff],
   keepResults: ["keep_results", (value, key) => flag(value, key) || undefined],
+  steps: ["steps", (value, key) => flag(value, key) || undefined],
   memory: ["memory_bytes", memory],
   http: ["http", list(target)],
   env: ["env", list(name)],
@@ -121,6 +122,7 @@ export function declare(kind, settings) {
   if (settings.tz !== undefined && settings.cron === undefined) {
     problems.push("tz is the time zone of cron, which is not set");
   }
+  if (settings.steps && settings.state) problems.push("a handler with steps has no state: call a child job that has");
   if (problems.length > 0) throw new TypeError(`invalid settings of the handler ${kind}:\n- ${problems.join("\n- ")}`);
   return declaration;
 }

@@ -136,3 +136,23 @@ receiver.run(received, { id: 7 });
 // @ts-expect-error: only the outbox takes a kind
 new Client().cancel(7, { kind: "app.close" });
 createServer(receiver.listener);
+
+type Tree = string | Tree[] | { [key: string]: Tree };
+handler("order", { steps: true }, async (tree: Tree, job) => {
+  is<string>()(await job.step("date", () => new Date()));
+  is<null>()(await job.step("void", async () => {}));
+  is<number | bigint>()(await job.step("bigint", () => 1n));
+  is<{ at: string[]; note?: string }>()(await job.step("nested", (): { at: Date[]; note?: string } => ({ at: [] })));
+  is<[number, null]>()(await job.step("tuple", (): [number, undefined] => [1, undefined]));
+  (await job.step("recursive", () => tree)) satisfies Tree;
+  is<{ at: string } | null>()(await job.waitFor<{ at: Date }>("paid", { timeout: "1h" }));
+  const [answer] = await job.call("close", close, [{ id: "7" }], { timeout: "1h" });
+  if (answer.error === undefined) is<{ closed: number }>()(answer.result);
+  // @ts-expect-error: another payload
+  await job.call("close", close, [{ id: 7 }], { timeout: "1h" });
+  // @ts-expect-error: every wait has a timeout
+  await job.waitFor("paid");
+});
+new TestHost({ events: { paid: (timeouts) => is<number>()(timeouts), packed: { parcels: 2 } } });
+is<Promise<clientApi.Delivery>>()(fake.send("report", 7, "paid", null, { wait: "5s" }));
+is<Promise<clientApi.Enqueued>>()(fake.send("report", 7, "paid"));

@@ -18,6 +18,9 @@ export class Client<Kinds = AnyKinds> {
   enqueue<K extends Kind<Kinds>>(kind: K, ...rest: Rest<Kinds, K, JobOptions & Abortable>): Promise<Enqueued>;
   /** Checks all jobs, and then sends them in as many requests as they need. A conflict is the `result` of its job. */
   enqueueMany(jobs: Iterable<NewJob<Kinds>>, options?: Abortable): Promise<Enqueued[]>;
+  /** Sends an event to the run with this kind and id. Returns the event's job, or with `wait` the result of that job. */
+  send(kind: Kind<Kinds>, id: Id, event: string, payload: unknown, options: Waiting): Promise<Delivery>;
+  send(kind: Kind<Kinds>, id: Id, event: string, payload?: unknown, options?: Target & Abortable): Promise<Enqueued>;
   cancel(id: Id, options?: Target & Abortable): Promise<Cancelled>;
   reschedule(id: Id, options: Target & DueOptions & Abortable): Promise<Rescheduled>;
   /**
@@ -45,6 +48,7 @@ export interface Outbox<Kinds = AnyKinds, IsSync = false> {
   enqueue<K extends Kind<Kinds>>(kind: K, ...rest: Rest<Kinds, K, JobOptions>): Written<string, IsSync>;
   /** At most 10,000 jobs. Returns their ids. */
   enqueueMany(jobs: Iterable<NewJob<Kinds>>): Written<string[], IsSync>;
+  send(kind: Kind<Kinds>, id: Id, event: string, payload?: unknown, options?: Target): Written<void, IsSync>;
   cancel(id: Id, options?: RowTarget): Written<void, IsSync>;
   reschedule(id: Id, options: RowTarget & DueOptions): Written<void, IsSync>;
 }
@@ -118,6 +122,10 @@ export interface ResultOptions extends Target, Abortable {
   /** Default: 30 s. If the runner doesn't answer, the call takes up to 5 s more. */
   timeout?: Duration | undefined;
 }
+
+export type SendOptions = Partial<Waiting>;
+type Waiting = Target & Abortable & { wait: Duration };
+export type Delivery = "delivered" | "repeat" | "too_late";
 
 export interface Enqueued {
   id: string;

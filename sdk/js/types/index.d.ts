@@ -69,6 +69,8 @@ export interface Settings<P extends Parser | undefined = Parser | undefined> {
   backoff?: string;
   /** Keeps results over 4 KiB. */
   keepResults?: boolean;
+  /** Allows `job.step`, `sleep`, `waitFor` and `call`. The handler starts from the top after each of them. */
+  steps?: boolean;
   /** For one job, such as `"64MiB"`. Default: 128 MiB. */
   memory?: string;
   /** The targets of `fetch`, such as `"https://api.example.com"`. It narrows what the manifest grants. */
@@ -87,7 +89,7 @@ export interface Settings<P extends Parser | undefined = Parser | undefined> {
   tz?: string;
 }
 
-/** The running job. All calls return at once, without a promise. */
+/** The running job. Only steps return a promise: await each before the next. */
 export interface Job {
   /** The same for every attempt, so it is a good idempotency key. */
   readonly id: string;
@@ -141,7 +143,42 @@ export interface Job {
   ): string;
   /** The database that has this name in the runner's settings. */
   sql(database: string): Database;
+  /** Sends an event to the run with this kind and id. It is committed like a job of `enqueue`. */
+  send(kind: string | Handler, id: string, event: string, payload?: unknown, options?: { queue?: string }): void;
+  /** Runs `body` as an attempt of its own, and stores its value. With `catch`, a last failure throws `StepFailed`. */
+  step<T>(name: string, body: () => T, options?: { catch?: boolean }): Promise<Stored<Awaited<T>>>;
+  /** Only inside a step. The same in each of its attempts, so it is a good idempotency key. */
+  readonly stepKey: string;
+  sleep(name: string, duration: Duration): Promise<void>;
+  /** The event's payload, `true` if it has none, or `null` after the timeout. Nothing checks that it is a `T`. */
+  waitFor<T = unknown>(event: string, options: { timeout: Duration }): Promise<Stored<T> | null>;
+  /** Runs a child job for each payload, and returns their answers in the same order. */
+  call<Result = unknown, Payload = unknown>(
+    name: string,
+    kind: string | Handler<Payload, Result>,
+    payloads: readonly NoInfer<Payload>[],
+    options: CallOptions,
+  ): Promise<({ result: Stored<Result>; error?: undefined } | { result?: undefined; error: string })[]>;
 }
+
+/** The timeout is that of the whole call. The other options apply to each child. */
+export type CallOptions = { timeout: Duration } & Pick<
+  EnqueueOptions,
+  "queue" | "priority" | "maxAttempts" | "limitKey"
+>;
+
+/** A value after its way through JSON. */
+// biome-ignore format: a table
+export type Stored<T, Absent = null> =
+  unknown extends T ? T
+  : T extends { toJSON(): infer Written } ? Stored<Written, Absent>
+  : T extends string | number | boolean | null ? T
+  : T extends bigint ? number | bigint
+  : T extends ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | Uint8Array ? never
+  : T extends (...values: never) => unknown ? Absent
+  : T extends readonly (infer Item)[] ? Item[] extends T ? Stored<Item>[] : { [K in keyof T]: Stored<T[K]> }
+  : T extends object ? { [K in keyof T]: Stored<T[K], undefined> }
+  : Absent;
 
 export type Level = "error" | "warn" | "info" | "debug" | "trace";
 /** Each call writes one line to the job's log. Objects are written as JSON. */
@@ -235,6 +272,9 @@ export class Retry extends Error {
 export class Permanent extends Error {
   constructor(message: string, options?: { cause?: unknown });
 }
+
+/** A step with `catch: true` has failed for good. The message is that of its last attempt. */
+export class StepFailed extends Permanent {}
 
 /** Runs the job again after this duration, at least 1 s. This doesn't count as an attempt. */
 export class Snooze extends Error {

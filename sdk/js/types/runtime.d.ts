@@ -1,12 +1,13 @@
 // The interface between the library and the engine. Names and values are those of the bindings of wit/job.wit.
-import type { Level, Priority, Refusal } from "./index.js";
+import type { Job, Level, Priority, Refusal } from "./index.js";
 
 /** Sets the imports that `run` uses. */
 export function connect(imports: Imports): void;
 /** The section `hourhand.handlers`: a line of JSON for each handler. Throws if there is none, or a kind has two. */
 export function declarations(): string;
 /** Runs a job with the handler of its kind. Rejects with a `WitFailure`. */
-export function run(job: WitJob): Promise<Uint8Array>;
+export function run(job: WitJob, steps?: Stepper): Promise<Uint8Array>;
+export type Stepper = Pick<Job, "step" | "sleep" | "waitFor" | "call"> & { key: string | undefined };
 
 /** A function that returns a `result` throws an error whose `payload` is the error case. */
 export interface Imports {
@@ -24,6 +25,14 @@ export interface Imports {
     increment(key: string, by: bigint): bigint;
   };
   sql: { run(database: string, statement: string, parameters: WitValue[]): WitRows };
+  steps: {
+    begin(name: string, catches: boolean): { tag: "run" | "value" | "failed"; val: string };
+    end(value: string): never;
+    fail(why: WitFailure): void;
+    sleep(name: string, ms: bigint): void;
+    wait(name: string, timeoutMs: bigint): string | undefined;
+    call(name: string, children: WitNewJob[], timeoutMs: bigint): string;
+  };
 }
 
 export interface WitJob {

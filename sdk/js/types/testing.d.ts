@@ -7,7 +7,7 @@ import type { Duration, Handler, Job, Level, Priority, Row } from "./index.js";
  */
 export class TestHost {
   constructor(options?: TestOptions);
-  /** Runs one attempt. The payload is written as JSON, or passed as it is if it is a `Uint8Array`. */
+  /** Runs one attempt, or all steps. The payload is written as JSON, or passed as it is if it is a `Uint8Array`. */
   run<Result>(handler: Handler<unknown, Result>, payload?: unknown): Promise<TestRun<Result>>;
   /** Calls `work` with a job, to test a function that is not a handler. */
   enter<T>(work: (job: Job) => T | Promise<T>): Promise<T>;
@@ -42,7 +42,19 @@ export interface TestOptions {
   http?: (request: Request) => Response | Promise<Response>;
   /** Answers statements. To fail one, throw a `SqlError`. Without this option, all statements are denied. */
   sql?: (statement: SentStatement) => SqlAnswer;
+  /** Payloads by name. A wait without one times out at once. A function gets the number of earlier timeouts. */
+  events?: Record<string, ((timeouts: number) => unknown) | NonNullable<unknown> | null | undefined>;
+  /** Returns the result of a call's child, without a promise. To fail the child, throw. */
+  children?: (child: EnqueuedJob) => unknown;
 }
+
+export type TestStep = {
+  kind: "step" | "sleep" | "wait" | "call";
+  name: string;
+  value?: unknown;
+  error?: string;
+  waitMs?: number;
+};
 
 export interface SentStatement {
   database: string;
@@ -70,7 +82,8 @@ export interface TestRun<Result = unknown> {
   /** The lines of `job.log`. */
   logs: { level: Level; message: string }[];
   progress: { percent: number; message: string }[];
-  /** Empty unless the run completed. */
+  steps: TestStep[];
+  /** The jobs of a completed run, or of its stored steps. */
   enqueued: EnqueuedJob[];
   /** All entries: as before the run, unless it completed. An entry that is not JSON is a `Uint8Array`. */
   state: Record<string, unknown>;

@@ -1,10 +1,12 @@
-// The event loop of a job. It runs timers and requests until the handler, and all that it has started, has ended.
+// The event loop of a job. It runs timers and requests until the handler or its new step has ended, with all
+// that it has started.
 /** @import { WitFailure, WitJob } from "../../types/runtime.js" */
 /** @import { HttpEvent } from "./job.js" */
 import { Permanent, Retry } from "../../src/errors.js";
 import { toFailure } from "../../src/handler.js";
 import { run } from "../../src/runtime.js";
 import { unendedTransaction } from "../../src/sql.js";
+import { Steps } from "../../src/steps.js";
 import { idle, TURNS_MAX } from "./idle.js";
 import { hasMicrotasks, hasTasks } from "./internals.js";
 import { current, imports } from "./job.js";
@@ -26,6 +28,9 @@ let lastWasTimer = false;
 /** Ends the time of the requests that outlive the handler. @type {Timeout | undefined} */
 let cutoff;
 let hasWarnedOfInterval = false;
+const steps = new Steps(imports.steps, (thrown) => current.fail(thrown));
+/** @param {Timeout} timer */
+const holdsJob = (timer) => timer.hasRef() && !timer.repeats;
 
 /** @param {WitJob} job */
 export async function handle(job) {
@@ -38,7 +43,7 @@ export async function handle(job) {
     const next = toFailure(thrown, imports);
     failure ??= next;
   };
-  run(job).then(
+  run(job, steps).then(
     (bytes) => {
       result = bytes;
     },
@@ -55,16 +60,20 @@ export async function handle(job) {
       imports.host.log("error", "a promise was rejected, and nothing awaits it: add `await` or `.catch(...)`");
       await rejected.catch(current.fail);
     }
+    if (steps.waiting.length > 0) steps.check();
     if (failure) break;
     if (startNext()) continue;
-    if (result && open.size === 0) {
+    const hasEnded = result ?? steps.value;
+    if (steps.waiting.length > 0) {
+      steps.advance(Boolean(result), timers.some(holdsJob));
+    } else if (hasEnded && open.size === 0) {
       if (timers.length > 0 && runLeftTimer()) continue;
       const unended = unendedTransaction(imports.sql);
-      if (!unended) return result;
+      if (!unended) return result ?? imports.steps.end(String(steps.value));
       current.fail(unended);
     } else if (open.size === 0 && timers.length === 0) {
       current.fail(unendedTransaction(imports.sql) ?? new Retry(NEVER_SETTLES));
-    } else if (result) {
+    } else if (hasEnded) {
       turnAfterReturn();
     } else {
       turn();
@@ -134,7 +143,7 @@ function runLeftTimer() {
     hasWarnedOfInterval = true;
     imports.host.log("warn", "the job doesn't wait for an interval: call clearInterval before you return, or unref()");
   }
-  const timer = timers.find((one) => one.hasRef() && !one.repeats);
+  const timer = timers.find(holdsJob);
   if (!timer) return false;
   if (!areEffectsWatched) watchEffects();
   current.beforeEffect = () => {

@@ -3,7 +3,7 @@
 /** @import { Handler } from "../../types/index.js" */
 /** @import { NewJob } from "../checks.js" */
 import { checkDue, checkId, checkJob, checkName, expect, isLine } from "../checks.js";
-import { dueOf, OPTIONS, toNewJob } from "../enqueue.js";
+import { asEvent, dueOf, OPTIONS, toNewJob } from "../enqueue.js";
 import { refusable } from "../errors.js";
 import { asBytes, checkKeys, toMs, toText, wrong } from "../values.js";
 
@@ -44,12 +44,19 @@ export function checkedJob(kind, payload, options, more = []) {
   return { ...job, onConflict, json: jsonOf(job, options, asBytes(payload) !== undefined) };
 }
 
-/** @type {(job: NewJob, options: JobOptions, isBytes: boolean) => string} */
-function jsonOf(job, options, isBytes) {
+/** @type {(kind: string | Handler, id: Id, event: string, payload: unknown, options: object, more?: string[]) => CheckedJob} */
+export function checkedEvent(kind, id, event, payload, options, more) {
+  const job = checkedJob(kind, payload, asEvent(toId(id), event, options, more));
+  const json = jsonOf({ ...job, meta: [] }, options, asBytes(payload) !== undefined, { to: toId(id), event });
+  return { ...job, id: `${id}@${event}`, priority: "high", meta: [...job.meta, ["hourhand.id_until", "ended"]], json };
+}
+
+/** @type {(job: NewJob, options: JobOptions, isBytes: boolean, address?: object) => string} */
+function jsonOf(job, options, isBytes, address = { id: job.id }) {
   /** @type {Record<string, unknown>} */
   const keys = {
     kind: job.kind,
-    id: job.id,
+    ...address,
     queue: options.queue,
     ...(job.due.tag === "at" || job.due.val > 0 ? dueKeys(job.due) : {}),
     on_conflict: options.onConflict,

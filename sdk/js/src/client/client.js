@@ -1,12 +1,12 @@
 // The client of the HTTP API.
 /** @import { Abortable, ClientOptions, DueOptions, Enqueued, Id, JobOptions, NewJob, Target } from "../../types/client.js" */
-/** @import { Cancelled, Rescheduled, ResultOptions } from "../../types/client.js" */
+/** @import { Cancelled, Rescheduled, ResultOptions, SendOptions } from "../../types/client.js" */
 /** @import { Handler } from "../../types/index.js" */
 /** @import { Change, CheckedJob } from "./calls.js" */
 /** @import { Answer } from "./http.js" */
 import { KIB } from "../checks.js";
 import { checkKeys, readUnlessEmpty, toMs } from "../values.js";
-import { checkedJob, checkedJobs, checkedReschedule, checkedTarget, dueKeys } from "./calls.js";
+import { checkedEvent, checkedJob, checkedJobs, checkedReschedule, checkedTarget, dueKeys } from "./calls.js";
 import { JobFailed, RequestError, ResultTimeout } from "./errors.js";
 import { Http, pause } from "./http.js";
 
@@ -30,13 +30,27 @@ export class Client {
   /** @type {(kind: string | Handler, payload?: unknown, options?: JobOptions & Abortable) => Promise<Enqueued>} */
   async enqueue(kind, payload, options = {}) {
     const job = checkedJob(kind, payload, options, ["signal"]);
+    return this.#post(job, options, this.#isUnsafe(job));
+  }
+
+  /** @type {(kind: string | Handler, id: Id, event: string, payload?: unknown, options?: SendOptions) => Promise<any>} */
+  async send(kind, id, event, payload, options = {}) {
+    const job = checkedEvent(kind, id, event, payload, options, ["wait", "signal"]);
+    const timeout = options.wait === undefined ? undefined : toMs(options.wait, "wait");
+    // A run ignores the repeat of an event.
+    const sent = await this.#post(job, options, false);
+    return timeout === undefined ? sent : this.result(sent.id, { queue: job.queue, timeout, signal: options.signal });
+  }
+
+  /** @type {(job: CheckedJob, options: Abortable, isUnsafe: boolean) => Promise<Enqueued>} */
+  async #post(job, options, isUnsafe) {
     const { json } = await this.#http.send({
       ids: [job.id],
       method: "POST",
       path: () => "/v1/jobs",
       body: job.json,
       isAnswer: (status, json) => status < 300 && json.due_at,
-      isUnsafe: this.#isUnsafe(job),
+      isUnsafe,
       signal: options.signal,
     });
     return enqueuedOf(json);

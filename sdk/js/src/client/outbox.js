@@ -3,7 +3,7 @@
 /** @import { Handler } from "../../types/index.js" */
 /** @import { Change, CheckedJob } from "./calls.js" */
 import { wrong } from "../values.js";
-import { checkedJob, checkedJobs, checkedReschedule, checkedTarget, dueKeys } from "./calls.js";
+import { checkedEvent, checkedJob, checkedJobs, checkedReschedule, checkedTarget, dueKeys } from "./calls.js";
 import { after, isSqlite, runnerOf } from "./connections.js";
 
 /** One statement has a parameter for each job, and SQLite allows 32,766. */
@@ -33,6 +33,11 @@ export class Rows {
     if (checked.length > JOBS_MAX) throw wrong("enqueueMany", `at most ${JOBS_MAX} jobs in one call`, checked.length);
     const ids = checked.map((job) => job.id);
     return after(this.#write("enqueue", checked), () => ids);
+  }
+
+  /** @type {(kind: string | Handler, id: Id, event: string, payload?: unknown, options?: object) => any} */
+  send(kind, id, event, payload, options = {}) {
+    return after(this.#write("enqueue", [checkedEvent(kind, id, event, payload, options)]));
   }
 
   /** @type {(id: Id, options?: RowTarget) => any} */

@@ -39,6 +39,7 @@ export class Receiver {
   /** @type {(kind: string, settings: any, run?: any) => Handler} */
   handler(kind, settings, run) {
     if (run === undefined) [settings, run] = [{}, settings];
+    if (settings?.steps) throw new TypeError("a receiver has no steps, which need the sandbox: use handler()");
     checkKeys(`settings of ${kind} (others belong in the manifest)`, settings, ["payload"]);
     if (settings.payload === "bytes") throw wrong("payload", "a schema or a function", settings.payload);
     if (this.#handlers.has(kind)) throw new TypeError(`kind ${kind}: expected one function, got a second`);

@@ -7,7 +7,7 @@ import { failure, parseUrl, redirected } from "../../build/guest/redirects.js";
 import { describe } from "../errors.js";
 import { wrong } from "../values.js";
 
-/** @typedef {{answer: TestOptions["http"], requests: Request[]}} Network */
+/** @typedef {{answer: TestOptions["http"], requests: Request[], admit: (effect: string) => void}} Network */
 
 /** @type {AsyncLocalStorage<Network | undefined>} */
 const current = new AsyncLocalStorage();
@@ -39,8 +39,9 @@ async function bytesOf(body) {
 }
 
 /** @type {(network: Network, sent: Sent, signal?: AbortSignal) => Promise<Response>} */
-async function send({ answer, requests }, sent, signal) {
+async function send({ answer, requests, admit }, sent, signal) {
   signal?.throwIfAborted();
+  admit("an HTTP request");
   if (!answer) throw failure(sent, "denied", "the test answers no requests: set the option http of TestHost");
   requests.push(new Request(sent.url, sent));
   const response = await new Promise((resolve, reject) => {

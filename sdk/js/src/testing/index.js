@@ -5,13 +5,16 @@
 /** @import { Declaration } from "../settings.js" */
 /** @import { NewJob } from "../checks.js" */
 import { thrown } from "../checks.js";
+import { describe, Snooze } from "../errors.js";
 import { Handler, toFailure, toResult } from "../handler.js";
 import { Job } from "../job.js";
 import { unendedTransaction } from "../sql.js";
+import { Steps } from "../steps.js";
 import { asBytes, checkKeys, readAny, readUnlessEmpty, toBytes, toMs, wrong } from "../values.js";
 import { withFetch } from "./fetch.js";
 import { fakeJobs, fakeState, toEnqueued } from "./rules.js";
 import { fakeSql } from "./sql.js";
+import { Broken, demand, fakeSteps, STORED } from "./steps.js";
 
 export { FakeClient } from "./client.js";
 
@@ -26,7 +29,10 @@ process.prependOnceListener("beforeExit", () => {
 });
 
 const JOB_OPTIONS = ["id", "kind", "queue", "attempt", "maxAttempts", "timeout", "backoff", "dueAt", "meta"];
-const OPTIONS = [...JOB_OPTIONS, "traceparent", "state", "secrets", "cancelledAfter", "http", "sql"];
+const OPTIONS = [...JOB_OPTIONS, "traceparent", "state", "secrets", "cancelledAfter", "http", "sql"].concat(
+  "events",
+  "children",
+);
 
 // A test may mock the global one.
 const { setImmediate } = globalThis;
@@ -52,12 +58,8 @@ export class TestHost {
     let result;
     running.add(fake);
     try {
-      const returned = await fake.enter(job, (entered) => handler.attempt(entered, job.payload));
-      const bytes = toResult(returned);
-      await fake.finishRequests();
-      const unended = unendedTransaction(fake.imports.sql);
-      if (unended) throw unended;
-      result = asBytes(returned) ?? readUnlessEmpty(bytes);
+      do result = await fake.attempt(job, handler);
+      while (result === STORED);
     } catch (error) {
       ending = { ...endingOf(toFailure(error, fake.imports)), error };
     }
@@ -68,7 +70,7 @@ export class TestHost {
     const run = {
       ...ending,
       ...fake.seen,
-      enqueued: isCompleted ? fake.jobs.map(toEnqueued) : [],
+      enqueued: fake.jobs.map(toEnqueued),
       state: Object.fromEntries(Array.from(entries, ([key, bytes]) => [key, readAny(bytes)])),
     };
     const get = () => {
@@ -82,15 +84,18 @@ export class TestHost {
 
   /** @type {<T>(work: (job: JobApi) => T | Promise<T>) => Promise<T>} */
   async enter(work) {
-    return new Fake(this.#options).enter(jobOf(this.#options, { kind: "test" }, new Uint8Array()), work);
+    const fake = new Fake(this.#options);
+    const refuse = () => demand(false, "steps need TestHost.run, and a handler that declares them");
+    const steps = new Steps(fake.imports.steps, refuse, refuse);
+    return fake.enter(jobOf(this.#options, { kind: "test" }, new Uint8Array()), steps, work);
   }
 }
 
 /** The host of one run. */
 class Fake {
-  /** @type {Pick<TestRun, "logs" | "progress" | "requests" | "statements">} */
-  seen = { logs: [], progress: [], requests: [], statements: [] };
-  /** @type {NewJob[]} */
+  /** @type {Pick<TestRun, "logs" | "progress" | "requests" | "statements" | "steps">} */
+  seen = { logs: [], progress: [], requests: [], statements: [], steps: [] };
+  /** @type {NewJob[]} The committed jobs. */
   jobs = [];
   wasCancelled = false;
 
@@ -98,7 +103,7 @@ class Fake {
   constructor(options) {
     const { secrets = {}, meta = {}, cancelledAfter = Infinity } = options;
     let asked = 0;
-    this.http = options.http;
+    this.options = options;
     this.entries = entriesOf(options);
     /** @type {Imports} */
     this.imports = {
@@ -114,10 +119,77 @@ class Fake {
           throw thrown("denied", `secret ${JSON.stringify(name)}: add it to the option secrets of TestHost`);
         },
       },
-      jobs: fakeJobs(this.jobs, meta),
+      jobs: fakeJobs([], meta),
+      steps: fakeSteps([], options, false),
       state: fakeState(this.entries),
       sql: fakeSql(this.seen.statements, options.sql),
     };
+  }
+
+  /** @type {(job: WitJob, handler: Handler) => Promise<unknown>} The result, or `STORED` after a new step. */
+  async attempt(job, handler) {
+    const isRun = handler.declaration.steps;
+    const host = fakeSteps(this.seen.steps, this.options, isRun);
+    /** @type {NewJob[]} */
+    const jobs = [];
+    const { enqueue } = fakeJobs(jobs, this.options.meta ?? {}, this.jobs.length);
+    const { run } = fakeSql(this.seen.statements, this.options.sql);
+    /** @type {unknown[]} */
+    const errors = [];
+    let wake = () => {};
+    /** @param {unknown} error */
+    const fail = (error) => errors.push(error) && wake();
+    const steps = new Steps(host, fail, () => wake());
+    /** @param {string} rule The attempt fails, even if the handler catches this error. */
+    const refuse = (rule) => {
+      fail(new Broken(rule));
+      throw errors.at(-1);
+    };
+    /** @param {string} effect */
+    const admit = (effect) => Boolean(steps.key) || !isRun || refuse(`${effect} outside a step would repeat`);
+    const { state } = this.imports;
+    this.imports = {
+      ...this.imports,
+      state: isRun ? new Proxy(state, { get: () => refuse("a handler with steps has no state") }) : state,
+      sql: { run: (...call) => admit("a SQL statement") && run(...call) },
+      jobs: { enqueue: (next) => admit("an enqueue or a send") && enqueue(next) },
+    };
+    /** @type {{ result: unknown } | undefined} */
+    let returned;
+    /** @param {Job} entered */
+    const loop = async (entered) => {
+      const start = async () => {
+        const value = await handler.attempt(entered, job.payload);
+        returned = { result: asBytes(value) ?? readUnlessEmpty(toResult(value)) };
+      };
+      start().then(() => wake(), fail);
+      for (;;) {
+        await this.finishRequests();
+        steps.check();
+        if (errors.length > 0) throw errors[0];
+        if (steps.waiting.length > 0) steps.advance(Boolean(returned));
+        else if (returned || steps.value) break;
+        else await new Promise((resolve) => (wake = () => resolve(null)));
+      }
+      demand(!(returned && steps.key), "the handler ended while a step was open: await each step");
+      const takesId = steps.key && jobs.some(({ id, queue }) => id === job.id && queue === job.queue);
+      demand(!takesId, "a step's job can't have the id of its run: choose another id");
+      const unended = unendedTransaction(this.imports.sql);
+      if (unended) throw unended;
+      if (steps.value && !this.wasCancelled) host.end(steps.value);
+    };
+    try {
+      await this.enter(job, steps, loop, admit);
+    } catch (error) {
+      if (error !== STORED) {
+        if (!host.catching || this.wasCancelled || error instanceof Broken || error instanceof Snooze) throw error;
+        this.seen.steps.push({ ...host.catching, error: describe(error) });
+        return STORED;
+      }
+    }
+    if (this.wasCancelled) return;
+    this.jobs.push(...jobs);
+    return returned ? returned.result : STORED;
   }
 
   /** Lets code that the handler didn't await go on, as long as its requests are answered at once. */
@@ -129,9 +201,10 @@ class Fake {
     } while (count < this.seen.requests.length);
   }
 
-  /** @type {<T>(job: WitJob, work: (job: Job) => T) => T} */
-  enter(job, work) {
-    return withFetch({ answer: this.http, requests: this.seen.requests }, () => work(new Job(job, this.imports)));
+  /** @type {<T>(job: WitJob, steps: Steps, work: (job: Job) => T, admit?: (effect: string) => void) => T} */
+  enter(job, steps, work, admit = () => {}) {
+    const network = { answer: this.options.http, requests: this.seen.requests, admit };
+    return withFetch(network, () => work(new Job(job, this.imports, steps)));
   }
 }
 

@@ -54,14 +54,14 @@ export function fakeState(entries) {
 
 /**
  * Appends to `jobs`. The handler may pass on `inherited`, the metadata of its own job.
- * @type {(jobs: NewJob[], inherited: Record<string, string>) => Imports["jobs"]}
+ * @type {(jobs: NewJob[], inherited: Record<string, string>, earlier?: number) => Imports["jobs"]}
  */
-export function fakeJobs(jobs, inherited) {
+export function fakeJobs(jobs, inherited, earlier = 0) {
   const lanes = new Set();
   let payloadBytes = 0;
   return {
     enqueue(given) {
-      const { kind, queue = kind, id = `child-${jobs.length}`, payload } = given;
+      const { kind, queue = kind, id = `child-${earlier + jobs.length}`, payload } = given;
       const job = { ...given, queue, id, payload: new Uint8Array(payload) };
       // A runner replaces these keys.
       checkJob(

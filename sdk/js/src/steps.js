@@ -1,0 +1,111 @@
+// The steps of one attempt. The host's call for a new step never returns, so it would hide a `Promise.all` or a
+// forgotten `await`. So a step only waits here, and the event loop takes it to the host when no other code can run.
+/** @import { CallOptions, Duration, Handler } from "../types/index.js" */
+/** @import { Imports } from "../types/runtime.js" */
+import { toNewJob } from "./enqueue.js";
+import { Permanent, StepFailed } from "./errors.js";
+import { toResult } from "./handler.js";
+import { asBytes, checkKeys, fromJson, toBytes, toMs, toText, toWholeJson, wrong } from "./values.js";
+
+const RULE = "a run takes one step at a time. Await each step, without Promise.all, Promise.race or forEach";
+
+/** @extends {Promise<any>} `await` calls the `then` of a subclass. */
+class Watched extends Promise {
+  isAwaited = false;
+  /** @type {Promise<any>["then"]} */
+  // biome-ignore lint/suspicious/noThenProperty: it is a promise
+  then(resolve, reject) {
+    this.isAwaited = true;
+    return super.then(resolve, reject);
+  }
+}
+
+export class Steps {
+  /** @type {{ title: string, promise: Watched, take: () => void }[]} */
+  waiting = [];
+  /** @type {string | undefined} The key of the open step. */
+  key;
+  /** @type {string | undefined} The JSON that the open step has returned. */
+  value;
+
+  /** @param {Imports["steps"]} host @param {(thrown: unknown) => void} fail Gets the error of a step's body. */
+  constructor(host, fail, wakeLoop = () => {}) {
+    this.host = host;
+    this.fail = fail;
+    this.wakeLoop = wakeLoop;
+  }
+
+  /** @type {(name: string, body: () => unknown, options?: { catch?: boolean }) => Promise<any>} */
+  step = (name, body, options = {}) => {
+    if (typeof body !== "function") throw wrong("the second argument of step", "a function", body);
+    checkKeys("options of step", options, ["catch"]);
+    return this.#add("step", name, (name) => {
+      const { tag, val } = this.host.begin(name, Boolean(options.catch));
+      if (tag !== "run") return tag === "value" ? fromJson(val) : Promise.reject(new StepFailed(val));
+      this.key = val;
+      // It never settles, so no `catch` or `finally` around the step runs in this attempt.
+      return new Promise(() => this.#run(body).then(this.wakeLoop, this.fail));
+    });
+  };
+
+  /** @type {(name: string, duration: Duration) => Promise<void>} */
+  sleep = (name, duration) => {
+    const ms = BigInt(toMs(duration, "the duration of sleep"));
+    return this.#add("sleep", name, (name) => this.host.sleep(name, ms));
+  };
+
+  /** @type {(name: string, options: { timeout: Duration }) => Promise<any>} */
+  waitFor = (name, options) => {
+    checkKeys("options of waitFor", options, ["timeout"]);
+    const ms = BigInt(toMs(options.timeout, "the timeout of waitFor"));
+    return this.#add("wait for", name, (name) => fromJson(this.host.wait(name, ms) ?? "null"));
+  };
+
+  /** @type {(name: string, kind: string | Handler, payloads: readonly unknown[], options: CallOptions) => Promise<any>} */
+  call = (name, kind, payloads, options) => {
+    if (!Array.isArray(payloads)) throw wrong("call", "an array with the payload of each child", payloads);
+    checkKeys("options of call", options, ["timeout", "queue", "priority", "maxAttempts", "limitKey"]);
+    const { timeout, ...settings } = options;
+    const ms = BigInt(toMs(timeout, "the timeout of call"));
+    const children = Array.from(payloads, (payload) => toNewJob(kind, toBytes(payload, toWholeJson), settings));
+    return this.#add("call", name, (name) => fromJson(this.host.call(name, children, ms)));
+  };
+
+  /** Ends the attempt if a waiting step breaks the rule. This comes before any other failure, which it may have caused. */
+  check() {
+    const [first, second] = this.waiting;
+    // The host refuses a step inside a step.
+    if (first && this.key !== undefined) first.take();
+    if (second) this.#refuse(`runs together with ${second.title}`);
+    if (first && !first.promise.isAwaited) this.#refuse("is not awaited");
+  }
+
+  /** Takes the waiting step to the host. @param {boolean} hasReturned */
+  advance(hasReturned, hasTimer = false) {
+    if (hasReturned || hasTimer) this.#refuse(hasReturned ? "is not awaited" : "runs together with a timer");
+    this.waiting.pop()?.take();
+  }
+
+  /** @param {string} fault */
+  #refuse(fault) {
+    this.host.fail({ tag: "permanent", val: `${this.waiting[0].title} ${fault}: ${RULE}` });
+  }
+
+  /** @type {(word: string, given: string, ask: (name: string) => unknown) => Promise<any>} */
+  #add(word, given, ask) {
+    const name = toText(given, "the name of a step");
+    let take = () => {};
+    const promise = new Watched((resolve) => (take = () => resolve(ask(name))));
+    this.waiting.push({ title: `${word} "${name}"`, promise, take });
+    this.wakeLoop();
+    return promise;
+  }
+
+  /** @param {() => unknown} body */
+  async #run(body) {
+    const value = (await body()) ?? null;
+    const lost = value instanceof Response ? "a Response: return its body" : asBytes(value) && "bytes: return Base64";
+    if (lost) throw new Permanent(`the value of a step: expected JSON, got ${lost}`);
+    this.value = new TextDecoder().decode(toResult(value));
+  }
+}

@@ -1,0 +1,84 @@
+// The host's side of one attempt of a run, with the rules and limits of the sandbox.
+/** @import { Imports } from "../../types/runtime.js" */
+/** @import { TestOptions, TestStep } from "../../types/testing.js" */
+import { EVENT_NAME, KIB, MIB, STEP_NAME } from "../checks.js";
+import { describe, Permanent, refusable } from "../errors.js";
+import { fromJson, toJson, toWholeJson } from "../values.js";
+import { fakeJobs, toEnqueued } from "./rules.js";
+
+/** A broken rule or limit, which no step catches. */
+export class Broken extends Permanent {}
+/** Thrown in place of the trap that ends an attempt after a new step. */
+export const STORED = Symbol();
+
+/** @type {(holds: unknown, rule: string) => void} */
+export function demand(holds, rule) {
+  if (!holds) throw new Broken(rule);
+}
+/** @type {(what: string, count: number, max: number) => void} */
+const atMost = (what, count, max) => demand(count <= max, `${count} ${what}: expected at most ${max}`);
+
+/** @type {(done: TestStep[], options: TestOptions, isDeclared: unknown) => Imports["steps"] & { catching?: TestStep }} */
+export function fakeSteps(done, { id = "test", meta = {}, events = {}, children }, isDeclared) {
+  const left = [...done];
+  /** @type {TestStep} */
+  let open;
+  /** @type {(kind: TestStep["kind"], name: string, ms?: bigint) => TestStep | undefined} Opens a step that is new. */
+  const find = (kind, name, ms) => {
+    const [isName, expected] = kind === "wait" ? EVENT_NAME : STEP_NAME;
+    demand(isDeclared, "this handler has no steps: set steps to true in its declaration");
+    demand(isName(name), `invalid name "${name}": expected ${expected}`);
+    demand(!open, `${kind} "${name}" began inside another step. Steps run one at a time: don't nest them`);
+    const at = left.findIndex((step) => step.kind === kind && step.name === name);
+    if (at >= 0) return left.splice(at, 1)[0];
+    atMost("steps in a run", done.length + 1, 1_000);
+    open = { kind, name, ...(ms !== undefined && { waitMs: Number(ms) }) };
+  };
+  /** @type {(end: Partial<TestStep>) => never} */
+  const store = (end) => {
+    atMost("bytes of steps in a run", Buffer.byteLength(toJson([...done, Object.assign(open, end)])), MIB);
+    done.push(open);
+    throw STORED;
+  };
+  /** @type {(json: string, bytesMax?: number) => unknown} */
+  const read = (json, bytesMax = 60 * KIB) => {
+    atMost("bytes in a value", Buffer.byteLength(json), bytesMax);
+    return fromJson(json);
+  };
+  const earlier = () => done.filter(({ kind, name }) => kind === open.kind && name === open.name);
+  return {
+    begin(name, catches) {
+      const step = find("step", name);
+      if (step) return { tag: "error" in step ? "failed" : "value", val: step.error ?? toJson(step.value) };
+      if (catches) this.catching = open;
+      return { tag: "run", val: `${encodeURIComponent(`${id}-${name}`)}-${earlier().length}` };
+    },
+    end: (json) => store({ value: read(json, 256 * KIB) }),
+    fail: ({ val }) => demand(false, String(val)),
+    sleep: (name, ms) => void (find("sleep", name, ms) ?? store({})),
+    wait(name, ms) {
+      const step = find("wait", name, ms);
+      if (step) return step.error ? undefined : toJson(step.value);
+      demand(!earlier().some(({ error }) => !error), `the run has had the event ${name}, and takes one of each name`);
+      const event = typeof events[name] === "function" ? events[name](earlier().length) : events[name];
+      return store(event === undefined ? { error: "timed out" } : { value: read(toWholeJson(event ?? true)) });
+    },
+    call(name, given, ms) {
+      const step = find("call", name, ms);
+      if (step) return toJson(step.value);
+      atMost("children", given.length, 100);
+      demand(children || given.length === 0, `call "${name}": set the option children of TestHost`);
+      const { enqueue } = fakeJobs([], meta);
+      const value = given.map((job) => {
+        const child = toEnqueued({ ...job, queue: job.queue ?? job.kind, id: refusable(() => enqueue(job)) });
+        try {
+          return { result: read(toWholeJson(children?.(child) ?? null)) };
+        } catch (/** @type {any} */ error) {
+          if (error?.name === "AssertionError" || error?.matcherResult) throw error;
+          return { error: describe(error) };
+        }
+      });
+      return store({ value });
+    },
+  };
+}
