@@ -8,7 +8,7 @@ def greet(person: dict[str, str], job: Job) -> str:
     return f"hello, {person['name']}"
 """
 
-from ._failures import Decode, Failure, Permanent, Refused, Retry, Snooze
+from ._failures import Decode, Failure, Permanent, Refused, Retry, Snooze, StepFailed
 from ._handler import handler
 from ._job import Job, Priority
 from ._log import Log, log
@@ -36,6 +36,7 @@ __all__ = [
     "Snooze",
     "SqlError",
     "State",
+    "StepFailed",
     "handler",
     "log",
 ]

@@ -30,6 +30,10 @@ class Permanent(Failure):
     """Trying again cannot help: the job is a dead letter at once."""
 
 
+class StepFailed(Permanent):
+    """A step with `catch=True` has failed for good."""
+
+
 class Snooze(Failure):
     """Run again after so long, a second at least. This uses no attempt."""
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from ._settings import Settings, declaration
+from ._steps import ASYNC_RULE
 from ._values import from_json
 
 if TYPE_CHECKING:
@@ -56,6 +57,8 @@ def _checked(function: Callable[..., object], settings: dict[str, Any]) -> Handl
     parser = settings.pop("payload", None)
     declared = declaration(settings)
     if inspect.iscoroutinefunction(inspect.unwrap(function, stop=inspect.iscoroutinefunction)):
+        if declared.get("steps"):
+            raise ValueError(ASYNC_RULE)
         __import__("asyncio")  # During the build, and not in each job.
     return inspected(settings["kind"], function, parser, declared)
 

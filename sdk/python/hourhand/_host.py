@@ -136,6 +136,17 @@ class State:
         raise _no_job("change state")
 
 
+class Steps:
+    class Begun_Run(Case[str]): ...
+
+    class Begun_Value(Case[str]): ...
+
+    class Begun_Failed(Case[str]): ...
+
+    def __getattr__(self, function: str) -> Callable[..., Any]:
+        raise _no_job("run a step")
+
+
 class Http:
     @dataclass
     class Request:
@@ -236,4 +247,5 @@ state = State()
 http = Http()
 requests: Any = None  # Only a runner has it. Elsewhere, an event loop sends through `http`.
 sql = Sql()
+steps = Steps()
 now_ns: Callable[[], int] = time.time_ns

@@ -1,11 +1,11 @@
 """The running job, and what it can do through its runner."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import Literal
+from typing import Any, Literal
 
-from . import _host
-from ._failures import asked
+from . import _host, _steps
+from ._failures import Permanent, T, asked
 from ._log import Log, log
 from ._sql import Database
 from ._state import State
@@ -162,8 +162,6 @@ class Job:
         jobs = _host.jobs
         if delay is not None and at is not None:
             raise ValueError("expected delay or at, got both")
-        if priority not in ("high", "normal", "low"):
-            raise ValueError(f'priority: expected "high", "normal" or "low", got {priority!r}')
         if id_until not in (None, "started", "ended"):
             id_until = str(duration_ms('id_until, unless "started" or "ended"', id_until))
         if deadline is not None:
@@ -179,14 +177,65 @@ class Job:
         pairs += [(f"hourhand.{name}", text(name, value)) for name, value in reserved.items() if value is not None]
         delay_ms = 0 if delay is None else duration_ms("delay", delay)
         job = jobs.NewJob(
-            kind=text("kind", kind),
-            queue=None if queue is None else text("queue", queue),
+            **_settings(kind, queue, priority, max_attempts),
             id=None if id is None else text("id", id),
-            priority=jobs.Priority[priority.upper()],
             due=jobs.Due_In(delay_ms) if at is None else jobs.Due_At(instant_ms("at", at)),
-            max_attempts=None if max_attempts is None else whole("max_attempts", max_attempts, 0, 2**32 - 1),
             timeout_ms=None if timeout is None else duration_ms("timeout", timeout),
             meta=pairs,
             payload=to_bytes(payload),
         )
         return asked(jobs.enqueue, job)
+
+    def send(self, kind: str, id: str, event: str, payload: object = None, *, queue: str | None = None) -> None:
+        """Sends an event to the run with this kind and id. It is committed like a job of `enqueue`."""
+        self.enqueue(kind, payload, queue=queue, meta={"hourhand.to": text("id", id), "hourhand.event": event})
+
+    def step(self, name: str, function: Callable[[], Coroutine[Any, Any, T] | T], *, catch: bool = False) -> T:
+        """Returns the value of the function, which may be async. With `catch`, a last failure raises `StepFailed`."""
+        return _steps.step(name, function, catch, self._job.deadline)
+
+    @property
+    def step_key(self) -> str:
+        """The same for every attempt of the open step, so it makes a good idempotency key."""
+        if _steps.key is None:
+            raise Permanent("step_key outside a step: read it in the function that you pass to job.step")
+        return _steps.key
+
+    def sleep(self, name: str, duration: Duration) -> None:
+        _host.steps.sleep(_steps.prepared(name), duration_ms("duration", duration))
+
+    def wait_for(self, event: str, *, timeout: Duration) -> Any:
+        """The event's payload, `True` if it has none, or `None` after the timeout."""
+        value = _host.steps.wait(_steps.prepared(event), duration_ms("timeout", timeout))
+        return None if value is None else _steps.decoded(event, value)
+
+    def call(
+        self,
+        name: str,
+        kind: str,
+        payloads: Iterable[object],
+        *,
+        timeout: Duration,
+        queue: str | None = None,
+        priority: Priority = "normal",
+        max_attempts: int | None = None,
+        limit_key: str | None = None,
+    ) -> list[dict[str, Any]]:
+        """Runs a job for each payload, and returns `{"result": value}` or `{"error": message}` for each."""
+        if isinstance(payloads, str | bytes) or hasattr(payloads, "items"):
+            raise TypeError(f"payloads: expected a list with one for each job, got {type(payloads).__name__}")
+        meta = [] if limit_key is None else [("hourhand.limit_key", text("limit_key", limit_key))]
+        shared: Any = _settings(kind, queue, priority, max_attempts) | {"due": _host.jobs.Due_In(0), "meta": meta}
+        children = [_host.jobs.NewJob(**shared, id=None, timeout_ms=None, payload=to_bytes(one)) for one in payloads]
+        return _steps.decoded(name, _host.steps.call(_steps.prepared(name), children, duration_ms("timeout", timeout)))
+
+
+def _settings(kind: str, queue: str | None, priority: Priority, max_attempts: int | None) -> dict[str, Any]:
+    if priority not in ("high", "normal", "low"):
+        raise ValueError(f'priority: expected "high", "normal" or "low", got {priority!r}')
+    return {
+        "kind": text("kind", kind),
+        "queue": None if queue is None else text("queue", queue),
+        "priority": _host.jobs.Priority[priority.upper()],
+        "max_attempts": None if max_attempts is None else whole("max_attempts", max_attempts, 0, 2**32 - 1),
+    }

@@ -8,6 +8,8 @@ from ._settings import DAY_MS, NAME, NAME_RULE
 
 DELAY_MS_MAX = 36525 * DAY_MS
 DEADLINE_RULE = "deadline: expected later than the job's due time"
+EVENT_BYTES_MAX = 60 << 10
+STEP_NAME = "1 to 100 bytes, no control characters, no white space at either end, and no @ in an event's"
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 _KEYS = {"hourhand.ordering_key", "hourhand.limit_key", "hourhand.after_batch"}
 _RUNNERS_OWN = ("depth", "parent", "receipt", "outbox_row")
@@ -28,6 +30,11 @@ def _is_time(text: str) -> bool:
         return False
 
 
+def is_step_name(name: str, of_event: bool = True) -> bool:
+    is_plain = name == name.strip() and not _CONTROL.search(name)
+    return is_plain and 1 <= len(name.encode()) <= 100 and not (of_event and "@" in name)
+
+
 _VALUES: dict[str, tuple[Callable[[str], bool], str]] = {
     "id_until": (lambda text: text in ("started", "ended") or _is_ms(text), "started, ended or milliseconds"),
     "expires_in": (lambda text: _is_ms(text) and int(text) <= DELAY_MS_MAX, "milliseconds, at most 100 years"),
@@ -35,6 +42,7 @@ _VALUES: dict[str, tuple[Callable[[str], bool], str]] = {
         lambda text: _is_ms(text.removeprefix("@")) and (text[0] == "@" or int(text) <= DELAY_MS_MAX),
         "milliseconds, at most 100 years, or @ and milliseconds since 1970",
     ),
+    "event": (is_step_name, STEP_NAME),
     "at_latest": (_is_ms, "milliseconds"),
     "scheduled_for": (_is_time, "a time such as 2026-12-01T09:00:00Z"),
 }
@@ -97,6 +105,9 @@ def check_contents(payload: bytes, meta: Mapping[str, str], inherited: Mapping[s
             check_text(name, value, 194)
             rule = "expected no quotes, no backslashes, and no white space at either end"
             require(value == value.strip() and not {'"', "\\"} & set(value), f"invalid {name} {value!r}: {rule}")
+        elif name == "to":
+            check_id(value)
+            require(len(payload) <= EVENT_BYTES_MAX, f"event of {len(payload)} bytes: expected at most 60 KiB")
         elif name in _VALUES:
             holds, expected = _VALUES[name]
             require(holds(value), f"{key}: expected {expected}, got {value!r}")

@@ -6,6 +6,7 @@ A build calls `connect`, imports the user's modules, and calls `declarations`. A
 import logging
 import sys
 import traceback
+from collections.abc import Callable
 from datetime import timedelta
 from types import CoroutineType
 from typing import Any, cast
@@ -40,7 +41,7 @@ def declarations() -> str:
         if first is not handler:
             modules = " and ".join(dict.fromkeys(each.function.__module__ for each in (first, handler)))
             raise ValueError(f"the kind {handler.kind} has two handlers in {modules}. Rename one, or set its kind")
-    for name in ("types", "host", "jobs", "state", "http", "requests", "sql"):
+    for name in ("types", "host", "jobs", "state", "http", "requests", "sql", "steps"):
         setattr(_host, name, getattr(_imports, name))
     _host.Err = _imports.host.Err
     attach_records()
@@ -59,17 +60,23 @@ def run(job: _host.Types.Job) -> bytes:
 
 
 def attempt(handler: Handler, job: _host.Types.Job) -> bytes:
+    given = handler.takes_job and Job(job)
+    return result_bytes(finished(lambda: handler.function(*arguments(handler, job.payload, given)), job.deadline))
+
+
+def finished(function: Callable[[], object], deadline_ms: int) -> object:
+    """Runs a handler or a step, with the work that it leaves behind."""
     try:
-        result: Any = handler.function(*arguments(handler, job.payload, handler.takes_job and Job(job)))
+        result: Any = function()
         if type(result) is CoroutineType:
             from . import _loop
 
-            result = _loop.run(cast(Any, result), job.deadline)
+            result = _loop.run(cast(Any, result), deadline_ms)
     except BaseException:
         end_attempt(has_returned=False)
         raise
     end_attempt(has_returned=True)
-    return result_bytes(result)
+    return result
 
 
 def end_attempt(has_returned: bool) -> None:

@@ -31,6 +31,8 @@ class Settings(TypedDict, total=False):
     """By default "exp(15s, 1h)". Also "exp(15s, 1h, 10%)" with a jitter, "fixed(30s)" or "none"."""
     keep_results: bool
     """Keeps results over 4 KiB."""
+    steps: bool
+    """Allows `job.step`, `job.sleep`, `job.wait_for` and `job.call`."""
     memory: str
     """The memory of a job, such as "256MiB"."""
     http: list[str]
@@ -108,6 +110,7 @@ _CHECKS: dict[str, _Check] = {
     "max_attempts": lambda name, value: whole(name, value, 1, 1000),
     "backoff": _backoff,
     "keep_results": _flag,
+    "steps": _flag,
     "memory": _memory,
     "http": _each(_matching(r"https?://[A-Za-z0-9._:*\[\]-]+", 'scheme, host and port, as in "https://*.example.com"')),
     "env": _each(_name),

@@ -19,7 +19,7 @@ from componentize_py_types import Err
 LEFT_OUT = "__pycache__ curses ensurepip idlelib pydoc_data test tkinter turtle.py turtledemo venv".split()
 # Nearly every handler needs these, so no build has to import them.
 PRELOADED = "datetime decimal importlib.machinery importlib.util json logging pathlib random urllib.parse uuid"
-INTERFACES = "crypto environment host http jobs requests sql state types"
+INTERFACES = "crypto environment host http jobs requests sql state steps types"
 
 
 def standard_library() -> dict[str, bytes]:

@@ -46,6 +46,7 @@ class AsyncClient:
 
     enqueue = _coroutine(Client.enqueue)
     enqueue_many = _coroutine(Client.enqueue_many)
+    send = _coroutine(Client.send)
     cancel = _coroutine(Client.cancel)
     reschedule = _coroutine(Client.reschedule)
     result = _coroutine(Client.result)

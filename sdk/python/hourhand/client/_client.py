@@ -14,7 +14,7 @@ from .._rules import require
 from .._values import Duration, duration_ms, from_json
 from ._connections import Answer, Connections
 from ._errors import JobFailed, RequestError, ResultTimeout
-from ._jobs import Checked, JobOptions, NewJob, changes_another, moved, new_job, new_jobs, portions, target
+from ._jobs import Checked, JobOptions, NewJob, changes_another, moved, new_event, new_job, new_jobs, portions, target
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -86,6 +86,22 @@ class Client:
             ids = [job.id for job in checked]
             raise RequestError(message, error.status, error.maybe_done or bool(done), ids) from None
         return done
+
+    def send(
+        self,
+        kind: str,
+        id: str | int,
+        event: str,
+        payload: object = None,
+        *,
+        queue: str | None = None,
+        wait: Duration | None = None,
+    ) -> Any:
+        """Sends an event to a run. Returns `Enqueued`, or with `wait` one of "delivered", "repeat" and "too_late"."""
+        wait_s = None if wait is None else duration_ms("wait", wait) / 1000
+        sent = self._enqueue([new_event(kind, id, event, payload, queue)], is_list=False)[0]
+        answer = sent if wait_s is None else self.result(sent.id, timeout=wait_s, queue=queue or kind)
+        return "repeat" if sent.result == "kept" and answer == "delivered" else answer
 
     def cancel(self, id: str | int, *, queue: str | None = None) -> Cancelled:
         """Cancels a job. "asked" means that the job runs, and that its runner has not stopped it yet."""

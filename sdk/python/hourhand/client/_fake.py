@@ -155,6 +155,8 @@ def outbox_jobs(connection: object) -> list[FakeJob]:
         keys |= {name: parse_time(keys[name]) for name in ("at", "deadline") if "-" in (keys.get(name) or "")}
         if "payload_base64" in keys:
             keys["payload"] = base64.b64decode(keys.pop("payload_base64"))
+        if "to" in keys:
+            action, keys["id"] = "send", keys.pop("to")
         getattr(fake.outbox, action)(**keys)
     return fake.jobs
 
@@ -194,11 +196,11 @@ def _fake_job(job: Checked) -> FakeJob:
         id=job.id,
         kind=keys["kind"],
         queue=keys.get("queue", keys["kind"]),
-        priority=keys.get("priority", "normal"),
+        priority=keys.get("priority", "high" if "to" in keys else "normal"),
         delay=delay,
         at=at,
         max_attempts=keys.get("max_attempts"),
         timeout=timedelta(milliseconds=keys["timeout"]) if "timeout" in keys else None,
-        meta=job.meta,
+        meta=job.meta | ({"hourhand.id_until": "ended"} if "to" in keys else {}),
         payload_bytes=job.payload,
     )

@@ -65,7 +65,7 @@ class NewJob(_Kind, JobOptions, total=False):
 _WORDS = {"priority": ("high", "normal", "low"), "on_conflict": ("keep", "reject", "replace", "reschedule")}
 _DURATIONS = ("delay", "expires_in", "at_latest", "timeout", "id_until")
 # The runner keeps these as metadata.
-_RESERVED = ("ordering_key", "limit_key", "batch", "after_batch", "id_until", "deadline", "expires_in", "at_latest")
+_RESERVED = "ordering_key limit_key batch after_batch id_until deadline expires_in at_latest to event".split()
 
 
 @dataclass
@@ -79,7 +79,7 @@ class Checked:
 
     @property
     def id(self) -> str:
-        return self.keys["id"]
+        return self.keys.get("id") or "{to}@{event}".format_map(self.keys)
 
     @property
     def meta(self) -> dict[str, str]:
@@ -184,6 +184,13 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
     require(job.is_due_in_time(job.meta), _rules.DEADLINE_RULE)
     if expires_in := job.meta.get("hourhand.expires_in"):
         require(max(_ahead_ms(keys), 0) < int(expires_in), "expires_in: expected longer than until the job is due")
+    return job
+
+
+def new_event(kind: str, id: str | int, event: str, payload: object, queue: str | None) -> Checked:
+    job = new_job(kind, payload, target(id, queue).keys)
+    job.keys.update(to=job.keys.pop("id"), event=text("event", event))
+    _rules.check_contents(job.payload, job.meta, {})
     return job
 
 

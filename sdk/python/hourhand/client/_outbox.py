@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from .._values import Duration
 from ._driver import Driver
-from ._jobs import Checked, JobOptions, NewJob, moved, new_job, new_jobs, portions, target
+from ._jobs import Checked, JobOptions, NewJob, moved, new_event, new_job, new_jobs, portions, target
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -36,6 +36,10 @@ class Outbox(_Table):
     def enqueue_many(self, jobs: Iterable[NewJob]) -> list[str]:
         """Returns the ids. It checks all jobs before it inserts the first."""
         return self._insert("enqueue", new_jobs(jobs))
+
+    def send(self, kind: str, id: str | int, event: str, payload: object = None, *, queue: str | None = None) -> None:
+        """Sends an event to the run with this kind and id, after the commit."""
+        self._insert("enqueue", [new_event(kind, id, event, payload, queue)])
 
     def cancel(self, id: str | int, *, kind: str | None = None, queue: str | None = None) -> None:
         """Cancels the job after the commit, whether it waits or runs. `kind` and `queue` narrow the search for it."""
@@ -67,6 +71,11 @@ class AsyncOutbox(_Table):
 
     async def enqueue_many(self, jobs: Iterable[NewJob]) -> list[str]:
         return await self._insert("enqueue", new_jobs(jobs))
+
+    async def send(
+        self, kind: str, id: str | int, event: str, payload: object = None, *, queue: str | None = None
+    ) -> None:
+        await self._insert("enqueue", [new_event(kind, id, event, payload, queue)])
 
     async def cancel(self, id: str | int, *, kind: str | None = None, queue: str | None = None) -> None:
         await self._insert("cancel", [target(id, queue, kind)])

@@ -25,9 +25,10 @@ class Receiver:
         self._slots = Slots(whole("slots", slots, 1, 10_000))
         self._handlers: dict[str, Handler] = {}
 
-    def handler(self, kind: str, *, payload: object = None) -> Callable[[F], F]:
+    def handler(self, kind: str, *, payload: object = None, steps: bool = False) -> Callable[[F], F]:
         """Registers a function, which may be async. Its parameters and `payload` are those of `hourhand.handler`."""
         check_kind(text('the kind, as in handler("app.close")', kind))
+        require(not steps, "a receiver has no steps, which need the sandbox: use hourhand.handler, and job.call")
 
         def register(function: F) -> F:
             require(kind not in self._handlers, f"the kind {kind} has two functions: give one of them another kind")

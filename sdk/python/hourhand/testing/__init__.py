@@ -10,19 +10,22 @@ from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, ClassVar, TypeVar
 from unittest.mock import patch
 
-from .. import _host, _runtime, _unawaited
-from .._handler import handlers
+from .. import _host, _runtime, _steps, _unawaited
+from .._failures import Failure
+from .._handler import Handler, handlers
 from .._job import Job
 from .._log import Records, end_line, output
 from .._sql import SqlError
 from .._values import Duration, duration_ms, from_json, instant_ms, to_bytes, to_json
 from ..http import HttpError, adapters
 from ..http.testing import Answer, FakeHttp, SentRequest
+from ._fake_steps import Ended, FakeSteps
 from ._fakes import FakeHost, FakeJobs, FakeSql, FakeState, SqlAnswers
-from ._run import EnqueuedJob, LogLine, Outcome, Progress, Run, SentStatement
+from ._run import EnqueuedJob, LogLine, Outcome, Progress, Run, SentStatement, Step
 
 # A built module has no client.
 with suppress(ModuleNotFoundError):
@@ -39,6 +42,7 @@ __all__ = [
     "Run",
     "SentRequest",
     "SentStatement",
+    "Step",
     "TestHost",
     "outbox_jobs",
 ]
@@ -78,19 +82,18 @@ class TestHost:
     """Answers requests, also those of requests, httpx and urllib, or raises `HttpError`. Without it, all are denied."""
     sql: SqlAnswers | None = None
     """Returns the rows of a statement, the number of changed rows or `Rows`, or raises `SqlError`."""
+    events: Mapping[str, object] = field(default_factory=dict[str, object])
+    """The payloads of events by name. A wait for any other event times out."""
+    children: Callable[[EnqueuedJob], object] | None = None
+    """Returns the result of a child of `job.call`, or raises `Permanent`."""
 
     def run(self, handler: Callable[..., object], payload: object = None) -> Run:
-        """Runs one attempt. The payload is written like that of `job.enqueue`."""
+        """Runs one attempt, or with steps the whole run. The payload is written like that of `job.enqueue`."""
         found = next((each for each in reversed(handlers) if each.function is handler), None)
         if found is None:
             raise TypeError(f"expected a function with @handler as its topmost decorator, got {handler!r}")
-        job = self._job(found.declared, to_bytes(payload))
-        result, error, failure = b"", None, None
-        with self._plugged_in() as fakes:
-            try:
-                result = _runtime.attempt(found, job)
-            except (Exception, SystemExit, CancelledError) as raised:
-                error, failure = raised, _runtime.failure_of(raised)
+        with self._plugged_in(bool(found.declared.get("steps"))) as fakes:
+            result, error, failure = self._attempts(found, to_bytes(payload), fakes)
         outcome, message, after_ms = _ending(failure)
         if fakes.host.has_reported_cancelled():
             outcome, message, after_ms, result = "cancelled", None, None, b""
@@ -106,25 +109,55 @@ class TestHost:
             progress=fakes.host.reports,
             requests=fakes.http.requests,
             statements=fakes.sql.statements,
-            enqueued=fakes.jobs.enqueued if completed else [],
+            enqueued=fakes.jobs.enqueued,
             state={key: _json_or_bytes(value) for key, value in entries.items()},
+            steps=fakes.steps.done,
         )
+
+    def _attempts(self, handler: Handler, payload: bytes, fakes: "_Fakes") -> tuple[bytes, Any, object]:
+        steps, job = fakes.steps, self._job(handler.declared, payload)
+        fakes.jobs.run = (job.queue, job.id) if steps.is_declared else None
+        while True:
+            result, committed = b"", len(fakes.jobs.enqueued)
+            with suppress(Ended), patch.object(_steps, "key", None):
+                try:
+                    result = _runtime.attempt(handler, job)
+                except BaseException as raised:
+                    steps.fail(_runtime.failure_of(raised))
+            new, catches, failure, error = steps.new, steps.catches, steps.failure, steps.error
+            if not isinstance(error, Exception | SystemExit | CancelledError | None):
+                raise error
+            outcome, message, _ = ("cancelled", "", 0) if fakes.host.has_reported_cancelled() else _ending(failure)
+            if outcome != "completed":
+                del fakes.jobs.enqueued[committed:]
+            if steps.is_declared and outcome == "retry" and job.attempt < job.max_attempts:
+                job.attempt += 1
+            elif new and (outcome == "completed" or catches and outcome not in ("snooze", "cancelled")):
+                steps.done.append(new._replace(error=message) if failure else new)
+                job.attempt, job.deadline = 1, self._job(handler.declared, payload).deadline
+            else:
+                return b"" if failure else result, error, failure
+            steps.restart()
+
+    def _answer(self, child: EnqueuedJob) -> object:
+        assert self.children, f"the handler calls {child.kind}: answer it with TestHost(children=...)"
+        try:
+            return {"result": self.children(child)}
+        except Failure as failure:
+            return {"error": str(failure)}
 
     @contextmanager
     def enter(self) -> Generator[Job]:
         """Gives a job to a `with` block, to test a function that is no handler."""
-        with self._plugged_in():
+        with self._plugged_in(), patch.object(_host, "steps", _host.Steps()), patch.object(_steps, "key", self.id):
             yield Job(self._job({"kind": "test"}, b""))
             _runtime.end_attempt(has_returned=True)
 
     def _entries(self) -> dict[str, bytes]:
         return {key: value if isinstance(value, bytes) else to_json(value) for key, value in self.state.items()}
 
-    def _now_ms(self) -> int:
-        return _host.now_ns() // 1_000_000 if self.now is None else instant_ms("now", self.now)
-
     def _job(self, declared: Mapping[str, Any], payload: bytes) -> _host.Types.Job:
-        now = self._now_ms()
+        now = _host.now_ns() // 1_000_000
         due_at = now if self.due_at is None else instant_ms("due_at", self.due_at)
         timeout = declared.get("timeout_ms", 30_000) if self.timeout is None else duration_ms("timeout", self.timeout)
         return _host.types.Job(
@@ -142,7 +175,7 @@ class TestHost:
         )
 
     @contextmanager
-    def _plugged_in(self) -> Generator["_Fakes"]:
+    def _plugged_in(self, has_steps: bool = False) -> Generator["_Fakes"]:
         mistakes: list[Exception] = []
         fakes = _Fakes(
             host=FakeHost(self.secrets, self.cancelled_after),
@@ -150,13 +183,18 @@ class TestHost:
             state=FakeState(self._entries()),
             http=FakeHttp(self.http and _watched(self.http, mistakes)),
             sql=FakeSql(self.sql and _watched(self.sql, mistakes)),
+            steps=FakeSteps(has_steps, self.id, self.events, _watched(self._answer, mistakes)),
         )
+        guarded = dict(http="send", sql="run", jobs="enqueue", state="get", host="log") if has_steps else {}
+        for interface, function in guarded.items():
+            fake = getattr(fakes, interface)
+            setattr(fake, function, partial(fakes.steps.guarded, interface, getattr(fake, function)))
+        clock = _host.now_ns if self.now is None else lambda: instant_ms("now", self.now) * 1_000_000
         root, records = logging.root, Records()
         with ExitStack() as stack:
             stack.enter_context(patch.multiple(_host, **vars(fakes)))
             stack.enter_context(patch.multiple(_unawaited, loops=[], coroutines=[]))
-            if self.now is not None:
-                stack.enter_context(patch.object(_host, "now_ns", lambda: self._now_ms() * 1_000_000))
+            stack.enter_context(patch.object(_host, "now_ns", lambda: clock() + fakes.steps.waited_ms * 1_000_000))
             stack.enter_context(adapters.active())
             stack.enter_context(redirect_stdout(output))
             stack.enter_context(redirect_stderr(output))
@@ -178,6 +216,7 @@ class _Fakes:
     state: FakeState
     http: FakeHttp
     sql: FakeSql
+    steps: FakeSteps
 
 
 def _watched(answers: Callable[[_Question], _Reply], mistakes: list[Exception]) -> Callable[[_Question], _Reply]:

@@ -1,6 +1,6 @@
 """What a test can see of a run."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple
 
@@ -19,6 +19,14 @@ class LogLine(NamedTuple):
 class Progress(NamedTuple):
     percent: int
     message: str
+
+
+class Step(NamedTuple):
+    kind: str
+    """step, sleep, wait or call."""
+    name: str
+    json: str = "null"
+    error: str | None = None
 
 
 class SentStatement(NamedTuple):
@@ -50,7 +58,7 @@ class EnqueuedJob:
 
 @dataclass
 class Run:
-    """One attempt of a job."""
+    """One attempt of a job, or all attempts of a job with steps."""
 
     outcome: Outcome
     message: str | None
@@ -65,9 +73,10 @@ class Run:
     requests: list[SentRequest]
     statements: list[SentStatement]
     enqueued: list[EnqueuedJob]
-    """Empty unless the job completed."""
+    """Only the jobs of a completion and of finished steps."""
     state: dict[str, Any]
     """All entries afterwards, read as JSON or else as bytes. Unchanged unless the job completed."""
+    steps: list[Step] = field(default_factory=list[Step])
 
     @property
     def result(self) -> Any:
