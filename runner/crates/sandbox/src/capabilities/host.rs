@@ -50,7 +50,7 @@ fn report_panic(guest: &mut GuestState, (message, file, line): (String, String, 
 }
 
 fn is_cancelled(guest: &mut GuestState, (): ()) -> Result<(bool,)> {
-    guest.capabilities.count_call()?;
+    guest.capabilities.admit_call(("host", "is-cancelled"))?;
     Ok((guest.stop.is_cancelled_asks_the_guest(),))
 }
 
