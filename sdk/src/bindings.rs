@@ -2064,6 +2064,388 @@ pub mod hourhand {
 
       }
 
+      /// For a handler that declares `steps`. Each attempt starts from the top, and gets the stored ends of earlier steps. Its first
+      /// new step ends the attempt, so that call never returns. Nor does one that breaks a rule or a limit. Values are JSON.
+      #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
+      pub mod steps {
+        #[used]
+        #[doc(hidden)]
+        static __FORCE_SECTION_REF: fn() =
+        super::super::super::__link_custom_section_describing_imports;
+        
+        use super::super::super::_rt;
+        pub type Failure = super::super::super::hourhand::job::types::Failure;
+        pub type NewJob = super::super::super::hourhand::job::jobs::NewJob;
+        #[derive(Clone)]
+        pub enum Begun {
+          /// The step is new: run it, then call `end` or `fail`. Its key is the same in each of its attempts.
+          Run(_rt::String),
+          Value(_rt::String),
+          /// The message of the failure that it has caught.
+          Failed(_rt::String),
+        }
+        impl ::core::fmt::Debug for Begun {
+          fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+            match self {
+              Begun::Run(e) => {
+                f.debug_tuple("Begun::Run").field(e).finish()
+              }
+              Begun::Value(e) => {
+                f.debug_tuple("Begun::Value").field(e).finish()
+              }
+              Begun::Failed(e) => {
+                f.debug_tuple("Begun::Failed").field(e).finish()
+              }
+            }
+          }
+        }
+        #[allow(unused_unsafe, clippy::all)]
+        /// If a step that `catches` fails for good, the run goes on instead of becoming a dead letter.
+        #[allow(async_fn_in_trait)]
+        pub fn begin(name: &str,catches: bool,) -> Begun{
+          unsafe {
+
+            #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+            #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+            struct RetArea([::core::mem::MaybeUninit::<u8>; 3*::core::mem::size_of::<*const u8>()]);
+            let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 3*::core::mem::size_of::<*const u8>()]);
+            let vec0 = name;
+            let ptr0 = vec0.as_ptr().cast::<u8>();
+            let len0 = vec0.len();
+            let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "begin"]
+              fn wit_import2(_: *mut u8, _: usize, _: i32, _: *mut u8, );
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import2(_: *mut u8, _: usize, _: i32, _: *mut u8, ) { unreachable!() }
+            wit_import2(ptr0.cast_mut(), len0, match &catches { true => 1, false => 0 }, ptr1);
+            let l3 = i32::from(*ptr1.add(0).cast::<u8>());
+            let v13 = match l3 {
+              0 => {
+                let e13 = {
+                  let l4 = *ptr1.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                  let l5 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                  let len6 = l5;
+                  let bytes6 = _rt::Vec::from_raw_parts(l4.cast(), len6, len6);
+
+                  _rt::string_lift(bytes6)
+                };
+                Begun::Run(e13)
+              }
+              1 => {
+                let e13 = {
+                  let l7 = *ptr1.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                  let l8 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                  let len9 = l8;
+                  let bytes9 = _rt::Vec::from_raw_parts(l7.cast(), len9, len9);
+
+                  _rt::string_lift(bytes9)
+                };
+                Begun::Value(e13)
+              }
+              n => {
+                debug_assert_eq!(n, 2, "invalid enum discriminant");
+                let e13 = {
+                  let l10 = *ptr1.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                  let l11 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                  let len12 = l11;
+                  let bytes12 = _rt::Vec::from_raw_parts(l10.cast(), len12, len12);
+
+                  _rt::string_lift(bytes12)
+                };
+                Begun::Failed(e13)
+              }
+            };
+            let result14 = v13;
+            result14
+          }
+        }
+        #[allow(unused_unsafe, clippy::all)]
+        /// Commits the open step with this value.
+        #[allow(async_fn_in_trait)]
+        pub fn end(value: &str,) -> (){
+          unsafe {
+            let vec0 = value;
+            let ptr0 = vec0.as_ptr().cast::<u8>();
+            let len0 = vec0.len();
+
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "end"]
+              fn wit_import1(_: *mut u8, _: usize, );
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import1(_: *mut u8, _: usize, ) { unreachable!() }
+            wit_import1(ptr0.cast_mut(), len0);
+          }
+        }
+        #[allow(unused_unsafe, clippy::all)]
+        /// Ends the attempt as if the handler had returned this failure.
+        #[allow(async_fn_in_trait)]
+        pub fn fail(why: &Failure,) -> (){
+          unsafe {
+            use super::super::super::hourhand::job::types::Failure as V5;
+            let (result6_0,result6_1,result6_2,result6_3,result6_4,) = match why {
+              V5::Retry(e) => {
+                let super::super::super::hourhand::job::types::Retry{ message:message0, after_ms:after_ms0, } = e;
+                let vec1 = message0;
+                let ptr1 = vec1.as_ptr().cast::<u8>();
+                let len1 = vec1.len();
+                let (result2_0,result2_1,) = match after_ms0 {
+                  Some(e) => (1i32, _rt::as_i64(e)),
+                  None => {
+                    (0i32, 0i64)
+                  },
+                };
+                (0i32, {
+                  let mut t = ::core::mem::MaybeUninit::<u64>::uninit();
+                  t.as_mut_ptr().cast::<*mut u8>().write(ptr1.cast_mut());
+                  t
+                }, len1, result2_0, result2_1)
+              },
+              V5::Permanent(e) => {
+                let vec3 = e;
+                let ptr3 = vec3.as_ptr().cast::<u8>();
+                let len3 = vec3.len();
+
+                (1i32, {
+                  let mut t = ::core::mem::MaybeUninit::<u64>::uninit();
+                  t.as_mut_ptr().cast::<*mut u8>().write(ptr3.cast_mut());
+                  t
+                }, len3, 0i32, 0i64)
+              },
+              V5::Snooze(e) => (2i32, ::core::mem::MaybeUninit::new(_rt::as_i64(e) as u64), 0usize, 0i32, 0i64),
+              V5::Decode(e) => {
+                let vec4 = e;
+                let ptr4 = vec4.as_ptr().cast::<u8>();
+                let len4 = vec4.len();
+
+                (3i32, {
+                  let mut t = ::core::mem::MaybeUninit::<u64>::uninit();
+                  t.as_mut_ptr().cast::<*mut u8>().write(ptr4.cast_mut());
+                  t
+                }, len4, 0i32, 0i64)
+              },
+            };
+
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "fail"]
+              fn wit_import7(_: i32, _: ::core::mem::MaybeUninit::<u64>, _: usize, _: i32, _: i64, );
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import7(_: i32, _: ::core::mem::MaybeUninit::<u64>, _: usize, _: i32, _: i64, ) { unreachable!() }
+            wit_import7(result6_0, result6_1, result6_2, result6_3, result6_4);
+          }
+        }
+        #[allow(unused_unsafe, clippy::all)]
+        #[allow(async_fn_in_trait)]
+        pub fn sleep(name: &str,ms: u64,) -> (){
+          unsafe {
+            let vec0 = name;
+            let ptr0 = vec0.as_ptr().cast::<u8>();
+            let len0 = vec0.len();
+
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "sleep"]
+              fn wit_import1(_: *mut u8, _: usize, _: i64, );
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import1(_: *mut u8, _: usize, _: i64, ) { unreachable!() }
+            wit_import1(ptr0.cast_mut(), len0, _rt::as_i64(&ms));
+          }
+        }
+        #[allow(unused_unsafe, clippy::all)]
+        /// The value of the event of this name; none after the timeout.
+        #[allow(async_fn_in_trait)]
+        pub fn wait(name: &str,timeout_ms: u64,) -> ::core::option::Option<_rt::String>{
+          unsafe {
+
+            #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+            #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+            struct RetArea([::core::mem::MaybeUninit::<u8>; 3*::core::mem::size_of::<*const u8>()]);
+            let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 3*::core::mem::size_of::<*const u8>()]);
+            let vec0 = name;
+            let ptr0 = vec0.as_ptr().cast::<u8>();
+            let len0 = vec0.len();
+            let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "wait"]
+              fn wit_import2(_: *mut u8, _: usize, _: i64, _: *mut u8, );
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import2(_: *mut u8, _: usize, _: i64, _: *mut u8, ) { unreachable!() }
+            wit_import2(ptr0.cast_mut(), len0, _rt::as_i64(&timeout_ms), ptr1);
+            let l3 = i32::from(*ptr1.add(0).cast::<u8>());
+            let result7 = match l3 {
+              0 => None,
+              1 => {
+                let e = {
+                  let l4 = *ptr1.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                  let l5 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                  let len6 = l5;
+                  let bytes6 = _rt::Vec::from_raw_parts(l4.cast(), len6, len6);
+
+                  _rt::string_lift(bytes6)
+                };
+                Some(e)
+              }
+              _ => _rt::invalid_enum_discriminant(),
+            };
+            result7
+          }
+        }
+        #[allow(unused_unsafe, clippy::all)]
+        /// Enqueues jobs, and returns a list with `{"result": value}` or `{"error": message}` for each.
+        #[allow(async_fn_in_trait)]
+        pub fn call(name: &str,children: &[NewJob],timeout_ms: u64,) -> _rt::String{
+          unsafe {
+            let mut cleanup_list = _rt::Vec::new();
+
+            #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+            #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+            struct RetArea([::core::mem::MaybeUninit::<u8>; 2*::core::mem::size_of::<*const u8>()]);
+            let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 2*::core::mem::size_of::<*const u8>()]);
+            let vec0 = name;
+            let ptr0 = vec0.as_ptr().cast::<u8>();
+            let len0 = vec0.len();
+            let vec11 = children;
+            let len11 = vec11.len();
+            let layout11 = _rt::alloc::Layout::from_size_align(vec11.len() * (48+12*::core::mem::size_of::<*const u8>()), 8).unwrap();
+            let (result11, _cleanup11) = crate::rt::Cleanup::new(layout11);for (i, e) in vec11.into_iter().enumerate() {
+              let base = result11.add(i * (48+12*::core::mem::size_of::<*const u8>()));
+              {
+                let super::super::super::hourhand::job::jobs::NewJob{ kind:kind1, queue:queue1, id:id1, priority:priority1, due:due1, max_attempts:max_attempts1, timeout_ms:timeout_ms1, meta:meta1, payload:payload1, } = e;
+                let vec2 = kind1;
+                let ptr2 = vec2.as_ptr().cast::<u8>();
+                let len2 = vec2.len();
+                *base.add(::core::mem::size_of::<*const u8>()).cast::<usize>() = len2;
+                *base.add(0).cast::<*mut u8>() = ptr2.cast_mut();
+                match queue1 {
+                  Some(e) => {
+                    *base.add(2*::core::mem::size_of::<*const u8>()).cast::<u8>() = (1i32) as u8;
+                    let vec3 = e;
+                    let ptr3 = vec3.as_ptr().cast::<u8>();
+                    let len3 = vec3.len();
+                    *base.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>() = len3;
+                    *base.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr3.cast_mut();
+                  },
+                  None => {
+                    {
+                      *base.add(2*::core::mem::size_of::<*const u8>()).cast::<u8>() = (0i32) as u8;
+                    }
+                  },
+                };match id1 {
+                  Some(e) => {
+                    *base.add(5*::core::mem::size_of::<*const u8>()).cast::<u8>() = (1i32) as u8;
+                    let vec4 = e;
+                    let ptr4 = vec4.as_ptr().cast::<u8>();
+                    let len4 = vec4.len();
+                    *base.add(7*::core::mem::size_of::<*const u8>()).cast::<usize>() = len4;
+                    *base.add(6*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr4.cast_mut();
+                  },
+                  None => {
+                    {
+                      *base.add(5*::core::mem::size_of::<*const u8>()).cast::<u8>() = (0i32) as u8;
+                    }
+                  },
+                };*base.add(8*::core::mem::size_of::<*const u8>()).cast::<u8>() = (priority1.clone() as i32) as u8;
+                use super::super::super::hourhand::job::jobs::Due as V5;
+                match due1 {
+                  V5::In(e) => {
+                    *base.add(8+8*::core::mem::size_of::<*const u8>()).cast::<u8>() = (0i32) as u8;
+                    *base.add(16+8*::core::mem::size_of::<*const u8>()).cast::<i64>() = _rt::as_i64(e);
+                  },
+                  V5::At(e) => {
+                    *base.add(8+8*::core::mem::size_of::<*const u8>()).cast::<u8>() = (1i32) as u8;
+                    *base.add(16+8*::core::mem::size_of::<*const u8>()).cast::<i64>() = _rt::as_i64(e);
+                  },
+                }
+                match max_attempts1 {
+                  Some(e) => {
+                    *base.add(24+8*::core::mem::size_of::<*const u8>()).cast::<u8>() = (1i32) as u8;
+                    *base.add(28+8*::core::mem::size_of::<*const u8>()).cast::<i32>() = _rt::as_i32(e);
+                  },
+                  None => {
+                    {
+                      *base.add(24+8*::core::mem::size_of::<*const u8>()).cast::<u8>() = (0i32) as u8;
+                    }
+                  },
+                };match timeout_ms1 {
+                  Some(e) => {
+                    *base.add(32+8*::core::mem::size_of::<*const u8>()).cast::<u8>() = (1i32) as u8;
+                    *base.add(40+8*::core::mem::size_of::<*const u8>()).cast::<i64>() = _rt::as_i64(e);
+                  },
+                  None => {
+                    {
+                      *base.add(32+8*::core::mem::size_of::<*const u8>()).cast::<u8>() = (0i32) as u8;
+                    }
+                  },
+                };let vec9 = meta1;
+                let len9 = vec9.len();
+                let layout9 = _rt::alloc::Layout::from_size_align(vec9.len() * (4*::core::mem::size_of::<*const u8>()), ::core::mem::size_of::<*const u8>()).unwrap();
+                let (result9, _cleanup9) = crate::rt::Cleanup::new(layout9);cleanup_list.extend(_cleanup9);
+                for (i, e) in vec9.into_iter().enumerate() {
+                  let base = result9.add(i * (4*::core::mem::size_of::<*const u8>()));
+                  {
+                    let (t6_0, t6_1, ) = e;
+                    let vec7 = t6_0;
+                    let ptr7 = vec7.as_ptr().cast::<u8>();
+                    let len7 = vec7.len();
+                    *base.add(::core::mem::size_of::<*const u8>()).cast::<usize>() = len7;
+                    *base.add(0).cast::<*mut u8>() = ptr7.cast_mut();
+                    let vec8 = t6_1;
+                    let ptr8 = vec8.as_ptr().cast::<u8>();
+                    let len8 = vec8.len();
+                    *base.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>() = len8;
+                    *base.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr8.cast_mut();
+                  }
+                }
+                *base.add(48+9*::core::mem::size_of::<*const u8>()).cast::<usize>() = len9;
+                *base.add(48+8*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = result9;
+                let vec10 = payload1;
+                let ptr10 = vec10.as_ptr().cast::<u8>();
+                let len10 = vec10.len();
+                *base.add(48+11*::core::mem::size_of::<*const u8>()).cast::<usize>() = len10;
+                *base.add(48+10*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr10.cast_mut();
+              }
+            }
+            let ptr12 = ret_area.0.as_mut_ptr().cast::<u8>();
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "call"]
+              fn wit_import13(_: *mut u8, _: usize, _: *mut u8, _: usize, _: i64, _: *mut u8, );
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import13(_: *mut u8, _: usize, _: *mut u8, _: usize, _: i64, _: *mut u8, ) { unreachable!() }
+            wit_import13(ptr0.cast_mut(), len0, result11, len11, _rt::as_i64(&timeout_ms), ptr12);
+            let l14 = *ptr12.add(0).cast::<*mut u8>();
+            let l15 = *ptr12.add(::core::mem::size_of::<*const u8>()).cast::<usize>();
+            let len16 = l15;
+            let bytes16 = _rt::Vec::from_raw_parts(l14.cast(), len16, len16);
+            let result17 = _rt::string_lift(bytes16);
+            result17
+          }
+        }
+
+      }
+
     }
   }
   #[allow(dead_code, clippy::all)]
@@ -2490,9 +2872,9 @@ pub mod hourhand {
   #[unsafe(link_section = "component-type:wit-bindgen:0.61.1:hourhand:job@0.1.0:job-handler:encoded world")]
   #[doc(hidden)]
   #[allow(clippy::octal_escapes)]
-  pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 1967] = *b"\
-\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xad\x0e\x01A\x02\x01\
-A\x11\x01B\x0c\x01o\x02ss\x01p\0\x01p}\x01r\x0b\x02ids\x04kinds\x05queues\x07att\
+  pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 2261] = *b"\
+\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xd3\x10\x01A\x02\x01\
+A\x14\x01B\x0c\x01o\x02ss\x01p\0\x01p}\x01r\x0b\x02ids\x04kinds\x05queues\x07att\
 empty\x0cmax-attemptsy\x0benqueued-atw\x06due-atw\x08deadlinew\x04meta\x01\x05fa\
 cts\x01\x07payload\x02\x04\0\x03job\x03\0\x03\x01kw\x01r\x02\x07messages\x08afte\
 r-ms\x05\x04\0\x05retry\x03\0\x06\x01q\x04\x05retry\x01\x07\0\x09permanent\x01s\0\
@@ -2532,12 +2914,20 @@ boolean\x01\x7f\0\x07integer\x01x\0\x04real\x01u\0\x04text\x01s\0\x05bytes\x01\x
 t-name\x03\x04\0\x08db-error\x03\0\x0d\x01q\x02\x07refused\x01\x01\0\x06failed\x01\
 \x0e\0\x04\0\x05error\x03\0\x0f\x01j\x01\x0c\x01\x10\x01@\x03\x08databases\x09st\
 atements\x0aparameters\x09\0\x11\x04\0\x03run\x01\x12\x03\0\x16hourhand:job/sql@\
-0.1.0\x05\x06\x02\x03\0\0\x03job\x02\x03\0\0\x07failure\x01B\x08\x02\x03\x02\x01\
-\x07\x04\0\x03job\x03\0\0\x02\x03\x02\x01\x08\x04\0\x07failure\x03\0\x02\x01p}\x01\
-j\x01\x04\x01\x03\x01@\x01\x03job\x01\0\x05\x04\0\x06handle\x01\x06\x04\0\x1ahou\
-rhand:job/handler@0.1.0\x05\x09\x04\0\x1ehourhand:job/job-handler@0.1.0\x04\0\x0b\
-\x11\x01\0\x0bjob-handler\x03\0\0\0G\x09producers\x01\x0cprocessed-by\x02\x0dwit\
--component\x070.258.3\x10wit-bindgen-rust\x060.61.1";
+0.1.0\x05\x06\x02\x03\0\0\x07failure\x02\x03\0\x02\x07new-job\x01B\x14\x02\x03\x02\
+\x01\x07\x04\0\x07failure\x03\0\0\x02\x03\x02\x01\x08\x04\0\x07new-job\x03\0\x02\
+\x01q\x03\x03run\x01s\0\x05value\x01s\0\x06failed\x01s\0\x04\0\x05begun\x03\0\x04\
+\x01@\x02\x04names\x07catches\x7f\0\x05\x04\0\x05begin\x01\x06\x01@\x01\x05value\
+s\x01\0\x04\0\x03end\x01\x07\x01@\x01\x03why\x01\x01\0\x04\0\x04fail\x01\x08\x01\
+@\x02\x04names\x02msw\x01\0\x04\0\x05sleep\x01\x09\x01ks\x01@\x02\x04names\x0ati\
+meout-msw\0\x0a\x04\0\x04wait\x01\x0b\x01p\x03\x01@\x03\x04names\x08children\x0c\
+\x0atimeout-msw\0s\x04\0\x04call\x01\x0d\x03\0\x18hourhand:job/steps@0.1.0\x05\x09\
+\x02\x03\0\0\x03job\x01B\x08\x02\x03\x02\x01\x0a\x04\0\x03job\x03\0\0\x02\x03\x02\
+\x01\x07\x04\0\x07failure\x03\0\x02\x01p}\x01j\x01\x04\x01\x03\x01@\x01\x03job\x01\
+\0\x05\x04\0\x06handle\x01\x06\x04\0\x1ahourhand:job/handler@0.1.0\x05\x0b\x04\0\
+\x1ehourhand:job/job-handler@0.1.0\x04\0\x0b\x11\x01\0\x0bjob-handler\x03\0\0\0G\
+\x09producers\x01\x0cprocessed-by\x02\x0dwit-component\x070.258.3\x10wit-bindgen\
+-rust\x060.61.1";
 
   #[inline(never)]
   #[doc(hidden)]

@@ -124,6 +124,14 @@ impl Context {
         };
         Enqueue { job, broken }
     }
+
+    /// Sends an event to the run of this kind and id. Returns the id of the event's job.
+    ///
+    /// # Errors
+    /// As [`Enqueue::send`].
+    pub fn send(&self, kind: &str, id: &str, event: &str, data: impl IntoPayload) -> Result<String, Refused> {
+        self.enqueue(kind, data).event(id, event).send()
+    }
 }
 
 impl Enqueue {
@@ -224,18 +232,24 @@ impl Enqueue {
         self.meta("hourhand.id_until", until)
     }
 
+    /// Makes it an event for the run with this id, which has the same kind and queue.
+    pub fn event(self, id: &str, name: &str) -> Self {
+        self.meta("hourhand.to", id).meta("hourhand.event", name)
+    }
+
     /// Enqueues it, and returns its id.
     ///
     /// # Errors
     /// [`Refused`]: the manifest does not grant it, there are too many, or something of it is not valid.
     pub fn send(self) -> Result<String, Refused> {
-        if let Some(refused) = self.broken {
-            return Err(refused);
-        }
+        host::jobs::enqueue(&self.for_host()?).map_err(host::refused)
+    }
+
+    pub(crate) fn for_host(self) -> Result<host::jobs::NewJob, Refused> {
         let job = self.job;
         #[cfg(target_family = "wasm")]
-        let job = &lowered(job);
-        host::jobs::enqueue(job).map_err(host::refused)
+        let job = lowered(job);
+        self.broken.map_or(Ok(job), Err)
     }
 }
 

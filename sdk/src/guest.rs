@@ -84,7 +84,7 @@ fn opened(job: Job) -> (Context, Vec<u8>) {
     (ctx, job.payload)
 }
 
-fn lowered(failure: Failure) -> WitFailure {
+pub(crate) fn lowered(failure: Failure) -> WitFailure {
     match failure {
         Failure::Retry { message, after } => WitFailure::Retry(types::Retry {
             message: head(&message).to_owned(),

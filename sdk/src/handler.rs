@@ -13,6 +13,8 @@ use crate::{Context, Failure};
 pub trait Handler {
     /// The kind that it serves.
     const KIND: &'static str;
+    /// Whether it declares `steps`.
+    const STEPS: bool = false;
 
     /// Reads the payload, calls the function, and writes down what it returns.
     ///

@@ -5,10 +5,10 @@
 use std::time::SystemTime;
 
 #[cfg(not(target_family = "wasm"))]
-pub(crate) use crate::testing::{jobs, recorder::*, state};
+pub(crate) use crate::testing::{jobs, recorder::*, state, steps};
 #[cfg(target_family = "wasm")]
 pub(crate) use crate::{
-    bindings::hourhand::job::{jobs, state},
+    bindings::hourhand::job::{jobs, state, steps},
     guest::*,
     http::exchange as http,
     sql::exchange::exchange as sql,

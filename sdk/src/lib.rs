@@ -44,6 +44,7 @@ mod result;
 mod spans;
 pub mod sql;
 mod state;
+mod steps;
 #[cfg(not(target_family = "wasm"))]
 pub mod testing;
 
@@ -71,9 +72,10 @@ pub use log::Level;
 pub use payload::{FromPayload, Raw};
 pub use refused::Refused;
 pub use result::{IntoFailure, IntoResult};
-pub use spans::{hours, milliseconds, minutes, seconds};
+pub use spans::{days, hours, milliseconds, minutes, seconds};
 pub use sql::SqlError;
 pub use state::State;
+pub use steps::StepFailed;
 
 /// What the code that `#[handler]` writes calls. No part of the interface.
 #[doc(hidden)]

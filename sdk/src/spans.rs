@@ -26,6 +26,11 @@ pub const fn hours(count: u64) -> Duration {
     Duration::from_secs(count.saturating_mul(3_600))
 }
 
+/// So many days of 24 hours.
+pub const fn days(count: u64) -> Duration {
+    hours(count.saturating_mul(24))
+}
+
 /// The milliseconds of a span, as a runner takes them: rounded up, so that a job never comes back early.
 pub(crate) fn whole_milliseconds(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)

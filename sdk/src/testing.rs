@@ -36,6 +36,7 @@ mod reserved;
 mod run;
 mod sql;
 pub(crate) mod state;
+pub(crate) mod steps;
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -45,6 +46,7 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
+use serde_json::json;
 
 use crate::{Context, Handler};
 
@@ -74,6 +76,8 @@ pub struct TestHost {
     databases: sql::Answers,
     /// Those of the last run.
     statements: RefCell<Vec<SentStatement>>,
+    life: steps::Life,
+    steps: RefCell<Vec<String>>,
 }
 
 impl Default for TestHost {
@@ -109,6 +113,8 @@ impl TestHost {
             answers: http::Answers::default(),
             databases: sql::Answers::default(),
             statements: RefCell::default(),
+            life: steps::Life::default(),
+            steps: RefCell::default(),
         }
     }
 
@@ -263,6 +269,23 @@ impl TestHost {
         self
     }
 
+    /// Sends the run an event, so long `after` its start. A wait without an event times out.
+    #[must_use]
+    pub fn event(mut self, name: &str, payload: impl Serialize, after: Duration) -> Self {
+        self.life.given.push((format!("wait for {name:?}"), after, json!(payload).to_string()));
+        self
+    }
+
+    /// Sets the results and errors of the children of the calls with this name, in order. Further children time out.
+    #[must_use]
+    pub fn children(mut self, call: &str, answers: &[Result<impl Serialize, &str>]) -> Self {
+        for answer in answers {
+            let json = answer.as_ref().map_or_else(|why| json!({"error": why}), |it| json!({"result": it}));
+            self.life.given.push((format!("call {call:?}"), Duration::ZERO, json.to_string()));
+        }
+        self
+    }
+
     /// Cancels the job: [`Context::is_cancelled`] says no so many times, and then yes.
     #[must_use]
     pub fn cancelled_after(mut self, asked: u32) -> Self {
@@ -273,24 +296,36 @@ impl TestHost {
 
 impl TestHost {
     /// Runs the handler `H` as a runner does: from the payload's bytes to the result's.
+    /// After each step, it starts the handler from the top. A step has one attempt, and waiting only moves the clock.
     pub fn run<H: Handler>(&self, payload: impl Into<Vec<u8>>) -> TestRun {
-        let ctx = self.context(H::KIND);
-        let recorder = self.recorder(&ctx);
-        let caught =
-            entered(recorder.clone(), || catch_unwind(AssertUnwindSafe(|| H::run(&ctx, payload.into()))));
-        let outcome = match caught {
-            _ if recorder.has_told_cancelled() => Outcome::Cancelled,
-            Ok(Ok(result)) => Outcome::Completed(result),
-            Ok(Err(failure)) => Outcome::Failed(failure),
-            Err(panic) => Outcome::Panicked(text(panic.as_ref())),
+        let (mut ctx, payload, mut enqueued) = (self.context(H::KIND), payload.into(), Vec::new());
+        let (recorder, start) = (self.recorder(&ctx), ctx.deadline - self.timeout);
+        recorder.life.replace(self.life.clone());
+        recorder.life.borrow_mut().run = H::STEPS.then(|| ctx.id.clone());
+        let outcome = loop {
+            let attempt = || catch_unwind(AssertUnwindSafe(|| H::run(&ctx, payload.clone())));
+            let outcome = match entered(recorder.clone(), attempt) {
+                _ if recorder.has_told_cancelled() => Outcome::Cancelled,
+                Ok(Ok(result)) => Outcome::Completed(result),
+                Ok(Err(failure)) => Outcome::Failed(failure),
+                Err(end) => end.downcast().map_or_else(|panic| Outcome::Panicked(text(&*panic)), |end| *end),
+            };
+            if matches!(outcome, Outcome::Completed(_)) {
+                enqueued.extend(recorder.jobs.borrow_mut().take());
+            }
+            let Some(waited) = recorder.life.borrow_mut().store(outcome.clone()) else { break outcome };
+            (ctx.due_at, ctx.deadline) = (start + waited, start + waited + self.timeout);
+            recorder.now.set(Some(ctx.due_at));
+            recorder.jobs.replace(jobs::Jobs::of(&ctx, enqueued.len()));
         };
+        self.steps.replace(recorder.life.take().done.into_iter().map(|(label, _)| label).collect());
         self.statements.replace(recorder.statements.take());
         let completed = matches!(outcome, Outcome::Completed(_));
         TestRun {
             logs: recorder.logs.take(),
             progress: recorder.progress.take(),
             requests: recorder.requests.take(),
-            enqueued: if completed { recorder.jobs.borrow_mut().take() } else { Vec::new() },
+            enqueued,
             state: if completed { recorder.state.borrow_mut().take() } else { self.state.clone() },
             outcome,
         }
@@ -300,14 +335,22 @@ impl TestHost {
     pub fn enter<T>(&self, work: impl FnOnce(&Context) -> T) -> T {
         let ctx = self.context("test");
         let recorder = self.recorder(&ctx);
-        let returned = entered(recorder.clone(), || work(&ctx));
+        let returned = entered(recorder.clone(), || catch_unwind(AssertUnwindSafe(|| work(&ctx))));
         self.statements.replace(recorder.statements.take());
-        returned
+        returned.unwrap_or_else(|end| match end.downcast::<Outcome>() {
+            Ok(outcome) => panic!("{outcome:?}"),
+            Err(panic) => std::panic::resume_unwind(panic),
+        })
     }
 
     /// The statements that the last [`run`](Self::run) or [`enter`](Self::enter) sent, in order, also when it did not complete.
     pub fn statements(&self) -> Vec<SentStatement> {
         self.statements.borrow().clone()
+    }
+
+    /// The steps that the last [`run`](Self::run) stored, such as `step "reserve"` and `wait for "paid"`.
+    pub fn steps(&self) -> Vec<String> {
+        self.steps.borrow().clone()
     }
 
     fn recorder(&self, ctx: &Context) -> Rc<Recorder> {

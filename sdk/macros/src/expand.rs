@@ -37,6 +37,7 @@ fn expanded(settings: &Settings, signature: &Signature) -> Result<TokenStream> {
     let Signature { cfgs, vis, name, .. } = signature;
     let [ctx, payload] = ["ctx", "payload"].map(|name| local(name, Span::call_site()));
     let call = call(signature, &ctx, &payload);
+    let steps = settings.steps == Some(true);
     let symbol = format!("the handler of the kind {kind}");
     let about = format!("The handler of the kind `{kind}`.");
     Ok(quote! {
@@ -49,6 +50,7 @@ fn expanded(settings: &Settings, signature: &Signature) -> Result<TokenStream> {
         const _: () = {
             impl ::hourhand_sdk::Handler for #name {
                 const KIND: &'static str = #kind;
+                const STEPS: bool = #steps;
 
                 fn run(
                     #ctx: &::hourhand_sdk::Context,

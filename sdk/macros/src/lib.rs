@@ -30,6 +30,7 @@ use proc_macro::TokenStream;
 /// | `max_attempts` | 1 to 1000, for jobs that do not say | 5 |
 /// | `backoff` | `"exp(15s, 1h)"` doubles from the first to the second; `"exp(15s, 1h, 10%)"` also sets the jitter (20 % by default); `"fixed(30s)"`; `"none"` retries at once | `"exp(15s, 1h)"` |
 /// | `keep_results` | `true` keeps results over 4 KiB | `false` |
+/// | `steps` | `true` lets it use `Context::step`, `sleep`, `wait_for` and `call` | `false` |
 /// | `memory` | memory of a job, `"64KiB"` to `"4GiB"` | 128 MiB |
 /// | `http` | where it sends requests, `["https://api.example.com", "https://*.example.com"]` | whatever its manifest grants |
 /// | `env` | variables that it looks at, `["MODE"]` | whatever its manifest grants |

@@ -23,6 +23,7 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 #[derive(Debug, Default)]
 pub(crate) struct Settings {
     pub(crate) kind: Option<String>,
+    pub(crate) steps: Option<bool>,
     timeout_ms: Option<u64>,
     max_attempts: Option<u32>,
     backoff: Option<Backoff>,
@@ -100,6 +101,7 @@ impl Settings {
                 let value = input.parse::<LitBool>()?.value;
                 once(&mut self.keep_results, key, value)
             }
+            "steps" => once(&mut self.steps, key, input.parse::<LitBool>()?.value),
             "memory" => {
                 let value = text(input, memory_bytes)?;
                 once(&mut self.memory_bytes, key, value)
@@ -136,7 +138,7 @@ impl Settings {
                 key.span(),
                 format!(
                     "unknown setting `{other}`: there are kind, timeout, max_attempts, backoff, keep_results, memory, http, env, \
-                     secrets, state, enqueue, cron and tz"
+                     secrets, state, enqueue, steps, cron and tz"
                 ),
             )),
         }
@@ -161,6 +163,9 @@ impl Settings {
         }
         if self.keep_results == Some(true) {
             line.push_str(",\"keep_results\":true");
+        }
+        if self.steps == Some(true) {
+            line.push_str(",\"steps\":true");
         }
         if let Some(bytes) = self.memory_bytes {
             _ = write!(line, ",\"memory_bytes\":{bytes}");

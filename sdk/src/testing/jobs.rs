@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use super::reserved::{self, META_DEPTH, META_PARENT, RUNNERS_OWN};
 use super::{EnqueuedJob, recorder};
-use crate::enqueue::NewJob;
+pub(crate) use crate::enqueue::NewJob;
 use crate::spans::whole_milliseconds;
 use crate::{Context, Due, Refused, host};
 
@@ -22,8 +22,18 @@ const TIMEOUT_MS_MAX: u64 = 86_400_000;
 pub(super) const DELAY_MS_MAX: u64 = 3_155_760_000_000;
 const DAY_MS: u64 = 86_400_000;
 
-pub(crate) fn enqueue(job: NewJob) -> Result<String, Refused> {
-    recorder::required()?.jobs.borrow_mut().add(job, host::now())
+pub(crate) fn enqueue(job: &NewJob) -> Result<String, Refused> {
+    let host = recorder::required()?;
+    host.life.borrow_mut().admit("an enqueue or a send");
+    let place = job.id.as_ref().map(|id| format!("{}/{id}", job.queue.as_ref().unwrap_or(&job.kind)));
+    if host.life.borrow().run.is_some() && place.as_ref() == Some(&host.jobs.borrow().parent) {
+        return Err(invalid("the run keeps its own id until it ends: choose another id".to_owned()));
+    }
+    add(job)
+}
+
+pub(super) fn add(job: &NewJob) -> Result<String, Refused> {
+    recorder::required()?.jobs.borrow_mut().add(job.clone(), host::now())
 }
 
 /// The jobs that an attempt has enqueued so far.
@@ -34,21 +44,24 @@ pub(super) struct Jobs {
     inherited: Vec<(String, String)>,
     enqueued: Vec<EnqueuedJob>,
     payload_bytes: usize,
+    /// The number of jobs of earlier steps.
+    earlier: usize,
 }
 
 impl Jobs {
     /// Those of this job; none yet.
-    pub(super) fn of(job: &Context) -> Self {
+    pub(super) fn of(job: &Context, earlier: usize) -> Self {
         let parent = format!("{}/{}", job.queue, job.id);
-        Self { parent, inherited: job.meta.clone(), enqueued: Vec::new(), payload_bytes: 0 }
+        Self { parent, inherited: job.meta.clone(), enqueued: Vec::new(), payload_bytes: 0, earlier }
     }
 
     /// Takes a job, and returns its id.
     fn add(&mut self, job: NewJob, now: SystemTime) -> Result<String, Refused> {
         check_name(&job.kind)?;
         self.check_room(job.payload.len())?;
-        let id = job.id.clone().unwrap_or_else(|| format!("child-{}", self.enqueued.len()));
-        check_id(&id)?;
+        let id = reserved::event_id(&job).map_err(invalid)?.or(job.id.clone());
+        let id = id.unwrap_or_else(|| format!("child-{}", self.earlier + self.enqueued.len()));
+        job.id.as_deref().map_or(Ok(()), check_id)?;
         let queue = job.queue.clone().unwrap_or_else(|| job.kind.clone());
         check_name(&queue)?;
         check_numbers(&job, now)?;
@@ -125,7 +138,7 @@ fn check_name(name: &str) -> Result<(), Refused> {
     )))
 }
 
-fn check_id(id: &str) -> Result<(), Refused> {
+pub(super) fn check_id(id: &str) -> Result<(), Refused> {
     if (1..=ID_BYTES_MAX).contains(&id.len()) && id.trim() == id && !id.chars().any(char::is_control) {
         return Ok(());
     }

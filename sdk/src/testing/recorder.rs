@@ -22,7 +22,8 @@ thread_local! {
 }
 
 pub(super) struct Recorder {
-    now: Option<SystemTime>,
+    pub(super) now: Cell<Option<SystemTime>>,
+    pub(super) life: RefCell<super::steps::Life>,
     secrets: BTreeMap<String, String>,
     cancelled_after: Option<u32>,
     asked: Cell<u32>,
@@ -48,7 +49,8 @@ impl Recorder {
         databases: sql::Answers,
     ) -> Self {
         Self {
-            now,
+            now: Cell::new(now),
+            life: RefCell::default(),
             secrets,
             cancelled_after,
             asked: Cell::new(0),
@@ -56,7 +58,7 @@ impl Recorder {
             databases,
             logs: RefCell::default(),
             progress: RefCell::default(),
-            jobs: RefCell::new(Jobs::of(job)),
+            jobs: RefCell::new(Jobs::of(job, 0)),
             requests: RefCell::default(),
             statements: RefCell::default(),
             state: RefCell::new(State::new(state)),
@@ -93,6 +95,12 @@ pub(super) fn required() -> Result<Rc<Recorder>, Refused> {
     current().ok_or_else(|| Refused::Unavailable(NO_HOST.to_owned()))
 }
 
+pub(super) fn with_state() -> Result<Rc<Recorder>, Refused> {
+    let is_plain = required()?.life.borrow().run.is_none();
+    required()?.life.borrow_mut().demand(is_plain, "a handler with steps has no state");
+    required()
+}
+
 /// In a module, this converts the refusal of `wit/job.wit`.
 pub(crate) fn refused(refused: Refused) -> Refused {
     refused
@@ -100,7 +108,7 @@ pub(crate) fn refused(refused: Refused) -> Refused {
 
 /// The time that the test has set.
 pub(crate) fn time_of_test() -> Option<SystemTime> {
-    current()?.now
+    current()?.now.get()
 }
 
 pub(crate) fn log(level: Level, message: &str) {
@@ -128,6 +136,7 @@ pub(crate) fn secret(name: &str) -> Result<String, Refused> {
 
 pub(crate) fn http(sent: &Sent, _is_redirected: bool) -> Result<Response, HttpError> {
     let host = current().ok_or_else(|| HttpError::Connection(NO_HOST.to_owned()))?;
+    host.life.borrow_mut().admit("an HTTP request");
     http::check(sent)?;
     let request = SentRequest::of(sent);
     host.requests.borrow_mut().push(request.clone());
@@ -136,6 +145,7 @@ pub(crate) fn http(sent: &Sent, _is_redirected: bool) -> Result<Response, HttpEr
 
 pub(crate) fn sql(database: &str, text: &str, parameters: Vec<Value>) -> Result<Rows, SqlError> {
     let host = required()?;
+    host.life.borrow_mut().admit("a SQL statement");
     let sent = SentStatement { database: database.to_owned(), text: text.to_owned(), parameters };
     let answer = host.databases.answer(&sent);
     host.statements.borrow_mut().push(sent);

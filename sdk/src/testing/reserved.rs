@@ -1,7 +1,7 @@
 //! Reserved metadata of new jobs, by a runner's rules (`runner/crates/core/src/job/reserved.rs` and `key.rs`). A test of the runner
 //! compares the two.
 
-use super::jobs::DELAY_MS_MAX;
+use super::jobs::{DELAY_MS_MAX, check_id};
 use crate::enqueue::{Due, META_DEADLINE, NewJob};
 use crate::spans::whole_milliseconds;
 
@@ -10,14 +10,36 @@ pub(super) const RUNNERS_OWN: [&str; 4] =
     [META_DEPTH, META_PARENT, "hourhand.receipt", "hourhand.outbox_row"];
 pub(super) const META_DEPTH: &str = "hourhand.depth";
 pub(super) const META_PARENT: &str = "hourhand.parent";
-const META_BATCH: &str = "hourhand.batch";
-const META_AFTER_BATCH: &str = "hourhand.after_batch";
+pub(super) const META_EVENT: &str = "hourhand.event";
+pub(super) const META_BATCH: &str = "hourhand.batch";
+pub(super) const META_AFTER_BATCH: &str = "hourhand.after_batch";
 /// A job has one of these at most.
 const KEYS: [&str; 3] = ["hourhand.ordering_key", "hourhand.limit_key", META_AFTER_BATCH];
 
 const KEY_BYTES_MAX: usize = 200;
 const BATCH_BYTES_MAX: usize = 194;
 const KEYED_KIND_BYTES_MAX: usize = 126;
+pub(super) const EVENT_BYTES_MAX: usize = 60 << 10;
+pub(super) const STEP_NAME: &str = "1 to 100 bytes, no control characters, and for an event no @";
+
+pub(super) fn is_step_name(name: &str, is_event: bool) -> bool {
+    name.len() <= 100 && check_id(name).is_ok() && !(is_event && name.contains('@'))
+}
+
+/// The id of a job that is an event. A runner hashes one that is too long.
+pub(super) fn event_id(job: &NewJob) -> Result<Option<String>, String> {
+    let get = |name: &str| job.meta.iter().find(|pair| pair.0 == name).map(|pair| &pair.1);
+    let has_own = job.id.is_some() || job.due != Due::In(crate::seconds(0)) || KEYS.map(get) != [None; 3];
+    let fits = job.payload.len() <= EVENT_BYTES_MAX && str::from_utf8(&job.payload).is_ok();
+    match (get("hourhand.to"), get(META_EVENT)) {
+        (None, None) => Ok(None),
+        (Some(to), Some(name)) if fits && !has_own => Ok(Some(format!("{to}@{name}"))),
+        _ => {
+            Err("event: expected a run, a name, at most 60 KiB of text, and no id, due time or key"
+                .to_owned())
+        }
+    }
+}
 
 /// Checks the reserved metadata of a job. `inherited` is the metadata of the running job.
 pub(super) fn check(job: &NewJob, inherited: &[(String, String)]) -> Result<(), String> {
@@ -55,6 +77,8 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
         "id_until" => {
             (ms.is_some() || matches!(value, "started" | "ended"), "started, ended or milliseconds")
         }
+        "to" => (check_id(value).is_ok(), "the id of a run"),
+        "event" => (is_step_name(value, true), STEP_NAME),
         "at_latest" => (ms.is_some(), "milliseconds"),
         "scheduled_for" => (is_instant(value), "an instant such as 2026-12-01T09:00:00Z"),
         "schedule" | "overlap" | "edited_from" | "batches" => {

@@ -17,7 +17,7 @@ pub struct TestRun {
     pub logs: Vec<LogLine>,
     /// What it said of how far it has come, in order.
     pub progress: Vec<Progress>,
-    /// The jobs that it enqueued, in order. None when it did not complete, for then nothing comes into being.
+    /// The jobs that it enqueued, in order. An attempt or a step that fails enqueues none.
     pub enqueued: Vec<EnqueuedJob>,
     /// The HTTP requests that it sent, in order, redirects among them. What was sent is sent, also when it did not complete.
     pub requests: Vec<SentRequest>,

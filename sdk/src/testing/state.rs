@@ -15,19 +15,19 @@ const BYTES_MAX: usize = 4 << 20;
 const DIGITS_MAX: usize = 19;
 
 pub(crate) fn get(key: &str) -> Result<Option<Vec<u8>>, Refused> {
-    recorder::required()?.state.borrow_mut().get(key)
+    recorder::with_state()?.state.borrow_mut().get(key)
 }
 
 pub(crate) fn set(key: &str, value: &[u8]) -> Result<(), Refused> {
-    recorder::required()?.state.borrow_mut().put(key, Some(value))
+    recorder::with_state()?.state.borrow_mut().put(key, Some(value))
 }
 
 pub(crate) fn delete(key: &str) -> Result<(), Refused> {
-    recorder::required()?.state.borrow_mut().put(key, None)
+    recorder::with_state()?.state.borrow_mut().put(key, None)
 }
 
 pub(crate) fn increment(key: &str, by: i64) -> Result<i64, Refused> {
-    recorder::required()?.state.borrow_mut().increment(key, by)
+    recorder::with_state()?.state.borrow_mut().increment(key, by)
 }
 
 /// All entries, as the handler has left them so far.
