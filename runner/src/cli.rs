@@ -215,6 +215,8 @@ mod tests {
                     && path != "handler list"
                 {
                     args.push("argument".into());
+                } else if path == "send" {
+                    args.extend(["kind", "id", "event"].map(OsString::from));
                 }
                 let cli = Cli::read(&args).unwrap_or_else(|error| panic!("{path}: {error}"));
                 assert_eq!(cli.settings.get(setting.key).map(String::as_str), Some("given"), "{path}");

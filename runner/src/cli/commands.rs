@@ -15,6 +15,7 @@ use hourhand_commands::jobs::enqueue::{self, EnqueueArgs};
 use hourhand_commands::jobs::job::{self, JobCommand};
 use hourhand_commands::jobs::outbox::{self, OutboxCommand};
 use hourhand_commands::jobs::queue::{self, QueueCommand};
+use hourhand_commands::jobs::send::{self, SendArgs};
 use hourhand_commands::jobs::spool::{self, SpoolCommand};
 use hourhand_commands::jobs::state::{self, StateCommand};
 use hourhand_commands::jobs::stats;
@@ -63,6 +64,8 @@ pub(super) enum Command {
     Dev(DevArgs),
     /// Enqueue a job and print its id, or enqueue many from NDJSON
     Enqueue(Box<EnqueueArgs>),
+    /// Send an event to a run: a job whose handler has steps
+    Send(SendArgs),
     /// List, show, check, add, remove, pause, resume or trigger schedules, or print their next times
     #[command(subcommand)]
     Cron(CronCommand),
@@ -179,6 +182,7 @@ pub(super) fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, 
         Command::Bench(args) => bench::run(context, args, cli.common.config.as_deref()),
         Command::Init(args) => init::run(context, args),
         Command::Enqueue(args) => finish(enqueue::run(context, args)),
+        Command::Send(args) => finish(send::run(context, args)),
         Command::Cron(command) => finish(cron::run(context, command)),
         Command::Spool(command) => finish(spool::run(context, command)),
         Command::Outbox(command) => finish(outbox::run(context, command)),

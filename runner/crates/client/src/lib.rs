@@ -10,6 +10,7 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::job::{NewJob, hidden, reserved};
 use hourhand_core::names::JobId;
+use hourhand_core::steps::event;
 pub use hourhand_sqlite::spool::{Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest};
 use hourhand_store::checks::check_batch;
 use hourhand_store::{Disposition, Enqueued, Store, StoreError};
@@ -155,7 +156,11 @@ impl Client {
                 true => reserved::accept_given(&mut accepted.to_mut()[index].meta, &[]),
                 false => reserved::check_given(&job.meta, &[]),
             };
-            checked.map_err(|error| StoreError::Invalid(format!("job {index}: {error}")))?;
+            let invalid = |error| StoreError::Invalid(format!("job {index}: {error}"));
+            checked.map_err(invalid)?;
+            if job.meta.iter().any(|(key, _)| key == reserved::META_TO || key == reserved::META_EVENT) {
+                accepted.to_mut()[index] = event::from_meta(accepted[index].clone()).map_err(invalid)?;
+            }
         }
         self.enqueue_checked(&accepted).await
     }

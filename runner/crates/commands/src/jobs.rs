@@ -10,6 +10,7 @@ pub mod listing;
 pub mod outage;
 pub mod outbox;
 pub mod queue;
+pub mod send;
 pub mod spool;
 pub mod state;
 pub mod stats;

@@ -35,12 +35,12 @@ pub const EVERY: &[&str] = &[""];
 const RUN: &[&str] = &["run"];
 const API: &[&str] = &["run", "api", "dashboard"];
 const SERVERS: &[&str] = &["run", "dashboard"];
-const ENQUEUE: &[&str] = &["enqueue"];
+const ENQUEUE: &[&str] = &["enqueue", "send"];
 const JOB_RUNNERS: &[&str] = &["run", "dev", "bench"];
 const WATCHERS: &[&str] = &["run", "watch"];
 const ALERT_SENDERS: &[&str] = &["run", "watch", "alerts test"];
-const SPOOL_USERS: &[&str] = &["run", "enqueue"];
-const SPOOL_FOLDER: &[&str] = &["run", "enqueue", "spool list", "spool drain", "spool delete"];
+const SPOOL_USERS: &[&str] = &["run", "enqueue", "send"];
+const SPOOL_FOLDER: &[&str] = &["run", "enqueue", "send", "spool list", "spool drain", "spool delete"];
 const VERSIONS: &[&str] = &["run", "handler versions", "handler rollback", "handler pin", "handler unpin"];
 const HANDLERS: &[&str] =
     &["run", "handler list", "handler versions", "handler rollback", "handler pin", "handler unpin"];

@@ -6,6 +6,7 @@
 
 use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::steps::event;
 use hourhand_core::words;
 use hourhand_store::Amendment;
 use hourhand_util::units;
@@ -75,6 +76,15 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
             .map_err(|e| format!("meta: hourhand.deadline: {e}"))?;
     }
     job.payload = payload(field("payload"), given("payload_base64"))?;
+    job = match (given("to"), given("event")) {
+        (None, None) => event::from_meta(job)?,
+        (Some(to), Some(name)) => {
+            let to = JobId::new(&label("to", to)?).map_err(|e| format!("to: {e}"))?;
+            job.into_event(&to, &string("event", name)?).map_err(|e| format!("event: {e}"))?
+        }
+        (Some(_), None) => return Err("to: expected the name of an event beside it, got no event".to_owned()),
+        (None, Some(_)) => return Err("event: expected the id of its run in to, got none".to_owned()),
+    };
     job.validate()?;
     Ok(job)
 }
@@ -145,9 +155,12 @@ pub fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
 
 /// The id in the JSON of a job or a target, whose other values may be wrong.
 pub fn parse_id(text: &[u8]) -> Option<JobId> {
-    let (_, raw) =
-        fields(text, keys::JOB).ok()?.into_iter().find(|(name, raw)| *name == "id" && raw.get() != "null")?;
-    JobId::new(&label("id", raw.get()).ok()?).ok()
+    let fields = fields(text, keys::JOB).ok()?;
+    let given = |key: &str| {
+        let (_, raw) = fields.iter().find(|(name, raw)| *name == key && raw.get() != "null")?;
+        JobId::new(&label(key, raw.get()).ok()?).ok()
+    };
+    given("id").or_else(|| Some(event::event_id(&given("to")?, given("event")?.as_str())))
 }
 
 /// Parses an edit of a job: its new payload, whether to retry it, and its new deadline.

@@ -29,6 +29,10 @@ pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> CliErr
 
 /// Whether a repeat can create a second job as soon as this one has ended. After a deadline that is a time, the repeat expires too.
 pub fn frees_its_id(job: &NewJob) -> bool {
+    // A run keeps only the first event of a name.
+    if reserved::value(&job.meta, reserved::META_EVENT).is_some() {
+        return false;
+    }
     let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
     let deadline = reserved::value(&job.meta, reserved::META_DEADLINE).and_then(|ms| ms.parse().ok());
     matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::reserved::{META_DEADLINE, META_EXPIRES};
+use hourhand_core::job::reserved::{self, META_DEADLINE, META_EVENT, META_EXPIRES};
 use hourhand_core::job::{IdUntil, JobView, NewJob, State, awaited, hidden, id_until};
+use hourhand_core::steps::event::Delivery;
 use hourhand_store::checks::{is_lasting_name_of, unique_id};
 use hourhand_store::{Disposition, Enqueued, FindJobs, JobRef, ListQuery, StoreError};
 
@@ -41,6 +42,8 @@ pub struct Followed {
     yields_early: bool,
     /// Whether a newer job with its id can have taken its place, instead of coming after it.
     is_replaceable: bool,
+    /// Whether the caller has sent an event, and the store has kept an earlier one instead.
+    pub is_repeat: bool,
     pause: Duration,
 }
 
@@ -61,6 +64,7 @@ impl Followed {
             due_ms: answer.due_ms,
             yields_early: yields_early(&job.meta),
             is_replaceable: true,
+            is_repeat: !is_own && reserved::value(&job.meta, META_EVENT).is_some(),
             pause: PAUSES.0,
         }
     }
@@ -75,6 +79,7 @@ impl Followed {
             yields_early: yields_early(&job.meta),
             // Also if it runs: it can fail and be replaced between two reads.
             is_replaceable: view.attempt == 0 || id_until(&job.meta) != Some(IdUntil::Started),
+            is_repeat: false,
             pause: PAUSES.0,
         }
     }
@@ -82,7 +87,7 @@ impl Followed {
     /// Reads the job, or the one that has replaced it. `None` if its record was removed.
     pub async fn read(&mut self, store: &dyn FindJobs) -> Result<Option<JobView>, StoreError> {
         let JobRef { queue, id } = &self.place;
-        let view = match store.find(Some(queue), id).await?.pop() {
+        let mut view = match store.find(Some(queue), id).await?.pop() {
             Some(other) if !self.is(&other) => {
                 // A job that this one enqueued under the same id has not replaced it.
                 let place = format!("{queue}/{id}");
@@ -92,8 +97,12 @@ impl Followed {
             }
             view => view,
         };
-        if let Some(view) = &view {
-            *self = Self { pause: self.pause, ..Self::seen(view) };
+        if let Some(view) = &mut view {
+            *self = Self { pause: self.pause, is_repeat: self.is_repeat, ..Self::seen(view) };
+            let result = |delivery: Delivery| Some(format!("{:?}", delivery.as_str()).into());
+            if self.is_repeat && view.result == result(Delivery::Delivered) {
+                view.result = result(Delivery::Repeat);
+            }
         }
         Ok(view)
     }

@@ -16,6 +16,7 @@ use hourhand_client::{Accepted, Spooled};
 use hourhand_core::clock;
 use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, reserved};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::steps::event;
 use hourhand_store::{Disposition, Enqueued, FindJobs, Operate};
 use hourhand_util::units;
 use serde::Serialize;
@@ -114,8 +115,8 @@ pub struct EnqueueArgs {
 }
 
 /// The batch of the jobs (`--batch`), and the kind of its follow-up job (`--then`).
-#[derive(Debug, Clone, Copy)]
-struct InBatch<'a> {
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct InBatch<'a> {
     name: Option<&'a str>,
     then: Option<&'a Name>,
 }
@@ -167,8 +168,18 @@ pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, 
     if let Some(path) = &args.ndjson {
         return ndjson::run(context, path, args.from_line.unwrap_or(1), of_batch).await;
     }
-    let mut job = new_job(args, context.machine.source())?;
-    if args.wait {
+    let job = new_job(args, context.machine.source())?;
+    submit(context, job, of_batch, args.wait).await
+}
+
+/// Enqueues one job, and prints its id or its end.
+pub(super) async fn submit(
+    context: &mut Context,
+    mut job: NewJob,
+    of_batch: InBatch<'_>,
+    is_awaited: bool,
+) -> Result<ExitCode, CliError> {
+    if is_awaited {
         make_awaited(&mut job)?;
     }
     let store = context.store_or_new()?;
@@ -183,11 +194,11 @@ pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, 
     let then = answers.get(1).inspect(|last| note(&last_job_text(last))).map(EnqueuedOut::from);
     let answer = match &answers[..] {
         [Accepted::Stored(answer), ..] => answer,
-        [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, then, args.wait),
+        [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, then, is_awaited),
         _ => return Err(CliError::failed("the store returned no answer for the job")),
     };
     check_conflicts(&*store, &jobs, &answers).await?;
-    let waits = args.wait && context.out.json();
+    let waits = is_awaited && context.out.json();
     if !waits {
         context.out.answer(&WithLast { answer: EnqueuedOut::from(answer), then }, answer.id.as_str());
         context.out.flush();
@@ -205,7 +216,7 @@ pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, 
     if !answer.state.is_finished() {
         warn_unserved(&*store, [(&job.kind, Some(&job.queue))]).await;
     }
-    if args.wait { wait(context, &*store, &job, answer).await } else { Ok(ExitCode::Done) }
+    if is_awaited { wait(context, &*store, &job, answer).await } else { Ok(ExitCode::Done) }
 }
 
 /// Fails at the first answer that is a conflict.
@@ -292,7 +303,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     job.validate().map_err(CliError::usage)?;
     // Last, so that wrong flags are reported before stdin is read.
     job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
-    Ok(job)
+    event::from_meta(job).map_err(CliError::usage)
 }
 
 /// Waits until the job has finished, and prints its outcome.

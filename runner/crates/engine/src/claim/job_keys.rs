@@ -32,9 +32,9 @@ pub(crate) fn with_keys(claim: &LaneClaim) -> LaneClaim {
     LaneClaim { lane: claim.lane.for_keys(), ..claim.clone() }
 }
 
-/// Sets the key that a job's payload has, unless the job has one. Returns whether it did.
+/// Sets the key that a job's payload has, unless the job has one or is an event. Returns whether it did.
 fn find_key(served: &Served, job: &mut Job) -> bool {
-    let handler = served.handler(&job.kind).filter(|_| job.key().is_none());
+    let handler = served.handler(&job.kind).filter(|_| job.key().is_none() && job.event().is_none());
     let key = handler.and_then(|handler| key_at(&job.payload, handler.fleet.key_from.as_deref()?));
     key.map(|key| Key::Limit(&key).put(&mut job.meta)).is_some()
 }

@@ -75,6 +75,10 @@ keys! {
         /// The job starts once all jobs of this batch have ended, and gets their counts as its payload.
         #[schemars(length(min = 1, max = BATCH_BYTES_MAX))]
         after_batch: Option<String>,
+        /// With `event`: the id of a run of this kind and queue. The job is then an event for that run, and `payload` is its value.
+        to: Option<String>,
+        /// With `to`: the name of the event. The job's result is `delivered`, `repeat` or `too_late`.
+        event: Option<String>,
     }
 }
 

@@ -67,10 +67,13 @@ async fn answer(
     let Some(until) = until else { return Answer::json(status, &EnqueuedOut::from(answer)) };
     if let Accepted::Stored(stored) = answer {
         let job = Followed::enqueued(job, stored);
+        let is_repeat = job.is_repeat;
         drop(jobs);
         match result::wait(call, job, until).await {
             // The job is enqueued, and the caller needs its id.
             Err(problem) if problem.status.is_server_error() => {}
+            // Without `kept`, the sender would take the result of the earlier event for its own.
+            Ok(waiting) if is_repeat && waiting.status == StatusCode::ACCEPTED => {}
             ended => return ended,
         }
     }

@@ -1,0 +1,49 @@
+//! `send`: sends an event to a run. An event is a job, so the rest is `enqueue`.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_core::job::NewJob;
+use hourhand_core::names::{JobId, Name};
+
+use super::enqueue::{InBatch, submit};
+use crate::context::Context;
+use crate::input::payload;
+
+/// Arguments of `send`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "An event may come before its wait. A run keeps the first event of each name.\nWith --wait, \
+                  the exit code is 0 for all three results. It is 1 if the event's job did not complete, as when \
+                  there is no such run. It is 5 if the event went to the spool, where it is not lost."
+)]
+pub struct SendArgs {
+    /// Kind of the run
+    kind: Name,
+    /// Id of the run
+    id: JobId,
+    /// Name of the event
+    event: String,
+    /// Value of the event: JSON, @FILE for the text of a file, or - for stdin [default: true]
+    #[arg(allow_negative_numbers = true)]
+    payload: Option<OsString>,
+    /// Queue of the run [default: the name of its kind]
+    #[arg(long)]
+    queue: Option<Name>,
+    /// Wait until a runner has handled the event, and print the result: "delivered", "repeat" or "too_late"
+    #[arg(long)]
+    wait: bool,
+}
+
+/// Runs `send`.
+pub async fn run(context: &mut Context, args: &SendArgs) -> Result<ExitCode, CliError> {
+    let job = NewJob {
+        queue: args.queue.as_ref().unwrap_or(&args.kind).clone(),
+        payload: payload::read(args.payload.as_deref(), None)?,
+        source: context.machine.source(),
+        ..NewJob::new(args.kind.clone())
+    };
+    let event = job.into_event(&args.id, &args.event).map_err(CliError::usage)?;
+    submit(context, event, InBatch::default(), args.wait).await
+}
