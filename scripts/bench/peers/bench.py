@@ -20,23 +20,26 @@ from pathlib import Path
 import nginx
 import posts
 import queues
+import steps
 import updates
 from postgres import Postgres
 from posts import Post
 from processes import REDIS_SETTINGS, Failure, Redis, run
-from report import Measurement, percentile, summary, table
+from report import NONE_PARKED, Measurement, percentile, summary, table
 
 FULL = {"rounds": 5, "posts": 20_000, "python": 5_000, "distant": 100, "waiting": 2_000, "updates": 20_000,
-        "connections": 10, "jobs": 200_000, "single": 5_000, "late": 1_000, "spread_ms": 10_000, "far": 250_000}
+        "connections": 10, "jobs": 200_000, "single": 5_000, "late": 1_000, "spread_ms": 10_000, "far": 250_000,
+        "step_runs": 1_600, "events": 400, "parked": 100_000}
 QUICK = {"rounds": 1, "posts": 1_000, "python": 200, "distant": 20, "waiting": 200, "updates": 1_000,
-         "connections": 10, "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000}
+         "connections": 10, "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000,
+         "step_runs": 40, "events": 20, "parked": 500}
 RATES = ["https", "released", "http"]
 # The parts with a handler of the directory handlers, and the peer of each.
 LANGUAGES = {"javascript": "bullmq", "python": "celery", "requests": "celery"}
 POSTING = [*RATES, "distant", "waiting", *LANGUAGES]
 NO_OP = ["runs", "singles", "lateness", "memory"]
 UPDATING = ["autocommit", "transaction", "receipt", "module"]
-PARTS = POSTING + UPDATING + NO_OP
+PARTS = POSTING + UPDATING + ["steps"] + NO_OP
 GUESTS = queues.ROOT / "target/guests"
 RELEASED = queues.ROOT / "tests/released/6014989/fetch.wasm"
 
@@ -83,6 +86,8 @@ def takes_part(peer: queues.Peer, part: str) -> bool:
     if part in UPDATING:
         # DBOS always writes a receipt.
         return bool(peer.updating) and (part in ("receipt", "module") or not isinstance(peer, queues.Dbos))
+    if part == "steps":
+        return isinstance(peer, queues.Dbos)
     if part in LANGUAGES:
         return peer.name == LANGUAGES[part]
     return bool(peer.workers) if part in NO_OP else part in RATES and peer.part == "node"
@@ -216,6 +221,28 @@ class Bench:
         except Failure as why:
             self.failure("postgres", "not set up", why)
 
+    def stepping(self, noop: queues.Hourhand, peers: list[queues.Peer]) -> None:
+        """All rounds of the runs with steps. DBOS runs once in each, between the two languages."""
+        if "steps" not in self.parts:
+            return
+        print("building the handler of the part steps", flush=True)
+        try:
+            rust, python = queues.Hourhand(noop.binary, steps.MODULE), posts.built(noop.binary, "python_steps")
+            runs, both = self.sizes["step_runs"], ["rust_per_second", "python_per_second"]
+            dbos = [(peer, runs // 10, both) for peer in peers if takes_part(peer, "steps")]
+            pair = [(noop, self.sizes["parked"]), (queues.Hourhand(noop.binary, noop.module, NONE_PARKED), 0)]
+            for turn in range(1, self.sizes["rounds"] + 1):
+                take = partial(self.turn, part="steps", turn=turn)
+                with Postgres() as postgres:
+                    shop = updates.Shop(postgres, rust, self.sizes["connections"])
+                    for queue, count, figures in ((rust, runs, both[:1]), *dbos, (python, runs // 3, both[1:])):
+                        take(queue, measure=partial(steps.rate, shop=shop, count=count, figures=figures))
+                take(rust, measure=partial(steps.events, count=self.sizes["events"]))
+                for queue, parked in pair:
+                    take(queue, measure=partial(steps.beside_parked, parked=parked, count=max(1, self.sizes["jobs"] // 2)))
+        except Failure as why:
+            self.failure("steps", "not set up", why)
+
     def no_op(self, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
         for turn in range(1, self.sizes["rounds"] + 1):
             for peer in peers:
@@ -244,6 +271,7 @@ From Python: {sizes['python']:,} such jobs; our handler with requests gets a fif
 Distant: {sizes['distant']} jobs one after another, with a round trip of {posts.ROUND_TRIP_MS} ms. Waiting: {sizes['waiting']:,} requests are open at once.
 Update: {sizes['updates']:,} jobs each close an order in PostgreSQL on the same cores, with its default settings; the rows count and time them.
 The workers of a queue share {sizes['connections']} connections.
+Steps: {sizes['step_runs']:,} runs of ten such updates; Python gets a third, DBOS a tenth. {sizes['events']} events; {sizes['parked']:,} parked runs.
 No-op run: jobs wait, workers start; from the beginning of the first job until the queue's own keys (Hourhand: its counters) say that all
 are settled. For Hourhand the time begins before its paused queue is told to resume, with the runner up. Jobs do nothing; a peer's counts itself.
 One at a time: one connection, each job answered before the next. Hourhand: its own bench{'' if hourhand.has_bench else ', which this build does not have'}.
@@ -303,10 +331,11 @@ def main() -> int:
             bench.posting(turn, builds, released, peers, https)
         bench.languages(given.binary, peers, https)
         bench.updating(given.binary, peers, here)
+        bench.stepping(hourhand, peers)
         bench.no_op(hourhand, [peer for peer in peers if peer.workers])
     except KeyboardInterrupt:
         bench.failure("all", "interrupted", "not everything was measured")
-    names = [queue.name for queue in (*given.peers, *builds[1:])]
+    names = [queue.name for queue in (*given.peers, *builds[1:])] + ([NONE_PARKED] if "steps" in given.part else [])
     print(table(bench.measured, names))
     given.out.write_text(json.dumps({
         "machine": here, "redis_settings": REDIS_SETTINGS, "sizes": given.sizes, "quick": given.quick, "failed": bench.failed,

@@ -26,6 +26,8 @@ import statistics
 from dataclasses import dataclass
 
 OURS = "hourhand"
+# Hourhand without parked runs, which counts as a peer.
+NONE_PARKED = "none parked"
 
 # Name in JSON, what it is, and how a value is written.
 FIGURES = [
@@ -38,6 +40,11 @@ FIGURES = [
     ("transaction_per_second", "jobs a second that each update a row: write without receipts, beside a plain query", "{:,.0f}"),
     ("receipt_per_second", "jobs a second that each update a row, with a receipt", "{:,.0f}"),
     ("module_per_second", "jobs a second that each update a row, with a receipt, by a Rust module", "{:,.0f}"),
+    ("steps_rust_per_second", "steps a second in runs of ten that each update a row: Rust", "{:,.0f}"),
+    ("steps_python_per_second", "steps a second in runs of ten that each update a row: Python", "{:,.0f}"),
+    ("steps_event_p50_ms", "from sending an event to the next step's start, idle, p50, ms (less is better)", "{:,.2f}"),
+    ("steps_event_p99_ms", "from sending an event to the next step's start, idle, p99, ms (at most 20, target 5)", "{:,.2f}"),
+    ("steps_parked_per_second", "no-op jobs a second beside parked runs", "{:,.0f}"),
     ("run_per_second", "no-op jobs a second, from the first one's beginning until all are settled", "{:,.0f}"),
     ("released_per_second", "jobs a second over HTTPS, with a module of release 0.2", "{:,.0f}"),
     ("https_connections", "connections of the run over HTTPS", "{:,.0f}"),
@@ -65,6 +72,9 @@ GOALS: dict[tuple[str, str], tuple[float, float]] = {
     ("autocommit_per_second", "bee-queue"): (1, 1.5),
     ("receipt_per_second", "bee-queue"): (1.2, 2),
     ("receipt_per_second", "dbos"): (5, 10),
+    ("steps_rust_per_second", "dbos"): (5, 15),
+    ("steps_python_per_second", "dbos"): (2, 5),
+    ("steps_parked_per_second", NONE_PARKED): (0.95, 1),
 }
 
 

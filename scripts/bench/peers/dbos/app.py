@@ -1,4 +1,6 @@
-"""DBOS: a job is a queued workflow with one transaction. It is called with MODE COUNT, and has the modes worker and bulk of ../queues.py."""
+"""DBOS: a job is a queued workflow with BENCH_STEPS transactions, by default one.
+
+It is called with MODE COUNT, and has the modes worker and bulk of ../queues.py."""
 
 import json
 import os
@@ -12,6 +14,7 @@ from sqlalchemy import text
 
 URL = os.environ["BENCH_DATABASE"]
 STATEMENT = text(os.environ["BENCH_STATEMENT"])
+STEPS = int(os.environ.get("BENCH_STEPS", "1"))
 MODE, COUNT = sys.argv[1], int(sys.argv[2])
 
 DBOS(config={"name": "bench", "system_database_url": URL, "application_version": "1", "executor_id": str(os.getpid()),
@@ -29,7 +32,8 @@ def close(order: int) -> None:
 @DBOS.workflow()
 def job(payload: dict[str, int]) -> None:
     begun_ms.append(time.time() * 1000)
-    close(payload["id"])
+    for _ in range(STEPS):
+        close(payload["id"])
 
 
 def work() -> None:

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds a handler of this directory as a user does, in a project of `handler new`: target/peers/PART/fetch.wasm.
 # The installed packages stay for the next time.
-#   build.sh BINARY javascript|python|requests
+#   build.sh BINARY javascript|python|python_steps|requests
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 home=$(cd "$here/../../../.." && pwd)/target/peers/$2
@@ -22,9 +22,9 @@ if [ "$2" = javascript ]; then
     cmp -s package-lock.json installed || npm ci --no-audit --no-fund --loglevel=error
     cp package-lock.json installed
     npm run --silent build
-elif [ "$2" = python ]; then
+elif [ "$2" != requests ]; then
     project python
-    cp "$here/python.py" handlers.py
+    cp "$here/$2.py" handlers.py
     sh build.sh
 else
     project python
