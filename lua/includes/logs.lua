@@ -21,3 +21,15 @@ end
 local function logs_list(list)
   hset(LOGS, list.rid, table.concat(list.numbers, ' ') .. (list.progress ~= '' and '\n' .. list.progress or ''))
 end
+
+-- Stages the mark of a requeue or a step, and the list.
+local function logs_mark(logs)
+  if logs.latest % LIFE > 0 then
+    local opening = digits(logs.latest - logs.latest % LIFE + LIFE)
+    table.insert(logs.numbers, opening)
+    hset(LOGS, logs.rid .. ':' .. opening, '')
+  end
+  if #logs.numbers > 0 then
+    logs_list(logs)
+  end
+end

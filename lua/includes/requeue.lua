@@ -58,15 +58,8 @@ local function requeue(job, lane, message)
   past_note(past, 'requeued', '', '', message)
   take_id_back(job)
   local logs = logs_read(job.rid)
-  if #logs.numbers > 0 then
-    logs.progress = ''
-    if logs.latest % LIFE > 0 then
-      local opening = digits(logs.latest - logs.latest % LIFE + LIFE)
-      table.insert(logs.numbers, opening)
-      hset(LOGS, job.rid .. ':' .. opening, '')
-    end
-    logs_list(logs)
-  end
+  logs.progress = ''
+  logs_mark(logs)
   hset(PAST, job.rid, past_text(past))
   wait_in(lane[part_of(job.priority, 0)], lane.name, past.due, member_long(past.order, job.rid, 0, 0))
 end

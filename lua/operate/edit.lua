@@ -26,7 +26,8 @@ local META_MAX = 4096
 -- The keys that don't count towards it: see runner/crates/core/src/job/hidden.rs.
 local HIDDEN = {
   ['hourhand.awaited'] = true, ['hourhand.request'] = true, ['hourhand.follows'] = true, ['hourhand.outbox_after'] = true,
-  ['hourhand.made_id'] = true, [META_COMPLETED] = true, [META_UNSURE] = true,
+  ['hourhand.made_id'] = true, [META_COMPLETED] = true, [META_UNSURE] = true, ['hourhand.stepped_us'] = true,
+  ['hourhand.caller'] = true,
 }
 local lanes, _, at = lanes_read(2)
 local message, requeues, payload, new_pairs = ARGV[at], ARGV[at + 1] ~= '', ARGV[at + 2], cjson.decode(ARGV[at + 3])

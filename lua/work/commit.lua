@@ -1,5 +1,6 @@
 #!lua flags=allow-oom
--- commit: writes completions together with their effects (rule 12): new jobs, and changes of state.
+-- commit: writes completions together with their effects (rule 12): new jobs, and changes of state. A step is written
+-- like a completion, but its job returns to its lane.
 --
 -- KEYS  the globals; seven for each lane (see includes/lanes.lua); the due indexes high, normal and low of each
 --       lane of the new jobs; each bucket's entries; in a cluster the outbox; the once key
@@ -10,8 +11,8 @@
 --       the times to the payload (see enqueue.lua), 1 when their ids contain a record (see includes/name.lua), the
 --       shard to which they go through the outbox or '';
 --       then for each completion: lane, record id, session, token, policy, its event and that of a conflict (as in settle.lua),
---       result, bucket or 0; count of reads, and key and version of each; count of changes, and key, letter (s set, d
---       delete, a add) and value of each; count of new jobs, and class, id and payload of each
+--       result, the due time after a step or '', bucket or 0; count of reads, and key and version of each; count of changes, and key,
+--       letter (s set, d delete, a add) and value of each; count of new jobs, and class, id and payload of each
 -- Returns a string with one letter for each completion: D done, S stale, C conflict. A line follows for each
 --       completion with skipped new jobs: its place, and which jobs were skipped.
 -- Errors HOURHAND_INVALID: another lane than the job has, a new job due more than 100 years ahead, or foreign
@@ -43,7 +44,6 @@ local CONFLICTED = '\30'
 -- The wait doubles from the second conflict in a row to the eleventh: 20 ms to 10 s, and up to the same again.
 local CONFLICTS_COUNTED, CONFLICT_MS, SPREAD = 10, 10, 7919
 local PER_JOB = 3
-local LEFT_OUT_NAMED = 5
 local once = KEYS[#KEYS]
 local answered = redis.call('GET', once)
 if answered then
@@ -98,9 +98,11 @@ do
     local item = {
       lane = lanes[tonumber(ARGV[at])], rid = ARGV[at + 1], session = ARGV[at + 2], token = ARGV[at + 3],
       policy = policies[tonumber(ARGV[at + 4])], event = ARGV[at + 5], conflict = ARGV[at + 6], result = ARGV[at + 7],
-      bucket = buckets[tonumber(ARGV[at + 8])],
+      bucket = buckets[tonumber(ARGV[at + 9])],
     }
-    item.reads, item.reads_at = tonumber(ARGV[at + 9]), at + 10
+    local sign, ms = string.match(ARGV[at + 8], '^([+@])(%d+)$')
+    item.step_due = sign and digits(math.max(NOW_MS, ms + (sign == '+' and NOW_MS or 0)))
+    item.reads, item.reads_at = tonumber(ARGV[at + 10]), at + 11
     at = item.reads_at + 2 * item.reads
     item.changes, item.changes_at = tonumber(ARGV[at]), at + 1
     at = item.changes_at + 3 * item.changes
@@ -251,6 +253,8 @@ local function in_the_way(item, class, id, value)
   end
   if not value then
     return nil
+  elseif value == item.rid and item.step_due then
+    return 'not ended'
   elseif value == item.rid then
     item.goes_on = true
     return nil
@@ -264,6 +268,7 @@ end
 
 -- The text about skipped jobs in the history.
 local function left_out_text(left)
+  local LEFT_OUT_NAMED = 5
   local named = table.concat(left, ', ', 1, math.min(#left, LEFT_OUT_NAMED))
   local more = #left > LEFT_OUT_NAMED and ' and ' .. #left - LEFT_OUT_NAMED .. ' more' or ''
   return 'not enqueued, because another job has the id: ' .. named .. more
@@ -348,6 +353,20 @@ local function event_of(attempt, event)
   return kind .. attempt .. '\31' .. (kind == 'E' and NOW_US .. '\31' or '') .. string.sub(event, 2)
 end
 
+-- Writes the time of a run's first step into its record: see runner/crates/core/src/job/hidden.rs.
+local function mark_stepped(lease)
+  local record = redis.call('HGET', JOBS, lease.rid) or ''
+  local completed = tonumber(record_value(record, 'hourhand.completed_us') or '') or 0
+  if (tonumber(record_value(record, 'hourhand.stepped_us') or '') or 0) <= completed and record_parse(lease.rid, record) then
+    -- A staged record would count as a new job. The checks of `flush` must come before this write.
+    flush()
+    record = record_with(record, 'hourhand.stepped_us', digits(math.max(NOW_US, completed + 1)))
+    redis.call('HSET', JOBS, lease.rid, record)
+    hset(META, 'record_max', digits(math.max(#record, tonumber(redis.call('HGET', META, 'record_max') or '') or 0)))
+    lease.record_bytes = #record
+  end
+end
+
 -- Stages the end of a job, or its return to its lane. Returns false if the job keeps no trace of it.
 local function settle(item, lease, why, note)
   local text, recall = redis.call('HGET', PAST, item.rid), redis.call('HGET', RECALLS, item.rid)
@@ -367,7 +386,7 @@ local function settle(item, lease, why, note)
   end
   hincr(TOTALS, lease.queue .. ':running', -1)
   hincr(HOLDERS, lease.session, -1)
-  if not why then
+  if not why and not item.step_due then
     hincr(TOTALS, lease.queue .. ':completed', 1)
     past.result = item.result
     return finish(item.lane, lease, past, 'c', item.policy)
@@ -377,7 +396,11 @@ local function settle(item, lease, why, note)
   end
   -- The run came to its end, so its crashes in a row are over (rule 11).
   past.attempt, past.crashes, past.state = math.max(lease.attempt - 1 - lease.crashes, 0), 0, 'w'
-  if conflicts > 0 then
+  if not why then
+--- @include logs
+    logs_mark(logs_read(lease.rid))
+    past.attempt, past.due = 0, item.step_due
+  elseif conflicts > 0 then
     local ms = CONFLICT_MS * 2 ^ math.min(conflicts, CONFLICTS_COUNTED)
     past.due = digits(NOW_MS + ms + tonumber(lease.token) % ms * SPREAD % ms)
   end
@@ -413,6 +436,9 @@ local function commit_all()
     else
       local values, why = judge(item)
       local note = ''
+      if values and item.step_due then
+        mark_stepped(lease)
+      end
       if values then
         note = enqueue(item)
         change(item, values)

@@ -113,6 +113,15 @@ macro_rules! conformance {
                 a_job_that_completes_before_its_cancel_commits
                 foreign_data_stops_a_commit_before_it_writes
                 one_run_that_is_at_fault_keeps_no_other_from_completing;
+            work::steps:
+                a_step_commits_once_and_resets_the_attempts
+                a_step_in_conflict_does_not_park
+                a_step_keeps_the_id_and_is_stored_despite_a_cancel
+                a_parked_run_keeps_its_key_and_its_batch
+                a_step_and_the_end_of_a_wait_wake_runners
+                a_run_stays_the_same_until_it_completes
+                a_replace_begins_another_run
+                a_summary_is_no_message_and_survives_a_copy;
             records::state_commit:
                 state_comes_with_the_completion_and_totals_are_exact
                 state_that_changed_since_it_was_read_is_a_conflict

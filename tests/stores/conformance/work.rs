@@ -15,4 +15,5 @@ pub(crate) mod retention;
 pub(crate) mod retention_bytes;
 pub(crate) mod retention_dead;
 pub(crate) mod settle;
+pub(crate) mod steps;
 pub(crate) mod subscriber;

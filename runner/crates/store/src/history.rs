@@ -6,17 +6,20 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use hourhand_core::effects::ProgressSeen;
-use hourhand_core::job::hidden::{META_UNKEPT, WARNINGS_NOTE};
-use hourhand_core::job::{Job, JobView, MAX_ATTEMPTS_DEFAULT, State};
+use hourhand_core::job::hidden::{META_SUMMARY, META_UNKEPT, WARNINGS_NOTE};
+use hourhand_core::job::{Job, JobView, MAX_ATTEMPTS_DEFAULT, State, reserved};
 use hourhand_core::outcome::{Failure, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome, Reason};
+use hourhand_core::steps::stored::split_summary;
 
-use super::RunFacts;
+use super::Settlement;
 use crate::operate::change::CANCELLING;
 
 /// Separates the parts of an event.
 const UNIT: char = '\u{1f}';
 /// The reason of a completion whose result was not kept. It is no [`Reason`], so no version shows a failure.
 const UNKEPT: &str = "unkept";
+/// The reason of a snooze that is a step.
+const STEP: &str = "step";
 /// The most events in a history: the first and the last ones.
 const EVENTS_KEPT: usize = HISTORY_FIRST + HISTORY_LAST;
 
@@ -36,6 +39,9 @@ pub enum Event {
         message: Option<String>,
         /// Whether it is a completion whose result was not kept.
         is_unkept: bool,
+        is_step: bool,
+        /// The steps of a completed run. They are stored before the reason, where no version shows them as a message.
+        summary: Option<String>,
     },
     Other {
         attempt: u32,
@@ -135,6 +141,7 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
         else {
             return None;
         };
+        let (summary, reason) = split_summary(reason);
         return Some(Event::Run {
             attempt: attempt.parse().ok()?,
             started_us: started.parse().ok()?,
@@ -147,6 +154,8 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
             message: some(message),
             // Version 0.3 writes no reason, only the note.
             is_unkept: outcome == "completed" && (reason == UNKEPT || message.starts_with("its result of ")),
+            is_step: reason == STEP,
+            summary: summary.map(str::to_owned),
         });
     }
     let parts: Vec<&str> = rest.splitn(6, UNIT).collect();
@@ -274,10 +283,12 @@ fn enqueued_event(job: &Job) -> HistoryEvent {
 
 /// Adds the history, and the details of the last attempt.
 fn add_history(view: &mut JobView, past: &History) {
+    let mut last_summary = None;
     for event in &past.events {
         match event {
-            Event::Run { started_us, duration_us, lateness_us, runner, handler, .. } => {
+            Event::Run { started_us, duration_us, lateness_us, runner, handler, summary, .. } => {
                 add_run(view, event);
+                last_summary = summary.as_ref();
                 view.started_us = Some(*started_us);
                 view.ended_us = Some(started_us.saturating_add(*duration_us));
                 view.lateness_us = Some(*lateness_us);
@@ -285,6 +296,9 @@ fn add_history(view: &mut JobView, past: &History) {
             }
             Event::Other { .. } => add_other(view, event),
         }
+    }
+    if let Some(summary) = last_summary.filter(|_| past.state == Some(State::Completed)) {
+        reserved::set(&mut view.job.meta, META_SUMMARY, summary.clone());
     }
     let events = view.history.len();
     if events > EVENTS_KEPT {
@@ -321,6 +335,7 @@ fn add_run(view: &mut JobView, event: &Event) {
     }
     match (outcome.as_str(), reason) {
         ("completed", _) => view.error = None,
+        _ if matches!(event, Event::Run { is_step: true, .. }) => view.error = None,
         (_, Some(reason)) => {
             view.error = Some(failure(*reason, message, *attempt, ended_us));
         }
@@ -370,19 +385,21 @@ fn failure(reason: Reason, message: &Option<String>, attempt: u32, at_us: u64) -
 
 /// The event text of a settlement: `R` or `E`, then the fields after the attempt. The store inserts the attempt and,
 /// for `E`, the timestamp. Empty if the settlement adds no event.
-pub fn event_text(run: Option<&RunFacts>, outcome: &Outcome) -> String {
+pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
+    let run = settlement.run.as_ref();
+    let whole = run.and_then(|run| run.note.as_deref()).unwrap_or_default();
+    let (mut summary, note) = ("", split_summary(whole).1);
     let (reason, message) = match outcome {
         Outcome::Retry { reason, message, .. }
         | Outcome::Dead { reason, message }
         | Outcome::NotStarted { reason, message } => (reason.as_str(), message.as_str()),
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
-        Outcome::Completed { result } => match run.and_then(|run| run.note.as_deref()) {
-            Some(note) => {
-                (if result.is_none() && !note.starts_with(WARNINGS_NOTE) { UNKEPT } else { "" }, note)
-            }
-            None => ("", ""),
-        },
-        _ => ("", run.and_then(|run| run.note.as_deref()).unwrap_or_default()),
+        Outcome::Completed { result } => {
+            summary = &whole[..whole.len() - note.len()];
+            let is_unkept = result.is_none() && !note.is_empty() && !note.starts_with(WARNINGS_NOTE);
+            (if is_unkept { UNKEPT } else { "" }, note)
+        }
+        _ => (if settlement.is_step() { STEP } else { "" }, note),
     };
     let silent = matches!(outcome, Outcome::Released { message: None });
     let word = if silent { "" } else { outcome.as_str() };
@@ -391,7 +408,7 @@ pub fn event_text(run: Option<&RunFacts>, outcome: &Outcome) -> String {
             let (runner, handler) = (plain(&run.runner), plain(&run.handler));
             let (started, took, late) = (run.started_us, run.duration_us, run.lateness_us);
             format!(
-                "R{started}{UNIT}{took}{UNIT}{late}{UNIT}{runner}{UNIT}{handler}{UNIT}{word}{UNIT}{reason}{UNIT}{message}"
+                "R{started}{UNIT}{took}{UNIT}{late}{UNIT}{runner}{UNIT}{handler}{UNIT}{word}{UNIT}{summary}{reason}{UNIT}{message}"
             )
         }
         None if silent => String::new(),

@@ -176,7 +176,10 @@ impl Model {
     fn replace(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window) {
         let Some(old) = self.jobs.get(key).cloned() else { return };
         let due = Window::exact(answer.due_ms);
-        let mut job = ModelJob::new(asked, &answer.id, due, old.order, now.minus(asked.age_ms));
+        let mut accepted = now.minus(asked.age_ms);
+        // It never gets the time of a job that has started.
+        accepted.hi += u64::from(old.has_run && old.enqueued.holds(accepted.hi));
+        let mut job = ModelJob::new(asked, &answer.id, due, old.order, accepted);
         (job.explicit, job.record) = (old.explicit, old.record);
         job.at = time_of_day(asked.due, now);
         if asked.put_off_ms().is_some() && !old.has_run {

@@ -136,6 +136,11 @@ impl Life {
         }
     }
 
+    /// The last run was a step, so earlier failures are over.
+    pub(super) fn stepped(&mut self) {
+        self.error = None;
+    }
+
     /// The end of a prefetched job that never started.
     pub(super) fn given_back(&mut self, attempt: u32, outcome: &Outcome, now: Window) {
         match outcome {
@@ -162,6 +167,9 @@ impl Life {
             let mut text = format!("not enqueued, because another job has the id: {}", names.join(", "));
             if left_out.iter().any(|job| !job.is_duplicate) {
                 text.push_str(". A job of another kind is no duplicate: choose another id");
+            }
+            if let Message::Exactly(Some(note)) = &told.message {
+                text = format!("{note}; {text}");
             }
             told.message = Message::Exactly(Some(text));
         }

@@ -344,7 +344,12 @@ impl ModelJob {
 
     /// A requeue: attempts are reset, and later logs follow the earlier ones.
     pub(super) fn begin_anew(&mut self) {
-        (self.attempt, self.crashes, self.result, self.progress) = (0, 0, None, None);
+        (self.result, self.progress) = (None, None);
+        self.begin_step();
+    }
+
+    pub(super) fn begin_step(&mut self) {
+        (self.attempt, self.crashes) = (0, 0);
         self.log_life += u32::from(self.last_logged().is_some());
     }
 

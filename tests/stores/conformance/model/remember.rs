@@ -26,7 +26,7 @@ pub(super) struct ModelEntry {
 /// The effects that are written with a settlement.
 pub(super) fn commits(settlement: &Settlement) -> Option<&Effects> {
     let effects = settlement.effects.as_deref().filter(|effects| !effects.is_empty())?;
-    matches!(settlement.outcome, Outcome::Completed { .. }).then_some(effects)
+    matches!(settlement.outcome, Outcome::Completed { .. } | Outcome::Snoozed { .. }).then_some(effects)
 }
 
 /// The entries of a bucket, and the bytes of their keys and values.

@@ -104,6 +104,10 @@ impl Model {
             Some(run) => job.life.run(run, taken.attempt, outcome),
             None => job.life.given_back(taken.attempt, outcome, now),
         }
+        let is_step = matches!(outcome, Outcome::Snoozed { .. }) && committed.is_some();
+        if is_step {
+            job.life.stepped();
+        }
         if conflicted {
             job.life.in_the_stores_words();
         }
@@ -130,6 +134,12 @@ impl Model {
         let spared = taken.attempt.saturating_sub(1 + forgiven);
         match outcome {
             Outcome::Retry { delay_ms, .. } => job.set_due(now.plus(*delay_ms)),
+            Outcome::Snoozed { delay_ms } if is_step => {
+                job.begin_step();
+                let run = settlement.run.as_ref().filter(|_| *delay_ms > 0);
+                let ended = run.map_or(now, |run| Window::exact(run.ended_ms()));
+                job.set_due(ended.plus(*delay_ms).later(now));
+            }
             Outcome::Snoozed { delay_ms } => {
                 job.attempt = spared;
                 let ended = turned_away(settlement)
@@ -228,5 +238,5 @@ fn end_of(outcome: &Outcome) -> Option<State> {
 /// A run that is no start, because the runner has put the job back for a reason of its own.
 fn turned_away(settlement: &Settlement) -> Option<&RunFacts> {
     let is_put_back = matches!(settlement.outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
-    settlement.run.as_ref().filter(|run| is_put_back && run.note.is_some())
+    settlement.run.as_ref().filter(|run| is_put_back && run.note.is_some() && commits(settlement).is_none())
 }

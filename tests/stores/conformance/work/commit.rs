@@ -88,7 +88,6 @@ pub(crate) async fn children_of_any_other_outcome_are_dropped<B: Fixture>(fixtur
     let outcomes = [
         retry(60_000),
         dead(),
-        Outcome::Snoozed { delay_ms: 60_000 },
         Outcome::Released { message: Some("stopping".to_owned()) },
         Outcome::Released { message: None },
         Outcome::Cancelled,

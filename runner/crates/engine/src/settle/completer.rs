@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
+use hourhand_core::steps::stored;
 use hourhand_core::throttled::Throttled;
 use hourhand_core::troubles::Trouble;
 use hourhand_store::batch::calls;
@@ -199,7 +200,9 @@ impl Completer {
                     logs_written = false;
                 }
                 Err(StoreError::Invalid(message)) if settlements.len() == 1 => {
-                    if matches!(settlements[0].outcome, Outcome::Completed { .. } | Outcome::Retry { .. }) {
+                    if matches!(settlements[0].outcome, Outcome::Completed { .. } | Outcome::Retry { .. })
+                        || settlements[0].is_step()
+                    {
                         self.fail_without_effects(&mut settlements[0], &message);
                         continue;
                     }
@@ -335,6 +338,11 @@ impl Completer {
     fn log_conflicts(&mut self, settlements: &[Settlement], answers: &[Settled]) {
         let answered = settlements.iter().zip(answers);
         for (settlement, _) in answered.filter(|(_, answer)| **answer == Settled::Conflict) {
+            // An event that comes while its run parks is expected.
+            let state = settlement.commits().and_then(|effects| effects.state.as_ref());
+            if state.is_some_and(|state| state.bucket.as_str() == stored::BUCKET) {
+                continue;
+            }
             self.conflicts += 1;
             let (kind, record, total) =
                 (settlement.lane.served_kind(), settlement.lease.record, self.conflicts);

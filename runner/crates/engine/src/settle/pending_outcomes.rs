@@ -124,6 +124,8 @@ pub(crate) fn settlement_bytes(settlement: &Settlement) -> usize {
 fn size(settlement: &Settlement) -> (usize, usize) {
     let (mut writes, mut bytes) = (1, result_bytes(&settlement.outcome));
     if let Some(effects) = &settlement.effects {
+        // The note of a run's completion has the summary of its steps.
+        bytes += settlement.run.as_ref().and_then(|run| run.note.as_ref()).map_or(0, String::len);
         writes += effects.children.len();
         bytes += effects.children.iter().map(child_bytes).sum::<usize>();
         if let Some(state) = &effects.state {

@@ -105,7 +105,8 @@ impl NextDue {
         let all = self.all_wanted.swap(false, Relaxed);
         let snapshot = self.served.registry.snapshot();
         let versions = snapshot.handlers.values().chain(snapshot.candidates.values());
-        versions.filter(|handler| handler.grants.state.is_some()).for_each(|it| store.expect_state(&it.kind));
+        let with_state = versions.filter(|handler| handler.steps || handler.grants.state.is_some());
+        with_state.for_each(|it| store.expect_state(&it.kind));
         let listed = store.lanes().await.inspect_err(|_| {
             self.list_wanted.store(true, Relaxed);
             self.all_wanted.fetch_or(all, Relaxed);

@@ -1,9 +1,9 @@
-//! Commits completions together with their effects (jobs and state written by a handler): the Rust side of lua/work/commit.lua.
+//! Commits completions and steps with their effects (jobs and state written by a handler): the Rust side of lua/work/commit.lua.
 
 use std::collections::{BTreeMap, HashMap};
 
 use hourhand_core::effects::{Effects, StateChange, StateEffects};
-use hourhand_core::job::{NewJob, Priority};
+use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::{named_record, random_text};
@@ -132,8 +132,11 @@ fn push_completion(
     (lanes, buckets, policy): (&Lanes, &BTreeMap<Bucket<'_>, usize>, usize),
     classes: &mut Classes<'_>,
 ) {
-    let (Some(effects), Outcome::Completed { result }) = (settlement.commits(), &settlement.outcome) else {
-        return;
+    let Some(effects) = settlement.commits() else { return };
+    let (result, due) = match (&settlement.outcome, settlement.fixed_due_ms()) {
+        (Outcome::Completed { result }, _) => (result.as_deref(), Vec::new()),
+        (Outcome::Snoozed { delay_ms }, None) => (None, due_text(Due::In(DELAY_MS_MAX.min(*delay_ms)))),
+        (_, due_ms) => (None, due_text(Due::At(due_ms.unwrap_or(0)))),
     };
     let text = |number: usize| number.to_string().into_bytes();
     let lease = &settlement.lease;
@@ -145,9 +148,10 @@ fn push_completion(
         lease.session.0.as_bytes().to_vec(),
         lease.token.to_string().into(),
         text(policy),
-        event_text(settlement.run.as_ref(), &settlement.outcome).into(),
-        event_text(settlement.run.as_ref(), &conflict).into(),
-        result.as_deref().unwrap_or_default().to_vec(),
+        event_text(settlement, &settlement.outcome).into(),
+        event_text(settlement, &conflict).into(),
+        result.unwrap_or_default().to_vec(),
+        due,
     ]);
     match &effects.state {
         None => args.extend([text(0), text(0), text(0)]),

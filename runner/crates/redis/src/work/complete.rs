@@ -182,7 +182,7 @@ impl<'a> Usual<'a> {
         let LeaseParts {
             session, token, attempt, max_attempts, crashes, due_ms, order, record_bytes, ..
         } = lease;
-        let event = event_text(settlement.run.as_ref(), &settlement.outcome);
+        let event = event_text(settlement, &settlement.outcome);
         // Split off the event's letter, `R`: the attempt number is inserted after it.
         let (letter, rest) = event.split_at(1);
         let event_bytes = event.len() + decimal_digits(*attempt) + 1;

@@ -79,7 +79,7 @@ fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, once: String) -> 
         items.push(if is_no_start { op.to_uppercase().into() } else { op.into() });
         items.push(settlement.fixed_due_ms().unwrap_or(delay_ms.min(DELAY_MS_MAX)).to_string().into());
         items.push(policy.to_string().into());
-        items.push(event_text(settlement.run.as_ref(), &settlement.outcome).into());
+        items.push(event_text(settlement, &settlement.outcome).into());
         items.push(result.to_vec());
     }
     let mut args: Vec<Vec<u8>> = vec![once.into(), ONCE_SECONDS.into()];

@@ -1,6 +1,6 @@
-//! Rewrites the record of a job, for an edit or a requeue. The job's rows in lanes, lines and gates stay as they are.
+//! Rewrites the record of a job, for an edit, a requeue or a step. The job's rows in lanes, lines and gates stay as they are.
 
-use hourhand_core::job::hidden::{META_COMPLETED, META_UNSURE, has_life, is_hidden};
+use hourhand_core::job::hidden::{META_COMPLETED, META_STEPPED, META_UNSURE, has_life, is_hidden};
 use hourhand_core::job::reserved::{META_AFTER_BATCH, value};
 use hourhand_core::job::{Job, META_BYTES_MAX, State};
 use hourhand_store::history::letter_of;
@@ -9,6 +9,7 @@ use hourhand_store::{Amendment, StoreError};
 
 use crate::file::tx::Tx;
 use crate::tables::finish::count_again;
+use crate::tables::holders::Holder;
 use crate::tables::rows::{JobRow, PastRow};
 
 /// Refuses a payload for the last job of a batch.
@@ -56,8 +57,7 @@ pub(super) fn write(
 pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Result<(), StoreError> {
     let text: Option<String> =
         tx.row("SELECT meta FROM jobs WHERE record = ?1", [record], |row| row.get(0))?.flatten();
-    let mut meta: Vec<(String, String)> =
-        text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+    let meta: Meta = text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
     let stored = value(&meta, META_COMPLETED).and_then(|us| us.parse::<u64>().ok());
     let (last_us, may_be_dropped) = past.last_completion();
     let is_completed = past.state == letter_of(State::Completed);
@@ -71,6 +71,19 @@ pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Resu
     } else {
         return Ok(());
     };
+    store_time(tx, record, meta, (key, at_us))
+}
+
+/// Stores the time of a run's first step.
+pub(crate) fn mark_stepped(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+    let Some(run) = Holder::load(tx, record)?.filter(|run| !run.job.has_stepped()) else { return Ok(()) };
+    let at_us = tx.now_us.max(run.job.completed_us(&[], 0).saturating_add(1));
+    store_time(tx, record, run.job.meta, (META_STEPPED, at_us))
+}
+
+type Meta = Vec<(String, String)>;
+
+fn store_time(tx: &Tx<'_>, record: u64, mut meta: Meta, (key, at_us): (&str, u64)) -> Result<(), StoreError> {
     meta.retain(|(name, _)| name != key);
     meta.push((key.to_owned(), at_us.to_string()));
     let text = serde_json::to_string(&meta).map_err(|error| StoreError::Invalid(error.to_string()))?;

@@ -2,10 +2,11 @@
 
 use hourhand_core::effects::{Effects, StateChange, StateEffects, whole_number};
 use hourhand_core::names::Name;
-use hourhand_store::{Enqueued, StoreError};
+use hourhand_store::{Enqueued, Settlement, StoreError};
 
 use super::enqueue::enqueue_children;
 use crate::file::tx::Tx;
+use crate::operate::edit::mark_stepped;
 use crate::records::state::{Held, entry};
 
 /// The state after a completion, or why it is in conflict.
@@ -23,8 +24,8 @@ pub(crate) enum Committed {
     Conflict(String),
 }
 
-/// Writes the effects. `completes` is the record of the completed job.
-pub(crate) fn commit(tx: &Tx<'_>, completes: u64, effects: &Effects) -> Result<Committed, StoreError> {
+/// Writes the effects of a completion or a step.
+pub(crate) fn commit(tx: &Tx<'_>, of: &Settlement, effects: &Effects) -> Result<Committed, StoreError> {
     let judged = match &effects.state {
         None => None,
         Some(state) => match judge(tx, state)? {
@@ -32,7 +33,10 @@ pub(crate) fn commit(tx: &Tx<'_>, completes: u64, effects: &Effects) -> Result<C
             Judged::Conflict(why) => return Ok(Committed::Conflict(why)),
         },
     };
-    let skipped = enqueue_children(tx, completes, &effects.children)?;
+    let skipped = enqueue_children(tx, of, &effects.children)?;
+    if of.is_step() {
+        mark_stepped(tx, of.lease.record)?;
+    }
     if let Some((state, values, held)) = judged.filter(|(_, values, _)| !values.is_empty()) {
         let version = tx.next_number()?;
         for ((key, _), value) in state.changes.iter().zip(&values) {

@@ -8,7 +8,7 @@ use hourhand_core::job::reserved::{META_PARENT, set, value};
 use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{check_batch, random_text};
-use hourhand_store::{Disposition, EnqueueJobs, Enqueued, Lane, StoreError};
+use hourhand_store::{Disposition, EnqueueJobs, Enqueued, Lane, Settlement, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::Durable;
@@ -45,11 +45,11 @@ impl EnqueueJobs for SqliteStore {
     }
 }
 
-/// Enqueues the jobs of a completion; `completes` is the completed job's record. All have ids. Returns those that were
+/// Enqueues the jobs of a completion or a step. All have ids. Returns those that were
 /// skipped because another job has the id, each with its queue.
 pub(crate) fn enqueue_children(
     tx: &Tx<'_>,
-    completes: u64,
+    parent: &Settlement,
     children: &[NewJob],
 ) -> Result<Vec<(Name, Enqueued)>, StoreError> {
     if children.is_empty() {
@@ -57,7 +57,7 @@ pub(crate) fn enqueue_children(
     }
     // All of these jobs have ids.
     let mut batch = Batch::begin(tx, String::new())?;
-    batch.completes = Some(completes);
+    (batch.completes, batch.is_step) = (Some(parent.lease.record), parent.is_step());
     let mut skipped = Vec::new();
     for (index, child) in children.iter().enumerate() {
         let answer = batch.take(index, child)?;
@@ -100,8 +100,9 @@ struct Batch<'a> {
     last: u64,
     /// Whether a chosen id looks like a generated one.
     lookalikes: bool,
-    /// The record of the job whose completion enqueues these.
+    /// The record of the job whose completion or step enqueues these.
     completes: Option<u64>,
+    is_step: bool,
 }
 
 impl<'a> Batch<'a> {
@@ -116,6 +117,7 @@ impl<'a> Batch<'a> {
             last: tx.number("SELECT last FROM sequence", [])?,
             lookalikes: tx.number("SELECT lookalikes FROM namespaces WHERE ns = ?1", [tx.ns])? > 0,
             completes: None,
+            is_step: false,
         })
     }
 
@@ -205,7 +207,7 @@ impl<'a> Batch<'a> {
     /// job that is completing, or of that job's parent.
     fn may_have_id(&self, job: &NewJob, id: &JobId, owner: &Owner) -> Result<bool, StoreError> {
         if matches!(owner, Owner::Job { job, lasting: false } if Some(job.row.record) == self.completes) {
-            return Ok(true);
+            return Ok(!self.is_step);
         }
         if owner.until_ms().is_none() || owner.has_left(self.tx) {
             return Ok(owner.has_left(self.tx));

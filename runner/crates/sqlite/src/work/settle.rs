@@ -13,6 +13,7 @@ use hourhand_store::work::skipped_children;
 use hourhand_store::{SettleJobs, Settled, Settlement, StoreError};
 
 use super::commit::{Committed, commit};
+use super::logs::open_life;
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::tx::{LaneNumbers, Tx};
@@ -131,7 +132,7 @@ impl Writing<'_> {
     ) -> Result<Settled, StoreError> {
         let tx = self.tx;
         // Commit the effects before the job ends, because its record may be removed then.
-        let committed = settlement.commits().map(|effects| commit(tx, lease.record, effects)).transpose()?;
+        let committed = settlement.commits().map(|effects| commit(tx, settlement, effects)).transpose()?;
         let (conflict, skipped) = match committed {
             Some(Committed::Conflict(why)) => (Some(why), String::new()),
             Some(Committed::Done { skipped }) => (None, skipped_children::text(&skipped)),
@@ -185,7 +186,12 @@ impl Writing<'_> {
                     past.crashes = 0;
                 }
                 let wait_ms = (conflicts > 0).then(|| conflict_wait_ms(conflicts, lease.token));
-                let due_ms = wait_ms.map(|ms| tx.now_ms + ms).or(settlement.fixed_due_ms());
+                let mut fixed_ms = settlement.fixed_due_ms().filter(|_| released.is_none());
+                if settlement.is_step() && released.is_none() {
+                    open_life(tx, job.record)?;
+                    (past.attempt, fixed_ms) = (0, fixed_ms.map(|ms| ms.max(tx.now_ms)));
+                }
+                let due_ms = wait_ms.map(|ms| tx.now_ms + ms).or(fixed_ms);
                 self.send_back(&job, lease, past, outcome, due_ms)?;
                 return Ok(answer);
             }
@@ -207,7 +213,7 @@ impl Writing<'_> {
         let mut anchor = tx.anchor;
         if !matches!(outcome, Outcome::Retry { .. }) {
             // This attempt doesn't count, nor do those of the crashes that this run has reset.
-            past.attempt = lease.attempt.saturating_sub(1 + lease.crashes - past.crashes);
+            past.attempt = past.attempt.saturating_sub(1 + lease.crashes - past.crashes);
         }
         match (due_ms, outcome) {
             (Some(due_ms), _) => past.due_ms = due_ms,
@@ -249,8 +255,8 @@ fn conflict_wait_ms(conflicts: usize, token: u64) -> u64 {
 
 /// Adds the settlement's event to the history, and appends `more` to its message.
 fn add_event(tx: &Tx<'_>, past: &mut PastRow, settlement: &Settlement, outcome: &Outcome, more: &str) {
-    let mut event = event_text(settlement.run.as_ref(), outcome);
-    let has_note = settlement.run.as_ref().is_some_and(|run| run.note.is_some());
+    let mut event = event_text(settlement, outcome);
+    let has_note = !event.ends_with('\u{1f}');
     event += if has_note && !more.is_empty() { "; " } else { "" };
     event += more;
     let Some((kind, rest)) = event.split_at_checked(1) else { return };

@@ -30,6 +30,7 @@ mod merge;
 mod pages;
 mod past;
 mod plan;
+mod runs;
 mod survey;
 mod transfer;
 

@@ -43,16 +43,19 @@ pub enum Bucket {
     OutboxMarks,
     /// See [`FleetEvent`].
     Events,
+    /// See [`Run`](crate::run::Run).
+    Steps,
 }
 
 impl Bucket {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::ReleasePieces,
         Self::ReleaseCatalog,
         Self::Charts,
         Self::Alerts,
         Self::OutboxMarks,
         Self::Events,
+        Self::Steps,
     ];
 
     /// Its name, and what it holds in words for people.
@@ -64,6 +67,7 @@ impl Bucket {
             Self::Alerts => ("hourhand.alerts", "open alerts"),
             Self::OutboxMarks => ("hourhand.outbox", "the markers of outbox tables"),
             Self::Events => ("hourhand.events", "events"),
+            Self::Steps => (hourhand_core::steps::stored::BUCKET, "the steps of runs"),
         }
     }
 
@@ -85,7 +89,7 @@ impl Bucket {
     /// Whether a copy of a store treats it like the state of handlers. The marks must follow the jobs, or all rows are sent
     /// again. A copy brings only the files that its releases need. Charts, alerts and events stay with their store.
     pub fn is_copied(self) -> bool {
-        self == Self::OutboxMarks
+        matches!(self, Self::OutboxMarks | Self::Steps)
     }
 }
 

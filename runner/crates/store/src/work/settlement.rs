@@ -4,6 +4,7 @@ use bytes::Bytes;
 use hourhand_core::effects::Effects;
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::outcome::Outcome;
+use hourhand_core::steps::Step;
 
 use crate::{IdMemory, Lane, Lease, Retention};
 
@@ -22,30 +23,53 @@ pub struct Settlement {
     pub retention: Retention,
     /// How long its id is remembered if this ends the job.
     pub id_memory: IdMemory,
-    /// Jobs and state that are written together with a completion (rule 12). Any other outcome drops them.
+    /// Jobs and state that are written together with a completion or a snooze (rule 12). Any other outcome drops them.
     pub effects: Option<Box<Effects>>,
     /// The receipt from the claim ([`ClaimedJob::receipt`](crate::ClaimedJob::receipt)); it may be empty.
     pub receipt: Bytes,
 }
 
 impl Settlement {
-    /// The effects that are written with it: those of a completion, if there are any.
+    /// The effects that are written with it: those of a completion or a step, if there are any.
     pub fn commits(&self) -> Option<&Effects> {
         let effects = self.effects.as_deref().filter(|effects| !effects.is_empty())?;
-        matches!(self.outcome, Outcome::Completed { .. }).then_some(effects)
+        matches!(self.outcome, Outcome::Completed { .. } | Outcome::Snoozed { .. }).then_some(effects)
+    }
+
+    /// Whether it is a step of a run: a snooze with effects. A step resets the job's attempts.
+    pub fn is_step(&self) -> bool {
+        matches!(self.outcome, Outcome::Snoozed { .. }) && self.commits().is_some()
+    }
+
+    /// The word of its outcome, or `step`, or `event` for a job that has completed without a module.
+    pub fn word(&self) -> &'static str {
+        match (&self.outcome, &self.run) {
+            (Outcome::Completed { result: Some(_) }, Some(run)) if run.handler.is_empty() => "event",
+            _ if self.is_step() => "step",
+            (outcome, _) => outcome.as_str(),
+        }
+    }
+
+    /// The kind and name of the step that the attempt has stored, or in which it has failed.
+    pub fn step(&self) -> Option<Step> {
+        Step::named_in(match &self.outcome {
+            Outcome::Retry { message, .. } | Outcome::Dead { message, .. } => message,
+            _ => self.run.as_ref()?.note.as_ref()?,
+        })
     }
 
     /// Whether the job counts as started from now on: see [`RunFacts::note`].
     pub fn is_start(&self) -> bool {
         let waits = matches!(self.outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
-        self.run.as_ref().is_some_and(|run| !waits || run.note.is_none())
+        self.run.as_ref().is_some_and(|run| !waits || run.note.is_none()) || self.is_step()
     }
 
     /// When a snooze that is no start ends, in milliseconds since 1970. It counts from the end of the run, so that a slow
-    /// settle can't move the job beyond its `expires_in`, which would lift that.
+    /// settle can't move the job beyond its `expires_in`, which would lift that. So does the wait of a step.
     pub fn fixed_due_ms(&self) -> Option<u64> {
         let (Outcome::Snoozed { delay_ms }, Some(run)) = (&self.outcome, &self.run) else { return None };
-        (!self.is_start()).then(|| run.ended_ms() + delay_ms.min(&DELAY_MS_MAX))
+        let is_fixed = if self.is_step() { *delay_ms > 0 } else { !self.is_start() };
+        is_fixed.then(|| run.ended_ms() + delay_ms.min(&DELAY_MS_MAX))
     }
 }
 
@@ -66,7 +90,7 @@ pub struct RunFacts {
     /// means that the handler's result was not kept, and explains why, unless it only counts warnings.
     ///
     /// With a snooze or a release, a note names what the job waits for, and means that the run was no start. The job still
-    /// holds its ordering key.
+    /// holds its ordering key. The note of a step is its name.
     pub note: Option<String>,
 }
 

@@ -53,6 +53,8 @@ impl Batch<'_> {
         {
             set(&mut new.meta, META_BATCH, batch.to_owned());
         }
+        // The time of the enqueue identifies a run, so the new job must not have that of a started one.
+        new.enqueued_ms += u64::from(old.has_started(tx) && new.enqueued_ms == old.job.enqueued_ms);
         if is_bounded {
             new.enqueued_ms = old.job.enqueued_ms;
             expire_like(&mut new, &asked);

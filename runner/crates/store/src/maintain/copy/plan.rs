@@ -69,6 +69,8 @@ pub struct Step {
     pub(super) is_doubtful: bool,
     /// Whether the job gets its id: the record that has it now, or 0.
     pub(super) id_from: Option<u64>,
+    /// Whether it is an entry of a completed run. The target needs it until the job has completed there too.
+    pub(super) is_after_job: bool,
     /// The name under which the job is written.
     pub(super) written: Option<JobRef>,
 }
@@ -91,7 +93,7 @@ impl Step {
         (self.key, self.source.as_ref().map_or(ABSENT, |seen| seen.version.decided))
     }
 
-    fn differs(&self) -> bool {
+    pub(super) fn differs(&self) -> bool {
         self.entry().1 != self.target.as_ref().map_or(ABSENT, |seen| seen.version.decided)
     }
 
@@ -116,7 +118,7 @@ impl Step {
         (self.takes, self.left_out, self.is_conflict) = (false, Some(why), false);
     }
 
-    fn settle(&mut self, takes: bool) {
+    pub(super) fn settle(&mut self, takes: bool) {
         (self.takes, self.left_out, self.is_conflict) = (takes, None, false);
     }
 
@@ -167,6 +169,7 @@ impl Plan {
         for step in plan.steps.values_mut() {
             plan.spared.extend(last_word(step, source.has_quarantine, terms));
         }
+        plan.runs_follow_jobs();
         plan
     }
 

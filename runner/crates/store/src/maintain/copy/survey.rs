@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use hourhand_core::job::reserved::{self, META_SCHEDULE};
 use hourhand_core::job::{Key, State};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::steps::stored::RunKey;
 
 use super::items::BY_COPY;
 use super::merge::{ABSENT, Version, digest};
@@ -74,6 +75,7 @@ pub struct JobSeen {
     /// Its name in its store.
     pub name: JobRef,
     pub(super) has_id: bool,
+    pub(super) run: RunKey,
     /// The shard that has it, by its place among the parts of the source.
     pub(super) part: usize,
     pub record: u64,
@@ -234,7 +236,8 @@ pub(super) fn job_seen(exported: &ExportedJob, part: usize) -> (u64, Seen) {
     let (mut is_removed, mut attempts) = (false, exported.attempt);
     for text in &events {
         match read_event(text) {
-            Some(Event::Run { started_us, attempt, .. }) => {
+            Some(Event::Run { started_us, attempt, is_step, .. }) => {
+                by_hand = if is_step { text } else { by_hand };
                 (latest_us, attempts) = (started_us, attempts.max(attempt))
             }
             Some(Event::Other { at_us, event, message, .. }) => {
@@ -262,6 +265,7 @@ pub(super) fn job_seen(exported: &ExportedJob, part: usize) -> (u64, Seen) {
     let seen = JobSeen {
         name: exported.reference(),
         has_id: *has_id,
+        run: RunKey::of(job),
         part,
         record: *record,
         place: *place,

@@ -26,10 +26,13 @@ pub(super) enum Stage {
     State,
     Removals,
     Finished,
+    CompletedRuns,
     Batches,
     /// Of an ordering key, the job that has started comes first. The others follow as they are due.
     Started,
     Waiting,
+    /// The event for the end of a call must find the run that it wakes.
+    EndedCalls,
     /// Those that are given up or have ended. A new member would begin a new batch.
     ClosedBatches,
     LastJobs,
@@ -40,6 +43,7 @@ pub(super) enum Stage {
 impl Stage {
     pub(super) fn of(job: &ExportedJob) -> Self {
         match job.job.key() {
+            _ if job.end.is_none() && job.is_freed && job.job.event().is_some() => Self::EndedCalls,
             _ if job.end.is_some() || job.is_freed => Self::Finished,
             Some(Key::AfterBatch(_)) => Self::LastJobs,
             _ if job.is_first => Self::Started,
@@ -54,6 +58,7 @@ fn order(step: &Step) -> Option<(Stage, u64, u64)> {
         (Thing::Record(..), _) => return None,
         (Thing::Pause(_), true) => Stage::Pauses,
         (Thing::Pause(_), false) => Stage::Resumes,
+        _ if step.is_after_job => Stage::CompletedRuns,
         (Thing::State(_), _) => Stage::State,
         (Thing::Batch(batch), true) if batch.state != BatchState::Open => Stage::ClosedBatches,
         (Thing::Batch(_), _) => Stage::Batches,
@@ -92,12 +97,14 @@ impl Transfer<'_> {
         let records = self.records(plan).await?;
         let taken = plan.steps.values_mut().filter(|step| step.takes);
         let mut steps: Vec<_> = taken.filter_map(|step| Some((order(step)?, step))).collect();
-        steps.sort_unstable_by_key(|(order, _)| *order);
-        let mut written = 0;
+        steps.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| one.run().cmp(&other.run())));
+        let (mut written, mut changed_runs) = (0, HashSet::new());
         for stage in steps.chunk_by_mut(|(a, _), (b, _)| a.0 == b.0) {
             for some in stage.chunks_mut(STEP) {
                 let (stage, mut some) =
                     (some[0].0.0, Vec::from_iter(some.iter_mut().map(|(_, step)| &mut **step)));
+                some.extract_if(.., |step| step.run().is_some_and(|run| changed_runs.contains(run)))
+                    .for_each(|step| step.leave_out(CHANGED));
                 let done = match stage {
                     Stage::Removals => self.remove(&some, plan.terms).await?,
                     _ => self.bring(&mut some, &records, plan.terms).await?,
@@ -107,6 +114,7 @@ impl Transfer<'_> {
                     // An id that a job has taken meanwhile need not be remembered.
                     if !is_done && stage != Stage::Ids {
                         step.leave_out(CHANGED);
+                        changed_runs.extend(step.run().map(str::to_owned));
                     }
                 }
                 if let Some(ledger) = ledger {
