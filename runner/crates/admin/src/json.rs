@@ -15,3 +15,4 @@ pub mod job_out;
 pub mod schedule_out;
 pub mod schema;
 pub mod stats_out;
+pub mod step_out;

@@ -9,6 +9,8 @@ spelled! {
     pub enum Delay: Serialize {
         /// Its due time has not come.
         DueTime = "due_time",
+        /// It is a run that sleeps, or waits for an event or for child jobs.
+        Step = "step",
         /// Its ordering key, limit key or batch blocks it, or an earlier job of its id.
         Key = "key",
         /// Its queue is paused.
@@ -85,6 +87,9 @@ spelled! {
 impl Delay {
     /// Whether its explanation can name runners, modules and databases.
     pub fn is_about_runners(self) -> bool {
-        !matches!(self, Self::DueTime | Self::Key | Self::PausedQueue | Self::Rate | Self::FleetLimit)
+        !matches!(
+            self,
+            Self::DueTime | Self::Step | Self::Key | Self::PausedQueue | Self::Rate | Self::FleetLimit
+        )
     }
 }

@@ -36,7 +36,7 @@ pub struct Work {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct Runs {
-    /// Attempts that completed their job.
+    /// Attempts that completed their job or a step.
     pub completed: u64,
     /// Attempts that led to a retry or a dead letter.
     pub failed: u64,
@@ -81,7 +81,7 @@ fn largest<T>(kinds: impl IntoIterator<Item = (Name, T)>, size: fn(&T) -> u64) -
 impl Runs {
     /// The attempts of one minute.
     pub fn of(counts: &KindMinute) -> Self {
-        let (completed, failed) = (counts.outcomes[0], counts.failed());
+        let (completed, failed) = (counts.succeeded(), counts.failed());
         // An expired job fails without a run.
         Self { completed, failed, all: counts.runs().max(completed + failed) }
     }

@@ -20,6 +20,7 @@ use serde::ser::{SerializeMap, Serializer};
 
 use crate::fleet::waits_out::WaitOut;
 use crate::json::schema;
+use crate::json::step_out::{StepOut, event_word, of_log};
 
 /// A list, or a page of one.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -100,6 +101,8 @@ pub struct JobOut<'a> {
     meta: &'a [(String, String)],
     /// The trace context of the program that enqueued the job.
     traceparent: Option<&'a str>,
+    /// The steps of a run. Show the single job to get them: other answers have `null`.
+    steps: Option<&'a [StepOut]>,
     /// The first 10 and the last 40 events.
     history: Vec<EventOut<'a>>,
 }
@@ -132,7 +135,7 @@ struct EventOut<'a> {
     #[schemars(with = "schema::Time")]
     at: String,
     /// `enqueued`, `started`, `completed`, `retry`, `snoozed`, `released`, `dead`, `cancelling`, `cancelled`, `reclaimed`,
-    /// `rescheduled`, `edited`, `requeued` or `restored`.
+    /// `step`, `rescheduled`, `edited`, `requeued` or `restored`.
     event: &'a str,
     attempt: u32,
     /// The runner of the attempt.
@@ -207,6 +210,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             may_have_worked: view.may_have_worked(),
             meta: &job.meta,
             traceparent: job.traceparent.as_deref(),
+            steps: None,
             history: view.history.iter().map(EventOut::from).collect(),
         }
     }
@@ -217,6 +221,10 @@ impl<'a> JobOut<'a> {
     #[must_use]
     pub fn waiting_for(self, waits: &'a [WaitOut]) -> Self {
         Self { waits_for: Some(waits), ..self }
+    }
+
+    pub fn with_steps(self, steps: &'a [StepOut]) -> Self {
+        Self { steps: Some(steps), ..self }
     }
 
     /// Without payload and result, for readers who may not see them.
@@ -252,7 +260,7 @@ impl<'a> From<&'a HistoryEvent> for EventOut<'a> {
     fn from(event: &'a HistoryEvent) -> Self {
         Self {
             at: rfc3339_us(event.at_us),
-            event: &event.event,
+            event: event_word(event),
             attempt: event.attempt,
             runner: event.runner.as_deref(),
             handler: event.handler.as_deref(),
@@ -337,14 +345,19 @@ impl<'a> From<&'a Spooled> for EnqueuedOut<'a> {
 pub struct LogOut<'a> {
     attempt: u32,
     text: &'a str,
-    /// Starts at 1, and grows each time the job is retried as new. Each life counts its attempts from 1.
+    /// Starts at 1, and grows each time the job is retried as new or ends a step. Each life counts its attempts from 1.
     life: u32,
+    /// Only for the log of a step: the step's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    step: Option<String>,
 }
 
 impl<'a> LogOut<'a> {
     /// `text` is all of the log, or a part.
-    pub fn new(log: &AttemptLog, text: &'a str) -> Self {
-        Self { attempt: log.attempt, text, life: log.life }
+    pub fn new(log: &AttemptLog, text: &'a str, steps: &[StepOut]) -> Self {
+        let step = of_log(steps, &log.text).and_then(|(_, step, _)| Some(step?.name.clone()));
+        Self { attempt: log.attempt, text, life: log.life, step }
     }
 }
 

@@ -42,6 +42,7 @@ pub struct Priority(#[schemars(extend("enum" = job::Priority::ALL))] pub String)
 /// | reason | the job waits for |
 /// |---|---|
 /// | `due_time` | its due time, or that of its next attempt |
+/// | `step` | the event, the child jobs or the end of the sleep that `message` names |
 /// | `paused_queue` | its queue to be resumed |
 /// | `no_runner` | a live runner |
 /// | `no_handler` | a runner that has a handler for its kind and takes jobs from its queue |

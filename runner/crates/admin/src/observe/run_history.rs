@@ -57,7 +57,10 @@ pub(crate) fn step_of(minute: u64) -> u64 {
 
 /// The number of all outcomes. Of two readings of a step, the one with more is the better: minutes first grow, then expire.
 pub fn outcomes(kinds: &[KindMinute]) -> u64 {
-    kinds.iter().flat_map(|kind| kind.outcomes).fold(0, u64::saturating_add)
+    kinds
+        .iter()
+        .flat_map(|kind| kind.outcomes.into_iter().chain(kind.steps_and_events()))
+        .fold(0, u64::saturating_add)
 }
 
 /// Sums counts by step and kind.

@@ -148,12 +148,13 @@ impl Tracer {
             ("messaging.message.id", Attribute::text(job.id.as_str())),
             ("hourhand.kind", Attribute::text(job.kind.as_str())),
             ("hourhand.attempt", Attribute::Number(claimed.attempt.into())),
-            ("hourhand.outcome", Attribute::text(outcome.as_str())),
+            ("hourhand.outcome", Attribute::text(settlement.word())),
         ];
         if let Some(run) = run {
             attributes.push(("hourhand.handler", Attribute::text(&*run.handler)));
             attributes.push(("hourhand.start_delay_us", Attribute::Number(run.lateness_us)));
         }
+        attributes.extend(settlement.step().map(|step| ("hourhand.step", Attribute::text(&*step.name))));
         attributes.extend((left_out > 0).then_some(("hourhand.calls_left_out", Attribute::Number(left_out))));
         let error = match outcome {
             Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => Some(reason.to_string()),

@@ -8,6 +8,7 @@ use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::CliError;
+use super::steps::{awaited, steps_of};
 use crate::fleet::delay::Delay;
 use crate::fleet::report::live;
 use crate::fleet::waits_out::{WaitOut, doing, waits_for};
@@ -132,6 +133,11 @@ pub async fn what_waits(store: &dyn Store, view: &JobView) -> Result<(Vec<WaitOu
         );
     }
     let mut waits = waits_for(view, before.as_ref(), &runners, paused, late);
+    if let Some(message) = awaited(&steps_of(store, view).await?, counts.now_ms) {
+        let was_moved = view.history.last().is_some_and(|event| event.event == "rescheduled");
+        waits.retain(|wait| wait.reason != Delay::DueTime || was_moved);
+        waits.insert(0, WaitOut { reason: Delay::Step, message });
+    }
     if let Some(earlier) = earlier_job(store, view).await? {
         let message = format!("the earlier job of its id: {} goes first{}", earlier.job.id, doing(&earlier));
         waits.insert(0, WaitOut { reason: Delay::Key, message });

@@ -149,7 +149,7 @@ impl Wanted {
 }
 
 /// Whether a job waits for another attempt after a failure. One that has snoozed since keeps its error, but waits on purpose.
-fn is_retrying(view: &JobView) -> bool {
+pub(super) fn is_retrying(view: &JobView) -> bool {
     let last_end = view.history.iter().rfind(|event| event.reason.is_some() || event.event == "snoozed");
     let has_failed = view.attempt > 0 && view.error.is_some();
     WAITING.contains(&view.state) && has_failed && last_end.is_some_and(|event| event.reason.is_some())

@@ -13,6 +13,7 @@ use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::find::{RemovedOut, find, locate, removed_jobs, what_waits};
 use hourhand_admin::operate::search::Wanted;
+use hourhand_admin::operate::steps::{advice, steps_of};
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
@@ -192,10 +193,11 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
 /// Prints all details of a job, with what it waits for.
 async fn show(context: &mut Context, store: &dyn Store, view: &JobView) -> Result<ExitCode, CliError> {
     let (waits, now_ms) = what_waits(store, view).await?;
+    let steps = steps_of(store, view).await?;
     if context.out.json() {
-        context.out.value(&JobOut::from(view).waiting_for(&waits));
+        context.out.value(&JobOut::from(view).waiting_for(&waits).with_steps(&steps));
     } else {
-        show::job(&mut context.out, view, &waits, now_ms);
+        show::job(&mut context.out, view, &waits, &steps, now_ms);
     }
     Ok(ExitCode::Done)
 }
@@ -246,6 +248,7 @@ async fn reschedule(
         note(&format!("{} was rescheduled, and has ended since: its record is gone", job.id));
         return Ok(ExitCode::Done);
     };
+    advice(&steps_of(&*store, &view).await.unwrap_or_default()).inspect(|text| note(text));
     if context.out.json() {
         context.out.value(&JobOut::from(&view));
     } else {

@@ -2,6 +2,8 @@
 
 use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_admin::json::job_out::{duration_us, finished_us, ms_of_us};
+use hourhand_admin::json::step_out::{StepOut, event_word};
+use hourhand_admin::operate::steps::advice;
 use hourhand_core::job::hidden::MAY_HAVE_WORKED;
 use hourhand_core::job::{JobView, Key, State};
 use hourhand_util::units::rfc3339;
@@ -54,7 +56,7 @@ pub(crate) fn completion_note(view: &JobView) -> Option<&str> {
 }
 
 /// Writes all details of a job. `now_ms` is the store's clock.
-pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], now_ms: u64) {
+pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], now_ms: u64) {
     let job = &view.job;
     let ago = |ms: u64| format!("{} ({})", rfc3339(ms), relative(ms, now_ms));
     let mut fields: Vec<(&str, String)> = vec![
@@ -100,6 +102,7 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], now_ms: u64) {
         fields.push(("warnings", format!("{count}: see `hourhand job logs`")));
     }
     fields.extend(view.may_have_worked().then(|| ("note", MAY_HAVE_WORKED.to_owned())));
+    fields.extend(advice(steps).map(|text| ("note", plain(&text))));
     if let Some(progress) = &view.progress {
         let at = rfc3339(progress.at_us / 1_000);
         let message = plain(&progress.message);
@@ -112,7 +115,28 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], now_ms: u64) {
         fields.push(("result", bytes_shown(result)));
     }
     out.fields(11, fields);
+    if !steps.is_empty() {
+        out.line("");
+        step_table(steps).print(out, "");
+    }
     history(out, view);
+}
+
+fn step_table(steps: &[StepOut]) -> Table {
+    let mut table = Table::new(&["#", "step", "state", "started", "duration", "attempts", "value"]);
+    for step in steps {
+        let children = Vec::from_iter(step.children.iter().map(|(_, id)| id.as_str())).join(" ");
+        table.row([
+            step.number.to_string(),
+            step.title(),
+            step.state.to_owned(),
+            step.started_ms.map(rfc3339).unwrap_or_default(),
+            step.duration_ms().map(|ms| format!("{ms} ms")).unwrap_or_default(),
+            step.attempts.to_string(),
+            bytes_shown(step.error.as_ref().or(step.value.as_ref()).unwrap_or(&children).as_bytes()),
+        ]);
+    }
+    table
 }
 
 fn history(out: &mut Out, view: &JobView) {
@@ -128,7 +152,7 @@ fn history(out: &mut Out, view: &JobView) {
         };
         table.row([
             rfc3339(event.at_us / 1_000),
-            event.event.clone(),
+            event_word(event).to_owned(),
             event.attempt.to_string(),
             event.runner.clone().unwrap_or_default(),
             event.handler.clone().unwrap_or_default(),
@@ -189,7 +213,7 @@ mod tests {
             reason: hourhand_admin::fleet::delay::Delay::NoRunner,
             message: "a runner: none is live".to_owned(),
         }];
-        job(&mut out, &view, &waits, view.due_ms + 60_000);
+        job(&mut out, &view, &waits, &[], view.due_ms + 60_000);
         let text = captured.text();
         for part in [
             "id          order 7\n",

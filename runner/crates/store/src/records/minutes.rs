@@ -15,6 +15,8 @@ const CONFLICT: &str = "conflict";
 
 /// The words of [`Outcome::as_str`](hourhand_core::outcome::Outcome::as_str), and `conflict`: metrics and charts count these.
 pub const OUTCOMES: [&str; 7] = ["completed", "retry", "dead", "snoozed", "released", "cancelled", CONFLICT];
+/// These follow [`OUTCOMES`]. A step doesn't count as `snoozed`, and an event doesn't count as `completed`.
+pub const STEP_OUTCOMES: [&str; 2] = ["step", "event"];
 
 /// Upper bounds of the histogram buckets, in microseconds. All durations use this list, from a claim on a local store
 /// to a job of half an hour.
@@ -84,7 +86,8 @@ pub struct KindMinute {
     pub start_delay: [u64; BUCKETS],
     /// Histogram of run durations.
     pub run: [u64; BUCKETS],
-    /// Only for canary counts: histograms of the durations and the peak memory of completed runs.
+    /// For canary counts: histograms of the durations and the peak memory of completed runs. Other counts begin it with the
+    /// numbers of [`STEP_OUTCOMES`], where earlier versions don't read.
     pub fine: Option<Box<FineCounts>>,
 }
 
@@ -169,6 +172,16 @@ impl KindMinute {
         failed.map(|(_, count)| count).sum()
     }
 
+    /// The numbers of [`STEP_OUTCOMES`].
+    pub fn steps_and_events(&self) -> [u64; 2] {
+        self.fine.as_ref().map_or([0; 2], |fine| [fine[0][0], fine[0][1]])
+    }
+
+    /// How many attempts completed a job, a step or an event.
+    pub fn succeeded(&self) -> u64 {
+        self.steps_and_events().into_iter().fold(self.outcomes[0], u64::saturating_add)
+    }
+
     /// Adds the counts of another one.
     pub fn add(&mut self, other: &Self) {
         if other.fine.is_some() {
@@ -182,7 +195,10 @@ impl KindMinute {
     /// Counts a settlement, if the store has written it.
     pub fn settled(&mut self, settlement: &Settlement, answer: Settled) {
         let Some(place) = outcome_place(settlement, answer) else { return };
-        self.outcomes[place] += 1;
+        match place.checked_sub(OUTCOMES.len()) {
+            None => self.outcomes[place] += 1,
+            Some(place) => self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS))[0][place] += 1,
+        }
         if let Some(run) = &settlement.run {
             self.start_delay[bucket_of(run.lateness_us)] += 1;
             self.run[bucket_of(run.duration_us)] += 1;
@@ -205,14 +221,14 @@ impl KindMinute {
     }
 }
 
-/// The index of a settlement's outcome in [`OUTCOMES`]; `None` if the store has not written it.
+/// The index of a settlement's outcome in [`OUTCOMES`] and [`STEP_OUTCOMES`]; `None` if the store has not written it.
 pub fn outcome_place(settlement: &Settlement, answer: Settled) -> Option<usize> {
     let outcome = match answer {
-        Settled::Done => settlement.outcome.as_str(),
+        Settled::Done => settlement.word(),
         Settled::Conflict => CONFLICT,
         Settled::Stale => return None,
     };
-    OUTCOMES.iter().position(|word| *word == outcome)
+    OUTCOMES.iter().chain(&STEP_OUTCOMES).position(|word| *word == outcome)
 }
 
 /// The bucket of a duration: that of the first limit that it does not exceed.
@@ -350,7 +366,7 @@ fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
     let mut words = line.split(' ');
     let (kind, handler) = (words.next()?, words.next()?);
     let mut read = KindMinute::new(minute, kind, if handler == NO_HANDLER { "" } else { handler });
-    read.fine = read.is_of_canary().then(|| Box::new(NO_FINE_COUNTS));
+    read.fine = Some(Box::new(NO_FINE_COUNTS));
     for word in words {
         let Some((place, count)) = word.split_once(':') else { continue };
         if let (Ok(place), Ok(count)) = (place.parse(), count.parse())
@@ -358,6 +374,9 @@ fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
         {
             *known = count;
         }
+    }
+    if !read.is_of_canary() && read.steps_and_events() == [0; 2] {
+        read.fine = None;
     }
     Some(read)
 }

@@ -201,11 +201,13 @@ impl<'a> Screen<'a> {
         };
         let value = json!({
             "event": "ended", "id": run.begun.id, "kind": run.begun.kind, "attempt": run.begun.attempt.0,
-            "handler": facts.map(|facts| facts.handler.as_str()), "outcome": settlement.outcome.as_str(),
-            "reason": reason, "message": message, "delay_ms": delay_ms, "result": result,
+            "handler": facts.map(|facts| facts.handler.as_str()), "outcome": settlement.word(),
+            "reason": reason, "message": message, "delay_ms": delay_ms, "result": result, "step": settlement.step().map(|step| step.name),
             "duration_ms": times.map(|times| times.0), "lateness_ms": times.map(|times| times.1)
         });
-        let mut text = format!("{} {}", plain(&run.begun.id), outcome_words(&settlement.outcome));
+        let step = settlement.step().filter(|_| settlement.is_step());
+        let words = step.map_or_else(|| outcome_words(&settlement.outcome), |step| step.to_string());
+        let mut text = format!("{} {words}", plain(&run.begun.id));
         if let Some((duration, lateness)) = times {
             text.push_str(&format!(" ({duration:.3} ms, {lateness:.3} ms late)"));
         }

@@ -9,5 +9,6 @@ pub(crate) mod json_tree;
 pub(crate) mod marks;
 pub(crate) mod question;
 pub(crate) mod related;
+pub(crate) mod steps;
 pub(crate) mod text;
 pub(crate) mod timeline;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason};
-use hourhand_store::records::minutes::{OUTCOMES, outcome_place};
+use hourhand_store::records::minutes::{OUTCOMES, STEP_OUTCOMES, outcome_place};
 use hourhand_store::{Settled, Settlement};
 
 use super::histogram::Histogram;
@@ -21,8 +21,8 @@ pub(super) struct Kinds {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct KindCounts {
-    /// In the order of [`OUTCOMES`].
-    pub(super) outcomes: [u64; OUTCOMES.len()],
+    /// In the order of [`OUTCOMES`] and [`STEP_OUTCOMES`].
+    pub(super) outcomes: [u64; OUTCOMES.len() + STEP_OUTCOMES.len()],
     /// How many of the cancelled jobs had expired.
     pub(super) expired: u64,
     /// Time from when jobs were due to when they started.

@@ -10,7 +10,7 @@ use hourhand_core::names::Name;
 use hourhand_handlers::canary::What;
 use hourhand_sandbox::HttpConnections;
 use hourhand_sql::outbox::RowResult;
-use hourhand_store::records::minutes::OUTCOMES;
+use hourhand_store::records::minutes::{OUTCOMES, STEP_OUTCOMES};
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
@@ -202,7 +202,8 @@ impl Page {
             ran().map(|(kind, counts)| ([("kind", kind)], &counts.run)),
         )?;
         let outcomes = kinds.iter().flat_map(|(kind, counts)| {
-            let of_kind = OUTCOMES.into_iter().zip(counts.outcomes);
+            let of_kind = OUTCOMES.into_iter().chain(STEP_OUTCOMES).zip(counts.outcomes);
+            let of_kind = of_kind.filter(|(outcome, jobs)| *jobs > 0 || OUTCOMES.contains(outcome));
             of_kind.map(move |(outcome, jobs)| ([("kind", kind), ("outcome", outcome)], jobs))
         });
         metrics.counters(

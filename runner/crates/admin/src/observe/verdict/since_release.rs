@@ -39,7 +39,7 @@ pub(super) fn name_it(
     let clears_it = |counts: &KindMinute| {
         let is_earlier = counts.minute < switched || !serves(&counts.handler, kind, runners);
         if is_earlier {
-            counts.minute + MINUTES_AROUND >= switched && counts.failed() > counts.outcomes[0]
+            counts.minute + MINUTES_AROUND >= switched && counts.failed() > counts.succeeded()
         } else {
             (switched + MINUTES_AROUND..began).contains(&counts.minute) && counts.failed() == 0
         }

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_admin::json::job_out::LogOut;
+use hourhand_admin::json::step_out::{StepOut, of_log};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::find::find;
 use hourhand_admin::operate::follow::find_same;
+use hourhand_admin::operate::steps::steps_of;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{AttemptLog, JobRef, Store, StoreError};
@@ -35,13 +37,14 @@ pub(super) async fn run(
         return self::follow(context, &*store, &place).await;
     }
     let logs = store.logs(&place).await?;
+    let steps = steps_of(&*store, &view).await?;
     if context.out.json() {
-        let items: Vec<LogOut<'_>> = logs.iter().map(|log| LogOut::new(log, &log.text)).collect();
+        let items: Vec<LogOut<'_>> = logs.iter().map(|log| LogOut::new(log, &log.text, &steps)).collect();
         listing::whole(context, items);
         return Ok(ExitCode::Done);
     }
-    let several = logs.len() > 1;
-    let mut printer = Printer::default();
+    let several = logs.len() > 1 || !steps.is_empty();
+    let mut printer = Printer { steps, ..Printer::default() };
     for log in &logs {
         printer.print(&mut context.out, log, several);
     }
@@ -54,10 +57,17 @@ async fn follow(context: &mut Context, store: &dyn Store, place: &JobRef) -> Res
     let mut seen = store.find(Some(&place.queue), &place.id).await?.into_iter().next();
     loop {
         if let Some((view, logs)) = outage.bridge(look(store, place, seen.as_ref()).await)? {
+            // Steps can be large, so only a new log is a reason to read them.
+            if logs.iter().any(|log| !printer.seen.contains_key(&(log.life, log.attempt)))
+                && let Some(view) = &view
+                && let Ok(Some(now)) = find_same(store, view).await
+            {
+                printer.steps = steps_of(store, &now).await.unwrap_or_default();
+            }
             for log in &logs {
                 if context.out.json() {
                     if let Some(new) = printer.news(log) {
-                        context.out.value(&LogOut::new(log, &new));
+                        context.out.value(&LogOut::new(log, &new, &printer.steps));
                     }
                 } else {
                     printer.print(&mut context.out, log, true);
@@ -95,6 +105,7 @@ async fn look(
 /// Prints logs, and remembers the printed text of each life and attempt. Each `job retry` starts a new life.
 #[derive(Debug, Default)]
 struct Printer {
+    steps: Vec<StepOut>,
     seen: BTreeMap<(u32, u32), String>,
     last: Option<(u32, u32)>,
     /// Whether the printed text does not end with a line end.
@@ -105,16 +116,21 @@ impl Printer {
     /// Prints the new part of a log, with a heading when the attempt changes.
     fn print(&mut self, out: &mut Out, log: &AttemptLog, headings: bool) {
         let Some(new) = self.news(log) else { return };
+        let of_step = of_log(&self.steps, &log.text);
         if self.last != Some((log.life, log.attempt)) {
             if self.in_line {
                 out.line("");
             }
-            if headings {
+            if let Some((number, step, _)) = of_step {
+                let title = step.map_or_else(|| format!("after step {}", number - 1), StepOut::title);
+                out.line(&format!("== {title}, attempt {} ==", log.attempt));
+            } else if headings {
                 let retried = if log.life > 1 { ", after job retry" } else { "" };
                 out.line(&format!("== attempt {}{retried} ==", log.attempt));
             }
             self.last = Some((log.life, log.attempt));
         }
+        let new = of_step.filter(|_| new == log.text).map_or(&*new, |(.., text)| text);
         out.bytes(new.as_bytes());
         self.in_line = !new.ends_with('\n');
     }

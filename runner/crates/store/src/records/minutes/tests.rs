@@ -10,6 +10,14 @@ fn buckets(counts: &[(usize, u64)]) -> [u64; BUCKETS] {
 }
 
 #[test]
+fn steps_and_events_are_read_summed_and_written() {
+    let mut counts = Minute::read(7, "\nmail - 0:1 43:4 44:2\n").into_kinds().remove(0);
+    counts.add(&counts.clone());
+    assert_eq!((counts.steps_and_events(), counts.succeeded()), ([8, 4], 14));
+    assert_eq!(lines([&counts].into_iter()), "mail - 0:2 43:8 44:4\n");
+}
+
+#[test]
 fn a_quantile_is_at_most_the_limit_of_its_bucket() {
     let hundred = buckets(&[(0, 50), (1, 49), (9, 1)]);
     for (quantile, limit) in

@@ -14,7 +14,7 @@ use hourhand_store::{Amendment, Change, FindJobs, JobRef, Operate, Store};
 use hourhand_util::units;
 use http::StatusCode;
 
-use super::page::{check_job, hide, hide_runners, of_jobs, shown};
+use super::page::{check_job, hide, hide_runners, of_jobs, shown, steps_for};
 use crate::api::access::tokens::Caller;
 use crate::api::call::{Answer, Call};
 use crate::api::{Problem, idempotency};
@@ -30,10 +30,11 @@ pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
 
 async fn answer_with(call: &Call, store: &dyn Store, mut view: JobView) -> Result<Answer, Problem> {
     let caller = call.caller()?;
+    let steps = steps_for(store, &view, caller).await?;
     hide(&mut view, caller);
     let (mut waits, _) = what_waits(store, &view).await?;
     hide_runners(&mut waits, caller);
-    Answer::json(StatusCode::OK, &shown(&view, caller).waiting_for(&waits))
+    Answer::json(StatusCode::OK, &shown(&view, caller).waiting_for(&waits).with_steps(&steps))
 }
 
 pub(crate) async fn logs(call: Call) -> Result<Answer, Problem> {
@@ -42,8 +43,9 @@ pub(crate) async fn logs(call: Call) -> Result<Answer, Problem> {
     }
     let opened = call.store()?;
     let view = found(&call, &*opened.store).await?;
+    let steps = steps_for(&*opened.store, &view, call.caller()?).await?;
     let logs = opened.store.logs(&JobRef { queue: view.job.queue, id: view.job.id }).await?;
-    let items: Vec<LogOut<'_>> = logs.iter().map(|log| LogOut::new(log, &log.text)).collect();
+    let items: Vec<LogOut<'_>> = logs.iter().map(|log| LogOut::new(log, &log.text, &steps)).collect();
     Answer::json(StatusCode::OK, &List { items, cursor: None })
 }
 

@@ -2,12 +2,15 @@
 
 use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_admin::json::job_out::{JobOut, List};
+use hourhand_admin::json::step_out::{StepOut, event_word};
 use hourhand_admin::operate::find::no_job;
 use hourhand_admin::operate::search::{FoundJobs, Wanted, search, search_each};
+use hourhand_admin::operate::steps::steps_of;
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::hidden;
 use hourhand_core::job::{BatchScope, Job, JobView, Key};
-use hourhand_store::ListQuery;
+use hourhand_core::steps::Step;
+use hourhand_store::{ListQuery, Store};
 use http::StatusCode;
 
 use super::filter::Filter;
@@ -111,6 +114,12 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
             scope.remove_from(&mut view.job.meta, &mut view.job.payload);
         }
     }
+    // After its name, the note of a step may have a caught error, and jobs of other queues.
+    if !caller.payloads || caller.queues.is_some() {
+        for event in view.history.iter_mut().filter(|event| event_word(event) == "step") {
+            event.message = event.message.as_deref().and_then(Step::named_in).map(|step| step.to_string());
+        }
+    }
     if !caller.payloads {
         // They may quote the payload.
         if let Some(error) = &mut view.error {
@@ -123,6 +132,22 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
             event.message = None;
         }
     }
+}
+
+/// The steps of a job, as far as the caller may see them. Call it before [`hide`].
+pub(crate) async fn steps_for(
+    store: &dyn Store,
+    view: &JobView,
+    caller: &Caller,
+) -> Result<Vec<StepOut>, Problem> {
+    let mut steps = steps_of(store, view).await?;
+    for step in &mut steps {
+        step.children.retain(|(queue, _)| caller.check_queue(queue).is_ok());
+        if !caller.payloads {
+            (step.value, step.error) = (None, None);
+        }
+    }
+    Ok(steps)
 }
 
 /// What a job waits for, without names of modules and runners for a caller that is bound to queues.

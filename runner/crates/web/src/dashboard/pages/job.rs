@@ -5,6 +5,7 @@ use hourhand_admin::fleet::delay::Delay;
 use hourhand_admin::json::job_out::{duration_us as ran_for, finished_us};
 use hourhand_admin::json::stats_out::is_live;
 use hourhand_admin::operate::find::what_waits;
+use hourhand_admin::operate::steps::{advice, steps_of};
 use hourhand_admin::operate::{act, find};
 use hourhand_core::job::hidden::MAY_HAVE_WORKED;
 use hourhand_core::job::{Due, JobView, Key, State};
@@ -16,7 +17,7 @@ use maud::{Markup, html};
 use super::jobs::state_of;
 use crate::api::call::Answer;
 use crate::api::routes::jobs::{change_as, edit_as};
-use crate::api::routes::page::{check_job, hide, hide_runners};
+use crate::api::routes::page::{check_job, hide, hide_runners, steps_for};
 use crate::api::{OpenedStore, Problem};
 use crate::dashboard::form::Mark;
 use crate::dashboard::parts::content::{self, plain_text};
@@ -24,7 +25,7 @@ use crate::dashboard::parts::fields::{self, Fields, Wrong};
 use crate::dashboard::parts::frame::{Frame, note};
 use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::text::{duration_us, exact_time, from_now, full_time, job_link, link};
-use crate::dashboard::parts::{attempts, related, timeline};
+use crate::dashboard::parts::{attempts, related, steps, timeline};
 use crate::dashboard::visit::{Visit, lead_to};
 
 pub(crate) const QUERY: &[&str] = &["queue", "id", "payload", "result"];
@@ -51,6 +52,7 @@ async fn page(visit: &Visit, said: Option<&str>, wrong: Option<Wrong>) -> Result
     let opened = visit.store()?;
     let (place, mut view) = look(visit, &opened).await?;
     let runner = view.runner.clone();
+    let steps = steps_for(&*opened.store, &view, visit.caller()).await?;
     hide(&mut view, visit.caller());
     let (mut waits, now_ms) = what_waits(&*opened.store, &view).await?;
     hide_runners(&mut waits, visit.caller());
@@ -99,9 +101,9 @@ async fn page(visit: &Visit, said: Option<&str>, wrong: Option<Wrong>) -> Result
                 }
             }
         }
-        (timeline::show(&view, now_ms))
+        @if steps.is_empty() { (timeline::show(&view, now_ms)) } @else { (steps::show(&steps, &logs, now_ms)) }
         div.pair {
-            div { (attempts::show(&view, &logs, visit.caller().payloads)) }
+            div { @if steps.is_empty() { (attempts::show(&view, &logs, visit.caller().payloads)) } @else { (attempts::show(&view, &[], false)) } }
             div {
                 @if visit.caller().payloads {
                     (content::show(visit, &place, "payload", &view.job.payload))
@@ -277,7 +279,9 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
             if view.state != State::Ready {
                 reschedule(&visit, &place, Due::NOW).await?;
             }
-            return page(&visit, Some("The job is due now."), None).await;
+            let but = advice(&steps_of(&*opened.store, &view).await?).map(|text| format!(", but {text}"));
+            let said = format!("The job is due now{}.", but.unwrap_or_default());
+            return page(&visit, Some(&said), None).await;
         }
         "reschedule" => {
             let none = || Wrong::input("due", "expected a delay or a time, got none");

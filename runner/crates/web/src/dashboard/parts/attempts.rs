@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hourhand_admin::json::step_out::event_word;
 use hourhand_core::job::{JobView, State};
 use hourhand_core::outcome::Reason;
 use hourhand_store::AttemptLog;
@@ -38,6 +39,7 @@ impl Attempt<'_> {
         match self.outcome {
             "running" => ("running", "running"),
             "completed" => ("completed", "completed"),
+            "step" => ("completed", "stored a step"),
             "retry" | "dead" | "reclaimed" => ("dead", "failed"),
             "cancelled" => ("cancelled", "cancelled"),
             other => ("scheduled", other),
@@ -50,7 +52,7 @@ pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
     let mut attempts: Vec<Attempt<'_>> = Vec::new();
     let mut started = None;
     for event in &view.history {
-        match event.event.as_str() {
+        match event_word(event) {
             "started" => started = Some(event),
             "requeued" => attempts.iter_mut().for_each(|attempt| attempt.is_current = false),
             "enqueued" | "edited" | "rescheduled" | "restored" | "cancelling" => {}
@@ -180,7 +182,7 @@ fn log(log: Option<&AttemptLog>, number: u32, open: bool, sees_logs: bool) -> Ma
 }
 
 /// The end of a log.
-fn tail(text: &str) -> Markup {
+pub(super) fn tail(text: &str) -> Markup {
     let mut from = text.len().saturating_sub(LOG_SHOWN);
     while !text.is_char_boundary(from) {
         from += 1;

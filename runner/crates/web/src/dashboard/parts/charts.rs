@@ -48,6 +48,8 @@ pub(crate) struct Plot {
 /// One layer of bars: its class, its word, and its number.
 type Layer = (&'static str, &'static str, fn(&KindMinute) -> u64);
 const COMPLETED: Layer = ("done", "completed", |counts| counts.outcomes[0]);
+const STEPS: Layer = ("steps", "steps", |counts| counts.steps_and_events()[0]);
+const EVENTS: Layer = ("events", "events", |counts| counts.steps_and_events()[1]);
 const FAILED: Layer = ("fail", "failed", KindMinute::failed);
 
 type Histogram = fn(&KindMinute) -> &[u64; BUCKETS];
@@ -67,7 +69,7 @@ pub(crate) fn all(hour: &LastHour, waiting: &[&str], marks: &Marks<'_>) -> Marku
     let of_delay = if waiting.is_empty() { "Start delay" } else { "Start delay, without kinds at a limit" };
     let failures = html! { (LAST) b { (number(last.failed())) } };
     html! {
-        (plot.bars("chart-jobs", "Attempts per minute", &ended(LAST, last), &[COMPLETED, FAILED]))
+        (plot.bars("chart-jobs", "Attempts per minute", &ended(LAST, last), &[COMPLETED, STEPS, EVENTS, FAILED]))
         (others.lines("chart-delay", of_delay, DELAY, delay, 1_000_000))
         (plot.bars("chart-failed", "Failed attempts per minute", &failures, &[FAILED]))
     }
@@ -80,7 +82,7 @@ pub(crate) fn of_range(bars: Vec<Bar>, ticks: usize, per: &str, marks: &Marks<'_
     let plot = Plot { bars, ticks, decades: 7.5, events: marks.drawn() };
     let failures = html! { (TOTAL) b { (number(sum.failed())) } };
     html! {
-        (plot.bars("chart-jobs", &format!("Attempts per {per}"), &ended(TOTAL, &sum), &[COMPLETED, FAILED]))
+        (plot.bars("chart-jobs", &format!("Attempts per {per}"), &ended(TOTAL, &sum), &[COMPLETED, STEPS, EVENTS, FAILED]))
         (plot.bars("chart-failed", &format!("Failed attempts per {per}"), &failures, &[FAILED]))
         (plot.lines("chart-delay", "Start delay", DELAY, &sum, u64::MAX))
         (plot.lines("chart-duration", "Duration", DURATION, &sum, u64::MAX))
@@ -88,7 +90,14 @@ pub(crate) fn of_range(bars: Vec<Bar>, ticks: usize, per: &str, marks: &Marks<'_
 }
 
 fn ended(when: &str, counts: &KindMinute) -> Markup {
-    html! { (when) b { (number(counts.outcomes[0])) } " completed, " b { (number(counts.failed())) } " failed" }
+    let layers = named(&[COMPLETED, STEPS, EVENTS], counts);
+    html! { (when) @for (word, count) in layers { b { (number(count)) } " " (word) ", " } b { (number(counts.failed())) } " failed" }
+}
+
+/// The words and numbers of layers. Steps and events are named only if there are any.
+fn named(layers: &[Layer], counts: &KindMinute) -> impl Iterator<Item = (&'static str, u64)> {
+    let all = layers.iter().map(|(_, word, count)| (*word, count(counts)));
+    all.filter(|(word, count)| *count > 0 || ![STEPS.1, EVENTS.1].contains(word))
 }
 
 /// The upper limit of a quantile.
@@ -137,7 +146,7 @@ impl Plot {
             }
         };
         let tip = |counts: &KindMinute| {
-            let layers = layers.iter().map(|(_, word, count)| format!("{} {word}", number(count(counts))));
+            let layers = named(layers, counts).map(|(word, count)| format!("{} {word}", number(count)));
             layers.collect::<Vec<_>>().join(", ")
         };
         let marks = [(number(top), 0.0), (String::new(), 50.0)];

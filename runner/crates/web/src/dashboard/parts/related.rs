@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use hourhand_admin::fleet::delay::Delay;
 use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::reserved::{META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY};
+use hourhand_core::job::reserved::{
+    META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, META_TO,
+};
 use hourhand_core::job::{Job, JobView, Key, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{KeyRef, KeySeen, Operate};
@@ -63,6 +65,7 @@ pub(crate) fn meta_link(job: &Job, name: &str, value: &str) -> String {
         (META_ORDERING_KEY, _) => key_link(&job.queue, None, value),
         (META_LIMIT_KEY, _) => key_link(&job.queue, Some(&job.kind), value),
         (META_BATCH | META_AFTER_BATCH, _) => link("/batch", &[("name", value)]),
+        (META_TO, _) => link("/job", &[("queue", job.queue.as_str()), ("id", value)]),
         (META_PARENT, Some((queue, id))) => link("/job", &[("queue", queue), ("id", id)]),
         _ => link("/jobs", &[("q", value)]),
     }

@@ -21,6 +21,7 @@ impl MetricsPage {
         let name = || Name::new(placeholder).expect("a valid name");
         let mut recorded = Recorded::default();
         recorded.kinds.others.run.observe(Duration::ZERO);
+        recorded.kinds.others.outcomes.fill(1);
         recorded.canary_shares.push((name(), 0.0));
         let mut problems = ProblemSample::default();
         for state in State::ALL {

@@ -1,0 +1,72 @@
+//! The steps of a run, as commands, the API and the dashboard show them.
+
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::HistoryEvent;
+use hourhand_core::steps::{Step, StepKind, split_log};
+use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
+use serde::{Serialize, Serializer};
+
+use super::schema;
+
+/// A step of a run.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Step")]
+pub struct StepOut {
+    /// From 1.
+    pub number: usize,
+    #[schemars(with = "String", extend("enum" = StepKind::ALL))]
+    pub kind: StepKind,
+    /// Empty until an attempt has ended inside the step.
+    pub name: String,
+    /// The run has gone on after a step that is `completed`, `failed` or `timed_out`.
+    #[schemars(extend("enum" = ["completed", "failed", "timed_out", "waiting", "running", "retrying", "dead", "cancelled"]))]
+    pub state: &'static str,
+    /// Its value as JSON text. It is `null` once the job has completed, or if the token may not read payloads.
+    pub value: Option<String>,
+    /// Its last failure; `null` if the token may not read payloads.
+    pub error: Option<String>,
+    pub attempts: u32,
+    /// The start of its last attempt, or of its wait.
+    #[serde(rename = "started_at", serialize_with = "time")]
+    #[schemars(with = "Option<schema::Time>")]
+    pub started_ms: Option<u64>,
+    #[serde(rename = "ended_at", serialize_with = "time")]
+    #[schemars(with = "Option<schema::Time>")]
+    pub ended_ms: Option<u64>,
+    /// The end of a sleep, or the timeout of a wait or a call.
+    #[serde(rename = "until", serialize_with = "time")]
+    #[schemars(with = "Option<schema::Time>")]
+    pub until_ms: Option<u64>,
+    /// The queue and the id of each child of a call, until the job has completed.
+    #[schemars(with = "Vec<Vec<String>>")]
+    pub children: Vec<(Name, JobId)>,
+}
+
+impl StepOut {
+    /// Its kind and name, such as `wait for "paid"`, or else its number.
+    pub fn title(&self) -> String {
+        let step = Step { kind: self.kind, name: self.name.clone(), ..Step::default() };
+        if self.name.is_empty() { format!("step {}", self.number) } else { step.to_string() }
+    }
+
+    pub fn duration_ms(&self) -> Option<u64> {
+        self.ended_ms?.checked_sub(self.started_ms?)
+    }
+}
+
+/// The number and the step of a run's log, and its text after the heading. The code after the last step has only a number.
+pub fn of_log<'a>(steps: &'a [StepOut], text: &'a str) -> Option<(usize, Option<&'a StepOut>, &'a str)> {
+    let (number, text) = split_log(text).filter(|_| !steps.is_empty())?;
+    Some((number, steps.get(number.checked_sub(1)?), text))
+}
+
+/// The word for an event of the history. The stores write a step as a snooze with a note.
+pub fn event_word(event: &HistoryEvent) -> &str {
+    let is_step = event.event == "snoozed" && event.message.as_deref().and_then(Step::named_in).is_some();
+    if is_step { "step" } else { &event.event }
+}
+
+fn time<S: Serializer>(ms: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
+    ms.map(rfc3339).serialize(serializer)
+}

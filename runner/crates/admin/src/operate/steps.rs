@@ -1,0 +1,97 @@
+//! Reads the steps of a job for an operator.
+
+use hourhand_core::job::{Job, JobView, State};
+use hourhand_core::steps::stored::{Head, RunKey};
+use hourhand_core::steps::{Step, StepKind};
+use hourhand_store::run::Run;
+use hourhand_store::{Counted, Store, StoreError};
+use hourhand_util::units::{counted, rfc3339};
+
+use super::search::is_retrying;
+use crate::json::job_out::finished_us;
+use crate::json::step_out::{StepOut, event_word};
+
+/// The stored steps of a job, then the one that is running, retrying or dead. Empty until the job has stored a step.
+pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>, StoreError> {
+    let mut steps =
+        if view.state == State::Completed { view.completed_steps() } else { stored(store, view).await? };
+    let is_retrying = is_retrying(view);
+    let is_trying = is_retrying || matches!(view.state, State::Running | State::Dead);
+    if is_trying && steps.last().is_some_and(|last| last.ended_ms.is_some()) {
+        let mut own = view.history.iter().rev().take_while(|event| event_word(event) != "step");
+        let failure = view.error.as_ref().filter(|_| own.any(|event| event.reason.is_some()));
+        let error = failure.map(|failure| failure.message.clone());
+        let named = error.as_deref().and_then(Step::named_in).unwrap_or_default();
+        steps.push(Step {
+            error,
+            attempts: view.attempt,
+            started_ms: view.started_us.unwrap_or(0) / 1_000,
+            ..named
+        });
+    }
+    let shown = |(step, number): (Step, usize)| StepOut {
+        number,
+        state: match (step.ended_ms, &step.error) {
+            (Some(_), None) => "completed",
+            (Some(_), Some(_)) if step.kind == StepKind::Step => "failed",
+            (Some(_), Some(_)) => "timed_out",
+            (None, _) if step.wait_ms.is_some() && !view.state.is_finished() => "waiting",
+            (None, _) if is_retrying => "retrying",
+            (None, _) => view.state.as_str(),
+        },
+        until_ms: step.wait_ms.map(|_| step.until_ms()),
+        kind: step.kind,
+        name: step.name,
+        value: step.value.map(|json| json.as_str().to_owned()),
+        error: step.error,
+        attempts: step.attempts,
+        started_ms: Some(step.started_ms).filter(|ms| *ms > 0),
+        ended_ms: step.ended_ms,
+        children: step.children,
+    };
+    Ok(steps.into_iter().zip(1..).map(shown).collect())
+}
+
+async fn stored(store: &dyn Store, view @ JobView { job, .. }: &JobView) -> Result<Vec<Step>, StoreError> {
+    if !job.has_stepped() {
+        return Ok(Vec::new());
+    }
+    // `ID~N` is either the job's id or its lasting name.
+    let original = job.id.as_str().rsplit_once('~').and_then(|(id, _)| id.parse().ok());
+    for id in [job.id.clone()].into_iter().chain(original) {
+        match Run::read(store, RunKey::of(&Job { id, ..job.clone() }), Head::of(job)).await {
+            Ok(mut run) if !run.steps.is_empty() => {
+                let now_ms = store.counts_of(Counted::None).await?.now_ms;
+                run.catch_up(store, finished_us(view).map_or(now_ms, |us| us / 1_000)).await?;
+                return Ok(run.steps);
+            }
+            // Unreadable steps must not hide the job. Its next attempt reports them.
+            Ok(_) | Err(StoreError::Invalid(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    // The job may have completed since the view was read.
+    let now = store.find(Some(&job.queue), &job.id).await?.pop().filter(|now| now.state == State::Completed);
+    Ok(now.map(|now| now.completed_steps()).unwrap_or_default())
+}
+
+/// What a parked run waits for. It follows the words "waits for".
+pub(super) fn awaited(steps: &[StepOut], now_ms: u64) -> Option<String> {
+    let step = steps.last().filter(|step| step.state == "waiting")?;
+    let until = rfc3339(step.until_ms.filter(|ms| *ms > now_ms)?);
+    Some(match step.kind {
+        StepKind::Wait => format!("event \"{}\" until {until}", step.name),
+        StepKind::Call => format!("{} until {until}", counted(step.children.len() as u64, "child job")),
+        _ => format!("the end of \"{}\": it sleeps until {until}", step.name),
+    })
+}
+
+/// What a reschedule does to a parked run, or a retry to one that has stopped.
+pub fn advice(steps: &[StepOut]) -> Option<String> {
+    let (title, state) = steps.last().map(|step| (step.title(), step.state))?;
+    match state {
+        "waiting" => Some(format!("the {title} keeps its end: an earlier due time doesn't shorten it")),
+        "dead" | "cancelled" => Some(format!("a retry goes on at {title}, and repeats no earlier step")),
+        _ => None,
+    }
+}
