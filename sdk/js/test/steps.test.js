@@ -103,7 +103,7 @@ test("a broken rule fails for good, and no body runs", async () => {
     [/send outside/, (job) => job.send("k", "1", "e")],
     [/stepKey outside/, (job) => job.stepKey],
     [/no state/, (job) => job.step("a", () => job.state.get("k"))],
-    [/id of its run/, (job) => job.step("a", () => job.enqueue("test", 1, { id: job.id }))],
+    [/own id/, (job) => job.step("a", () => job.enqueue("test", 1, { id: job.id }), { catch: true })],
     [/without @/, (job) => job.waitFor("a@b", hour)],
     [/one of each name/, forever((job) => job.waitFor("paid", hour))],
     [/got a Map/, (job) => job.step("a", () => new Map())],
@@ -152,9 +152,9 @@ test("the client, the outbox and their fake send events", async () => {
   await assert.rejects(client.send("order", 7, "paid", "x".repeat(60 << 10)), /60 KiB/);
   await assert.rejects(client.send("order", 7, "paid", 1, { delay: 1 }), /options of send/);
 
-  const fake = new FakeClient({ answer: () => "too_late" });
+  const fake = new FakeClient({ answer: () => "delivered" });
   await fake.outbox.send("order", 7, "paid", 1);
-  assert.equal(await fake.send("order", 7, "paid", 2, { wait: "1s" }), "too_late");
+  assert.equal(await fake.send("order", 7, "paid", 2, { wait: "1s" }), "repeat");
   assert.deepEqual(
     fake.jobs.map(({ id, payload }) => [id, payload]),
     [["7@paid", 1]],

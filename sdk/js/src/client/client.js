@@ -19,6 +19,9 @@ const GRACE_MS = 5_000;
 /** The `result` of the problems that are ordinary answers to a cancel or a reschedule. */
 const ORDINARY = ["not_found", "conflict", "rescheduled"];
 
+/** The method that stores one checked job. The fake has its own. */
+export const POST = Symbol();
+
 export class Client {
   #http;
 
@@ -30,7 +33,7 @@ export class Client {
   /** @type {(kind: string | Handler, payload?: unknown, options?: JobOptions & Abortable) => Promise<Enqueued>} */
   async enqueue(kind, payload, options = {}) {
     const job = checkedJob(kind, payload, options, ["signal"]);
-    return this.#post(job, options, this.#isUnsafe(job));
+    return this[POST](job, options, this.#isUnsafe(job));
   }
 
   /** @type {(kind: string | Handler, id: Id, event: string, payload?: unknown, options?: SendOptions) => Promise<any>} */
@@ -38,12 +41,14 @@ export class Client {
     const job = checkedEvent(kind, id, event, payload, options, ["wait", "signal"]);
     const timeout = options.wait === undefined ? undefined : toMs(options.wait, "wait");
     // A run ignores the repeat of an event.
-    const sent = await this.#post(job, options, false);
-    return timeout === undefined ? sent : this.result(sent.id, { queue: job.queue, timeout, signal: options.signal });
+    const sent = await this[POST](job, options, false);
+    if (timeout === undefined) return sent;
+    const delivery = await this.result(sent.id, { queue: job.queue, timeout, signal: options.signal });
+    return sent.result === "kept" && delivery === "delivered" ? "repeat" : delivery;
   }
 
   /** @type {(job: CheckedJob, options: Abortable, isUnsafe: boolean) => Promise<Enqueued>} */
-  async #post(job, options, isUnsafe) {
+  async [POST](job, options, isUnsafe) {
     const { json } = await this.#http.send({
       ids: [job.id],
       method: "POST",

@@ -1,12 +1,11 @@
 // Takes the place of the client and the outbox in tests.
-/** @import { Abortable, DueOptions, Enqueued, Id, JobOptions, NewJob, Target } from "../../types/client.js" */
-/** @import { Cancelled, Rescheduled, ResultOptions, SendOptions } from "../../types/client.js" */
-/** @import { Handler } from "../../types/index.js" */
+/** @import { Abortable, DueOptions, Enqueued, Id, NewJob, Target } from "../../types/client.js" */
+/** @import { Cancelled, Rescheduled, ResultOptions } from "../../types/client.js" */
 /** @import { FakeClientOptions, FakeJob } from "../../types/testing.js" */
 /** @import { Change, CheckedJob } from "../client/calls.js" */
 import { missesDeadline } from "../checks.js";
-import { checkedEvent, checkedJob, checkedJobs, checkedReschedule, checkedTarget } from "../client/calls.js";
-import { Client } from "../client/client.js";
+import { checkedJobs, checkedReschedule, checkedTarget } from "../client/calls.js";
+import { Client, POST } from "../client/client.js";
 import { JobFailed, RequestError, ResultTimeout } from "../client/errors.js";
 import { Outbox, Rows } from "../client/outbox.js";
 import { describe } from "../errors.js";
@@ -33,21 +32,12 @@ export class FakeClient extends Client {
     return this.#entries.map(shown);
   }
 
-  /** @type {(kind: string | Handler, payload?: unknown, options?: JobOptions & Abortable) => Promise<Enqueued>} */
-  async enqueue(kind, payload, options = {}) {
-    const job = checkedJob(kind, payload, options, ["signal"]);
+  /** @type {(job: CheckedJob, options: Abortable) => Promise<Enqueued>} */
+  async [POST](job, options) {
     checkAborted([job.id], options);
     const enqueued = this.#add(job);
     if (enqueued.result === "conflict") throw conflict(job.id, `its id is taken in queue ${job.queue}`);
     return enqueued;
-  }
-
-  /** @type {(kind: string | Handler, id: Id, event: string, payload?: unknown, options?: SendOptions) => Promise<any>} */
-  async send(kind, id, event, payload, options = {}) {
-    const job = checkedEvent(kind, id, event, payload, options, ["wait", "signal"]);
-    checkAborted([job.id], options);
-    const sent = this.#add(job);
-    return options.wait === undefined ? sent : this.result(job.id, { queue: job.queue, timeout: options.wait });
   }
 
   /** @type {(jobs: Iterable<NewJob>, options?: Abortable) => Promise<Enqueued[]>} */

@@ -132,7 +132,7 @@ class Fake {
     const host = fakeSteps(this.seen.steps, this.options, isRun);
     /** @type {NewJob[]} */
     const jobs = [];
-    const { enqueue } = fakeJobs(jobs, this.options.meta ?? {}, this.jobs.length);
+    const { enqueue } = fakeJobs(jobs, this.options.meta ?? {}, this.jobs.length, isRun ? job : undefined);
     const { run } = fakeSql(this.seen.statements, this.options.sql);
     /** @type {unknown[]} */
     const errors = [];
@@ -172,8 +172,6 @@ class Fake {
         else await new Promise((resolve) => (wake = () => resolve(null)));
       }
       demand(!(returned && steps.key), "the handler ended while a step was open: await each step");
-      const takesId = steps.key && jobs.some(({ id, queue }) => id === job.id && queue === job.queue);
-      demand(!takesId, "a step's job can't have the id of its run: choose another id");
       const unended = unendedTransaction(this.imports.sql);
       if (unended) throw unended;
       if (steps.value && !this.wasCancelled) host.end(steps.value);
