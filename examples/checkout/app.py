@@ -28,8 +28,11 @@ def answer(db: psycopg.Connection, method: str, path: str, body: bytes) -> tuple
                     return 400, BAD_ORDER
         case "POST", (str(order), "/payment"):
             state = orders.pay(db, order)
-            if state == "closed":
-                return 409, {"error": "the order is closed"}
+            if state in ("closed", "sold out"):
+                return 409, {"error": f"the order is {state}"}
+            # An order is still unpaid if its stock was reserved a moment after the payment's update.
+            if state in ("new", "unpaid"):
+                return 503, {"error": "the stock is not reserved yet: repeat the request"}
         case _:
             return 404, {"error": "no such route"}
     return (200, {"id": order, "state": state}) if state else (404, {"error": "no such order"})
@@ -44,8 +47,8 @@ class Requests(BaseHTTPRequestHandler):
                 status, reply = answer(db, self.command, self.path, body)
         except (json.JSONDecodeError, UnicodeError, psycopg.DataError):
             status, reply = 400, BAD_ORDER
-        except (orders.NotInStock, psycopg.errors.ForeignKeyViolation):
-            status, reply = 409, {"error": "not in stock"}
+        except psycopg.errors.ForeignKeyViolation:
+            status, reply = 409, {"error": "no such product"}
         except Exception as error:
             self.log_error("%r", error)
             status, reply = 500, {"error": "the request failed, and is safe to repeat"}

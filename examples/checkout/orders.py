@@ -8,34 +8,27 @@ from hourhand.client import Outbox
 TIMEOUT = os.environ.get("ORDER_TIMEOUT", "30m")
 
 
-class NotInStock(Exception):
-    pass
-
-
 def place(db: psycopg.Connection, order: str, product: str, quantity: int) -> str | None:
-    """Reserves the stock and schedules the order's timeout: both or neither."""
+    """Saves the order and starts its run: both or neither."""
     with db.transaction():
         new = db.execute(
             "insert into orders (id, product, quantity) values (%s, %s, %s) on conflict (id) do nothing",
             (order, product, quantity),
         )
         if new.rowcount:
-            reserve = "update products set stock = stock - %s where id = %s and stock >= %s"
-            if not db.execute(reserve, (quantity, product, quantity)).rowcount:
-                raise NotInStock
             db.execute("insert into events (order_id, event) values (%s, 'placed')", (order,))
-            Outbox(db).enqueue("order_close", {"id": order}, id=f"order-{order}", delay=TIMEOUT)
+            Outbox(db).enqueue("order", {"id": order, "timeout": TIMEOUT}, id=f"order-{order}")
         return state(db, order)
 
 
 def pay(db: psycopg.Connection, order: str) -> str | None:
-    """Takes the payment, unless the order is closed."""
+    """Takes the payment, if the order waits for one."""
     with db.transaction():
-        # The handler has the same condition, so only the first of the two updates changes the order.
+        # The step "close" has the same condition, so only the first of the two updates changes the order.
         taken = db.execute("update orders set state = 'paid' where id = %s and state = 'unpaid'", (order,))
         if taken.rowcount:
             db.execute("insert into events (order_id, event) values (%s, 'paid')", (order,))
-            Outbox(db).cancel(f"order-{order}")
+            Outbox(db).send("order", f"order-{order}", "paid")
         return state(db, order)
 
 

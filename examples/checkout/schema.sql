@@ -7,12 +7,12 @@ create table orders (
   id       text primary key,
   product  text not null references products,
   quantity integer not null check (quantity > 0),
-  state    text not null default 'unpaid' -- then 'paid' or 'closed'
+  state    text not null default 'new' -- then 'sold out' or 'unpaid'; then 'closed', or 'paid' and 'shipped'
 );
 
 create table events (
   order_id text not null references orders,
-  event    text not null, -- 'placed', 'paid', 'deadline' or 'closed'
+  event    text not null, -- 'placed', 'reserved', 'sold out', 'closed', 'paid' or 'shipped'
   at       timestamptz not null default clock_timestamp()
 );
 

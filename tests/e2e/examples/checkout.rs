@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::languages::python;
+use crate::harness::inputs::languages::{build, python};
 use crate::harness::scenario::dice::{Dice, seed};
 use crate::harness::servers::database::{Database, DatabaseKind};
 use crate::harness::size::small_or_full;
@@ -25,7 +25,8 @@ const TIMEOUT_MS: u64 = 300;
 const CUSTOMERS: usize = 8;
 const STOCK: i64 = 1_000_000;
 
-/// Lets many kills fall between a commit and its answer. The advisory lock is a gate for the commits that end an order.
+/// Lets many kills fall between a commit and its answer. Advisory lock 1 is a gate for the commits that pay or close
+/// an order, and lock 2 for the start of the step that closes it.
 /// PostgreSQL looks for a runner's connection once a second, so without the setting it aborts a killed runner's commit by chance.
 const SLOW_COMMITS: &str = "
     create function slow() returns trigger language plpgsql as $$ begin
@@ -34,11 +35,16 @@ const SLOW_COMMITS: &str = "
         perform pg_sleep(0.04);
         return null;
     end $$;
-    create constraint trigger slow after insert on events initially deferred for each row execute function slow()";
+    create constraint trigger slow after insert on events initially deferred for each row execute function slow();
+    create function closing() returns trigger language plpgsql as $$ begin
+        perform pg_advisory_xact_lock_shared(2) where current_query() like '%closed%';
+        return null;
+    end $$;
+    create trigger closing before update on orders execute function closing()";
 
-on_both_stores!(every_unpaid_order_is_closed_once_and_no_paid_one);
+on_both_stores!(every_order_is_shipped_or_closed_once);
 
-fn every_unpaid_order_is_closed_once_and_no_paid_one(store: StoreKind) {
+fn every_order_is_shipped_or_closed_once(store: StoreKind) {
     let mut dice = Dice::new(seed());
     let store = store.start();
     let shop = Shop::new(&store.url());
@@ -72,48 +78,46 @@ fn every_unpaid_order_is_closed_once_and_no_paid_one(store: StoreKind) {
 
 fn a_failed_insert_into_the_outbox_changes_nothing(shop: &Shop) {
     assert_eq!(shop.place("early", 1), Some(200));
-    shop.db.sql("alter table hourhand_outbox add constraint broken check (false) not valid");
+    assert_eq!((shop.place("greedy", STOCK + 1), shop.pay("early")), (Some(200), Some(503)));
+    let (mut closing, mut runner) = (shop.gate(2), shop.runner());
+    shop.waiting(1, 0);
+    shop.db.sql("alter table hourhand_outbox add constraint broken check (state <> 0) not valid");
     assert_eq!((shop.place("never", 1), shop.pay("early")), (Some(500), Some(500)));
-    assert_eq!(shop.db.sql("select id, state from orders"), "early\tunpaid");
+    assert_eq!(shop.db.sql("select id, state from orders where id <> 'greedy'"), "early\tunpaid");
     shop.db.sql("alter table hourhand_outbox drop constraint broken");
 
-    // No runner is up, so the payment is in time. Repeats and rejected orders add no rows.
+    // The wait has timed out, but the order is not closed yet. Repeats and rejected payments add no rows.
     assert_eq!([shop.place("early", 1), shop.pay("early"), shop.pay("early")], [Some(200); 3]);
-    assert_eq!((shop.place("greedy", STOCK + 1), shop.pay("greedy")), (Some(409), Some(404)));
-    assert_eq!(shop.db.sql("select action from hourhand_outbox order by seq"), "enqueue\ncancel");
+    closing.wait().unwrap();
+    shop.check();
+    assert_eq!((shop.pay("greedy"), shop.pay("never")), (Some(409), Some(404)));
+    assert_eq!(shop.db.number("select count(*) from hourhand_outbox"), 3);
+    assert_eq!(shop.here.job("order-early@paid")["result"], r#""too_late""#);
+    runner.stop();
 }
 
 /// One order's timeout comes during the commit of its payment, and another's payment during the commit of its timeout.
 fn the_first_of_payment_and_timeout_wins(shop: &Shop, kills_runner: bool) {
     let (paid, closed) = (format!("paid-{kills_runner}"), format!("closed-{kills_runner}"));
     assert_eq!([shop.place(&paid, 2), shop.place(&closed, 3)], [Some(200); 2]);
-    let waiting = |at_gate: usize, for_rows: usize| {
-        eventually("sessions wait", PATIENCE, || {
-            let locks = shop.db.sql("select locktype from pg_locks where not granted");
-            let count = |kind| locks.matches(kind).count();
-            (count("advisory") == at_gate && count("transactionid") >= for_rows).then_some(())
-        });
-    };
     scope(|threads| {
-        let mut gate = shop.db.client().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        gate.stdin.as_ref().unwrap().write_all(b"select pg_advisory_lock(1);\n").unwrap();
-        BufReader::new(gate.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
-
+        let (mut gate, mut closing, mut runner) = (shop.gate(1), shop.gate(2), shop.runner());
+        shop.waiting(2, 0);
         let in_time = threads.spawn(|| shop.pay(&paid));
-        waiting(1, 0);
-        let mut runner = shop.runner();
-        waiting(2, 1);
+        shop.waiting(3, 0);
+        closing.wait().unwrap();
+        shop.waiting(2, 1);
         let late = threads.spawn(|| shop.pay(&closed));
-        waiting(2, 2);
+        shop.waiting(2, 2);
         if kills_runner {
             runner.kill();
             // Longer than the interval of that check.
             sleep(Duration::from_millis(1_100));
         }
-        // This closes its input.
         gate.wait().unwrap();
         assert_eq!((in_time.join().unwrap(), late.join().unwrap()), (Some(200), Some(409)));
         if !kills_runner {
+            shop.check();
             runner.stop();
         }
     });
@@ -128,6 +132,8 @@ fn buys(shop: &Shop, order: &str, mut dice: Dice) {
     let Some(placed) = (0..tries).find_map(|_| shop.place(order, quantity)) else { return };
     assert_eq!(placed, 200, "{order}");
     let Some(pause) = pays_after else { return };
+    let state = format!("select state from orders where id = '{order}'");
+    eventually("the stock is reserved", PATIENCE, || (shop.db.sql(&state) != "new").then_some(()));
     sleep(Duration::from_millis(pause));
     let paid = (0..tries).find_map(|_| shop.pay(order));
     assert!(matches!(paid, None | Some(200 | 409)), "{order}: {paid:?}");
@@ -148,9 +154,12 @@ struct Shop {
 impl Shop {
     fn new(store: &str) -> Self {
         let here = Hourhand::new(store, &[]);
-        for file in ["hourhand.toml", "handlers/order_close.sql", "handlers/order_close.toml"] {
+        fs::create_dir(here.dir.path().join("order")).unwrap();
+        for file in ["hourhand.toml", "order/order.py", "handlers/order.toml"] {
             fs::copy(example().join(file), here.dir.path().join(file)).unwrap();
         }
+        let module = build(&here.dir.path().join("order/order.py")).unwrap();
+        fs::rename(module, here.dir.path().join("handlers/order.wasm")).unwrap();
         let mut db = DatabaseKind::Postgres.prepare();
         db.start();
         db.sql(&fs::read_to_string(example().join("schema.sql")).unwrap());
@@ -164,6 +173,22 @@ impl Shop {
     /// If it is killed, the next runner takes its jobs at its start.
     fn runner(&self) -> Runner {
         self.here.runner_with(&["--lease", "5m"], &[("SHOP_URL", &self.db.url())])
+    }
+
+    /// Holds an advisory lock until `wait` closes the client's input.
+    fn gate(&self, lock: u8) -> Child {
+        let mut gate = self.db.client().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        writeln!(gate.stdin.as_ref().unwrap(), "select pg_advisory_lock({lock});").unwrap();
+        BufReader::new(gate.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+        gate
+    }
+
+    fn waiting(&self, at_gates: usize, for_rows: usize) {
+        eventually("sessions wait", PATIENCE, || {
+            let locks = self.db.sql("select locktype from pg_locks where not granted");
+            let count = |kind| locks.matches(kind).count();
+            (count("advisory") == at_gates && count("transactionid") >= for_rows).then_some(())
+        });
     }
 
     fn place(&self, order: &str, quantity: i64) -> Option<u16> {
@@ -210,13 +235,14 @@ impl Shop {
                 self.here.ok(&["dead", "retry", job["id"].as_str().unwrap()]);
             }
             // A list is no snapshot: a job that changes its state meanwhile can be missing in it.
-            let ended = jobs.iter().all(|job| job["state"] == "completed" || job["state"] == "cancelled");
+            let ended = jobs.iter().all(|job| job["state"] == "completed");
             (ended && jobs == self.here.all_jobs(&[])).then_some(jobs)
         });
+        jobs.retain(|job| !job["id"].as_str().unwrap().contains('@'));
         jobs.sort_by_key(|job| job["id"].as_str().map(str::to_owned));
         assert_eq!(jobs.iter().map(|job| job["id"].as_str().unwrap()).collect::<Vec<_>>(), ids);
 
-        let mut answers = self.answers.lock().unwrap();
+        let mut answers = self.answers.lock().unwrap().clone();
         let unanswered = answers.values().flatten().filter(|status| status.is_none()).count();
         let refused = answers.values().filter(|seen| seen.contains(&Some(409))).count();
         let reclaimed = jobs.iter().filter(|job| job["history"].to_string().contains("reclaimed")).count();
@@ -230,16 +256,14 @@ impl Shop {
             let seen = answers.remove(&story[0]).unwrap_or_default();
             let (taken, refused) = (seen.contains(&Some(200)), seen.contains(&Some(409)));
             let is_right = match (story[1].as_str(), story[2].as_str()) {
-                ("paid", "paid placed" | "deadline paid placed") => {
-                    !refused && (taken || seen.contains(&None))
-                }
-                ("closed", "closed deadline placed") => !taken,
+                ("shipped", "paid placed reserved shipped") => !refused && (taken || seen.contains(&None)),
+                ("closed", "closed placed reserved") | ("sold out", "placed sold out") => !taken,
                 _ => false,
             };
             assert!(is_right, "{story:?} after the payments {seen:?}");
         }
         assert!(answers.is_empty(), "acknowledged orders are missing: {answers:?}");
-        let sold = self.db.number("select sum(quantity) from orders where state = 'paid'");
+        let sold = self.db.number("select sum(quantity) from orders where state = 'shipped'");
         assert_eq!(self.db.number("select sum(stock) from products"), 4 * STOCK - sold);
     }
 }

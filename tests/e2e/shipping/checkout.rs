@@ -33,8 +33,8 @@ fn the_readme_of_the_example_application_does_what_it_shows() {
         newcomer.runs("export PYTHONPATH=$HOME/sdk/python");
         script = script.replace("python3 -m venv", ":").replace("venv/bin/pip install", ":");
     }
-    // As one script, because it starts the application in the background. The trap ends that after a failure.
-    let output = newcomer.runs(&format!("trap 'kill $!' EXIT\n{script}\ntrap - EXIT"));
+    // As one script, because it starts processes in the background. The trap ends them after a failure.
+    let output = newcomer.runs(&format!("trap 'kill $SHOP $!' EXIT\n{script}\ntrap - EXIT"));
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert_eq!(text(&output.stdout).trim_end(), all("text"), "{}", text(&output.stderr));
 }
