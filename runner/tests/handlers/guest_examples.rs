@@ -70,6 +70,7 @@ fn what_the_attribute_says_is_what_the_module_declares() {
         max_attempts: Some(5),
         backoff: None,
         keep_results: false,
+        steps: false,
         asks: Asks::default(),
         early_env: Vec::new(),
     };

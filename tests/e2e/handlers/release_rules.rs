@@ -49,7 +49,10 @@ impl World {
         let module = |(name, version): (&&str, &u64)| {
             let file = File::of(name.repeat(*version as usize).as_bytes());
             let kinds = vec![Name::new(name).expect("a name")];
-            (name.to_string(), Module { format: Format::Wasm, file, manifest: None, kinds })
+            (
+                name.to_string(),
+                Module { format: Format::Wasm, file, manifest: None, kinds, steps: Vec::new() },
+            )
         };
         let index = Set::index(versions.iter().map(module).collect(), None);
         let id = FileHash::of(index.as_bytes());
@@ -244,7 +247,7 @@ fn a_candidate_without_a_manifest_keeps_that_of_the_stable_version() {
     let mut world = World::new();
     let (file, manifest) = (File::of(b"stable"), Some(File::of(b"manifest")));
     let kinds = vec![Name::new("of_the_manifest").expect("a name")];
-    let stable = Module { format: Format::Wasm, file, manifest, kinds };
+    let stable = Module { format: Format::Wasm, file, manifest, kinds, steps: Vec::new() };
     let index = Set::index([("a".to_owned(), stable.clone())].into(), None);
     world.sets.insert(FileHash::of(index.as_bytes()), Set::parse(index.as_bytes()).expect("an index"));
     world.make(&Change::Deploy { index, signature: None }).expect("a deploy");

@@ -30,6 +30,8 @@ spelled! {
         Api = "api",
         CacheDir = "cache_dir",
         HandlersDir = "handlers_dir",
+        NoSteps = "no_steps",
+        OldRunner = "old_runner",
         Receipts = "receipts",
         Resources = "resources",
         Restart = "restart",

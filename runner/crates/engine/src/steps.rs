@@ -2,4 +2,6 @@
 
 pub(crate) mod call;
 pub(crate) mod deliver;
+pub(crate) mod guard;
+pub(crate) mod sweep;
 pub(crate) mod turn;

@@ -184,6 +184,7 @@ impl Core {
             .spawn(Rescuer::new(link(), heartbeat(), executor(), shutdown(), monitored("heartbeat")).run());
         serving.spawn(prune(link(), in_flight(), shutdown(), monitored("prune")));
         let (served, store) = (self.executor.served.clone(), self.link.store.clone());
+        serving.spawn(super::steps::sweep::sweep(link(), served.clone()));
         serving.spawn(keep_databases(served, store, shutdown(), monitored("databases")));
         serving.spawn(follow_fleet(link(), self.heartbeat.share.clone(), shutdown(), monitored("share")));
         serving.spawn(report_runs(link(), session(), shutdown(), monitored("counts")));

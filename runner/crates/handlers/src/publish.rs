@@ -52,6 +52,8 @@ pub(crate) struct Published {
     pub(crate) updates: Vec<HistoryUpdate>,
     /// The kinds in the store that a pattern covers.
     pub(crate) covered: BTreeSet<Name>,
+    /// The last version in which each kind had steps, with its file.
+    pub(crate) with_steps: BTreeMap<Name, (PathBuf, LoadedVersion)>,
 }
 
 /// Handlers by kind.
@@ -107,6 +109,7 @@ impl Published {
         let mut next = Snapshot { generation: self.last.generation + 1, ..Snapshot::default() };
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
+        self.keep_steps(&mut next);
         next.files.extend(choice.broken.iter().cloned());
         next.reserved.clone_from(&choice.reserved);
         if is_settled {
@@ -200,11 +203,15 @@ impl Published {
             }
             let of_stable = |kind: &Name| next.handlers.get(kind).filter(|serves| serves.name == name);
             let kinds: Vec<Name> = outline.kinds.into_iter().filter(|it| of_stable(it).is_some()).collect();
+            let has_steps = |kind: &Name| candidate.handlers.iter().any(|it| it.steps && it.kind == *kind);
+            let had_steps = next.handlers.values().filter(|it| it.steps && it.name == name);
+            let drops_steps = had_steps.map(|it| it.kind.clone()).filter(|it| !has_steps(it)).collect();
             let is_alone = kinds.is_empty();
             let is_sql = candidate.chosen.version.module.script().is_some();
             let changes_sql = is_sql && versions.as_ref().is_some_and(|it| it.stable != it.candidate);
-            let trial = versions
-                .map(|versions| Arc::new(Trial { module: name.to_owned(), kinds, versions, changes_sql }));
+            let trial = versions.map(|versions| {
+                Arc::new(Trial { module: name.to_owned(), kinds, versions, changes_sql, drops_steps })
+            });
             for (handler, status) in candidate.each() {
                 let (kind, mut status) =
                     (&handler.kind, HandlerStatus { status: Status::Candidate, ..status });
@@ -239,6 +246,20 @@ impl Published {
                 }
                 next.files.push(status);
             }
+        }
+    }
+
+    /// Remembers the versions with steps, a stable one over a candidate. Adds a note to the kinds that have lost theirs.
+    fn keep_steps(&mut self, next: &mut Snapshot) {
+        for (kind, handler) in next.candidates.iter().chain(&next.handlers).filter(|(_, it)| it.steps) {
+            let chosen = self.serving.get(&stem_of(&handler.file)).map(|it| it.chosen.clone());
+            self.with_steps.extend(chosen.map(|it| (kind.clone(), (it.path, it.version))));
+        }
+        for (kind, (_, version)) in &self.with_steps {
+            let hash = &version.module.sha256()[..12];
+            let files = next.files.iter_mut().filter(|it| !it.steps && it.kind == kind.as_str());
+            let note = format!("{kind} has a version without steps: open runs continue on {hash}");
+            files.for_each(|file| file.notes.push(note.clone()));
         }
     }
 

@@ -38,6 +38,7 @@ use crate::release::load::{Contents, Prepared, prepare};
 use crate::versions::history_file::was_webhook;
 
 mod config;
+mod with_steps;
 
 pub use config::{FOLLOW, RegistryConfig};
 
@@ -92,6 +93,8 @@ pub(crate) struct Shared {
     /// The release that serves; `None` in a registry of a directory.
     release: Option<Mutex<Option<Choice>>>,
     published: Mutex<Published>,
+    /// The kinds whose kept versions were searched for one with steps.
+    searched: Mutex<BTreeSet<Name>>,
     snapshot: ArcSwap<Snapshot>,
     generation: tokio::sync::watch::Sender<u64>,
     settled: tokio::sync::watch::Sender<bool>,
@@ -291,6 +294,7 @@ impl Shared {
             canaries: Mutex::default(),
             release: None,
             published: Mutex::default(),
+            searched: Mutex::default(),
             snapshot: ArcSwap::default(),
             generation: tokio::sync::watch::Sender::new(0),
             settled: tokio::sync::watch::Sender::new(false),

@@ -45,6 +45,8 @@ pub struct Handler {
     pub backoff: Backoff,
     /// Keep results over 4 KiB.
     pub keep_results: bool,
+    /// Its jobs are runs, which consist of steps.
+    pub steps: bool,
     /// The handler's grants.
     pub grants: Arc<Grants>,
     /// Its requests that were reduced or not granted.
@@ -86,6 +88,7 @@ impl Handler {
             max_attempts: effective.max_attempts,
             backoff: effective.backoff,
             keep_results: effective.keep_results,
+            steps: effective.steps,
             grants: Arc::new(effective.grants),
             not_granted: effective.not_granted,
             concurrency: effective.concurrency,
@@ -137,6 +140,8 @@ pub struct HandlerStatus {
     pub error: Option<String>,
     /// Whether it loads, but may not serve its kind: another module serves it, or a candidate's stable version lacks it.
     pub has_lost_kind: bool,
+    /// Whether it has steps.
+    pub steps: bool,
     /// The resource limits of a job.
     pub limits: Limits,
     /// How its code was compiled; `None` for a module that never loaded.
@@ -167,6 +172,7 @@ impl HandlerStatus {
             since_ms,
             error: None,
             has_lost_kind: false,
+            steps: handler.steps,
             limits: handler.limits.clone(),
             build: Some(handler.module.build().clone()),
             pin: None,
@@ -218,6 +224,7 @@ impl HandlerStatus {
             since_ms,
             error: Some(one_line(error)),
             has_lost_kind: false,
+            steps: false,
             limits: Limits::default(),
             build: None,
             pin: None,
@@ -258,6 +265,9 @@ pub struct Trial {
     /// Whether the candidate is a `.sql` handler with another text.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub changes_sql: bool,
+    /// The kinds that have steps only in the stable version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drops_steps: Vec<Name>,
 }
 
 /// All handlers at one moment. Immutable.

@@ -68,6 +68,8 @@ pub struct FoundVersion {
     pub size_bytes: u64,
     /// The kinds that it serves, or why it serves none.
     pub kinds: Result<Vec<Name>, String>,
+    /// The kinds for which it declares steps.
+    pub steps: Vec<Name>,
 }
 
 impl Survey {
@@ -197,7 +199,8 @@ impl Survey {
             StoredManifest::Unknown => (ManifestKey::Directory, None),
         };
         let version = VersionKey { sha256: sha256_of(&stored.bytes), manifest: key };
-        FoundVersion { version, manifest, format, size_bytes: stored.bytes.len() as u64, kinds }
+        let steps = file_check::kinds_with_steps(&stored.bytes);
+        FoundVersion { version, manifest, format, size_bytes: stored.bytes.len() as u64, kinds, steps }
     }
 
     /// The format of a version. The file in the directory may be broken, so only its name shows what it should be.

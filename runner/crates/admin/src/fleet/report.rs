@@ -67,6 +67,8 @@ pub struct Report {
     /// Its recent attempts and its slots. Runners of 0.3 report none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work: Option<Work>,
+    /// The kinds that have steps in its stable versions or candidates. `None` for a runner that doesn't support steps.
+    pub steps: Option<Vec<Name>>,
 }
 
 /// What keeps a runner with free slots from starting due jobs.
@@ -193,6 +195,16 @@ impl LiveRunner {
     /// Its recent attempts and its slots.
     pub fn work(&self) -> Option<&Work> {
         self.report.as_ref()?.work.as_ref()
+    }
+
+    /// See [`Report::steps`].
+    pub fn steps(&self) -> Option<&[Name]> {
+        self.report.as_ref()?.steps.as_deref()
+    }
+
+    /// Whether it takes jobs of this queue, and would start a parked run from the top.
+    pub fn endangers_runs(&self, queue: &Name) -> bool {
+        self.steps().is_none() && (self.info.queues.is_empty() || self.info.queues.contains(queue))
     }
 
     /// The databases that its kinds wait for.

@@ -1,6 +1,7 @@
 //! What a waiting job waits for, by what the store knows of its queue and of the runners.
 
 use hourhand_core::job::{Blocked, JobView, Key, State};
+use hourhand_core::troubles::Trouble;
 use hourhand_store::{Backlog, BrokenModule, Lane};
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
@@ -60,6 +61,9 @@ pub fn waits_for(
             },
         );
     }
+    if let Some(message) = support_for_steps(view, live) {
+        add(Delay::Versions, message);
+    }
     if paused {
         add(Delay::PausedQueue, format!("its queue, which is paused: hourhand queue resume {}", lane.queue));
     }
@@ -75,6 +79,18 @@ pub fn waits_for(
         waits.push(WaitOut { reason: why.delay(), message: message(&lane, why) });
     }
     waits
+}
+
+/// The runner or the version that a run needs. It follows the words "waits for".
+fn support_for_steps(JobView { job, .. }: &JobView, live: &[LiveRunner]) -> Option<String> {
+    let has_steps = live.iter().filter_map(LiveRunner::steps).any(|kinds| kinds.contains(&job.kind));
+    if job.has_stepped() {
+        let mut troubles = live.iter().flat_map(|it| &it.report).flat_map(|it| it.troubles.keys());
+        let waits = !has_steps && troubles.any(|word| word == Trouble::NoSteps.as_str());
+        return waits.then(|| format!("a version of {} that has steps: deploy one", job.kind));
+    }
+    let old = live.iter().find(|it| has_steps && job.event().is_none() && it.endangers_runs(&job.queue))?;
+    Some(format!("the upgrade of runner {}, which serves its queue and can't run steps", old.info.name))
 }
 
 /// What the job that goes first is doing, and what helps. It follows the words "goes first".

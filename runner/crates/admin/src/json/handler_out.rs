@@ -29,6 +29,8 @@ pub struct HandlerOut<'a> {
     since: String,
     /// Why the module doesn't load.
     error: Option<&'a str>,
+    /// Whether its jobs are runs, which consist of steps.
+    steps: bool,
     /// The limits that apply.
     limits: LimitsOut,
     /// What the handler may reach. It never includes the value of a secret.
@@ -64,6 +66,7 @@ impl<'a> From<&'a HandlerStatus> for HandlerOut<'a> {
             status: handler.status.as_str(),
             since: rfc3339(handler.since_ms),
             error: handler.error.as_deref(),
+            steps: handler.steps,
             limits: LimitsOut::new(&handler.limits, handler.concurrency, handler.weight, &handler.fleet),
             grants: GrantsOut::from(&*handler.grants),
             notes: &handler.notes,

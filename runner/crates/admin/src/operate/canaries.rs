@@ -87,7 +87,8 @@ pub async fn decide(
         let waits = may_wait && !matches!(decision, Decision::Abort | Decision::Restart);
         let found = Module::find(name, &canaries, &live, (!waits).then_some(stored.version));
         let seen = seen.map(|mark| found.marked(mark)).transpose()?;
-        let Some(Trial { module, kinds, versions, .. }) = found.subject(decision, may_wait)? else {
+        let Some(Trial { module, kinds, versions, drops_steps, .. }) = found.subject(decision, may_wait)?
+        else {
             return Ok(None);
         };
         if seen.is_some_and(|seen| !seen.versions.matches(&versions)) {
@@ -96,6 +97,9 @@ pub async fn decide(
                 versions.candidate_name(),
                 versions.stable_name()
             )));
+        }
+        if *decision == Decision::Promote {
+            super::open_runs::check(store, &drops_steps, &[]).await?;
         }
         match state {
             None => canaries.forget(&kinds, &versions),
@@ -198,6 +202,7 @@ impl<'a> Module<'a> {
             kinds: self.kinds.clone(),
             versions: canary.versions.clone(),
             changes_sql: false,
+            drops_steps: Vec::new(),
         });
         let promoted = self.canary.as_ref().filter(|canary| canary.state == State::Promoted);
         let mut trials = self.trials.clone();

@@ -6,7 +6,7 @@
 
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{
-    Change, Changes, FileHash, Pending, Refused, Releases, SLOT_LEASE_MS, Set, Sets, bytes_of,
+    Change, Changes, FileHash, Pending, Refused, Release, Releases, SLOT_LEASE_MS, Set, Sets, bytes_of,
     check_signature, files,
 };
 use hourhand_store::{Counted, Store, StoreError};
@@ -166,6 +166,8 @@ pub async fn begin(
         release.message = request.message.as_deref().map(first_line).or(of_canary);
         let releases = &mut record.canaries.releases;
         let changes = Changes::between(releases.current(), &release, &sets);
+        let before = releases.current().map(|it| with_steps(it, &sets)).unwrap_or_default();
+        super::open_runs::check(store, &before, &with_steps(&release, &sets)).await?;
         if matches!(change, Change::Deploy { .. }) && !request.beside_directories {
             check_directories(store, &release, &sets).await?;
         }
@@ -189,6 +191,18 @@ pub async fn begin(
         return Ok(Begun::Taken(changes));
     }
     Err(keeps_changing())
+}
+
+/// The kinds that have steps in a stable version or a candidate.
+fn with_steps(release: &Release, sets: &Sets) -> Vec<hourhand_core::names::Name> {
+    let candidates = release.candidates.iter().filter_map(|(name, it)| it.place.module(name, sets));
+    release
+        .modules(sets)
+        .unwrap_or_default()
+        .into_values()
+        .chain(candidates)
+        .flat_map(|it| it.steps)
+        .collect()
 }
 
 fn first_line(text: &str) -> String {
@@ -219,11 +233,7 @@ fn other_holder(releases: &Releases, request: &Begin, now_ms: u64) -> Result<Opt
     }
 }
 
-async fn check_directories(
-    store: &dyn Store,
-    release: &hourhand_handlers::release::Release,
-    sets: &Sets,
-) -> Result<(), CliError> {
+async fn check_directories(store: &dyn Store, release: &Release, sets: &Sets) -> Result<(), CliError> {
     let mut live = fleet::live(store).await?;
     live.retain(|runner| runner.report.as_ref().is_none_or(|report| report.release.is_none()));
     let modules = release.modules(sets).unwrap_or_default();

@@ -136,6 +136,7 @@ impl Heartbeat {
         self.reporter.choose(&self.session.id, &pulse.sessions, pulse.now_us / 1_000);
         let fleet = with_runnable_kinds(&pulse.sessions, &reports);
         self.share.look_around((&self.session.id, &info), &fleet, pulse.now_us / 1_000);
+        self.next_due.served.steps.beat(&self.session.id, &pulse, &reports, &self.next_due);
         self.answered.notify_waiters();
         let now_ms = pulse.now_us / 1_000;
         self.older_peers.note(pulse.sessions.iter().filter(|seen| is_live(seen, now_ms)), &reports);

@@ -34,6 +34,12 @@ pub(super) fn key_of_step(run: &RunSteps) -> Key {
     Sha256::digest(format!("{} {}", run.key, run.done.len())).into()
 }
 
+/// Whether a key may be that of one of this job's steps. The receipt of the first comes before the store has any.
+pub(crate) fn may_be_of_step(namespace: &Name, job: &Job, key: &[u8]) -> bool {
+    let run = hex::encode(key_of_run(namespace, job, job.life_us(&[], 0)));
+    job.has_stepped() || key_of_step(&RunSteps { key: run, done: [].into() }) == *key
+}
+
 /// For the last job of a batch: what identifies it without its payload. The store makes that from the batch's counts, which
 /// can differ after a restore. The job keeps the key that it had first.
 pub(crate) fn alias_of(namespace: &Name, job: &Job) -> Option<Key> {

@@ -104,7 +104,7 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
         _ if executor.link.holds.holds(&job.job.kind, || job.clock.now_us() / 1_000) => {
             executor.policy.release(job)
         }
-        Some(version) if version.handler.steps || job.job.event().is_some() => {
+        Some(version) if version.handler.steps || job.job.has_stepped() || job.job.event().is_some() => {
             Box::pin(run_with_steps(executor, job, version)).await
         }
         Some(version) => run_on(executor, job, version).await.0,
@@ -113,6 +113,10 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
 }
 
 async fn run_with_steps(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Settlement {
+    let version = match crate::steps::guard::admit(executor, job, version).await {
+        Ok(version) => version,
+        Err(outcome) => return executor.without_run(job, outcome),
+    };
     let turn = Turn::new(executor, job, &version.handler);
     match job.job.event() {
         Some(_) => turn.deliver().await,

@@ -29,7 +29,7 @@ pub(crate) struct Lanes {
     /// Advances with each window, so that the kinds take turns at being first.
     turn: usize,
     /// All lanes. `watched` counts those that heartbeats have checked in this round.
-    all: Vec<Lane>,
+    pub(crate) all: Vec<Lane>,
     watched: usize,
 }
 

@@ -27,6 +27,7 @@ pub(crate) struct Served {
     pub(crate) namespace: Name,
     pub(crate) databases: Arc<Databases>,
     pub(crate) origins: Origins,
+    pub(crate) steps: crate::steps::guard::Guard,
     /// Notified at SIGHUP, if the handlers come from the store.
     pub(crate) reloads: Option<Arc<Notify>>,
     pub(crate) obstacles: obstacles::MetObstacles,
@@ -44,6 +45,7 @@ impl Served {
             namespace: settings.store.namespace.clone(),
             databases: Arc::default(),
             origins: Origins::default(),
+            steps: Default::default(),
             reloads: settings.deploy.is_from_store().then(Arc::default),
             obstacles: obstacles::MetObstacles::default(),
             reporting: report::Reporting::new(settings.deploy.is_from_store()),

@@ -212,7 +212,7 @@ impl Entry {
                 }
             }
             (Which::Pinned(pin), Some(pinned)) => pinned.loaded(&order.path, pin, restored),
-            (Which::Pinned(_), None) => {}
+            (Which::Pinned(_), None) | (Which::WithSteps(_), _) => {}
             (Which::Promoted(sha256), _) => self.promoted.loaded(&order.path, sha256, restored, wall_ms),
         }
     }

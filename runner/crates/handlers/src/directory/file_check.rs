@@ -226,3 +226,8 @@ fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Resu
         }
     }
 }
+
+/// The kinds for which a module declares steps.
+pub(crate) fn kinds_with_steps(bytes: &[u8]) -> Vec<Name> {
+    declared_in(bytes).into_iter().flatten().filter(|it| it.steps).map(|it| it.kind).collect()
+}

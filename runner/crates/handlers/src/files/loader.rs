@@ -163,7 +163,7 @@ fn next<T>(monitored: &MonitoredLoop, ordered: &Receiver<T>, before_rest: impl F
 }
 
 /// Loads a stored version; `None` when there is none.
-fn restore(shared: &Shared, order: &RestoreOrder) -> Result<Option<Restored>, RestoreError> {
+pub(crate) fn restore(shared: &Shared, order: &RestoreOrder) -> Result<Option<Restored>, RestoreError> {
     let versions = shared.config.versions.as_ref();
     let (stored, whose) = match &order.which {
         Which::Pinned(pin) => {
@@ -175,6 +175,12 @@ fn restore(shared: &Shared, order: &RestoreOrder) -> Result<Option<Restored>, Re
             let bytes = versions.and_then(|versions| versions.of_either(&order.stem, sha256));
             let bytes = bytes.ok_or_else(|| "it is no longer kept: put it into the directory".to_owned())?;
             (Some(pins::StoredVersion { bytes, manifest: pins::StoredManifest::Unknown }), String::new())
+        }
+        Which::WithSteps(kind) => {
+            let history = versions.and_then(|it| it.history(&order.stem).ok()).unwrap_or_default();
+            let served = history.served().iter().rev();
+            let mut kept = served.filter_map(|it| versions?.stored(&order.stem, &it.version).ok()?);
+            (kept.find(|it| file_check::kinds_with_steps(&it.bytes).contains(kind)), String::new())
         }
         Which::Last => {
             (versions.map(|versions| versions.last(&order.stem)).transpose()?.flatten(), String::new())

@@ -28,6 +28,8 @@ pub struct Effective {
     pub backoff: Backoff,
     /// Keep results over 4 KiB.
     pub keep_results: bool,
+    /// Its jobs are runs, which consist of steps.
+    pub steps: bool,
     /// The handler's grants.
     pub grants: Grants,
     /// Jobs of the kind that one runner runs at once.
@@ -148,7 +150,8 @@ pub fn effective(
     };
     let module = declared.and_then(|d| d.backoff).unwrap_or_default();
     let base_ms = written.retry.base_ms.unwrap_or(module.base_ms);
-    let grants = layers.grants(written);
+    let (mut grants, steps) = (layers.grants(written), declared.is_some_and(|d| d.steps));
+    let withheld = steps.then(|| withhold_from_steps(kind, &mut grants)).flatten();
     let not_granted = layers.narrowing.into_notes();
     let effective = Effective {
         limits,
@@ -161,6 +164,7 @@ pub fn effective(
             jitter: written.retry.jitter.unwrap_or(module.jitter),
         },
         keep_results: written.results.unwrap_or_else(|| declared.is_some_and(|d| d.keep_results)),
+        steps,
         grants,
         concurrency,
         weight: written.weight.unwrap_or(1),
@@ -170,10 +174,19 @@ pub fn effective(
         retention_finished: written.retention_finished,
         retention_dead: written.retention_dead,
         schedule,
-        notes: not_granted.clone(),
+        notes: not_granted.iter().cloned().chain(withheld).collect(),
         not_granted,
     };
     layers.problems.or(effective)
+}
+
+/// Removes the grants that would let code outside of steps have effects, and returns a note if there were any. Other kinds
+/// of the module may need them, so the manifest is valid.
+fn withhold_from_steps(kind: &Name, grants: &mut Grants) -> Option<String> {
+    const WHY: &str = "its code outside of steps runs many times. Write in a job of another kind";
+    let had_any = grants.state.take().is_some() || grants.dirs.iter().any(|dir| dir.writable);
+    grants.dirs.iter_mut().for_each(|dir| dir.writable = false);
+    had_any.then(|| format!("{kind} has steps, so it gets no state and no writable directory: {WHY}"))
 }
 
 /// The sources of settings that are being combined, with the notes and errors collected so far.

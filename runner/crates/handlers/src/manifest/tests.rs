@@ -107,6 +107,7 @@ fn module(asks: Asks) -> HandlerMetadata {
         max_attempts: None,
         backoff: None,
         keep_results: false,
+        steps: false,
         asks,
         early_env: Vec::new(),
     }

@@ -92,6 +92,9 @@ pub struct Module {
     pub manifest: Option<File>,
     /// The kinds that it declares. Commands use them to find a module without reading it; runners don't.
     pub kinds: Vec<Name>,
+    /// Those of them that have steps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<Name>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -130,8 +130,10 @@ impl Found {
         let parsed = text.as_ref().and_then(|text| manifest::parse(stem, text).ok());
         // `check` and the runners report why a module has no kinds.
         let kinds = kinds_of(format, stem, &bytes, parsed.as_ref()).unwrap_or_default();
+        let steps =
+            file_check::kinds_with_steps(&bytes).into_iter().filter(|it| kinds.contains(it)).collect();
         let (file, manifest) = (self.keep(bytes), text.map(|text| self.keep(text.into())));
-        self.modules.insert(stem.to_owned(), Module { format, file, manifest, kinds });
+        self.modules.insert(stem.to_owned(), Module { format, file, manifest, kinds, steps });
         Ok(())
     }
 

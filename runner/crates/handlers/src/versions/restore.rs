@@ -33,6 +33,8 @@ pub(crate) enum Which {
     Promoted(String),
     /// The one that served last.
     Last,
+    /// The last one in which this kind has steps.
+    WithSteps(hourhand_core::names::Name),
 }
 
 /// A stored version that was loaded.

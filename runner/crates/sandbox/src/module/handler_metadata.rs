@@ -33,6 +33,8 @@ pub struct HandlerMetadata {
     pub backoff: Option<Backoff>,
     /// Keep results over 4 KiB.
     pub keep_results: bool,
+    /// Its jobs are runs, which consist of steps.
+    pub steps: bool,
     /// The schedule of this kind: a cron expression and its time zone.
     pub cron: Option<(String, Option<String>)>,
     /// The memory and grants that the handler requests.
@@ -87,6 +89,8 @@ struct Line {
     backoff: Option<BackoffLine>,
     #[serde(default)]
     keep_results: bool,
+    #[serde(default)]
+    steps: bool,
     memory_bytes: Option<u64>,
     http: Option<Vec<String>>,
     env: Option<Vec<String>>,
@@ -177,6 +181,7 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
         max_attempts: line.max_attempts,
         backoff,
         keep_results: line.keep_results,
+        steps: line.steps,
         asks,
         early_env: line.early_env,
     })

@@ -122,6 +122,7 @@ struct DeclaredOut<'a> {
     backoff_base_ms: Option<u64>,
     backoff_max_ms: Option<u64>,
     keep_results: bool,
+    steps: bool,
     asks: AsksOut<'a>,
 }
 
@@ -174,6 +175,7 @@ impl<'a> From<&'a HandlerMetadata> for DeclaredOut<'a> {
             backoff_base_ms: declared.backoff.map(|b| b.base_ms),
             backoff_max_ms: declared.backoff.map(|b| b.max_ms),
             keep_results: declared.keep_results,
+            steps: declared.steps,
             asks: AsksOut::from(&declared.asks),
         }
     }
@@ -339,8 +341,9 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
         fields.push((
             "handler",
             format!(
-                "{}: timeout {}, attempts {}",
+                "{}: {}timeout {}, attempts {}",
                 handler.kind,
+                if handler.steps { "steps, each with " } else { "" },
                 or_default(handler.timeout_ms.map(|ms| format!("{ms} ms"))),
                 or_default(handler.max_attempts.map(|n| n.to_string()))
             ),

@@ -27,7 +27,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The store, if there is one that answers.
 #[derive(Default)]
 pub(super) struct Fleet {
-    store: Option<Arc<dyn Store>>,
+    pub(super) store: Option<Arc<dyn Store>>,
     pub(super) canaries: Option<Arc<Canaries>>,
 }
 

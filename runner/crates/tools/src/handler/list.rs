@@ -53,7 +53,7 @@ pub(super) async fn show(context: &mut Context, fleet: &Fleet, snapshot: &Snapsh
     for handler in &snapshot.files {
         table.row([
             handler.kind.clone(),
-            handler.status.as_str().to_owned(),
+            format!("{}{}", handler.status, if handler.steps { ", steps" } else { "" }),
             match handler.file.file_name().unwrap_or_default().display() {
                 file if handler.source == Some(Source::Promoted) => format!("promoted over {file}"),
                 file => file.to_string(),

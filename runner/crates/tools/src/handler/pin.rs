@@ -74,6 +74,8 @@ pub(super) async fn pin(
 pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode, CliError> {
     let subject = ModuleVersions::find_without_versions(context, kind).await?;
     let after = subject.survey.decide_with(subject.place, None);
+    let serves = after.sources[subject.place].and_then(|source| subject.name().of(source));
+    subject.check_steps(serves).await?;
     let (dir, stem) = (subject.survey.dir(), subject.stem());
     let removed = pins::remove(dir, stem).map_err(|error| {
         let pin = pins::pin_file(Path::new(""), stem);
@@ -92,7 +94,6 @@ pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode
     if after.sources[subject.place] == Some(Source::Last) {
         note("the version in the directory cannot serve: the last version keeps serving");
     }
-    let serves = after.sources[subject.place].and_then(|source| subject.name().of(source));
     let not_reached = subject.not_reached(serves, &after).await;
     subject.answer(context, None, &not_reached);
     Ok(ExitCode::Done)
@@ -197,6 +198,7 @@ impl ModuleVersions<'_> {
                 taken.kind, self.kind
             )));
         }
+        self.check_steps(Some(&found)).await?;
         let serves_already = self.survey.decide().sources[self.place] == Some(Source::Last);
         pins::write(self.survey.dir(), self.stem(), version).map_err(|error| {
             CliError::failed(format!(
@@ -217,6 +219,14 @@ impl ModuleVersions<'_> {
         let not_reached = self.not_reached(Some(&found), &after).await;
         self.answer(context, Some(&found.version), &not_reached);
         Ok(ExitCode::Done)
+    }
+
+    /// Refuses to take the steps from a kind with open runs, if the store answers.
+    async fn check_steps(&self, next: Option<&FoundVersion>) -> Result<(), CliError> {
+        let serves = self.survey.decide().sources[self.place].and_then(|source| self.name().of(source));
+        let Some((store, serves)) = self.fleet.store.as_deref().zip(serves) else { return Ok(()) };
+        hourhand_admin::operate::open_runs::check(store, &serves.steps, next.map_or(&[], |it| &it.steps))
+            .await
     }
 
     /// Checks that a version loads. Kept versions have loaded before.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::spelled;
+use hourhand_core::troubles::Trouble;
 use serde::{Serialize, Serializer};
 
 use super::words::span;
@@ -100,6 +101,7 @@ impl Problem {
             Delay::HeldKey | Delay::FailingClaims | Delay::RefusingStore | Delay::DataLost => true,
             // Clients repeat requests that exceed the rate limit.
             Delay::RefusedEnqueues => self.name.as_deref() != Some("429"),
+            _ if self.is_trouble(Trouble::NoSteps) || self.is_trouble(Trouble::OldRunner) => true,
             _ => self.state <= State::Late,
         }
     }

@@ -27,6 +27,8 @@ fn summary_and_next_step(trouble: Trouble) -> (&'static str, &'static str) {
         Api => ("the HTTP API can’t use its settings", "correct its address, or its certificate's files"),
         CacheDir => ("a runner can’t write its cache", "make `cache_dir` writable, and restart the runner"),
         HandlersDir => ("a handlers directory can’t be read", "restore it before its runner restarts"),
+        NoSteps => ("open runs wait for a version with steps", "deploy such a version, or cancel the runs"),
+        OldRunner => ("an old runner would repeat the steps of runs", "stop or upgrade that runner"),
         Receipts => ("old receipts can’t be deleted", "check the runner's rights on `hourhand_receipts`"),
         Resources => ("a runner is at a system limit", "raise that `ulimit`, or lower `concurrency`"),
         Restart => ("changed settings are not in effect", "restart the runner"),

@@ -27,7 +27,13 @@ impl LiveRunner {
         }
         let seen = self.info.candidates.iter().find(|seen| kinds.contains(&seen.kind))?.clone();
         let versions = Versions::of_modules(seen.stable, seen.candidate);
-        Some(Trial { module: String::new(), kinds: kinds.to_vec(), versions, changes_sql: false })
+        Some(Trial {
+            module: String::new(),
+            kinds: kinds.to_vec(),
+            versions,
+            changes_sql: false,
+            drops_steps: Vec::new(),
+        })
     }
 
     /// Its stable version of the module with these kinds, if it reports one.

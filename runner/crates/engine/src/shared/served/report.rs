@@ -141,6 +141,8 @@ impl Served {
                 notes.into_iter().take(NOTES_MAX).map(|it| capped(it.clone(), NOTE_BYTES_MAX)).collect();
             report.notes.extend((more > 0).then(|| format!("the log has {more} more")));
         }
+        let with_steps = snapshot.handlers.iter().chain(&snapshot.candidates).filter(|(_, it)| it.steps);
+        report.steps = Some(with_steps.map(|(kind, _)| kind.clone()).filter(|it| self.wants(it)).collect());
         report.not_granted = self.not_granted(snapshot);
         let mut broken = Vec::new();
         // Beside all stable versions of a release, only candidates and modules outside this runner's `kinds` can be broken.
