@@ -7,8 +7,10 @@ mod book;
 mod enqueues;
 mod events;
 mod job;
+mod plan;
 mod rest;
 mod rules;
+mod runs;
 mod schedule;
 mod steps;
 mod ticks;
@@ -24,6 +26,7 @@ use crate::harness::size::small_or_full;
 
 on_both_stores! {
     order_and_limits_hold_and_no_job_waits_without_a_reason
+    each_step_of_a_run_writes_once_and_in_order
 }
 
 /// The worlds of `make test`. Together they notice each fault of `tests/mutants/crossings.json`, in a binary
@@ -31,6 +34,10 @@ on_both_stores! {
 const SEEDS: [u64; 3] = [163, 6_959, 10_690];
 /// Worlds mostly wait.
 const WORLDS_AT_ONCE: usize = 3;
+
+fn each_step_of_a_run_writes_once_and_in_order(on: StoreKind) {
+    seeds_or(1..small_or_full(2, 21)).for_each(|seed| runs::play(on, seed));
+}
 
 fn order_and_limits_hold_and_no_job_waits_without_a_reason(on: StoreKind) {
     let seeds = Mutex::new(seeds_or(SEEDS.into_iter().chain(1_000..small_or_full(1_000, 1_030))));

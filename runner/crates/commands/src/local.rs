@@ -10,6 +10,7 @@ pub mod released;
 pub mod report;
 pub mod sql_answers;
 pub mod state;
+pub mod steps;
 pub mod trial;
 
 /// `text` on one line, cut after `max` characters.

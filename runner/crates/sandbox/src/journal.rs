@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{GuestJob, RunId};
+use super::{GuestJob, RunId, RunSteps};
 use crate::capabilities::http::log::RecordedResponse;
 use crate::capabilities::http::waits::RecordedWait;
 use crate::capabilities::sql::log::RecordedAnswer;
@@ -21,12 +21,14 @@ mod scrub;
 mod scrub_sql;
 mod seeded_rng;
 mod stand_ins;
+mod steps;
 
 pub(crate) use blob::Blob;
 pub(super) use clocks::{RecordedMonotonic, RecordedWall};
 pub use outputs::Outputs;
 pub use recorder::Recorder;
 pub(super) use seeded_rng::SeededRng;
+pub(crate) use steps::RecordedStep;
 
 /// The format of stored journals.
 const FORMAT: u32 = 1;
@@ -71,6 +73,11 @@ pub struct RecordedJob {
     pub payload: Blob,
     /// The parts of the job's [`RunId`], from which the ids of enqueued jobs are derived.
     pub run: (u64, String, u64),
+    /// The parts of its [`RunSteps`]. A handler without steps has no key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    run_key: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    steps: Vec<RecordedStep>,
 }
 
 /// The inputs that a run received while it ran.
@@ -130,10 +137,21 @@ impl Journal {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
+    /// The number of the attempt's step, from 1. `None` for a handler without steps.
+    pub fn step_number(&self) -> Option<usize> {
+        self.job.run_key.as_ref().map(|_| self.job.steps.len() + 1)
+    }
+
+    /// Prepares a replay on a version that may have gained or lost its steps.
+    pub fn replay_with_steps(&mut self, has_steps: bool) {
+        self.job.run_key = has_steps.then(|| self.job.run_key.take().unwrap_or_default());
+    }
+
     /// The job, to run it again.
     pub fn guest_job(&self) -> GuestJob {
         let job = self.job.clone();
         let (record, session, token) = job.run;
+        let done = job.steps.into_iter().map(RecordedStep::restored);
         GuestJob {
             id: job.id,
             kind: job.kind,
@@ -146,7 +164,7 @@ impl Journal {
             facts: job.facts,
             payload: job.payload.bytes(),
             run_id: RunId { record, session: session.into(), token },
-            steps: None,
+            steps: job.run_key.map(|key| RunSteps { key, done: done.collect() }),
         }
     }
 }
@@ -166,6 +184,8 @@ impl RecordedJob {
             facts: job.facts.clone(),
             payload: Blob::of(&job.payload),
             run: (*record, session.to_string(), *token),
+            run_key: job.steps.as_ref().map(|run| run.key.clone()),
+            steps: job.steps.iter().flat_map(|run| run.done.iter()).map(RecordedStep::of).collect(),
         }
     }
 }

@@ -134,15 +134,26 @@ impl Attempt {
         self.has_committed.load(Relaxed)
     }
 
-    /// Ends a rehearsal. Returns why it could not have committed, if so.
-    pub async fn roll_back(&self) -> Option<String> {
-        let mut state = std::mem::take(&mut *self.state.lock().await);
+    /// Lets a rehearsal go on with the next step. Undoes this step's writes under the `write` grants in `undone`.
+    /// False if the writes of earlier steps are lost.
+    pub async fn end_step(&self, undone: &[Grant]) -> bool {
+        let (state, mut is_whole) = (&mut *self.state.lock().await, true);
+        (state.statements, state.left) = (0, None);
+        for open in &mut state.transactions {
+            let writes = |it: &Grant| it.access == Access::Write && it.name == open.database.settings().name;
+            is_whole &= open.end_step(undone.iter().any(writes)).await;
+        }
+        is_whole
+    }
+
+    /// Why a rehearsal could not commit now, if so. Its transactions stay open until [`Self::stop`].
+    pub async fn try_commit(&self) -> Option<String> {
+        let state = &mut *self.state.lock().await;
         state.end_session().await;
         for transaction in &mut state.transactions {
-            state.verdict = state.verdict.or(transaction.try_commit().await.err());
-            transaction.roll_back().await;
+            state.verdict = state.verdict.take().or(transaction.try_commit().await.err());
         }
-        match state.verdict? {
+        match state.verdict.take()? {
             Verdict::Receipt(_) => None,
             Verdict::Wait(why) | Verdict::Again(why) | Verdict::Failed(why) => Some(why),
         }

@@ -26,6 +26,8 @@ pub(crate) struct Transaction {
     deadline: Monotonic,
     /// The error of a statement. Only a rollback to a savepoint clears it.
     pub(crate) spoiled_by: Option<String>,
+    /// In a rehearsal: a savepoint has the writes of earlier steps.
+    has_steps: bool,
 }
 
 /// The answer to a statement, unless the attempt ends.
@@ -42,6 +44,7 @@ impl Transaction {
             idle_since: None,
             deadline: monotonic(),
             spoiled_by: None,
+            has_steps: false,
         }
     }
 
@@ -152,6 +155,18 @@ impl Transaction {
         let answer =
             if self.is_open() { in_time_after(self.deadline, self.seat.try_commit()).await } else { Ok(()) };
         answer.map_err(|error| Verdict::failed(&self.database, format!("the commit would fail: {error}")))
+    }
+
+    /// For a rehearsal: keeps or undoes the writes of a step. False if those of earlier steps are lost.
+    pub(crate) async fn end_step(&mut self, is_undone: bool) -> bool {
+        (self.spoiled_by, self.has_steps) = (None, self.has_steps || self.is_open() && !is_undone);
+        if !self.has_steps {
+            self.roll_back().await;
+            return true;
+        }
+        let text = if is_undone { "rollback to savepoint hourhand_step" } else { "savepoint hourhand_step" };
+        let query = Query { text, parameters: &[], bounds: own_bounds() };
+        self.is_open() && matches!(self.run(query).await, Ok(Ok(_)))
     }
 
     /// Whether it may commit.

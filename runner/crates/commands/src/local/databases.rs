@@ -111,7 +111,7 @@ impl RealDatabases {
 /// The databases of one trial.
 pub(super) struct TrialDatabases {
     real: BTreeMap<Name, Arc<Settings>>,
-    rehearsal: Attempt,
+    pub(super) rehearsal: Attempt,
     log: Arc<JobLog>,
     state: Mutex<State>,
 }
@@ -137,21 +137,28 @@ impl TrialDatabases {
         }
     }
 
-    /// Rolls back. Returns the statements, and the end of the run: a failure if it could not have committed.
-    pub(super) async fn end(&self, end: RunEnd) -> (Vec<String>, RunEnd) {
-        let why = self.rehearsal.roll_back().await;
-        let State { statements, spoiled_by, is_ended, .. } = std::mem::take(&mut *self.state.lock());
+    /// Rolls back, and returns the statements.
+    pub(super) async fn roll_back(&self) -> Vec<String> {
+        self.rehearsal.stop().await;
+        std::mem::take(&mut self.state.lock().statements)
+    }
+
+    /// The end of an attempt: a failure if it could not have committed.
+    pub(super) async fn end(&self, end: RunEnd) -> RunEnd {
+        let why = self.rehearsal.try_commit().await;
+        let state = &mut *self.state.lock();
+        let State { answers, statements, spoiled_by, is_ended, .. } = std::mem::take(state);
+        (state.answers, state.statements) = (answers, statements);
         let why =
             why.or(spoiled_by.map(|(error, name)| format!("database {name}: {}", ignored_failure(&error))));
-        let end = match why.filter(|_| is_ended || matches!(end, RunEnd::Completed(_))) {
+        match why.filter(|_| is_ended || matches!(end, RunEnd::Completed(_))) {
             Some(why) => RunEnd::Failed {
                 reason: Reason::Error,
                 message: self.log.scrub().marked(&why),
                 after_ms: None,
             },
             None => end,
-        };
-        (statements, end)
+        }
     }
 
     /// Answers without a database, by the rules of a real attempt.

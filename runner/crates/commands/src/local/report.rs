@@ -4,6 +4,7 @@ use hourhand_admin::json::job_out::ms_of_us;
 use hourhand_core::effects::Progress;
 use hourhand_core::job::{Due, NewJob};
 use hourhand_core::outcome::{Outcome, RESULT_KEPT_BYTES};
+use hourhand_core::steps::{Step, TIMED_OUT};
 use hourhand_util::units::rfc3339;
 use serde_json::{Map, Value, json};
 
@@ -61,6 +62,11 @@ pub fn show(out: &mut Out, trial: &Trial) {
         ("handler", format!("{} {}", handler.kind, handler.hash)),
     ];
     lines.extend(trial.progress.last().map(|last| ("progress", progress_words(last))));
+    for (words, step) in &trial.steps {
+        let error = step.error.as_ref().filter(|it| *it != TIMED_OUT).map(|error| format!(": {error}"));
+        let end = error.or(step.value.as_ref().map(|value| format!(" = {}", value.as_str())));
+        lines.push(("step", brief(&format!("{words}{}", end.unwrap_or_default()), SHOWN_MAX)));
+    }
     lines.extend(trial.requests.iter().map(|request| ("request", plain(request))));
     lines.extend(trial.statements.iter().map(|text| ("statement", brief(text, SHOWN_MAX))));
     lines.extend(trial.children.iter().map(|child| ("enqueued", child_words(child))));
@@ -148,6 +154,11 @@ pub fn value(trial: &Trial) -> Value {
     put("log", trial.log.as_str().into());
     let progress = |p: &Progress| json!({"percent": p.percent, "message": p.message});
     put("progress", trial.progress.iter().map(progress).collect());
+    let step = |(_, Step { kind, name, value, error, wait_ms, .. }): &(String, Step)| {
+        let (name, value) = (trial.scrub.marked(name), serde_json::to_value(value).ok());
+        json!({"kind": kind, "name": name, "value": value, "error": error, "wait_ms": wait_ms})
+    };
+    put("steps", trial.steps.iter().map(step).collect());
     put("requests", trial.requests.clone().into());
     put("statements", trial.statements.clone().into());
     put("enqueued", trial.children.iter().map(child_value).collect());

@@ -1,4 +1,4 @@
-//! Runs one job in the sandbox without a store, with the same steps as a runner.
+//! Runs one job in the sandbox without a store, as a runner would. A handler with steps gets a sandbox for each.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +9,20 @@ use hourhand_core::effects::Progress;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{Outcome, RunEnd};
+use hourhand_core::steps::Step;
 use hourhand_engine::{Attempt, backoff_fact, outcome_of};
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{GuestJob, HostAccess, JobLog, RunId, Sandbox, Scrub, StopSignal};
+use hourhand_sandbox::{GuestJob, HostAccess, JobLog, RunId, RunSteps, Sandbox, Scrub, StopSignal};
 
 use super::databases::{RealDatabases, TrialDatabases};
 use super::http_answers::{AnswerTable, Answers};
 use super::sql_answers::{SqlAnswer, one_line};
 use super::state::{self, Entries, LocalServices};
+use super::steps::{Given, words};
 
 /// The random value at which jitter is zero, so that the printed backoff has none.
 const NO_JITTER: f64 = 0.5;
+const LOST: &str = "the trial's transaction has ended, with the writes of earlier steps: mock the statements, or use `hourhand dev`";
 
 /// The job to run.
 #[derive(Debug, Clone)]
@@ -46,6 +49,8 @@ pub struct TrialJob {
     pub http: Option<Vec<AnswerTable>>,
     /// Answers to its statements; `None` outside of a test case.
     pub sql: Option<Vec<SqlAnswer>>,
+    /// Events, and answers to its calls.
+    pub given: Given,
 }
 
 impl TrialJob {
@@ -69,7 +74,7 @@ impl TrialJob {
             payload: self.payload.clone(),
             ..NewJob::new(kind.clone())
         };
-        job.validate()
+        job.validate().and(self.given.check())
     }
 }
 
@@ -100,20 +105,22 @@ pub struct Trial {
     pub requests: Vec<String>,
     /// Its statements, each on one line.
     pub statements: Vec<String>,
+    /// Its steps, each with the words by which a case expects it.
+    pub steps: Vec<(String, Step)>,
     /// Progress reports.
     pub progress: Vec<Progress>,
     /// The scrubber that has marked the message, the log, the requests, the statements and the progress.
     pub scrub: Scrub,
 }
 
-/// Runs the job. Returns soon after its timeout at the latest.
+/// Runs the job. Each step has one attempt, which ends soon after its timeout at the latest.
 ///
 /// # Errors
 /// When an HTTP answer is wrong.
 pub async fn run(
     sandbox: &Sandbox,
     handler: &Arc<Handler>,
-    job: TrialJob,
+    mut job: TrialJob,
     real: &RealDatabases,
 ) -> Result<Trial, String> {
     let answers = job.http.as_deref().map(Answers::new).transpose()?.map(Arc::new);
@@ -126,16 +133,38 @@ pub async fn run(
     let services = Arc::new(LocalServices::new(job.state.clone()));
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let databases = Arc::new(TrialDatabases::new(real, job.sql.clone(), &log));
-    let offer = offer(handler, &services, answers.as_ref(), &databases);
-    let guest_job = guest_job(handler, &job, max_attempts);
-    let started = clock::monotonic();
-    let report = sandbox
-        .run_with(&handler.module, guest_job, &limits, offer, StopSignal::new(), Arc::clone(&log))
-        .await;
-    let duration = clock::monotonic().duration_since(started);
+    let (mut steps, mut children) = (Vec::new(), Vec::new());
+    let (now_ms, mut duration, mut memory_bytes_peak) = (clock::wall_ms(), Duration::ZERO, 0);
+    let (mut end, effects) = loop {
+        let offer = offer(handler, &services, answers.as_ref(), &databases);
+        let guest_job = guest_job(handler, &job, max_attempts, now_ms, &steps);
+        let (started, stop) = (clock::monotonic(), StopSignal::new());
+        let ran = sandbox.run_with(&handler.module, guest_job, &limits, offer, stop, Arc::clone(&log)).await;
+        duration += clock::monotonic().duration_since(started);
+        memory_bytes_peak = ran.memory_bytes_peak.max(memory_bytes_peak);
 
-    let (statements, mut end) = databases.end(report.end).await;
-    let effects = report.effects.filter(|_| matches!(end, RunEnd::Completed(_))).unwrap_or_default();
+        let mut end = databases.end(ran.end).await;
+        let effects = ran.effects.filter(|_| matches!(end, RunEnd::Completed(_))).unwrap_or_default();
+        let Some(mut new) = ran.step else { break (end, effects) };
+        match &mut end {
+            RunEnd::Completed(_) => job.given.answer(&mut new.step, effects.children.len()),
+            RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. } => {
+                (new.step.value, new.step.error) = (None, Some(message.clone()));
+                *message = log.scrub().marked(&format!("{}: {message}", new.step));
+            }
+            _ => break (end, effects),
+        }
+        steps.push(new.step);
+        let has_failed = !matches!(end, RunEnd::Completed(_));
+        if has_failed && !new.catches {
+            break (end, effects);
+        } else if !databases.rehearsal.end_step(if has_failed { &handler.grants.sql } else { &[] }).await {
+            break (RunEnd::Released(LOST.to_owned()), effects);
+        }
+        children.extend(effects.children);
+    };
+    let statements = databases.roll_back().await;
+    job.given.unused().for_each(|unused| log.note(&format!("mock: {unused}")));
     let state_after = match effects.state.as_ref().map(|effects| state::changed(&job.state, effects)) {
         None => job.state.clone(),
         Some(Ok(after)) => after,
@@ -145,12 +174,11 @@ pub async fn run(
             job.state.clone()
         }
     };
-    let (result, children) = match &end {
-        RunEnd::Completed(result) => {
-            (Some(result.clone()).filter(|bytes| !bytes.is_empty()), effects.children)
-        }
-        _ => (None, Vec::new()),
-    };
+    let mut result = None;
+    if let RunEnd::Completed(bytes) = &end {
+        result = Some(bytes.clone()).filter(|bytes| !bytes.is_empty());
+        children.extend(effects.children);
+    }
     let policy = Attempt {
         number: job.attempt,
         max: max_attempts,
@@ -165,12 +193,13 @@ pub async fn run(
         result,
         log: log.text(),
         duration,
-        memory_bytes_peak: report.memory_bytes_peak,
+        memory_bytes_peak,
         children,
         state_before: job.state,
         state_after,
         requests: requests.iter().map(|request| scrub.marked(request)).collect(),
         statements: statements.iter().map(|text| one_line(&scrub.marked(text))).collect(),
+        steps: steps.into_iter().map(|step| (scrub.marked(&words(&step)), step)).collect(),
         progress: services.progress(),
         scrub,
     })
@@ -191,13 +220,12 @@ fn offer(
     }
 }
 
-fn guest_job(handler: &Handler, job: &TrialJob, max_attempts: u32) -> GuestJob {
+fn guest_job(handler: &Handler, job: &TrialJob, max_attempts: u32, now_ms: u64, done: &[Step]) -> GuestJob {
     let kind = &handler.kind;
-    let now_ms = clock::wall_ms();
     let due_ms = job.due_ms.unwrap_or(now_ms);
     GuestJob {
         // Fixed, as the ids of enqueued jobs are derived from it.
-        run_id: RunId { record: 1, session: Arc::from("local"), token: 1 },
+        run_id: RunId { record: 1, session: Arc::from("local"), token: 1 + done.len() as u64 },
         id: job.id.to_string(),
         kind: kind.to_string(),
         queue: job.queue.as_ref().unwrap_or(kind).to_string(),
@@ -208,6 +236,6 @@ fn guest_job(handler: &Handler, job: &TrialJob, max_attempts: u32) -> GuestJob {
         meta: job.meta.clone(),
         facts: vec![backoff_fact(&handler.backoff, job.attempt, 0.0)],
         payload: job.payload.clone(),
-        steps: None,
+        steps: handler.steps.then(|| RunSteps { key: job.id.to_string(), done: done.into() }),
     }
 }

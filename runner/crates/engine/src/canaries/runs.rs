@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{HistoryEvent, RunEnd};
+use hourhand_core::steps::Step;
 use hourhand_sandbox::RunReport;
 use hourhand_store::records::minutes::CanaryCount;
 use hourhand_store::{Settled, Settlement};
@@ -143,7 +144,9 @@ pub(crate) async fn ended(
 
 /// Whether an earlier run has snoozed. A snooze keeps the number of the attempt, so only the store knows.
 async fn has_snoozed(executor: &Executor, job: &ActiveJob) -> Option<bool> {
-    Some(history(executor, job).await?.iter().any(|it| it.event == "snoozed"))
+    let last = history(executor, job).await?.into_iter().rfind(|it| it.event == "snoozed");
+    // The store has the end of a handler's step as a snooze, and the next step begins without any.
+    Some(last.is_some_and(|it| it.message.as_deref().and_then(Step::named_in).is_none()))
 }
 
 /// When the run began that ended the job's first attempt.

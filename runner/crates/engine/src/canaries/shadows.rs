@@ -135,7 +135,8 @@ impl Worker {
     /// The body of the shadow thread. Ends when the runner is dropped.
     async fn work(self, mut to_run: Receiver<(ShadowOf, ShadowRun)>) {
         let slots = Arc::new(Semaphore::new(BACKGROUND_RUNS_MAX));
-        while let Some((of, run)) = to_run.recv().await {
+        while let Some((of, mut run)) = to_run.recv().await {
+            run.journal.replay_with_steps(of.candidate.steps);
             let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
             self.waiting_bytes.fetch_sub(run.journal.size(), Relaxed);
             let worker = self.clone();

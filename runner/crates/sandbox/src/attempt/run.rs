@@ -31,6 +31,7 @@ use crate::capabilities::files::{self as dirs, calls as file_calls};
 use crate::capabilities::http::webhook::{CONNECT_WITHIN, Delivery};
 use crate::capabilities::http::{Client, GuestHttp, Network};
 use crate::capabilities::outside::Outside;
+use crate::journal::RecordedStep;
 use crate::limits::cpu_slots::CpuSlots;
 use crate::limits::host_usage::{self, HostUsage};
 use crate::limits::limiter::{JobMemory, Meter};
@@ -150,7 +151,7 @@ impl Sandbox {
         if let Some(why) = stop.get() {
             return RunReport::before_start(classify::stopped(why));
         }
-        log.begin(scrubber(module, &job, &mut access));
+        begin_scrubbing(module, &job, &mut access, &log);
         let recorder = access.recorder.clone();
         let outside = Outside::new(access, &shared.network);
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
@@ -229,15 +230,18 @@ impl Sandbox {
     }
 }
 
-/// The scrubber of an attempt. It learns hidden values from the payload, and through a recorder from bodies and state.
-fn scrubber(module: &Module, job: &GuestJob, access: &mut HostAccess) -> Scrub {
-    let scrub = Scrub::new(&[&access.grants]);
+/// Gives the log a scrubber. It learns hidden values from the payload and the steps, and through a recorder from bodies and state.
+fn begin_scrubbing(module: &Module, job: &GuestJob, access: &mut HostAccess, log: &JobLog) {
+    log.begin(Scrub::new(&[&access.grants]));
+    // The steps of a trial share their log, and so its first scrubber.
+    let scrub = log.scrub();
     if !scrub.pointers().is_empty() {
         scrub.learn(&job.payload);
+        let steps = job.steps.iter().flat_map(|run| run.done.iter());
+        steps.flat_map(|step| RecordedStep::of(step).parts).for_each(|(_, it)| scrub.learn(&it.bytes()));
         access.recorder = access.recorder.take().or_else(|| Recorder::record(module.sha256(), job));
         access.recorder.iter().for_each(|recorder| recorder.share(&scrub));
     }
-    scrub
 }
 
 /// Opens the directories of a guest, and starts the threads for its file calls.

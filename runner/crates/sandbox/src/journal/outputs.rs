@@ -20,6 +20,9 @@ pub struct Outputs {
     pub message: Option<String>,
     /// The delay that it asked for, in milliseconds.
     pub after_ms: Option<u64>,
+    /// The step that it has made or failed in, with its settings, or the end of a run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
     /// What it returned.
     pub result: Blob,
     /// Its HTTP requests.
@@ -121,6 +124,10 @@ impl Outputs {
 
     fn exact_difference(&self, other: &Self) -> Option<String> {
         let texts = |what: &str, one: String, two: String| format!("{what}: {one}, then {two}");
+        let step = |of: &Self| of.step.clone().unwrap_or_else(|| format!("none ({})", of.line()));
+        if self.step != other.step {
+            return Some(texts("step", step(self), step(other)));
+        }
         let (requests, statements) =
             ([&self.requests, &other.requests], [&self.statements, &other.statements]);
         let call = first_difference("request", requests, RecordedRequest::line, RecordedRequest::difference)

@@ -122,7 +122,9 @@ impl Recorder {
     /// # Errors
     /// A message that explains why there is no journal.
     pub fn journal(&self, report: &RunReport, duration: Duration) -> Result<Journal, String> {
-        let bytes = self.bytes.load(Relaxed) + self.job.payload.bytes().len();
+        let values = self.job.steps.iter().flat_map(|step| &step.parts).map(|(_, value)| value.size());
+        let steps = values.sum::<usize>() + size_of_val(&*self.job.steps);
+        let bytes = self.bytes.load(Relaxed) + self.job.payload.bytes().len() + steps;
         if bytes > JOURNAL_BYTES_MAX {
             return Err(format!(
                 "the attempt was given {bytes} bytes, over the limit of {JOURNAL_BYTES_MAX}"
@@ -146,7 +148,13 @@ impl Recorder {
             sql: sql.answers.clone(),
             ..Inputs::default()
         };
-        let outputs = Outputs::of(&report.end, report.effects.as_deref(), asked, sql.statements.clone());
+        let mut outputs = Outputs::of(&report.end, report.effects.as_deref(), asked, sql.statements.clone());
+        if let Some(new) = &report.step {
+            let length = new.step.wait_ms.map(|ms| format!(" of {ms} ms")).unwrap_or_default();
+            outputs.step = Some(format!("{}{}", new.step, if new.catches { " with catch" } else { &length }));
+        } else if self.job.run_key.is_some() && steps > 0 && outputs.end == "completed" {
+            outputs.step = Some("the end of the run".to_owned());
+        }
         Ok(Journal {
             size: bytes + outputs.size(),
             format: FORMAT,

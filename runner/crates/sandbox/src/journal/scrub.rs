@@ -132,6 +132,9 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     for (_, value) in job.meta.iter_mut().chain(facts) {
         change(value);
     }
+    for step in job.steps.iter_mut().map(|recorded| &mut recorded.step) {
+        step.error.iter_mut().chain([&mut step.name]).for_each(&mut *change);
+    }
     // Names every field, so that a new input doesn't compile until it is scrubbed here.
     let Inputs {
         seed: _,
@@ -166,7 +169,9 @@ fn each_output_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) 
         requests,
         jobs,
         state,
+        step,
     } = &mut journal.outputs;
+    step.iter_mut().for_each(&mut *change);
     for RecordedRequest { url, headers, .. } in requests {
         change(url);
         headers.iter_mut().for_each(|(_, value)| change(value));
@@ -192,6 +197,7 @@ fn each_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
 
 pub(super) fn each_input_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
     change("the payload", &mut journal.job.payload);
+    journal.job.steps.iter_mut().flat_map(|step| &mut step.parts).for_each(|(_, it)| change("a step", it));
     for answer in &mut journal.inputs.answers {
         change("a response", &mut answer.body);
     }

@@ -1,5 +1,6 @@
 //! `handler run`: runs one job in the sandbox, without a store, and prints the outcome.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -11,12 +12,14 @@ use hourhand_commands::input::payload;
 use hourhand_commands::local::databases::DatabaseArgs;
 use hourhand_commands::local::load::{Artifact, LoadedHandlers, check_module};
 use hourhand_commands::local::state::{self, Entries};
+use hourhand_commands::local::steps::Given;
 use hourhand_commands::local::trial::{self, TrialJob};
 use hourhand_commands::local::{http_answers, report};
 use hourhand_commands::print::output::note;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_util::{text, units};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Flags of `handler run`.
@@ -66,6 +69,12 @@ pub struct TryArgs {
     /// File with the state before the run, a JSON object [default: empty]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
+    /// Event for the wait of this name; may be given several times [default: waits time out]
+    #[arg(long, value_name = "NAME=JSON", value_parser = meta)]
+    event: Vec<(String, String)>,
+    /// Answers for the children of this call, such as labels=[{"result":7},{"error":"no"}]; may be given several times
+    #[arg(long, value_name = "NAME=JSON", value_parser = meta)]
+    call: Vec<(String, String)>,
     #[command(flatten)]
     databases: DatabaseArgs,
 }
@@ -120,7 +129,19 @@ fn job(args: &TryArgs) -> Result<TrialJob, CliError> {
         state: args.state.as_deref().map(read_state).transpose()?.unwrap_or_default(),
         http: args.http.as_deref().map(http_answers::read).transpose().map_err(|e| flag("--http", &e))?,
         sql: None,
+        given: Given { events: by_name("--event", &args.event)?, calls: by_name("--call", &args.call)? },
     })
+}
+
+fn by_name<T: DeserializeOwned>(of: &str, all: &[(String, String)]) -> Result<BTreeMap<String, T>, CliError> {
+    let mut values = BTreeMap::new();
+    for (name, json) in all {
+        let value = serde_json::from_str(json).map_err(|e| flag(of, &format!("JSON of {name:?}: {e}")))?;
+        if values.insert(name.clone(), value).is_some() {
+            return Err(flag(of, &format!("expected each name once, got {name:?} twice")));
+        }
+    }
+    Ok(values)
 }
 
 /// Largest file of state, in bytes.

@@ -39,7 +39,7 @@ use crate::print::output::{Out, note, plain};
 pub struct ReplayArgs {
     #[command(flatten)]
     job: OneJob,
-    /// Number of the attempt [default: the last one with a journal]
+    /// Number of the attempt; in a run, of the last step that recorded such an attempt [default: the last one with a journal]
     #[arg(long, value_name = "N")]
     attempt: Option<u32>,
     /// Run the attempt on this module, to see whether a fix would have worked [default: the version that ran it]
@@ -54,6 +54,8 @@ struct ReplayOut<'a> {
     queue: &'a str,
     kind: &'a str,
     attempt: u32,
+    /// The number of its step in a run.
+    step: Option<usize>,
     recorded_at: String,
     /// The hashes of the recorded and the replayed module.
     recorded_on: &'a str,
@@ -73,6 +75,7 @@ struct ReplayOut<'a> {
 #[derive(Debug, Serialize)]
 struct OutputsOut<'a> {
     outcome: &'a str,
+    step: Option<&'a str>,
     reason: Option<&'a str>,
     message: Option<&'a str>,
     requests: usize,
@@ -111,6 +114,7 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
         // The handler doesn't get them, but `scrub` has learned them: an old journal may have copies.
         given = scrub.fill_in(&journal, &[]);
     }
+    given.replay_with_steps(handler.steps);
     let (recorder, log) =
         (Recorder::replay(&given, scrub.clone()), Arc::new(JobLog::new(handler.limits.log_bytes)));
     if is_edited && journal.left_out.iter().any(|what| what.ends_with(" of the payload")) {
@@ -262,6 +266,7 @@ impl Replay<'_> {
             queue: &self.journal.job.queue,
             kind: &self.journal.job.kind,
             attempt: self.stored.attempt,
+            step: self.journal.step_number(),
             recorded_at: rfc3339(self.stored.at_ms),
             recorded_on: &self.journal.module,
             replayed_on: &self.handler.sha256,
@@ -285,6 +290,10 @@ impl Replay<'_> {
             job.kind,
             self.journal.version()
         ));
+        if let Some(number) = self.journal.step_number() {
+            let step = self.journal.outputs.step.as_deref().unwrap_or("outside a step");
+            out.line(&format!("step {number:<4} {}", plain(step)));
+        }
         out.line(&format!("recorded  {}", plain(&self.journal.outputs.line())));
         let on = if self.handler.sha256 == *module { "" } else { &*format!(" (on {})", self.handler.hash) };
         out.line(&format!("replayed  {}{on}", plain(&self.again.outputs.line())));
@@ -310,6 +319,7 @@ impl<'a> From<&'a Outputs> for OutputsOut<'a> {
         let (reason, message) = (reason.as_deref(), message.as_deref());
         Self {
             outcome: end,
+            step: outputs.step.as_deref(),
             reason,
             message,
             requests: requests.len(),

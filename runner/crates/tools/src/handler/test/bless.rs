@@ -8,7 +8,7 @@ use hourhand_commands::local::{content, span, state};
 use serde_json::Value;
 
 use super::case::Case;
-use super::compare::differences;
+use super::compare::{differences, lists};
 
 /// The text of the case with a new table `[expect]`. The rest is unchanged.
 ///
@@ -66,7 +66,7 @@ fn expect_table(case: &Case, trial: &Trial) -> String {
     }
     if let Some(message) = message {
         // Keeps a shorter text that still matches.
-        let kept = before.message.filter(|part| message.contains(part));
+        let kept = before.message.clone().filter(|part| message.contains(part));
         say("message", string(kept.as_deref().unwrap_or(message)));
     }
     if let Some(delay_ms) = delay_ms {
@@ -91,9 +91,10 @@ fn expect_table(case: &Case, trial: &Trial) -> String {
         let requests: Vec<String> = trial.requests.iter().map(|request| string(request)).collect();
         say("requests", format!("[{}]", requests.join(", ")));
     }
-    if before.statements.is_some() || !trial.statements.is_empty() {
-        let lines: String = trial.statements.iter().map(|text| format!("\n    {},", string(text))).collect();
-        say("statements", if lines.is_empty() { "[]".to_owned() } else { format!("[{lines}\n]") });
+    for (key, _, got) in lists(&before, trial).iter().filter(|(_, was, got)| was.is_some() || !got.is_empty())
+    {
+        let lines: String = got.iter().map(|text| format!("\n    {},", string(text))).collect();
+        say(key, if lines.is_empty() { "[]".to_owned() } else { format!("[{lines}\n]") });
     }
     let logs: Vec<String> =
         before.logs.iter().filter(|part| trial.log.contains(*part)).map(|part| string(part)).collect();

@@ -1,10 +1,12 @@
 //! A test case: a TOML file with a job and its expected results.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use bytes::Bytes;
 use hourhand_commands::local::http_answers::{self, AnswerTable, Answers};
+use hourhand_commands::local::steps::{ChildAnswer, Given};
 use hourhand_commands::local::trial::TrialJob;
 use hourhand_commands::local::{content, sql_answers, state};
 use hourhand_core::job::PAYLOAD_BYTES_MAX;
@@ -55,6 +57,8 @@ struct CaseFile {
     http: Option<Value>,
     #[serde(default)]
     sql: Vec<Value>,
+    events: Option<BTreeMap<String, Value>>,
+    calls: Option<BTreeMap<String, VecDeque<ChildAnswer>>>,
     expect: Option<Expect>,
 }
 
@@ -82,6 +86,8 @@ pub(super) struct Expect {
     pub(super) requests: Option<Vec<String>>,
     /// Statements in order. A `*` at the end matches any text.
     pub(super) statements: Option<Vec<String>>,
+    /// Steps in order, likewise.
+    pub(super) steps: Option<Vec<String>>,
     /// Parts of the log.
     #[serde(default)]
     pub(super) logs: Vec<String>,
@@ -129,6 +135,7 @@ impl Case {
             state: state::entries(&said.state)?,
             http: Some(said.answers(file.parent().unwrap_or(Path::new("")))?),
             sql: Some(sql_answers::read(&said.sql)?),
+            given: Given { events: said.events.unwrap_or_default(), calls: said.calls.unwrap_or_default() },
         };
         Ok(Self { name, file: file.to_owned(), text, kind: said.kind, job, expect: said.expect })
     }

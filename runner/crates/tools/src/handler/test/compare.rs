@@ -58,12 +58,11 @@ pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
     if let Some(expected) = requests.filter(|expected| *expected != trial.requests) {
         differ("requests", format!("{expected:?}"), format!("{:?}", trial.requests));
     }
-    if let Some(expected) = &expect.statements {
-        let (expected, got): (Vec<_>, _) =
-            (expected.iter().map(|text| one_line(&marked(text))).collect(), &trial.statements);
-        if expected.len() != got.len() || !expected.iter().zip(got).all(|(expected, got)| fits(expected, got))
-        {
-            differ("statements", format!("{expected:?}"), format!("{got:?}"));
+    for (what, expected, got) in lists(expect, trial) {
+        let Some(expected) = expected else { continue };
+        let expected: Vec<_> = expected.iter().map(|text| one_line(&marked(text))).collect();
+        if expected.len() != got.len() || !expected.iter().zip(&got).all(|(one, got)| fits(one, got)) {
+            differ(what, format!("{expected:?}"), format!("{got:?}"));
         }
     }
     for line in expect.logs.iter().map(marked).filter(|part| !trial.log.contains(part)) {
@@ -84,6 +83,14 @@ pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
         }
     }
     found
+}
+
+type Lines = Vec<String>;
+
+/// The keys whose values are lists of lines, each with the expected and the actual lines.
+pub(super) fn lists(expect: &Expect, trial: &Trial) -> [(&'static str, Option<Lines>, Lines); 2] {
+    let steps = ("steps", expect.steps.clone(), trial.steps.iter().map(|step| one_line(&step.0)).collect());
+    [steps, ("statements", expect.statements.clone(), trial.statements.clone())]
 }
 
 fn shown(bytes: &[u8]) -> String {

@@ -1,0 +1,37 @@
+//! The earlier steps of a run, as a journal has them.
+
+use std::collections::BTreeMap;
+
+use hourhand_core::steps::{Json, Step, StepKind};
+use serde::{Deserialize, Serialize};
+
+use super::Blob;
+
+/// A step whose value is apart from it, because marks can make JSON invalid.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RecordedStep {
+    pub(super) step: Step,
+    /// Its `value`, or the `result` or `error` of each child. The pointers of `record_without` apply to each.
+    pub(crate) parts: Vec<(String, Blob)>,
+}
+
+impl RecordedStep {
+    pub(crate) fn of(step: &Step) -> Self {
+        let mut step = step.clone();
+        let parts: Vec<BTreeMap<String, Json>> = match (step.kind, step.value.take()) {
+            (StepKind::Call, Some(answers)) => serde_json::from_str(answers.as_str()).unwrap_or_default(),
+            (_, value) => value.map(|value| [("value".to_owned(), value)].into()).into_iter().collect(),
+        };
+        let parts = parts.into_iter().flatten().map(|(key, json)| (key, Blob::of(json.as_str().as_bytes())));
+        Self { step, parts: parts.collect() }
+    }
+
+    pub(super) fn restored(self) -> Step {
+        let mut parts = self.parts.into_iter().map(|(key, blob)| (key, Json::of_text(&blob.bytes())));
+        let value = match self.step.kind {
+            StepKind::Call => Some(Json::of(&Vec::from_iter(parts.map(|part| BTreeMap::from([part]))))),
+            _ => parts.next().and_then(|(_, value)| value),
+        };
+        Step { value, ..self.step }
+    }
+}
