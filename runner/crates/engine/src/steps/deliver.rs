@@ -6,7 +6,7 @@ use hourhand_core::outcome::{Outcome, Reason, RunEnd};
 use hourhand_core::steps::event::{Delivery, check_event_name, check_payload};
 use hourhand_core::steps::stored::{Head, RunKey, bucket};
 use hourhand_store::run::{Run, find_job};
-use hourhand_store::{Change, JobRef, Settlement, StoreError, Verdict};
+use hourhand_store::{Change, JobRef, RunFacts, Settlement, StoreError, Verdict};
 
 use super::call::Caller;
 use super::turn::Turn;
@@ -142,6 +142,7 @@ impl Turn {
     }
 
     fn ends(&self, delivery: Delivery) -> Settlement {
-        self.settlement(Outcome::Completed { result: Some(format!("\"{delivery}\"").into()) }, self.facts())
+        let facts = RunFacts { handler: String::new(), ..self.facts() };
+        self.settlement(Outcome::Completed { result: Some(format!("\"{delivery}\"").into()) }, facts)
     }
 }

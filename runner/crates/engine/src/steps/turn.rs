@@ -79,15 +79,17 @@ impl Turn {
         let (store, now_ms) = (&*self.executor.link.store, self.now_ms());
         match run.steps.last_mut() {
             Some(step) if step.kind == StepKind::Call => call::collect(store, &mut run, now_ms).await?,
-            Some(step) if step.kind == StepKind::Wait && step.until_ms() <= now_ms => {
+            Some(step) if step.kind == StepKind::Wait => {
                 if self.hastens_event(&step.name).await? {
-                    return self.park(run, Vec::new(), self.facts(), AGAIN_MS);
+                    return self.park(run, Vec::new(), self.facts(), Some(AGAIN_MS));
                 }
-                (step.error, step.ended_ms) = (Some(TIMED_OUT.to_owned()), Some(now_ms));
+                if step.until_ms() <= now_ms {
+                    (step.error, step.ended_ms) = (Some(TIMED_OUT.to_owned()), Some(now_ms));
+                }
             }
             _ => {}
         }
-        self.park(run, Vec::new(), self.facts(), 0)
+        self.park(run, Vec::new(), self.facts(), None)
     }
 
     /// Makes the job of an event due, if it is under way. After an outage, it starts together with the timeout, and must win.
@@ -129,6 +131,12 @@ impl Turn {
             StepKind::Step => (facts.started_us / 1_000, Some(facts.ended_ms())),
             _ => (facts.ended_ms(), None),
         };
+        // An event that came after the last timeout looks only now and then. The next attempt hastens it, once this wait is stored.
+        let is_event_pending =
+            kind == StepKind::Wait && run.steps.iter().any(|done| done.is_wait_for(&step.name)) && {
+                let (turn, name) = (self.clone(), step.name.clone());
+                self.on_io(async move { turn.hastens_event(&name).await }).await?
+            };
         run.steps.push(Step {
             started_ms,
             ended_ms,
@@ -146,16 +154,16 @@ impl Turn {
             }
             StepKind::Step | StepKind::Sleep => {}
         }
-        self.park(run, jobs, facts, 0)
+        self.park(run, jobs, facts, is_event_pending.then_some(0))
     }
 
-    /// Commits the run with these jobs. It is due when its last step ends, and no sooner than in `least_ms`.
+    /// Commits the run with these jobs. It is due in `delay_ms`, or else when its last step ends.
     fn park(
         &self,
         run: Run,
         children: Vec<NewJob>,
         facts: RunFacts,
-        least_ms: u64,
+        delay_ms: Option<u64>,
     ) -> Result<Settlement, StoreError> {
         let left_ms = run.open().map_or(0, |step| step.until_ms().saturating_sub(facts.ended_ms()));
         // The sandbox has checked a step before its transaction committed, but it doesn't see events and answers.
@@ -168,8 +176,10 @@ impl Turn {
         });
         let effects = Effects { children, state: Some(run.into_effects()) };
         effects.validate().map_err(StoreError::Invalid)?;
-        let parked =
-            self.settlement(Outcome::Snoozed { delay_ms: left_ms.max(least_ms) }, RunFacts { note, ..facts });
+        let parked = self.settlement(
+            Outcome::Snoozed { delay_ms: delay_ms.unwrap_or(left_ms) },
+            RunFacts { note, ..facts },
+        );
         Ok(Settlement { effects: Some(Box::new(effects)), ..parked })
     }
 
