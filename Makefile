@@ -168,6 +168,9 @@ full-scale: toolchain setup ## the longest scripts, and the size of a job, with 
 full-schedules: setup guests ## a schedule of seconds on both stores, while runners and stores are killed: SECONDS=300
 	HOURHAND_TEST_SECONDS=$(SECONDS) $(E2E) --test-threads=1 schedules::on_
 
+full-steps: setup guests ## handlers with steps on both stores: 500 runs while runners are killed, and 1,000 events that race with their waits
+	HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 steps::
+
 ##@ Benchmarks
 
 bench-check: setup guests ## whether a job takes more core time than before your work: BEFORE=release, a commit or a binary (some ten minutes after the builds)

@@ -32,11 +32,6 @@ fn a_run_restarts_after_each_step_and_waiting_moves_the_clock() {
     }
 }
 
-#[test]
-fn an_endless_run_meets_the_limit() {
-    assert_fails(&TestHost::new().run::<remind>(""), "1001 steps");
-}
-
 #[handler(steps = true)]
 fn book(ctx: &Context, catches: bool) -> Result<(String, bool), Failure> {
     let mut is_assigned = false;

@@ -199,7 +199,7 @@ impl Shop {
 
 /// A server at which jobs wait in the middle of their steps, until the test lets them go on.
 pub struct Gates {
-    web: Web,
+    pub web: Web,
     state: Arc<(Mutex<Passage>, Condvar)>,
 }
 
@@ -210,7 +210,7 @@ struct Passage {
 }
 
 impl Gates {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let state = Arc::new((Mutex::new(Passage::default()), Condvar::new()));
         let shared = Arc::clone(&state);
         let web = Web::start(move |seen| {
@@ -230,6 +230,11 @@ impl Gates {
     pub fn open(&self, name: &str) {
         self.state.0.lock().unwrap().open.insert(name.to_owned());
         self.state.1.notify_all();
+    }
+
+    /// The first gate to which a job has come.
+    pub fn first(&self) -> Option<String> {
+        self.state.0.lock().unwrap().arrivals.first().cloned()
     }
 
     /// How often a job has come to this gate.
