@@ -3,7 +3,7 @@
 /** @import { CallOptions, Duration, Handler } from "../types/index.js" */
 /** @import { Imports } from "../types/runtime.js" */
 import { toNewJob } from "./enqueue.js";
-import { Permanent, StepFailed } from "./errors.js";
+import { describe, Permanent, StepFailed } from "./errors.js";
 import { toResult } from "./handler.js";
 import { asBytes, checkKeys, fromJson, toBytes, toMs, toText, toWholeJson, wrong } from "./values.js";
 
@@ -44,7 +44,7 @@ export class Steps {
       if (tag !== "run") return tag === "value" ? fromJson(val) : Promise.reject(new StepFailed(val));
       this.key = val;
       // It never settles, so no `catch` or `finally` around the step runs in this attempt.
-      return new Promise(() => this.#run(body).then(this.wakeLoop, this.fail));
+      return new Promise(() => this.#run(body, options.catch).then(this.wakeLoop, this.fail));
     });
   };
 
@@ -101,11 +101,29 @@ export class Steps {
     return promise;
   }
 
-  /** @param {() => unknown} body */
-  async #run(body) {
+  /** @param {() => unknown} body @param {boolean | undefined} catches */
+  async #run(body, catches) {
     const value = (await body()) ?? null;
-    const lost = value instanceof Response ? "a Response: return its body" : asBytes(value) && "bytes: return Base64";
-    if (lost) throw new Permanent(`the value of a step: expected JSON, got ${lost}`);
-    this.value = new TextDecoder().decode(toResult(value));
+    try {
+      const json = new TextDecoder().decode(toResult(storable("", value)));
+      // A call for each value is slow, so look for traces of a lost value first.
+      if (["{}", '{"0":', '"bodyUsed"'].some((trace) => json.includes(trace))) JSON.stringify(value, checkInner);
+      this.value = json;
+    } catch (error) {
+      if (!catches) throw error;
+      // The work has succeeded, so no undo may run. The host refuses text that is not JSON, and no step catches that.
+      this.value = `cannot store it: ${describe(error)}`;
+      console.error(describe(error));
+    }
   }
 }
+
+/** @type {(key: string, value: unknown) => unknown} */
+function storable(key, value) {
+  const lost = value instanceof Response ? "a Response: return its body" : asBytes(value) && "bytes: return Base64";
+  if (lost) throw new Permanent(`${key && `"${key}" in `}the value of a step: expected JSON, got ${lost}`);
+  return value;
+}
+
+/** @type {typeof storable} */
+const checkInner = (key, value) => (typeof value === "bigint" ? 0 : storable(key, value));

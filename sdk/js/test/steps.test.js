@@ -35,7 +35,7 @@ test("a whole life runs at once, from the top after each step", async () => {
   );
   const [json, answers] = [
     ["1970-01-01T00:00:00.000Z", 2n ** 60n],
-    [{ result: 1 }, { error: "zero" }],
+    [{ result: 1 }, { error: "dead: zero" }],
   ];
   assert.deepEqual(run.result, ["lost", json, "child-0", "child-1", true, null, answers, []]);
   assert.deepEqual([starts, run.steps.length], [13, 12]);
@@ -72,6 +72,7 @@ test("each use of a name has its own key", async () => {
     await job.step("a", () => job.stepKey),
   ]);
   assert.notEqual(...run.result);
+  assert.equal(await new TestHost().enter((job) => job.stepKey), "test");
 });
 
 test("a step finishes its requests, and needs its transactions ended", async () => {
@@ -109,6 +110,9 @@ test("a broken rule fails for good, and no body runs", async () => {
     [/got a Map/, (job) => job.step("a", () => new Map())],
     [/got bytes/, (job) => job.step("a", () => new Uint8Array(1))],
     [/got a Response/, (job) => job.step("a", () => fetch(url))],
+    [/got a Response/, (job) => job.step("a", () => fetch(url), { catch: true }).catch(body)],
+    [/got a Response/, (job) => job.step("a", () => Promise.all([fetch(url)]))],
+    [/"pdf" in .* got bytes/, (job) => job.step("a", () => [{ id: 1n, pdf: new Uint8Array(1) }])],
     [/at most 262144/, (job) => job.step("a", () => "x".repeat(1 << 18))],
     [/at most 1048576/, forever((job) => job.step("a", () => "x".repeat(1 << 17)))],
     [/101 children/, (job) => job.call("a", "k", Array(101), hour)],

@@ -8,7 +8,7 @@ from typing import Any
 
 from . import _host, _unawaited
 from ._failures import Permanent, StepFailed
-from ._log import end_line
+from ._log import end_line, log
 from ._values import from_json, message, text, to_json
 
 ASYNC_RULE = "steps run one at a time, outside of asyncio: write the handler with def, and pass async def to job.step"
@@ -37,10 +37,21 @@ def step(name: str, function: Callable[[], object], catch: bool, deadline_ms: in
 
     key = begun.value
     try:
-        value = to_json(_storable(_runtime.finished(function, deadline_ms))).decode()
+        value = _written(_runtime.finished(function, deadline_ms), catch)
     except BaseException as error:
         return _host.steps.fail(_runtime.failure_of(error))
     _host.steps.end(value)
+
+
+def _written(value: object, catch: bool) -> str:
+    try:
+        return to_json(_storable(value)).decode()
+    except Permanent as error:
+        if not catch:
+            raise
+        # The work has succeeded, so no undo may run. The host refuses text that is not JSON, and no step catches that.
+        log.error(str(error))
+        return str(error)
 
 
 def _storable(value: Any, depth: int = 0) -> object:

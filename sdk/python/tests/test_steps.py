@@ -59,7 +59,8 @@ def test_events_children_and_the_clock() -> None:
         return [events, labels, job.call("a", "label", [], timeout=1), job.now()]
 
     ended = life(run, events={"a": 0, "b": None}, children=label, now=datetime(2030, 1, 1, tzinfo=timezone.utc))
-    assert ended.result == [[0, True, None, None], [{"result": 7}, {"error": "empty"}], [], "2030-01-02T02:00:00+00:00"]
+    labels = [{"result": 7}, {"error": "dead: empty"}]
+    assert ended.result == [[0, True, None, None], labels, [], "2030-01-02T02:00:00+00:00"]
     with pytest.raises(AssertionError, match="children="):
         life(run)
 
@@ -80,6 +81,11 @@ def test_only_catch_lets_a_run_go_on(error: Exception) -> None:
     assert [job.meta for job in failed.enqueued] == [{"hourhand.to": "other", "hourhand.event": "begun"}]
     assert life(lambda job: job.step("a", lambda: throw(error), catch=True)).outcome == "permanent"
     assert life(lambda job: job.step("a", lambda: throw(Snooze(5)), catch=True)).outcome == "snooze"
+
+
+def test_an_event_can_follow_timeouts() -> None:
+    events = {"paid": lambda timeouts: None if timeouts < 2 else 0}
+    assert life(lambda job: [job.wait_for("paid", timeout=1) for _ in "123"], events=events).result == [None, None, 0]
 
 
 def test_except_and_finally_change_nothing() -> None:
@@ -113,6 +119,7 @@ async def gathered(job: Job) -> None:
         (lambda job: job.step("a", lambda: job.sleep("b", 1), catch=True), "inside another step"),
         (lambda job: asyncio.run(gathered(job)), "one at a time"),
         (lambda job: [job.wait_for("paid", timeout=1) for _ in "12"], "one of each name"),
+        (lambda job: job.step("a", tuple, catch=True), "got tuple"),
         (lambda job: job.wait_for("a@b", timeout=1), "invalid name"),
         (lambda job: job.step("a", lambda: "x" * (256 << 10), catch=True), "262146 bytes"),
         (lambda job: [job.step("a", lambda: "x" * 250_000) for _ in range(5)], "at most 1048576"),

@@ -87,6 +87,7 @@ export class TestHost {
     const fake = new Fake(this.#options);
     const refuse = () => demand(false, "steps need TestHost.run, and a handler that declares them");
     const steps = new Steps(fake.imports.steps, refuse, refuse);
+    steps.key = this.#options.id ?? "test";
     return fake.enter(jobOf(this.#options, { kind: "test" }, new Uint8Array()), steps, work);
   }
 }

@@ -43,7 +43,11 @@ export function fakeSteps(done, { id = "test", meta = {}, events = {}, children 
   /** @type {(json: string, bytesMax?: number) => unknown} */
   const read = (json, bytesMax = 60 * KIB) => {
     atMost("bytes in a value", Buffer.byteLength(json), bytesMax);
-    return fromJson(json);
+    try {
+      return fromJson(json);
+    } catch {
+      throw new Broken(`the value is not JSON: ${json}`);
+    }
   };
   const earlier = () => done.filter(({ kind, name }) => kind === open.kind && name === open.name);
   return {
@@ -75,7 +79,7 @@ export function fakeSteps(done, { id = "test", meta = {}, events = {}, children 
           return { result: read(toWholeJson(children?.(child) ?? null)) };
         } catch (/** @type {any} */ error) {
           if (error?.name === "AssertionError" || error?.matcherResult) throw error;
-          return { error: describe(error) };
+          return { error: `dead: ${describe(error)}` };
         }
       });
       return store({ value });

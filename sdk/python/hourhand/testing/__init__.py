@@ -83,7 +83,7 @@ class TestHost:
     sql: SqlAnswers | None = None
     """Returns the rows of a statement, the number of changed rows or `Rows`, or raises `SqlError`."""
     events: Mapping[str, object] = field(default_factory=dict[str, object])
-    """The payloads of events by name. A wait for any other event times out."""
+    """Payloads by name. Other waits time out. A function gets the number of earlier timeouts; `None` adds one."""
     children: Callable[[EnqueuedJob], object] | None = None
     """Returns the result of a child of `job.call`, or raises `Permanent`."""
 
@@ -144,7 +144,7 @@ class TestHost:
         try:
             return {"result": self.children(child)}
         except Failure as failure:
-            return {"error": str(failure)}
+            return {"error": f"dead: {failure}"}
 
     @contextmanager
     def enter(self) -> Generator[Job]:

@@ -1,5 +1,6 @@
 """The interface `steps` of a TestHost: the sandbox's rules, and a runner that never waits."""
 
+import json
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
@@ -43,6 +44,10 @@ class FakeSteps(_host.Steps):
         size, earlier = len(value.encode()), sum(len(step.json.encode()) for step in self.done)
         self._require(size <= most, f"value of {size} bytes: expected at most {most}")
         self._require(size + earlier <= 1 << 20, f"steps of {size + earlier} bytes: expected at most {1 << 20}")
+        try:
+            json.loads(value)
+        except ValueError:
+            self._require(False, f"the value is not JSON: {value}")
         self.new = self.new and self.new._replace(json=value, error=error)
         self.fail(None)
 
@@ -59,12 +64,13 @@ class FakeSteps(_host.Steps):
     def wait(self, name: str, timeout_ms: int) -> str | None:
         if done := self._find("wait", name, timeout_ms):
             return None if done.error else done.json
-        if name not in self.events:
+        earlier = [step for step in self.done if step[:2] == ("wait", name)]
+        self._require(all(step.error for step in earlier), "the run has had this event, and takes one of each name")
+        event = self.events.get(name)
+        if name not in self.events or callable(event) and (event := event(len(earlier))) is None:
             self.waited_ms += timeout_ms
             self.end("null", "timed out")
-        is_first = all(step[:2] != ("wait", name) for step in self.done)
-        self._require(is_first, "the run has had this event, and takes one of each name")
-        self.end((to_bytes(self.events[name]) or b"true").decode(), most=_rules.EVENT_BYTES_MAX)
+        self.end((to_bytes(event) or b"true").decode(), most=_rules.EVENT_BYTES_MAX)
 
     def call(self, name: str, children: list[_host.Jobs.NewJob], timeout_ms: int) -> str:
         if done := self._find("call", name, timeout_ms):
