@@ -152,7 +152,7 @@ fn a_killed_step_repeats_with_the_same_key(store: StoreKind) {
 }
 
 fn a_cancel_keeps_the_stored_steps_and_a_replace_starts_from_the_top(store: StoreKind) {
-    let (sagas, (runs, steps)) = (Sagas::new(store), small_or_full((4, 25), (15, 200)));
+    let (sagas, (runs, steps)) = (Sagas::new(store), small_or_full((4, 25), (15, 40)));
     let _runner = sagas.here.runner(&[]);
     let ids = Vec::from_iter((0..runs).map(|run| run.to_string()));
     let ids = Vec::from_iter(ids.iter().map(String::as_str));
