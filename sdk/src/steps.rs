@@ -118,7 +118,7 @@ fn run<T: Serialize + DeserializeOwned>(
     }
     match serde_json::to_string(&body().unwrap_or_else(|failure| fail(failure))) {
         Ok(json) => steps::end(&json),
-        Err(error) => fail(Failure::Permanent(format!("the value cannot be written as JSON: {error}"))),
+        Err(error) => steps::end(&format!("cannot store it: {error}")),
     }
     unreachable!("the host has ended the attempt")
 }

@@ -2,13 +2,14 @@
 
 mod acceptance;
 mod calls;
+mod crossings;
 mod moving;
 mod python;
 mod races;
 mod rules;
 mod sending;
-mod sweeping;
 mod showing;
+mod sweeping;
 mod trials;
 mod typescript;
 mod versions;

@@ -125,7 +125,7 @@ export interface ResultOptions extends Target, Abortable {
 
 export type SendOptions = Partial<Waiting>;
 type Waiting = Target & Abortable & { wait: Duration };
-export type Delivery = "delivered" | "repeat" | "too_late";
+export type Delivery = "delivered" | "repeat" | "too_late" | "unknown";
 
 export interface Enqueued {
   id: string;

@@ -111,6 +111,8 @@ pub(crate) fn begin(name: &str, catches: bool) -> Begun {
 
 pub(crate) fn end(json: &str) {
     with(|life| life.at_most(json.len(), "bytes in a value", 256 << 10));
+    let is_json = serde_json::from_str::<serde::de::IgnoredAny>(json).is_ok();
+    with(|life| life.demand(is_json, &format!("the value is not JSON: {json}")));
     with(|life| life.end(json));
 }
 

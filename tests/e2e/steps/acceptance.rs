@@ -27,17 +27,17 @@ pub fn in_every_language(store: StoreKind) {
 }
 
 /// The table `writes` has no key, so it gets a row each time that a write counts.
-fn with_database(store: StoreKind) -> (Sagas, Database) {
+pub fn with_database(store: StoreKind) -> (Sagas, Database) {
     let db = small_or_full(DatabaseKind::Sqlite, DatabaseKind::Postgres).start();
     db.sql("create table writes (job text, step text)");
     (Sagas::on(store.start_lasting(), Some(&db)), db)
 }
 
-fn write(step: &str) -> Value {
+pub fn write(step: &str) -> Value {
     json!({"step": step, "sql": format!("insert into writes values ('{{id}}', '{step}')"), "value": "{attempt}"})
 }
 
-fn written(db: &Database, id: &str) -> String {
+pub fn written(db: &Database, id: &str) -> String {
     db.rows(&format!("select step from writes where job = '{id}' order by step")).concat().join(" ")
 }
 
@@ -105,7 +105,7 @@ fn a_dead_run_goes_on_at_its_step_and_a_completed_one_starts_again(store: StoreK
     let logs = sagas.here.ok(&["job", "logs", "run"]);
     assert!(["a", "b", "c", "d"].iter().all(|name| logs.contains(&format!("log of {name}"))), "{logs}");
 
-    sagas.here.ok(&["job", "retry", "run"]);
+    assert!(sagas.here.json(&["job", "retry", "run"]).to_string().contains("send its events again"));
     assert_eq!(sagas.result("run"), json!(["1", "3", "1", "3", null]));
     assert_eq!(written(&db, "run"), "a a b b c c d d");
     assert_eq!(db.number("select count(distinct k) from keys_of_e"), 2);

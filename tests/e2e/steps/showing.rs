@@ -105,8 +105,5 @@ fn the_step_that_is_running_retrying_or_dead_comes_last(on: StoreKind) {
     sagas.parked("r", 1);
     let renamed = here.all_jobs(&["--state", "dead"]).remove(0);
     assert_eq!(here.job(renamed["id"].as_str().unwrap())["steps"], dead["steps"]);
-    has(
-        &browser.submit(PAGE, "action=run-now").text,
-        &["due now, but the sleep &quot;cool off&quot; keeps its end"],
-    );
+    has(&browser.submit(PAGE, "action=run-now").text, &["due now, but the sleep &quot;cool off&quot; can"]);
 }

@@ -164,7 +164,7 @@ impl Journal {
             facts: job.facts,
             payload: job.payload.bytes(),
             run_id: RunId { record, session: session.into(), token },
-            steps: job.run_key.map(|key| RunSteps { key, done: done.collect() }),
+            steps: job.run_key.map(|key| RunSteps { key, done: done.collect(), has_expired: false }),
         }
     }
 }

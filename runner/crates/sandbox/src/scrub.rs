@@ -93,6 +93,13 @@ impl Scrub {
         );
     }
 
+    /// Learns from the value of a step, and from each of its elements: a step may return rows.
+    pub(crate) fn learn_step(&self, bytes: &[u8]) {
+        self.learn(bytes);
+        let rows: Vec<&serde_json::value::RawValue> = serde_json::from_slice(bytes).unwrap_or_default();
+        rows.iter().for_each(|row| self.learn(row.get().as_bytes()));
+    }
+
     /// Learns all strings and numbers in these values.
     pub(crate) fn hide(&self, mut open: Vec<Value>) {
         let Some(rules) = &self.0 else { return };

@@ -19,6 +19,8 @@ pub struct Run {
     pages: Vec<Option<StateValue>>,
     /// The keys and versions of the events that were looked for; 0 for a missing one.
     events: BTreeMap<String, u64>,
+    /// A wait that has given its event back.
+    undone: Option<Step>,
 }
 
 /// An event that no step has yet.
@@ -59,7 +61,7 @@ impl Run {
                 .and_then(|(head, steps)| Some((head, serde_json::from_slice(steps).ok()?)))
                 .ok_or_else(unreadable)?,
         };
-        Ok((Self { key, head, steps, pages, events: BTreeMap::new() }, event))
+        Ok((Self { key, head, steps, pages, events: BTreeMap::new(), undone: None }, event))
     }
 
     /// The sleep, wait or call at which the run is parked.
@@ -101,14 +103,26 @@ impl Run {
         values.into_iter().map(event).collect()
     }
 
+    /// Gives the last step the end that it had before a loss of data. If it had timed out, its event is left for a later wait.
+    pub fn restore_last(&mut self, earlier: Step) {
+        self.undone = self.steps.pop().filter(|now| now.sent_ms.is_some() && earlier.sent_ms.is_none());
+        self.steps.push(earlier);
+    }
+
     /// Writes the pages that have changed, unless another writer has changed one. A run without steps has no pages.
-    pub fn into_effects(self) -> StateEffects {
+    pub fn into_effects(mut self) -> StateEffects {
         let text =
             (!self.steps.is_empty()).then(|| self.head.with(Json::of(&self.steps).as_str().as_bytes()));
         let text = text.unwrap_or_default();
         let mut pages = text.chunks(STATE_VALUE_BYTES_MAX).map(|page| text.slice_ref(page));
         let taken = self.events.iter().filter(|(_, version)| **version > 0);
-        let changes = taken.map(|(key, _)| (key.clone(), StateChange::Delete)).collect();
+        let mut changes = BTreeMap::from_iter(taken.map(|(key, _)| (key.clone(), StateChange::Delete)));
+        if let Some(Step { name, value: Some(value), sent_ms, .. }) = self.undone {
+            self.head.sent_ms = sent_ms;
+            changes
+                .insert(self.key.event(&name), StateChange::Set(self.head.with(value.as_str().as_bytes())));
+        }
+        let changes = Vec::from_iter(changes);
         let mut effects =
             StateEffects { reads: Vec::from_iter(self.events), changes, ..StateEffects::unbounded(bucket()) };
         for (key, old) in self.key.pages().into_iter().zip(self.pages) {

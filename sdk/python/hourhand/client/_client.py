@@ -97,7 +97,7 @@ class Client:
         queue: str | None = None,
         wait: Duration | None = None,
     ) -> Any:
-        """Sends an event to a run. Returns `Enqueued`, or with `wait` one of "delivered", "repeat" and "too_late"."""
+        """Sends a run an event. Returns `Enqueued`, or with `wait` "delivered", "repeat", "too_late" or "unknown"."""
         wait_s = None if wait is None else duration_ms("wait", wait) / 1000
         sent = self._enqueue([new_event(kind, id, event, payload, queue)], is_list=False)[0]
         answer = sent if wait_s is None else self.result(sent.id, timeout=wait_s, queue=queue or kind)

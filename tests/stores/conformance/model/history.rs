@@ -73,6 +73,7 @@ pub(super) struct Life {
     runner: Option<String>,
     handler: Option<String>,
     error: Option<Fault>,
+    pub(super) has_steps: bool,
 }
 
 impl Life {
@@ -80,6 +81,7 @@ impl Life {
     pub(super) fn new(enqueued: Window) -> Self {
         let mut life = Self {
             told: Vec::new(),
+            has_steps: false,
             started_us: None,
             ended_us: None,
             lateness_us: None,
@@ -138,7 +140,7 @@ impl Life {
 
     /// The last run was a step, so earlier failures are over.
     pub(super) fn stepped(&mut self) {
-        self.error = None;
+        (self.error, self.has_steps) = (None, true);
     }
 
     /// The end of a prefetched job that never started.

@@ -226,7 +226,7 @@ async fn settle<'a>(
             let mut answer = Answer::done(id, change.done(), format!("{id} {}", change.done()));
             answer.state = change.state_after().map(State::as_str);
             if requeues(change) {
-                answer.warning = superseded(store, &place).await;
+                answer.warning = after_retry(store, &place).await;
             }
             if change.deletes() {
                 answer.say_if_taken(store, &place).await;
@@ -300,8 +300,13 @@ pub async fn edit<'a>(
         Some(state) => format!("{id} edited, and is {state}"),
         None => format!("{id} edited"),
     };
-    let warning = if edit.requeue { superseded(store, place).await } else { None };
+    let warning = if edit.requeue { after_retry(store, place).await } else { None };
     Ok(Answer { queue: Some(queue.clone()), state, warning, ..Answer::done(id, "edited", message) })
+}
+
+/// The warning for a job that was just retried.
+async fn after_retry(store: &dyn Operate, job: &JobRef) -> Option<String> {
+    superseded(store, job).await.or(super::steps::starts_again(store, job).await)
 }
 
 /// Waits until a running job has stopped.

@@ -4,7 +4,7 @@ use hourhand_core::job::{Job, JobView, State};
 use hourhand_core::steps::stored::{Head, RunKey};
 use hourhand_core::steps::{Step, StepKind};
 use hourhand_store::run::Run;
-use hourhand_store::{Counted, Store, StoreError};
+use hourhand_store::{Counted, FindJobs, JobRef, Store, StoreError};
 use hourhand_util::units::{counted, rfc3339};
 
 use super::search::is_retrying;
@@ -86,11 +86,19 @@ pub(super) fn awaited(steps: &[StepOut], now_ms: u64) -> Option<String> {
     })
 }
 
+/// The warning after a retry, if the job is a run that had completed.
+pub(super) async fn starts_again(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
+    let view = store.find(Some(&job.queue), &job.id).await.ok()?.pop().filter(|view| view.job.is_run())?;
+    let mut before = view.history.iter().rev().skip_while(|event| event.event != "requeued").skip(1);
+    (before.find(|event| event.event != "edited")?.event == "completed")
+        .then(|| format!("{} repeats all its steps: send its events again, or its waits time out", job.id))
+}
+
 /// What a reschedule does to a parked run, or a retry to one that has stopped.
 pub fn advice(steps: &[StepOut]) -> Option<String> {
     let (title, state) = steps.last().map(|step| (step.title(), step.state))?;
     match state {
-        "waiting" => Some(format!("the {title} keeps its end: an earlier due time doesn't shorten it")),
+        "waiting" => Some(format!("the {title} can't end early by a reschedule, which can only postpone it")),
         "dead" | "cancelled" => Some(format!("a retry goes on at {title}, and repeats no earlier step")),
         _ => None,
     }

@@ -15,7 +15,7 @@ use crate::input::payload;
 #[derive(Debug, Args)]
 #[command(
     after_help = "An event may come before its wait. A run keeps the first event of each name.\nWith --wait, \
-                  the exit code is 0 for all three results. It is 1 if the event's job did not complete, as when \
+                  the exit code is 0 for each result. It is 1 if the event's job did not complete, as when \
                   there is no such run. It is 5 if the event went to the spool, where it is not lost."
 )]
 pub struct SendArgs {
@@ -31,7 +31,7 @@ pub struct SendArgs {
     /// Queue of the run [default: the name of its kind]
     #[arg(long)]
     queue: Option<Name>,
-    /// Wait until a runner has handled the event, and print the result: "delivered", "repeat" or "too_late"
+    /// Wait until a runner has handled the event, and print the result: "delivered", "repeat", "too_late" or "unknown"
     #[arg(long)]
     wait: bool,
 }

@@ -236,6 +236,10 @@ fn guest_job(handler: &Handler, job: &TrialJob, max_attempts: u32, now_ms: u64, 
         meta: job.meta.clone(),
         facts: vec![backoff_fact(&handler.backoff, job.attempt, 0.0)],
         payload: job.payload.clone(),
-        steps: handler.steps.then(|| RunSteps { key: job.id.to_string(), done: done.into() }),
+        steps: handler.steps.then(|| RunSteps {
+            key: job.id.to_string(),
+            done: done.into(),
+            has_expired: false,
+        }),
     }
 }

@@ -102,7 +102,7 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], 
         fields.push(("warnings", format!("{count}: see `hourhand job logs`")));
     }
     fields.extend(view.may_have_worked().then(|| ("note", MAY_HAVE_WORKED.to_owned())));
-    fields.extend(advice(steps).map(|text| ("note", plain(&text))));
+    fields.extend(advice(steps).filter(|_| view.state.is_finished()).map(|text| ("note", plain(&text))));
     if let Some(progress) = &view.progress {
         let at = rfc3339(progress.at_us / 1_000);
         let message = plain(&progress.message);

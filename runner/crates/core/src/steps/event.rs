@@ -20,6 +20,8 @@ spelled! {
         Repeat = "repeat",
         /// The run has ended without it. After a timeout, the event waits for that end: the run may wait for it again.
         TooLate = "too_late",
+        /// The run has ended and its record is gone, so it may have had an earlier event of this name.
+        Unknown = "unknown",
     }
 }
 
@@ -42,7 +44,14 @@ pub fn check_payload(payload: &[u8]) -> Result<(), String> {
     if payload.len() > EVENT_BYTES_MAX {
         return Err(format!("event of {} bytes: expected at most {EVENT_BYTES_MAX}", payload.len()));
     }
-    std::str::from_utf8(payload).map(drop).map_err(|_| "event that is not UTF-8: expected JSON".to_owned())
+    let text = std::str::from_utf8(payload).map_err(|_| "event that is not UTF-8: expected JSON")?;
+    // Other text arrives as a string. A run would keep a mistyped object, and ignore its correction.
+    match serde_json::from_str::<super::Json>(text) {
+        Err(error) if text.trim_start().starts_with(['{', '[']) => {
+            Err(format!("event with invalid JSON: {error}"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The id of an event's job: `ID@NAME`, with a hash in place of an id that leaves no room.

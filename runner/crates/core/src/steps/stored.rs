@@ -108,6 +108,11 @@ pub fn split_summary(note: &str) -> (Option<&str>, &str) {
 }
 
 impl Job {
+    /// Whether it has ever stored a step. Then it keeps its id when it expires, or a repeated enqueue would write again.
+    pub fn is_run(&self) -> bool {
+        value(&self.meta, META_STEPPED).is_some()
+    }
+
     /// Whether it has stored a step since it last completed and was requeued. Only a version with steps may run it.
     pub fn has_stepped(&self) -> bool {
         let stepped_us = value(&self.meta, META_STEPPED).and_then(|us| us.parse::<u64>().ok());

@@ -1,11 +1,14 @@
 //! Keeps attempts from starting after a job's `deadline`, and the first one after its `expires_in`.
 
-use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_core::outcome::{Outcome, Reason, RunEnd};
+use hourhand_handlers::Handler;
+use hourhand_sandbox::{HostAccess, RunReport};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{JobRef, Life, Settlement};
 use hourhand_util::units::rfc3339;
 
 use super::executor::Executor;
+use super::guest_job::{guest_job, limits};
 use crate::shared::active_job::ActiveJob;
 
 /// A shortened wait ends this long after the deadline, in milliseconds: runners only estimate the store's clock.
@@ -46,11 +49,29 @@ pub(super) async fn stored_life(executor: &Executor, job: &ActiveJob) -> Option<
     executor.state.io.spawn(async move { store.life(&place).await }).await.ok()?.ok()?
 }
 
-/// Ends a job as expired, and frees its id.
+/// Lets an expired run return if it has no step left, because its work is done. `None` for any other job.
+pub(super) async fn return_of_run(
+    executor: &Executor,
+    job: &ActiveJob,
+    handler: &Handler,
+) -> Option<RunReport> {
+    job.steps.get()?.done.last()?.ended_ms?;
+    let access = HostAccess { grants: handler.grants.clone(), ..HostAccess::default() };
+    let (guest, limits) = (guest_job(job, handler), limits(job, handler));
+    let ran =
+        executor.sandbox.run_with(&handler.module, guest, &limits, access, job.stop.clone(), job.log.clone());
+    Some(ran.await)
+        .filter(|it| matches!(it.end, RunEnd::Completed(_) | RunEnd::Released(_) | RunEnd::NoRoom(_)))
+}
+
+/// Ends a job as expired, and frees its id unless it has stored a step.
 pub(super) fn expired(executor: &Executor, job: &ActiveJob, by_ms: u64) -> Settlement {
-    let message = format!("it was to start by {}", rfc3339(by_ms));
+    let subject = if job.job.has_stepped() { "its next step" } else { "it" };
+    let message = format!("{subject} was to start by {}", rfc3339(by_ms));
     let mut settlement = executor.without_run(job, Outcome::NotStarted { reason: Reason::Expired, message });
-    settlement.id_memory.age_ms = 0;
+    if !job.job.is_run() {
+        settlement.id_memory.age_ms = 0;
+    }
     settlement
 }
 

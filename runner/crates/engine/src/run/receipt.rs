@@ -8,6 +8,7 @@ use hourhand_core::hex;
 use hourhand_core::job::reserved::{self, META_AFTER_BATCH, META_OUTBOX_ROW, META_RECEIPT};
 use hourhand_core::job::{Due, Job, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::steps::Step;
 use hourhand_handlers::schedule::Slot;
 use hourhand_sandbox::RunSteps;
 use hourhand_sql::receipts::Key;
@@ -15,8 +16,10 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The format of an outcome.
-const FORMAT: u32 = 1;
+/// The format of an outcome. That of a step has its own, so that version 0.3 doesn't complete the job from it.
+fn format(steps: &[Step]) -> u32 {
+    if steps.is_empty() { 1 } else { 2 }
+}
 
 /// The key of a job. It stays the same in each attempt and each copy of the job, unlike its record number. The payload
 /// is part of it, because a replaced job may keep its time of enqueue.
@@ -30,14 +33,10 @@ pub(crate) fn key_of_run(namespace: &Name, job: &Job, life_us: u64) -> Key {
 }
 
 /// The key of a run's next step. It goes by the number, because the receipt is looked for before the handler names its step.
-pub(super) fn key_of_step(run: &RunSteps) -> Key {
-    Sha256::digest(format!("{} {}", run.key, run.done.len())).into()
-}
-
-/// Whether a key may be that of one of this job's steps. The receipt of the first comes before the store has any.
-pub(crate) fn may_be_of_step(namespace: &Name, job: &Job, key: &[u8]) -> bool {
-    let run = hex::encode(key_of_run(namespace, job, job.life_us(&[], 0)));
-    job.has_stepped() || key_of_step(&RunSteps { key: run, done: [].into() }) == *key
+///
+/// `None` for the first step, which has the job's own key: its kind may gain or lose steps between two attempts.
+pub(super) fn key_of_step(run: &RunSteps) -> Option<Key> {
+    (!run.done.is_empty()).then(|| Sha256::digest(format!("{} {}", run.key, run.done.len())).into())
 }
 
 /// For the last job of a batch: what identifies it without its payload. The store makes that from the batch's counts, which
@@ -82,9 +81,10 @@ pub(crate) fn job_in(label: &str) -> Option<(u64, Name, JobId)> {
 pub(crate) struct Written {
     /// When the attempt was claimed, in milliseconds since 1970 on the store's clock.
     pub(crate) taken_ms: u64,
-    /// For a step, the whole step as JSON.
     pub(crate) result: Bytes,
     pub(crate) children: Vec<NewJob>,
+    /// In place of a result: the attempt's step, after its [`RunSteps::last_wait`].
+    pub(crate) steps: Vec<Step>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,6 +95,8 @@ struct Stored {
     result: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     jobs: Vec<StoredJob>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    steps: Vec<Step>,
 }
 
 /// What the handler chose of a new job. The rest follows from its parent.
@@ -136,14 +138,16 @@ impl Written {
             payload: STANDARD.encode(&job.payload),
         };
         let (result, jobs) = (STANDARD.encode(&self.result), self.children.iter().map(stored).collect());
+        let (format, steps) = (format(&self.steps), self.steps.clone());
         // Serializing strings and numbers to JSON can't fail.
-        serde_json::to_vec(&Stored { format: FORMAT, taken_ms: self.taken_ms, result, jobs })
+        serde_json::to_vec(&Stored { format, taken_ms: self.taken_ms, result, jobs, steps })
             .unwrap_or_default()
     }
 
     /// Reads the column. Whoever may write to the database may have written it.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let stored = serde_json::from_slice::<Stored>(bytes).ok().filter(|stored| stored.format == FORMAT)?;
+        let stored =
+            serde_json::from_slice::<Stored>(bytes).ok().filter(|it| it.format == format(&it.steps))?;
         let child = |job: StoredJob| {
             Some(NewJob {
                 id: Some(JobId::new(&job.id).ok()?),
@@ -165,6 +169,7 @@ impl Written {
             taken_ms: stored.taken_ms,
             result: STANDARD.decode(stored.result).ok()?.into(),
             children,
+            steps: stored.steps,
         })
     }
 

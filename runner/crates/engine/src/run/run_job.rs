@@ -25,6 +25,7 @@ use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::send_result;
+use crate::steps::guard;
 use crate::steps::turn::{Attempted, Turn};
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs the job an
@@ -63,25 +64,32 @@ pub(crate) async fn run_in_slot((executor, job): Slot) {
 /// Ends a job that has expired. If it has a receipt, it completes. Even a first attempt may have one, after a loss of data.
 async fn end_late(executor: &Arc<Executor>, job: &Arc<ActiveJob>, by_ms: u64) -> Settlement {
     let Some(handler) = executor.served.handler(&job.job.kind) else { return executor.policy.release(job) };
-    if with_receipts(&handler).is_none() || job.job.event().is_some() {
+    if with_receipts(&handler).is_none() && !handler.steps || job.job.event().is_some() {
         return deadline::expired(executor, job, by_ms);
     }
-    let ending = from_receipt(executor, job, &handler, by_ms);
+    let ending = without_new_work(executor, job, &handler, by_ms);
     if handler.steps { Turn::new(executor, job, &handler).take(ending, true).await } else { ending.await.0 }
 }
 
-async fn from_receipt(
+async fn without_new_work(
     executor: &Arc<Executor>,
     job: &Arc<ActiveJob>,
     handler: &Arc<Handler>,
     by_ms: u64,
 ) -> Attempted {
     let (started, began) = (monotonic(), boot_time());
-    let finished = match SqlRun::start(executor, job, handler, true).await {
-        Some(run) if run.peer().is_some() => return (deadline::expired(executor, job, by_ms), None),
-        Some(run) => run.finish(RunReport::before_start(RunEnd::Released(String::new()))).await,
-        None => return (executor.policy.release(job), None),
-    };
+    let mut finished = None;
+    if with_receipts(handler).is_some() {
+        finished = match SqlRun::start(executor, job, handler, true).await {
+            Some(run) if run.peer().is_some() => None,
+            Some(run) => Some(run.finish(RunReport::before_start(RunEnd::Released(String::new()))).await),
+            None => return (executor.policy.release(job), None),
+        };
+    }
+    if finished.is_none() {
+        finished = deadline::return_of_run(executor, job, handler).await.map(Finished::Now);
+    }
+    let Some(finished) = finished else { return (deadline::expired(executor, job, by_ms), None) };
     let (Finished::Earlier(mut report) | Finished::Now(mut report)) = finished else {
         return (executor.policy.release(job), None);
     };
@@ -113,7 +121,7 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
 }
 
 async fn run_with_steps(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Settlement {
-    let version = match crate::steps::guard::admit(executor, job, version).await {
+    let version = match guard::admit(executor, job, version).await {
         Ok(version) => version,
         Err(outcome) => return executor.without_run(job, outcome),
     };

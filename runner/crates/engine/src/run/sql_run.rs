@@ -9,9 +9,8 @@ use async_trait::async_trait;
 use hourhand_core::effects::Effects;
 use hourhand_core::job::JobView;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
-use hourhand_core::steps::Json;
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{Format, NewStep, RunReport, Stop, enqueued_again};
+use hourhand_sandbox::{Format, NewStep, RunReport, RunSteps, Stop, enqueued_again};
 use hourhand_sql::receipts::{Key, Receipt, first_key};
 use hourhand_sql::{Access, Attempt, Peer, Settings, Verdict};
 use hourhand_store::checks::lasting_name;
@@ -79,12 +78,14 @@ impl SqlRun {
         may_have_run: bool,
     ) -> Option<Self> {
         let (served, grants) = (&executor.served, &handler.grants.sql);
+        let of_step = job.steps.get().and_then(key_of_step);
+        let may_have_run = may_have_run || job.steps.get().and_then(RunSteps::last_wait).is_some();
         let (key, label) = (
-            job.steps.get().map_or_else(|| key_of(&served.namespace, &job.job), key_of_step),
+            of_step.unwrap_or_else(|| key_of(&served.namespace, &job.job)),
             label(&executor.store_name.borrow(), job.lease.record, &job.job),
         );
         let starting = async {
-            let alias = alias_of(&served.namespace, &job.job).filter(|_| !handler.steps);
+            let alias = alias_of(&served.namespace, &job.job).filter(|_| of_step.is_none());
             let key = match alias.zip(with_receipts(handler)) {
                 Some((alias, settings)) => {
                     let (database, now) =
@@ -194,13 +195,12 @@ impl SqlRun {
         }
         let mut outcome = Vec::new();
         if let (RunEnd::Completed(result), true) = (&report.end, with_receipts(&self.handler).is_some()) {
+            let result = kept(result.clone(), self.handler.keep_results || is_called(&job.job));
+            let after = job.steps.get().and_then(RunSteps::last_wait);
             let written = Written {
                 taken_ms: job.taken_ms,
-                result: match &report.step {
-                    Some(new) => Json::of(&new.step).as_str().to_owned().into(),
-                    None => kept(result.clone(), self.handler.keep_results || is_called(&job.job))
-                        .unwrap_or_default(),
-                },
+                result: result.filter(|_| report.step.is_none()).unwrap_or_default(),
+                steps: after.into_iter().chain(report.step.iter().map(|new| &new.step)).cloned().collect(),
                 children: report.effects.take().map(|effects| effects.children).unwrap_or_default(),
             };
             outcome = written.bytes();
@@ -231,14 +231,10 @@ impl SqlRun {
     }
 
     /// Completes the job as the attempt that wrote the receipt would have.
-    fn of_receipt(&self, outcome: &[u8], report: RunReport) -> RunReport {
+    fn of_receipt(&self, outcome: &[u8], mut report: RunReport) -> RunReport {
         let (job, handler) = (&self.job.job, &self.handler);
-        let written = Written::read(outcome);
-        let step =
-            written.as_ref().filter(|_| handler.steps).and_then(|it| serde_json::from_slice(&it.result).ok());
-        let report =
-            RunReport { step: step.map(|step| Box::new(NewStep { step, catches: false })), ..report };
-        let Some(mut written) = written.filter(|_| report.step.is_some() == handler.steps) else {
+        report.step = None;
+        let Some(mut written) = Written::read(outcome) else {
             let why = format!(
                 "its receipt has no outcome that this version can read, so it may have written only a part: check the \
                  database; to run it again, delete the row of hourhand_receipts whose job is {:?}",
@@ -246,6 +242,14 @@ impl SqlRun {
             );
             return dead(Reason::Permanent, why, report);
         };
+        if let Some(step) = written.steps.pop() {
+            if !handler.steps {
+                let why =
+                    format!("it has written its {step}: deploy a version with steps, and retry the job");
+                return dead(Reason::Permanent, why, report);
+            }
+            report.step = Some(Box::new(NewStep { step, catches: false, after: written.steps.pop() }));
+        }
         let children = std::mem::take(&mut written.children);
         match enqueued_again(&guest_job(job, handler), &handler.grants, children) {
             Ok(children) => written.children = children,
@@ -254,7 +258,7 @@ impl SqlRun {
                 return dead(Reason::Denied, why, report);
             }
         }
-        let part = if handler.steps { "step" } else { "job" };
+        let part = if report.step.is_some() { "step" } else { "job" };
         job.log.note(&format!(
             "an earlier attempt has written to the database: the {part} completes from its receipt"
         ));
@@ -268,6 +272,21 @@ impl SqlRun {
             Ok(()) => RunReport { effects: (!effects.is_empty()).then(|| Box::new(effects)), ..report },
             Err(why) => dead(Reason::Permanent, format!("with the metadata of its receipt, {why}"), report),
         }
+    }
+}
+
+/// Tries to write the receipt of a step that has caught its failure. After a loss of data, the step could otherwise succeed.
+pub(crate) async fn record_caught(
+    executor: &Arc<Executor>,
+    job: &Arc<ActiveJob>,
+    handler: &Arc<Handler>,
+    new: NewStep,
+) {
+    if with_receipts(handler).is_some()
+        && let Some(run) = SqlRun::start(executor, job, handler, false).await
+    {
+        let report = RunReport::before_start(RunEnd::Completed(Default::default()));
+        run.finish(RunReport { step: Some(Box::new(new)), ..report }).await;
     }
 }
 

@@ -92,11 +92,28 @@ pub(crate) fn send_result(job: &ActiveJob, report: &mut RunReport) {
     }
 }
 
-/// Ends the run's call, if its children have ended or its timeout has passed.
-pub(super) async fn collect(store: &dyn Store, run: &mut Run, now_ms: u64) -> Result<(), StoreError> {
-    let (Some(caller), Some(step)) = (Caller::waiting(run), run.open().cloned()) else { return Ok(()) };
+/// Ends the run's call, if its children have ended or its timeout has passed. Returns in how many milliseconds to look again, if
+/// no event will wake the run.
+pub(super) async fn collect(
+    store: &dyn Store,
+    run: &mut Run,
+    now_ms: u64,
+) -> Result<Option<u64>, StoreError> {
+    let (Some(caller), Some(step)) = (Caller::waiting(run), run.open().cloned()) else { return Ok(None) };
     if run.take_events(store, &[caller.event_name(None)]).await?[0].is_none() && now_ms < step.until_ms() {
-        return Ok(());
+        // An operator may have cancelled the batch's last job together with the run, and retried only the run.
+        if is_open(store, &run.head.queue, &event_id(&run.head.id, &caller.event_name(None))).await? {
+            return Ok(None);
+        }
+        for (queue, id) in &step.children {
+            if is_open(store, queue, id).await? {
+                return Ok(Some(
+                    (now_ms.saturating_sub(step.started_ms) / 4)
+                        .clamp(1_000, 60_000)
+                        .min(step.until_ms() - now_ms),
+                ));
+            }
+        }
     }
     let names: Vec<String> = (0..step.children.len()).map(|child| caller.event_name(Some(child))).collect();
     let mut answers = Vec::new();
@@ -111,7 +128,11 @@ pub(super) async fn collect(store: &dyn Store, run: &mut Run, now_ms: u64) -> Re
     if let Some(step) = run.steps.last_mut() {
         (step.value, step.ended_ms) = (Some(Json::of(&answers)), Some(now_ms));
     }
-    Ok(())
+    Ok(None)
+}
+
+async fn is_open(store: &dyn Store, queue: &Name, id: &JobId) -> Result<bool, StoreError> {
+    Ok(store.find(Some(queue), id).await?.iter().any(|view| !view.state.is_finished()))
 }
 
 /// The answer of a child whose result has not come. The result may be under way, and a runner of version 0.3 sends none.

@@ -14,8 +14,9 @@ use crate::random_unit;
 use crate::run::retry_policy::{Attempt, outcome_of};
 use crate::run::run_job::attempt;
 
-/// The shortest and the longest time before an event looks at its run again, in milliseconds.
-const AGAIN_MS: (u64, u64) = (20, 60_000);
+/// The shortest and the longest time before an event looks at its run again, in milliseconds. The time doubles, because each
+/// look counts against the kind's rate.
+const AGAIN_MS: (u64, u64) = (50, 3_600_000);
 
 impl Turn {
     pub(crate) async fn deliver(self) -> Settlement {
@@ -37,14 +38,15 @@ impl Turn {
         let id = JobId::new(to).map_err(|error| StoreError::Invalid(error.to_string()))?;
         let why = match store.find(Some(&event.queue), &id).await?.pop() {
             Some(view) if view.job.kind != event.kind => {
-                format!("job {to:?} has kind {}: send the event to that kind", view.job.kind)
+                format!("job {to:?} is not of kind {}: send the event to the kind of its run", event.kind)
             }
+
             Some(view) if self.handler.steps || view.job.has_stepped() => {
                 return self.to_wait(view, name).await;
             }
             Some(_) => format!("kind {} has no steps, so its jobs take no events", event.kind),
             None if !store.kept_ids(Some(&event.queue), &id).await?.is_empty() => {
-                return Ok(self.ends(Delivery::TooLate));
+                return Ok(self.ends(Delivery::Unknown));
             }
             None => format!("there is no run {to:?} in queue {}: check the id and the queue", event.queue),
         };
@@ -65,20 +67,33 @@ impl Turn {
                 return Ok(self.ends(Delivery::Delivered));
             }
             if run.steps.is_empty() {
-                view = find_job(store, &key, &head)
-                    .await?
-                    .unwrap_or(JobView { state: State::Cancelled, ..view });
+                let had_steps = view.job.has_stepped();
+                let Some(now) = find_job(store, &key, &head).await? else {
+                    return Ok(self.ends(Delivery::Unknown));
+                };
+                view = now;
                 if view.state == State::Completed {
                     run.steps = view.completed_steps();
+                } else if had_steps && head.id.as_str().contains('~') {
+                    return Err(StoreError::Invalid(format!(
+                        "a newer job has taken the id of run {}, and gets its events",
+                        head.id
+                    )));
                 }
             }
             let wait = run.steps.iter().rfind(|step| step.is_wait_for(name));
             let stored_ms = stored.map(|event| event.sent_ms);
             if let Some(sent_ms) = wait.and_then(|wait| wait.sent_ms).or(stored_ms.filter(|ms| *ms != own_ms))
             {
+                // A copy can bring an event without waking its run.
+                if wait.is_some_and(|wait| wait.ended_ms.is_none() && wait.until_ms() == view.due_ms) {
+                    self.wake(view, &format!("event \"{name}\"")).await?;
+                }
                 return Ok(self.ends(verdict(sent_ms)));
             }
-            if matches!(view.state, State::Completed | State::Cancelled) {
+            let has_expired =
+                stored_ms.is_none() && view.job.deadline_ms().is_some_and(|ms| ms < self.now_ms());
+            if has_expired || matches!(view.state, State::Completed | State::Cancelled) {
                 let was_taken =
                     stored_ms.is_some() && !store.delete_state(&bucket(), &key.event(name)).await?;
                 return Ok(self.ends(if was_taken { Delivery::Delivered } else { Delivery::TooLate }));
@@ -138,7 +153,7 @@ impl Turn {
 
     fn again(&self, why: &str) -> Settlement {
         let age_ms = self.now_ms().saturating_sub(self.job.job.enqueued_ms);
-        self.waits((age_ms / 2).clamp(AGAIN_MS.0, AGAIN_MS.1), why.to_owned())
+        self.waits(age_ms.clamp(AGAIN_MS.0, AGAIN_MS.1), why.to_owned())
     }
 
     fn ends(&self, delivery: Delivery) -> Settlement {

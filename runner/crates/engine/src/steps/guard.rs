@@ -7,7 +7,7 @@ use hourhand_admin::fleet::report::{LiveRunner, live};
 use hourhand_admin::json::stats_out::is_live;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles::{self, Trouble};
 use hourhand_store::{Pulse, Reports, SessionId};
 use parking_lot::Mutex;
 
@@ -50,7 +50,11 @@ impl Guard {
                 .iter()
                 .any(|lane| has_steps(&lane.kind) && runner.endangers_runs(&lane.queue))
         };
-        Trouble::OldRunner.set("no run starts beside", old.iter().find(endangers).map(|it| &it.info.name));
+        let runner = old.iter().find(endangers).map(|it| &it.info.name);
+        if runner.is_some() && !troubles::current().contains_key(Trouble::OldRunner.as_str()) {
+            tracing::error!(runner, "a runner without support for steps serves a queue of runs");
+        }
+        Trouble::OldRunner.set("no run starts beside", runner);
         *self.old.lock() = old;
         let mut stranded = self.stranded.lock();
         stranded.take_if(|(kind, at_ms)| has_steps(kind) || now_ms.abs_diff(*at_ms) > 2 * WAIT_MS_MAX);
@@ -74,7 +78,9 @@ pub(crate) async fn admit(
             if let Ok(Some(handler)) = last.await {
                 return Ok(handler.into());
             }
-            *guard.stranded.lock() = Some((job.job.kind.clone(), job.taken_ms));
+            if guard.stranded.lock().replace((job.job.kind.clone(), job.taken_ms)).is_none() {
+                tracing::error!(kind = %job.job.kind, "open runs wait for a version with steps");
+            }
         }
         _ => return Ok(version),
     }

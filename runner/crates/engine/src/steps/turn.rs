@@ -22,6 +22,7 @@ use super::call;
 use crate::run::executor::Executor;
 use crate::run::receipt::key_of_run;
 use crate::run::run_job::facts;
+use crate::run::sql_run::record_caught;
 use crate::shared::active_job::ActiveJob;
 
 /// How long a job waits for the store, and a timeout for an event that is under way, in milliseconds.
@@ -56,7 +57,7 @@ impl Turn {
             }
             let key =
                 hex::encode(key_of_run(&self.executor.served.namespace, &self.job.job, run.head.life_us));
-            self.job.steps.get_or_init(|| RunSteps { key, done: run.steps.as_slice().into() });
+            self.job.steps.get_or_init(|| RunSteps { key, done: run.steps.as_slice().into(), has_expired });
             self.end(run, attempt.await).await
         };
         taking.await.unwrap_or_else(|error| self.after_error(&error))
@@ -78,7 +79,10 @@ impl Turn {
     async fn go_on_waiting(self, mut run: Run) -> Result<Settlement, StoreError> {
         let (store, now_ms) = (&*self.executor.link.store, self.now_ms());
         match run.steps.last_mut() {
-            Some(step) if step.kind == StepKind::Call => call::collect(store, &mut run, now_ms).await?,
+            Some(step) if step.kind == StepKind::Call => {
+                let delay_ms = call::collect(store, &mut run, now_ms).await?;
+                return self.park(run, Vec::new(), self.facts(), delay_ms);
+            }
             Some(step) if step.kind == StepKind::Wait => {
                 if self.hastens_event(&step.name).await? {
                     return self.park(run, Vec::new(), self.facts(), Some(AGAIN_MS));
@@ -90,6 +94,16 @@ impl Turn {
             _ => {}
         }
         self.park(run, Vec::new(), self.facts(), None)
+    }
+
+    /// Takes the event of a new wait, or hastens it. True if the run must do that again: an event that has come after a timeout
+    /// stays pending until this wait is stored.
+    async fn begin_wait(self, mut run: Run) -> Result<(Run, bool), StoreError> {
+        run.catch_up(&*self.executor.link.store, self.now_ms()).await?;
+        let Some(Step { name, .. }) = run.open() else { return Ok((run, false)) };
+        let waits = run.steps.iter().filter(|step| step.is_wait_for(name)).count();
+        let is_pending = self.hastens_event(name).await? && waits > 1;
+        Ok((run, is_pending))
     }
 
     /// Makes the job of an event due, if it is under way. After an outage, it starts together with the timeout, and must win.
@@ -108,20 +122,27 @@ impl Turn {
 
     async fn end(&self, mut run: Run, (mut settlement, new): Attempted) -> Result<Settlement, StoreError> {
         let Some(facts) = &mut settlement.run else { return Ok(settlement) };
-        let Some(NewStep { mut step, catches }) = new.map(|new| *new) else {
+        let Some(NewStep { mut step, catches, after }) = new.map(|new| *new) else {
             if matches!(settlement.outcome, Outcome::Completed { .. }) && !run.steps.is_empty() {
                 facts.note = Some(note_with_summary(&std::mem::take(&mut run.steps), facts.note.as_deref()));
                 settlement.effects.get_or_insert_default().state = Some(run.into_effects());
             }
             return Ok(settlement);
         };
+        // The restored wait may have given back the event of this step.
+        let mut looks_again = after.is_some();
         match &mut settlement.outcome {
-            Outcome::Completed { .. } => {}
+            Outcome::Completed { .. } => after.into_iter().for_each(|wait| run.restore_last(wait)),
             Outcome::Dead { message, .. } if catches => {
-                (step.value, step.error) = (None, Some(std::mem::take(message)))
+                (step.value, step.error) = (None, Some(std::mem::take(message)));
+                let new = NewStep { step: step.clone(), catches, after };
+                Box::pin(record_caught(&self.executor, &self.job, &self.handler, new)).await;
             }
             Outcome::Dead { message, .. } | Outcome::Retry { message, .. } => {
-                *message = capped(format!("{step}: {message}"), MESSAGE_BYTES_MAX);
+                *message = capped(
+                    format!("{}: {message}", self.job.log.scrub().marked(&step.to_string())),
+                    MESSAGE_BYTES_MAX,
+                );
                 return Ok(settlement);
             }
             _ => return Ok(settlement),
@@ -131,12 +152,6 @@ impl Turn {
             StepKind::Step => (facts.started_us / 1_000, Some(facts.ended_ms())),
             _ => (facts.ended_ms(), None),
         };
-        // An event that came after the last timeout looks only now and then. The next attempt hastens it, once this wait is stored.
-        let is_event_pending =
-            kind == StepKind::Wait && run.steps.iter().any(|done| done.is_wait_for(&step.name)) && {
-                let (turn, name) = (self.clone(), step.name.clone());
-                self.on_io(async move { turn.hastens_event(&name).await }).await?
-            };
         run.steps.push(Step {
             started_ms,
             ended_ms,
@@ -148,13 +163,13 @@ impl Turn {
         match kind {
             StepKind::Call => call::begin(&mut run, &mut jobs),
             StepKind::Wait => {
-                let store = Arc::clone(&self.executor.link.store);
-                run =
-                    self.on_io(async move { run.catch_up(&*store, started_ms).await.map(|()| run) }).await?;
+                let is_pending;
+                (run, is_pending) = self.on_io(self.clone().begin_wait(run)).await?;
+                looks_again |= is_pending;
             }
             StepKind::Step | StepKind::Sleep => {}
         }
-        self.park(run, jobs, facts, is_event_pending.then_some(0))
+        self.park(run, jobs, facts, looks_again.then_some(0))
     }
 
     /// Commits the run with these jobs. It is due in `delay_ms`, or else when its last step ends.

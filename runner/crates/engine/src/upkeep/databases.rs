@@ -16,7 +16,7 @@ use hourhand_store::{Store, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::run::receipt::{alias_of, job_in, key_of, may_be_of_step};
+use crate::run::receipt::{alias_of, job_in, key_of};
 use crate::shared::served::Served;
 use crate::shared::shutdown::Shutdown;
 
@@ -136,7 +136,7 @@ async fn unless_needed(
             let views = store.find(Some(&queue), &id).await?;
             // The last job of a batch may have had another key at first.
             let may_be_its = |view: &JobView| {
-                may_be_of_step(namespace, &view.job, &key)
+                view.job.has_stepped()
                     || key_of(namespace, &view.job) == *key
                     || alias_of(namespace, &view.job).is_some()
             };

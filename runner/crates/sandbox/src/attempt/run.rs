@@ -238,7 +238,7 @@ fn begin_scrubbing(module: &Module, job: &GuestJob, access: &mut HostAccess, log
     if !scrub.pointers().is_empty() {
         scrub.learn(&job.payload);
         let steps = job.steps.iter().flat_map(|run| run.done.iter());
-        steps.flat_map(|step| RecordedStep::of(step).parts).for_each(|(_, it)| scrub.learn(&it.bytes()));
+        steps.flat_map(|step| RecordedStep::of(step).parts).for_each(|(_, it)| scrub.learn_step(&it.bytes()));
         access.recorder = access.recorder.take().or_else(|| Recorder::record(module.sha256(), job));
         access.recorder.iter().for_each(|recorder| recorder.share(&scrub));
     }

@@ -32,6 +32,15 @@ pub struct RunSteps {
     pub key: String,
     /// The steps that have ended.
     pub done: Arc<[Step]>,
+    /// The run may still return, but begins no further step.
+    pub has_expired: bool,
+}
+
+impl RunSteps {
+    /// The last step, if it is a wait or a call. After a loss of data, it may have ended differently the first time.
+    pub fn last_wait(&self) -> Option<&Step> {
+        self.done.last().filter(|step| matches!(step.kind, StepKind::Wait | StepKind::Call))
+    }
 }
 
 /// The step that an attempt has made, or in which it has failed.
@@ -41,6 +50,8 @@ pub struct NewStep {
     pub step: Step,
     /// Whether the run goes on if the step fails for good.
     pub catches: bool,
+    /// For a step from a receipt: the [`RunSteps::last_wait`] of the attempt that wrote it.
+    pub after: Option<Step>,
 }
 
 /// How far an attempt has come.
@@ -98,7 +109,7 @@ fn end(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
         )));
     }
     new.step.value =
-        serde_json::from_str(&value).map_err(|error| refused(format!("the value is not JSON: {error}")))?;
+        serde_json::from_str(&value).map_err(|_| refused(format!("the value is not JSON: {value}")))?;
     position.check_size()?;
     Err(End::Made.into())
 }
@@ -143,6 +154,11 @@ async fn call(
             .0
             .map_err(|why| refused(jobs::refusal_text(why)))?;
     }
+    if guest.capabilities.jobs.as_ref().is_some_and(|jobs| jobs.wait_for_parent()) {
+        return Err(refused(
+            "a child with the run's queue and ordering key would wait for the run: give it another key",
+        ));
+    }
     Err(End::Made.into())
 }
 
@@ -174,7 +190,10 @@ impl Position {
         {
             return Ok(self.left.remove(at).map(|at| &self.run.done[at]));
         }
-        self.new = Some(Box::new(NewStep { step, catches: false }));
+        self.new = Some(Box::new(NewStep { step, catches: false, after: None }));
+        if self.run.has_expired {
+            return Err(refused("the run has expired"));
+        }
         if done.len() >= STEPS_MAX {
             return Err(refused(format!(
                 "the run would have {} steps: expected at most {STEPS_MAX}. Let a step enqueue a job that goes on",

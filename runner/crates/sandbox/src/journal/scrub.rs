@@ -20,6 +20,12 @@ impl Scrub {
         for journal in &mut journals {
             each_blob(journal, &mut |_, blob| in_text(blob, &mut |text| self.learn(text.as_bytes())));
             journal.outputs.statements.iter().for_each(|statement| self.learn_parameters(statement));
+            journal
+                .job
+                .steps
+                .iter()
+                .flat_map(|step| &step.parts)
+                .for_each(|(_, it)| self.learn_step(&it.bytes()));
             journal.inputs.sql.iter().for_each(|answer| self.learn_rows(answer));
         }
         journals.map(|journal| self.clean_one(journal))

@@ -48,8 +48,9 @@ impl Holder {
     /// Whether it has given up its id before the usual time.
     pub(crate) fn frees_id(&self, tx: &Tx<'_>) -> bool {
         let state = self.row.state(tx);
+        let has_worked = matches!(state, State::Completed | State::Dead) || self.job.is_run();
         match id_until(&self.job.meta) {
-            _ if !matches!(state, State::Completed | State::Dead) && self.has_expired(tx) => true,
+            _ if !has_worked && self.has_expired(tx) => true,
             None => false,
             Some(IdUntil::Started) => self.has_started(tx),
             Some(until) => state.is_finished() && until.stays_ms(self.job.enqueued_ms, tx.now_ms) == 0,

@@ -25,7 +25,10 @@ impl Model {
             return true;
         }
         let Some(old) = old else { return false };
-        if old.has_expired(now.lo) && old.finished().is_none_or(|end| end.state == State::Cancelled) {
+        if old.has_expired(now.lo)
+            && !old.life.has_steps
+            && old.finished().is_none_or(|end| end.state == State::Cancelled)
+        {
             self.hits.add(if old.has_run { Rule::DeadlineOutlastsStart } else { Rule::ExpiryFreesId });
             return true;
         }

@@ -28,7 +28,8 @@ pub(super) fn next(random: &mut Random, model: &Model, actors: &Actors, now_ms: 
 fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Option<Op> {
     let now = Window::exact(now_ms);
     let frees_id = |job: &ModelJob| {
-        job.has_expired(now_ms) || job.has_started(now) && id_until(&job.job.meta) == Some(IdUntil::Started)
+        job.has_expired(now_ms) && !job.life.has_steps
+            || job.has_started(now) && id_until(&job.job.meta) == Some(IdUntil::Started)
     };
     let job = match random.below(18) {
         0 | 1 => first_job(random, now_ms),

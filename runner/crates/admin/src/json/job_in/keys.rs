@@ -77,7 +77,7 @@ keys! {
         after_batch: Option<String>,
         /// With `event`: the id of a run of this kind and queue. The job is then an event for that run, and `payload` is its value.
         to: Option<String>,
-        /// With `to`: the name of the event. The job's result is `delivered`, `repeat` or `too_late`.
+        /// With `to`: the name of the event. The job's result is `delivered`, `repeat`, `too_late` or `unknown`.
         event: Option<String>,
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use hourhand_core::clock;
 use hourhand_core::effects::{CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MAX, META_DEPTH, META_PARENT};
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, reserved};
+use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority, reserved};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::capped;
 use hourhand_core::steps::event;
@@ -219,6 +219,15 @@ impl EnqueuedJobs {
         self.other_bytes += size_of::<NewJob>() + meta.sum::<usize>();
         self.jobs.push(child);
         Ok(id.to_string())
+    }
+
+    /// Whether one of the jobs has the queue and the ordering key of the running job.
+    pub(crate) fn wait_for_parent(&self) -> bool {
+        let Some(key) = reserved::value(&self.parent.reserved, reserved::META_ORDERING_KEY) else {
+            return false;
+        };
+        let queue = self.parent.place.split('/').next();
+        self.jobs.iter().any(|job| job.key() == Some(Key::Ordering(key)) && queue == Some(job.queue.as_str()))
     }
 
     /// The host memory that the buffered jobs use, in bytes.
