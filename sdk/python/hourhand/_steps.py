@@ -46,12 +46,12 @@ def step(name: str, function: Callable[[], object], catch: bool, deadline_ms: in
 def _written(value: object, catch: bool) -> str:
     try:
         return to_json(_storable(value)).decode()
-    except Permanent as error:
+    except Exception as error:
         if not catch:
             raise
         # The work has succeeded, so no undo may run. The host refuses text that is not JSON, and no step catches that.
         log.error(str(error))
-        return str(error)
+        return f"cannot store it: {error}"
 
 
 def _storable(value: Any, depth: int = 0) -> object:

@@ -20,21 +20,22 @@ fn a_restored_run_takes_the_path_that_it_has_written(store: StoreKind) {
     let remind = json!({"step": "remind", "sql": "insert into mails values (1)", "catch": []});
     let again = with(wait.clone(), "else", [remind, with(wait.clone(), "ms", 3_600_000)]);
     sagas.enqueue(&[saga("paid", [wait]), saga("reminded", [again.clone()]), saga("open", [again])]);
+    sagas.enqueue(&[saga("returned", [json!({"wait": "paid", "ms": 0, "else": [write("close")]})])]);
     let backup = sagas.store.backup();
-    sagas.enqueue(&[event("paid", "paid", 1)]);
+    sagas.enqueue(&[event("paid", "paid", 1), event("returned", "paid", 1)]);
     let mut runner = sagas.here.runner(&[]);
     sagas.parked("open", 3);
     sagas.parked("reminded", 3);
     sagas.enqueue(&[event("reminded", "paid", 2)]);
-    let results = ["paid", "reminded"].map(|id| sagas.result(id));
+    let results = ["paid", "reminded", "returned"].map(|id| sagas.result(id));
     runner.kill();
 
-    // Now the first event is lost, the others come before the first wait, and the reminder would succeed.
+    // Now the first two events are lost, the others come before the first wait, and the reminder would succeed.
     sagas.store.go_back(&backup);
     db.sql("create table mails (n int)");
     sagas.enqueue(&[event("reminded", "paid", 2), event("open", "paid", 2)]);
     let _runner = sagas.here.runner(&[]);
-    assert_eq!(["paid", "reminded"].map(|id| sagas.result(id)), results);
+    assert_eq!(["paid", "reminded", "returned"].map(|id| sagas.result(id)), results);
     assert_eq!(sagas.result("open"), results[1]);
     assert_eq!(["paid", "reminded", "open"].map(|id| written(&db, id)), ["ship"; 3]);
     assert_eq!(db.number("select count(*) from mails"), 0);

@@ -63,7 +63,14 @@ pub(crate) async fn run_in_slot((executor, job): Slot) {
 
 /// Ends a job that has expired. If it has a receipt, it completes. Even a first attempt may have one, after a loss of data.
 async fn end_late(executor: &Arc<Executor>, job: &Arc<ActiveJob>, by_ms: u64) -> Settlement {
-    let Some(handler) = executor.served.handler(&job.job.kind) else { return executor.policy.release(job) };
+    let handler = match executor.served.version_for(job).filter(|_| job.job.has_stepped()) {
+        Some(version) => match guard::admit(executor, job, version).await {
+            Ok(version) => Some(version.handler),
+            Err(_) => return deadline::expired(executor, job, by_ms),
+        },
+        None => executor.served.handler(&job.job.kind),
+    };
+    let Some(handler) = handler else { return executor.policy.release(job) };
     if with_receipts(&handler).is_none() && !handler.steps || job.job.event().is_some() {
         return deadline::expired(executor, job, by_ms);
     }

@@ -189,18 +189,27 @@ impl SqlRun {
 
     async fn end(&self, attempt: &Attempt, mut report: RunReport) -> (RunReport, Option<Verdict>) {
         let job = &self.job.job;
-        // The end of a run has no statements and no jobs, so it needs no receipt.
-        if self.handler.steps && report.step.is_none() && matches!(report.end, RunEnd::Completed(_)) {
+        let after = job.steps.get().and_then(RunSteps::last_wait);
+        // The end of a run has no statements and no jobs. It needs a receipt only to keep the path that a wait has chosen.
+        if self.handler.steps
+            && report.step.is_none()
+            && after.is_none()
+            && matches!(report.end, RunEnd::Completed(_))
+        {
             return (report, attempt.stop().await);
         }
         let mut outcome = Vec::new();
         if let (RunEnd::Completed(result), true) = (&report.end, with_receipts(&self.handler).is_some()) {
             let result = kept(result.clone(), self.handler.keep_results || is_called(&job.job));
-            let after = job.steps.get().and_then(RunSteps::last_wait);
             let written = Written {
                 taken_ms: job.taken_ms,
                 result: result.filter(|_| report.step.is_none()).unwrap_or_default(),
-                steps: after.into_iter().chain(report.step.iter().map(|new| &new.step)).cloned().collect(),
+                steps: report
+                    .step
+                    .iter()
+                    .flat_map(|new| after.into_iter().chain([&new.step]))
+                    .cloned()
+                    .collect(),
                 children: report.effects.take().map(|effects| effects.children).unwrap_or_default(),
             };
             outcome = written.bytes();

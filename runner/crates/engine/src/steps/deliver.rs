@@ -41,7 +41,7 @@ impl Turn {
                 format!("job {to:?} is not of kind {}: send the event to the kind of its run", event.kind)
             }
 
-            Some(view) if self.handler.steps || view.job.has_stepped() => {
+            Some(view) if view.job.has_stepped() || self.kind_has_steps() => {
                 return self.to_wait(view, name).await;
             }
             Some(_) => format!("kind {} has no steps, so its jobs take no events", event.kind),
@@ -53,6 +53,12 @@ impl Turn {
         let failed = RunEnd::Failed { reason: Reason::Error, message: why, after_ms: None };
         let attempt = Attempt { backoff: self.handler.backoff, ..attempt(&self.job) };
         Ok(self.settlement(outcome_of(failed, attempt, random_unit), self.facts()))
+    }
+
+    /// In a canary, the run may get another version than its event.
+    fn kind_has_steps(&self) -> bool {
+        self.handler.steps
+            || self.executor.served.said().report.steps.iter().flatten().any(|it| *it == self.job.job.kind)
     }
 
     /// Looks at the run before and after it stores the event. Only the run and this job delete a stored event.
