@@ -20,6 +20,8 @@ use crate::shared::served::Served;
 
 /// The pause between two passes, and the age from which a mark counts, in milliseconds.
 const APART_MS: u64 = 3_600_000;
+/// The pause after a run that stays. Without it, a pass over many parked runs takes a fifth of a core from the jobs.
+const AFTER_OPEN_RUN: Duration = Duration::from_millis(20);
 
 /// The runs without a job, each with the keys and versions of its first page and its events.
 type Orphans = HashMap<RunKey, (Head, Vec<(String, u64)>)>;
@@ -83,7 +85,11 @@ async fn pass(link: &StoreLink) -> Result<(), StoreError> {
 }
 
 async fn has_job(store: &dyn Store, run: &RunKey, head: &Head) -> Result<bool, StoreError> {
-    Ok(paced(find_job(store, run, head)).await?.is_some_and(|view| view.state != State::Completed))
+    let has_job = paced(find_job(store, run, head)).await?.is_some_and(|view| view.state != State::Completed);
+    if has_job {
+        tokio::time::sleep(AFTER_OPEN_RUN).await;
+    }
+    Ok(has_job)
 }
 
 /// Only a list finds a job that has lost its id to a newer one, and has got another record in a copy.
