@@ -145,6 +145,7 @@ mod tests {
             facts: pairs(&[("traceparent", "00-a-b-01"), ("id", "of another")]),
             payload: Bytes::new(),
             run_id: crate::RunId { record: 1, session: std::sync::Arc::from("s"), token: 1 },
+            steps: None,
         }
     }
 
