@@ -210,7 +210,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             may_have_worked: view.may_have_worked(),
             meta: &job.meta,
             traceparent: job.traceparent.as_deref(),
-            steps: None,
+            steps: (!job.is_run()).then_some(&[]),
             history: view.history.iter().map(EventOut::from).collect(),
         }
     }
