@@ -81,7 +81,7 @@ fn careless(ctx: &Context) -> Result<(), Failure> {
 
 #[test]
 fn odd_values_and_a_second_event_end_the_run() {
-    assert_fails(&TestHost::new().run::<careless>(""), "cannot be written as JSON");
+    assert_fails(&TestHost::new().run::<careless>(""), "cannot store it");
     assert_fails(&TestHost::new().event("paid", "text", hours(0)).run::<careless>(""), "Decode");
     assert_fails(&TestHost::new().event("paid", 1, hours(0)).run::<careless>(""), "one of each name");
 }

@@ -94,10 +94,11 @@ fn preview1() -> Vec<Import> {
     imports.collect()
 }
 
-/// All functions of `wit/job.wit`.
+/// The functions of `wit/job.wit`. Those of `steps` are left out, because they return only once for each stored step.
 fn job_functions() -> Vec<Import> {
     let wit = wit();
-    let functions = wit.functions(true);
+    let mut functions = wit.functions(true);
+    functions.retain(|(interface, _)| !interface.contains("/steps@"));
     functions.iter().map(|(interface, function)| Import::of_wit(&wit.resolve, interface, function)).collect()
 }
 

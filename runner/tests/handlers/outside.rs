@@ -211,6 +211,8 @@ fn no_host_function_reaches_the_outside_from_a_replay() {
     let mut functions = wit.functions(true);
     // These only compute.
     functions.retain(|(interface, _)| !interface.starts_with("hourhand:job/crypto@"));
+    // These read the job, and end the attempt. `steps::trials` replays them.
+    functions.retain(|(interface, _)| !interface.starts_with("hourhand:job/steps@"));
     for (interface, function) in &functions {
         let short = interface.trim_start_matches("hourhand:job/").trim_end_matches("@0.1.0");
         let name = format!("{short}.{}", function.name);

@@ -11,6 +11,8 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
+use hourhand_core::steps::{Step, StepKind};
+use hourhand_sandbox::{GuestJob, RunSteps};
 use hourhand_sandbox::{JobLog, Module, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 use wit_parser::abi::{AbiVariant, WasmType};
@@ -19,6 +21,10 @@ use wit_parser::{Function, Type};
 use wit::*;
 
 use crate::guests::*;
+
+/// In the names of the functions for steps. They answer only for a stored step, whose name `a` is at this address.
+const STEPS: &str = "/steps@";
+const STEP_NAME: i32 = 120;
 
 /// A call of an imported function, with its core signature.
 struct Call {
@@ -50,6 +56,9 @@ impl Call {
         if by_address {
             arguments[0] = ARGUMENTS as i32;
         }
+        if self.name.contains(STEPS) && self.answers_at {
+            arguments[..2].copy_from_slice(&[STEP_NAME, 1]);
+        }
         if let Some(last) = arguments.last_mut().filter(|_| self.answers_at) {
             *last = ANSWER;
         }
@@ -68,7 +77,7 @@ impl Call {
     /// A guest whose handler runs this, and completes if it gets that far.
     fn guest(&self, code: Vec<I<'static>>) -> Guest {
         let params: Vec<ValType> = self.params.iter().map(|ty| val(*ty)).collect();
-        let body = [code, ok(0, 0)].concat();
+        let body = [store(STEP_NAME as u64, b'a'.into()).to_vec(), code, ok(0, 0)].concat();
         guest(body).text(NONSENSE).import(self.module, self.function, &params, &self.results)
     }
 }
@@ -85,7 +94,11 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
     static GOOD: LazyLock<Module> = LazyLock::new(|| load(&echo()));
     let module = sandbox().load("hostile", hostile).unwrap_or_else(|error| panic!("{what}: {error}"));
     let log = || Arc::new(JobLog::new(1_000));
-    let report = sandbox().run(&module, job("x"), &limits(60_000), StopSignal::new(), log()).await;
+    let done = StepKind::ALL.map(|kind| Step { kind, name: "a".to_owned(), ..Step::default() }).into();
+    let steps = what.contains(STEPS).then(|| RunSteps { done, ..RunSteps::default() });
+    let report = sandbox()
+        .run(&module, GuestJob { steps, ..job("x") }, &limits(60_000), StopSignal::new(), log())
+        .await;
     match &report.end {
         RunEnd::Failed { reason, message, .. } => {
             // Some lack a grant before they lie.

@@ -143,6 +143,10 @@ impl Wit {
                     spots.push((position, *spot));
                     position += 1 + usize::from(matches!(kind, Some(TypeDefKind::Option(_))));
                 }
+                // The only argument of `fail`: its first case begins with a text.
+                (_, [case, text, ..]) if function.name == "fail" => {
+                    spots.extend([(0, case.spot), (1, text.spot)])
+                }
                 _ => panic!(
                     "{} passes more than one thing in an argument: say here how they lie",
                     function.name

@@ -274,6 +274,12 @@ mod tests {
         ("hourhand:job/state.set", "the state in its hands"),
         ("hourhand:job/state.delete", "the state in its hands"),
         ("hourhand:job/state.increment", "the state in its hands"),
+        ("hourhand:job/steps.begin", "one name is kept"),
+        ("hourhand:job/steps.call", "the jobs that it enqueues"),
+        ("hourhand:job/steps.end", "ends the attempt"),
+        ("hourhand:job/steps.fail", "ends the attempt"),
+        ("hourhand:job/steps.sleep", "one name is kept"),
+        ("hourhand:job/steps.wait", "one name is kept"),
         ("wasi:io/poll.poll", "the list has a bound of its own"),
         ("wasi:sockets/ip-name-lookup.resolve-addresses", "refused: sockets reach nothing"),
     ];
