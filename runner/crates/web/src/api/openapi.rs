@@ -154,7 +154,7 @@ mod tests {
             Handler Handlers Health Job JobId Jobs \
             Log Logs Name NewDeploy NewJob NewJobs NewSchedule Part PartWritten Paused Priority Problem \
             Queue Queues Release ReleaseChanges Releases Runner Runners Schedule ScheduleChanged \
-            ScheduleListed Schedules SignInLink Slot State Time Unfinished WaitReason";
+            ScheduleListed Schedules SignInLink Slot State Step Time Unfinished WaitReason";
         assert_eq!(Vec::from_iter(names), Vec::from_iter(expected.split(' ')));
     }
 
