@@ -2165,7 +2165,8 @@ pub mod hourhand {
           }
         }
         #[allow(unused_unsafe, clippy::all)]
-        /// Commits the open step with this value.
+        /// Commits the open step with this value. Text that is no JSON is the reason why the step has none, and makes a dead letter even
+        /// if the step `catches`: its work has succeeded.
         #[allow(async_fn_in_trait)]
         pub fn end(value: &str,) -> (){
           unsafe {
