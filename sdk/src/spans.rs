@@ -26,7 +26,7 @@ pub const fn hours(count: u64) -> Duration {
     Duration::from_secs(count.saturating_mul(3_600))
 }
 
-/// So many days of 24 hours.
+/// A duration in days of 24 hours.
 pub const fn days(count: u64) -> Duration {
     hours(count.saturating_mul(24))
 }

@@ -269,7 +269,7 @@ impl TestHost {
         self
     }
 
-    /// Sends the run an event, so long `after` its start. A wait without an event times out.
+    /// Sends the run an event at the time `after` from its start. A wait without an event times out.
     #[must_use]
     pub fn event(mut self, name: &str, payload: impl Serialize, after: Duration) -> Self {
         self.life.given.push((format!("wait for {name:?}"), after, json!(payload).to_string()));
