@@ -18,6 +18,7 @@
 --- @include past
 --- @include lanes
 --- @include job
+--- @include rows
 
 local PER_JOB = 13
 local lanes, _, first = lanes_read(1)
@@ -60,7 +61,7 @@ local function with_id(offer, rid)
 end
 
 -- The offered job, or nil and whether another job has its id. A job that had ended before the offered one was enqueued
--- does not count.
+-- does not count, unless both are from one outbox row.
 local function find(offer)
   local job, same = with_id(offer, offer.rid)
   local value = not same and redis.call('HGET', IDS, offer.field)
@@ -75,6 +76,7 @@ local function find(offer)
     job, same = with_id(offer, (made_id(offer.id)))
   end
   local before = job and not job.lease and job.letter ~= 'w' and job.enqueued < offer.enqueued
+    and not is_same_row(job.options, string.match(offer.rest, '^\31%w+\31%w*\31([^\31]*)'))
   return same and job or nil, job ~= nil and not before
 end
 

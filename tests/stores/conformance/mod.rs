@@ -180,6 +180,7 @@ macro_rules! conformance {
                 what_was_restored_ends_like_any_other
                 one_job_offered_twice_in_a_batch_is_one
                 offers_against_the_rules_are_refused
+                a_lost_outbox_row_gets_one_job
                 a_full_batch_of_offers_is_one_step;
             work::retention:
                 an_age_of_zero_keeps_nothing

@@ -1,7 +1,8 @@
 //! A store that has lost data, and the jobs that runners then offer it.
 
 use hourhand_core::effects::Progress;
-use hourhand_core::job::{Due, JobView, NewJob, Priority, State};
+use hourhand_core::job::reserved::META_OUTBOX_ROW;
+use hourhand_core::job::{Due, JobView, NewJob, OnConflict, Priority, State};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
     BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ClaimRequest, ClaimedJob, Disposition, IdMemory, Lease, LogWrite,
@@ -534,5 +535,36 @@ pub(crate) async fn a_full_batch_of_offers_is_one_step<B: Fixture>(fixture: B) {
     }
     let ends: Vec<Settlement> = jobs.iter().map(|job| settlement(job, completed(b"done"))).collect();
     assert_eq!(hand.settle_all(&ends).await, vec![Settled::Done; BATCH_MAX]);
+    sound(&fixture).await;
+}
+
+/// The outbox table sends a lost row again, while a runner offers the job of that row. Either can be first.
+pub(crate) async fn a_lost_outbox_row_gets_one_job<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let of_row = |row: &str, on_conflict| {
+        let meta = vec![(META_OUTBOX_ROW.to_owned(), row.to_owned())];
+        NewJob { meta, on_conflict, ..job_with_id("k", "order") }
+    };
+    let send = async |job| store.enqueue(&[job]).await.expect("an answer")[0].disposition;
+    assert_eq!(send(of_row("7/1000", OnConflict::Keep)).await, Disposition::Created);
+    let mut hand = Hand::new(store, "s");
+    let lost = hand.claim(&["k"], 1).await;
+
+    fixture.go_back(&[]).await;
+    let running = restored(store, &lost).await;
+    assert_eq!(send(of_row("7/1000", OnConflict::Reject)).await, Disposition::Kept);
+    assert_eq!(send(of_row("8/1000", OnConflict::Reject)).await, Disposition::Conflict);
+    hand.complete(&running[0]).await;
+    assert_eq!(send(of_row("7/1000", OnConflict::Replace)).await, Disposition::Kept);
+    assert_eq!(send(of_row("8/1000", OnConflict::Replace)).await, Disposition::Created);
+
+    // The row's age is measured again, so its second job can seem older than its first.
+    fixture.go_back(&[]).await;
+    let again = NewJob { age_ms: 3_600_000, ..of_row("7/1000", OnConflict::Keep) };
+    assert_eq!(send(again).await, Disposition::Created);
+    let mut other = Hand::new(store, "t");
+    let second = other.claim_one("k").await;
+    other.complete(&second).await;
+    assert_eq!(offer(store, &lost).await, [Offered::Taken]);
     sound(&fixture).await;
 }

@@ -66,7 +66,7 @@ macro_rules! lua {
                        include_str!(concat!("../../lua/", $directory, stringify!($name), ".lua")).to_owned()),)+)+];
                 files.extend(INCLUDES.iter().map(|(name, text)| (format!("includes/{name}"), (*text).to_owned())));
                 apply(edits, &mut files)?;
-                for name in ["facts", "keys", "holders", "limits", "order", "permissions"] {
+                for name in ["facts", "keys", "holders", "limits", "order", "permissions", "rows"] {
                     let shared = lookup("enqueue", &files).and_then(|text| part(text, name)).map(str::to_owned);
                     files.extend(shared.map(|text| (format!("includes/{name}"), text)));
                 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use hourhand_core::job::reserved::is_same_row;
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict};
 use hourhand_store::checks::check_batch;
 use hourhand_store::{Disposition, EnqueueJobs, Enqueued, FindJobs, StoreError};
@@ -66,8 +67,9 @@ impl ClusterStore {
                 Place::Taken(state, due_ms) => {
                     let NewJob { id: Some(id), queue, kind, on_conflict, .. } = &jobs[n] else { continue };
                     let holders = self.find(Some(queue), id).await.map_err(before_writing)?;
-                    let is_kept =
-                        *on_conflict == OnConflict::Keep && holders.iter().all(|it| it.job.kind == *kind);
+                    let is_kept = *on_conflict == OnConflict::Keep
+                        && holders.iter().all(|it| it.job.kind == *kind)
+                        || holders.iter().any(|it| is_same_row(&it.job.meta, &jobs[n].meta));
                     let disposition = if is_kept { Disposition::Kept } else { Disposition::Conflict };
                     answers[n] = Some(Enqueued { id: id.clone(), disposition, state, due_ms });
                 }

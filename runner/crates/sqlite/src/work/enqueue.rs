@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::job::hidden::META_FOLLOWS;
-use hourhand_core::job::reserved::{META_PARENT, set, value};
+use hourhand_core::job::reserved::{META_PARENT, is_same_row, set, value};
 use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{check_batch, random_text};
@@ -140,6 +140,12 @@ impl<'a> Batch<'a> {
         let Some((id, owner)) = job.id.as_ref().zip(self.owner(job)?) else {
             return self.create(job, due_ms);
         };
+        if let Owner::Job { job: old, .. } = &owner
+            && is_same_row(&old.job.meta, &job.meta)
+        {
+            let (state, due_ms) = (old.row.state(self.tx), old.row.due_ms());
+            return Ok(Enqueued { id: id.clone(), disposition: Disposition::Kept, state, due_ms });
+        }
         if self.is_next(job, &owner)? || self.may_have_id(job, id, &owner)? {
             return self.create(&self.following(job, &owner)?, due_ms);
         }

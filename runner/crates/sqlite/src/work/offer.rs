@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use hourhand_core::job::Job;
+use hourhand_core::job::reserved::is_same_row;
 use hourhand_store::checks::{check_offer, generated_record};
 use hourhand_store::{ClaimedJob, Offered, RestoreJobs, StoreError};
 
@@ -126,6 +127,7 @@ fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<
 /// Whether the id's owner is a finished job that is older than `later`, or whose remembered id has expired.
 fn came_before(tx: &Tx<'_>, owner: &Owner, later: &ClaimedJob) -> bool {
     match owner {
+        Owner::Job { job, .. } if is_same_row(&job.job.meta, &later.job.meta) => false,
         Owner::Job { job, .. } if owner.until_ms().is_some() => job.job.enqueued_ms < later.job.enqueued_ms,
         Owner::Job { .. } => false,
         Owner::Remembered { due_ms, .. } => {
