@@ -30,8 +30,8 @@ run_tests() { # filters...
 
 # What the benchmarks make of their figures. The measurements themselves run on demand.
 check_benchmarks() (
-    cd scripts/bench/peers && python3 -m doctest report.py nginx.py updates.py compare_builds.py && python3 -m py_compile ./*.py celery/app.py dbos/app.py &&
-        node --check node/bee.js && node --check node/bullmq.js && node --check node/common.js && node --check node/orders.js
+    cd scripts/bench/peers && python3 -m doctest report.py nginx.py updates.py compare_builds.py && python3 -m py_compile ./*.py celery/*.py dbos/app.py &&
+        printf '%s\n' node/*.js | xargs -n 1 node --check
 )
 
 test_packages() (

@@ -22,6 +22,7 @@ import posts
 import queues
 import steps
 import updates
+import whole
 from postgres import Postgres
 from posts import Post
 from processes import REDIS_SETTINGS, Failure, Redis, run
@@ -29,17 +30,18 @@ from report import NONE_PARKED, Measurement, percentile, summary, table
 
 FULL = {"rounds": 5, "posts": 20_000, "python": 5_000, "distant": 100, "waiting": 2_000, "updates": 20_000,
         "connections": 10, "jobs": 200_000, "single": 5_000, "late": 1_000, "spread_ms": 10_000, "far": 250_000,
-        "step_runs": 1_600, "events": 400, "parked": 100_000}
+        "step_runs": 1_600, "events": 400, "parked": 100_000, "javascript": 20_000, "javascript_whole": 10_000, "python_whole": 3_000}
 QUICK = {"rounds": 1, "posts": 1_000, "python": 200, "distant": 20, "waiting": 200, "updates": 1_000,
          "connections": 10, "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000,
-         "step_runs": 40, "events": 20, "parked": 500}
+         "step_runs": 40, "events": 20, "parked": 500, "javascript": 1_000, "javascript_whole": 500, "python_whole": 200}
 RATES = ["https", "released", "http"]
 # The parts with a handler of the directory handlers, and the peer of each.
+WHOLE = {"javascript_whole": "bullmq", "python_whole": "celery"}
 LANGUAGES = {"javascript": "bullmq", "python": "celery", "requests": "celery"}
 POSTING = [*RATES, "distant", "waiting", *LANGUAGES]
 NO_OP = ["runs", "singles", "lateness", "memory"]
 UPDATING = ["autocommit", "transaction", "receipt", "module"]
-PARTS = POSTING + UPDATING + ["steps"] + NO_OP
+PARTS = [*WHOLE, *POSTING, *UPDATING, "steps", *NO_OP]
 GUESTS = queues.ROOT / "target/guests"
 RELEASED = queues.ROOT / "tests/released/6014989/fetch.wasm"
 
@@ -51,9 +53,11 @@ def options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=number, help=f"how often each is measured [default: {FULL['rounds']}]")
     parser.add_argument("--jobs", type=number,
                         help=f"no-op jobs of a run; slower peers get a part of them [default: {FULL['jobs']}]")
-    parser.add_argument("--posts", type=number, help=f"jobs of a run that POST [default: {FULL['posts']}]")
-    parser.add_argument("--python", type=number,
-                        help=f"the same from Python; our handler with requests gets a fifth [default: {FULL['python']}]")
+    parser.add_argument("--posts", type=number, help=f"jobs of a run that POST from Rust [default: {FULL['posts']}]")
+    parser.add_argument("--javascript", type=number, help=f"jobs of a run that POST from TypeScript [default: {FULL['javascript']}]")
+    parser.add_argument("--python", type=number, help=f"jobs of a run that POST from Python [default: {FULL['python']}]")
+    parser.add_argument("--javascript-whole", type=number, help=f"whole jobs of a run in TypeScript [default: {FULL['javascript_whole']}]")
+    parser.add_argument("--python-whole", type=number, help=f"whole jobs of a run in Python [default: {FULL['python_whole']}]")
     parser.add_argument("--updates", type=number,
                         help=f"jobs of a run that update a row; DBOS gets a part of them [default: {FULL['updates']}]")
     parser.add_argument("--connections", type=number,
@@ -65,6 +69,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("--before", type=Path, nargs=2, metavar=("BINARY", "MODULE"),
                         help="another build and its fetch.wasm, which take turns in the parts https, http, distant and waiting")
     parser.add_argument("--part", action="append", choices=PARTS, help="measure this part alone; may be repeated [default: all]")
+    parser.add_argument("--one-peer", action="store_true", help="measure each part beside one peer: the first in the list above that runs it")
     parser.add_argument("--quick", action="store_true", help="small sizes, to see that everything works: no figures to quote")
     parser.add_argument("--out", type=Path, default=queues.HOME / "results.json", help="where everything goes that was seen")
     given = parser.parse_args()
@@ -72,13 +77,15 @@ def options() -> argparse.Namespace:
     if unknown:
         parser.error(f"expected peers of {', '.join(names)}, got {', '.join(unknown)}")
     given.sizes = dict(QUICK if given.quick else FULL)
-    chosen = ("rounds", "jobs", "posts", "python", "updates", "connections")
+    chosen = ("rounds", "jobs", "posts", "javascript", "python", *WHOLE, "updates", "connections")
     given.sizes.update({name: value for name in chosen if (value := getattr(given, name))})
     if given.sizes["connections"] % 2:
         parser.error(f"expected an even number of connections, which two workers can share, got {given.connections}")
     given.part = given.part or PARTS
-    given.peers = [peer for peer in queues.PEERS if (not given.peers or peer.name in given.peers)
-                   and any(takes_part(peer, part) for part in given.part)]
+    wanted = [peer for peer in queues.PEERS if not given.peers or peer.name in given.peers]
+    most = 1 if given.one_peer else len(wanted)
+    given.beside = {part: [peer.name for peer in wanted if takes_part(peer, part)][:most] for part in given.part}
+    given.peers = [peer for peer in wanted if any(peer.name in beside for beside in given.beside.values())]
     return given
 
 
@@ -88,8 +95,8 @@ def takes_part(peer: queues.Peer, part: str) -> bool:
         return bool(peer.updating) and (part in ("receipt", "module") or not isinstance(peer, queues.Dbos))
     if part == "steps":
         return isinstance(peer, queues.Dbos)
-    if part in LANGUAGES:
-        return peer.name == LANGUAGES[part]
+    if name := (WHOLE | LANGUAGES).get(part):
+        return peer.name == name
     return bool(peer.workers) if part in NO_OP else part in RATES and peer.part == "node"
 
 
@@ -103,8 +110,9 @@ def number(text: str) -> int:
 class Bench:
     """The measurements, as far as they have come."""
 
-    def __init__(self, sizes: dict, parts: list[str]):
+    def __init__(self, sizes: dict, parts: dict[str, list[str]]):
         self.sizes = sizes
+        # The parts to measure, and the peers of each.
         self.parts = parts
         self.measured: list[Measurement] = []
         self.failed: dict[str, str] = {}
@@ -113,6 +121,9 @@ class Bench:
         """A queue that has failed is not asked again: it might take its whole patience each time."""
         self.failed[queue] = f"{what}: {why}"
         print(f"{queue}: {self.failed[queue]}", flush=True)
+
+    def peers_of(self, part: str, peers: list[queues.Peer]) -> list[queues.Peer]:
+        return [peer for peer in peers if peer.name in self.parts.get(part, [])]
 
     def turn(self, queue, part: str, turn: int, beside: str | None = None, measure: Callable[..., dict] | None = None) -> dict:
         """One part of one queue, on a server of its own. Returns its figures."""
@@ -164,9 +175,9 @@ class Bench:
               known: dict[str, dict]) -> dict[str, dict]:
         """Hourhand runs between the peers, so one run of it is right beside two of them. A peer with `known` figures doesn't run again."""
         seen = {}
-        peers = [peer for peer in peers if takes_part(peer, part)]
+        peers = self.peers_of(part, peers)
         for queue in (*peers[:1], *ours, *peers[1:]):
-            if part in self.parts and queue in peers and known.get(queue.name):
+            if queue in peers and known.get(queue.name):
                 self.record(queue, part, turn, None, known[queue.name])
             else:
                 seen[queue.name] = self.turn(queue, part, turn, measure=measure)
@@ -183,24 +194,42 @@ class Bench:
             for build in builds:
                 self.turn(build, part, turn, measure=partial(measure, post=https, count=self.sizes[part]))
 
+    def built(self, binary: Path, part: str) -> list[queues.Hourhand]:
+        """Hourhand with the handler of a part. Empty if the part isn't measured, or if its build fails."""
+        if part not in self.parts:
+            return []
+        print(f"building the handler of the part {part}", flush=True)
+        try:
+            return [posts.built(binary, part)]
+        except Failure as why:
+            self.failure(part, "not built", why)
+            return []
+
+    def whole_jobs(self, binary: Path, peers: list[queues.Peer], https: Post) -> None:
+        """All rounds of the whole jobs."""
+        ours = {part: self.built(binary, part) for part in WHOLE}
+        if not any(ours.values()):
+            return
+        try:
+            with Postgres() as postgres:
+                for turn in range(1, self.sizes["rounds"] + 1):
+                    for part in WHOLE:
+                        job = whole.charge(part, https.authority, postgres, self.sizes["connections"])
+                        self.rates(turn, part, ours[part], peers, partial(whole.rate, job=job, count=self.sizes[part]), {})
+        except Failure as why:
+            self.failure("postgres", "not set up", why)
+
     def languages(self, binary: Path, peers: list[queues.Peer], https: Post) -> None:
         """All rounds of the jobs that POST from JavaScript and Python."""
-        ours: dict[str, list[queues.Hourhand]] = {part: [] for part in LANGUAGES}
-        for part in (part for part in LANGUAGES if part in self.parts):
-            print(f"building the handler of the part {part}", flush=True)
-            try:
-                ours[part] = [posts.built(binary, part)]
-            except Failure as why:
-                self.failure(part, "not built", why)
+        ours = {part: self.built(binary, part) for part in LANGUAGES}
         rate = partial(posts.rate, post=https, count=self.sizes["python"])
-        fewer = max(2, self.sizes["python"] // 5)
         for turn in range(1, self.sizes["rounds"] + 1):
-            self.rates(turn, "javascript", ours["javascript"], peers, partial(rate, count=self.sizes["posts"]), {})
+            self.rates(turn, "javascript", ours["javascript"], peers, partial(rate, count=self.sizes["javascript"]), {})
             # Celery runs once, between the two handlers in Python.
             for build in ours["python"]:
                 self.turn(build, "python", turn, measure=rate)
             celery = self.rates(turn, "python", [], peers, rate, {})
-            self.rates(turn, "requests", ours["requests"], peers, partial(rate, count=fewer), celery)
+            self.rates(turn, "requests", ours["requests"], peers, rate, celery)
 
     def updating(self, binary: Path, peers: list[queues.Peer], here: dict) -> None:
         """All rounds of the jobs that update a row."""
@@ -245,14 +274,14 @@ class Bench:
 
     def no_op(self, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
         for turn in range(1, self.sizes["rounds"] + 1):
-            for peer in peers:
-                for part in ("runs", "singles"):
+            for part in ("runs", "singles"):
+                for peer in self.peers_of(part, peers):
                     self.turn(peer, part, turn, peer.name)
                     if peer.name not in self.failed:
                         self.turn(hourhand, part, turn, peer.name)
-            for queue in (hourhand, *peers):
+            for queue in (hourhand, *self.peers_of("lateness", peers)):
                 self.turn(queue, "lateness", turn)
-        for queue in (hourhand, *peers):
+        for queue in (hourhand, *self.peers_of("memory", peers)):
             self.turn(queue, "memory", 1)
 
 
@@ -266,8 +295,9 @@ def machine() -> dict:
 def explain(sizes: dict, here: dict, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
     print(f"""Machine: {here['cores']} cores, {here['cpu']}, Linux {here['kernel']}; Redis {here['redis']} on the same cores, a new server for
 every measurement: {', '.join(f'{name} {value or "off"}' for name, value in REDIS_SETTINGS.items())}. Payload: {len(queues.PAYLOAD)} bytes of JSON.
+Whole: {sizes['javascript_whole']:,} jobs in TypeScript and {sizes['python_whole']:,} in Python, at least once; nginx's log times the second half, and the rows are checked.
 POST: {sizes['posts']:,} jobs send the payload to nginx on the same cores, whose log counts and times them; Hourhand runs between the peers.
-From Python: {sizes['python']:,} such jobs; our handler with requests gets a fifth of them.
+From TypeScript: {sizes['javascript']:,} such jobs. From Python: {sizes['python']:,}.
 Distant: {sizes['distant']} jobs one after another, with a round trip of {posts.ROUND_TRIP_MS} ms. Waiting: {sizes['waiting']:,} requests are open at once.
 Update: {sizes['updates']:,} jobs each close an order in PostgreSQL on the same cores, with its default settings; the rows count and time them.
 The workers of a queue share {sizes['connections']} connections.
@@ -323,16 +353,17 @@ def main() -> int:
     except (Failure, OSError) as why:
         print(f"bench-peers: {why}", file=sys.stderr)
         return 1
-    bench = Bench(given.sizes, given.part)
+    bench = Bench(given.sizes, given.beside)
     try:
         peers = install(bench, given.peers)
         explain(given.sizes, here, hourhand, peers)
+        bench.whole_jobs(given.binary, peers, https)
         for turn in range(1, given.sizes["rounds"] + 1):
             bench.posting(turn, builds, released, peers, https)
         bench.languages(given.binary, peers, https)
         bench.updating(given.binary, peers, here)
         bench.stepping(hourhand, peers)
-        bench.no_op(hourhand, [peer for peer in peers if peer.workers])
+        bench.no_op(hourhand, peers)
     except KeyboardInterrupt:
         bench.failure("all", "interrupted", "not everything was measured")
     names = [queue.name for queue in (*given.peers, *builds[1:])] + ([NONE_PARKED] if "steps" in given.part else [])

@@ -8,13 +8,14 @@ import signal
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
 import posts
 import updates
-from nginx import Nginx, make_certificates, served
+import whole
+from nginx import make_certificates, served
 from postgres import Postgres
 from processes import Embedded, Failure, Redis, free_port
 from queues import HOME, NOOP, PAYLOAD, ROOT, Hourhand, Job
@@ -49,8 +50,12 @@ PARTS = {
     "sql": Part("update from SQL", "sql"),
     "typescript": Part("POST from TypeScript", "javascript"),
     "python": Part("POST from Python", "python"),
+    "requests": Part("POST from Python with requests", "requests"),
+    "typescript-whole": Part("whole job in TypeScript", "javascript_whole"),
+    "python-whole": Part("whole job in Python", "python_whole"),
 }
-LANGUAGES = ("javascript", "python")
+WHOLE = ("javascript_whole", "python_whole")
+LANGUAGES = ("javascript", "python", "requests", *WHOLE)
 UPDATING = ("order_update", "sql")
 
 
@@ -164,6 +169,8 @@ class Trial:
         self.builds = [with_handler(binary, part.handler, self.folder / f"built{n}") for n, binary in enumerate(binaries)]
         self.shop = updates.Shop(stack.enter_context(Postgres()), self.builds[0], 10) if part.handler in UPDATING else None
         self.post = posts.Post("http", make_certificates(self.folder)) if part.handler in ("fetch", *LANGUAGES) else None
+        if self.post and part.handler in WHOLE:
+            self.post = whole.charge(part.handler, self.post.authority, stack.enter_context(Postgres()), 10)
 
     @contextmanager
     def job(self, folder: Path, count: int) -> Iterator[Job]:
@@ -174,9 +181,10 @@ class Trial:
             yield self.shop.job(self.builds[0], updates.RECEIPT)
             self.shop.closed_per_second("hourhand_receipts", count, updates.RECEIPT)
         elif self.post:
-            with Nginx(folder / "nginx", self.post.scheme, self.post.authority) as nginx:
+            orders = self.post.orders(count) if isinstance(self.post, whole.Charge) else nullcontext()
+            with orders, self.post.server(folder) as nginx:
                 yield self.post.to(nginx.port)
-                served(nginx.requests(), count, len(PAYLOAD))
+                served(nginx.requests(), count, self.post.body_bytes)
         else:
             yield NOOP
 

@@ -15,7 +15,7 @@ node)
     cp node/package-lock.json "$home/installed"
     ;;
 celery | dbos | gunicorn)
-    cp "$1/app.py" "$home/"
+    cp "$1"/*.py "$home/"
     cmp -s "$1/requirements.txt" "$home/installed" && exit
     rm -rf "$home/venv"
     python3 -m venv "$home/venv"

@@ -51,15 +51,17 @@ def make_certificates(folder: Path) -> Path:
 @dataclass
 class Served:
     per_second: float
+    # The rate of the second half of the jobs. Node.js needs thousands of jobs to reach its full speed.
+    warm_per_second: float
     connections: int
 
 
 def served(log: list[str], jobs: int, body_bytes: int) -> Served:
     """Checks that each job has posted once, with success. The rate is that between the first POST and the last.
 
-    >>> log = ["1.000 7 200 POST 150", "1.250 8 200 POST 150", "1.500 7 200 POST 150"]
+    >>> log = ["1.000 7 200 POST 150", "1.375 8 200 POST 150", "1.500 7 200 POST 150"]
     >>> served(log, 3, 150)
-    Served(per_second=4.0, connections=2)
+    Served(per_second=4.0, warm_per_second=8.0, connections=2)
     >>> served(log, 2, 150)
     Traceback (most recent call last):
     processes.Failure: expected 2 POSTs in the log of nginx, got 3
@@ -77,17 +79,21 @@ def served(log: list[str], jobs: int, body_bytes: int) -> Served:
         posts.append(float(at))
     if len(posts) != jobs:
         raise Failure(f"expected {jobs} POSTs in the log of nginx, got {len(posts)}")
+    return Served(per_second(posts), per_second(posts[(jobs - 1) // 2:]), len(connections))
+
+
+def per_second(times: list[float]) -> float:
     # The log has whole milliseconds.
-    return Served((jobs - 1) / max(posts[-1] - posts[0], 0.001), len(connections))
+    return (len(times) - 1) / max(times[-1] - times[0], 0.001)
 
 
 class Nginx(Process):
-    """A server on a free port. It answers with two bytes, or passes requests on to the port `upstream`."""
+    """A server, by default on a free port. It answers with `body`, or passes requests on to the port `upstream`."""
 
-    def __init__(self, folder: Path, scheme: str, authority: Path, upstream: int | None = None):
+    def __init__(self, folder: Path, scheme: str, authority: Path, upstream: int | None = None, port: int = 0, body: str = "{}"):
         self.folder = folder
-        self.port = free_port()
-        answer = "return 200 '{}';"
+        self.port = port or free_port()
+        answer = f"return 200 '{body}';"
         if upstream:
             answer = f"proxy_pass http://127.0.0.1:{upstream}; proxy_read_timeout 10m;"
         folder.mkdir()

@@ -6,7 +6,7 @@ import socket
 import statistics
 import time
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from nginx import Nginx, served
@@ -32,9 +32,10 @@ class Post:
 
     scheme: str
     authority: Path
+    body_bytes: int = field(default=len(PAYLOAD), kw_only=True)
 
-    def server(self, redis: Redis, upstream: int | None = None) -> Nginx:
-        return Nginx(redis.folder / "nginx", self.scheme, self.authority, upstream)
+    def server(self, folder: Path, upstream: int | None = None) -> Nginx:
+        return Nginx(folder / "nginx", self.scheme, self.authority, upstream)
 
     def to(self, port: int) -> Job:
         origin = f"{self.scheme}://127.0.0.1:{port}"
@@ -52,25 +53,25 @@ def built(binary: Path, part: str) -> Hourhand:
 
 def rate(queue: Hourhand | Peer, redis: Redis, post: Post, count: int) -> dict[str, float]:
     """Jobs a second and connections, by the server's log, and microseconds of core time for a job."""
-    with post.server(redis) as nginx:
+    with post.server(redis.folder) as nginx:
         queue = queue.doing(post.to(nginx.port))
         queue.fill(redis, count)
         filled_s = redis.process.core_s()
         workers_s = queue.work(redis, count, EVERY_S).core_s
         core_s = {"workers_us": workers_s, "redis_us": redis.process.core_s() - filled_s, "nginx_us": nginx.core_s()}
-        seen = served(nginx.requests(), count, len(PAYLOAD))
-    return {"per_second": seen.per_second, "connections": seen.connections, **{name: s * 1e6 / count for name, s in core_s.items()}}
+        seen = served(nginx.requests(), count, post.body_bytes)
+    return asdict(seen) | {name: s * 1e6 / count for name, s in core_s.items()}
 
 
 def distant(hourhand: Hourhand, redis: Redis, post: Post, count: int) -> dict[str, float]:
     """The median duration that the runner records, of jobs that run one after another, with a server that is a round trip away."""
     round_trip_ms = measured_round_trip_ms(redis.folder, ROUND_TRIP_MS)
-    with post.server(redis) as nginx, Relay(redis.folder, nginx.port, ROUND_TRIP_MS) as relay:
+    with post.server(redis.folder) as nginx, Relay(redis.folder, nginx.port, ROUND_TRIP_MS) as relay:
         hourhand = hourhand.doing(post.to(relay.port))
         hourhand.enqueue(redis, count, lambda _: 0)
         with hourhand.start(redis, "--concurrency", "1") as runner:
             hourhand.until_settled(redis, runner, count, PATIENCE_S, EVERY_S)
-        connections = served(nginx.requests(), count, len(PAYLOAD)).connections
+        connections = served(nginx.requests(), count, post.body_bytes).connections
     job_ms = statistics.median(hourhand.recorded(redis, "duration_ms"))
     return {"job_ms": job_ms, "round_trip_ms": round_trip_ms, "extra_ms": job_ms - round_trip_ms, "connections": connections}
 
@@ -79,7 +80,7 @@ def waiting(hourhand: Hourhand, redis: Redis, post: Post, count: int) -> dict[st
     """The memory of a runner whose jobs all wait for an answer. nginx passes their requests on to here, where they are held."""
     with ExitStack() as stack:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=count))
-        nginx = stack.enter_context(post.server(redis, listener.getsockname()[1]))
+        nginx = stack.enter_context(post.server(redis.folder, listener.getsockname()[1]))
         hourhand = hourhand.doing(post.to(nginx.port))
         hourhand.enqueue(redis, count, lambda _: 0)
         runner = stack.enter_context(hourhand.start(redis, "--concurrency", str(count)))
@@ -90,7 +91,7 @@ def waiting(hourhand: Hourhand, redis: Redis, post: Post, count: int) -> dict[st
         hourhand.until_settled(redis, runner, count, PATIENCE_S, EVERY_S)
         peak = runner.peak_bytes()
         # A request that the runner had given up before its answer would have status 499 in the log.
-        served(nginx.requests(), count, len(PAYLOAD))
+        served(nginx.requests(), count, post.body_bytes)
     return {"peak_mib": peak / 2**20, "pss_mib": proportional / 2**20}
 
 

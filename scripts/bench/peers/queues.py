@@ -83,7 +83,8 @@ class Peer:
     # The keys that hold jobs which are not settled, and the command that counts them.
     unsettled: list[tuple[str, str]]
     has_bulk: bool = True
-    # Its workers for jobs that POST, and for jobs that update a row.
+    # Its workers for whole jobs, for jobs that POST, and for jobs that update a row.
+    charging: list[list[str]] = field(default_factory=list)
     posting: list[list[str]] = field(default_factory=list)
     updating: list[list[str]] = field(default_factory=list)
     update_share: float = 1.0
@@ -320,10 +321,10 @@ def stop(processes: list[Process]) -> None:
         process.__exit__()
 
 
-def celery_workers(pool: str, concurrency: int) -> list[list[str]]:
+def celery_workers(pool: str, concurrency: int, processes: int = 2) -> list[list[str]]:
     return [[str(HOME / "celery/venv/bin/celery"), "--app", "app", "worker", "--pool", pool,
              "--concurrency", str(concurrency), "--prefetch-multiplier", "64", "--without-gossip", "--without-mingle",
-             "--loglevel", "error", "--hostname", f"w{number}@%h"] for number in (1, 2)]
+             "--loglevel", "error", "--hostname", f"w{number}@%h"] for number in range(processes)]
 
 
 APALIS = str(HOME / "apalis/release/apalis-peer")
@@ -337,10 +338,11 @@ PEERS = [
     Peer("bullmq", "6.7.0", "1 process, concurrency 100 (POST: 40), removeOnComplete", 0.5, "node",
          ["node", "bullmq.js"], [["node", "bullmq.js", "worker", "100"]],
          [("LLEN", "bull:bench:wait"), ("LLEN", "bull:bench:active"), ("ZCARD", "bull:bench:delayed")],
-         posting=[["node", "bullmq.js", "worker", "40"]]),
-    Peer("celery", "5.7.0", "2 processes, 8 threads each (POST: the pool solo), prefetch 64, results ignored", 0.05, "celery",
+         posting=[["node", "bullmq.js", "worker", "40"]], charging=[["node", "bullmq.js", "worker", "100"]]),
+    Peer("celery", "5.7.0", "2 processes, 8 threads each (POST: the pool solo; whole: 4 such processes, acks_late), prefetch 64, results ignored", 0.05, "celery",
          [str(HOME / "celery/venv/bin/python"), "app.py"], celery_workers("threads", 8),
-         [("LLEN", "celery"), ("HLEN", "unacked")], has_bulk=False, posting=celery_workers("solo", 1)),
+         [("LLEN", "celery"), ("HLEN", "unacked")], has_bulk=False, posting=celery_workers("solo", 1),
+         charging=celery_workers("solo", 1, processes=4)),
     Peer("apalis-redis", "1.0.0", "1 process, concurrency 100, batches of 100, locks and events off, heartbeat 1 s; "
          "let wait in steps of 5,000", 1.0, "apalis",
          [APALIS], [[APALIS, "worker", "100"]],

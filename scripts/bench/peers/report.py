@@ -18,7 +18,9 @@ no-op jobs a second, from the first one's beginning until all are settled
   a                           8  (5 to 10)                 hourhand is at 5.00 times that
 >>> once = [Measurement("receipt_per_second", queue, 1, value) for queue, value in ((OURS, 30), ("bee-queue", 30), ("dbos", 5))]
 >>> [line.split("times that")[1] for line in table(once, ["bee-queue", "dbos"]).splitlines()[3:]]
-['; minimum 1.2, target 2: MISSED', '; minimum 5, target 10']
+['; minimum 1.52, target 2: MISSED', '; minimum 5, target 10']
+>>> [table([Measurement("waiting_peak_mib", OURS, 1, mib)], []).split("  ")[-1] for mib in (200, 201)]
+['maximum 200, target 120', 'maximum 200, target 120: MISSED']
 """
 
 import math
@@ -31,6 +33,8 @@ NONE_PARKED = "none parked"
 
 # Name in JSON, what it is, and how a value is written.
 FIGURES = [
+    ("javascript_whole_warm_per_second", "whole jobs a second in TypeScript, warm: check with zod, read a row, POST, update the row", "{:,.0f}"),
+    ("python_whole_warm_per_second", "whole jobs a second in Python, warm: check with pydantic, read a row, call Stripe, update the row", "{:,.0f}"),
     ("https_per_second", "jobs a second that each POST over HTTPS, by the server's log", "{:,.0f}"),
     ("http_per_second", "jobs a second that each POST over HTTP, by the server's log", "{:,.0f}"),
     ("javascript_per_second", "jobs a second that each POST over HTTPS from JavaScript", "{:,.0f}"),
@@ -46,6 +50,8 @@ FIGURES = [
     ("steps_event_p99_ms", "from sending an event to the next step's start, idle, p99, ms (at most 20, target 5)", "{:,.2f}"),
     ("steps_parked_per_second", "no-op jobs a second beside parked runs", "{:,.0f}"),
     ("run_per_second", "no-op jobs a second, from the first one's beginning until all are settled", "{:,.0f}"),
+    *((f"{part}_warm_per_second", f"jobs a second of the part {part}, warm: the second half of the run", "{:,.0f}")
+      for part in ("https", "http", "javascript", "python", "requests")),
     ("released_per_second", "jobs a second over HTTPS, with a module of release 0.2", "{:,.0f}"),
     ("https_connections", "connections of the run over HTTPS", "{:,.0f}"),
     ("http_connections", "connections of the run over HTTP", "{:,.0f}"),
@@ -64,18 +70,25 @@ FIGURES = [
     ("worker_mib", "resident memory of the workers at its peak in the run, MiB (less is better)", "{:,.0f}"),
 ]
 
-# The minimum and the target of Hourhand's value over a peer's.
-GOALS: dict[tuple[str, str], tuple[float, float]] = {
-    ("javascript_per_second", "bullmq"): (0.4, 1),
+# The minimum and the target of Hourhand's value over a peer's, for the median of the rounds' ratios.
+GOALS: dict[tuple[str, str], tuple[float, float | str]] = {
+    ("javascript_whole_warm_per_second", "bullmq"): (1, 1.5),
+    ("python_whole_warm_per_second", "celery"): (1, 2),
+    ("https_per_second", "bee-queue"): (1.8, 2.5),
+    ("http_per_second", "bee-queue"): (1.5, 2),
+    ("javascript_per_second", "bullmq"): (0.85, 1.2),
     ("python_per_second", "celery"): (1, 2),
     ("requests_per_second", "celery"): (1, 2),
     ("autocommit_per_second", "bee-queue"): (1, 1.5),
-    ("receipt_per_second", "bee-queue"): (1.2, 2),
+    ("receipt_per_second", "bee-queue"): (1.52, 2),
     ("receipt_per_second", "dbos"): (5, 10),
     ("steps_rust_per_second", "dbos"): (5, 15),
     ("steps_python_per_second", "dbos"): (2, 5),
     ("steps_parked_per_second", NONE_PARKED): (0.95, 1),
+    ("run_per_second", "bee-queue"): (1.45, "ahead of apalis-redis"),
 }
+# The maximum and the target of Hourhand's own median.
+LIMITS: dict[str, tuple[float, float]] = {"waiting_peak_mib": (200, 120)}
 
 
 @dataclass
@@ -131,5 +144,7 @@ def table(measured: list[Measurement], peers: list[str]) -> str:
             told = f"hourhand is at {beside:.{2 if beside >= 0.1 else 4}f} times that" if beside is not None else ""
             if beside is not None and (goal := GOALS.get((figure, row["queue"]))):
                 told += f"; minimum {goal[0]}, target {goal[1]}{': MISSED' if beside < goal[0] else ''}"
+            if row["queue"] == OURS and (limit := LIMITS.get(figure)):
+                told = f"maximum {limit[0]}, target {limit[1]}{': MISSED' if row['median'] > limit[0] else ''}"
             lines.append(f"  {row['queue']:<14}{form.format(row['median']):>15}  {spread:<26}{told}".rstrip())
     return "\n".join(lines)

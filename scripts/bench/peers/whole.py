@@ -1,6 +1,18 @@
 """The measurement of whole jobs: each checks its payload, reads an order, charges it over HTTPS, and updates it."""
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from urllib.parse import urlencode
+
+import posts
+import updates
+from nginx import Nginx
+from postgres import Postgres
+from processes import Failure, Redis
+from queues import Hourhand, Job, Peer
 
 # The handlers have this port in their code, because Stripe's client gets its address during the build.
 PORT = 21443
@@ -13,3 +25,46 @@ PAYMENT = {"id": "pi_000000000000000000000001", "object": "payment_intent", "amo
            "last_payment_error": None, "latest_charge": "ch_000000000000000000000001", "livemode": False, "metadata": {},
            "next_action": None, "payment_method": "pm_card_visa", "payment_method_options": {"card": {"request_three_d_secure": "automatic"}},
            "payment_method_types": ["card"], "receipt_email": "ada@example.com", "status": "succeeded"}
+REQUEST = {"amount": 1250, "currency": "eur", "customer": "cus_ada", "payment_method": "pm_card_visa", "receipt_email": "ada@example.com",
+           "confirm": True}
+# For each part. Stripe's client sends a form.
+BODY_BYTES = {"javascript_whole": len(json.dumps(REQUEST, separators=(",", ":"))), "python_whole": len(urlencode(REQUEST))}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Charge(posts.Post):
+    """A whole job. It runs at least once in each queue."""
+
+    postgres: Postgres
+    connections: int
+
+    def server(self, folder: Path, upstream: int | None = None) -> Nginx:
+        return Nginx(folder / "nginx", self.scheme, self.authority, upstream, PORT, json.dumps(PAYMENT))
+
+    def to(self, port: int) -> Job:
+        post = super().to(port)
+        env = {"BENCH_API": f"https://127.0.0.1:{port}", "BENCH_DATABASE": self.postgres.url, "BENCH_CONNECTIONS": str(self.connections)}
+        return Job(post.kind, PAYLOAD, post.manifest + 'allow.sql.shop = "autocommit"\n', post.env | env,
+                   post.settings + updates.SETTINGS % (self.postgres.url, self.connections, "false"))
+
+    @contextmanager
+    def orders(self, count: int) -> Iterator[None]:
+        """A new database with so many orders. Afterwards, each must have the payment's id, which only nginx's answer contains."""
+        self.postgres.renew(ORDERS, f"insert into orders select n, 'cus_ada', 1250 from generate_series(0, {count - 1}) n",
+                            "vacuum analyze orders", "checkpoint")
+        yield
+        paid = int(self.postgres.ask(f"select count(paid_at) from orders where payment = '{PAYMENT['id']}'"))
+        if paid != count:
+            raise Failure(f"expected {count} paid orders, got {paid}")
+
+
+def charge(part: str, authority: Path, postgres: Postgres, connections: int) -> Charge:
+    return Charge("https", authority, body_bytes=BODY_BYTES[part], postgres=postgres, connections=connections)
+
+
+def rate(queue: Hourhand | Peer, redis: Redis, job: Charge, count: int) -> dict[str, float]:
+    """The same figures as for a job that only POSTs."""
+    if isinstance(queue, Peer):
+        queue = replace(queue, posting=queue.charging)
+    with job.orders(count):
+        return posts.rate(queue, redis, job, count)

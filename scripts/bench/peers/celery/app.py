@@ -13,9 +13,13 @@ from celery.signals import worker_shutdown
 
 FAR_SECONDS, LEAD_SECONDS = 5 * 86400, 3
 PAYLOAD = json.loads(os.environ["BENCH_PAYLOAD"])
+WHOLE = "BENCH_API" in os.environ
+# Only the workers of whole jobs load these libraries, which would count as memory of the others.
+if WHOLE and __name__ != "__main__":
+    from charge import charge_order
 
 app = Celery("bench", broker=f"redis://127.0.0.1:{os.environ['BENCH_PORT']}/0")
-app.conf.update(task_ignore_result=True, broker_connection_retry_on_startup=True)
+app.conf.update(task_ignore_result=True, task_acks_late=WHOLE, broker_connection_retry_on_startup=True)
 
 # Each is one step for threads that share an interpreter.
 counter = itertools.count(1)
@@ -29,12 +33,14 @@ session.verify = os.environ.get("SSL_CERT_FILE", True)
 
 @app.task(name="job")
 def job(payload: dict | list[dict]) -> None:
-    """The job: it is counted, and when it began is noted. Then it sends its request, if it has one."""
+    """The job: it is counted, and when it began is noted. Then it charges its order, or sends its request if it has one."""
     now = time.time() * 1000
     seen["first"] = seen["first"] or now
     seen["last"] = now
     next(counter)
-    if isinstance(payload, list):
+    if WHOLE:
+        charge_order(payload, job.request.id)
+    elif isinstance(payload, list):
         ask = payload[0]
         session.request(ask["method"], ask["url"], headers=dict(ask["headers"]), data=ask["body"]).raise_for_status()
     elif payload["due"] != PAYLOAD["due"]:
@@ -54,7 +60,7 @@ def main() -> None:
     app.connection_for_write().ensure_connection()
     begun = time.time()
     for n in range(count):
-        payload, due = PAYLOAD, None
+        payload, due = dict(PAYLOAD, id=n) if WHOLE else PAYLOAD, None
         if mode == "far":
             due = begun + FAR_SECONDS + n / 1000
         elif mode == "delayed":

@@ -5,7 +5,7 @@ const { mode, count, connection, enqueue, job, tellAtEnd } = require('./common')
 async function main() {
   if (mode === 'worker') {
     tellAtEnd();
-    const worker = new Worker('bench', async ({ data }) => job(data), {
+    const worker = new Worker('bench', async ({ data, id }) => job(data, id), {
       connection: { ...connection, maxRetriesPerRequest: null },
       concurrency: count,
     });

@@ -2,13 +2,13 @@
 // A program is called with MODE COUNT [SPREAD_MS]; the modes are those of ../queues.py.
 'use strict';
 const fs = require('fs');
-const http = require('http');
-const https = require('https');
+const send = require('./send');
 
 const [mode, count, spread] = [process.argv[2], Number(process.argv[3]), Number(process.argv[4])];
 const connection = { host: '127.0.0.1', port: Number(process.env.BENCH_PORT) };
 const payload = JSON.parse(process.env.BENCH_PAYLOAD);
-const close = process.env.BENCH_DATABASE ? require('./orders') : null;
+const charge = process.env.BENCH_API ? require('./charge') : null;
+const close = process.env.BENCH_STATEMENT ? require('./orders') : null;
 const FAR_MS = 5 * 86400 * 1000;
 const LEAD_MS = 3000;
 
@@ -22,29 +22,13 @@ function* jobs(size) {
     let due = null;
     if (mode === 'far') due = begun + FAR_MS + n;
     if (mode === 'delayed') due = begun + LEAD_MS + Math.round((spread * n) / count);
-    if (close) batch.push({ due, data: { id: n } });
+    if (charge || close) batch.push({ due, data: { ...payload, id: n } });
     else batch.push({ due, data: mode === 'delayed' ? { ...payload, due } : payload });
     if (batch.length === size || n === count - 1) {
       yield batch;
       batch = [];
     }
   }
-}
-
-const agents = { http: new http.Agent({ keepAlive: true }), https: new https.Agent({ keepAlive: true }) };
-
-/** Sends a request, checks the status, and reads the body of the answer. */
-function send({ url, method = 'GET', headers = [], body }) {
-  const [client, agent] = url.startsWith('https:') ? [https, agents.https] : [http, agents.http];
-  return new Promise((resolve, reject) => {
-    const request = client.request(url, { method, headers: Object.fromEntries(headers), agent }, (response) => {
-      let text = '';
-      response.setEncoding('utf8').on('data', (more) => (text += more));
-      response.on('error', reject);
-      response.on('end', () => (response.statusCode === 200 ? resolve(text) : reject(new Error(`status ${response.statusCode}`))));
-    });
-    request.on('error', reject).end(body);
-  });
 }
 
 /** What the handler `fetch` does with the same payload. It returns nothing, so the queue stores no result. */
@@ -55,12 +39,13 @@ async function post(data) {
 const posts = Array.isArray(payload);
 const seen = { count: 0, first: 0, last: 0, late: [] };
 
-/** The job: it is counted, and when it began is noted. Then it closes its order, or sends its requests if it has any. */
+/** The job: it is counted, and when it began is noted. Then it charges or closes its order, or sends its requests if it has any. */
 function job(data, id) {
   const at = now();
   if (seen.count++ === 0) seen.first = at;
   seen.last = at;
   if (data.due !== payload.due) seen.late.push(at - data.due);
+  if (charge) return charge(data, id);
   if (close) return close(data.id, id);
   return posts ? post(data) : undefined;
 }
