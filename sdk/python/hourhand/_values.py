@@ -31,7 +31,7 @@ def text(what: str, value: object) -> str:
     if not isinstance(value, str):
         raise TypeError(f"{what}: expected a str, got {type(value).__name__}")
     # Raises for a lone surrogate.
-    return value.encode().decode()
+    return value if type(value) is str and value.isascii() else value.encode().decode()
 
 
 def printable(value: object) -> str:

@@ -3,6 +3,8 @@
 import asyncio
 import atexit
 import concurrent.futures.thread
+import contextvars
+import io
 import json
 import logging
 import os
@@ -10,7 +12,9 @@ import random
 import secrets
 import sys
 import time
+import urllib.request
 import uuid
+import weakref
 from datetime import date, datetime, timezone
 from time import localtime
 
@@ -18,6 +22,7 @@ import bson
 import dns.message
 import pydantic
 import requests
+import stripe
 from hourhand import handler
 
 
@@ -58,6 +63,63 @@ def forked() -> dict[str, object]:
     dns.message._maybe_import_update()
     variables = [ENVIRONMENT.get(name) for name in ("LATE", "DEFAULT", "ASSIGNED")]
     return {"id": str(bson.ObjectId())[8:], "same": [os.getpid() == os.getpid(), HOOKS, variables]}
+
+
+SEEN: list[object] = []
+LINES = io.StringIO()
+STRIPE = stripe.StripeClient("key").v1.refunds
+stripe.log = "debug"
+logging.getLogger("urllib3").setLevel(logging.DEBUG)
+logging.getLogger("urllib3").addHandler(logging.StreamHandler(LINES))
+logging.getLogger("stripe").addFilter(SEEN.append)
+urllib.request.OpenerDirector.open = lambda *_: SEEN.append("the patch ran")
+
+
+@handler
+def warmed_up() -> dict[str, object]:
+    functions = requests.Response.json, stripe.StripeObject._refresh_from
+    traces = [*SEEN, *LINES.getvalue().splitlines(), stripe.default_http_client, stripe._telemetry_id._loaded]
+    traces += [variable.name for variable in contextvars.copy_context() if "stripe" in variable.name]
+    logging.getLogger("urllib3").debug("of the job")
+    return {
+        "warm": [*map(sys._is_immortal, functions), "stripe._refund" in sys.modules],
+        "traces": [repr(trace) for trace in traces if trace],
+        "log": LINES.getvalue(),
+    }
+
+
+class Mortal:
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def __del__(self) -> None:
+        SEEN.append(self.name)
+
+
+def generator():
+    try:
+        yield
+    finally:
+        SEEN.append("generator")
+
+
+def closure(value: object):
+    return lambda: value
+
+
+OWNERS = [generator(), ({"key": Mortal("nested")},), closure(Mortal("closure")), requests.Session(), []]
+next(OWNERS[0])
+weakref.finalize(OWNERS[3], SEEN.append, "session")
+LARGE = bytes(1 << 16)
+
+
+@handler
+def finalized() -> list[object]:
+    assert not sys._is_immortal(LARGE)
+    OWNERS[-1].append(Mortal("of the job"))
+    while OWNERS:
+        del OWNERS[0]
+    return SEEN
 
 
 def local_forms(seconds: float) -> str:

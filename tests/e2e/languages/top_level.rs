@@ -20,7 +20,7 @@ const MODULE: &str = "handlers/top_level.wasm";
 fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
     let dir = copies(&["top_level.py"]);
     let source = dir.path().join("top_level.py");
-    fs::write(dir.path().join("requirements.txt"), "pydantic\npymongo\nrequests\n").expect("a file");
+    fs::write(dir.path().join("requirements.txt"), "pydantic\npymongo\nrequests\nstripe\n").expect("a file");
     let warnings = build_warnings(&source);
     let expected: Vec<String> = (SOURCE.lines().zip(1..))
         .filter(|(line, _)| !line.starts_with(' '))
@@ -56,6 +56,11 @@ fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
     runner.logs("allow.env.TZ: top_level.py:");
     check(&here.run(&["handler", "run", MODULE, "--kind", "forked"]), 0, "allow.env.TZ: top_level.py:");
     assert_eq!(result_of(&here, "local_times", "local"), natively(&source));
+
+    let unseen = json!({"warm": [true, true, true], "traces": [], "log": "of the job\n"});
+    assert_eq!(result_of(&here, "warmed_up", "warm"), unseen);
+    let ended = json!(["generator", "nested", "closure", "session", "of the job"]);
+    assert_eq!(result_of(&here, "finalized", "ends"), ended);
 }
 
 fn result_of(here: &Hourhand, kind: &str, id: &str) -> Value {

@@ -14,7 +14,7 @@ from ._error import HttpError
 from ._exchange import Prepared, prepare, send
 from ._response import Response
 from ._ssl import NO_CLIENT_CERTIFICATE
-from ._url import pairs, parse
+from ._url import pairs, parse, plain
 
 Patch = tuple[Any, str, Any]
 """A class, the name of a method, and its replacement."""
@@ -38,15 +38,18 @@ _REASONS = {status.value: status.phrase for status in HTTPStatus}
 def _prepare(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: bytes | None, ms: int | None) -> Prepared:
     target = parse(url)
     fields: list[tuple[str, str]] = []
-    for name, value in pairs(headers):
-        name = _text("the name of a header", name)
-        value = _text(f"the header {name}", value)
+    has_encoding = False
+    for name, value in headers:
+        if not (type(name) is type(value) is str and name.isascii() and value.isascii()):
+            name = _text("the name of a header", plain(name))
+            value = _text(f"the header {name}", plain(value))
         lower = name.lower()
+        has_encoding = has_encoding or lower == "accept-encoding"
         is_own_host = lower == "host" and _without_port(value) == _without_port(target[1])
         if lower not in _DROPPED and not is_own_host:
             fields.append((name, value))
     # Else the runner would ask for gzip, and unpack a file that is stored that way.
-    if "accept-encoding" not in [name.lower() for name, _ in fields]:
+    if not has_encoding:
         fields.append(("accept-encoding", "identity"))
     if not body:
         body = b"" if method in ("POST", "PUT", "PATCH") else None
@@ -152,9 +155,9 @@ def of_http_client(client: Any) -> list[Patch]:
     def refuse(*_: object) -> None:
         raise OSError("a handler has no sockets: call request() in place of putrequest() and send()")
 
-    plain = client.HTTPConnection
-    connects = [(kind, "connect", _nothing) for kind in (plain, getattr(client, "HTTPSConnection", plain))]
-    return [(plain, "request", request), (plain, "getresponse", getresponse), (plain, "send", refuse), *connects]
+    base = client.HTTPConnection
+    connects = [(kind, "connect", _nothing) for kind in (base, getattr(client, "HTTPSConnection", base))]
+    return [(base, "request", request), (base, "getresponse", getresponse), (base, "send", refuse), *connects]
 
 
 def _as_http_client(response: Response, method: str) -> Any:
@@ -201,8 +204,9 @@ def of_urllib3(pools: Any) -> list[Patch]:
         if options["response_conn"]:
             pool._put_conn(connection)
         # As `http.client` reads them. `requests` undoes that for a Location.
-        items = [(name, value.encode().decode("latin-1")) for name, value in response.header_items]
-        fields = responses.HTTPHeaderDict(items)
+        fields = responses.HTTPHeaderDict()
+        for name, value in response.header_items:
+            fields.add(name, value if value.isascii() else value.encode().decode("latin-1"))
         return responses.HTTPResponse(
             io.BytesIO(response.body),
             fields,

@@ -56,14 +56,14 @@ def join(url: Url, location: str) -> Url:
     return parse(urljoin(origin(url) + url[2], quote(location, _IN_PATH + "#")))
 
 
-def _plain(value: Any) -> Any:
+def plain(value: Any) -> Any:
     return value.value if isinstance(value, Enum) else value
 
 
 def pairs(values: Mapping[str, Any] | Iterable[tuple[str, Any]]) -> Iterable[tuple[str, Any]]:
     """The names and values. A member of an enum stands for its value."""
     items = cast("Mapping[str, Any]", values).items() if hasattr(values, "items") else cast("Any", values)
-    return [(_plain(name), _plain(value)) for name, value in items]
+    return [(plain(name), plain(value)) for name, value in items]
 
 
 def encode(query: Query) -> str:
@@ -73,7 +73,7 @@ def encode(query: Query) -> str:
         if hasattr(given, "items"):
             raise TypeError(f'{name}: a query or form has no dict. Use a name for each value, such as "{name}[key]"')
         for value in (
-            (given,) if isinstance(given, str | bytes) or not hasattr(given, "__iter__") else map(_plain, given)
+            (given,) if isinstance(given, str | bytes) or not hasattr(given, "__iter__") else map(plain, given)
         ):
             if value is not None:
                 value = str(value).lower() if isinstance(value, bool) else value

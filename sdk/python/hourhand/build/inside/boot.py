@@ -53,6 +53,7 @@ class Store:
     def __init__(self, files: dict[str, bytes | memoryview]) -> None:
         self.files = files
         self.building = True
+        self.is_audited = False  # Whether other code has added an audit hook.
         self.imports = 0  # Also failed ones, but not those of the standard library.
         self.directories: dict[str, set[str]] = {"/": set()}
         for path in files:
@@ -81,6 +82,8 @@ class Store:
     def audit(self, event: str, arguments: tuple[object, ...]) -> None:
         """A hook for `sys.addaudithook`. The snapshot can't call WASI for a file, and C code tries that too: the parser
         opens the file of each syntax error."""
+        if event == "sys.addaudithook":
+            self.is_audited = True
         if self.building and event in FILE_EVENTS:
             raise FileNotFoundError(errno.ENOENT, NOT_PACKED, str(arguments[0]))
         if self.building and event == "time.sleep":

@@ -69,6 +69,7 @@ class Overlay:
 
     def __init__(self, store: Store) -> None:
         self.store, self.real_listdir = store, os.listdir
+        self.size: Callable[[str], int] = functools.cache(lambda packed: len(store.read(packed)))
 
     def open(self, packed: str, file: Any, mode: str = "r", buffering: int = -1, *text: Any, **named: Any) -> Any:
         if packed in self.store.directories:
@@ -88,7 +89,7 @@ class Overlay:
 
     def stat(self, packed: str, path: object, **_: object) -> os.stat_result:
         is_file = packed in self.store.files
-        mode, size = (stat.S_IFREG | 0o444, len(self.store.read(packed))) if is_file else (stat.S_IFDIR | 0o555, 0)
+        mode, size = (stat.S_IFREG | 0o444, self.size(packed)) if is_file else (stat.S_IFDIR | 0o555, 0)
         times = {f"st_{name}time{unit}": 0 for name in "amc" for unit in ("", "_ns")}
         return os.stat_result((mode, abs(hash(packed)), 0, 1, 0, 0, size, 0, 0, 0), times)
 
@@ -152,7 +153,9 @@ def install(store: Store) -> None:
 
     def expanduser(path: Any) -> Any:
         """Without HOME, `Path.home` would raise. Packages call it to look for their settings."""
-        expanded: Any = real_expanduser(path)
+        # The original would search for the module `pwd` at each call.
+        is_homeless = type(path) is str and path[:2] in ("~", "~/") and os.environ.get("HOME") is None
+        expanded: Any = path if is_homeless else real_expanduser(path)
         return HOME + expanded[1:] if isinstance(expanded, str) and expanded[:2] in ("~", "~/") else expanded
 
     def access(path: Any, mode: int, **named: Any) -> bool:

@@ -3,6 +3,7 @@
 import ast
 import dis
 import inspect
+import linecache
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -38,7 +39,9 @@ def _run_imports(function: object) -> dict[str, Any]:
         return {}
     scope = dict(function.__globals__)
     if dis.opmap["IMPORT_NAME"] in function.__code__.co_code[::2]:
-        source = inspect.getsource(function.__code__)
+        # `inspect.getsource` would look at the file of each loaded module.
+        lines = linecache.getlines(function.__code__.co_filename)[function.__code__.co_firstlineno - 1 :]
+        source = "".join(inspect.getblock(lines))
         tree: Any = ast.parse(f"if 1:\n{source}").body[0] if source[0].isspace() else ast.parse(source)
         for node in tree.body[0].body:
             if any(isinstance(each, ast.Return) for each in ast.walk(node)):

@@ -4,6 +4,7 @@ import gc
 import importlib
 import os
 import random
+import re
 import sys
 import traceback
 import warnings
@@ -12,9 +13,10 @@ from itertools import filterfalse
 from types import ModuleType
 from typing import Any
 
-from . import crypto, files, fork, lazy, linux, local_time, patches, refusals
+from . import crypto, files, fork, heap, lazy, linux, local_time, patches, refusals, shortcuts
 from .boot import BUILD_AGAIN, PACKAGES, Store, Use
 from .early_reads import EarlyReads, NeedsJob
+from .warm import WarmUp, is_watched
 
 # Modules that a loaded module imports on its first use, which would be in each job.
 LATE_IMPORTS = {
@@ -50,7 +52,8 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         runtime: Any = importlib.import_module("hourhand._runtime")
         runtime.connect(imports)
         sys.__dict__.update(__stdout__=sys.stdout, __stderr__=sys.stderr)
-        importlib.import_module("hourhand.http.adapters").install(crypto.PATCHES | {"tempfile": files.of_tempfile})
+        others = crypto.PATCHES | shortcuts.PATCHES | {"tempfile": files.of_tempfile}
+        importlib.import_module("hourhand.http.adapters").install(others)
         importlib.import_module(module)
         for path in imported:
             if path[1:-3].removesuffix("/__init__").replace("/", ".") not in sys.modules:
@@ -88,22 +91,38 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         fork.run(fork.child_hooks)
         return runtime.run(job)
 
-    warm_up(runtime, imports.types)
-    local_time.tzset()
-    store.building = False
     engine.Handler.handle = staticmethod(handle)
     gc.collect()
     for warning in runtime._unawaited.end_build():
         print(f"warning: {warning}", flush=True)
     unseeded: list[random.Random] = [*{vars(random)["_inst"], *generators}]
+    if not is_watched(store) and heap.has_known_layout():
+        tune(WarmUp(runtime, imports), heap.Heap(), locals())
+    local_time.tzset()
+    store.building = False
     # A collection in a job would write to each page that has an object of the snapshot, and so copy it.
     gc.freeze()
     gc.enable()
     return declarations.encode()
 
 
+def tune(warm_up: WarmUp, memory: heap.Heap, kept: object) -> None:
+    """Makes jobs cheaper. `kept` would otherwise be freed later, and leave holes."""
+    objects = gc.get_objects()
+    gc.freeze()
+    memory.gather(warm_up.try_out(), objects)
+    del objects
+    warm_up.repeat()
+    memory.make_immortal([kept])
+    # This also empties the lists in which CPython keeps freed objects.
+    gc.collect()
+    memory.fill_holes()
+
+
 def late_uses(place: str) -> list[Use]:
-    names = (name for key in LATE_IMPORTS.keys() & sys.modules for name in LATE_IMPORTS[key].split())
+    names = [name for key in LATE_IMPORTS.keys() & sys.modules for name in LATE_IMPORTS[key].split()]
+    # A service of Stripe imports the class of its responses when the first one arrives.
+    names += re.findall(r"^(stripe\..*)_service$", "\n".join(sys.modules), re.MULTILINE)
     return [(place, name, "", True) for name in sorted(names)]
 
 
@@ -186,22 +205,3 @@ def _why_not_imported(error: BaseException | None) -> str | None:
                 reason = f"{start} was not found. Add its package to requirements.txt, and install it"
         error = error.__cause__ or error.__context__
     return reason
-
-
-def warm_up(runtime: Any, types: Any) -> None:
-    """CPython rewrites bytecode and fills caches during the first calls. Each job would do that again."""
-    hourhand: Any = importlib.import_module("hourhand")
-
-    def echo(payload: object, job: object) -> object:
-        return payload
-
-    hourhand.handler(echo)
-    handler = runtime.handlers.pop()
-    payload = b'{"text": "a", "list": [1, 2.5, true, null]}'
-    # These attempts must not answer for the loops and coroutines of top-level code.
-    patches.replace(runtime._unawaited, "loops", [])
-    patches.replace(runtime._unawaited, "coroutines", [])
-    for _ in range(50):
-        runtime.attempt(handler, types.Job("1", "echo", "echo", 1, 1, 0, 0, 0, [], [], payload))
-        reseed(random.Random(0))
-    patches.restore()
