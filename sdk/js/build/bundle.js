@@ -8,13 +8,15 @@ import { lineTable, segmentsOf, shortName } from "./lines.js";
 import { RENAME, restoreNames } from "./names.js";
 import { isInstalled, nodeModules, nodePaths } from "./node.js";
 import { OPTIONS } from "./options.js";
+import { patternsOf } from "./patterns.js";
 import { COMPUTED, explainImports, MARKS, refuseImports, unmark } from "./refusals.js";
 import { BuildError, loadEsbuild } from "./tools.js";
 import { unicodeClasses } from "./unicode.js";
+import { zod } from "./zod.js";
 
 // An asm.js directive makes the engine compile all later functions at once, and not in each job at their first call.
 const HEAD =
-  '(function(){"use asm"});(__engine=>(p=>__engine.finish?.(p)??p)((async __unicode=>{"use strict";__intl();';
+  '(function(){"use asm"});(__engine=>(p=>__engine.finish?.(p)??p)((async(__unicode,__patterns)=>{"use strict";__intl();';
 const TAIL = "))\n//# sourceURL=bundle";
 
 /**
@@ -39,6 +41,7 @@ export async function bundle(source, hasBuffer = false) {
   const sourceMap = JSON.parse(map.text);
   const segments = segmentsOf(sourceMap);
   const files = sourceMap.sources.map(shortName);
+  const patterns = patternsOf(code.text, segments);
   const named = restoreNames(code.text, segments, files);
   const lines = lineTable(segments, files);
   // esbuild names the wrapper of a CommonJS file after its path. The padding keeps the positions of the line table.
@@ -46,7 +49,8 @@ export async function bundle(source, hasBuffer = false) {
     `"${shortName(path).slice(-path.length)}"`.padEnd(quoted.length),
   );
   const intl = `function __intl(){${intlScript(script, source)}}`;
-  const text = Buffer.from(`${script}\n${RENAME}${intl}})(${JSON.stringify(unicodeClasses(script))})${TAIL}`);
+  const tables = JSON.stringify([unicodeClasses(script), patterns]);
+  const text = Buffer.from(`${script}\n${RENAME}${intl}})(...${tables})${TAIL}`);
   return Buffer.concat([new Uint8Array(Uint32Array.of(text.length).buffer), text, lines]);
 }
 
@@ -79,7 +83,7 @@ function optionsFor(source, hasBuffer = false) {
       "regexp-unicode-property-escapes": false,
     },
     logOverride: Object.fromEntries(COMPUTED.map((id) => [id, "warning"])),
-    plugins: [...OPTIONS.plugins, nodeModules],
+    plugins: [...OPTIONS.plugins, nodeModules, zod],
     minifyWhitespace: true,
     charset: "utf8",
     legalComments: "none",

@@ -5,6 +5,7 @@ import { homedir, tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
+import { faster } from "./bindings.js";
 import { findPackage } from "./tools.js";
 
 const WORLD = `
@@ -30,7 +31,8 @@ export async function engine(source) {
   const compiler = findPackage("@bytecodealliance/componentize-js", source);
   const read = (/** @type {string} */ name) => fs.readFileSync(new URL(name, import.meta.url), "utf8");
   const [glue, wit] = [read("glue.js"), `${read("job.wit")}\n${WORLD}\n`];
-  const hash = createHash("sha256").update(JSON.stringify([glue, wit, compiler.version, OPTIONS, KEPT]));
+  const inputs = [glue, wit, read("bindings.js"), compiler.version, OPTIONS, KEPT];
+  const hash = createHash("sha256").update(JSON.stringify(inputs));
   const cache = process.env.XDG_CACHE_HOME || join(homedir(), ".cache");
   const path = join(cache, "hourhand", "engines", `javascript-${hash.digest("hex").slice(0, 16)}.wasm`);
   if (fs.existsSync(path)) return markedAsUsed(path);
@@ -97,12 +99,17 @@ function tryLock(lock) {
  */
 async function compile(compiler, glue, wit) {
   const load = (/** @type {string} */ file) => import(pathToFileURL(join(compiler, file)).href);
-  const { componentize } = await load("src/componentize.js");
+  const { componentize, version } = await load("src/componentize.js");
   // The compiler replaces this import with a trap, and RSA and ECDSA need it. Under another name it stays.
   const { splicer } = await load("lib/spidermonkey-embedding-splicer.js");
-  const { stubWasi } = splicer;
+  const { spliceBindings, stubWasi } = splicer;
   splicer.stubWasi = (/** @type {Uint8Array} */ module, /** @type {unknown[]} */ ...rest) =>
     renamed(stubWasi(renamed(module, KEPT, KEPT.toUpperCase()), ...rest), KEPT.toUpperCase(), KEPT);
+  splicer.spliceBindings = (/** @type {unknown[]} */ ...values) => {
+    const spliced = spliceBindings(...values);
+    // guest/internals.js refuses the other versions, with a remedy.
+    return version === "0.23.0" ? { ...spliced, jsBindings: faster(spliced.jsBindings) } : spliced;
+  };
   // The compiler leaves the paths of its input and of the working directory in the engine.
   const [before, work] = [process.cwd(), fs.realpathSync(fs.mkdtempSync(join(tmpdir(), "hourhand-")))];
   try {

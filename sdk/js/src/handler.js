@@ -44,7 +44,8 @@ export class Handler {
     } catch (/** @type {any} */ error) {
       throw error === OUT_OF_MEMORY ? error : new Decode(`the payload is not JSON: ${error.message}`);
     }
-    return parser ? parse(parser, json).then((payload) => run(payload, job)) : run(json, job);
+    const parsed = parser ? parse(parser, json) : json;
+    return parsed instanceof Promise ? parsed.then((payload) => run(payload, job)) : run(parsed, job);
   }
 }
 
@@ -55,19 +56,33 @@ export function handler(kind, settings, run) {
   return defined;
 }
 
-/** @type {(parser: Schema | ((json: unknown) => unknown), json: unknown) => Promise<unknown>} */
-export async function parse(parser, json) {
-  let issues;
+/**
+ * Returns a promise only if the parser does, because promises are slow in the engine.
+ * @type {(parser: Schema | ((json: unknown) => unknown), json: unknown) => unknown}
+ */
+export function parse(parser, json) {
+  // A schema can be a function too.
+  const isSchema = "~standard" in parser;
+  /** @type {any} */
+  let parsed;
   try {
-    // A schema can be a function too.
-    if (!("~standard" in parser)) return await parser(json);
-    const validated = await parser["~standard"].validate(json);
-    if (!validated.issues) return validated.value;
-    issues = validated.issues;
+    parsed = isSchema ? parser["~standard"].validate(json) : parser(json);
   } catch (cause) {
-    throw cause === OUT_OF_MEMORY ? cause : new Decode("invalid payload", { cause });
+    refuse(cause);
   }
-  throw new Decode(`invalid payload: ${issues.map(describeIssue).join("; ")}`);
+  if (typeof parsed?.then === "function") return Promise.resolve(parsed).then(isSchema ? validValue : null, refuse);
+  return isSchema ? validValue(parsed) : parsed;
+}
+
+/** @param {unknown} cause */
+function refuse(cause) {
+  throw cause === OUT_OF_MEMORY ? cause : new Decode("invalid payload", { cause });
+}
+
+/** @param {{ value?: unknown, issues?: SchemaIssue[] }} validated */
+function validValue({ value, issues }) {
+  if (issues) throw new Decode(`invalid payload: ${issues.map(describeIssue).join("; ")}`);
+  return value;
 }
 
 /** @type {(issue: SchemaIssue) => string} */

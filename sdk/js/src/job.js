@@ -19,14 +19,8 @@ export class Job {
   #job;
   #imports;
   #steps;
-  /** @type {Record<string, string> | undefined} */
-  #meta;
-  /** @type {api.Bytes | undefined} */
-  #payload;
-  /** @type {api.Log | undefined} */
-  #log;
-  /** @type {api.State | undefined} */
-  #state;
+  /** @type {{ meta?: Record<string, string>, payload?: api.Bytes, log?: api.Log, state?: api.State }} */
+  #made = {};
 
   /**
    * @param {WitJob} job
@@ -65,8 +59,8 @@ export class Job {
   }
 
   get meta() {
-    this.#meta ??= Object.fromEntries(this.#job.meta);
-    return this.#meta;
+    this.#made.meta ??= Object.fromEntries(this.#job.meta);
+    return this.#made.meta;
   }
 
   get metaAll() {
@@ -82,18 +76,18 @@ export class Job {
   }
 
   get payload() {
-    this.#payload ??= new Uint8Array(this.#job.payload);
-    return this.#payload;
+    this.#made.payload ??= new Uint8Array(this.#job.payload);
+    return this.#made.payload;
   }
 
   get log() {
-    this.#log ??= log(this.#imports.host);
-    return this.#log;
+    this.#made.log ??= log(this.#imports.host);
+    return this.#made.log;
   }
 
   get state() {
-    this.#state ??= state(this.#imports.state, "");
-    return this.#state;
+    this.#made.state ??= state(this.#imports.state, "");
+    return this.#made.state;
   }
 
   /** @returns {api.Job["remainingMs"]} */

@@ -23,14 +23,17 @@ export function declarations() {
 }
 
 /** @type {typeof api.run} */
-export async function run(job, steps) {
+export async function run(job, steps, trace) {
   try {
     const handler = find(job.kind);
     if (!handler) {
       const kinds = handlers.map(({ kind }) => kind).join(", ");
       throw new Retry(`this module has no handler for the kind ${job.kind}, only for ${kinds}`);
     }
-    return toResult(await handler.attempt(new Job(job, imports, /** @type {api.Stepper} */ (steps)), job.payload));
+    trace?.(true);
+    const returned = handler.attempt(new Job(job, imports, /** @type {api.Stepper} */ (steps)), job.payload);
+    trace?.(false);
+    return toResult(await returned);
   } catch (thrown) {
     throw toFailure(thrown, imports);
   }
@@ -38,5 +41,6 @@ export async function run(job, steps) {
 
 /** @type {(kind: string) => (typeof handlers)[number] | undefined} */
 function find(kind) {
-  return handlers.find((handler) => handler.kind === kind);
+  for (let at = 0; at < handlers.length; at++) if (handlers[at].kind === kind) return handlers[at];
+  return undefined;
 }

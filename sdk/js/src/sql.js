@@ -1,4 +1,5 @@
 // Statements to the databases that the manifest grants. Values travel beside a statement, never in its text.
+// Common paths avoid iterators and callbacks, which are slow in the engine.
 /** @import { Answer, Database, Statement } from "../types/index.js" */
 /** @import { Imports, WitRows, WitSqlError, WitValue } from "../types/runtime.js" */
 import { SqlError } from "./errors.js";
@@ -25,18 +26,18 @@ export class Json {
 
 /** @type {(host: Imports["sql"], name: string) => Database & { [SOURCE]: object }} */
 export function database(host, name) {
-  /** @type {(statement: Statement, ...parameters: unknown[]) => Answer<any>} */
-  const answer = (statement, ...parameters) => toAnswer(send(host, name, statement, parameters));
+  /** @type {(statement: Statement, parameters: unknown[]) => Answer<any>} */
+  const answer = (statement, parameters) => toAnswer(send(host, name, statement, parameters));
   return {
     execute: (statement, ...parameters) => Number(send(host, name, statement, parameters).changed),
-    query: (...call) => answer(...call).rows,
-    one(...call) {
-      const row = atMostOne(answer(...call).rows);
+    query: (statement, ...parameters) => answer(statement, parameters).rows,
+    one(statement, ...parameters) {
+      const row = atMostOne(answer(statement, parameters).rows);
       if (!row) throw new SqlError("expected one row, got none: use optional if there may be none");
       return row;
     },
-    optional: (...call) => atMostOne(answer(...call).rows),
-    run: answer,
+    optional: (statement, ...parameters) => atMostOne(answer(statement, parameters).rows),
+    run: (statement, ...parameters) => answer(statement, parameters),
     arrays: (statement, ...parameters) => toAnswer(send(host, name, statement, parameters), "arrays").rows,
     [SOURCE]: { host, name },
   };
@@ -58,19 +59,22 @@ function textOf(statement) {
     throw new TypeError(`a statement is a text or a tagged template, got ${typeof statement}`);
   }
   // A piece is undefined if it has a backslash that JavaScript can't read, as in '\1'.
-  return statement.map((piece, index) => (index ? `$${index}` : "") + (piece ?? statement.raw[index])).join("");
+  let text = statement[0] ?? statement.raw[0];
+  for (let at = 1; at < statement.length; at++) text += `$${at}${statement[at] ?? statement.raw[at]}`;
+  return text;
 }
 
 /** @type {(host: Imports["sql"], name: string, statement: Statement, parameters: unknown[], from?: object) => WitRows} */
 export function send(host, name, statement, parameters, from) {
-  const innermost = savepoints.findLast((open) => open.host === host && open.name === name);
+  const innermost = savepoints.length > 0 && savepoints.findLast((open) => open.host === host && open.name === name);
   // Its rollback would undo this statement too.
   if (innermost && innermost !== from) {
     const remedy = "send the statement through that transaction, or await the transaction first";
     throw new SqlError(`a transaction is open on the job's only connection to ${name}: ${remedy}`);
   }
   const text = textOf(statement);
-  const sent = parameters.map((parameter, index) => toValue(parameter, index + 1));
+  const sent = [];
+  for (let at = 0; at < parameters.length; at++) sent[at] = toValue(parameters[at], at + 1);
   try {
     return host.run(name, text.toWellFormed(), sent);
   } catch (/** @type {any} */ error) {
@@ -82,16 +86,25 @@ export function send(host, name, statement, parameters, from) {
 export function toAnswer(answer, shape, read = fromValue) {
   const { values, changed, lastId } = answer;
   /** @type {Answer["columns"]} */
-  const columns = Array.from(answer.columns, ([column, type]) => [column, type]);
-  const names = columns.map(([column]) => column);
-  const twice = names.find((column, index) => names.indexOf(column) < index);
-  if (twice !== undefined && values.length > 0 && !shape) {
-    throw new SqlError(`column ${JSON.stringify(twice)} is there twice: rename one with AS`);
+  const columns = [];
+  /** @type {Record<string, unknown>} A row starts as a copy, so that a column can be named `__proto__`. */
+  const blank = Object.create(null);
+  for (let at = 0; at < answer.columns.length; at++) {
+    const { 0: column, 1: type } = answer.columns[at];
+    if (column in blank && values.length > 0 && !shape) {
+      throw new SqlError(`column ${JSON.stringify(column)} is there twice: rename one with AS`);
+    }
+    blank[column] = null;
+    columns[at] = [column, type];
   }
   const rows = [];
   for (let first = 0; first < values.length; first += columns.length) {
-    const cells = columns.map(([column, type], index) => [column, read(values[first + index], type)]);
-    rows.push(shape === "arrays" ? cells.map((cell) => cell[1]) : Object.fromEntries(cells));
+    /** @type {any} */
+    const row = shape === "arrays" ? [] : { ...blank };
+    for (let at = 0; at < columns.length; at++) {
+      row[shape === "arrays" ? at : columns[at][0]] = read(values[first + at], columns[at][1]);
+    }
+    rows.push(row);
   }
   return { columns, rows, changed: Number(changed), lastId: lastId === undefined ? null : exact(lastId) };
 }

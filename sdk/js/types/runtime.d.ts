@@ -5,8 +5,8 @@ import type { Job, Level, Priority, Refusal } from "./index.js";
 export function connect(imports: Imports): void;
 /** The section `hourhand.handlers`: a line of JSON for each handler. Throws if there is none, or a kind has two. */
 export function declarations(): string;
-/** Runs a job with the handler of its kind. Rejects with a `WitFailure`. */
-export function run(job: WitJob, steps?: Stepper): Promise<Uint8Array>;
+/** Runs a job with the handler of its kind. Rejects with a `WitFailure`. `trace` is on while it calls the handler. */
+export function run(job: WitJob, steps?: Stepper, trace?: (isOn: boolean) => void): Promise<Uint8Array>;
 export type Stepper = Pick<Job, "step" | "sleep" | "waitFor" | "call"> & { key: string | undefined };
 
 /** A function that returns a `result` throws an error whose `payload` is the error case. */

@@ -63,7 +63,8 @@ fn jobs_fail_on_uncaught_errors_and_have_their_memory_and_variables() {
     fs::write(dir.join("a.toml"), manifest).expect("a file");
     fs::create_dir(dir.join("fixtures")).expect("a directory");
     let cases = KINDS.map(|kind| (kind, kind)).into_iter().chain(UNCAUGHT.map(|name| (name, "uncaught")));
-    for (name, kind) in cases.chain([("random_again", "random")]) {
+    let more = [("random_again", "random"), ("unwarmed", "unwarmed"), ("callers", "callers")];
+    for (name, kind) in cases.chain(more) {
         let case = format!("kind = '{kind}'\npayload = '{name}'");
         fs::write(dir.join(format!("fixtures/{name}.toml")), case).expect("a file");
     }
@@ -87,6 +88,9 @@ fn jobs_fail_on_uncaught_errors_and_have_their_memory_and_variables() {
         assert_eq!(run["error"]["reason"], "memory", "{run}");
     }
     assert_eq!(result("recursion"), json!(vec!["InternalError: too much recursion"; 2]));
+
+    assert_eq!(result("unwarmed"), json!(["denied", vec!["rejected"; 3], 1]));
+    assert_eq!(result("callers"), json!([["inner", "outer"], ["inner", "outer"]]));
 
     let variables = json!(["set", "by code", true, "set", "set"]);
     assert_eq!(result("kept"), json!({"variables": variables, "dates": vec![true; 4], "isNode": false}));

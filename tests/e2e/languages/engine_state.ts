@@ -81,3 +81,20 @@ handler("zone", () => {
   env.TZ = "UTC";
   env.TZ = "Asia/Tokyo";
 });
+
+handler("unwarmed", async (_, job) => {
+  const fault = await fetch("https://example.com/a?b").catch((error) => error.fault);
+  const effects = [() => job.state.get("a"), () => job.enqueue("a"), () => job.sql("a").query`select 1`];
+  const settled = await Promise.allSettled(effects.map(async (effect) => effect()));
+  return [fault, settled.map(({ status }) => status), Number(setTimeout(() => {}).unref())];
+});
+
+async function inner(): Promise<string[] | undefined> {
+  await new Response("").text();
+  return new Error().stack?.match(/inner|outer/g)?.slice();
+}
+handler("callers", async function outer() {
+  const first = await inner();
+  await fetch("https://example.com").catch(() => {});
+  return [first, await inner()];
+});

@@ -1,4 +1,4 @@
-//! Drizzle, Kysely, jose, PyJWT and `hashlib` give the results that they give outside of a job.
+//! Drizzle, Kysely, jose, zod, PyJWT and `hashlib` give the results that they give outside of a job.
 //!
 //! `packages/queries.json` was recorded in Node.js, in UTC, with pg 8, mysql2 3 and libsql.
 
@@ -51,6 +51,17 @@ fn drizzle_kysely_and_jose_work_as_in_node() {
     assert_eq!(signed.to_string().matches("RSA is slow").count(), 1, "only for the short key: {signed}");
     let lazy = run(&here, "handler.wasm", "lazy", "", &[]).to_string();
     assert!(lazy.contains("a job can't load the module"), "{lazy}");
+
+    assert_eq!(result(&run(&here, "handler.wasm", "schema_calls", "", &[])), json!([]));
+    let checked = |items: Value| {
+        let order =
+            json!({"items": items, "own": {"refined": 1}, "late": {"lazy": null}, "next": {"got": null}});
+        run(&here, "handler.wasm", "schema", &order.to_string(), &[])
+    };
+    let valid = checked(json!([{"sku": "a", "more": 1}, {"sku": "b", "count": 2}]));
+    assert_eq!(result(&valid), json!([{"sku": "a"}, {"sku": "b", "count": 2}]));
+    let invalid = checked(json!([{"sku": "a", "count": 0}])).to_string();
+    assert!(invalid.contains("items.0.count: Too small"), "{invalid}");
 
     let read = |name: &str| fs::read_to_string(here.dir.path().join(name)).expect("a file");
     let expected: Value = serde_json::from_str(&read("queries.json")).expect("JSON");

@@ -2,6 +2,8 @@
 /** @import { Sent } from "./redirects.js" */
 /** @import { Fields } from "./message.js" */
 /** @import { Answer } from "./requests.js" */
+import { NEXT_TURN } from "./idle.js";
+import { tracePromises } from "./internals.js";
 import { needJob } from "./job.js";
 import { fieldsOf, join, Request, Response, takeBody, UNCHECKED, WITHOUT_BODY } from "./message.js";
 import { failure, parseUrl, redirected } from "./redirects.js";
@@ -17,7 +19,15 @@ const STATUS_TEXTS = __statusTexts;
  * @param {unknown} input
  * @param {RequestInit} [init]
  */
-export async function fetch(input, init) {
+export function fetch(input, init) {
+  tracePromises(false);
+  const response = send(input, init);
+  tracePromises(true);
+  return response;
+}
+
+/** @type {(input: unknown, init?: RequestInit) => Promise<Response>} */
+async function send(input, init) {
   needJob("fetch");
   const request = new Request(input, init, UNCHECKED);
   const { method, givenSignal: signal } = request;
@@ -25,15 +35,19 @@ export async function fetch(input, init) {
   if (init?.body && (method === "GET" || method === "HEAD")) {
     throw failure({ method, url }, "invalid", "expected no body with this method: set the option method");
   }
-  const body = (await unlessAborted(takeBody(request), signal)) ?? (method[0] === "P" ? EMPTY : undefined);
-  const headers = fieldsOf(request).filter((field) => !RESERVED.has(field[0]));
-  if (!headers.some((field) => field[0] === "accept")) headers.push(["accept", "*/*"]);
+  let body = takeBody(request) ?? (method[0] === "P" ? EMPTY : undefined);
+  if (body instanceof Promise) body = await unlessAborted(body, signal);
+  // The caller may still abort.
+  else await NEXT_TURN;
   /** @type {Sent} */
-  let sent = { method, url, headers, body };
+  let sent = { method, url, headers: toSend(fieldsOf(request)), body };
   for (let followed = 0; ; followed++) {
     signal?.throwIfAborted();
-    /** @type {Answer} */
-    const { head, pieces } = await new Promise((resolve, reject) => new Exchange(sent, signal, resolve, reject));
+    tracePromises(false);
+    /** @type {Promise<Answer>} */
+    const answer = new Promise((resolve, reject) => new Exchange(sent, signal, resolve, reject));
+    tracePromises(true);
+    const { head, pieces } = await answer;
     const { status } = head;
     const bytes = pieces.length > 1 ? join(pieces.splice(0)) : pieces[0];
     const settings = { status, statusText: STATUS_TEXTS[status], headers: () => parseFields(head.headers) };
@@ -48,9 +62,22 @@ export async function fetch(input, init) {
   }
 }
 
-/** @type {<T>(body: T, signal: AbortSignal | null | undefined) => T | Promise<T>} A stream can stall. */
+/** @param {Fields} fields */
+function toSend(fields) {
+  /** @type {Fields} */
+  const sent = [];
+  let hasAccept = false;
+  for (let at = 0; at < fields.length; at++) {
+    hasAccept ||= fields[at][0] === "accept";
+    if (!RESERVED.has(fields[at][0])) sent.push(fields[at]);
+  }
+  if (!hasAccept) sent.push(["accept", "*/*"]);
+  return sent;
+}
+
+/** @type {<T>(body: Promise<T>, signal: AbortSignal | null | undefined) => Promise<T>} A stream can stall. */
 function unlessAborted(body, signal) {
-  if (!signal || !(body instanceof Promise)) return body;
+  if (!signal) return body;
   return new Promise((resolve, reject) => {
     const abort = () => reject(signal.reason);
     if (signal.aborted) abort();
@@ -64,8 +91,11 @@ function unlessAborted(body, signal) {
  * @returns {Fields}
  */
 function parseFields(lines) {
-  return lines
-    .split("\n")
-    .slice(0, -1)
-    .map((line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 1)]);
+  /** @type {Fields} */
+  const fields = [];
+  for (let start = 0, end = lines.indexOf("\n"); end >= 0; start = end + 1, end = lines.indexOf("\n", start)) {
+    const colon = lines.indexOf(":", start);
+    fields.push([lines.slice(start, colon), lines.slice(colon + 1, end)]);
+  }
+  return fields;
 }

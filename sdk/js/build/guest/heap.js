@@ -1,6 +1,6 @@
 // Lets objects use the job's memory. The engine would stop them at 32 MiB, and would let more garbage pile up than a
 // small limit holds.
-import { find, words } from "./internals.js";
+import { emptyNursery, find, words } from "./internals.js";
 
 const MIB = 1 << 20;
 /** A collection begins when a heap has grown by this factor since the last one, or since it had `BASE_BYTES`. */
@@ -35,6 +35,7 @@ words.set([0, 0], tunables + LAST_DITCH_PAUSE);
 
 /** Ends the build. If it ended just before a collection, each job would begin with one. */
 export function scheduleCollection() {
+  emptyNursery();
   for (const zone of zones) {
     for (const { size, threshold } of HEAPS) words[zone + threshold] = words[zone + size] * GROWTH + BASE_BYTES;
   }

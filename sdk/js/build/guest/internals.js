@@ -6,6 +6,9 @@ import { imports } from "./job.js";
 const REJECTED = 597_823;
 /** The index of the event loop's `queue`. */
 const TASKS = 597_836;
+/** The index of `CONTEXT`, and the offset of its `ContextOptions`, in words. */
+const [CONTEXT, OPTIONS] = [REJECTED - 12, 28];
+const ASYNC_STACK = 0x100;
 /** The second word of a value is its type. */
 const OBJECT_TAG = 0xffff_ff8c;
 
@@ -56,3 +59,22 @@ const REAR_CAPACITY = 512;
 for (let count = 0; count < 1 + REAR_LENGTH; count++) queueMicrotask(() => {});
 const [rear] = find("microtasks", 1, REAR_LENGTH, (at) => words[at - 4] === 1 && words[at + 1] === REAR_CAPACITY);
 export const hasMicrotasks = () => words[rear - 4] > 0;
+
+const options = words[CONTEXT] / 4 + OPTIONS;
+const TRACING = words[options];
+expect((TRACING & (3 * ASYNC_STACK)) === ASYNC_STACK, "options");
+/**
+ * For the callers in an error's stack, the engine records a stack and the time when a promise is made, and when it
+ * settles. That costs ten times as much as the promise, so it is off for our own.
+ * @param {boolean} isOn
+ */
+export function tracePromises(isOn) {
+  words[options] = isOn ? TRACING : TRACING - ASYNC_STACK;
+}
+
+/** Allocates until a new object has moved. */
+export function emptyNursery() {
+  probe[0] = {};
+  const address = words[slot];
+  for (let count = 0; count < 20_000 && words[slot] === address; count++) probe[1] = new Array(100);
+}

@@ -7,8 +7,8 @@ import { toFailure } from "../../src/handler.js";
 import { run } from "../../src/runtime.js";
 import { unendedTransaction } from "../../src/sql.js";
 import { Steps } from "../../src/steps.js";
-import { idle, TURNS_MAX } from "./idle.js";
-import { hasMicrotasks, hasTasks } from "./internals.js";
+import { idle, NEXT_TURN, TURNS_MAX } from "./idle.js";
+import { hasMicrotasks, hasTasks, tracePromises } from "./internals.js";
 import { current, imports } from "./job.js";
 import { unhandled } from "./rejections.js";
 import { open, startNext, waiting } from "./requests.js";
@@ -43,7 +43,9 @@ export async function handle(job) {
     const next = toFailure(thrown, imports);
     failure ??= next;
   };
-  run(job, steps).then(
+  // The bindings make their promises meanwhile, and are then in no stack.
+  await NEXT_TURN;
+  run(job, steps, tracePromises).then(
     (bytes) => {
       result = bytes;
     },
@@ -51,9 +53,10 @@ export async function handle(job) {
       failure ??= failed;
     },
   );
+  tracePromises(true);
   for (;;) {
     // Most jobs need only these turns, which cost less than a call of `idle`.
-    for (let count = 0; count < TURNS_MAX && hasMicrotasks(); count++) await undefined;
+    for (let count = 0; count < TURNS_MAX && hasMicrotasks(); count++) await NEXT_TURN;
     if (hasMicrotasks() || hasTasks()) await idle();
     const rejected = unhandled();
     if (rejected) {
@@ -69,6 +72,7 @@ export async function handle(job) {
     } else if (hasEnded && open.size === 0) {
       if (timers.length > 0 && runLeftTimer()) continue;
       const unended = unendedTransaction(imports.sql);
+      tracePromises(false);
       if (!unended) return result ?? imports.steps.end(String(steps.value));
       current.fail(unended);
     } else if (open.size === 0 && timers.length === 0) {
@@ -115,7 +119,9 @@ function turnAfterReturn() {
 }
 
 function passOn() {
+  tracePromises(false);
   if (held) open.get(held[0])?.take(held[1]);
+  tracePromises(true);
   held = undefined;
 }
 

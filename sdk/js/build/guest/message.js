@@ -3,6 +3,7 @@
 /** @typedef {[string, string][]} Fields Names are in lower case. */
 /** @typedef {string | Uint8Array<ArrayBuffer> | Blob | ReadableStream<Uint8Array<ArrayBuffer>> | null} Source */
 import { wrong } from "../../src/values.js";
+import { tracePromises } from "./internals.js";
 import { REDIRECT_STATUSES } from "./redirects.js";
 
 const EngineResponse = globalThis.Response;
@@ -24,15 +25,11 @@ export let takeBody;
 let hasBody;
 
 class Message {
-  /** @type {Source} */
-  #source = null;
-  /** @type {Fields | (() => Fields)} */
-  #fields;
-  /** @type {Headers | undefined} */
-  #headers;
-  /** @type {ReadableStream<Uint8Array> | undefined} */
-  #stream;
-  bodyUsed = false;
+  /**
+   * One field for all, because each costs the engine a call.
+   * @type {{ source: Source, fields: Fields | (() => Fields), headers?: Headers, stream?: ReadableStream<Uint8Array> }}
+   */
+  #own;
 
   /**
    * @param {unknown} body Another message lends its body.
@@ -41,29 +38,30 @@ class Message {
    */
   constructor(body, headers) {
     const fields = typeof headers === "function" ? headers : toFields(headers);
-    this.#fields = fields;
+    this.#own = { source: null, fields };
+    this.bodyUsed = false;
     if (body === null || body === undefined) return;
     /** @type {string | null} */
     let type = null;
     if (typeof body === "string") {
-      this.#source = body;
+      this.#own.source = body;
       type = "text/plain;charset=UTF-8";
     } else if (ArrayBuffer.isView(body)) {
       const bytes = new Uint8Array(/** @type {ArrayBuffer} */ (body.buffer), body.byteOffset, body.byteLength);
-      this.#source = typeof fields === "function" ? bytes : bytes.slice();
+      this.#own.source = typeof fields === "function" ? bytes : bytes.slice();
     } else if (body instanceof Message) {
-      this.#source = body.#copy();
+      this.#own.source = body.#copy();
     } else if (body instanceof ArrayBuffer) {
-      this.#source = new Uint8Array(body.slice(0));
+      this.#own.source = new Uint8Array(body.slice(0));
     } else if (body instanceof Blob) {
-      [this.#source, type] = [body, body.type];
+      [this.#own.source, type] = [body, body.type];
     } else if (body instanceof ReadableStream) {
-      this.#source = body;
+      this.#own.source = body;
     } else if (body instanceof FormData) {
       const encoded = new EngineResponse(body);
-      [this.#source, type] = [encoded.body, encoded.headers.get("content-type")];
+      [this.#own.source, type] = [encoded.body, encoded.headers.get("content-type")];
     } else {
-      this.#source = String(body);
+      this.#own.source = String(body);
       type = `${body instanceof URLSearchParams ? "application/x-www-form-urlencoded" : "text/plain"};charset=UTF-8`;
     }
     if (!type || typeof fields === "function") return;
@@ -72,13 +70,13 @@ class Message {
   }
 
   static {
-    hasBody = (message) => message.#source !== null;
+    hasBody = (message) => message.#own.source !== null;
     fieldsOf = (message) => {
-      if (message.#headers) return toFields(message.#headers);
-      return typeof message.#fields === "function" ? message.#fields() : message.#fields;
+      if (message.#own.headers) return toFields(message.#own.headers);
+      return typeof message.#own.fields === "function" ? message.#own.fields() : message.#own.fields;
     };
     takeBody = (message) => {
-      const source = message.#source;
+      const source = message.#own.source;
       if (source === null) return undefined;
       if (message.bodyUsed) throw new TypeError("the body has been read already");
       message.bodyUsed = true;
@@ -89,28 +87,28 @@ class Message {
 
   #copy() {
     if (this.bodyUsed) throw new TypeError("the body has been read already");
-    if (!(this.#source instanceof ReadableStream)) return this.#source;
-    const [kept, copy] = this.#source.tee();
-    this.#source = kept;
+    if (!(this.#own.source instanceof ReadableStream)) return this.#own.source;
+    const [kept, copy] = this.#own.source.tee();
+    this.#own.source = kept;
     return copy;
   }
 
   get headers() {
-    this.#headers ??= new Headers(fieldsOf(this));
-    return this.#headers;
+    this.#own.headers ??= new Headers(fieldsOf(this));
+    return this.#own.headers;
   }
 
   get body() {
-    if (this.#source === null) return null;
+    if (this.#own.source === null) return null;
     /** @type {ReadableStreamDefaultReader<Uint8Array> | undefined} */
     let reader;
     const open = () => {
       if (this.bodyUsed) throw new TypeError("the body has been read already");
       this.bodyUsed = true;
-      const source = this.#source ?? "";
+      const source = this.#own.source ?? "";
       return (source instanceof ReadableStream ? source : new Blob([source]).stream()).getReader();
     };
-    this.#stream ??= new ReadableStream(
+    this.#own.stream ??= new ReadableStream(
       {
         async pull(controller) {
           reader ??= open();
@@ -125,7 +123,7 @@ class Message {
       // Nothing is read before somebody asks for it.
       { highWaterMark: 0 },
     );
-    return this.#stream;
+    return this.#own.stream;
   }
 
   async bytes() {
@@ -136,13 +134,12 @@ class Message {
     return (await this.bytes()).buffer;
   }
 
-  async text() {
-    const body = takeBody(this);
-    return decoder.decode(body instanceof Promise ? await body : body);
+  text() {
+    return readText(this, String);
   }
 
-  async json() {
-    return JSON.parse(await this.text());
+  json() {
+    return readText(this, JSON.parse);
   }
 
   async blob() {
@@ -196,10 +193,6 @@ export class Request extends Message {
 }
 
 export class Response extends Message {
-  url = "";
-  redirected = false;
-  type = "default";
-
   /**
    * @param {unknown} [body]
    * @param {{ status?: number, statusText?: string, headers?: HeadersInit | (() => Fields) }} [init]
@@ -207,6 +200,9 @@ export class Response extends Message {
    */
   constructor(body, init, mode) {
     super(body, init?.headers);
+    this.url = "";
+    this.redirected = false;
+    this.type = "default";
     this.status = init?.status ?? 200;
     this.statusText = init?.statusText ?? "";
     if (mode === UNCHECKED) return;
@@ -292,6 +288,21 @@ function toFields(headers) {
   const fields = [];
   for (let at = 0; at < pairs.length; at++) fields[at] = [pairs[at][0].toLowerCase(), `${pairs[at][1]}`.trim()];
   return fields;
+}
+
+/** @type {<T>(message: Message, convert: (text: string) => T) => Promise<T>} */
+function readText(message, convert) {
+  try {
+    const body = takeBody(message);
+    if (body instanceof Promise) return (async () => convert(decoder.decode(await body)))();
+    const value = convert(decoder.decode(body));
+    tracePromises(false);
+    return Promise.resolve(value);
+  } catch (error) {
+    return Promise.reject(error);
+  } finally {
+    tracePromises(true);
+  }
 }
 
 /** @param {ReadableStream<Uint8Array>} stream */

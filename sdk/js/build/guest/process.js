@@ -15,7 +15,8 @@ function read(name) {
     if (isUnknown) noteVariable(name);
   } else if (!isLoaded) {
     isLoaded = true;
-    for (const [key, value] of imports.environment.getEnvironment()) if (!changed.has(key)) variables[key] = value;
+    const pairs = imports.environment.getEnvironment();
+    for (let at = 0; at < pairs.length; at++) if (!changed.has(pairs[at][0])) variables[pairs[at][0]] = pairs[at][1];
   }
   return variables;
 }

@@ -8,6 +8,8 @@
  * @property {Uint8Array<ArrayBuffer> | undefined} body
  */
 
+/** Without the proxy of standard.js. */
+const { URL } = globalThis;
 const REDIRECTS_MAX = 20;
 export const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
 /** Header fields that are for one origin alone. */

@@ -20,16 +20,8 @@ const owners = new WeakMap();
 let openMax = 0;
 let hasWarned = false;
 
-/** One request and its response. */
+/** One request and its response. It declares no fields, because each costs the engine a call. */
 export class Exchange {
-  #number = 0;
-  #written = 0;
-  #hasWaited = false;
-  /** @type {Answer | undefined} */
-  #answer;
-  /** @type {(() => void) | undefined} */
-  #resumeTimeout;
-
   /**
    * @param {Sent} sent
    * @param {AbortSignal | null | undefined} signal
@@ -38,13 +30,14 @@ export class Exchange {
    */
   constructor(sent, signal, resolve, reject) {
     current.beforeEffect();
+    this.number = this.written = 0;
     this.sent = sent;
     this.signal = signal;
     this.resolve = resolve;
     this.reject = reject;
-    this.#hasWaited = waiting.size > 0 || !hasRoom();
+    this.hasWaited = waiting.size > 0 || !hasRoom();
     if (signal) this.#follow(signal);
-    if (this.#hasWaited) waiting.add(this);
+    if (this.hasWaited) waiting.add(this);
     else this.start();
   }
 
@@ -53,28 +46,30 @@ export class Exchange {
    * @param {AbortSignal} signal
    */
   #follow(signal) {
-    signal.addEventListener("abort", this.#abort);
+    this.onAbort = () => this.#abort();
+    signal.addEventListener("abort", this.onAbort);
     const timer = timeouts.get(signal);
     if (!timer) return;
     const owner = owners.get(timer);
-    if (owner) return owner.#resumeTimeout?.();
+    if (owner) return owner.resumeTimeout?.();
     owners.set(timer, this);
-    if (!this.#hasWaited || !timer.stop()) return;
+    if (!this.hasWaited || !timer.stop()) return;
     const leftMs = timer.due - now();
-    this.#resumeTimeout = () => {
-      this.#resumeTimeout = undefined;
+    /** @type {(() => void) | undefined} */
+    this.resumeTimeout = () => {
+      this.resumeTimeout = undefined;
       timer.start(leftMs);
     };
   }
 
-  #abort = () => {
-    if (this.#hasWaited && !hasWarned) {
+  #abort() {
+    if (this.hasWaited && !hasWarned) {
       hasWarned = true;
       const why = `a request was aborted after it had waited for one of the job's ${openMax} connections`;
       imports.host.log("warn", `${why}: if it timed out, raise \`connections\` in [allow.http_limits]`);
     }
     this.#drop(this.signal?.reason);
-  };
+  }
 
   timeOut() {
     this.#drop(failure(this.sent, "timed-out", "the handler has returned, and the job's timeout is near"));
@@ -82,17 +77,17 @@ export class Exchange {
 
   /** @param {unknown} reason */
   #drop(reason) {
-    if (this.#number) imports.requests.abort(this.#number);
+    if (this.number) imports.requests.abort(this.number);
     this.#end();
     this.reject(reason);
   }
 
   start() {
     const { method, url, headers, body } = this.sent;
-    if (this.#resumeTimeout) this.#hasWaited = false;
-    this.#resumeTimeout?.();
+    if (this.resumeTimeout) this.hasWaited = false;
+    this.resumeTimeout?.();
     try {
-      this.#number = imports.requests.start({
+      this.number = imports.requests.start({
         method,
         https: url.protocol === "https:",
         authority: url.host,
@@ -103,7 +98,7 @@ export class Exchange {
         timeoutNs: undefined,
         isRedirect: false,
       });
-      open.set(this.#number, this);
+      open.set(this.number, this);
     } catch (/** @type {any} */ error) {
       if (!error.payload) throw error;
       this.take({ tag: "failed", val: error.payload });
@@ -112,17 +107,18 @@ export class Exchange {
 
   #nextPiece() {
     const { body = EMPTY } = this.sent;
-    this.#written += PIECE_BYTES;
-    return body.length > PIECE_BYTES ? body.subarray(this.#written - PIECE_BYTES, this.#written) : body;
+    this.written += PIECE_BYTES;
+    return body.length > PIECE_BYTES ? body.subarray(this.written - PIECE_BYTES, this.written) : body;
   }
 
   /** @param {HttpEvent} event */
   take(event) {
     switch (event.tag) {
       case "writable":
-        return imports.requests.write(this.#number, this.#nextPiece());
+        return imports.requests.write(this.number, this.#nextPiece());
       case "response":
-        this.#answer = { head: event.val, pieces: [] };
+        /** @type {Answer | undefined} */
+        this.answer = { head: event.val, pieces: [] };
         return this.#receive(event.val.body, event.val.hasMore);
       case "piece":
         return this.#receive(event.val[0], event.val[1]);
@@ -134,7 +130,7 @@ export class Exchange {
 
   /** @type {(piece: Uint8Array, hasMore: boolean) => void} */
   #receive(piece, hasMore) {
-    const answer = /** @type {Answer} */ (this.#answer);
+    const answer = /** @type {Answer} */ (this.answer);
     answer.pieces.push(piece);
     if (hasMore) return;
     this.#end();
@@ -142,8 +138,8 @@ export class Exchange {
   }
 
   #end() {
-    if (!open.delete(this.#number)) waiting.delete(this);
-    this.signal?.removeEventListener("abort", this.#abort);
+    if (!open.delete(this.number)) waiting.delete(this);
+    if (this.onAbort) this.signal?.removeEventListener("abort", this.onAbort);
   }
 }
 

@@ -2,7 +2,7 @@
 import { engine } from "./job.js";
 import { locator } from "./lines.js";
 
-const FRAME = /^(?:.*\*)?(.*?)[/<]*@bundle:(\d+):(\d+)$/;
+const PLACE = "@bundle:";
 const locate = locator(engine.data);
 const { get, set } = /** @type {{ get(): string, set(text: string): void }} */ (
   Object.getOwnPropertyDescriptor(Error.prototype, "stack")
@@ -13,14 +13,19 @@ const { get, set } = /** @type {{ get(): string, set(text: string): void }} */ (
  * @param {unknown} error
  */
 export function frames(error) {
-  return get
-    .call(error)
-    .split("\n")
-    .flatMap((text) => {
-      const [, name, line, column] = FRAME.exec(text) ?? [];
-      const place = line && locate(Number(line), Number(column));
-      return place && !place.startsWith("node_modules/hourhand/") ? [{ name, place }] : [];
-    });
+  const found = [];
+  // A line is like `async*name/<@bundle:1:2`. Some clients read a stack for each request, and a pattern is slow.
+  const lines = get.call(error).split("\n");
+  for (let at = 0; at < lines.length; at++) {
+    const text = lines[at];
+    let end = text.lastIndexOf(PLACE);
+    const colon = text.lastIndexOf(":");
+    const place = end >= 0 && locate(+text.slice(end + PLACE.length, colon), +text.slice(colon + 1));
+    if (!place || place.startsWith("node_modules/hourhand/")) continue;
+    while (text[end - 1] === "/" || text[end - 1] === "<") end--;
+    found.push({ name: text.slice(text.lastIndexOf("*") + 1, end), place });
+  }
+  return found;
 }
 
 /** @type {(error: object, origin: unknown) => string} */

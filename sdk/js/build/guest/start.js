@@ -7,6 +7,7 @@ import { withEarlyReads } from "./early.js";
 import { fetch } from "./fetch.js";
 import { scheduleCollection } from "./heap.js";
 import { idle } from "./idle.js";
+import { tracePromises } from "./internals.js";
 import { engine, imports } from "./job.js";
 import { handle } from "./loop.js";
 import { Request, Response } from "./message.js";
@@ -17,6 +18,7 @@ import "./standard.js";
 import "./rsa.js";
 import "./v8.js";
 import { warmUp } from "./warm.js";
+import { compileSchemas } from "./zod.js";
 
 // The engine aborts on a negative 64-bit argument of an import. Its bindings have globals of their own, and the same
 // bits pass as an unsigned number.
@@ -38,6 +40,8 @@ engine.finish = async (loading) => {
   await warming.then(idle, idle);
   await unhandled()?.catch((thrown) => Promise.reject(show(thrown).toWellFormed()));
   if (!isLoaded) throw "top-level code awaits a promise that never settles: resolve it, or await it inside a handler";
+  compileSchemas();
+  tracePromises(false);
   scheduleCollection();
   try {
     return new TextEncoder().encode(withEarlyReads(declarations()));

@@ -6,6 +6,7 @@ import { mysqlDialect, postgresDialect, sqliteDialect } from "hourhand/kysely";
 import { compactVerify, importJWK, importPKCS8, importSPKI, type JWK, SignJWT } from "jose";
 import { Kysely, sql as raw } from "kysely";
 import { configOf, withDrizzle, withKysely } from "./queries.js";
+import "./schemas.ts";
 
 const DRIZZLE = { postgres: drizzlePostgres, mysql: drizzleMysql, sqlite: drizzleSqlite };
 const KYSELY = { postgres: postgresDialect, mysql: mysqlDialect, sqlite: sqliteDialect };
