@@ -25,6 +25,10 @@ export const zod = {
       const found = await build.resolve(path, { ...from, pluginData: true });
       return found.namespace === "file" ? { path: found.path, sideEffects: true } : undefined;
     });
+    // The directive is that of bundle.js: the generated code leaves no function for jobs to compile.
+    build.onLoad({ filter: /node_modules.zod.v4.core.compile\.js$/ }, ({ path }) => ({
+      contents: readFileSync(path, "utf8").replace("`return (input) =>", '`(function(){"use asm"});return (input) =>'),
+    }));
     build.onLoad({ filter: /node_modules.zod.v4.core.schemas\.js$/ }, ({ path }) => {
       const code = readFileSync(path, "utf8");
       const fits = code.includes("import { version }") && existsSync(path.replace(/schemas\.js$/, "compile.js"));

@@ -91,11 +91,8 @@ function unlessAborted(body, signal) {
  * @returns {Fields}
  */
 function parseFields(lines) {
-  /** @type {Fields} */
-  const fields = [];
-  for (let start = 0, end = lines.indexOf("\n"); end >= 0; start = end + 1, end = lines.indexOf("\n", start)) {
-    const colon = lines.indexOf(":", start);
-    fields.push([lines.slice(start, colon), lines.slice(colon + 1, end)]);
-  }
-  return fields;
+  return lines
+    .split("\n")
+    .slice(0, -1)
+    .map((line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 1)]);
 }

@@ -65,7 +65,7 @@ const TRACING = words[options];
 expect((TRACING & (3 * ASYNC_STACK)) === ASYNC_STACK, "options");
 /**
  * For the callers in an error's stack, the engine records a stack and the time when a promise is made, and when it
- * settles. That costs ten times as much as the promise, so it is off for our own.
+ * settles. That costs far more than the promise, so it is off for our own.
  * @param {boolean} isOn
  */
 export function tracePromises(isOn) {

@@ -4,7 +4,6 @@ import { handler, handlers } from "../../src/handler.js";
 import { fetch } from "./fetch.js";
 import { tracePromises } from "./internals.js";
 import { current, engine, imports } from "./job.js";
-import { compilePattern } from "./patterns.js";
 
 const payload = new TextEncoder().encode('[{"id":1,"name":"a"}]');
 const answer = { status: 200, headers: "content-type:application/json\n", body: payload, hasMore: false };
@@ -34,10 +33,7 @@ function useBuiltIns() {
   const text = new Date(0).toISOString().padStart(25).padEnd(26).substring(1).substr(0).concat("a".repeat(2));
   const parts = [...text.split(/T/), ...text.split("-", 2), ...text.slice(-1)].sort();
   for (const pattern of [/(T)/, /T/g, "T"]) {
-    parts.push(
-      text.replace(pattern, "").replace(pattern, "$&").replace(pattern, String),
-      text.replace(pattern, String),
-    );
+    text.replace(pattern, String).replace(pattern, "$&").replace(pattern, "");
     parts.push(`${text.match(pattern)}${text.search(pattern)}`);
   }
   for (const name of ["every", "filter", "find", "findIndex", "flatMap", "forEach", "map", "reduce", "some"]) {
@@ -45,6 +41,21 @@ function useBuiltIns() {
   }
   const collections = [new Set(parts), new Map(parts.entries()), new URLSearchParams({ text }), text.matchAll(/T/g)];
   return [collections.flatMap((one) => Array.from(Object(one))), text.replaceAll("T", ""), (0.5).toFixed(2)];
+}
+
+const [Pattern, { exec }] = [RegExp, RegExp.prototype];
+/** Patterns that are written alike share their code, while one of them lives. @type {RegExp[]} */
+const compiled = [];
+
+/** @type {(source: string, flags: string) => void} */
+export function compilePattern(source, flags) {
+  try {
+    const pattern = new Pattern(source, flags);
+    exec.call(pattern, "");
+    compiled.push(pattern);
+  } catch {
+    // A piece of a template can look like a pattern.
+  }
 }
 
 /** Runs a job against a fake host. */

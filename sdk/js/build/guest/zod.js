@@ -2,7 +2,7 @@
 // zod's parser still reports all issues.
 import { handlers } from "../../src/handler.js";
 import { engine } from "./job.js";
-import { compilePattern } from "./patterns.js";
+import { compilePattern } from "./warm.js";
 
 const PLAIN = "string number boolean null enum literal any unknown never object array tuple union optional nullable";
 /** The members of a definition that hold other schemas, besides `shape`. */
@@ -60,19 +60,6 @@ function beginParse(schema) {
   }
 }
 
-/** @type {<T>(generate: () => T) => T} The directive is that of ../bundle.js: no function is left for jobs to compile. */
-function eagerly(generate) {
-  const real = Function;
-  globalThis.Function = new Proxy(real, {
-    construct: (_, parts) => real(...parts.slice(0, -1), `(function(){"use asm"});${parts.at(-1)}`),
-  });
-  try {
-    return generate();
-  } finally {
-    globalThis.Function = real;
-  }
-}
-
 /** @param {any} schema */
 function compile(schema) {
   const compiler = compilers.get(schema?._zod?.version);
@@ -82,7 +69,7 @@ function compile(schema) {
     if (schema._zod.def.type === "object" && isSettled(schema)) beginParse(schema);
     return partsOf(schema).forEach(compile);
   }
-  const [parse, { run }] = [eagerly(() => compiler(schema)), schema._zod];
+  const [parse, { run }] = [compiler(schema), schema._zod];
   schema._zod.run = (/** @type {{ value: unknown }} */ result, /** @type {object} */ context) => {
     const value = isPayload ? parse(result.value) : INVALID;
     if (value === INVALID) return run(result, context);
