@@ -75,9 +75,17 @@ logging.getLogger("stripe").addFilter(SEEN.append)
 urllib.request.OpenerDirector.open = lambda *_: SEEN.append("the patch ran")
 
 
+async def task_number() -> int:
+    return int(asyncio.current_task().get_name().removeprefix("Task-"))
+
+
+TASKS = asyncio.run(task_number()), asyncio.run(task_number())
+
+
 @handler
 def warmed_up() -> dict[str, object]:
-    functions = requests.Response.json, stripe.StripeObject._refresh_from
+    assert asyncio.run(task_number()) - TASKS[1] == TASKS[1] - TASKS[0]
+    functions = asyncio.gather, requests.Response.json, stripe.StripeObject._refresh_from
     traces = [*SEEN, *LINES.getvalue().splitlines(), stripe.default_http_client, stripe._telemetry_id._loaded]
     traces += [variable.name for variable in contextvars.copy_context() if "stripe" in variable.name]
     logging.getLogger("urllib3").debug("of the job")

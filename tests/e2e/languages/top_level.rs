@@ -57,7 +57,7 @@ fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
     check(&here.run(&["handler", "run", MODULE, "--kind", "forked"]), 0, "allow.env.TZ: top_level.py:");
     assert_eq!(result_of(&here, "local_times", "local"), natively(&source));
 
-    let unseen = json!({"warm": [true, true, true], "traces": [], "log": "of the job\n"});
+    let unseen = json!({"warm": [true, true, true, true], "traces": [], "log": "of the job\n"});
     assert_eq!(result_of(&here, "warmed_up", "warm"), unseen);
     let ended = json!(["generator", "nested", "closure", "session", "of the job"]);
     assert_eq!(result_of(&here, "finalized", "ends"), ended);

@@ -62,8 +62,8 @@ def version(info: Path) -> str:
 def library() -> Package:
     """The package without its parts that never run in a job."""
     root = HERE.parent
-    outside = {root / name for name in ("build", "client", "django", "receiver", "sqlalchemy.py")}
-    sources = (path for path in root.rglob("*.py") if not outside & {path, *path.parents})
+    outside = ("build", "client", "django", "receiver", "sqlalchemy.py")
+    sources = (path for path in root.rglob("*.py") if path.parts[len(root.parts)] not in outside)
     files = {f"{PACKAGES}/hourhand/{path.relative_to(root)}": path for path in sources}
     files |= {f"{PACKAGES}/_hourhand/{path.name}": path for path in HERE.glob("inside/*.py")}
     return Package("hourhand", {path: str(source) for path, source in sorted(files.items())})

@@ -69,7 +69,10 @@ class Overlay:
 
     def __init__(self, store: Store) -> None:
         self.store, self.real_listdir = store, os.listdir
-        self.size: Callable[[str], int] = functools.cache(lambda packed: len(store.read(packed)))
+        self.size = functools.cache(self._size)
+
+    def _size(self, packed: str) -> int:
+        return len(self.store.read(packed))
 
     def open(self, packed: str, file: Any, mode: str = "r", buffering: int = -1, *text: Any, **named: Any) -> Any:
         if packed in self.store.directories:

@@ -6,9 +6,10 @@ import opcode
 import struct
 import sys
 from abc import ABCMeta
+from enum import EnumMeta
 from inspect import CO_NESTED
 from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, cast
 from weakref import ref
 
 # CPython 3.14 on wasm32. The positions of fields are in words.
@@ -18,6 +19,8 @@ IMMORTAL_MIN, IMMORTAL = 1 << 30, 5 << 28
 # The allocator is dlmalloc. It has a list of free blocks for each small size, and a tree for the larger ones.
 LARGE_BLOCKS, SMALL_BLOCKS, BLOCK_HEADER = (2048, 256), range(240, 0, -16), 4
 HOLE_BYTES_MIN, HEADROOM_BYTES = 32 << 10, 512 << 10
+# Filled holes count towards the memory limit of each job.
+FILLED_BYTES_MAX = 2 << 20
 # The types of constants and methods, by name because many have no public one.
 DEFINITIONS = {
     *"bytes float frozenset int str tuple Pattern _abc_data _lru_cache_wrapper _tuplegetter".split(),
@@ -33,7 +36,7 @@ def _memory() -> memoryview:
     # LOAD_DEREF returns the object whose address is in a cell. A float has its value in the same place.
     (cell,) = struct.unpack("d", struct.pack("Q", id(header) + SIZES[bytes] - 1))
     program = b"".join(bytes([opcode.opmap[name], 0]) for name in ("RESUME", "LOAD_DEREF", "RETURN_VALUE"))
-    load = FunctionType((lambda cell=None: cell).__code__.replace(co_code=program), {})
+    load = FunctionType(Heap.__init__.__code__.replace(co_code=program), {})
     words = memoryview(load(cell)).cast("I")
     words[id(header) // 4] = IMMORTAL
     return words
@@ -50,6 +53,7 @@ def has_known_layout() -> bool:
 class Heap:
     def __init__(self) -> None:
         self.words = _memory()
+        self.bytes_left = FILLED_BYTES_MAX
 
     def addresses(self, objects: list[Any]) -> memoryview:
         """`id` would call the audit hook for each."""
@@ -68,8 +72,11 @@ class Heap:
         functions = [each for each in objects if type(each) is FunctionType]
         pairs = zip(functions, self.addresses(functions), strict=True)
         functions = [each for each, address in pairs if words[address // 4 + FUNCTION_CODE] in originals]
-        names = {"__new__", "__init__", "_abc_impl"}.union(*(code.co_names for code in hot))
-        self.make_immortal(_definitions(functions, names) + hot + gc.get_referents(*(code.co_consts for code in hot)))
+        names = {"__new__", "__init__", "_abc_impl", "__class__", "__dict__", "__name__"}.union(
+            *(code.co_names for code in hot)
+        )
+        literals = gc.get_referents(*(code.co_consts for code in hot))
+        self.make_immortal(_definitions(functions, names) + hot + literals + gc.get_referents(*literals))
         slots = [address // 4 + FUNCTION_CODE for address in self.addresses(functions)]
         for constants in (code.co_consts for code in originals.values()):
             slots += [id(constants) // 4 + TUPLE_ITEMS + i for i, one in enumerate(constants) if type(one) is CodeType]
@@ -88,7 +95,8 @@ class Heap:
         for size in (*LARGE_BLOCKS, *SMALL_BLOCKS):
             length, start, end = size - BLOCK_HEADER - SIZES[bytes], 0, 0
             # Free blocks are never neighbours, so a run of neighbours comes from one larger block.
-            while end - start < (HOLE_BYTES_MIN if size in LARGE_BLOCKS else 4 * size):
+            while self.bytes_left > 0 and end - start < (HOLE_BYTES_MIN if size in LARGE_BLOCKS else 4 * size):
+                self.bytes_left -= size
                 box[0] = bytes(length) if length > 0 else object()
                 address = newest[0]
                 self.words[address // 4] = IMMORTAL
@@ -109,16 +117,16 @@ def _definitions(functions: list[FunctionType], names: set[str]) -> list[object]
     seen: set[object] = set()
     for namespace in namespaces:
         for value in map(namespace.get, namespace.keys() & names):
-            kind = type(value)
+            kind = cast(Any, type(value))
             # Another metaclass may have hooks.
-            if kind is type or kind is ABCMeta:
+            if kind is type or kind is ABCMeta or kind is EnumMeta:
                 for base in {*value.__mro__} - seen:
                     seen.add(base)
                     found += base, base.__mro__, ref(base)
                     namespaces.append(vars(base))
             elif kind is ModuleType and value not in seen:
                 seen.add(value)
-                found.append(value)
+                found += value, vars(value)
                 namespaces.append(vars(value))
             elif type(kind) is type and kind.__name__ in DEFINITIONS:
                 found.append(value)

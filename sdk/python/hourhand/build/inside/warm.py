@@ -2,6 +2,7 @@
 
 CPython specializes bytecode and fills caches during the first calls. Each job would do that again.
 """
+# pyright: reportUnknownLambdaType=false, reportUnknownArgumentType=false
 
 import contextvars
 import gc
@@ -63,6 +64,21 @@ def _httpx(clients: Any, payload: Any, job: Any) -> None:
         client.post(URL, json=payload, headers={"accept": "a"}).raise_for_status().json()
 
 
+def _asyncio(loops: Any, payload: Any, job: Any) -> None:
+    asyncio, httpx = loops.asyncio, sys.modules.get("httpx._client") or sys.modules.get("httpx2._client")
+
+    async def main() -> None:
+        await asyncio.wait([asyncio.gather(asyncio.sleep(0))], timeout=1)
+        if httpx:
+            async with httpx.AsyncClient() as client:
+                await client.get(URL)
+
+    with asyncio.Runner(loop_factory=loops.Loop) as runner:
+        # A task without a name would take a number from the jobs' tasks.
+        runner.get_loop().set_task_factory(lambda loop, work, **_: asyncio.Task(work, loop=loop, name="a"))
+        runner.run(main())
+
+
 def _stripe(requestors: Any, payload: Any, job: Any) -> None:
     options = requestors.RequestorOptions(api_key="a", base_addresses={"api": URL}, max_network_retries=0)
     requestor = requestors._APIRequestor(options, sys.modules["stripe._http_client"].RequestsClient())
@@ -79,6 +95,7 @@ def _stripe(requestors: Any, payload: Any, job: Any) -> None:
 EXERCISES: dict[str, Callable[[Any, Any, Any], object]] = {
     "hourhand": _hourhand,
     "logging": _logging,
+    "hourhand._loop": _asyncio,
     "urllib.request": _urllib,
     "urllib3.poolmanager": _urllib3,
     "httpx._client": _httpx,
@@ -153,6 +170,7 @@ class WarmUp:
         patches.replace(http, "send", lambda _: http.Response(200, HEADERS, BODY, False))
         patches.replace(sql, "run", lambda *_: rows)
         patches.replace(self.imports.host, "log", lambda *_: None)
+        patches.replace(runtime._host, "requests", None)
         patches.replace(sys, "stdout", runtime.output)
         patches.replace(sys, "stderr", runtime.output)
         # These attempts must not answer for the loops and coroutines of top-level code.
