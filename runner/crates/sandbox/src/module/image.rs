@@ -7,6 +7,7 @@
 //! Only components of a plain shape are separated: see [`Separated::of`]. All others are compiled whole.
 
 mod binary;
+mod fold;
 mod graph;
 mod link;
 mod merge;
@@ -27,7 +28,7 @@ pub(crate) const IMAGE: &str = "hourhand-image";
 /// The engine's export that returns its whole memory.
 pub(crate) const READ_MEMORY: &str = "hourhand-read-memory";
 /// Part of the cache keys: change it with the way in which engines are linked.
-pub(crate) const RULE: u32 = 2;
+pub(crate) const RULE: u32 = 3;
 /// The last section of an engine. It makes the bytes decide how they are compiled, as their hash is the key of the code.
 const MARK: &[u8] = b"\0\x10\x0fhourhand.engine";
 /// A component with less code compiles in a moment, and most likely is no interpreter.

@@ -1,7 +1,7 @@
 //! Rewrites an engine before it is compiled: it imports its memory from the image, and its core modules become one.
 //!
 //! Python is a dozen shared libraries that fill one table. wasmtime sets each element of an imported table at each
-//! instantiation, which took half of a job's time. In one module, with constant offsets, it sets them on first use.
+//! instantiation, which took half of a job's time. One module needs no table: see `fold`.
 //! Only instances that need an allocator of the others stay apart.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +11,7 @@ use wasm_encoder::{self as encoder, ExportKind, RawSection};
 use wasmparser::{CanonicalFunction, ComponentAlias, ComponentExternalKind, Validator, WasmFeatures};
 
 use super::binary::{id, items, sections};
+use super::fold::folded;
 use super::graph::{Graph, Item, Operands, Space};
 use super::merge::{kind, merged, name};
 use super::{IMAGE, INITIAL, READ_MEMORY, memory_of};
@@ -151,6 +152,7 @@ impl<'a> Linker<'a> {
 
     fn instantiate(&mut self, members: &[usize]) -> Option<()> {
         let (module, imports) = merged(self.graph, members, &self.wanted, self.memory)?;
+        let module = folded(module.as_slice()).unwrap_or(module);
         let mut given = Vec::new();
         for item in imports {
             let kind = match item {

@@ -1,0 +1,256 @@
+//! Turns the globals and tables of a merged module that never change into constants and jump tables.
+//!
+//! Shared libraries read each other's addresses from mutable globals, which only their finished start-up code sets. And
+//! wasmtime fills each element of a table at its first use, so again in each job.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+
+use wasm_encoder::reencode::{self, Reencode, utils};
+use wasm_encoder::{self as encoder, BlockType, Instruction};
+use wasmparser::{
+    self as parser, ElementItems, ElementKind, ExternalKind, FuncType, Operator as Op, Parser, Payload,
+    TypeRef,
+};
+
+use super::number;
+
+/// The most entries of all jump tables together. The engine of JavaScript needs a quarter of it.
+const JUMPS_MAX: usize = 1 << 20;
+
+/// What a module defines, and what its reachable code uses.
+#[derive(Default)]
+struct Usage<'a> {
+    types: Vec<FuncType>,
+    /// The type of each function, including the imported ones.
+    functions: Vec<u32>,
+    imported_functions: u32,
+    imported_globals: u32,
+    bodies: Vec<parser::FunctionBody<'a>>,
+    reachable: BTreeSet<u32>,
+    /// The globals that are set or exported.
+    variables: BTreeSet<u32>,
+    /// The function in each element of the tables that are not exported.
+    tables: BTreeMap<u32, Vec<Option<u32>>>,
+    /// The table and the type of each new function that replaces indirect calls.
+    dispatchers: Vec<(u32, u32)>,
+}
+
+/// `None` if the module does more with tables or references than indirect calls.
+pub(super) fn folded(module: &[u8]) -> Option<encoder::Module> {
+    let (mut usage, mut roots) = (Usage::default(), Vec::new());
+    for payload in Parser::new(0).parse_all(module) {
+        usage.read(payload.ok()?, &mut roots)?;
+    }
+    usage.follow(roots)?;
+    let mut values = usage.types.iter().flat_map(|ty| ty.params().iter().chain(ty.results()));
+    let jumps: usize = usage.dispatchers.iter().map(|(table, _)| usage.tables[table].len()).sum();
+    if jumps > JUMPS_MAX || values.any(parser::ValType::is_reference_type) {
+        return None;
+    }
+    let mut out = encoder::Module::new();
+    usage.parse_core_module(&mut out, Parser::new(0), module).ok().map(|()| out)
+}
+
+impl<'a> Usage<'a> {
+    /// Notes a section. `roots` gets the functions that can run without a direct call.
+    fn read(&mut self, payload: Payload<'a>, roots: &mut Vec<u32>) -> Option<()> {
+        match payload {
+            Payload::TypeSection(types) => {
+                self.types = types.into_iter_err_on_gc_types().collect::<Result<_, _>>().ok()?;
+            }
+            Payload::ImportSection(imports) => {
+                for import in imports.into_imports() {
+                    match import.ok()?.ty {
+                        TypeRef::Func(ty) => self.functions.push(ty),
+                        TypeRef::Global(_) => self.imported_globals += 1,
+                        TypeRef::Memory(_) => {}
+                        _ => return None,
+                    }
+                }
+                self.imported_functions = self.functions.len() as u32;
+            }
+            Payload::FunctionSection(types) => self.functions.extend(types.into_iter().flatten()),
+            Payload::TableSection(tables) => {
+                for (index, parser::Table { ty, init }) in (0..).zip(tables.into_iter().flatten()) {
+                    let is_plain = !ty.table64 && matches!(init, parser::TableInit::RefNull);
+                    (is_plain && ty.initial <= JUMPS_MAX as u64).then_some(())?;
+                    self.tables.insert(index, vec![None; ty.initial as usize]);
+                }
+            }
+            Payload::GlobalSection(globals) => {
+                globals
+                    .into_iter()
+                    .flatten()
+                    .all(|it| !it.ty.content_type.is_reference_type())
+                    .then_some(())?;
+            }
+            Payload::ExportSection(exports) => {
+                for export in exports.into_iter().flatten() {
+                    match export.kind {
+                        ExternalKind::Func => roots.push(export.index),
+                        ExternalKind::Global => _ = self.variables.insert(export.index),
+                        ExternalKind::Table => _ = self.tables.remove(&export.index),
+                        _ => return None,
+                    }
+                }
+            }
+            Payload::StartSection { func, .. } => roots.push(func),
+            Payload::ElementSection(segments) => {
+                for segment in segments.into_iter().flatten() {
+                    let ElementKind::Active { table_index, offset_expr } = segment.kind else { return None };
+                    let ElementItems::Functions(functions) = segment.items else { return None };
+                    let functions = Vec::from_iter(functions.into_iter().map(Result::ok));
+                    if let Some(table) = self.tables.get_mut(&table_index.unwrap_or(0)) {
+                        let start = number(&offset_expr)?.cast_unsigned() as usize;
+                        table.get_mut(start..start + functions.len())?.copy_from_slice(&functions);
+                    }
+                    roots.extend(functions.into_iter().flatten());
+                }
+            }
+            Payload::CodeSectionEntry(body) => self.bodies.push(body),
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Reads these functions, and all that they call.
+    fn follow(&mut self, mut open: Vec<u32>) -> Option<()> {
+        while let Some(function) = open.pop() {
+            if function < self.imported_functions || !self.reachable.insert(function) {
+                continue;
+            }
+            for operator in
+                self.bodies[(function - self.imported_functions) as usize].get_operators_reader().ok()?
+            {
+                match operator.ok()? {
+                    Op::Call { function_index } | Op::ReturnCall { function_index } => {
+                        open.push(function_index)
+                    }
+                    Op::GlobalSet { global_index } => _ = self.variables.insert(global_index),
+                    Op::CallIndirect { table_index: table, type_index: ty }
+                        if self.tables.contains_key(&table) && self.dispatcher_of(table, ty).is_none() =>
+                    {
+                        self.dispatchers.push((table, ty));
+                    }
+                    Op::TableGet { .. } | Op::TableSet { .. } | Op::TableGrow { .. } => return None,
+                    Op::TableFill { .. } | Op::TableCopy { .. } | Op::TableInit { .. } => return None,
+                    Op::ElemDrop { .. } | Op::RefFunc { .. } | Op::ReturnCallIndirect { .. } => return None,
+                    _ => {}
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Each library has its own copy of a type.
+    fn is_same_type(&self, one: u32, other: u32) -> bool {
+        self.types[one as usize] == self.types[other as usize]
+    }
+
+    fn dispatcher_of(&self, table: u32, ty: u32) -> Option<u32> {
+        let place = self.dispatchers.iter().position(|it| it.0 == table && self.is_same_type(it.1, ty))?;
+        Some((self.functions.len() + place) as u32)
+    }
+
+    /// A function that takes the operands of an indirect call. Its tail call leaves no frame on the stack.
+    fn dispatcher(&self, table: u32, ty: u32) -> encoder::Function {
+        let (mut callees, mut jumps) = (Vec::new(), Vec::new());
+        for element in &self.tables[&table] {
+            let callee = element.filter(|function| self.is_same_type(self.functions[*function as usize], ty));
+            jumps.push(callee.map(|_| callees.len() as u32));
+            callees.extend(callee);
+        }
+        let (arguments, invalid) = (self.types[ty as usize].params().len() as u32, callees.len() as u32);
+        let mut function = encoder::Function::new([]);
+        let mut code = function.instructions();
+        for _ in 0..=invalid {
+            code.block(BlockType::Empty);
+        }
+        code.local_get(arguments).br_table(jumps.iter().map(|jump| jump.unwrap_or(invalid)), invalid);
+        for callee in callees {
+            (0..arguments).fold(code.end(), |code, local| code.local_get(local)).return_call(callee);
+        }
+        // The table is empty now, so this traps.
+        (0..=arguments).fold(code.end(), |code, local| code.local_get(local)).call_indirect(table, ty).end();
+        function
+    }
+}
+
+type Written<T = ()> = Result<T, reencode::Error>;
+
+impl Reencode for Usage<'_> {
+    type Error = Infallible;
+
+    fn parse_type_section(
+        &mut self,
+        out: &mut encoder::TypeSection,
+        types: parser::TypeSectionReader<'_>,
+    ) -> Written {
+        utils::parse_type_section(self, out, types)?;
+        for (_, ty) in self.dispatchers.clone() {
+            let ty = self.func_type(self.types[ty as usize].clone())?;
+            out.ty().function([ty.params(), &[encoder::ValType::I32]].concat(), ty.results().iter().copied());
+        }
+        Ok(())
+    }
+
+    fn parse_function_section(
+        &mut self,
+        out: &mut encoder::FunctionSection,
+        types: parser::FunctionSectionReader<'_>,
+    ) -> Written {
+        utils::parse_function_section(self, out, types)?;
+        for place in 0..self.dispatchers.len() {
+            out.function((self.types.len() + place) as u32);
+        }
+        Ok(())
+    }
+
+    fn parse_global(&mut self, out: &mut encoder::GlobalSection, mut global: parser::Global<'_>) -> Written {
+        global.ty.mutable &= self.variables.contains(&(self.imported_globals + out.len()));
+        utils::parse_global(self, out, global)
+    }
+
+    fn parse_element(&mut self, out: &mut encoder::ElementSection, segment: parser::Element<'_>) -> Written {
+        match segment.kind {
+            ElementKind::Active { table_index, .. }
+                if self.tables.contains_key(&table_index.unwrap_or(0)) =>
+            {
+                Ok(())
+            }
+            _ => utils::parse_element(self, out, segment),
+        }
+    }
+
+    fn parse_code_section(
+        &mut self,
+        out: &mut encoder::CodeSection,
+        bodies: parser::CodeSectionReader<'_>,
+    ) -> Written {
+        let mut unused = encoder::Function::new([]);
+        unused.instructions().unreachable().end();
+        for (function, body) in (self.imported_functions..).zip(bodies) {
+            match self.reachable.contains(&function) {
+                true => self.parse_function_body(out, body?)?,
+                false => _ = out.function(&unused),
+            }
+        }
+        for (table, ty) in &self.dispatchers {
+            out.function(&self.dispatcher(*table, *ty));
+        }
+        Ok(())
+    }
+
+    fn instruction<'a>(&mut self, operator: Op<'a>) -> Written<Instruction<'a>> {
+        if let Op::CallIndirect { table_index, type_index } = operator
+            && let Some(dispatcher) = self.dispatcher_of(table_index, type_index)
+        {
+            return Ok(Instruction::Call(dispatcher));
+        }
+        utils::instruction(self, operator)
+    }
+}
+
+#[cfg(test)]
+mod tests;
