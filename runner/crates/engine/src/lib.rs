@@ -130,6 +130,7 @@ impl Runner {
     /// Blocks until the runner has ended. `parts` receives its parts once it claims jobs. The runner stops when the sender of
     /// `stop` is dropped.
     fn run(self, parts: oneshot::Sender<Parts>, stop: oneshot::Receiver<()>) -> anyhow::Result<RunnerEnd> {
+        machine::tune_allocator();
         if let Err(error) = machine::raise_open_files() {
             tracing::warn!(%error, "cannot raise the number of files that may be open");
         }

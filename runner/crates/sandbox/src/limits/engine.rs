@@ -13,6 +13,7 @@ use wasmtime::{
     WasmBacktraceDetails,
 };
 
+use super::kernel::has_pagemap_scan;
 use crate::{BACKGROUND_RUNS_MAX, SandboxConfig, SandboxError};
 
 /// Stack of a guest, in bytes. Deeper recursion ends as [`Trap::StackOverflow`]. Released versions had half of it, and
@@ -20,9 +21,12 @@ use crate::{BACKGROUND_RUNS_MAX, SandboxConfig, SandboxError};
 pub(crate) const STACK_BYTES: usize = 1 << 20;
 /// Stack of a guest and of the host functions that it calls, in bytes.
 const FIBER_BYTES: usize = STACK_BYTES + (1_536 << 10);
-/// Memory that a slot keeps between two jobs, in bytes. It saves page faults at each job, and costs this much for each
-/// slot that was ever in use.
-const MEMORY_KEPT_BYTES: usize = 2 << 20;
+/// The written memory that a slot may keep between two jobs, in bytes. wasmtime unmaps all pages above the last kept one,
+/// so a job that writes more pays hundreds of page faults. Python with a large library can exceed the minimum.
+const MEMORY_KEPT_BYTES_MIN: u64 = 2 << 20;
+const MEMORY_KEPT_BYTES_MAX: u64 = 8 << 20;
+/// Slots keep more than the minimum only while all together stay within this part of the memory for jobs.
+const MEMORY_KEPT_DIVISOR: u64 = 4;
 const TABLE_KEPT_BYTES: usize = 128 << 10;
 /// How many freed slots are returned to the system in one batch. With more than one, the code and memory of old modules
 /// stay until the slots are reused: a few hundred old versions when measured. Batches of 16 would save about 3 us per
@@ -162,10 +166,11 @@ fn code_config(settings: CodeSettings) -> Config {
 fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
     // Extra slots: one for the check at start, and those for background runs.
     let slots = config.concurrency.max(1).saturating_add(1 + BACKGROUND_RUNS_MAX as u32);
+    let memories = slots.saturating_mul(2).max(MEMORIES_MAX);
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(slots)
         .total_core_instances(slots.saturating_mul(CORE_INSTANCES_MAX))
-        .total_memories(slots.saturating_mul(2).max(MEMORIES_MAX))
+        .total_memories(memories)
         .total_tables(slots.saturating_mul(4).max(TABLES_MAX))
         // The allocator of a directly run handler needs a second stack during a host call.
         .total_stacks(slots.saturating_mul(2))
@@ -178,11 +183,21 @@ fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
         .max_tables_per_module(TABLES_OF_MODULE_MAX)
         .table_elements(TABLE_ELEMENTS_MAX)
         .max_memory_size(config.memory_bytes_max as usize)
-        .linear_memory_keep_resident(MEMORY_KEPT_BYTES)
+        .linear_memory_keep_resident(memory_kept_bytes(
+            config.memory_bytes_total,
+            memories,
+            has_pagemap_scan(),
+        ))
         .table_keep_resident(TABLE_KEPT_BYTES)
         .decommit_batch_size(DECOMMIT_BATCH)
         .pagemap_scan(Enabled::Auto);
     pool
+}
+
+/// Without the kernel's scan for written pages, each job would pay for a copy of all kept memory.
+fn memory_kept_bytes(bytes_total: u64, memories: u32, has_scan: bool) -> usize {
+    let share = if has_scan { bytes_total / MEMORY_KEPT_DIVISOR / u64::from(memories) } else { 0 };
+    share.clamp(MEMORY_KEPT_BYTES_MIN, MEMORY_KEPT_BYTES_MAX) as usize
 }
 
 /// `(module (func (export "spin") (loop (br 0))))`
@@ -217,5 +232,17 @@ fn spin(engine: &Engine) -> wasmtime::Result<()> {
         Err(error) if error.downcast_ref::<Trap>() == Some(&Trap::Interrupt) => Ok(()),
         Err(error) => Err(error),
         Ok(()) => Err(wasmtime::Error::msg("an endless loop returned")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_share_a_quarter_of_the_memory_for_jobs() {
+        let cases = [(64, 256, true), (4, 256, true), (1, 256, true), (12, 4_000, true), (64, 256, false)];
+        let kept_mib = cases.map(|(gib, memories, scan)| memory_kept_bytes(gib << 30, memories, scan) >> 20);
+        assert_eq!(kept_mib, [8, 4, 2, 2, 2]);
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use hourhand_core::troubles::Trouble;
 use hourhand_util::own_dir;
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 use wasmtime::Engine;
 
 use super::code::Code;
@@ -124,7 +124,7 @@ pub(crate) fn engine_compatibility(engine: &Engine) -> u64 {
 
 /// Puts `code` into the cache file format: a header with magic bytes, length and hash, then the code.
 pub(crate) fn framed(code: &[u8]) -> Vec<u8> {
-    [MAGIC, &(code.len() as u64).to_le_bytes()[..], &Sha256::digest(code), code].concat()
+    [MAGIC, &(code.len() as u64).to_le_bytes()[..], digest(&SHA256, code).as_ref(), code].concat()
 }
 
 /// The code in a file, if the file is undamaged.
@@ -134,7 +134,7 @@ pub(crate) fn checked(file: &[u8]) -> Option<&[u8]> {
     let (length, hash) = header.split_at_checked(8)?;
     let whole = magic == MAGIC
         && u64::from_le_bytes(length.try_into().ok()?) == code.len() as u64
-        && Sha256::digest(code).as_slice() == hash;
+        && digest(&SHA256, code).as_ref() == hash;
     whole.then_some(code)
 }
 

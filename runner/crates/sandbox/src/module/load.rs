@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use hourhand_core::hex;
 use hourhand_core::outcome::capped;
 use hourhand_util::units::exact_size;
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 use wasmtime::Engine;
 use wasmtime_wasi::p2::bindings::CommandPre;
 
@@ -330,5 +330,6 @@ impl Loader {
 
 /// The hash of some bytes: 64 hex digits.
 pub fn sha256_of(bytes: &[u8]) -> String {
-    hex::encode(Sha256::digest(bytes))
+    // On a processor without SHA instructions, ring is twice as fast as sha2.
+    hex::encode(digest(&SHA256, bytes))
 }

@@ -126,7 +126,7 @@ impl Connector {
             };
             let socket = Socket::new(self.connect(route, until, within).await?);
             Ok(match config {
-                Some(config) => Stream::Tls(Box::new(tls::handshake(config, &route.target, socket).await?)),
+                Some(config) => Stream::Tls(tls::handshake(config, &route.target, socket).await?),
                 None => Stream::Plain(socket),
             })
         };

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConfig, Error};
+use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use wasmtime_wasi_http::Error as HttpError;
@@ -75,14 +76,18 @@ pub(super) async fn handshake(
     config: Arc<ClientConfig>,
     target: &Target,
     stream: Socket,
-) -> Result<TlsStream<Socket>, RequestError> {
+) -> Result<Box<TlsStream<Socket>>, RequestError> {
     let name = match &target.host {
         Host::Address(address) => ServerName::from(*address),
         Host::Name(name) => ServerName::try_from(name.clone()).map_err(|_| {
             RequestError::new(HttpError::HttpRequestUriInvalid, "no certificate can be valid for this name")
         })?,
     };
-    TlsConnector::from(config).connect(name, stream).await.map_err(|error| {
+    // In a task, because the job's own stack would keep each page that the cryptography touches. Dropping the set aborts it.
+    let mut task = JoinSet::new();
+    task.spawn(async move { Box::pin(TlsConnector::from(config).connect(name, stream)).await.map(Box::new) });
+    let joined = task.join_next().await.and_then(Result::ok);
+    joined.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into())).map_err(|error| {
         let ended = || RequestError::new(HttpError::ConnectionTerminated, &format!("TLS: {error}"));
         explained(&error).unwrap_or_else(ended)
     })
