@@ -209,7 +209,7 @@ bench-outbox: setup guests ## the outbox table on each database with each store:
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/outbox.py $(BENCH)
 
-bench-peers: setup guests ## jobs that POST, update a row or do nothing, beside bee-queue, BullMQ, Celery, apalis-redis and DBOS: PART="peers https http" PEERS=bullmq (half an hour for all)
+bench-peers: setup guests ## whole jobs, and jobs that only POST, update a row or do nothing, beside bee-queue, BullMQ, Celery, apalis-redis and DBOS: PART="peers https http" PEERS=bullmq (half an hour for all)
 	@scripts/build/setup.sh peers
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/bench.py $(PEERS) $(if $(QUICK),--quick,$(addprefix --rounds ,$(ROUNDS)) --jobs $(JOBS)) $(addprefix --part ,$(filter-out peers,$(PART))) $(BENCH)

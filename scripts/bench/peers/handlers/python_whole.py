@@ -1,7 +1,9 @@
 """A whole job: it checks its payload, reads an order, charges it, and updates it. Celery's is ../celery/charge.py."""
 
+import logging
 from typing import Literal
 
+import requests
 import stripe
 from hourhand import Job, Permanent, handler
 from pydantic import BaseModel, Field, NonNegativeInt, PositiveInt
@@ -23,7 +25,14 @@ class Charge(BaseModel):
     note: str | None = Field(None, max_length=200)
 
 
-client = stripe.StripeClient("bench", base_addresses={"api": API}, max_network_retries=0)
+# The same settings as in Celery's worker.
+session = requests.Session()
+session.trust_env = False
+stripe.enable_telemetry = False
+logging.getLogger("stripe").setLevel(logging.WARNING)
+client = stripe.StripeClient(
+    "bench", base_addresses={"api": API}, max_network_retries=0, http_client=stripe.RequestsClient(session=session)
+)
 payments = client.v1.payment_intents
 
 
