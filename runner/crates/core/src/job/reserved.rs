@@ -139,12 +139,6 @@ pub fn value<'a>(meta: &'a [(String, String)], name: &str) -> Option<&'a str> {
     meta.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
 }
 
-/// Whether one row of an outbox table has made the jobs with this metadata. After a loss of data, the table and a runner both
-/// restore that job, at any moment and with slightly different times. lua/enqueue.lua has the same rule.
-pub fn is_same_row(meta: &[(String, String)], other: &[(String, String)]) -> bool {
-    value(meta, META_OUTBOX_ROW).is_some_and(|row| value(other, META_OUTBOX_ROW) == Some(row))
-}
-
 /// Sets a key, as the last pair.
 pub fn set(meta: &mut Vec<(String, String)>, name: &str, value: String) {
     meta.retain(|(key, _)| key != name);

@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use hourhand_core::job::reserved::is_same_row;
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict};
-use hourhand_store::checks::check_batch;
+use hourhand_store::checks::{check_batch, is_same_row};
 use hourhand_store::{Disposition, EnqueueJobs, Enqueued, FindJobs, StoreError};
 
 use super::placing::{Guard, Place, TRIES, Wish, before_writing};

@@ -4,10 +4,10 @@ use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::job::hidden::META_FOLLOWS;
-use hourhand_core::job::reserved::{META_PARENT, is_same_row, set, value};
+use hourhand_core::job::reserved::{META_PARENT, set, value};
 use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::checks::{check_batch, random_text};
+use hourhand_store::checks::{check_batch, is_same_row, random_text};
 use hourhand_store::{Disposition, EnqueueJobs, Enqueued, Lane, Settlement, StoreError};
 
 use crate::SqliteStore;

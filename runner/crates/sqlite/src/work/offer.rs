@@ -2,8 +2,7 @@
 
 use async_trait::async_trait;
 use hourhand_core::job::Job;
-use hourhand_core::job::reserved::is_same_row;
-use hourhand_store::checks::{check_offer, generated_record};
+use hourhand_store::checks::{check_offer, generated_record, is_same_row};
 use hourhand_store::{ClaimedJob, Offered, RestoreJobs, StoreError};
 
 use crate::SqliteStore;
