@@ -7,6 +7,8 @@ import { compilePattern } from "./warm.js";
 const PLAIN = "string number boolean null enum literal any unknown never object array tuple union optional nullable";
 /** The members of a definition that hold other schemas, besides `shape`. */
 const PARTS = "catchall element items rest options innerType in out left right keyType valueType".split(" ");
+/** A schema can contain itself, and the compiler repeats a shared part at each use. */
+const PARTS_MAX = 500;
 const INVALID = Symbol.for("zod.compile.invalid");
 
 /** By the `version` object of each copy of zod. ../zod.js fills it. @type {Map<object, (schema: object) => Function>} */
@@ -33,19 +35,25 @@ function isBuiltIn(one) {
   const { def } = one._zod;
   if (def.pattern) compilePattern(def.pattern.source, def.pattern.flags);
   const mayCall = def.fn || def.tx || def.coerce || def.schema || (def.check && "shape" in def);
-  return !mayCall && def.check !== "custom" && isOfZod(one);
+  // The compiler tests these with a pattern, which takes quadratic time or stops at a line break.
+  const differs = def.format === "ends_with" || def.position !== undefined;
+  return !mayCall && !differs && def.check !== "custom" && isOfZod(one);
 }
 
-/** @type {(schema: any) => boolean} */
+/** @type {(schema: any) => boolean} Compiled checks assume the type of their value. */
 function isPlain(schema) {
-  if (!compilers.has(schema?._zod?.version)) return false;
   const { type, checks = [] } = schema._zod.def;
-  return PLAIN.split(" ").includes(type) && [schema, ...checks].every(isBuiltIn) && partsOf(schema).every(isPlain);
+  const types = checks.length > 0 ? ["string", "number", "array"] : PLAIN.split(" ");
+  return compilers.has(schema._zod.version) && types.includes(type) && [schema, ...checks].every(isBuiltIn);
 }
 
-/** @type {(schema: any) => boolean} Whether zod can inspect all parts without a call of the project's code. */
-function isSettled(schema) {
-  return isOfZod(schema) && schema._zod.def.type !== "lazy" && partsOf(schema).every(isSettled);
+/** @type {(schema: any) => any[] | undefined} With all parts, if zod can inspect them without the project's code. */
+function unfold(schema) {
+  const all = [schema];
+  for (const one of all) {
+    if (!isOfZod(one) || one._zod.def.type === "lazy" || all.push(...partsOf(one)) > PARTS_MAX) return undefined;
+  }
+  return all;
 }
 
 /** @param {any} schema That of an object. It makes its tables at the first parse, before it reads a field. */
@@ -65,8 +73,9 @@ function compile(schema) {
   const compiler = compilers.get(schema?._zod?.version);
   if (!compiler || seen.has(schema)) return;
   seen.add(schema);
-  if (!isPlain(schema)) {
-    if (schema._zod.def.type === "object" && isSettled(schema)) beginParse(schema);
+  const all = unfold(schema);
+  if (!all?.every(isPlain)) {
+    if (all && schema._zod.def.type === "object") beginParse(schema);
     return partsOf(schema).forEach(compile);
   }
   const [parse, { run }] = [compiler(schema), schema._zod];

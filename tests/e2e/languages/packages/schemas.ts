@@ -11,6 +11,9 @@ function noted<T>(name: string, value: T): T {
 const Item = z.object({ sku: z.string().regex(/^[a-z]+$/g), count: z.int().positive().optional() });
 const Order = z.object({
   items: z.array(Item),
+  // Compiled, the first would throw and the second would take hours.
+  note: z.any().optional().check(z.maxLength(9)),
+  text: z.prefault(z.string().endsWith("."), `${"a".repeat(500_000)}\n.`),
   own: z.object({
     refined: z.any().refine(() => noted("refine", true)),
     filled: z.number().default(() => noted("default", 1)),
