@@ -23,6 +23,7 @@ import dns.message
 import pydantic
 import requests
 import stripe
+import urllib3
 from hourhand import handler
 
 
@@ -80,14 +81,16 @@ async def task_number() -> int:
 
 
 TASKS = asyncio.run(task_number()), asyncio.run(task_number())
+# Finalizers call these, and no exception leaves a finalizer.
+asyncio.BaseEventLoop.close = urllib3.connection.HTTPConnection.close = lambda self: SEEN.append(type(self))
 
 
 @handler
 def warmed_up() -> dict[str, object]:
-    assert asyncio.run(task_number()) - TASKS[1] == TASKS[1] - TASKS[0]
     functions = asyncio.gather, requests.Response.json, stripe.StripeObject._refresh_from
     traces = [*SEEN, *LINES.getvalue().splitlines(), stripe.default_http_client, stripe._telemetry_id._loaded]
     traces += [variable.name for variable in contextvars.copy_context() if "stripe" in variable.name]
+    assert asyncio.run(task_number()) - TASKS[1] == TASKS[1] - TASKS[0]
     logging.getLogger("urllib3").debug("of the job")
     return {
         "warm": [*map(sys._is_immortal, functions), "stripe._refund" in sys.modules],

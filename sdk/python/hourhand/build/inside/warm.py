@@ -130,6 +130,7 @@ class WarmUp:
             path, name = code.co_filename, code.co_name
             is_generated = path == "<string>" and name in ("__init__", "__eq__", "<lambda>")
             if name == "<module>" or "/unittest/" in path or not (path.startswith(TRUSTED) or is_generated):
+                self.has_failed = True  # A finalizer or an event loop swallows the exception.
                 raise Foreign
             hot.append(code)
             return monitoring.DISABLE
@@ -156,11 +157,16 @@ class WarmUp:
 
         handler = self.runtime.Handler("a", exercise, {}, sys.modules["hourhand._handler"]._json, True)
         job = self.imports.types.Job("1", "a", "a", 1, 1, 0, 0, 0, [], [], BODY)
+        self.has_failed = False
         try:
             contextvars.Context().run(self.runtime.attempt, handler, job)
         except (Exception, Foreign):
-            return False
-        return True
+            self.has_failed = True
+        # Its garbage must end here: finalizers call patches, log, and report coroutines that were never awaited.
+        self.runtime._unawaited.loops.clear()
+        gc.collect()
+        self.runtime.end_attempt(has_returned=False)
+        return not self.has_failed
 
     @contextmanager
     def isolated(self) -> Generator[None]:
