@@ -41,4 +41,4 @@ pub use versions::candidate::served_stem;
 pub use versions::kept_versions::{VERSIONS_KEPT, Version, Versions};
 
 /// The largest module that a runner loads, in bytes.
-const MODULE_BYTES_MAX: u64 = 64 << 20;
+const MODULE_BYTES_MAX: u64 = 72 << 20;

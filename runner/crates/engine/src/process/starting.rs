@@ -21,8 +21,6 @@ use crate::liveness::store_health::{RetryDelay, StoreHealth};
 use crate::upkeep::leases;
 use crate::upkeep::session_lock::GoneSessions;
 
-/// The largest module that is taken, in bytes.
-const MODULE_BYTES_MAX: u64 = 64 << 20;
 /// The process that compiles may have as much memory as all guests together, within these bounds, in bytes.
 const COMPILE_BYTES: (u64, u64) = (1 << 30, 4 << 30);
 
@@ -80,16 +78,15 @@ fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig 
 
 fn registry_config(settings: &RunSettings, operator: Arc<Operator>, loops: &LoopMonitor) -> RegistryConfig {
     RegistryConfig {
-        dir: settings.handlers.clone(),
         scan_every: settings.handlers_scan,
         events: settings.handlers_events,
         // `run --until-idle` and `dev` are to run the newest code.
         stands_in: !settings.until_idle && settings.handlers_follow.is_none(),
         follow: settings.handlers_follow.unwrap_or(FOLLOW),
         versions: settings.cache_dir.as_deref().map(|dir| Versions::of_folder(dir, &settings.handlers)),
-        module_bytes_max: MODULE_BYTES_MAX,
         operator,
         loops: loops.clone(),
+        ..RegistryConfig::new(settings.handlers.clone())
     }
 }
 

@@ -36,7 +36,7 @@ pub struct RegistryConfig {
 }
 
 impl RegistryConfig {
-    /// The defaults for a directory: events, a scan every 2 s, modules of up to 64 MiB, no versions kept, an operator
+    /// The defaults for a directory: events, a scan every 2 s, modules of up to 72 MiB, no versions kept, an operator
     /// without secrets and limits.
     pub fn new(dir: PathBuf) -> Self {
         Self {

@@ -302,7 +302,8 @@ fn read(file: &Path) -> Result<Vec<u8>, CliError> {
     }
     let bytes_max = RegistryConfig::new(Default::default()).module_bytes_max;
     if facts.len() > bytes_max {
-        let message = format!("{shown}: expected at most {bytes_max} bytes (64 MiB), got {}", facts.len());
+        let mib = bytes_max >> 20;
+        let message = format!("{shown}: expected at most {bytes_max} bytes ({mib} MiB), got {}", facts.len());
         return Err(CliError::usage(message));
     }
     std::fs::read(file).map_err(unreadable)
