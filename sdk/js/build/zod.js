@@ -1,9 +1,10 @@
 // Lets the bundler drop what a project doesn't use of zod, and hands zod's compiler to guest/zod.js if there is one.
 import { existsSync, readFileSync } from "node:fs";
 
+/** guest/zod.js avoids the cases in which the compiler of this version differs from its parser. */
 const REGISTER = `
 import * as __compile from "./compile.js";
-if (__compile.compileFn) __engine.compilers.set(version, __compile.compileFn);`;
+if (version.major === 4 && version.minor === 6 && __compile.compileFn) __engine.compilers.set(version, __compile.compileFn);`;
 /** Only among the comments and imports at the top of a file, where it can't be in a string. */
 const IMPORT =
   /^((?:\s|\/\/.*\r?\n|\/\*(?:[^*]|\*(?!\/))*\*\/|import\s[\w\s{},*$]*["'][^"'\n]*["'];?)*?import )\{ ?z ?\}(?= from ["']zod["'])/;

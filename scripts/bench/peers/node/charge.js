@@ -9,14 +9,14 @@ const READ = { name: 'read', text: 'select customer, cents from orders where id 
 const UPDATE = { name: 'update', text: 'update orders set payment = $1, paid_at = now() where id = $2' };
 const pool = new Pool({ connectionString: process.env.BENCH_DATABASE, max: Number(process.env.BENCH_CONNECTIONS) });
 
-const Charge = z.object({
+const Charge = z.compile(z.object({
   id: z.int().nonnegative(),
   card: z.string().startsWith('pm_'),
   currency: z.enum(['eur', 'usd']),
   email: z.email(),
   items: z.array(z.object({ sku: z.string().min(1), quantity: z.int().positive() })).min(1),
   note: z.string().max(200).optional(),
-});
+}));
 
 /**
  * @param {unknown} payload

@@ -4,7 +4,8 @@ import { handlers } from "../../src/handler.js";
 import { engine } from "./job.js";
 import { compilePattern } from "./warm.js";
 
-const PLAIN = "string number boolean null enum literal any unknown never object array tuple union optional nullable";
+/** Not `union`: after a wrong rejection it would take its next option, and not ask the parser. */
+const PLAIN = "string number boolean null enum literal any unknown never object array tuple optional nullable";
 /** The members of a definition that hold other schemas, besides `shape`. */
 const PARTS = "catchall element items rest options innerType in out left right keyType valueType".split(" ");
 /** A schema can contain itself, and the compiler repeats a shared part at each use. */
