@@ -29,7 +29,8 @@ fn the_installed_packages_enqueue_over_http_and_into_the_outbox_table() {
     // Without a registry, a dependency would fail the installation.
     let version = env!("CARGO_PKG_VERSION");
     let pip = ["-m", "pip", "install", "--no-index", "--no-compile", "--target", "site"];
-    let wheel = format!("hourhand-{version}-py3-none-any.whl");
+    let distribution = format!("hourhand-{}", version.replace("-rc.", "rc"));
+    let wheel = format!("{distribution}-py3-none-any.whl");
     succeeds(Command::new(python()).args(pip).arg(wheel).current_dir(app));
     fs::write(app.join("package.json"), "{}").expect("a file");
     let npm = ["install", "--offline", "--no-audit", "--cache", "cache"];
@@ -42,6 +43,10 @@ fn the_installed_packages_enqueue_over_http_and_into_the_outbox_table() {
     }
     assert!(py.join("py.typed").is_file());
     let manifest: Value = serde_json::from_slice(&read(&js.join("package.json"))).expect("JSON");
+    assert_eq!(manifest["license"], "Apache-2.0");
+    let info = app.join(format!("site/{distribution}.dist-info"));
+    assert!(text(&read(&info.join("METADATA"))).contains("\nLicense-Expression: Apache-2.0\n"));
+    assert!(info.join("licenses/LICENSE").is_file() && js.join("LICENSE").is_file());
     for entry in [".", "./client", "./testing"] {
         let types = manifest["exports"][entry]["types"].as_str().expect(entry);
         assert!(js.join(types).is_file(), "{types}");
