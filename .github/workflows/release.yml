@@ -45,7 +45,8 @@ jobs:
         with:
           name: packages
       - run: sha256sum --check SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes." ./*
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="$IS_CANDIDATE" --notes "CHANGELOG.md lists the changes." ./*
         env:
+          IS_CANDIDATE: ${{ contains(github.ref_name, '-') }}
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}

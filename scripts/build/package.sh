@@ -30,6 +30,8 @@ hourhand() {
 }
 version=$(hourhand --version) || fail "$binary doesn't run: expected a binary for $architecture"
 version=$(echo "$version" | cut -d' ' -f2)
+# dpkg sorts 0.4.0-rc.1 after 0.4.0, and 0.4.0~rc.1 before it. The file keeps the hyphen, because GitHub renames a file with a tilde.
+deb_version=$(echo "$version" | tr - '~')
 glibc=$("${cross}objdump" -T "$binary" | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -uV | tail -1)
 [ "$(printf '%s\n' "$glibc" "$newest_glibc" | sort -V | tail -1)" = "$newest_glibc" ] ||
     fail "this binary needs glibc $glibc: build it on Debian 12 or Ubuntu 22.04, whose programs run on newer systems too"
@@ -63,7 +65,9 @@ completions bash bash-completion/completions/hourhand
 completions zsh zsh/vendor-completions/_hourhand
 completions fish fish/vendor_completions.d/hourhand.fish
 install -m 644 README.md CHANGELOG.md LICENSE "$usr/share/doc/hourhand/"
-cp -r docs monitoring "$usr/share/doc/hourhand/"
+scripts/build/notices.py "$rust_target" "$usr/share/doc/hourhand"
+cp -r docs "$usr/share/doc/hourhand/"
+scripts/build/copy-examples.sh "$usr/share/doc/hourhand"
 scripts/build/docs.sh >/dev/null
 cp -r target/manual "$usr/share/doc/hourhand/html"
 
@@ -79,7 +83,7 @@ mv "$usr/share/doc/hourhand/LICENSE" "$usr/share/doc/hourhand/copyright"
 install -m 755 runner/packaging/debian/postinst runner/packaging/debian/prerm runner/packaging/debian/postrm "$staged/deb/DEBIAN/"
 cat >"$staged/deb/DEBIAN/control" <<END
 Package: hourhand
-Version: $version
+Version: $deb_version
 Architecture: $architecture
 Maintainer: Hourhand <hourhand@localhost>
 Section: admin

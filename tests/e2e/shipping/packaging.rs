@@ -273,9 +273,20 @@ fn the_debian_package_has_all_that_a_service_needs_and_deletes_nothing() {
         "usr/share/bash-completion/completions/hourhand",
         "usr/share/doc/hourhand/docs/operate/deploy.md",
         "usr/share/doc/hourhand/html/operate/deploy.html",
+        "usr/share/doc/hourhand/html/examples/shop/orders.sql",
+        "usr/share/doc/hourhand/examples/shop/orders.sql",
+        "usr/share/doc/hourhand/examples/typescript/vendor/hourhand/build/job.wit",
+        "usr/share/doc/hourhand/monitoring/rules.yml",
+        "usr/share/doc/hourhand/THIRD-PARTY-RUST.html",
     ] {
         assert!(at(path).metadata().is_ok_and(|file| file.len() > 0), "{path}");
     }
+    let notices = fs::read_to_string(at("usr/share/doc/hourhand/THIRD-PARTY.txt")).expect("the notices");
+    // A crate, the text of another one, a crate without a licence file, and data.
+    for part in ["\nwasmtime v", "Tokio Contributors", "Copyright (c) Chris Wong", "Unicode CLDR"] {
+        assert!(notices.contains(part), "{part}");
+    }
+    assert!(!notices.contains("\ncriterion v"), "only benchmarks use it");
     let unit = fs::read_to_string(at("usr/lib/systemd/system/hourhand.service")).expect("a unit");
     assert!(unit.contains("\nExecStart=/usr/bin/hourhand run\n"), "{unit}");
     for script in ["postinst", "prerm", "postrm"] {
