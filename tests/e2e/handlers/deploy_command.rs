@@ -122,6 +122,24 @@ fn without_a_runner_it_checks_the_set_itself_and_says_what_changes() {
 }
 
 #[test]
+fn a_rollback_from_a_release_is_safe_to_repeat() {
+    let file = SqliteFile::new();
+    let here = Hourhand::new(&file.url(), &[]);
+    for name in ["one", "two", "three"] {
+        write_set(&here, name, &[("shop.wasm", &version(name))]);
+        here.ok(&["deploy", name]);
+    }
+    let roll_back = || here.spawned(here.command(&["deploy", "rollback", "--from", "3"]), |_| ());
+    ends(roll_back(), 0, &["release 4 is current"]);
+    let listed = here.json(&["deploy", "list"]);
+    ends(roll_back(), 4, &["the current release is 4 (rollback to release 2), not 3"]);
+    assert_eq!(here.json(&["deploy", "list"]), listed);
+
+    here.ok(&["deploy", "rollback"]);
+    assert_eq!(here.json(&["deploy", "list"])["items"][0]["what"], "rollback to release 1");
+}
+
+#[test]
 fn over_http_only_the_role_deploys_and_outages_are_bridged() {
     let mut store = StoreKind::Redis.start_lasting();
     let here = Hourhand::patient(&store.url(), &[]);
@@ -186,7 +204,7 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
     links
         .link(0)
         .decide(|piece| if text(piece).contains("/advance") { Fate::LosesReply } else { Fate::Passes });
-    let rollback = start(over_http(&here, &proxied, &["rollback", "--to", "1"]));
+    let rollback = start(over_http(&here, &proxied, &["rollback", "--from", "3", "--to", "1"]));
     prints(&runner, "release serves release=4");
     rollback.signal(libc::SIGINT);
     ends(

@@ -95,6 +95,9 @@ enum DeployCommand {
         /// Go to the release with this number instead
         #[arg(long, value_name = "N")]
         to: Option<u64>,
+        /// Roll back only if the release with this number is current, so that a repeat goes no further back
+        #[arg(long, value_name = "N")]
+        from: Option<u64>,
         #[command(flatten)]
         switch: Switch,
     },
@@ -136,8 +139,10 @@ async fn run_command(context: &mut Context, command: &DeployCommand) -> Result<(
             switch.make(context, Change::Promote {}).await?.print(&mut context.out)
         }
         DeployCommand::Abort(switch) => switch.make(context, Change::Abort {}).await?.print(&mut context.out),
-        DeployCommand::Rollback { to, switch } => {
-            switch.make(context, Change::Rollback { to: *to }).await?.print(&mut context.out);
+        DeployCommand::Rollback { to, from, switch } => {
+            let steps = Steps::new(context, switch.target.url.as_deref(), false)?;
+            let order = Order { from: *from, ..switch.order(Begin::new(Change::Rollback { to: *to })?) };
+            drive(context, &steps, order).await?.print(&mut context.out);
         }
         DeployCommand::Key { file } => key::create(&mut context.out, file)?,
     }
@@ -196,6 +201,13 @@ impl Switch {
 
     fn order(&self, request: Begin) -> Order<'static> {
         let within_ms = self.within.unwrap_or(WITHIN_DEFAULT_MS);
-        Order { request, upload: None, review: Review::default(), canaries: BTreeMap::new(), within_ms }
+        Order {
+            request,
+            from: None,
+            upload: None,
+            review: Review::default(),
+            canaries: BTreeMap::new(),
+            within_ms,
+        }
     }
 }

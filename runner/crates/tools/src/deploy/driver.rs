@@ -44,6 +44,8 @@ const NAMES_MAX: usize = 10;
 /// What a command asks for.
 pub(super) struct Order<'a> {
     pub(super) request: Begin,
+    /// The number of the release that must be current.
+    pub(super) from: Option<u64>,
     /// The files of a deploy.
     pub(super) upload: Option<&'a Upload>,
     pub(super) review: Review,
@@ -57,13 +59,14 @@ pub(super) struct Order<'a> {
 /// # Errors
 /// Why not every live runner serves it. The last line says what serves instead.
 pub(super) async fn drive(context: &Context, steps: &Steps, order: Order<'_>) -> Result<Made, CliError> {
-    let Order { request, upload, review, canaries, within_ms } = order;
+    let Order { request, from, upload, review, canaries, within_ms } = order;
     let terms = Advance { checked: false, hold: review.dry_run || review.strict, canaries };
     let mut stop = Stop::new()?;
     let mut driver = Driver {
         context,
         steps,
         id: request.id,
+        from,
         upload,
         review,
         warnings: BTreeSet::new(),
@@ -110,6 +113,7 @@ struct Driver<'a> {
     context: &'a Context,
     steps: &'a Steps,
     id: u64,
+    from: Option<u64>,
     upload: Option<&'a Upload>,
     review: Review,
     warnings: BTreeSet<String>,
@@ -131,6 +135,8 @@ impl Driver<'_> {
     async fn begin(&mut self, mut request: Begin) -> Result<Changes, CliError> {
         let (steps, mut confirmed) = (self.steps, None);
         let asks = self.upload.is_some() && self.review.asks();
+        // An outdated rollback must not take the slot from a deploy.
+        self.check_current().await?;
         let changes = loop {
             match self.retried(async || steps.begin(&request).await).await? {
                 Begun::Taken(changes) => {
@@ -151,6 +157,8 @@ impl Driver<'_> {
             }
         };
         self.reached = Reached::Slot;
+        // A release that comes after this check makes the switch fail.
+        self.check_current().await?;
         if !changes.unchanged {
             self.screen.above(|| note(&plain(&format!("plan: {}", changes.in_short()))));
         }
@@ -158,6 +166,20 @@ impl Driver<'_> {
             self.warnings.extend(self.review.warnings(&changes));
         }
         Ok(changes)
+    }
+
+    /// Fails if `--from` names another release than the current one.
+    async fn check_current(&mut self) -> Result<(), CliError> {
+        let Some(from) = self.from else { return Ok(()) };
+        let steps = self.steps;
+        let listing = self.retried(async || steps.list().await).await?;
+        match listing.releases.first() {
+            Some(current) if current.number != from => Err(CliError::conflict(plain(&format!(
+                "the current release is {} ({}), not {from}: nothing was done",
+                current.number, current.what
+            )))),
+            _ => Ok(()),
+        }
     }
 
     /// Makes one step, and collects its warnings.
