@@ -17,8 +17,18 @@ const CLIENT: &str = "export class Client {
     isNode = Boolean(process.versions.node) || String(process) === '[object process]';
 }";
 const UNCAUGHT: [&str; 6] = ["async", "chain", "microtask", "listener", "onabort", "tasks"];
-const KINDS: [&str; 9] =
-    ["kept", "random", "caught", "objects", "garbage", "full", "large_result", "recursion", "zone"];
+const KINDS: [&str; 10] = [
+    "kept",
+    "random",
+    "caught",
+    "objects",
+    "garbage",
+    "arguments",
+    "full",
+    "large_result",
+    "recursion",
+    "zone",
+];
 
 fn built(dir: &Path, source: &str) -> Result<Vec<u8>, String> {
     for (name, code) in [("at-import", AT_IMPORT), ("client", CLIENT)] {
@@ -84,6 +94,7 @@ fn jobs_fail_on_uncaught_errors_and_have_their_memory_and_variables() {
     assert_eq!(result("caught"), json!(["RangeError", "RangeError", "text", "AbortError"]));
 
     assert_eq!([result("objects"), result("garbage")], [400_000, 50_000]);
+    assert_eq!(result("arguments"), "freed");
     for run in ["full", "large_result"].map(run) {
         assert_eq!(run["error"]["reason"], "memory", "{run}");
     }

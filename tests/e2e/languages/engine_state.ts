@@ -66,6 +66,11 @@ handler("garbage", small, () => {
   for (let id = 0; id < 200; id++) recent[id % 2] = new Uint8Array(1 << 20);
   return recent.length;
 });
+handler("arguments", small, (_, job) => {
+  const text = "x".repeat(1 << 20);
+  for (let call = 0; call < 80; call++) job.log.trace(text);
+  return "freed";
+});
 handler("full", small, () => {
   for (const rows = []; ; ) rows.push(row(rows.length));
 });
