@@ -12,6 +12,7 @@ pub(crate) mod dead_groups;
 pub(crate) mod doctor;
 pub(crate) mod doctor_server;
 pub(crate) mod doctor_smoke;
+pub(crate) mod exporting;
 pub(crate) mod lost_replies;
 pub(crate) mod planning;
 pub(crate) mod true_reports;

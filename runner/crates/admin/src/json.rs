@@ -11,6 +11,7 @@ pub mod fields;
 pub mod grants_out;
 pub mod handler_out;
 pub mod job_in;
+pub mod job_line;
 pub mod job_out;
 pub mod schedule_out;
 pub mod schema;

@@ -139,6 +139,9 @@ pub struct ListArgs {
     /// List only jobs that have failed and wait for another attempt
     #[arg(long)]
     retrying: bool,
+    /// Print the jobs as lines for `enqueue --ndjson`, without the jobs of schedules
+    #[arg(long)]
+    ndjson: bool,
     #[command(flatten)]
     page: PageArgs,
 }
@@ -214,6 +217,9 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
     };
     let query = query.in_states(args.state.iter().map(|word| &*word.0)).map_err(CliError::usage)?;
     let wanted = Wanted { retrying: args.retrying, ..Wanted::default() };
+    if args.ndjson {
+        return listing::jobs_ndjson(context, &*store, query, &wanted, args.page.limit).await;
+    }
     listing::jobs(context, &*store, query, &wanted, args.page.limit).await
 }
 

@@ -3,6 +3,7 @@
 //! A JSON list is streamed. If the store fails midway, the list is still closed: the JSON stays valid, and its cursor
 //! continues from there.
 
+use hourhand_admin::json::job_line::JobLine;
 use hourhand_admin::json::job_out::{JobOut, List};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::search::Wanted;
@@ -10,6 +11,7 @@ use hourhand_store::{FindJobs, ListQuery};
 use serde::Serialize;
 
 use crate::context::Context;
+use crate::print::output::note;
 use crate::print::show::{job_row, job_table};
 
 /// Most items in one page of a store.
@@ -96,6 +98,33 @@ async fn jobs_table(
         }
     }
     table.print_page(&mut context.out, "no jobs", query.cursor);
+    Ok(ExitCode::Done)
+}
+
+/// Like [`jobs`], as lines for `enqueue --ndjson`.
+pub(super) async fn jobs_ndjson(
+    context: &mut Context,
+    store: &dyn FindJobs,
+    mut query: ListQuery,
+    wanted: &Wanted,
+    limit: u64,
+) -> Result<ExitCode, CliError> {
+    let mut left = limit;
+    while !context.out.is_closed() {
+        query.limit = left.min(PAGE_MAX) as usize;
+        let page = wanted.list(store, &query, |_| true).await?;
+        for line in page.items.iter().filter_map(JobLine::of) {
+            context.out.value(&line);
+        }
+        left = left.saturating_sub(page.items.len() as u64);
+        let Some(cursor) = page.cursor else { break };
+        if left == 0 {
+            context.out.flush();
+            note(&format!("there may be more: --cursor {cursor}"));
+            break;
+        }
+        query.cursor = Some(cursor);
+    }
     Ok(ExitCode::Done)
 }
 

@@ -1,0 +1,39 @@
+//! `job list --ndjson`, whose lines `enqueue --ndjson` reads.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::commands::cli::check;
+use crate::harness::backing::StoreKind;
+use crate::harness::hourhand::Hourhand;
+
+#[test]
+fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {
+    let (first, second) = (StoreKind::Sqlite.start(), StoreKind::Sqlite.start());
+    let (source, target) = (Hourhand::new(&first.url(), &[]), Hourhand::new(&second.url(), &[]));
+    let payloads: [&[u8]; 7] = [br#"{"a": 1.0}"#, b"null", b"", b"text", b" 1", b"[\n]", b"\xff\x00"];
+    let enqueue = "enqueue mail --payload-file payload --queue q --delay 1h --deadline 2h --priority high \
+        --max-attempts 9 --timeout 1500ms --ordering-key k --meta from=shop";
+    for payload in payloads {
+        fs::write(source.dir.path().join("payload"), payload).expect("a file");
+        source.ok(&enqueue.split(' ').collect::<Vec<_>>());
+    }
+    let kept = |here: &Hourhand| -> Vec<Value> {
+        let keys = "/id /kind /queue /priority /due_at /deadline /max_attempts /payload /payload_base64 \
+            /meta/from /meta/hourhand.ordering_key";
+        let parts = |job: &Value| json!(keys.split(' ').map(|key| job.pointer(key)).collect::<Vec<_>>());
+        here.all_jobs(&[]).iter().map(parts).collect()
+    };
+    let before = kept(&source);
+    source.ok(&["cron", "add", "rare", "@every 1000h", "mail"]);
+
+    let lines = source.ok(&["job", "list", "--ndjson"]);
+    assert_eq!(lines.lines().count(), payloads.len(), "{lines}");
+    fs::write(target.dir.path().join("jobs"), lines).expect("a file");
+    target.ok(&["enqueue", "--ndjson", "jobs"]);
+    assert_eq!(kept(&target), before);
+    let again = target.ok(&["job", "list", "--ndjson"]);
+    assert!(again.contains(r#""timeout":"1500ms""#) && again.contains(r#""payload":{"a": 1.0}"#), "{again}");
+    check(&source.run(&["job", "list", "--ndjson", "--limit", "2"]), 0, "there may be more: --cursor");
+}
