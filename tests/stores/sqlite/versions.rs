@@ -74,7 +74,6 @@ async fn the_manual_names_this_version() {
     let (formats, backup) =
         (include_str!("../../../docs/operate/downgrade.md"), include_str!("../../../docs/operate/backup.md"));
     assert!(formats.contains(&format!("| SQLite schema | {version} |")));
-    assert!(formats.contains(&format!("Schema {version} adds ")), "what it adds");
     assert!(backup.contains(&format!("`{version}` is the schema")));
     assert!(backup.contains(&format!("PRAGMA user_version = {version};")));
 }

@@ -63,7 +63,7 @@ impl<'a> Machine<'a> {
             ln opt/1/hourhand opt/2 && ln opt/1/hourhand opt/3
             cp '{unit}' opt
             echo {EARLIER} >opt/earlier.deb; echo {INSTALLED} >opt/installed.deb; echo {NEWER} >root/hourhand_{version}_amd64.deb
-            mkdir -p root/target/release && ln -s "$ROOT/opt/3/hourhand" root/target/release
+            mkdir -p root/bin && ln -s "$ROOT/opt/3/hourhand" root/bin
             echo 'cd "$ROOT/root"' >run/terminal; echo 0 >run/version; : >etc/hourhand/env"#,
             ledger = guest("ledger").display(),
             binary = env!("CARGO_BIN_EXE_hourhand"),

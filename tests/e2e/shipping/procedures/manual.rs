@@ -1,4 +1,4 @@
-//! The commands of the three pages, and which of them a test has run.
+//! The commands of the pages with procedures, and which of them a test has run.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,9 +17,14 @@ pub(super) struct Manual {
 impl Manual {
     pub(super) fn read() -> Self {
         let mut sections: BTreeMap<String, Vec<Vec<Step>>> = BTreeMap::new();
-        for block in ["docs/operate/backup.md", "docs/operate/upgrade.md", "docs/operate/downgrade.md"]
-            .into_iter()
-            .flat_map(|page| blocks(page, None))
+        for block in [
+            "docs/operate/backup.md",
+            "docs/operate/upgrade.md",
+            "docs/operate/downgrade.md",
+            "docs/upgrade/from-0.1.md",
+        ]
+        .into_iter()
+        .flat_map(|page| blocks(page, None))
         {
             match block.language.as_str() {
                 "console" => sections.entry(block.heading.clone()).or_default().push(block.transcript()),

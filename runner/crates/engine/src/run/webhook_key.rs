@@ -29,7 +29,7 @@ pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
 ///
 /// A retry by version 0.3 doesn't store that time, and a full history may have dropped it. Then the number is the time of
 /// this claim, because an earlier key would make the application skip the work. Nothing shows such a retry
-/// after one that has stored a time, so that time still counts: see docs/operate/upgrade.md.
+/// after one that has stored a time, so that time still counts: see docs/upgrade/from-0.3.md.
 async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     let views = tokio::select! {
         views = views_of(executor, job) => views.ok()?,
