@@ -7,7 +7,7 @@ use std::process::Command;
 
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::blocks;
-use super::terminals::serves;
+use super::terminals::{Dev, serves};
 use crate::commands::cli::text;
 use crate::harness::inputs::languages::{lend_packages, python};
 use crate::harness::servers::database::DatabaseKind;
@@ -40,6 +40,7 @@ fn waits_for_orders(reader: &Newcomer, states: &str) {
 #[test]
 fn the_tutorial_for_django_does_what_it_shows() {
     let (mut reader, mut receivers) = (Newcomer::new(), Vec::new());
+    let mut dev: Option<Dev> = None;
     reader.types("touch requirements.txt");
     lend_packages(reader.home.path());
     reader.types(PROJECT);
@@ -48,10 +49,16 @@ fn the_tutorial_for_django_does_what_it_shows() {
             appends(&reader, &block.text());
             continue;
         }
+        if block.language == "text" {
+            dev.as_mut().expect("dev runs").follows(&block.text());
+            continue;
+        }
         reader.types(r#"export PATH="$PWD/venv/bin:$PATH""#);
         for line in block.commands() {
             if line.ends_with("hourhand_serve") {
                 receivers.push(serves(&mut reader, &line));
+            } else if line.starts_with("hourhand dev") {
+                dev = Some(Dev::start(&reader, &line));
             } else if line.starts_with("job=") {
                 reader.types(&format!("{line}; export job"));
                 eventually("the job is scheduled", WITHIN, || {

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::blocks;
-use super::terminals::{Terminal, serves};
+use super::terminals::{Dev, Terminal, serves};
 use super::tutorials::{saves, waits_for_the_rows};
 use crate::commands::cli::check;
 use crate::harness::hourhand::Hourhand;
@@ -31,6 +31,7 @@ fn the_tutorial_for_express_does_what_it_shows() {
     let profile =
         format!("export DATABASE_URL='{}' NODE_PATH='{packages}' NPM_CONFIG_OFFLINE=true", database.url());
     let (mut reader, mut terminals, port) = (Newcomer::new(), Vec::new(), free_port());
+    let mut dev: Option<Dev> = None;
     reader.ports.push((3000, port));
     reader.types("echo {} >package.json");
     for block in blocks("docs/guide/express.md", None) {
@@ -42,6 +43,8 @@ fn the_tutorial_for_express_does_what_it_shows() {
                 for line in block.commands() {
                     if line.contains("hourhand-receiver") {
                         terminals.push(serves(&mut reader, &line));
+                    } else if line.starts_with("hourhand dev") {
+                        dev = Some(Dev::start(&reader, &line));
                     } else if line.starts_with("node ") {
                         terminals
                             .push(Terminal(reader.shell(&format!("exec {line}")).spawn().expect("a shell")));
@@ -55,6 +58,7 @@ fn the_tutorial_for_express_does_what_it_shows() {
             }
         }
     }
+    dev.expect("dev runs").follows(r#"order-1 completed (1 ms, 1 ms late): {"closed":1}"#);
     assert_eq!(database.rows("select state from orders"), [["closed"]]);
 }
 

@@ -5,37 +5,53 @@ use std::path::Path;
 
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::{Block, blocks};
+use super::terminals::Dev;
 use crate::commands::cli::text;
 use crate::harness::api::Api;
 use crate::harness::waiting::eventually;
 use crate::web::dashboard::Browser;
 
-fn follows_the_tutorial(language: &str) {
+/// `source` is the file with the handler's code.
+fn follows_the_tutorial(language: &str, source: &str) {
     let mut reader = Newcomer::new();
-    let mut saw_the_failure = false;
+    let mut dev: Option<Dev> = None;
     for block in blocks(&format!("docs/guide/tutorial-{language}.md"), None) {
         let code = block.text();
+        if block.heading.ends_with("Test it") {
+            dev = None;
+        }
         match block.language.as_str() {
+            "sh" if code == "hourhand dev" => dev = Some(Dev::start(&reader, &code)),
+            "text" => dev.as_mut().expect("dev runs").follows(&code),
+            "diff" => edits(&mut reader, source, &code),
             // This command prints its link only in a terminal.
             "sh" if code == "hourhand dashboard" => {
-                let page = Browser::sign_in(&api(&reader)).get("/dead").text;
-                assert!(page.contains("coupon_released"), "{page}");
-                saw_the_failure = true;
+                let browser = Browser::sign_in(&api(&reader));
+                eventually("the dashboard lists the job", WITHIN, || {
+                    browser.get("/jobs?state=completed").text.contains("order-7").then_some(())
+                });
             }
-            "sh" if code.starts_with("hourhand dead retry") => {
-                waits_for_the_new_version(&mut reader);
-                reader.follows(&[block]);
-            }
-            "sh" if matches!(&*code, "npm test" | "sh build.sh test") => {
+            "sh" if code.ends_with(" test") => {
                 let printed = reader.types(&format!("{code} 2>&1"));
-                assert!(printed.contains("2 passed, 0 failed"), "no case ran in the sandbox:\n{printed}");
+                assert!(printed.contains("1 passed, 0 failed"), "no case ran in the sandbox:\n{printed}");
             }
-            "console" if code.starts_with("$ sqlite3") => waits_for_the_rows(&reader, &block),
-            "sh" | "console" => reader.follows(&[block]),
+            "console" => waits_for_the_rows(&reader, &block),
+            "sh" => reader.follows(&[block]),
             _ => saves(&mut reader, &code),
         }
     }
-    assert!(saw_the_failure, "the page doesn't open the dashboard");
+    let closed = "sqlite3 shop.db \"select id from orders where state = 'closed' and id <> 9 order by id\"";
+    assert_eq!(reader.types(closed), "7\n8\n10\n");
+}
+
+/// Applies a diff of one line. With a rename, `dev` never builds half of the file.
+fn edits(reader: &mut Newcomer, name: &str, diff: &str) {
+    let (old, new) = diff.strip_prefix('-').and_then(|diff| diff.split_once("\n+")).expect("two lines");
+    let path = Path::new(reader.types("pwd").trim_end()).join(name);
+    let (code, staged) = (fs::read_to_string(&path).expect(name), path.with_extension("tmp"));
+    assert!(code.contains(old), "{name} lacks {old}");
+    fs::write(&staged, code.replace(old, new)).expect(name);
+    fs::rename(staged, path).expect(name);
 }
 
 /// Saves a block under the name in the comment that is its first line.
@@ -54,15 +70,6 @@ fn api(reader: &Newcomer) -> Api {
     Api { address: format!("127.0.0.1:{}", reader.ports[0].1), token: Some(token.trim().to_owned()) }
 }
 
-fn waits_for_the_new_version(reader: &mut Newcomer) {
-    let hash = reader.reads_in_the_log("another version serves", "hash");
-    // The runner logs that line just before it switches, and a test is quicker than a reader.
-    let api = api(reader);
-    eventually("the new version is listed", WITHIN, || {
-        api.get("/v1/handlers").text.contains(&hash).then_some(())
-    });
-}
-
 /// Repeats each query until it prints the rows on the page.
 pub(super) fn waits_for_the_rows(reader: &Newcomer, block: &Block) {
     for (query, rows) in block.transcript() {
@@ -74,20 +81,20 @@ pub(super) fn waits_for_the_rows(reader: &Newcomer, block: &Block) {
 
 #[test]
 fn the_tutorial_for_sql_does_what_it_shows() {
-    follows_the_tutorial("sql");
+    follows_the_tutorial("sql", "order_close.sql");
 }
 
 #[test]
 fn the_tutorial_for_typescript_does_what_it_shows() {
-    follows_the_tutorial("typescript");
+    follows_the_tutorial("typescript", "handler.ts");
 }
 
 #[test]
 fn the_tutorial_for_python_does_what_it_shows() {
-    follows_the_tutorial("python");
+    follows_the_tutorial("python", "handlers.py");
 }
 
 #[test]
 fn the_tutorial_for_rust_does_what_it_shows() {
-    follows_the_tutorial("rust");
+    follows_the_tutorial("rust", "src/lib.rs");
 }
