@@ -1,8 +1,5 @@
 //! The README of `examples/checkout`, typed as it stands. Only at full size does it download its packages.
 
-use std::os::unix::fs::symlink;
-use std::path::Path;
-
 use super::newcomer::Newcomer;
 use super::pages::{Block, blocks};
 use crate::commands::cli::text;
@@ -17,7 +14,6 @@ fn the_readme_of_the_example_application_does_what_it_shows() {
     database.start();
     let mut newcomer = Newcomer::with_the_source();
     let home = newcomer.home.path().to_owned();
-    symlink(Path::new(env!("CARGO_MANIFEST_DIR")).join("../sdk"), home.join("sdk")).expect("a link");
     let (dir, port) = (database.dir(), database.port());
     newcomer.runs(&format!("export PGHOST='{}' PGPORT={port} PGUSER=postgres", dir.display()));
 
@@ -30,7 +26,7 @@ fn the_readme_of_the_example_application_does_what_it_shows() {
     newcomer.ports.extend([(5432, port), (8000, free_port())]);
     if small_or_full(true, false) {
         lend_packages(&home.join("examples/checkout"));
-        newcomer.runs("export PYTHONPATH=$HOME/sdk/python");
+        newcomer.runs("export PYTHONPATH=$HOME/examples/python/vendor/hourhand");
         script = script.replace("python3 -m venv", ":").replace("venv/bin/pip install", ":");
     }
     // As one script, because it starts processes in the background. The trap ends them after a failure.

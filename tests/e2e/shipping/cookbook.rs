@@ -1,48 +1,69 @@
-//! The cookbook's recipes for closing orders and for calling an application, typed as they stand, on real servers.
+//! The cookbook's recipes with commands, typed as they stand. Of the source, they get only the examples, as in a package.
 
 use std::fs;
 
 use super::newcomer::Newcomer;
-use super::pages::blocks;
+use super::pages::{Block, blocks};
+use super::tutorials::saves;
 use crate::commands::cli::text;
 use crate::harness::servers::database::{Database, DatabaseKind};
 use crate::harness::servers::redis_server::free_port;
 
-/// Follows the recipe, without the steps for the other server. `usual_port` is the server's port on the page.
-fn closes_the_unpaid_order(mut newcomer: Newcomer, database: &Database, usual_port: u16, other: &str) {
-    newcomer.ports.push((usual_port, database.port()));
+fn recipe(heading: &str) -> Vec<Block> {
+    blocks("docs/guide/cookbook.md", Some(heading))
+}
+
+/// Saves the files of a recipe, runs its commands, and compares their output exactly.
+fn follows(newcomer: &mut Newcomer, recipe: impl IntoIterator<Item = Block>) {
     let mut printed = String::new();
-    for block in blocks("docs/guide/cookbook.md", Some("Close unpaid orders")) {
+    for block in recipe {
+        let code = block.text();
         match block.language.as_str() {
-            _ if block.heading == other || block.heading == "Without access to the database" => {}
             // As one script: it has here-documents, and its runner ends by itself.
             "sh" => {
-                let output = newcomer.runs(&block.text());
-                assert!(output.status.success(), "{}\n{}", block.text(), text(&output.stderr));
+                let output = newcomer.runs(&code.replace("/usr/share/doc/hourhand", "\"$HOME\""));
+                assert!(output.status.success(), "{code}\n{}", text(&output.stderr));
                 printed = text(&output.stdout);
             }
-            "text" => assert_eq!(printed.trim_end(), block.text()),
+            "text" => assert_eq!(printed.trim_end(), code),
+            _ if code.starts_with("# ") => saves(newcomer, &code),
             _ => newcomer.follows(&[block]),
         }
     }
+}
+
+/// Follows the recipe, without the steps for the other server. `usual_port` is the server's port on the page.
+fn closes_the_unpaid_order(mut newcomer: Newcomer, database: &Database, usual_port: u16, other: &str) {
+    newcomer.ports.push((usual_port, database.port()));
+    follows(&mut newcomer, recipe("Close unpaid orders").into_iter().filter(|block| block.heading != other));
     assert_eq!(database.admin("select id, state from orders order by id"), "7\tclosed\n8\tpaid");
     assert_eq!(database.admin("select count(*) from hourhand_receipts"), "2");
 }
 
 #[test]
 fn the_application_runs_its_own_function() {
-    let mut newcomer = Newcomer::with_the_source();
+    let mut newcomer = Newcomer::new();
     newcomer.ports.push((8018, free_port()));
-    let mut printed = String::new();
-    for block in blocks("docs/guide/cookbook.md", Some("Call your application")) {
-        if block.language == "text" {
-            assert_eq!(printed.trim_end(), block.text());
-            continue;
-        }
-        let output = newcomer.runs(&block.text());
-        assert!(output.status.success(), "{}\n{}", block.text(), text(&output.stderr));
-        printed = text(&output.stdout);
+    follows(&mut newcomer, recipe("Call your application"));
+}
+
+/// In one project, because its installation takes longer than a recipe.
+#[test]
+fn the_recipes_in_python_do_what_they_show() {
+    let mut newcomer = Newcomer::new();
+    newcomer.follows(&recipe("Before you start"));
+    for heading in [
+        "Send a reminder by e-mail",
+        "Call a rate-limited API",
+        "Deliver webhooks",
+        "Fan-out: split a job into many",
+    ] {
+        newcomer.types("rm -f handlers.py *.toml *.wasm");
+        follows(&mut newcomer, recipe(heading));
     }
+    follows(&mut newcomer, recipe("Run a job every night"));
+    let reports = newcomer.types("hourhand job list --kind report_close --state completed");
+    assert_eq!(reports.lines().filter(|line| line.contains("report_close")).count(), 2, "{reports}");
 }
 
 #[test]
