@@ -17,7 +17,9 @@ fn follows_the_tutorial(language: &str, source: &str) {
     let mut dev: Option<Dev> = None;
     for block in blocks(&format!("docs/guide/tutorial-{language}.md"), None) {
         let code = block.text();
-        if block.heading.ends_with("Test it") {
+        if block.heading.ends_with("Test it") && dev.is_some() {
+            // The retry for order 9 prints the same lines as the job for order 10.
+            waits_for_closed_orders(&reader, "8\n10\n");
             dev = None;
         }
         match block.language.as_str() {
@@ -40,8 +42,13 @@ fn follows_the_tutorial(language: &str, source: &str) {
             _ => saves(&mut reader, &code),
         }
     }
+    waits_for_closed_orders(&reader, "7\n8\n10\n");
+}
+
+/// Ignores order 9, whose retry may come before or after `dev` stops.
+fn waits_for_closed_orders(reader: &Newcomer, ids: &str) {
     let closed = "sqlite3 shop.db \"select id from orders where state = 'closed' and id <> 9 order by id\"";
-    assert_eq!(reader.types(closed), "7\n8\n10\n");
+    eventually(ids, WITHIN, || (text(&reader.runs(closed).stdout) == ids).then_some(()));
 }
 
 /// Applies a diff of one line. With a rename, `dev` never builds half of the file.
