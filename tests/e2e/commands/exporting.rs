@@ -4,7 +4,6 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::check;
 use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::Hourhand;
 
@@ -35,5 +34,22 @@ fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {
     assert_eq!(kept(&target), before);
     let again = target.ok(&["job", "list", "--ndjson"]);
     assert!(again.contains(r#""timeout":"1500ms""#) && again.contains(r#""payload":{"a": 1.0}"#), "{again}");
-    check(&source.run(&["job", "list", "--ndjson", "--limit", "2"]), 0, "there may be more: --cursor");
+}
+
+#[test]
+fn an_export_has_every_unfinished_job_and_event() {
+    let (first, second) = (StoreKind::Redis.start(), StoreKind::Sqlite.start());
+    let (source, target) = (Hourhand::new(&first.url(), &[]), Hourhand::new(&second.url(), &[]));
+    let jobs: Vec<_> =
+        (0..1100).map(|n| json!({"kind": "mail", "id": format!("m{n}")}).to_string()).collect();
+    fs::write(source.dir.path().join("jobs"), jobs.join("\n")).expect("a file");
+    source.ok(&["enqueue", "--ndjson", "jobs"]);
+    source.ok(&["job", "cancel", "m0", "m1"]);
+    source.ok(&["send", "mail", "m2", "paid"]);
+
+    fs::write(target.dir.path().join("jobs"), source.ok(&["job", "list", "--ndjson"])).expect("a file");
+    target.ok(&["enqueue", "--ndjson", "jobs"]);
+    assert_eq!(target.ok(&["job", "list", "--ndjson"]).lines().count(), 1099);
+    target.ok(&["job", "show", "m2@paid"]);
+    assert_eq!(source.ok(&["job", "list", "--ndjson", "--state", "cancelled"]).lines().count(), 2);
 }

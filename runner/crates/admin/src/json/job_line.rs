@@ -16,7 +16,9 @@ pub struct JobLine<'a> {
     kind: &'a str,
     queue: &'a str,
     priority: Priority,
-    at: String,
+    /// An event has no due time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<String>,
     /// Overrides the deadline in `meta`, which can count from the enqueue.
     #[serde(skip_serializing_if = "Option::is_none")]
     deadline: Option<String>,
@@ -45,7 +47,7 @@ impl<'a> JobLine<'a> {
             kind: job.kind.as_str(),
             queue: job.queue.as_str(),
             priority: job.priority,
-            at: rfc3339(view.due_ms),
+            at: reserved::value(&job.meta, reserved::META_EVENT).is_none().then(|| rfc3339(view.due_ms)),
             deadline: job.deadline_ms().map(rfc3339),
             max_attempts: job.max_attempts,
             timeout: job.timeout_ms.map(|ms| format!("{ms}ms")),

@@ -135,12 +135,13 @@ pub struct ListArgs {
     queue: Option<Name>,
     /// List only jobs in these states, such as ready,running
     #[arg(long, value_delimiter = ',', value_parser = filter::<StateWord>)]
+    #[arg(default_value_if("ndjson", "true", "scheduled,ready,blocked,running"))]
     state: Vec<StateWord>,
     /// List only jobs that have failed and wait for another attempt
     #[arg(long)]
     retrying: bool,
-    /// Print the jobs as lines for `enqueue --ndjson`, without the jobs of schedules
-    #[arg(long)]
+    /// Print all unfinished jobs, or those of --state, as lines for `enqueue --ndjson`. Skips the jobs of schedules
+    #[arg(long, conflicts_with_all = ["limit", "cursor"])]
     ndjson: bool,
     #[command(flatten)]
     page: PageArgs,
@@ -218,7 +219,7 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
     let query = query.in_states(args.state.iter().map(|word| &*word.0)).map_err(CliError::usage)?;
     let wanted = Wanted { retrying: args.retrying, ..Wanted::default() };
     if args.ndjson {
-        return listing::jobs_ndjson(context, &*store, query, &wanted, args.page.limit).await;
+        return listing::jobs_ndjson(context, &*store, query, &wanted).await;
     }
     listing::jobs(context, &*store, query, &wanted, args.page.limit).await
 }

@@ -11,7 +11,6 @@ use hourhand_store::{FindJobs, ListQuery};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::print::output::note;
 use crate::print::show::{job_row, job_table};
 
 /// Most items in one page of a store.
@@ -101,28 +100,20 @@ async fn jobs_table(
     Ok(ExitCode::Done)
 }
 
-/// Like [`jobs`], as lines for `enqueue --ndjson`.
+/// Prints all matching jobs, as lines for `enqueue --ndjson`.
 pub(super) async fn jobs_ndjson(
     context: &mut Context,
     store: &dyn FindJobs,
     mut query: ListQuery,
     wanted: &Wanted,
-    limit: u64,
 ) -> Result<ExitCode, CliError> {
-    let mut left = limit;
+    query.limit = PAGE_MAX as usize;
     while !context.out.is_closed() {
-        query.limit = left.min(PAGE_MAX) as usize;
         let page = wanted.list(store, &query, |_| true).await?;
         for line in page.items.iter().filter_map(JobLine::of) {
             context.out.value(&line);
         }
-        left = left.saturating_sub(page.items.len() as u64);
         let Some(cursor) = page.cursor else { break };
-        if left == 0 {
-            context.out.flush();
-            note(&format!("there may be more: --cursor {cursor}"));
-            break;
-        }
         query.cursor = Some(cursor);
     }
     Ok(ExitCode::Done)

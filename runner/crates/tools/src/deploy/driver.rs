@@ -337,7 +337,7 @@ impl Driver<'_> {
                 "release {number} is current, but not every live runner is known to serve it: `hourhand runner list` \
                  shows them{}",
                 match change {
-                    Change::Deploy { .. } | Change::Candidate { .. } | Change::Promote {} => ", and `hourhand deploy rollback` goes back".into(),
+                    Change::Deploy { .. } | Change::Candidate { .. } | Change::Promote {} => format!(", and `hourhand deploy rollback --from {number}` goes back"),
                     Change::Rollback { .. } => format!(
                         ", and `hourhand deploy rollback --to {number}` waits for them. Without --to, it goes further back"
                     ),

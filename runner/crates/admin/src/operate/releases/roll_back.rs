@@ -68,7 +68,9 @@ async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, Cl
         if release.is_some() {
             return Ok(lines);
         }
-        lines.push(format!("release {from} goes on serving. To wait longer, run: hourhand deploy rollback"));
+        lines.push(format!(
+            "release {from} goes on serving. To wait longer, run: hourhand deploy rollback --from {from}"
+        ));
         return Err(CliError::conflict(format!(
             "the runners have not loaded the rollback: {}",
             lines.join("; ")
