@@ -51,6 +51,11 @@ languages: setup ## build the examples in other languages into target/languages 
 reference: toolchain ## write the generated pages of docs/reference again
 	UPDATE_REFERENCE=1 scripts/build/cargo.sh test -q --test e2e -- shipping::reference::
 
+pictures: setup ## take the manual's pictures of the dashboard again (some five minutes after the build)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/build/guests.sh saga
+	@scripts/build/pictures.py "$(or $(HOURHAND_BIN),target/release/hourhand)"
+
 toolchain:
 	@scripts/build/setup.sh build
 	@scripts/build/compiled.sh take

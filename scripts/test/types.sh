@@ -26,7 +26,7 @@ tsc --project "$copy"
 node "$pyright/index.js" --project sdk/python --pythonpath "$pip/bin/python"
 PYTHONPATH=$PWD/sdk/python node "$pyright/index.js" --pythonpath "$pip/bin/python" --pythonversion 3.11 \
     examples/python/*.py examples/checkout/*.py examples/checkout/order scripts/bench/peers/handlers tests/e2e/languages/cases.py tests/e2e/languages/packages tests/e2e/steps/saga.py
-node "$pyright/index.js" --pythonversion 3.11 scripts/bench/peers/*.py scripts/bench/native.py scripts/bench/loop.py scripts/build/notices.py
+node "$pyright/index.js" --pythonversion 3.11 scripts/bench/peers/*.py scripts/bench/native.py scripts/bench/loop.py scripts/build/*.py
 
 # shellcheck disable=SC2086 # a list of directories
 {
