@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use hourhand_core::job::hidden::META_CALLER;
 use hourhand_core::job::{JobView, Priority, reserved};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
@@ -35,10 +36,15 @@ pub struct JobLine<'a> {
 }
 
 impl<'a> JobLine<'a> {
-    /// `None` for the job of a schedule, which only its schedule can enqueue.
+    /// `None` for the jobs of schedules and of a run's calls, which only Hourhand can enqueue, and for a job that is due after
+    /// its deadline.
     pub fn of(view: &'a JobView) -> Option<Self> {
         let job = &view.job;
-        if reserved::value(&job.meta, reserved::META_SCHEDULE).is_some() {
+        let has = |key| reserved::value(&job.meta, key).is_some();
+        let is_internal = has(reserved::META_SCHEDULE) || (has(reserved::META_EVENT) && has(META_CALLER));
+        // A run starts again without its steps, so the end of its sleep or wait doesn't apply.
+        let due_ms = if job.has_stepped() { job.enqueued_ms } else { view.due_ms };
+        if is_internal || job.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= due_ms) {
             return None;
         }
         let payload = one_line_of_json(&job.payload);
@@ -47,7 +53,7 @@ impl<'a> JobLine<'a> {
             kind: job.kind.as_str(),
             queue: job.queue.as_str(),
             priority: job.priority,
-            at: reserved::value(&job.meta, reserved::META_EVENT).is_none().then(|| rfc3339(view.due_ms)),
+            at: (!has(reserved::META_EVENT)).then(|| rfc3339(due_ms)),
             deadline: job.deadline_ms().map(rfc3339),
             max_attempts: job.max_attempts,
             timeout: job.timeout_ms.map(|ms| format!("{ms}ms")),
@@ -70,7 +76,7 @@ fn one_line_of_json(payload: &[u8]) -> Option<&RawValue> {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_core::job::hidden::META_COMPLETED;
+    use hourhand_core::job::hidden::{META_COMPLETED, META_STEPPED};
 
     use super::*;
     use crate::samples::sample;
@@ -83,5 +89,20 @@ mod tests {
         view.job.meta = keys.map(|key| (key.to_owned(), "1".to_owned())).to_vec();
         let line = JobLine::of(&view).expect("a line");
         assert_eq!(line.meta, BTreeMap::from([("from", "1"), (reserved::META_BATCH, "1")]));
+    }
+
+    #[test]
+    fn an_export_skips_what_cannot_be_enqueued_and_wakes_a_parked_run() {
+        let due_with = |key: &str, value: &str| {
+            let mut view = sample();
+            (view.job.enqueued_ms, view.due_ms) = (1_000, 9_000);
+            view.job.meta =
+                vec![(META_CALLER.to_owned(), "{}".to_owned()), (key.to_owned(), value.to_owned())];
+            JobLine::of(&view).map(|line| line.at.expect("a due time"))
+        };
+        assert_eq!(due_with(reserved::META_EVENT, "call@1-1"), None);
+        assert_eq!(due_with(reserved::META_DEADLINE, "@9000"), None);
+        assert_eq!(due_with(reserved::META_DEADLINE, "@9001"), Some(rfc3339(9_000)));
+        assert_eq!(due_with(META_STEPPED, "2000000"), Some(rfc3339(1_000)));
     }
 }
