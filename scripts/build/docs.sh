@@ -23,7 +23,7 @@ sed -i 's,](\.\./\.\./CHANGELOG,](../CHANGELOG,g' "$staged"/src/*/*.md
 scripts/build/copy-examples.sh "$staged/src"
 # mdBook leaves out Markdown files that aren't in the contents.
 find "$staged/src/examples" -name README.md -exec sh -c 'mv "$1" "${1%.md}.txt"' sh {} \;
-sed -i -E 's,\]\(\.\./(\.\./(examples|monitoring)[/)]),](\1,g' "$staged"/src/*/*.md
+sed -i -E 's,\]\(\.\./(\.\./(examples|monitoring|lua|wit)[/)]),](\1,g' "$staged"/src/*/*.md
 # A link to any other file of the source becomes that file's path.
 # shellcheck disable=SC2016 # backticks of Markdown
 sed -i -E -e 's,\[`?([^]`]+)`?\]\(\.\./\.\./(([^)#]*/)?\1)(#[^)]*)?\),`\2`,g' \

@@ -53,7 +53,10 @@ fn init_keeps_secrets_private_and_gives_a_fresh_clone_its_own() {
     shell(&here, "rm hourhand.env; echo '# edited' >> handlers/app.toml");
     assert_eq!(here.json(&args)["files"], json!(["hourhand.env"]));
     assert_ne!(variable(&here, "HOURHAND_WEBHOOK_SECRET"), secret);
-    assert_eq!(shell(&here, "cat .gitignore"), "dist\nhourhand.env\n");
+    assert_eq!(
+        shell(&here, "cat .gitignore"),
+        "dist\nhourhand.env\nhourhand.db*\n.hourhand/\n*-outbox-lock\n"
+    );
 }
 
 #[test]

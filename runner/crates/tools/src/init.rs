@@ -60,7 +60,7 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError>
         }
         let new = NewFiles::write(Path::new(""), &files)?;
         if !args.client_only {
-            ignore_variables().map_err(|error| cannot_write(".gitignore", &error))?;
+            ignore_local_files().map_err(|error| cannot_write(".gitignore", &error))?;
         }
         new.keep();
     }
@@ -123,13 +123,14 @@ fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), CliErro
         .map_err(|error| cannot_write(DIRECTORY, &error))
 }
 
-fn ignore_variables() -> io::Result<()> {
+fn ignore_local_files() -> io::Result<()> {
     let before = fs::read(".gitignore").unwrap_or_default();
     if String::from_utf8_lossy(&before).lines().any(|line| line == VARIABLES) {
         return Ok(());
     }
     let gap = if before.last().is_some_and(|last| *last != b'\n') { "\n" } else { "" };
-    writeln!(File::options().append(true).create(true).open(".gitignore")?, "{gap}{VARIABLES}")
+    let mut file = File::options().append(true).create(true).open(".gitignore")?;
+    writeln!(file, "{gap}{VARIABLES}\nhourhand.db*\n.hourhand/\n*-outbox-lock")
 }
 
 fn next_steps(args: &InitArgs) -> Vec<&'static str> {
