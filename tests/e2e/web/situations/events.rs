@@ -144,7 +144,9 @@ fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
         || eventually("release 2 is named", LONG, || Some(dead_letters()).filter(|it| it["release"] == 2));
     let problem = since_release();
     assert_eq!(problem["summary"], "report: 1 new dead letter, since release 2");
-    assert!(problem["next_step"].as_str().unwrap().ends_with("`hourhand deploy rollback` undoes it"));
+    assert!(
+        problem["next_step"].as_str().unwrap().ends_with("`hourhand deploy rollback --from 2` undoes it")
+    );
 
     deploy("other", "select 2;");
     since_release();

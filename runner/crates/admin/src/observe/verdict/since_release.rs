@@ -50,7 +50,7 @@ pub(super) fn name_it(
     }
     let number = &release.name;
     let back = match newer {
-        0 => "`hourhand deploy rollback` undoes it",
+        0 => &format!("`hourhand deploy rollback --from {number}` undoes it"),
         _ => "`hourhand deploy list` shows the release before it, for `hourhand deploy rollback --to NUMBER`",
     };
     problem.release = number.parse().ok();

@@ -74,7 +74,7 @@ pub(super) fn release(visit: &Visit, listing: &Listing, now_ms: u64) -> Markup {
                     (asking("rollback", "rollback", "Roll back", &format!("release {}", current.number), &result(to)))
                 }
             } @else {
-                p.dim { "To go back to release " (to) ", use a token with the role admin or deploy, or " code { "hourhand deploy rollback" } "." }
+                p.dim { "To go back to release " (to) ", use a token with the role admin or deploy, or " code { "hourhand deploy rollback --from " (current.number) } "." }
             }
         }
     }
