@@ -277,6 +277,8 @@ fn the_debian_package_has_all_that_a_service_needs_and_deletes_nothing() {
         "usr/share/doc/hourhand/examples/shop/orders.sql",
         "usr/share/doc/hourhand/examples/typescript/vendor/hourhand/build/job.wit",
         "usr/share/doc/hourhand/monitoring/rules.yml",
+        "usr/share/doc/hourhand/lua/enqueue.lua",
+        "usr/share/doc/hourhand/wit/job.wit",
         "usr/share/doc/hourhand/THIRD-PARTY-RUST.html",
     ] {
         assert!(at(path).metadata().is_ok_and(|file| file.len() > 0), "{path}");
