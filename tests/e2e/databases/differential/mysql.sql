@@ -227,7 +227,8 @@ COMMIT;
 SELECT status, COUNT(*), GROUP_CONCAT(id ORDER BY id SEPARATOR ';'), MAX(TIMESTAMPDIFF(HOUR, created_at, NOW())) AS oldest
 FROM orders WHERE total >= :minimum GROUP BY status WITH ROLLUP;
 SHOW TABLE STATUS LIKE 'orders';
-EXPLAIN SELECT * FROM orders WHERE status = 'pending';
+-- By the key, because the plan of a scan has an estimate of its rows, which varies.
+EXPLAIN SELECT * FROM orders WHERE id = 3;
 
 --- reserve_stock_fails write
 INSERT INTO job_log (job, detail) VALUES ('reserve', 'started');
