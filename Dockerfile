@@ -1,11 +1,15 @@
 # A runner with its store and its handlers in one volume: docs/operate/deploy.md has the line that starts it.
 
 FROM rust:1.95-slim-bookworm AS build
+# Python collects the notices of third parties.
+RUN apt-get update && apt-get install -y --no-install-recommends python3
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --release --locked -p hourhand \
-    && install -s -D target/release/hourhand /out/hourhand
+    && install -s -D target/release/hourhand /out/hourhand \
+    && install -D -m 644 LICENSE /out/doc/LICENSE \
+    && python3 scripts/build/notices.py "$(rustc --print host-tuple)" /out/doc
 
 FROM debian:bookworm-slim
 # Certificates: for a Redis behind TLS.
@@ -15,6 +19,7 @@ RUN apt-get update \
     && useradd --uid 10001 --user-group --no-create-home --home-dir /var/lib/hourhand --shell /usr/sbin/nologin hourhand \
     && install -d -o hourhand -g hourhand -m 755 /var/lib/hourhand /var/lib/hourhand/handlers
 COPY --from=build /out/hourhand /usr/local/bin/hourhand
+COPY --from=build /out/doc /usr/share/doc/hourhand
 
 # Defaults: the settings file, other variables and REDIS_URL come first.
 ENV HOURHAND_DEFAULT_STORE=sqlite:///var/lib/hourhand/hourhand.db \

@@ -19,7 +19,8 @@ INTRODUCTION = """\
 Hourhand contains work of the third parties below. Each text follows the list of the parts that it applies to.
 THIRD-PARTY-RUST.html has the notices of Rust's standard library. SQLite and IANA's time zones are in the public domain.
 
-The manual in html/ has scripts and styles of mdBook, in source form, under MPL-2.0: https://mozilla.org/MPL/2.0/
+The .deb and the tarball have the manual in html/.
+It has scripts and styles of mdBook, in source form, under MPL-2.0: https://mozilla.org/MPL/2.0/
 The licences of its fonts are in html/fonts. Each icon of Font Awesome carries its own notice.
 """
 

@@ -80,6 +80,7 @@ fn client_only_replaces_the_package_and_nothing_else() {
     let all = "find . -type f -exec cksum {} + | sort";
     let fresh = shell(&here, all);
     assert!(fresh.lines().all(|line| line.contains(" ./vendor/hourhand/")), "{fresh}");
+    assert!(shell(&here, "cat vendor/hourhand/LICENSE").contains("Apache License"));
     shell(&here, "cd vendor/hourhand/src; echo old > index.js; touch old.js");
     fails_without_a_change(&here, "--lang python --client-only", 4, "check --lang");
     here.ok(&["init", "--lang", "ts", "--client-only"]);

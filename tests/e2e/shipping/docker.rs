@@ -177,6 +177,22 @@ fn the_context_has_every_file_that_the_build_reads() {
 }
 
 #[test]
+fn the_notices_can_be_made_from_the_context() {
+    let context = context(&from_root(".dockerignore"));
+    let commands = instructions().iter().map(|words| words.join(" ")).collect::<Vec<_>>().join(" && ");
+    let is_for_notices = |command: &&str| command.contains("/out/doc") && !command.starts_with("COPY");
+    for command in commands.split(" && ").filter(is_for_notices) {
+        let mut shell = Command::new("sh");
+        let output = shell.args(["-c", &command.replace("/out/", "out/")]).current_dir(&context).output();
+        assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{command}: {output:?}");
+    }
+    for (file, text) in [("LICENSE", "Apache License"), ("THIRD-PARTY.txt", "\nwasmtime v48.")] {
+        let written = fs::read_to_string(context.path().join("out/doc").join(file)).expect(file);
+        assert!(written.contains(text), "{file}");
+    }
+}
+
+#[test]
 fn a_link_that_leads_out_of_the_context_and_a_missing_manifest_are_found() {
     // The rules of the second release, whose image did not build.
     let context = context("*\n!Cargo.toml\n!Cargo.lock\n!lua\n!runner\n!sdk\n!wit\n**/target\n");

@@ -6,6 +6,9 @@ use super::template::{File, Lang};
 /// Where the copy lies in the project.
 pub(crate) const DIRECTORY: &str = "vendor/hourhand";
 
+/// Part of each copy of an SDK.
+pub(super) const LICENSE: File = ("LICENSE", include_str!("../../../templates/LICENSE"));
+
 // The files of each package, by their paths in its directory. `build.rs` lists them.
 const JS: &[File] = &include!(concat!(env!("OUT_DIR"), "/js.rs"));
 const PYTHON: &[File] = &include!(concat!(env!("OUT_DIR"), "/python.rs"));
@@ -17,7 +20,8 @@ pub(crate) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
         Lang::Python => PYTHON,
         Lang::Rust | Lang::Plain | Lang::Sql | Lang::Webhook => &[],
     };
-    files.iter().map(|&(path, text)| (format!("{DIRECTORY}/{path}"), text.to_owned()))
+    let license = (!files.is_empty()).then_some(&LICENSE);
+    files.iter().chain(license).map(|&(path, text)| (format!("{DIRECTORY}/{path}"), text.to_owned()))
 }
 
 #[cfg(test)]

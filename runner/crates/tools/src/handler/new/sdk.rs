@@ -5,6 +5,8 @@ use std::path::Path;
 
 use hourhand_admin::operate::exit::CliError;
 
+use super::packages::LICENSE;
+
 /// Where the copy lies in the project.
 const DIRECTORY: &str = "hourhand-sdk";
 const LINTS: &str = "[lints]\nworkspace = true\n\n";
@@ -34,7 +36,7 @@ impl Sdk {
         // Removes the doctests, which include documentation pages that aren't copied.
         let without_examples =
             |text: &str| text.split("\n#[cfg(doctest)]").next().unwrap_or_default().to_owned();
-        let sources = SOURCES.iter().map(|&(path, text)| (path, without_examples(text)));
+        let sources = SOURCES.iter().chain([&LICENSE]).map(|&(path, text)| (path, without_examples(text)));
         let files = manifests.into_iter().chain(sources);
         Self {
             dependency: format!("{{ path = \"{DIRECTORY}\" }}"),
@@ -97,6 +99,7 @@ mod tests {
         sources.extend([source().join("Cargo.toml"), source().join("macros/Cargo.toml")]);
         let relative = |path: &PathBuf| path.strip_prefix(source()).expect("below").display().to_string();
         let mut expected: Vec<String> = sources.iter().map(relative).collect();
+        expected.push("LICENSE".to_owned());
         expected.sort();
         let files = Sdk::copied().files;
         let mut copied: Vec<String> =
