@@ -23,6 +23,7 @@ pub(crate) mod proxied;
 pub(crate) mod repeats;
 pub(crate) mod results;
 pub(crate) mod schedule_pages;
+pub(crate) mod sign_in_links;
 pub(crate) mod situations;
 pub(crate) mod tenants;
 pub(crate) mod tenants_later;

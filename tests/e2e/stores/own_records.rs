@@ -12,11 +12,12 @@ on_both_stores! {
 }
 
 /// The bucket, a key, the purpose in the refusal, and whether a copy brings the entry.
-const ENTRIES: [(&str, &str, &str, bool); 5] = [
+const ENTRIES: [(&str, &str, &str, bool); 6] = [
     ("hourhand.outbox", "shop/a", "the markers of outbox tables", true),
     ("hourhand.alerts", "12345678", "open alerts", false),
     ("hourhand.charts", "alerts/12345678", "charts", false),
     ("hourhand.releases", "ab/0", "releases", false),
+    ("hourhand.links", "ab", "sign-in links", false),
     (OF_A_HANDLER, "key", "Hourhand's own records", true),
 ];
 /// A handler of 0.3 may have used it, so it can be read.

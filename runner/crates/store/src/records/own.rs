@@ -45,10 +45,12 @@ pub enum Bucket {
     Events,
     /// See [`Run`](crate::run::Run).
     Steps,
+    /// See [`SignInLink`].
+    Links,
 }
 
 impl Bucket {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::ReleasePieces,
         Self::ReleaseCatalog,
         Self::Charts,
@@ -56,6 +58,7 @@ impl Bucket {
         Self::OutboxMarks,
         Self::Events,
         Self::Steps,
+        Self::Links,
     ];
 
     /// Its name, and what it holds in words for people.
@@ -68,6 +71,7 @@ impl Bucket {
             Self::OutboxMarks => ("hourhand.outbox", "the markers of outbox tables"),
             Self::Events => ("hourhand.events", "events"),
             Self::Steps => (hourhand_core::steps::stored::BUCKET, "the steps of runs"),
+            Self::Links => ("hourhand.links", "sign-in links"),
         }
     }
 
@@ -87,7 +91,7 @@ impl Bucket {
     }
 
     /// Whether a copy of a store treats it like the state of handlers. The marks must follow the jobs, or all rows are sent
-    /// again. A copy brings only the files that its releases need. Charts, alerts and events stay with their store.
+    /// again. A copy brings only the files that its releases need. The others stay with their store.
     pub fn is_copied(self) -> bool {
         matches!(self, Self::OutboxMarks | Self::Steps)
     }
@@ -135,6 +139,10 @@ pub struct OutboxTerms<'a>(pub &'a Name);
 /// An entry of the fleet's list of events.
 #[derive(Debug)]
 pub struct FleetEvent<'a>(pub &'a str);
+
+/// An unused link to the dashboard, by the hash of its code.
+#[derive(Debug)]
+pub struct SignInLink<'a>(pub &'a str);
 
 impl Key for ReleasePiece<'_> {
     const BUCKET: Bucket = Bucket::ReleasePieces;
@@ -202,6 +210,14 @@ impl Key for FleetEvent<'_> {
     }
 }
 
+impl Key for SignInLink<'_> {
+    const BUCKET: Bucket = Bucket::Links;
+
+    fn text(&self) -> String {
+        self.0.to_owned()
+    }
+}
+
 fn stored<K: Key>(key: &K) -> String {
     K::PREFIX.to_owned() + &key.text()
 }
@@ -241,6 +257,13 @@ pub async fn write<K: Key>(store: &dyn HandlerState, key: K, value: &[u8]) -> Re
 /// Deletes a record, if there is one. A full store does that too.
 pub async fn delete<K: Key>(store: &dyn HandlerState, key: K) -> Result<(), StoreError> {
     store.delete_state(&K::BUCKET.name(), &stored(&key)).await.map(drop)
+}
+
+/// Reads and deletes a record that is written only once. Of several callers, at most one gets it.
+pub async fn take<K: Key>(store: &dyn HandlerState, key: K) -> Result<Option<Bytes>, StoreError> {
+    let place = stored(&key);
+    let Some(value) = read_one(store, key).await? else { return Ok(None) };
+    Ok(store.delete_state(&K::BUCKET.name(), &place).await?.then_some(value))
 }
 
 /// Checks a new record of canaries and releases. Each part has its own limit, so neither takes the room of the other.
@@ -287,6 +310,7 @@ mod tests {
         assert_eq!(place(&OutboxMark(&shop, 1)), "hourhand.outbox shop/b");
         assert_eq!(place(&OutboxTerms(&shop)), "hourhand.outbox terms:shop");
         assert_eq!(place(&FleetEvent("ab")), "hourhand.events ab");
+        assert_eq!(place(&SignInLink("ab")), "hourhand.links ab");
     }
 
     #[test]

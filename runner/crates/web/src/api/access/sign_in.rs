@@ -3,6 +3,9 @@
 //! A cookie names a token and ends with it, and has its rights. It is signed with the token's own [`key`], so every runner
 //! of the store accepts it. The token `local` and tokens of version 0.2 have no key in the store. Their cookies are signed
 //! with the token of this machine's user, and work on this machine alone.
+//!
+//! A link waits in the [store](stored) if its cookie works on every runner. Other links wait in this process, and so do
+//! those that the store doesn't take: an operator needs the dashboard most when the store is full or unavailable.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -22,6 +25,8 @@ use super::tokens::{Caller, LOCAL, Role, bearer, is_same, key, secret};
 use crate::api::call::{Answer, Call};
 use crate::api::{Api, Problem};
 
+mod stored;
+
 /// How long a link works.
 const LINK_FOR: Duration = Duration::from_secs(5 * 60);
 /// For a cookie that this runner can't check.
@@ -32,7 +37,7 @@ const LINKS_MAX: usize = 20;
 /// How long a browser stays signed in.
 pub(crate) const SIGNED_IN_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// The links that were not used yet, by code.
+/// The links that wait in this process, by code.
 pub(crate) struct Links {
     /// Begins each code, and tells the links of this process from those of other runners.
     own: String,
@@ -97,43 +102,62 @@ impl Links {
 
 /// `POST /v1/sign-in`.
 pub(crate) async fn link(call: Call) -> Result<Answer, Problem> {
-    let store = mark_of(&*call.store()?.store);
-    let caller = call.caller()?;
-    let path = call.api.sign_in_path(caller.clone(), cookie_of_token(caller, &call.headers))?;
+    let (opened, caller) = (call.store()?, call.caller()?);
+    let cookie = cookie_of_token(caller, &call.headers);
+    let code = if let Some(cookie) = &cookie
+        && let Some(code) = stored::add(&*opened.store, &caller.name, cookie).await
+    {
+        code
+    } else {
+        let code = call.api.links.add(caller.clone(), cookie);
+        code.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?
+    };
+    let (path, store) = (path_of(&code), mark_of(&*opened.store));
     Answer::json(StatusCode::OK, &LinkOut { path, valid_seconds: LINK_FOR.as_secs(), store })
 }
 
-impl Api {
-    /// The path that signs one browser in, once, with the rights of this caller.
-    fn sign_in_path(&self, caller: Caller, cookie: Option<String>) -> Result<String, Problem> {
-        let code = self.links.add(caller, cookie);
-        let code = code.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
-        Ok(format!("/sign-in?code={code}"))
-    }
+fn path_of(code: &str) -> String {
+    format!("/sign-in?code={code}")
+}
 
-    /// The same with all rights, for the user who has started this process. `None` if there is no token of this user.
+impl Api {
+    /// The path of a link with all rights, for the user who has started this process. `None` if that user has no token.
     pub fn own_sign_in_path(&self) -> Option<String> {
-        self.sign_in_path(self.tokens.local()?, None).ok()
+        Some(path_of(&self.links.add(self.tokens.local()?, None).ok()?))
     }
 
     /// The value of the cookie for a code, unless that was used before, or is too old.
-    pub(crate) fn exchange(&self, code: &str) -> Option<String> {
-        let Link { caller, cookie, .. } = self.links.take(code)?;
-        cookie.or_else(|| self.cookie_of_machine(&caller))
+    ///
+    /// # Errors
+    /// When the link can't be checked now.
+    pub(crate) async fn exchange(&self, code: &str) -> Result<Option<String>, Problem> {
+        if code.starts_with(stored::PREFIX) {
+            self.admit_try("")?;
+            return stored::take(&*self.store()?.store, code).await;
+        }
+        Ok(self
+            .links
+            .take(code)
+            .and_then(|link| link.cookie.or_else(|| self.cookie_of_machine(&link.caller))))
     }
 
-    /// Whether another process has made this code. Only that one can tell if it was used.
+    /// Whether this link waits in another process. Only that one can tell if it was used.
     pub(crate) fn is_foreign_link(&self, code: &str) -> bool {
-        code.split_once('-').is_some_and(|(maker, _)| maker != self.links.own)
+        !code.starts_with(stored::PREFIX)
+            && code.split_once('-').is_some_and(|(maker, _)| maker != self.links.own)
     }
 
-    /// The same for a token that was typed.
+    /// Counts a try to sign in against a token's rate. Unknown callers share the empty name.
+    fn admit_try(&self, name: &str) -> Result<(), Problem> {
+        let too_many = || Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many tries: wait a second");
+        self.rate.admits(name).then_some(()).ok_or_else(too_many)
+    }
+
+    /// The value of the cookie for a token that was typed.
     pub(crate) async fn exchange_token(&self, headers: &HeaderMap) -> Result<String, Problem> {
         let opened = self.store()?;
         let caller = self.tokens.caller(headers, Some(opened.store.clone())).await;
-        if !self.rate.admits(caller.as_ref().map_or("", |caller| &caller.name)) {
-            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many tries: wait a second"));
-        }
+        self.admit_try(caller.as_ref().map_or("", |caller| &caller.name))?;
         let caller = caller?;
         if !caller.may(Role::Read) {
             return Err(Problem::forbidden("this token may not look at jobs: it needs the role read"));

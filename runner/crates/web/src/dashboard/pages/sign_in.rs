@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, SET_COOKIE};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use maud::{DOCTYPE, html};
 use url::form_urlencoded;
@@ -26,19 +27,23 @@ const TO_BYTES_MAX: usize = 2_000;
 const FORM_BYTES_MAX: usize = 4 << 10;
 
 /// `GET /sign-in`: takes the code of a link, or shows the form for a token.
-pub(crate) async fn show(State(dashboard): State<Arc<Dashboard>>, request: Request<Body>) -> Response<Body> {
-    let headers = request.headers();
+pub(crate) async fn show(State(dashboard): State<Arc<Dashboard>>, request: Parts) -> Response<Body> {
+    let headers = &request.headers;
     if let Err(problem) = dashboard.api.origin.check_host(headers) {
         return guarded(frame::message(PATH, None, &problem));
     }
-    let (api, uri) = (&dashboard.api, request.uri());
+    let (api, uri) = (&dashboard.api, &request.uri);
     let to = wanted(uri);
     // Programs that look at links ask for the head alone: that leaves the link as it is.
-    let Some(code) = parameter(uri, "code").filter(|_| request.method() == Method::GET) else {
+    let Some(code) = parameter(uri, "code").filter(|_| request.method == Method::GET) else {
         return guarded(frame::signed_out(headers, PATH, &to, StatusCode::OK, None));
     };
-    if let Some(cookie) = api.exchange(&code) {
-        return guarded(signed_in(&dashboard, headers, &cookie, &to));
+    match api.exchange(&code).await {
+        Ok(Some(cookie)) => return guarded(signed_in(&dashboard, headers, &cookie, &to)),
+        Ok(None) => {}
+        Err(problem) => {
+            return guarded(frame::signed_out(headers, PATH, &to, problem.status, Some(&problem.detail)));
+        }
     }
     let why = match (api.is_foreign_link(&code), at_another_runner(uri)) {
         (false, _) => "This link was used before, or is older than 5 minutes: make a new one.",

@@ -1,0 +1,110 @@
+//! Sign-in links that wait in the store, so that any runner can take them.
+//!
+//! The store has a hash of each code, and the cookie encrypted with the code. So a reader of the store can't sign in.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use hourhand_core::hex;
+use hourhand_store::records::own::{self, SignInLink};
+use hourhand_store::{Counted, Store, StoreError};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tokio::time::timeout;
+
+use super::{LINK_FOR, LINKS_MAX};
+use crate::api::Problem;
+use crate::api::access::tokens::secret;
+
+/// Begins each code. A runner of 0.3 reads it as another runner's mark, and sends the browser on.
+pub(super) const PREFIX: &str = "store-";
+/// How long a request waits for the store.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    /// The name of the token.
+    token: String,
+    /// By the store's clock.
+    until_ms: u64,
+    /// Encrypted, in base64.
+    cookie: String,
+}
+
+/// Stores a link for this cookie, and returns its code. `None` if the store is full or unavailable.
+pub(super) async fn add(store: &dyn Store, token: &str, cookie: &str) -> Option<String> {
+    let code = PREFIX.to_owned() + &secret().ok()?;
+    let write = async {
+        let now_ms = store.counts_of(Counted::None).await.ok()?.now_ms;
+        make_room(store, token, now_ms).await.ok()?;
+        let until_ms = now_ms + LINK_FOR.as_secs() * 1_000;
+        let record = Record { token: token.to_owned(), until_ms, cookie: encrypt(&code, cookie)? };
+        own::write(store, SignInLink(&hash(&code)), &serde_json::to_vec(&record).ok()?).await.ok()
+    };
+    timeout(ANSWER_WITHIN, write).await.ok()??;
+    Some(code)
+}
+
+/// Deletes all expired links, and the oldest of a token that is at its limit.
+async fn make_room(store: &dyn Store, token: &str, now_ms: u64) -> Result<(), StoreError> {
+    let mut of_token = BTreeSet::new();
+    for (key, value) in own::read_all::<SignInLink<'_>>(store).await? {
+        let record: Record = serde_json::from_slice(&value).unwrap_or_default();
+        if record.until_ms <= now_ms {
+            own::delete(store, SignInLink(&key)).await?;
+        } else if record.token == token {
+            of_token.insert((record.until_ms, key));
+        }
+    }
+    for (_, key) in of_token.iter().rev().skip(LINKS_MAX - 1) {
+        own::delete(store, SignInLink(key)).await?;
+    }
+    Ok(())
+}
+
+/// Uses a link up, and returns its cookie. `None` if it was used before, or is too old.
+///
+/// # Errors
+/// When the store is unavailable.
+pub(super) async fn take(store: &dyn Store, code: &str) -> Result<Option<String>, Problem> {
+    let take = async {
+        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        let value = own::take(store, SignInLink(&hash(code))).await?;
+        let record = value.and_then(|value| serde_json::from_slice::<Record>(&value).ok());
+        Ok::<_, StoreError>(record.filter(|record| record.until_ms > now_ms))
+    };
+    match timeout(ANSWER_WITHIN, take).await {
+        Ok(Ok(record)) => Ok(record.and_then(|record| decrypt(code, &record.cookie))),
+        // The caller is unknown, and the error can contain the address of the store.
+        _ => Err(Problem::unavailable(
+            "the store is unavailable, so this link can't be checked: paste a token, or make a new link",
+        )),
+    }
+}
+
+fn hash(code: &str) -> String {
+    hex::encode(Sha256::digest(code))
+}
+
+/// Each code encrypts one text, so the nonce can be fixed.
+fn cipher(code: &str) -> Option<(LessSafeKey, Nonce)> {
+    // The prefix keeps the key apart from the hash, which the store has.
+    let key = UnboundKey::new(&CHACHA20_POLY1305, &Sha256::digest(format!("hourhand link:{code}"))).ok()?;
+    Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN])))
+}
+
+fn encrypt(code: &str, cookie: &str) -> Option<String> {
+    let (key, nonce) = cipher(code)?;
+    let mut bytes = cookie.as_bytes().to_vec();
+    key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes).ok()?;
+    Some(BASE64.encode(bytes))
+}
+
+fn decrypt(code: &str, encrypted: &str) -> Option<String> {
+    let (key, nonce) = cipher(code)?;
+    let mut bytes = BASE64.decode(encrypted).ok()?;
+    String::from_utf8(key.open_in_place(nonce, Aad::empty(), &mut bytes).ok()?.to_vec()).ok()
+}

@@ -1,0 +1,90 @@
+//! The sign-in links of a token wait in the store, where any runner finds them.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use hourhand_store::records::own::{self, SignInLink};
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use crate::harness::api::{Answer, Api, runner_with_api};
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::at_redis;
+use crate::harness::servers::redis_server::RedisServer;
+
+on_both_stores! {
+    a_link_works_once_at_any_runner_without_a_redirect
+    links_are_encrypted_limited_and_expire
+}
+
+fn link(api: &Api) -> String {
+    api.post("/v1/sign-in", "").json()["path"].as_str().expect("a path").to_owned()
+}
+
+fn open(api: &Api, link: &str) -> Answer {
+    Api { token: None, ..api.clone() }.get(link)
+}
+
+fn a_link_works_once_at_any_runner_without_a_redirect(on: StoreKind) {
+    let store = on.start();
+    let (here, there) = (Hourhand::patient(&store.url(), &[]), Hourhand::patient(&store.url(), &[]));
+    let (maker, local) = runner_with_api(&here, &[]);
+    let path = link(&local.with_token(&here, "ada", &["--role", "read"]));
+    drop(maker);
+
+    let (_other, far) = runner_with_api(&there, &[]);
+    let mut answers = std::thread::scope(|scope| {
+        [0; 4].map(|_| scope.spawn(|| open(&far, &path))).map(|browser| browser.join().expect("an answer"))
+    });
+    answers.sort_by_key(|answer| answer.status);
+    assert_eq!(answers.each_ref().map(|answer| answer.status), [200, 410, 410, 410]);
+    let cookie =
+        answers[0].head.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
+    let headers = [("Cookie", cookie.expect("a cookie")), ("Accept", "text/html")];
+    assert_eq!(Api { token: None, ..far }.send("GET", "/jobs", &headers, None).status, 200);
+}
+
+fn links_are_encrypted_limited_and_expire(on: StoreKind) {
+    let backing = on.start();
+    let here = Hourhand::patient(&backing.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let [ada, bob] = ["ada", "bob"].map(|name| local.with_token(&here, name, &["--role", "read"]));
+    let io = Runtime::new().expect("a runtime");
+    let store = io.block_on(async { backing.open() });
+    let stored = || io.block_on(own::read_all::<SignInLink<'_>>(&*store)).expect("read");
+
+    let of_bob = link(&bob);
+    let newest = (0..25).fold(String::new(), |_, _| link(&ada));
+    assert_eq!(open(&local, &of_bob).status, 200);
+    assert_eq!(stored().len(), 20);
+
+    let secret = newest.rsplit('-').next().expect("a secret");
+    for (key, value) in stored() {
+        let mut record: Value = serde_json::from_slice(&value).expect("JSON");
+        assert!(!format!("{key}{record}").contains(secret), "{key} {record}");
+        let cookie = BASE64.decode(record["cookie"].as_str().expect("a text")).expect("base64");
+        assert!(String::from_utf8(cookie).is_err(), "{record}");
+        record["until_ms"] = (record["until_ms"].as_u64().expect("a time") - 5 * 60_000).into();
+        io.block_on(own::write(&*store, SignInLink(&key), record.to_string().as_bytes())).expect("written");
+    }
+    assert_eq!(open(&local, &newest).status, 410);
+    link(&bob);
+    assert_eq!(stored().len(), 1);
+}
+
+#[test]
+fn an_operator_can_sign_in_while_the_store_is_full_or_away() {
+    let redis = RedisServer::start();
+    let here = Hourhand::patient(&redis.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let ada = local.with_token(&here, "ada", &["--role", "read"]);
+    let earlier = [link(&ada), link(&ada)];
+
+    at_redis::command(&redis, &["CONFIG", "SET", "maxmemory", "1"]);
+    assert_eq!([&earlier[0], &link(&ada)].map(|path| open(&local, path).status), [200; 2]);
+
+    drop(redis);
+    let refused = open(&local, &earlier[1]);
+    assert!(refused.status == 503 && refused.text.contains("make a new link"), "{refused:?}");
+    assert_eq!(open(&local, &link(&ada)).status, 200);
+}
