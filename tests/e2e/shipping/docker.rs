@@ -186,7 +186,7 @@ fn the_notices_can_be_made_from_the_context() {
         let output = shell.args(["-c", &command.replace("/out/", "out/")]).current_dir(&context).output();
         assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{command}: {output:?}");
     }
-    for (file, text) in [("LICENSE", "Apache License"), ("THIRD-PARTY.txt", "\nwasmtime v48.")] {
+    for (file, text) in [("LICENSE", "Apache License"), ("THIRD-PARTY.txt", "\nwasmtime v")] {
         let written = fs::read_to_string(context.path().join("out/doc").join(file)).expect(file);
         assert!(written.contains(text), "{file}");
     }

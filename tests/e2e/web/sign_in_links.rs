@@ -11,14 +11,20 @@ use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis;
 use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_link_works_once_at_any_runner_without_a_redirect
     links_are_encrypted_limited_and_expire
 }
 
+fn any_link(api: &Api) -> String {
+    api.post("/v1/sign-in", "").json()["path"].as_str().unwrap_or_default().to_owned()
+}
+
+/// A runner keeps a link to itself while its store is slow, so this may ask again.
 fn link(api: &Api) -> String {
-    api.post("/v1/sign-in", "").json()["path"].as_str().expect("a path").to_owned()
+    eventually("a link is stored", PATIENCE, || Some(any_link(api)).filter(|path| path.contains("=store-")))
 }
 
 fn open(api: &Api, link: &str) -> Answer {
@@ -33,6 +39,7 @@ fn a_link_works_once_at_any_runner_without_a_redirect(on: StoreKind) {
     drop(maker);
 
     let (_other, far) = runner_with_api(&there, &[]);
+    eventually("the API has its store", PATIENCE, || (far.get("/v1/queues").status == 200).then_some(()));
     let mut answers = std::thread::scope(|scope| {
         [0; 4].map(|_| scope.spawn(|| open(&far, &path))).map(|browser| browser.join().expect("an answer"))
     });
@@ -54,10 +61,11 @@ fn links_are_encrypted_limited_and_expire(on: StoreKind) {
     let stored = || io.block_on(own::read_all::<SignInLink<'_>>(&*store)).expect("read");
 
     let of_bob = link(&bob);
-    let newest = (0..25).fold(String::new(), |_, _| link(&ada));
+    std::thread::scope(|scope| (0..30).for_each(|_| drop(scope.spawn(|| link(&ada)))));
     assert_eq!(open(&local, &of_bob).status, 200);
     assert_eq!(stored().len(), 20);
 
+    let newest = link(&ada);
     let secret = newest.rsplit('-').next().expect("a secret");
     for (key, value) in stored() {
         let mut record: Value = serde_json::from_slice(&value).expect("JSON");
@@ -81,10 +89,23 @@ fn an_operator_can_sign_in_while_the_store_is_full_or_away() {
     let earlier = [link(&ada), link(&ada)];
 
     at_redis::command(&redis, &["CONFIG", "SET", "maxmemory", "1"]);
-    assert_eq!([&earlier[0], &link(&ada)].map(|path| open(&local, path).status), [200; 2]);
+    assert_eq!([&earlier[0], &any_link(&ada)].map(|path| open(&local, path).status), [200; 2]);
 
     drop(redis);
     let refused = open(&local, &earlier[1]);
     assert!(refused.status == 503 && refused.text.contains("make a new link"), "{refused:?}");
-    assert_eq!(open(&local, &link(&ada)).status, 200);
+    assert_eq!(open(&local, &any_link(&ada)).status, 200);
+}
+
+#[test]
+fn a_client_with_a_wrong_token_blocks_no_link() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &["--http-rate", "1"]);
+    let path = link(&local.with_token(&here, "ada", &["--role", "read"]));
+    let wrong = Api { token: Some("hh_local_0".to_owned()), ..local.clone() };
+    eventually("wrong tokens are limited", PATIENCE, || {
+        (wrong.get("/v1/queues").status == 429).then_some(())
+    });
+    assert_eq!(open(&local, &path).status, 200);
 }

@@ -63,7 +63,7 @@ pub(crate) struct SignedIn {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "SignInLink")]
 pub(crate) struct LinkOut {
-    /// The path of the link, on the host and port of this API. It works once.
+    /// The link's path. Append it to the API's URL, including a proxy's prefix. The link works once.
     path: String,
     valid_seconds: u64,
     /// A hash that distinguishes the store from others on this machine.
@@ -132,7 +132,8 @@ impl Api {
     /// When the link can't be checked now.
     pub(crate) async fn exchange(&self, code: &str) -> Result<Option<String>, Problem> {
         if code.starts_with(stored::PREFIX) {
-            self.admit_try("")?;
+            // No token can have this name, so a client with a wrong token doesn't block links.
+            self.admit_try("all links")?;
             return stored::take(&*self.store()?.store, code).await;
         }
         Ok(self
@@ -147,7 +148,7 @@ impl Api {
             && code.split_once('-').is_some_and(|(maker, _)| maker != self.links.own)
     }
 
-    /// Counts a try to sign in against a token's rate. Unknown callers share the empty name.
+    /// Counts a try to sign in against the rate limit of this name.
     fn admit_try(&self, name: &str) -> Result<(), Problem> {
         let too_many = || Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many tries: wait a second");
         self.rate.admits(name).then_some(()).ok_or_else(too_many)

@@ -13,6 +13,7 @@ use hourhand_store::{Counted, Store, StoreError};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::{LINK_FOR, LINKS_MAX};
@@ -23,6 +24,9 @@ use crate::api::access::tokens::secret;
 pub(super) const PREFIX: &str = "store-";
 /// How long a request waits for the store.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// Held while a link is added. Otherwise each request of a burst would delete the same old links.
+static ADDING: Mutex<()> = Mutex::const_new(());
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
@@ -38,18 +42,20 @@ struct Record {
 pub(super) async fn add(store: &dyn Store, token: &str, cookie: &str) -> Option<String> {
     let code = PREFIX.to_owned() + &secret().ok()?;
     let write = async {
+        let _adding = ADDING.lock().await;
         let now_ms = store.counts_of(Counted::None).await.ok()?.now_ms;
-        make_room(store, token, now_ms).await.ok()?;
         let until_ms = now_ms + LINK_FOR.as_secs() * 1_000;
         let record = Record { token: token.to_owned(), until_ms, cookie: encrypt(&code, cookie)? };
-        own::write(store, SignInLink(&hash(&code)), &serde_json::to_vec(&record).ok()?).await.ok()
+        own::write(store, SignInLink(&hash(&code)), &serde_json::to_vec(&record).ok()?).await.ok()?;
+        // After the write, so that the last of several runners sees all their links.
+        prune(store, token, now_ms).await.ok()
     };
     timeout(ANSWER_WITHIN, write).await.ok()??;
     Some(code)
 }
 
-/// Deletes all expired links, and the oldest of a token that is at its limit.
-async fn make_room(store: &dyn Store, token: &str, now_ms: u64) -> Result<(), StoreError> {
+/// Deletes all expired links, and the oldest of a token that has too many.
+async fn prune(store: &dyn Store, token: &str, now_ms: u64) -> Result<(), StoreError> {
     let mut of_token = BTreeSet::new();
     for (key, value) in own::read_all::<SignInLink<'_>>(store).await? {
         let record: Record = serde_json::from_slice(&value).unwrap_or_default();
@@ -59,7 +65,7 @@ async fn make_room(store: &dyn Store, token: &str, now_ms: u64) -> Result<(), St
             of_token.insert((record.until_ms, key));
         }
     }
-    for (_, key) in of_token.iter().rev().skip(LINKS_MAX - 1) {
+    for (_, key) in of_token.iter().rev().skip(LINKS_MAX) {
         own::delete(store, SignInLink(key)).await?;
     }
     Ok(())
