@@ -219,6 +219,11 @@ fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
         assert_eq!(site.statuses(), [200; 2]);
         assert_eq!([0; 2].map(|_| site.get(&path).answer.status), [410; 2]);
     }
+    // A link of the token `local` stays with its runner, so the other one sends the browser on.
+    let of_ada = site.cookie.take();
+    site.sent.set(1);
+    site.get(local.post("/v1/sign-in", "").json()["path"].as_str().expect("a path"));
+    assert!(site.cookie.replace(of_ada).starts_with("hourhand=local:"));
     assert_eq!(site.get("/sign-in?code=gone-0").answer.status, 410, "no runner has made it");
     here.ok(&["token", "revoke", "ada"]);
     eventually("the sign-in ends at both", SOON, || (site.statuses() == [401; 2]).then_some(()));

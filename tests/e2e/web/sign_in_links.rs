@@ -98,7 +98,7 @@ fn an_operator_can_sign_in_while_the_store_is_full_or_away() {
 }
 
 #[test]
-fn a_client_with_a_wrong_token_blocks_no_link() {
+fn links_have_a_rate_limit_that_wrong_tokens_do_not_use_up() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "1"]);
@@ -108,4 +108,5 @@ fn a_client_with_a_wrong_token_blocks_no_link() {
         (wrong.get("/v1/queues").status == 429).then_some(())
     });
     assert_eq!(open(&local, &path).status, 200);
+    eventually("links are limited", PATIENCE, || (open(&local, &path).status == 429).then_some(()));
 }
