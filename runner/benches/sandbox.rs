@@ -18,13 +18,18 @@ const JOBS: u64 = 300;
 /// A payload of 150 bytes: as large as in most comparisons of queues.
 fn payload() -> Vec<u8> {
     let (before, after) = (r#"{"n":1,"text":""#, r#""}"#);
-    format!("{before}{}{after}", "x".repeat(150 - before.len() - after.len())).into_bytes()
+    format!(
+        "{before}{}{after}",
+        "x".repeat(150 - before.len() - after.len())
+    )
+    .into_bytes()
 }
 
 fn module(sandbox: &Sandbox) -> Module {
     let built = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/guests/noop.wasm");
     let file = std::env::var("HOURHAND_BENCH_HANDLER").unwrap_or_else(|_| built.to_owned());
-    let bytes = std::fs::read(&file).unwrap_or_else(|error| panic!("{file}: {error}: run make guests first"));
+    let bytes = std::fs::read(&file)
+        .unwrap_or_else(|error| panic!("{file}: {error}: run make guests first"));
     sandbox.load("noop", &bytes).expect("loads")
 }
 
@@ -43,7 +48,9 @@ async fn run_many(sandbox: Arc<Sandbox>, module: Module, jobs: u64) {
     let limits = Limits::default();
     for _ in 0..jobs {
         let log = Arc::new(JobLog::new(limits.log_bytes));
-        let report = sandbox.run(&module, job.clone(), &limits, StopSignal::new(), log).await;
+        let report = sandbox
+            .run(&module, job.clone(), &limits, StopSignal::new(), log)
+            .await;
         assert!(matches!(report.end, RunEnd::Completed(_)), "{report:?}");
     }
 }
@@ -69,7 +76,10 @@ fn jobs(criterion: &mut Criterion) {
 
 /// Measures how long a number of jobs take on this thread.
 fn timer(sandbox: &Arc<Sandbox>, module: &Module) -> impl Fn(u64) -> Duration {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
     move |jobs| {
         let start = monotonic();
         runtime.block_on(run_many(Arc::clone(sandbox), module.clone(), jobs));

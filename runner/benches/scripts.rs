@@ -3,7 +3,10 @@
 //!
 //! `cargo bench -p hourhand --bench scripts`. A figure is the time of a whole call, its way there and back included;
 //! the throughput beside it is that of jobs. On Redis every step is one Lua script.
-#![allow(unreachable_pub, reason = "the harness is shared between test binaries by path")]
+#![allow(
+    unreachable_pub,
+    reason = "the harness is shared between test binaries by path"
+)]
 
 #[path = "../../tests/harness/servers/redis_server.rs"]
 mod redis_server;
@@ -47,8 +50,17 @@ impl<S: Store> Bed<S> {
             let _inside = runtime.enter();
             open(&name)
         };
-        let lane = Lane { queue: name.clone(), kind: name };
-        let mut bed = Self { store, runtime, lane, session: SessionId("bench".into()), token: 1 };
+        let lane = Lane {
+            queue: name.clone(),
+            kind: name,
+        };
+        let mut bed = Self {
+            store,
+            runtime,
+            lane,
+            session: SessionId("bench".into()),
+            token: 1,
+        };
         for _ in 0..120 {
             bed.enqueue(BATCH);
             let jobs = bed.claim();
@@ -58,8 +70,13 @@ impl<S: Store> Bed<S> {
     }
 
     fn enqueue(&self, jobs: usize) {
-        let job = NewJob { payload: vec![b'x'; PAYLOAD_BYTES].into(), ..NewJob::new(self.lane.kind.clone()) };
-        self.runtime.block_on(self.store.enqueue(&vec![job; jobs])).expect("taken");
+        let job = NewJob {
+            payload: vec![b'x'; PAYLOAD_BYTES].into(),
+            ..NewJob::new(self.lane.kind.clone())
+        };
+        self.runtime
+            .block_on(self.store.enqueue(&vec![job; jobs]))
+            .expect("taken");
     }
 
     fn claim(&mut self) -> Vec<ClaimedJob> {
@@ -74,7 +91,10 @@ impl<S: Store> Bed<S> {
             beat: 0,
         };
         self.token += BATCH as u64;
-        self.runtime.block_on(self.store.claim(&request)).expect("claimed").jobs
+        self.runtime
+            .block_on(self.store.claim(&request))
+            .expect("claimed")
+            .jobs
     }
 
     fn settle(&self, jobs: Vec<ClaimedJob>) {
@@ -98,7 +118,9 @@ impl<S: Store> Bed<S> {
             receipt: job.receipt,
         };
         let settlements: Vec<Settlement> = jobs.into_iter().map(completed).collect();
-        self.runtime.block_on(self.store.settle(&settlements)).expect("settled");
+        self.runtime
+            .block_on(self.store.settle(&settlements))
+            .expect("settled");
     }
 
     /// Measures each step; what the others need for it is done between.
@@ -151,7 +173,11 @@ fn timed(calls: u64, mut call: impl FnMut()) -> Duration {
 }
 
 fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime")
 }
 
 fn steps(criterion: &mut Criterion) {
@@ -164,15 +190,21 @@ fn steps(criterion: &mut Criterion) {
         "0",
     ]);
     let mut group = criterion.benchmark_group("redis everysec");
-    let connect =
-        |name: &Name| RedisStore::connect(&server.url(), name, RedisOptions::default()).expect("a URL");
+    let connect = |name: &Name| {
+        RedisStore::connect(&server.url(), name, RedisOptions::default()).expect("a URL")
+    };
     Bed::new(runtime(), connect).measure(&mut group);
     group.finish();
     for durability in [Durability::Normal, Durability::Full] {
-        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the disk");
-        let options = SqliteOptions { durability, ..SqliteOptions::default() };
-        let open =
-            |name: &Name| SqliteStore::open(&folder.path().join("jobs.db"), name, options).expect("a path");
+        let folder =
+            tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the disk");
+        let options = SqliteOptions {
+            durability,
+            ..SqliteOptions::default()
+        };
+        let open = |name: &Name| {
+            SqliteStore::open(&folder.path().join("jobs.db"), name, options).expect("a path")
+        };
         let mut group = criterion.benchmark_group(format!("sqlite {}", durability.as_str()));
         Bed::new(runtime(), open).measure(&mut group);
         group.finish();

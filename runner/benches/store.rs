@@ -4,7 +4,10 @@
 //! `make bench`, or `cargo bench -p hourhand --bench store -- [--jobs N] [--backlog N] [--only redis|sqlite]`.
 //! Absolute figures are this machine's alone.
 #![allow(clippy::print_stdout, reason = "a benchmark's answer")]
-#![allow(unreachable_pub, reason = "the harness is shared between test binaries by path")]
+#![allow(
+    unreachable_pub,
+    reason = "the harness is shared between test binaries by path"
+)]
 
 #[path = "../../tests/harness/servers/redis_server.rs"]
 mod redis_server;
@@ -18,7 +21,8 @@ use hourhand::outcome::Outcome;
 use hourhand::queue::redis::{RedisOptions, RedisStore};
 use hourhand::queue::sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand::queue::{
-    BATCH_MAX, ClaimRequest, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId, Settlement, Store,
+    BATCH_MAX, ClaimRequest, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId, Settlement,
+    Store,
 };
 use redis_server::RedisServer;
 
@@ -35,7 +39,11 @@ struct Plan {
 
 impl Plan {
     fn read() -> Self {
-        let mut plan = Self { jobs: 20_000, backlog: 1_000_000, only: None };
+        let mut plan = Self {
+            jobs: 20_000,
+            backlog: 1_000_000,
+            only: None,
+        };
         let mut words = std::env::args().skip(1);
         while let Some(word) = words.next() {
             let mut value = || words.next().expect("a value after the option");
@@ -57,7 +65,10 @@ impl Plan {
 fn main() {
     let plan = Plan::read();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    println!("{PAYLOAD_BYTES}-byte payload, default retention, {} jobs a figure; us are per job", plan.jobs);
+    println!(
+        "{PAYLOAD_BYTES}-byte payload, default retention, {} jobs a figure; us are per job",
+        plan.jobs
+    );
     println!(
         "{:<14} {:>9} {:>9} {:>11} {:>9} {:>12} {:>12} {:>12}",
         "store", "backlog", "single us", "16 callers", "bulk us", "claim+set 1", "10", "100"
@@ -65,17 +76,25 @@ fn main() {
     if plan.has("redis") {
         let server = RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "everysec"]);
         let _inside = runtime.enter();
-        let store =
-            RedisStore::connect(&server.url(), &name("bench"), RedisOptions::default()).expect("a URL");
+        let store = RedisStore::connect(&server.url(), &name("bench"), RedisOptions::default())
+            .expect("a URL");
         runtime.block_on(measure("redis everysec", &store, &plan));
     }
     if plan.has("sqlite") {
         for durability in [Durability::Full, Durability::Normal] {
-            let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the disk");
-            let options = SqliteOptions { durability, ..SqliteOptions::default() };
-            let store =
-                SqliteStore::open(&folder.path().join("jobs.db"), &name("bench"), options).expect("a path");
-            runtime.block_on(measure(&format!("sqlite {}", durability.as_str()), &store, &plan));
+            let folder =
+                tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the disk");
+            let options = SqliteOptions {
+                durability,
+                ..SqliteOptions::default()
+            };
+            let store = SqliteStore::open(&folder.path().join("jobs.db"), &name("bench"), options)
+                .expect("a path");
+            runtime.block_on(measure(
+                &format!("sqlite {}", durability.as_str()),
+                &store,
+                &plan,
+            ));
         }
     }
 }
@@ -85,22 +104,41 @@ fn name(text: &str) -> Name {
 }
 
 fn job() -> NewJob {
-    NewJob { payload: vec![b'x'; PAYLOAD_BYTES].into(), ..NewJob::new(name("echo")) }
+    NewJob {
+        payload: vec![b'x'; PAYLOAD_BYTES].into(),
+        ..NewJob::new(name("echo"))
+    }
 }
 
 /// A line of figures without a backlog, and one with.
 async fn measure(label: &str, store: &(impl Store + Clone), plan: &Plan) {
     for backlog in [0, plan.backlog] {
         if backlog > 0 {
-            fill(store, backlog, &NewJob { due: Due::In(864_000_000), ..job() }).await;
+            fill(
+                store,
+                backlog,
+                &NewJob {
+                    due: Due::In(864_000_000),
+                    ..job()
+                },
+            )
+            .await;
         }
-        let single = each(plan.jobs.min(2_000), enqueue_one_by_one(store, plan.jobs.min(2_000))).await;
+        let single = each(
+            plan.jobs.min(2_000),
+            enqueue_one_by_one(store, plan.jobs.min(2_000)),
+        )
+        .await;
         let callers = each(plan.jobs, enqueue_together(store, plan.jobs)).await;
         let bulk = each(plan.jobs, fill(store, plan.jobs, &job())).await;
         drain(store).await;
         let mut work = Vec::new();
         for batch in [1, 10, 100] {
-            let jobs = if batch == 1 { plan.jobs.min(2_000) } else { plan.jobs };
+            let jobs = if batch == 1 {
+                plan.jobs.min(2_000)
+            } else {
+                plan.jobs
+            };
             fill(store, jobs, &job()).await;
             work.push(each(jobs, claim_and_settle(store, jobs, batch)).await);
         }
@@ -150,7 +188,10 @@ async fn drain(store: &impl Store) {
 /// Claims and completes so many jobs, or all that are due, a batch at a time; prunes as a runner does.
 async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
     let session = SessionId(format!("bench{batch}").into());
-    let lane = Lane { queue: name("echo"), kind: name("echo") };
+    let lane = Lane {
+        queue: name("echo"),
+        kind: name("echo"),
+    };
     let (mut done, mut token, mut pruned) = (0, 1, monotonic());
     while done < count {
         let request = ClaimRequest {

@@ -25,7 +25,12 @@ mod secret;
 
 /// Delayed and scheduled jobs, on time, each in a fresh WebAssembly sandbox.
 #[derive(Debug, Parser)]
-#[command(name = "hourhand", version, max_term_width = 100, arg_required_else_help = true)]
+#[command(
+    name = "hourhand",
+    version,
+    max_term_width = 100,
+    arg_required_else_help = true
+)]
 #[command(
     after_help = "A setting comes from the first of these that has it: the flag, HOURHAND_<NAME>, hourhand.toml, REDIS_URL \
                         (for the store), the default.\nExit codes: 0 done, 1 failed, 2 wrong use, 3 not found, 4 conflict or \
@@ -58,7 +63,10 @@ struct Common {
 /// Runs the command of this process.
 pub fn main() -> std::process::ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    if args.get(1).is_some_and(|word| word == sandbox::COMPILE_COMMAND) {
+    if args
+        .get(1)
+        .is_some_and(|word| word == sandbox::COMPILE_COMMAND)
+    {
         return sandbox::compile_child(&args[2..]);
     }
     compile_in_processes();
@@ -67,7 +75,11 @@ pub fn main() -> std::process::ExitCode {
         Err(error) => {
             // clap returns `--help` and `--version` as errors too.
             explain(&error, &args);
-            return if error.use_stderr() { ExitCode::Usage.into() } else { ExitCode::Done.into() };
+            return if error.use_stderr() {
+                ExitCode::Usage.into()
+            } else {
+                ExitCode::Done.into()
+            };
         }
     };
     secret::hide(&args);
@@ -108,14 +120,18 @@ const OUTBOX_EVENT_WITHIN: Duration = Duration::from_secs(2);
 /// Runs the command, and records its changes as events.
 fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
     let (done, reported) = actions::collect(|| run_command(cli, context));
-    let is_of_applications =
-        matches!(cli.command, Command::Job(JobCommand::Cancel(_) | JobCommand::Reschedule { .. }));
+    let is_of_applications = matches!(
+        cli.command,
+        Command::Job(JobCommand::Cancel(_) | JobCommand::Reschedule { .. })
+    );
     if !reported.is_empty() && !is_of_applications {
         _ = finish(async {
             let (store, by) = (context.store()?, context.machine.operator());
             let recorded = actions::record(&*store, &by, reported);
             match cli.command {
-                Command::Outbox { .. } => _ = tokio::time::timeout(OUTBOX_EVENT_WITHIN, recorded).await,
+                Command::Outbox { .. } => {
+                    _ = tokio::time::timeout(OUTBOX_EVENT_WITHIN, recorded).await
+                }
                 _ => recorded.await,
             }
             Ok(ExitCode::Done)
@@ -152,8 +168,11 @@ pub fn definition() -> clap::Command {
 /// Hides the commands of `handler` that few users need beside `deploy`. clap has `hide_short_help` only for flags.
 fn with_short_help(handler: clap::Command) -> clap::Command {
     let rare = ["rollback", "pin", "unpin", "canary", "snapshot"];
-    let handler = handler.about("Create, run, test, check or list handlers, and list their versions");
-    rare.into_iter().fold(handler, |handler, name| handler.mut_subcommand(name, |it| it.hide(true)))
+    let handler =
+        handler.about("Create, run, test, check or list handlers, and list their versions");
+    rare.into_iter().fold(handler, |handler, name| {
+        handler.mut_subcommand(name, |it| it.hide(true))
+    })
 }
 
 impl Cli {
@@ -167,11 +186,13 @@ impl Cli {
             definition = definition.mut_subcommand("handler", with_short_help);
         }
         let matches = definition.try_get_matches_from_mut(args)?;
-        let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
+        let mut cli =
+            Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
         cli.settings = flags::given(&matches, "");
         if matches!(cli.command, Command::Dev(_)) {
             // `dev` has its own store, which has no replicas.
-            cli.settings.insert("store", dev::store(cli.settings.get("store")));
+            cli.settings
+                .insert("store", dev::store(cli.settings.get("store")));
             cli.settings.insert("wait_replicas", "0".to_owned());
         }
         Ok(cli)
@@ -208,10 +229,14 @@ mod tests {
             assert!(!setting.commands.is_empty(), "{} has no flag", setting.key);
             for path in setting.commands {
                 let path = if path.is_empty() { "stats" } else { path };
-                let mut args: Vec<OsString> =
-                    format!("hourhand {path}").split(' ').map(OsString::from).collect();
+                let mut args: Vec<OsString> = format!("hourhand {path}")
+                    .split(' ')
+                    .map(OsString::from)
+                    .collect();
                 args.push(format!("{}=given", setting.flag()).into());
-                if ["api", "enqueue", "handler", "spool delete"].iter().any(|start| path.starts_with(start))
+                if ["api", "enqueue", "handler", "spool delete"]
+                    .iter()
+                    .any(|start| path.starts_with(start))
                     && path != "handler list"
                 {
                     args.push("argument".into());
@@ -219,7 +244,11 @@ mod tests {
                     args.extend(["kind", "id", "event"].map(OsString::from));
                 }
                 let cli = Cli::read(&args).unwrap_or_else(|error| panic!("{path}: {error}"));
-                assert_eq!(cli.settings.get(setting.key).map(String::as_str), Some("given"), "{path}");
+                assert_eq!(
+                    cli.settings.get(setting.key).map(String::as_str),
+                    Some("given"),
+                    "{path}"
+                );
             }
         }
     }
@@ -230,13 +259,19 @@ mod tests {
             let args = ["hourhand", "enqueue", "kind", flag, "payload"].map(OsString::from);
             Cli::read(&args).expect("valid").settings.remove("spool")
         };
-        assert_eq!((spool("--spool").as_deref(), spool("--spool=off").as_deref()), (Some("on"), Some("off")));
+        assert_eq!(
+            (spool("--spool").as_deref(), spool("--spool=off").as_deref()),
+            (Some("on"), Some("off"))
+        );
     }
 
     #[test]
     fn every_leaf_command_takes_store_namespace_and_json() {
         fn leaves(command: &clap::Command, path: Vec<String>, found: &mut Vec<Vec<String>>) {
-            let subcommands: Vec<_> = command.get_subcommands().filter(|c| c.get_name() != "help").collect();
+            let subcommands: Vec<_> = command
+                .get_subcommands()
+                .filter(|c| c.get_name() != "help")
+                .collect();
             if subcommands.is_empty() {
                 found.push(path.clone());
             }
@@ -253,10 +288,24 @@ mod tests {
         assert!(found.len() > 15, "{found:?}");
         for path in found {
             let mut args = path.clone();
-            args.extend(["--store", "redis://h", "--namespace", "n", "--json", "--help"].map(str::to_owned));
+            args.extend(
+                [
+                    "--store",
+                    "redis://h",
+                    "--namespace",
+                    "n",
+                    "--json",
+                    "--help",
+                ]
+                .map(str::to_owned),
+            );
             let args: Vec<OsString> = args.into_iter().map(OsString::from).collect();
             let error = Cli::read(&args).expect_err("help ends it");
-            assert_eq!(error.kind(), clap::error::ErrorKind::DisplayHelp, "{path:?}: {error}");
+            assert_eq!(
+                error.kind(),
+                clap::error::ErrorKind::DisplayHelp,
+                "{path:?}: {error}"
+            );
         }
     }
 }

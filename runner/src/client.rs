@@ -29,6 +29,6 @@
 //! `hourhand spool drain` or a runner with the same spool directory sends it to the store, in order.
 
 pub use hourhand_client::{
-    ANSWER_WITHIN, Accepted, Client, DrainError, Drained, EnqueueError, Spool, SpoolDeleted, SpoolEntry,
-    SpoolError, SpoolOptions, SpoolRest, Spooled,
+    ANSWER_WITHIN, Accepted, Client, DrainError, Drained, EnqueueError, Spool, SpoolDeleted,
+    SpoolEntry, SpoolError, SpoolOptions, SpoolRest, Spooled,
 };

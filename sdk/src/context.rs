@@ -76,7 +76,9 @@ impl Context {
     pub fn retry_delay(&self, asked: Option<Duration>) -> Duration {
         let backoff_ms = self.fact(BACKOFF_FACT).and_then(|ms| ms.parse().ok());
         let backoff = backoff_ms.map_or(BACKOFF_DEFAULT, Duration::from_millis);
-        asked.unwrap_or_default().clamp(backoff, backoff + BEYOND_BACKOFF_MAX)
+        asked
+            .unwrap_or_default()
+            .clamp(backoff, backoff + BEYOND_BACKOFF_MAX)
     }
 
     /// When the job was enqueued, by the store's clock.
@@ -96,7 +98,9 @@ impl Context {
 
     /// What is left until [`deadline`](Self::deadline); zero when it has passed.
     pub fn remaining(&self) -> Duration {
-        self.deadline.duration_since(self.now()).unwrap_or(Duration::ZERO)
+        self.deadline
+            .duration_since(self.now())
+            .unwrap_or(Duration::ZERO)
     }
 
     /// What time it is. Under a [`TestHost`](crate::testing::TestHost) it is the time that the test set.
@@ -111,7 +115,9 @@ impl Context {
 
     /// All that the enqueuing side attached, in its order.
     pub fn meta_all(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.meta.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+        self.meta
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
     /// The time that a schedule's job stands for, in the schedule's time zone: `2026-12-25T02:00:00+01:00`, or
@@ -178,5 +184,9 @@ impl Context {
 }
 
 fn last<'a>(pairs: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    pairs.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    pairs
+        .iter()
+        .rev()
+        .find(|(key, _)| key == name)
+        .map(|(_, value)| value.as_str())
 }

@@ -59,10 +59,15 @@ pub trait IntoPayload {
 
 impl<T: Serialize> IntoPayload for T {
     fn into_payload(self) -> Result<Vec<u8>, Refused> {
-        let bytes = serde_json::to_vec(&self)
-            .map_err(|error| Refused::Invalid(format!("the payload cannot be written as JSON: {error}")))?;
+        let bytes = serde_json::to_vec(&self).map_err(|error| {
+            Refused::Invalid(format!("the payload cannot be written as JSON: {error}"))
+        })?;
         // `()` and unit structs say nothing.
-        Ok(if size_of::<T>() == 0 && bytes == b"null" { Vec::new() } else { bytes })
+        Ok(if size_of::<T>() == 0 && bytes == b"null" {
+            Vec::new()
+        } else {
+            bytes
+        })
     }
 }
 
@@ -129,7 +134,13 @@ impl Context {
     ///
     /// # Errors
     /// As [`Enqueue::send`].
-    pub fn send(&self, kind: &str, id: &str, event: &str, data: impl IntoPayload) -> Result<String, Refused> {
+    pub fn send(
+        &self,
+        kind: &str,
+        id: &str,
+        event: &str,
+        data: impl IntoPayload,
+    ) -> Result<String, Refused> {
         self.enqueue(kind, data).event(id, event).send()
     }
 }
@@ -255,7 +266,10 @@ impl Enqueue {
 
 /// A time before 1970 is in the past.
 fn since_1970_ms(time: SystemTime) -> u64 {
-    whole_milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
+    whole_milliseconds(
+        time.duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default(),
+    )
 }
 
 /// The job in the types of `wit/job.wit`.

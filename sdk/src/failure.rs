@@ -47,7 +47,10 @@ pub enum Failure {
 impl Failure {
     /// Try again by the backoff policy, while attempts are left.
     pub fn retry(message: impl fmt::Display) -> Self {
-        Self::Retry { message: message.to_string(), after: None }
+        Self::Retry {
+            message: message.to_string(),
+            after: None,
+        }
     }
 
     /// Trying again cannot help: to the dead letters at once.
@@ -80,7 +83,10 @@ impl Failure {
     #[must_use]
     pub fn after(self, span: Duration) -> Self {
         match self {
-            Self::Retry { message, .. } => Self::Retry { message, after: Some(span) },
+            Self::Retry { message, .. } => Self::Retry {
+                message,
+                after: Some(span),
+            },
             Self::Snooze(_) => Self::snooze(span),
             dead @ (Self::Permanent(_) | Self::Decode(_)) => dead,
         }
@@ -160,7 +166,9 @@ mod tests {
 
     impl Error for Layer {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
-            self.1.as_deref().map(|layer| layer as &(dyn Error + 'static))
+            self.1
+                .as_deref()
+                .map(|layer| layer as &(dyn Error + 'static))
         }
     }
 
@@ -174,13 +182,25 @@ mod tests {
 
     #[test]
     fn a_snooze_is_a_second_at_least() {
-        assert_eq!(Failure::snooze(Duration::ZERO), Failure::Snooze(Duration::from_secs(1)));
-        assert_eq!(Failure::snooze(SNOOZE_MIN * 90).after(Duration::ZERO), Failure::Snooze(SNOOZE_MIN));
+        assert_eq!(
+            Failure::snooze(Duration::ZERO),
+            Failure::Snooze(Duration::from_secs(1))
+        );
+        assert_eq!(
+            Failure::snooze(SNOOZE_MIN * 90).after(Duration::ZERO),
+            Failure::Snooze(SNOOZE_MIN)
+        );
     }
 
     #[test]
     fn a_dead_letter_waits_for_nothing() {
-        assert_eq!(Failure::permanent("no").after(SNOOZE_MIN), Failure::permanent("no"));
-        assert_eq!(Failure::decode("no").after(SNOOZE_MIN), Failure::decode("no"));
+        assert_eq!(
+            Failure::permanent("no").after(SNOOZE_MIN),
+            Failure::permanent("no")
+        );
+        assert_eq!(
+            Failure::decode("no").after(SNOOZE_MIN),
+            Failure::decode("no")
+        );
     }
 }

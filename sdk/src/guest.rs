@@ -64,7 +64,9 @@ pub(crate) fn refused(refusal: types::Refusal) -> Refused {
 /// Tells the host why this instance is about to trap.
 fn report_panic(info: &PanicHookInfo<'_>) {
     let message = info.payload_as_str().unwrap_or("a panic without a text");
-    let (file, line) = info.location().map_or(("", 0), |place| (place.file(), place.line()));
+    let (file, line) = info
+        .location()
+        .map_or(("", 0), |place| (place.file(), place.line()));
     host::report_panic(head(message), file, line);
 }
 

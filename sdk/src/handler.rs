@@ -56,7 +56,11 @@ mod listed {
 
     impl Entry {
         pub const fn new<H: Handler>() -> Self {
-            Self { kind: H::KIND, run: H::run, next: Cell::new(None) }
+            Self {
+                kind: H::KIND,
+                run: H::run,
+                next: Cell::new(None),
+            }
         }
 
         /// Puts it into the list; called once, before the first job.
@@ -69,6 +73,8 @@ mod listed {
     pub(crate) fn find(kind: &str) -> Result<Run, Vec<&'static str>> {
         let entries = std::iter::successors(HEAD.0.get(), |entry| entry.next.get());
         let found = entries.clone().find(|entry| entry.kind == kind);
-        found.map(|entry| entry.run).ok_or_else(|| entries.map(|entry| entry.kind).collect())
+        found
+            .map(|entry| entry.run)
+            .ok_or_else(|| entries.map(|entry| entry.kind).collect())
     }
 }

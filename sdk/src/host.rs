@@ -20,6 +20,9 @@ pub(crate) fn now() -> SystemTime {
     if let Some(time) = time_of_test() {
         return time;
     }
-    #[allow(clippy::disallowed_methods, reason = "the one place of the SDK that reads the clock")]
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the one place of the SDK that reads the clock"
+    )]
     SystemTime::now()
 }

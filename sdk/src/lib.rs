@@ -83,7 +83,9 @@ pub mod __private {
     #[cfg(target_family = "wasm")]
     pub use crate::handler::Entry;
     pub use crate::payload::{AnySlot, Slot};
-    pub use crate::result::{AnyProblem, AnyReturned, AnyValue, ErrorProblem, Problem, Returned, Value};
+    pub use crate::result::{
+        AnyProblem, AnyReturned, AnyValue, ErrorProblem, Problem, Returned, Value,
+    };
 }
 
 #[cfg(doctest)]

@@ -4,7 +4,7 @@ pub use crate::log::{self, Level};
 #[cfg(not(target_family = "wasm"))]
 pub use crate::testing::{Answer, Outcome, SqlAnswer, TestHost};
 pub use crate::{
-    Context, Due, Failure, FailureExt, Handler, HttpError, Priority, Raw, Refused, SqlError, days, handler,
-    hours, milliseconds, minutes, seconds,
+    Context, Due, Failure, FailureExt, Handler, HttpError, Priority, Raw, Refused, SqlError, days,
+    handler, hours, milliseconds, minutes, seconds,
 };
 pub use serde::{Deserialize, Serialize};

@@ -41,9 +41,10 @@ pub enum Refused {
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Denied(text) | Self::Limit(text) | Self::Invalid(text) | Self::Unavailable(text) => {
-                f.write_str(text)
-            }
+            Self::Denied(text)
+            | Self::Limit(text)
+            | Self::Invalid(text)
+            | Self::Unavailable(text) => f.write_str(text),
         }
     }
 }

@@ -31,7 +31,9 @@ impl<T: Serialize> IntoResult for T {
     fn into_result(self) -> Result<Vec<u8>, Failure> {
         // The work is done, and another attempt would write the same value.
         let bytes = serde_json::to_vec(&self).map_err(|error| {
-            Failure::permanent(format_args!("the result cannot be written as JSON: {error}"))
+            Failure::permanent(format_args!(
+                "the result cannot be written as JSON: {error}"
+            ))
         })?;
         // `()` and unit structs say nothing; `None` does.
         let is_unit = size_of::<T>() == 0 && bytes == b"null";

@@ -7,7 +7,12 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 
 /// Gives the host memory to put a job into: the canonical ABI's `realloc`.
 #[unsafe(export_name = "cabi_realloc")]
-unsafe extern "C" fn cabi_realloc(old: *mut u8, old_len: usize, align: usize, new_len: usize) -> *mut u8 {
+unsafe extern "C" fn cabi_realloc(
+    old: *mut u8,
+    old_len: usize,
+    align: usize,
+    new_len: usize,
+) -> *mut u8 {
     if new_len == 0 {
         return std::ptr::without_provenance_mut(align);
     }

@@ -75,7 +75,9 @@ pub struct Sql {
 impl Context {
     /// The database that has this name in the runner's settings. See [`sql`](crate::sql).
     pub fn sql(&self, database: impl Into<String>) -> Sql {
-        Sql { database: database.into() }
+        Sql {
+            database: database.into(),
+        }
     }
 }
 
@@ -109,7 +111,8 @@ impl Sql {
         statement: &str,
         parameters: impl Serialize,
     ) -> Result<T, SqlError> {
-        self.optional(statement, parameters)?.ok_or(SqlError::RowCount(0))
+        self.optional(statement, parameters)?
+            .ok_or(SqlError::RowCount(0))
     }
 
     /// Runs a statement, and returns its row if it has one.
@@ -123,7 +126,11 @@ impl Sql {
     ) -> Result<Option<T>, SqlError> {
         let rows = self.run(statement, parameters)?;
         let count = rows.iter().len();
-        if count > 1 { Err(SqlError::RowCount(count)) } else { Ok(rows.read()?.pop()) }
+        if count > 1 {
+            Err(SqlError::RowCount(count))
+        } else {
+            Ok(rows.read()?.pop())
+        }
     }
 
     /// Runs a statement, and returns the whole answer: columns, values, matched rows, and the generated id.

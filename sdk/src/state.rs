@@ -35,7 +35,9 @@ pub struct State {
 impl Context {
     /// What this kind's jobs remember.
     pub fn state(&self) -> State {
-        State { prefix: String::new() }
+        State {
+            prefix: String::new(),
+        }
     }
 }
 
@@ -45,7 +47,9 @@ impl State {
     #[must_use]
     pub fn of(&self, scope: impl AsRef<str>) -> Self {
         let scope = scope.as_ref().replace('%', "%25").replace('/', "%2F");
-        Self { prefix: format!("{}{scope}/", self.prefix) }
+        Self {
+            prefix: format!("{}{scope}/", self.prefix),
+        }
     }
 
     /// What was remembered under `key`, read as JSON.
@@ -54,10 +58,12 @@ impl State {
     /// [`Refused`]; [`Refused::Invalid`] also when it is no such value.
     pub fn get<T: DeserializeOwned>(&self, key: impl AsRef<str>) -> Result<Option<T>, Refused> {
         let key = self.key(key);
-        let Some(bytes) = host::state::get(&key).map_err(host::refused)? else { return Ok(None) };
-        serde_json::from_slice(&bytes)
-            .map(Some)
-            .map_err(|error| Refused::Invalid(format!("the state entry {key:?} is no such value: {error}")))
+        let Some(bytes) = host::state::get(&key).map_err(host::refused)? else {
+            return Ok(None);
+        };
+        serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+            Refused::Invalid(format!("the state entry {key:?} is no such value: {error}"))
+        })
     }
 
     /// The bytes that were remembered under `key`.
@@ -72,10 +78,16 @@ impl State {
     ///
     /// # Errors
     /// [`Refused`]; [`Refused::Invalid`] also when it cannot be written as JSON.
-    pub fn set<T: Serialize + ?Sized>(&self, key: impl AsRef<str>, value: &T) -> Result<(), Refused> {
+    pub fn set<T: Serialize + ?Sized>(
+        &self,
+        key: impl AsRef<str>,
+        value: &T,
+    ) -> Result<(), Refused> {
         let key = self.key(key);
         let bytes = serde_json::to_vec(value).map_err(|error| {
-            Refused::Invalid(format!("the state entry {key:?} cannot be written as JSON: {error}"))
+            Refused::Invalid(format!(
+                "the state entry {key:?} cannot be written as JSON: {error}"
+            ))
         })?;
         host::state::set(&key, &bytes).map_err(host::refused)
     }

@@ -39,7 +39,10 @@ enum Answer<T> {
     Error(String),
 }
 
-#[allow(clippy::missing_errors_doc, reason = "a failure ends the attempt without a return")]
+#[allow(
+    clippy::missing_errors_doc,
+    reason = "a failure ends the attempt without a return"
+)]
 impl Context {
     /// Runs `body` as a step, or returns its stored value. An error of `body` fails the attempt: the caller never gets it.
     pub fn step<T: Serialize + DeserializeOwned>(
@@ -61,7 +64,11 @@ impl Context {
 
     /// An idempotency key that is the same in each attempt of this step. Outside a step, the job fails for good.
     pub fn step_key(&self) -> String {
-        let outside = || fail(Failure::permanent("step_key outside a step: call it in the step's closure"));
+        let outside = || {
+            fail(Failure::permanent(
+                "step_key outside a step: call it in the step's closure",
+            ))
+        };
         KEY.with_borrow(Option::clone).unwrap_or_else(outside)
     }
 
@@ -72,9 +79,15 @@ impl Context {
     }
 
     /// Parks the run until it has the event of this name. `None` after the timeout. `()` takes any event.
-    pub fn wait_for<T: DeserializeOwned>(&self, name: &str, timeout: Duration) -> Result<Option<T>, Failure> {
+    pub fn wait_for<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Option<T>, Failure> {
         Ok(steps::wait(name, whole_milliseconds(timeout)).map(|json| {
-            let unit = serde_json::from_str("null").ok().filter(|_| size_of::<T>() == 0);
+            let unit = serde_json::from_str("null")
+                .ok()
+                .filter(|_| size_of::<T>() == 0);
             unit.unwrap_or_else(|| stored(name, &json))
         }))
     }
@@ -87,7 +100,13 @@ impl Context {
         payloads: impl IntoIterator<Item: IntoPayload>,
         timeout: Duration,
     ) -> Result<Vec<Result<T, StepFailed>>, Failure> {
-        self.call_jobs(name, payloads.into_iter().map(|payload| self.enqueue(kind, payload)), timeout)
+        self.call_jobs(
+            name,
+            payloads
+                .into_iter()
+                .map(|payload| self.enqueue(kind, payload)),
+            timeout,
+        )
     }
 
     /// Like [`call`](Self::call), for jobs with settings of their own: `ctx.enqueue(kind, payload).queue("slow")`.
@@ -97,12 +116,18 @@ impl Context {
         jobs: impl IntoIterator<Item = Enqueue>,
         timeout: Duration,
     ) -> Result<Vec<Result<T, StepFailed>>, Failure> {
-        let jobs = jobs.into_iter().map(Enqueue::for_host).collect::<Result<Vec<_>, _>>().or_permanent()?;
+        let jobs = jobs
+            .into_iter()
+            .map(Enqueue::for_host)
+            .collect::<Result<Vec<_>, _>>()
+            .or_permanent()?;
         let answers: Vec<_> = stored(name, &steps::call(name, &jobs, whole_milliseconds(timeout)));
-        Ok(Vec::from_iter(answers.into_iter().map(|answer| match answer {
-            Answer::Result(value) => Ok(value),
-            Answer::Error(message) => Err(StepFailed { message }),
-        })))
+        Ok(Vec::from_iter(answers.into_iter().map(
+            |answer| match answer {
+                Answer::Result(value) => Ok(value),
+                Answer::Error(message) => Err(StepFailed { message }),
+            },
+        )))
     }
 }
 
@@ -124,7 +149,11 @@ fn run<T: Serialize + DeserializeOwned>(
 }
 
 fn stored<T: DeserializeOwned>(name: &str, json: &str) -> T {
-    let unreadable = |error| fail(Failure::Decode(format!("the stored value of {name:?}: {error}")));
+    let unreadable = |error| {
+        fail(Failure::Decode(format!(
+            "the stored value of {name:?}: {error}"
+        )))
+    };
     serde_json::from_str(json).unwrap_or_else(unreadable)
 }
 

@@ -156,7 +156,10 @@ impl TestHost {
     /// Sets the backoff after this attempt, for [`Context::retry_delay`]; by default 15 s.
     #[must_use]
     pub fn backoff(mut self, backoff: Duration) -> Self {
-        self.ctx.facts.push((crate::context::BACKOFF_FACT.to_owned(), backoff.as_millis().to_string()));
+        self.ctx.facts.push((
+            crate::context::BACKOFF_FACT.to_owned(),
+            backoff.as_millis().to_string(),
+        ));
         self
     }
 
@@ -170,7 +173,9 @@ impl TestHost {
     /// Sets the trace context.
     #[must_use]
     pub fn traceparent(mut self, traceparent: impl Into<String>) -> Self {
-        self.ctx.facts.push(("traceparent".to_owned(), traceparent.into()));
+        self.ctx
+            .facts
+            .push(("traceparent".to_owned(), traceparent.into()));
         self
     }
 
@@ -202,7 +207,8 @@ impl TestHost {
     #[must_use]
     pub fn state<T: Serialize + ?Sized>(self, key: impl Into<String>, value: &T) -> Self {
         let key = key.into();
-        let bytes = serde_json::to_vec(value).unwrap_or_else(|error| panic!("state {key:?}: {error}"));
+        let bytes =
+            serde_json::to_vec(value).unwrap_or_else(|error| panic!("state {key:?}: {error}"));
         self.state_bytes(key, bytes)
     }
 
@@ -272,7 +278,11 @@ impl TestHost {
     /// Sends the run an event at the time `after` from its start. A wait without an event times out.
     #[must_use]
     pub fn event(mut self, name: &str, payload: impl Serialize, after: Duration) -> Self {
-        self.life.given.push((format!("wait for {name:?}"), after, json!(payload).to_string()));
+        self.life.given.push((
+            format!("wait for {name:?}"),
+            after,
+            json!(payload).to_string(),
+        ));
         self
     }
 
@@ -280,8 +290,12 @@ impl TestHost {
     #[must_use]
     pub fn children(mut self, call: &str, answers: &[Result<impl Serialize, &str>]) -> Self {
         for answer in answers {
-            let json = answer.as_ref().map_or_else(|why| json!({"error": why}), |it| json!({"result": it}));
-            self.life.given.push((format!("call {call:?}"), Duration::ZERO, json.to_string()));
+            let json = answer
+                .as_ref()
+                .map_or_else(|why| json!({"error": why}), |it| json!({"result": it}));
+            self.life
+                .given
+                .push((format!("call {call:?}"), Duration::ZERO, json.to_string()));
         }
         self
     }
@@ -308,17 +322,29 @@ impl TestHost {
                 _ if recorder.has_told_cancelled() => Outcome::Cancelled,
                 Ok(Ok(result)) => Outcome::Completed(result),
                 Ok(Err(failure)) => Outcome::Failed(failure),
-                Err(end) => end.downcast().map_or_else(|panic| Outcome::Panicked(text(&*panic)), |end| *end),
+                Err(end) => end
+                    .downcast()
+                    .map_or_else(|panic| Outcome::Panicked(text(&*panic)), |end| *end),
             };
             if matches!(outcome, Outcome::Completed(_)) {
                 enqueued.extend(recorder.jobs.borrow_mut().take());
             }
-            let Some(waited) = recorder.life.borrow_mut().store(outcome.clone()) else { break outcome };
+            let Some(waited) = recorder.life.borrow_mut().store(outcome.clone()) else {
+                break outcome;
+            };
             (ctx.due_at, ctx.deadline) = (start + waited, start + waited + self.timeout);
             recorder.now.set(Some(ctx.due_at));
             recorder.jobs.replace(jobs::Jobs::of(&ctx, enqueued.len()));
         };
-        self.steps.replace(recorder.life.take().done.into_iter().map(|(label, _)| label).collect());
+        self.steps.replace(
+            recorder
+                .life
+                .take()
+                .done
+                .into_iter()
+                .map(|(label, _)| label)
+                .collect(),
+        );
         self.statements.replace(recorder.statements.take());
         let completed = matches!(outcome, Outcome::Completed(_));
         TestRun {
@@ -326,7 +352,11 @@ impl TestHost {
             progress: recorder.progress.take(),
             requests: recorder.requests.take(),
             enqueued,
-            state: if completed { recorder.state.borrow_mut().take() } else { self.state.clone() },
+            state: if completed {
+                recorder.state.borrow_mut().take()
+            } else {
+                self.state.clone()
+            },
             outcome,
         }
     }
@@ -335,7 +365,9 @@ impl TestHost {
     pub fn enter<T>(&self, work: impl FnOnce(&Context) -> T) -> T {
         let ctx = self.context("test");
         let recorder = self.recorder(&ctx);
-        let returned = entered(recorder.clone(), || catch_unwind(AssertUnwindSafe(|| work(&ctx))));
+        let returned = entered(recorder.clone(), || {
+            catch_unwind(AssertUnwindSafe(|| work(&ctx)))
+        });
         self.statements.replace(recorder.statements.take());
         returned.unwrap_or_else(|end| match end.downcast::<Outcome>() {
             Ok(outcome) => panic!("{outcome:?}"),
@@ -371,7 +403,10 @@ impl TestHost {
         if ctx.queue.is_empty() {
             ctx.queue.clone_from(&ctx.kind);
         }
-        #[allow(clippy::disallowed_methods, reason = "a test host without a set time has the system's")]
+        #[allow(
+            clippy::disallowed_methods,
+            reason = "a test host without a set time has the system's"
+        )]
         let now = self.now.unwrap_or_else(SystemTime::now);
         ctx.due_at = self.due_at.unwrap_or(now);
         ctx.enqueued_at = ctx.due_at;
@@ -382,5 +417,6 @@ impl TestHost {
 
 fn text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref().cloned()).unwrap_or_else(|| "a panic without a text".to_owned())
+    text.or_else(|| panic.downcast_ref().cloned())
+        .unwrap_or_else(|| "a panic without a text".to_owned())
 }

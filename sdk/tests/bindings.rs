@@ -20,7 +20,11 @@ fn the_bindings_are_those_of_the_interface() {
         .arg(world)
         .output()
         .expect("run cargo");
-    assert!(output.status.success(), "generate the bindings: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "generate the bindings: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let generated = String::from_utf8(output.stdout).expect("UTF-8");
 
     let path = sdk.join(file);
@@ -28,7 +32,10 @@ fn the_bindings_are_those_of_the_interface() {
         fs::write(&path, &generated).expect("write the bindings");
     }
     let checked_in = fs::read_to_string(&path).expect("read the bindings");
-    let differ = checked_in.lines().zip(generated.lines()).position(|(old, new)| old != new);
+    let differ = checked_in
+        .lines()
+        .zip(generated.lines())
+        .position(|(old, new)| old != new);
     assert!(
         checked_in == generated,
         "{file} differs from {wit}/ (first at line {:?}): run this test with UPDATE_BINDINGS=1",

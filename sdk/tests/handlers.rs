@@ -55,11 +55,20 @@ mod names {
 
     #[test]
     fn a_handler_may_have_any_name() {
-        assert_eq!(outcome::<payload>(r#"{"value":7}"#), completed(r#"{"value":7}"#));
+        assert_eq!(
+            outcome::<payload>(r#"{"value":7}"#),
+            completed(r#"{"value":7}"#)
+        );
         assert_eq!(outcome::<ctx>(r#"{"value":7}"#), completed(r#""test 7""#));
         assert_eq!(outcome::<register>(""), completed("1"));
-        assert_eq!((returned::KIND, outcome::<returned>("")), ("other-kind.1", completed("2")));
-        assert_eq!((r#match::KIND, outcome::<r#match>("")), ("match", completed("3")));
+        assert_eq!(
+            (returned::KIND, outcome::<returned>("")),
+            ("other-kind.1", completed("2"))
+        );
+        assert_eq!(
+            (r#match::KIND, outcome::<r#match>("")),
+            ("match", completed("3"))
+        );
     }
 
     #[test]
@@ -136,14 +145,18 @@ mod payloads {
     fn an_empty_payload_reads_as_null() {
         assert_eq!(outcome::<optional>(""), completed("9"));
         assert_eq!(outcome::<optional>("null"), completed("9"));
-        let Outcome::Failed(Failure::Decode(message)) = outcome::<required>("") else { panic!() };
+        let Outcome::Failed(Failure::Decode(message)) = outcome::<required>("") else {
+            panic!()
+        };
         assert!(message.contains("the payload is empty"), "{message}");
     }
 
     #[test]
     fn what_does_not_decode_says_why() {
         for payload in ["256", "-1", "1 2", "{", "\u{feff}1"] {
-            let Outcome::Failed(Failure::Decode(message)) = outcome::<required>(payload) else { panic!() };
+            let Outcome::Failed(Failure::Decode(message)) = outcome::<required>(payload) else {
+                panic!()
+            };
             assert!(message.contains("line 1 column"), "{payload}: {message}");
         }
     }
@@ -207,15 +220,23 @@ mod results {
 
     #[test]
     fn any_error_is_a_retry() {
-        assert_eq!(outcome::<alias>(r#""x""#), retry("invalid digit found in string"));
+        assert_eq!(
+            outcome::<alias>(r#""x""#),
+            retry("invalid digit found in string")
+        );
         assert_eq!(outcome::<text_error>(""), retry("a text"));
         assert_eq!(outcome::<boxed_error>(""), retry("a box"));
     }
 
     #[test]
     fn a_result_that_cannot_be_written_is_permanent() {
-        let Outcome::Failed(Failure::Permanent(message)) = outcome::<unwritable>("") else { panic!() };
-        assert!(message.starts_with("the result cannot be written as JSON"), "{message}");
+        let Outcome::Failed(Failure::Permanent(message)) = outcome::<unwritable>("") else {
+            panic!()
+        };
+        assert!(
+            message.starts_with("the result cannot be written as JSON"),
+            "{message}"
+        );
     }
 }
 
@@ -230,18 +251,27 @@ mod host {
         ctx.warn("told");
         hourhand_sdk::log::debug(format_args!("{} of {}", ctx.attempt(), ctx.max_attempts()));
         let meta = ctx.meta_all().map(|(key, value)| format!("{key}={value}"));
-        [ctx.id(), ctx.kind(), ctx.queue(), ctx.traceparent().unwrap_or("none")]
-            .map(str::to_owned)
-            .into_iter()
-            .chain(meta)
-            .collect()
+        [
+            ctx.id(),
+            ctx.kind(),
+            ctx.queue(),
+            ctx.traceparent().unwrap_or("none"),
+        ]
+        .map(str::to_owned)
+        .into_iter()
+        .chain(meta)
+        .collect()
     }
 
     #[handler]
     fn times(ctx: &Context) -> (bool, u64, u64) {
         let late = ctx.now().duration_since(ctx.due_at()).unwrap();
         assert_eq!(ctx.enqueued_at(), ctx.due_at());
-        (ctx.is_last_attempt(), late.as_secs(), ctx.remaining().as_secs())
+        (
+            ctx.is_last_attempt(),
+            late.as_secs(),
+            ctx.remaining().as_secs(),
+        )
     }
 
     #[handler]
@@ -252,23 +282,45 @@ mod host {
 
     #[test]
     fn the_host_is_what_the_test_says() {
-        let host = TestHost::new().id("7").queue("slow").attempt(2).max_attempts(3).traceparent("00-1");
+        let host = TestHost::new()
+            .id("7")
+            .queue("slow")
+            .attempt(2)
+            .max_attempts(3)
+            .traceparent("00-1");
         let run = host.meta("k", "1").meta("k", "2").run::<tells>("");
-        assert_eq!(run.result::<Vec<String>>(), ["7", "tells", "slow", "00-1", "k=1", "k=2"]);
-        let logs: Vec<_> = run.logs.iter().map(|line| (line.level, line.message.as_str())).collect();
+        assert_eq!(
+            run.result::<Vec<String>>(),
+            ["7", "tells", "slow", "00-1", "k=1", "k=2"]
+        );
+        let logs: Vec<_> = run
+            .logs
+            .iter()
+            .map(|line| (line.level, line.message.as_str()))
+            .collect();
         assert_eq!(logs, [(Level::Warn, "told"), (Level::Debug, "2 of 3")]);
         assert_eq!(
             TestHost::new().run::<tells>("").result::<Vec<String>>(),
             ["test", "tells", "tells", "none"]
         );
-        TestHost::new().meta("k", "1").meta("k", "2").enter(|ctx| assert_eq!(ctx.meta("k"), Some("2")));
+        TestHost::new()
+            .meta("k", "1")
+            .meta("k", "2")
+            .enter(|ctx| assert_eq!(ctx.meta("k"), Some("2")));
     }
 
     #[test]
     fn the_clock_stands_where_the_test_set_it() {
         let due = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000);
-        let host = TestHost::new().due_at(due).now(due + seconds(90)).timeout(minutes(2)).max_attempts(1);
-        assert_eq!(host.run::<times>("").result::<(bool, u64, u64)>(), (true, 90, 120));
+        let host = TestHost::new()
+            .due_at(due)
+            .now(due + seconds(90))
+            .timeout(minutes(2))
+            .max_attempts(1);
+        assert_eq!(
+            host.run::<times>("").result::<(bool, u64, u64)>(),
+            (true, 90, 120)
+        );
     }
 
     #[test]
@@ -293,15 +345,39 @@ mod reach {
     fn does_everything(ctx: &Context, fails: bool) -> Result<i64, Failure> {
         ctx.progress(101, format_args!("{} of {}", 1, 2));
         let state = ctx.state();
-        state.of("a/b").of("50%").set("last", &Note { to: "Ada".to_owned() })?;
+        state.of("a/b").of("50%").set(
+            "last",
+            &Note {
+                to: "Ada".to_owned(),
+            },
+        )?;
         state.set_bytes("raw", [1, 2])?;
         state.delete("old")?;
         let at = SystemTime::UNIX_EPOCH + seconds(9);
-        ctx.enqueue("note", &Note { to: "Bob".to_owned() }).at(at).id("n-1").queue("q").send()?;
-        let id =
-            ctx.enqueue("empty", ()).priority(Priority::High).max_attempts(2).timeout(seconds(3)).send()?;
-        ctx.enqueue("raw", Raw(vec![0xff])).meta("after", id).send()?;
-        if fails { Err(Failure::retry("no")) } else { Ok(state.increment("n", 2)?) }
+        ctx.enqueue(
+            "note",
+            &Note {
+                to: "Bob".to_owned(),
+            },
+        )
+        .at(at)
+        .id("n-1")
+        .queue("q")
+        .send()?;
+        let id = ctx
+            .enqueue("empty", ())
+            .priority(Priority::High)
+            .max_attempts(2)
+            .timeout(seconds(3))
+            .send()?;
+        ctx.enqueue("raw", Raw(vec![0xff]))
+            .meta("after", id)
+            .send()?;
+        if fails {
+            Err(Failure::retry("no"))
+        } else {
+            Ok(state.increment("n", 2)?)
+        }
     }
 
     #[test]
@@ -309,19 +385,44 @@ mod reach {
         let host = TestHost::new().state("n", &40).state("old", "x");
         let run = host.run::<does_everything>("false");
         assert_eq!(run.result::<i64>(), 42);
-        assert_eq!((run.progress[0].percent, run.progress[0].message.as_str()), (100, "1 of 2"));
+        assert_eq!(
+            (run.progress[0].percent, run.progress[0].message.as_str()),
+            (100, "1 of 2")
+        );
         let keys: Vec<&str> = run.state.keys().map(String::as_str).collect();
         assert_eq!(keys, ["a%2Fb/50%25/last", "n", "raw"]);
-        assert_eq!(run.state_value::<Note>("a%2Fb/50%25/last"), Some(Note { to: "Ada".to_owned() }));
-        assert_eq!((&run.state["raw"][..], run.state_value::<u8>("old")), (&[1, 2][..], None));
-        let [note, empty, raw] = &run.enqueued[..] else { panic!("{:?}", run.enqueued) };
-        assert_eq!((note.id.as_str(), note.queue.as_str(), note.kind.as_str()), ("n-1", "q", "note"));
+        assert_eq!(
+            run.state_value::<Note>("a%2Fb/50%25/last"),
+            Some(Note {
+                to: "Ada".to_owned()
+            })
+        );
+        assert_eq!(
+            (&run.state["raw"][..], run.state_value::<u8>("old")),
+            (&[1, 2][..], None)
+        );
+        let [note, empty, raw] = &run.enqueued[..] else {
+            panic!("{:?}", run.enqueued)
+        };
+        assert_eq!(
+            (note.id.as_str(), note.queue.as_str(), note.kind.as_str()),
+            ("n-1", "q", "note")
+        );
         assert_eq!(
             (note.read::<Note>().to, note.due),
-            ("Bob".to_owned(), Due::At(SystemTime::UNIX_EPOCH + seconds(9)))
+            (
+                "Bob".to_owned(),
+                Due::At(SystemTime::UNIX_EPOCH + seconds(9))
+            )
         );
-        assert_eq!((empty.payload.len(), empty.priority, empty.queue.as_str()), (0, Priority::High, "empty"));
-        assert_eq!((empty.max_attempts, empty.timeout), (Some(2), Some(seconds(3))));
+        assert_eq!(
+            (empty.payload.len(), empty.priority, empty.queue.as_str()),
+            (0, Priority::High, "empty")
+        );
+        assert_eq!(
+            (empty.max_attempts, empty.timeout),
+            (Some(2), Some(seconds(3)))
+        );
         assert_eq!(
             (&raw.payload[..], &raw.meta[0].1, raw.due),
             (&[0xff][..], &empty.id, Due::In(Duration::ZERO))
@@ -330,34 +431,51 @@ mod reach {
 
     #[test]
     fn what_failed_is_as_if_it_had_not_been() {
-        let run = TestHost::new().state("n", &40).run::<does_everything>("true");
+        let run = TestHost::new()
+            .state("n", &40)
+            .run::<does_everything>("true");
         assert_eq!(run.outcome, Outcome::Failed(Failure::retry("no")));
-        assert_eq!((run.enqueued.len(), run.state.len(), run.state_value::<u8>("n")), (0, 1, Some(40)));
+        assert_eq!(
+            (
+                run.enqueued.len(),
+                run.state.len(),
+                run.state_value::<u8>("n")
+            ),
+            (0, 1, Some(40))
+        );
     }
 
     #[test]
     fn what_makes_no_sense_is_refused_as_a_runner_would() {
-        TestHost::new().state("text", "x").state("n", &i64::MAX).enter(|ctx| {
-            let state = ctx.state();
-            let long = "x".repeat(257);
-            for refused in [
-                ctx.enqueue("no name", ()).send().unwrap_err(),
-                ctx.enqueue("k", ()).queue("").send().unwrap_err(),
-                ctx.enqueue("k", ()).id(" x").send().unwrap_err(),
-                ctx.enqueue("k", ()).max_attempts(0).send().unwrap_err(),
-                ctx.enqueue("k", Raw(vec![0; (1 << 20) + 1])).send().unwrap_err(),
-                ctx.enqueue("k", ()).meta("k", "x".repeat(4096)).send().unwrap_err(),
-                state.get::<u8>("").unwrap_err(),
-                state.get::<u8>("text").unwrap_err(),
-                state.set(&long, &1).unwrap_err(),
-                state.increment("text", 1).unwrap_err(),
-                state.increment("n", 1).unwrap_err(),
-            ] {
-                assert!(matches!(refused, Refused::Invalid(_)), "{refused:?}");
-            }
-            let large = state.set_bytes("k", vec![0; (64 << 10) + 1]).unwrap_err();
-            assert!(matches!(large, Refused::Limit(_)), "{large:?}");
-        });
+        TestHost::new()
+            .state("text", "x")
+            .state("n", &i64::MAX)
+            .enter(|ctx| {
+                let state = ctx.state();
+                let long = "x".repeat(257);
+                for refused in [
+                    ctx.enqueue("no name", ()).send().unwrap_err(),
+                    ctx.enqueue("k", ()).queue("").send().unwrap_err(),
+                    ctx.enqueue("k", ()).id(" x").send().unwrap_err(),
+                    ctx.enqueue("k", ()).max_attempts(0).send().unwrap_err(),
+                    ctx.enqueue("k", Raw(vec![0; (1 << 20) + 1]))
+                        .send()
+                        .unwrap_err(),
+                    ctx.enqueue("k", ())
+                        .meta("k", "x".repeat(4096))
+                        .send()
+                        .unwrap_err(),
+                    state.get::<u8>("").unwrap_err(),
+                    state.get::<u8>("text").unwrap_err(),
+                    state.set(&long, &1).unwrap_err(),
+                    state.increment("text", 1).unwrap_err(),
+                    state.increment("n", 1).unwrap_err(),
+                ] {
+                    assert!(matches!(refused, Refused::Invalid(_)), "{refused:?}");
+                }
+                let large = state.set_bytes("k", vec![0; (64 << 10) + 1]).unwrap_err();
+                assert!(matches!(large, Refused::Limit(_)), "{large:?}");
+            });
     }
 
     #[test]
@@ -371,8 +489,16 @@ mod reach {
             ("Sun, 06 Nov 1994 08:00:00 GMT", Some(0)),
             ("soon", None),
         ] {
-            let host = TestHost::new().now(now).http(move |_| Answer::new(503).header("Retry-After", value));
-            let asked = host.enter(|ctx| ctx.http().get("https://a.example/").send().unwrap().retry_after());
+            let host = TestHost::new()
+                .now(now)
+                .http(move |_| Answer::new(503).header("Retry-After", value));
+            let asked = host.enter(|ctx| {
+                ctx.http()
+                    .get("https://a.example/")
+                    .send()
+                    .unwrap()
+                    .retry_after()
+            });
             assert_eq!(asked, wait.map(seconds), "{value}");
         }
     }
@@ -385,14 +511,23 @@ mod reach {
                 _ => Answer::new(200).body(request.body.clone()),
             });
             let post = |ctx: &Context| ctx.http().post("https://a.example/s3cret").body("event");
-            let response = host.enter(|ctx| post(ctx).follow_preserving_redirects(1).send()).unwrap();
+            let response = host
+                .enter(|ctx| post(ctx).follow_preserving_redirects(1).send())
+                .unwrap();
             if status >= 307 {
                 assert_eq!(response.error_unless_success().unwrap().bytes(), b"event");
                 continue;
             }
-            let error = response.error_for_status().unwrap().error_unless_success().unwrap_err().to_string();
+            let error = response
+                .error_for_status()
+                .unwrap()
+                .error_unless_success()
+                .unwrap_err()
+                .to_string();
             assert!(
-                error.starts_with(&format!("POST https://a.example: status {status}, a redirect")),
+                error.starts_with(&format!(
+                    "POST https://a.example: status {status}, a redirect"
+                )),
                 "{error}"
             );
             assert!(!error.contains("s3cret"), "{error}");
@@ -401,9 +536,14 @@ mod reach {
 
     #[test]
     fn a_password_in_a_url_is_in_no_error() {
-        let host = TestHost::new().http(|_| Answer::new(302).header("Location", "user:hunter2@host/x"));
+        let host =
+            TestHost::new().http(|_| Answer::new(302).header("Location", "user:hunter2@host/x"));
         host.enter(|ctx| {
-            for url in ["user:hunter2@host/x", "https://user:hunter2@host/x", "https://a.example/"] {
+            for url in [
+                "user:hunter2@host/x",
+                "https://user:hunter2@host/x",
+                "https://a.example/",
+            ] {
                 let error = ctx.http().get(url).follow_redirects(1).send().unwrap_err();
                 assert!(matches!(error, HttpError::Invalid(_)), "{error:?}");
                 assert!(!error.to_string().contains("hunter2"), "{error}");

@@ -32,14 +32,24 @@ fn two_handlers_of_one_kind_do_not_compile() {
 /// Runs cargo on `messages/<name>.rs` and compares what it says.
 fn check(name: &str, command: &[&str]) {
     let sdk = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let source = fs::read_to_string(sdk.join(format!("tests/messages/{name}.rs"))).expect("read the source");
+    let source =
+        fs::read_to_string(sdk.join(format!("tests/messages/{name}.rs"))).expect("read the source");
     let errors = errors(sdk, name, &source, command);
     let mut expected_lines = BTreeSet::new();
-    for (line, text) in source.lines().enumerate().map(|(index, text)| (index + 1, text)) {
+    for (line, text) in source
+        .lines()
+        .enumerate()
+        .map(|(index, text)| (index + 1, text))
+    {
         for expected in text.split("//~").skip(1).map(str::trim) {
             expected_lines.insert(line);
-            let told = errors.iter().any(|(at, error)| *at == line && error.contains(expected));
-            assert!(told, "line {line} of {name}.rs: no error with {expected:?} in {errors:#?}");
+            let told = errors
+                .iter()
+                .any(|(at, error)| *at == line && error.contains(expected));
+            assert!(
+                told,
+                "line {line} of {name}.rs: no error with {expected:?} in {errors:#?}"
+            );
         }
     }
     assert!(!expected_lines.is_empty());

@@ -26,7 +26,10 @@ struct Item {
 struct Id(u64);
 
 fn tea() -> Item {
-    Item { name: "tea".to_owned(), count: 2 }
+    Item {
+        name: "tea".to_owned(),
+        count: 2,
+    }
 }
 
 const TEA: &str = r#"{"name":"tea","count":2}"#;
@@ -45,9 +48,15 @@ fn texts(texts: &[Option<&str>]) -> Value {
 
 fn sent(parameters: impl Serialize) -> Result<Vec<Value>, SqlError> {
     let host = TestHost::new().sql(|_| SqlAnswer::changed(3));
-    assert_eq!(host.enter(|ctx| ctx.sql("shop").execute("statement", parameters))?, 3);
+    assert_eq!(
+        host.enter(|ctx| ctx.sql("shop").execute("statement", parameters))?,
+        3
+    );
     let [statement] = host.statements().try_into().expect("one statement");
-    assert_eq!((&*statement.database, &*statement.text), ("shop", "statement"));
+    assert_eq!(
+        (&*statement.database, &*statement.text),
+        ("shop", "statement")
+    );
     Ok(statement.parameters)
 }
 
@@ -61,7 +70,14 @@ fn is_sent_as(parameter: impl Serialize, value: Value) {
 fn parameters_keep_their_values() {
     assert_eq!(sent(()), Ok(Vec::new()));
     let two = Ok(vec![Value::Integer(1), Value::Integer(2)]);
-    assert_eq!((&sent((1_u8, 2_u8)), &sent(&[1, 2][..]), &sent(vec![Id(1), Id(2)])), (&two, &two, &two));
+    assert_eq!(
+        (
+            &sent((1_u8, 2_u8)),
+            &sent(&[1, 2][..]),
+            &sent(vec![Id(1), Id(2)])
+        ),
+        (&two, &two, &two)
+    );
     assert_eq!(sent("alone"), Ok(vec![text("alone")]));
 
     is_sent_as(None::<i32>, Value::Null);
@@ -78,7 +94,10 @@ fn parameters_keep_their_values() {
     is_sent_as([Some(1), None], texts(&[Some("1"), None]));
     is_sent_as(tea(), document(TEA));
     is_sent_as([tea()], document(&format!("[{TEA}]")));
-    is_sent_as(Status::Refunded { cents: 5 }, document(r#"{"refunded":{"cents":5}}"#));
+    is_sent_as(
+        Status::Refunded { cents: 5 },
+        document(r#"{"refunded":{"cents":5}}"#),
+    );
     is_sent_as([[1], [2]], document("[[1],[2]]"));
     is_sent_as(Json([1, 2]), document("[1,2]"));
     is_sent_as(Json("a"), document(r#""a""#));
@@ -87,21 +106,45 @@ fn parameters_keep_their_values() {
         (951_868_799_000_001, "2000-02-29T23:59:59.000001Z"),
         (4_107_542_400_000_000, "2100-03-01T00:00:00.000000Z"),
     ] {
-        is_sent_as(SystemTime::UNIX_EPOCH + Duration::from_micros(micros), text(written));
+        is_sent_as(
+            SystemTime::UNIX_EPOCH + Duration::from_micros(micros),
+            text(written),
+        );
     }
 
     let error = sent(tea()).expect_err("no list").to_string();
-    assert!(error.contains("expected a tuple") && !error.contains("tea"), "{error}");
-    let error = sent((BTreeMap::from([([1], 1)]),)).expect_err("no JSON").to_string();
-    assert!(error.contains("cannot write this") && error.contains("BTreeMap"), "{error}");
+    assert!(
+        error.contains("expected a tuple") && !error.contains("tea"),
+        "{error}"
+    );
+    let error = sent((BTreeMap::from([([1], 1)]),))
+        .expect_err("no JSON")
+        .to_string();
+    assert!(
+        error.contains("cannot write this") && error.contains("BTreeMap"),
+        "{error}"
+    );
 }
 
 /// Reads two rows alike, with the columns `a`, `b`, ... of this type.
-fn read<T: DeserializeOwned + PartialEq + Debug>(type_name: &str, values: &[Value]) -> Result<T, String> {
-    let column = |(name, _): (char, _)| Column { name: name.to_string(), type_name: type_name.to_owned() };
+fn read<T: DeserializeOwned + PartialEq + Debug>(
+    type_name: &str,
+    values: &[Value],
+) -> Result<T, String> {
+    let column = |(name, _): (char, _)| Column {
+        name: name.to_string(),
+        type_name: type_name.to_owned(),
+    };
     let mut rows = Rows::default();
-    (rows.columns, rows.values) = (('a'..).zip(values).map(column).collect(), [values, values].concat());
-    let [first, second]: [T; 2] = rows.read().map_err(|error| error.to_string())?.try_into().expect("two");
+    (rows.columns, rows.values) = (
+        ('a'..).zip(values).map(column).collect(),
+        [values, values].concat(),
+    );
+    let [first, second]: [T; 2] = rows
+        .read()
+        .map_err(|error| error.to_string())?
+        .try_into()
+        .expect("two");
     assert_eq!(first, second);
     Ok(first)
 }
@@ -109,7 +152,10 @@ fn read<T: DeserializeOwned + PartialEq + Debug>(type_name: &str, values: &[Valu
 /// Alone, and as a part of a row.
 #[track_caller]
 fn is_read_as<T: DeserializeOwned + PartialEq + Debug>(value: Value, expected: T) {
-    assert_eq!(read::<T>("t", std::slice::from_ref(&value)).as_ref(), Ok(&expected));
+    assert_eq!(
+        read::<T>("t", std::slice::from_ref(&value)).as_ref(),
+        Ok(&expected)
+    );
     assert_eq!(read("t", &[Value::Null, value]), Ok(((), expected)));
 }
 
@@ -137,7 +183,10 @@ fn columns_are_read_where_that_is_exact() {
         is_read_as(json(&format!("[{TEA}]")), vec![tea()]);
         is_read_as(json(r#"["1",null]"#), vec![Some(1), None]);
         is_read_as(json("[1,null]"), vec![Some(1), None]);
-        is_read_as(json(r#"{"refunded":{"cents":5}}"#), Status::Refunded { cents: 5 });
+        is_read_as(
+            json(r#"{"refunded":{"cents":5}}"#),
+            Status::Refunded { cents: 5 },
+        );
     }
 
     #[derive(Debug, PartialEq, Deserialize)]
@@ -146,18 +195,40 @@ fn columns_are_read_where_that_is_exact() {
         a: u8,
         absent: Option<u8>,
     }
-    let values = [Value::Integer(1), text("1.10"), document(TEA), texts(&[None]), Value::Bytes(vec![0])];
-    assert_eq!(read("t", &values), Ok(Row { c: tea(), a: 1, absent: None }));
+    let values = [
+        Value::Integer(1),
+        text("1.10"),
+        document(TEA),
+        texts(&[None]),
+        Value::Bytes(vec![0]),
+    ];
+    assert_eq!(
+        read("t", &values),
+        Ok(Row {
+            c: tea(),
+            a: 1,
+            absent: None
+        })
+    );
     let all = json!({"a": 1, "b": "1.10", "c": {"name": "tea", "count": 2}, "d": [null], "e": [0]});
     assert_eq!(read("numeric", &values), Ok(all));
 }
 
 #[track_caller]
-fn is_not_read_as<T: DeserializeOwned + PartialEq + Debug>(type_name: &str, value: Value, words: &str) {
+fn is_not_read_as<T: DeserializeOwned + PartialEq + Debug>(
+    type_name: &str,
+    value: Value,
+    words: &str,
+) {
     let alone = read::<T>(type_name, std::slice::from_ref(&value)).expect_err("alone");
     let second = read::<((), T)>(type_name, &[Value::Null, value]).expect_err("second");
     for (error, column) in [(alone, "a"), (second, "b")] {
-        assert!(error.starts_with(&format!("cannot read the column {column:?} ({type_name}): ")), "{error}");
+        assert!(
+            error.starts_with(&format!(
+                "cannot read the column {column:?} ({type_name}): "
+            )),
+            "{error}"
+        );
         assert!(error.contains(words) && !error.contains("777"), "{error}");
     }
 }
@@ -173,15 +244,28 @@ fn errors_name_the_column_and_not_its_value() {
     is_not_read_as::<String>("text", Value::Null, "read it as an Option");
     is_not_read_as::<Status>("text", text("777"), r#"["paid", "refunded"]"#);
     is_not_read_as::<Item>("json", document(r#"{"name":777}"#), "another type or value");
-    is_not_read_as::<Item>("json", document(r#"{"name":"777"}"#), "missing field `count`");
+    is_not_read_as::<Item>(
+        "json",
+        document(r#"{"name":"777"}"#),
+        "missing field `count`",
+    );
     is_not_read_as::<Item>("text", text("x777"), "expected JSON");
     is_not_read_as::<std::net::IpAddr>("text", text("777"), "does not take this value");
 
     let two = [Value::Integer(1), Value::Integer(2)];
     for (error, words) in [
-        (read::<Item>("t", &two).expect_err("no name"), r#""name" is missing"#),
-        (read::<i64>("t", &two).expect_err("two"), "expected one column, got 2"),
-        (read::<(u8, u8, u8)>("t", &two).expect_err("two"), "size 3, got 2"),
+        (
+            read::<Item>("t", &two).expect_err("no name"),
+            r#""name" is missing"#,
+        ),
+        (
+            read::<i64>("t", &two).expect_err("two"),
+            "expected one column, got 2",
+        ),
+        (
+            read::<(u8, u8, u8)>("t", &two).expect_err("two"),
+            "size 3, got 2",
+        ),
     ] {
         assert!(
             error.starts_with(r#"cannot read the columns ["a", "b"] as "#) && error.contains(words),
@@ -213,15 +297,31 @@ fn a_test_host_answers_statements_and_errors_are_retries() {
     });
     host.enter(|ctx| {
         let shop = ctx.sql("shop");
-        assert_eq!((shop.query("2", ()), shop.one("1", ())), (Ok(vec![0, 1]), Ok(0)));
-        assert_eq!((shop.optional::<u8>("0", ()), shop.optional("1", ())), (Ok(None), Ok(Some(()))));
+        assert_eq!(
+            (shop.query("2", ()), shop.one("1", ())),
+            (Ok(vec![0, 1]), Ok(0))
+        );
+        assert_eq!(
+            (shop.optional::<u8>("0", ()), shop.optional("1", ())),
+            (Ok(None), Ok(Some(())))
+        );
         assert_eq!(shop.one::<u8>("0", ()), Err(SqlError::RowCount(0)));
         assert_eq!(shop.optional::<u8>("2", ()), Err(SqlError::RowCount(2)));
-        assert_eq!(shop.run("0", ()).map(|rows| (rows.columns.len(), rows.last_id)), Ok((1, Some(9))));
+        assert_eq!(
+            shop.run("0", ())
+                .map(|rows| (rows.columns.len(), rows.last_id)),
+            Ok((1, Some(9)))
+        );
     });
     let outcome = host.run::<count>(r#""x""#).outcome;
-    assert_eq!(outcome, Outcome::Failed(Failure::retry("it is there (SQLSTATE 23000, code 1062)")));
+    assert_eq!(
+        outcome,
+        Outcome::Failed(Failure::retry("it is there (SQLSTATE 23000, code 1062)"))
+    );
     assert_eq!(host.statements().len(), 1);
     let unanswered = TestHost::new().enter(|ctx| ctx.sql("shop").execute("1", ()));
-    assert!(matches!(unanswered, Err(SqlError::Refused(Refused::Denied(_)))), "{unanswered:?}");
+    assert!(
+        matches!(unanswered, Err(SqlError::Refused(Refused::Denied(_)))),
+        "{unanswered:?}"
+    );
 }

@@ -22,9 +22,21 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
         build(&dir.path().join("handler.ts"))
     };
     for (source, parts) in [
-        ("\ncrypto.randomUUID();", &["crypto.randomUUID works only inside a handler", "at handler.ts:2"][..]),
-        ("await new Promise(() => {});", &["top-level code awaits a promise that never settles"]),
-        ("console.log('loading');", &["loading", "the module has no handler"]),
+        (
+            "\ncrypto.randomUUID();",
+            &[
+                "crypto.randomUUID works only inside a handler",
+                "at handler.ts:2",
+            ][..],
+        ),
+        (
+            "await new Promise(() => {});",
+            &["top-level code awaits a promise that never settles"],
+        ),
+        (
+            "console.log('loading');",
+            &["loading", "the module has no handler"],
+        ),
     ] {
         let error = built(source).expect_err(source);
         assert!(parts.iter().all(|part| error.contains(part)), "{error}");
@@ -38,21 +50,39 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
         "/large" => Reply::Plain(200, Vec::new(), vec![0; 12_000_000]),
         "/moved" => Reply::Plain(302, vec![("Location", "/ü€".to_owned())], Vec::new()),
         "/header" => {
-            let got = seen.header("name").expect("the header").escape_default().to_string();
-            Reply::Plain(200, vec![("Got", got), ("Euro", "€".to_owned())], Vec::new())
+            let got = seen
+                .header("name")
+                .expect("the header")
+                .escape_default()
+                .to_string();
+            Reply::Plain(
+                200,
+                vec![("Got", got), ("Euro", "€".to_owned())],
+                Vec::new(),
+            )
         }
         _ => Reply::Plain(200, Vec::new(), seen.body.clone()),
     });
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']").expect("a file");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\nprivate = ['127.0.0.0/8']",
+    )
+    .expect("a file");
     let module = built(SOURCE).unwrap_or_else(|error| panic!("{error}"));
     fs::copy(module, here.dir.path().join("handlers/web_apis.wasm")).expect("copy the module");
     here.manifest("web_apis", &format!("[allow]\nhttp = ['{}']", web.url("")));
     let _runner = here.runner(&[]);
 
     let result_of = |kind: &str| -> Value {
-        here.ok(&["enqueue", kind, &json!(web.url("/")).to_string(), "--id", kind]);
+        here.ok(&[
+            "enqueue",
+            kind,
+            &json!(web.url("/")).to_string(),
+            "--id",
+            kind,
+        ]);
         let job = here.job_in(kind, "completed", SOON);
         serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON")
     };
@@ -66,11 +96,17 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
     assert!(log.contains(r#"WARN 2 of {"tea":1}"#), "{log}");
 
     let (abort, timeout) = ("AbortError", "TimeoutError");
-    assert_eq!(result_of("aborts"), json!([abort, timeout, timeout, "after", abort, abort, abort]));
+    assert_eq!(
+        result_of("aborts"),
+        json!([abort, timeout, timeout, "after", abort, abort, abort])
+    );
 
     // A header has a character for each byte.
     let euro = "\u{e2}\u{82}\u{ac}";
-    let headers = json!([[["Ada", euro], ["Zo\\u{eb}", euro], "invalid", "invalid"], "%C3%BC%E2%82%AC"]);
+    let headers = json!([
+        [["Ada", euro], ["Zo\\u{eb}", euro], "invalid", "invalid"],
+        "%C3%BC%E2%82%AC"
+    ]);
     let expected = json!({
         "headers": [headers, headers], "reused": ["A", "B", "C"], "streamed": [5_000, true],
         "used": [false, true, "TypeError"], "statics": ["OK", 307, "https://example.com/", "error"],
@@ -80,7 +116,15 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
 
     here.ok(&["enqueue", "late", "--id", "late", "--max-attempts", "1"]);
     here.job_in("late", "dead", SOON);
-    let line = 1 + SOURCE.lines().position(|line| line.contains("from a timer")).expect("the line");
+    let line = 1 + SOURCE
+        .lines()
+        .position(|line| line.contains("from a timer"))
+        .expect("the line");
     let log = here.ok(&["job", "logs", "late"]);
-    assert!(log.contains(&format!("RangeError: from a timer\n    at tick (handler.ts:{line})")), "{log}");
+    assert!(
+        log.contains(&format!(
+            "RangeError: from a timer\n    at tick (handler.ts:{line})"
+        )),
+        "{log}"
+    );
 }

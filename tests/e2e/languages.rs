@@ -58,12 +58,16 @@ fn the_fake_host_of_python_agrees_with_the_runner() {
     let library = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sdk/python");
     table::check_fake_host(
         dir.path(),
-        Command::new("python3").args(["-B", "fake_host.py"]).env("PYTHONPATH", library),
+        Command::new("python3")
+            .args(["-B", "fake_host.py"])
+            .env("PYTHONPATH", library),
     );
 }
 
 fn source(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/e2e/languages").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../tests/e2e/languages")
+        .join(name)
 }
 
 /// A temporary directory with these sources.
@@ -84,8 +88,14 @@ fn check(module: &Path) {
         "[ceiling]\nprivate = ['127.0.0.0/8']\n[secrets]\nmail_key = {{ file = '{dir}/mail_key' }}\n\
          [databases.shop]\nurl = 'sqlite://{dir}/shop.db'\n"
     );
-    let files = [("hourhand.toml", &*settings), ("mail_key", table::MAIL_KEY), ("shop.db", "")];
-    files.iter().for_each(|(name, text)| fs::write(here.dir.path().join(name), text).expect("a file"));
+    let files = [
+        ("hourhand.toml", &*settings),
+        ("mail_key", table::MAIL_KEY),
+        ("shop.db", ""),
+    ];
+    files
+        .iter()
+        .for_each(|(name, text)| fs::write(here.dir.path().join(name), text).expect("a file"));
     fs::copy(module, here.dir.path().join(MODULE)).expect("copy the module");
     here.manifest("cases", MANIFEST);
 

@@ -63,7 +63,8 @@ impl Shop {
     fn with_outbox(store: StoreKind, db: Database) -> Self {
         println!("database {:?}, store {store:?}", db.kind);
         let shop = Self::new(store, db);
-        shop.db.sql(hourhand_sql::outbox::schema(shop.db.kind.dialect()));
+        shop.db
+            .sql(hourhand_sql::outbox::schema(shop.db.kind.dialect()));
         shop.configure(OUTBOX);
         shop
     }
@@ -71,9 +72,13 @@ impl Shop {
     /// A runner without the setting `outbox`.
     fn plain_runner(&self) -> Runner {
         let settings = std::fs::read_to_string(self.here.dir.path().join("hourhand.toml")).unwrap();
-        std::fs::write(self.here.dir.path().join("plain.toml"), settings.replace("\noutbox =", "\n#"))
-            .unwrap();
-        self.here.runner(&["--lease", "5m", "--config", "plain.toml"])
+        std::fs::write(
+            self.here.dir.path().join("plain.toml"),
+            settings.replace("\noutbox =", "\n#"),
+        )
+        .unwrap();
+        self.here
+            .runner(&["--lease", "5m", "--config", "plain.toml"])
     }
 
     /// A job of the kind `write` or `autocommit` that adds its id to `writes`.
@@ -82,7 +87,11 @@ impl Shop {
     }
 
     fn literal(&self, text: &str) -> String {
-        format!("'{}'", text.replace('\'', "''").replace('\\', self.pick(r"\", r"\\", r"\")))
+        format!(
+            "'{}'",
+            text.replace('\'', "''")
+                .replace('\\', self.pick(r"\", r"\\", r"\"))
+        )
     }
 
     /// The SQL for the time so many seconds ago.
@@ -96,8 +105,13 @@ impl Shop {
 
     /// The statement that inserts these rows.
     fn insertion(&self, rows: &[Row]) -> String {
-        let values = rows.iter().map(|(action, job)| format!("('{action}', {})", self.literal(job)));
-        format!("insert into hourhand_outbox (action, job) values {};", values.collect::<Vec<_>>().join(", "))
+        let values = rows
+            .iter()
+            .map(|(action, job)| format!("('{action}', {})", self.literal(job)));
+        format!(
+            "insert into hourhand_outbox (action, job) values {};",
+            values.collect::<Vec<_>>().join(", ")
+        )
     }
 
     /// Commits these rows together.
@@ -106,16 +120,23 @@ impl Shop {
     }
 
     fn rows_in(&self, state: i64) -> i64 {
-        self.db.number(&format!("select count(*) from hourhand_outbox where state = {state}"))
+        self.db.number(&format!(
+            "select count(*) from hourhand_outbox where state = {state}"
+        ))
     }
 
     /// Waits until no committed row waits.
     #[track_caller]
     fn drained(&self) {
-        let done = poll(small_or_full(PATIENCE, PATIENCE * 5), || (self.rows_in(WAITING) == 0).then_some(()));
-        let first =
-            "select seq, action, substr(job, 1, 200) from hourhand_outbox where state = 0 order by seq";
-        assert!(done.is_some(), "rows still wait:\n{}", self.db.sql(&format!("{first} limit 5")));
+        let done = poll(small_or_full(PATIENCE, PATIENCE * 5), || {
+            (self.rows_in(WAITING) == 0).then_some(())
+        });
+        let first = "select seq, action, substr(job, 1, 200) from hourhand_outbox where state = 0 order by seq";
+        assert!(
+            done.is_some(),
+            "rows still wait:\n{}",
+            self.db.sql(&format!("{first} limit 5"))
+        );
     }
 
     /// Commits these rows, and waits until a runner has taken them.
@@ -131,12 +152,22 @@ impl Shop {
         let query = format!(
             "select seq, replace(error, {line_break}, ' ') from hourhand_outbox where state = {REFUSED}"
         );
-        self.db.rows(&query).into_iter().map(|row| (row[0].parse().unwrap(), row[1].clone())).collect()
+        self.db
+            .rows(&query)
+            .into_iter()
+            .map(|row| (row[0].parse().unwrap(), row[1].clone()))
+            .collect()
     }
 
     /// A connection of the application. On a server, [`assert_no_writer_has_waited`](Self::assert_no_writer_has_waited) covers it.
     fn writer(&self) -> Writer {
-        let mut client = self.db.client().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut client = self
+            .db
+            .client()
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let answers = BufReader::new(client.stdout.take().unwrap());
         let mut writer = Writer { client, answers };
         writer.run(self.pick(
@@ -151,8 +182,9 @@ impl Shop {
     #[track_caller]
     fn assert_no_writer_has_waited(&self) {
         let log = self.db.log();
-        let is_wait =
-            |line: &&str| line.contains("still waiting for") && !line.contains("extension of relation");
+        let is_wait = |line: &&str| {
+            line.contains("still waiting for") && !line.contains("extension of relation")
+        };
         assert_eq!(log.lines().find(is_wait), None);
     }
 }
@@ -167,14 +199,21 @@ impl Writer {
     /// Runs statements that return no rows. False if one fails: the client has then printed the error, and ended.
     fn tries(&mut self, statements: &str) -> bool {
         let mut answer = String::new();
-        writeln!(self.client.stdin.as_ref().unwrap(), "{statements}\nselect 'done';").is_ok()
+        writeln!(
+            self.client.stdin.as_ref().unwrap(),
+            "{statements}\nselect 'done';"
+        )
+        .is_ok()
             && self.answers.read_line(&mut answer).is_ok()
             && answer == "done\n"
     }
 
     #[track_caller]
     fn run(&mut self, statements: &str) {
-        assert!(self.tries(statements), "the application's statements failed: {statements:.500}");
+        assert!(
+            self.tries(statements),
+            "the application's statements failed: {statements:.500}"
+        );
     }
 }
 

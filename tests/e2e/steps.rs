@@ -50,14 +50,22 @@ impl Sagas {
 
     /// With a database, jobs may write to it.
     pub fn on(store: Backing, db: Option<&Database>) -> Self {
-        let sagas = Self { here: Hourhand::patient(&store.url(), &["saga"]), store, gates: Gates::new() };
+        let sagas = Self {
+            here: Hourhand::patient(&store.url(), &["saga"]),
+            store,
+            gates: Gates::new(),
+        };
         if let Some(module) = MODULE.with_borrow(Clone::clone) {
             fs::copy(module, sagas.here.handlers().join("saga.wasm")).unwrap();
         }
         let database = db.map(Database::settings).unwrap_or_default();
         let settings = format!("[ceiling]\nprivate = ['127.0.0.0/8']\n{database}");
         fs::write(sagas.here.dir.path().join("hourhand.toml"), settings).unwrap();
-        sagas.manifest(if db.is_some() { "allow.sql.shop = 'write'" } else { "" });
+        sagas.manifest(if db.is_some() {
+            "allow.sql.shop = 'write'"
+        } else {
+            ""
+        });
         sagas
     }
 
@@ -92,8 +100,11 @@ impl Sagas {
     pub fn steps(&self, id: &str) -> Vec<Step> {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let (store, id) = (self.store.open(), hourhand::names::JobId::new(id).unwrap());
-            let Some(view) = store.find(None, &id).await.unwrap().pop() else { return Vec::new() };
-            let run = hourhand_store::run::Run::read(&*store, RunKey::of(&view.job), Head::of(&view.job));
+            let Some(view) = store.find(None, &id).await.unwrap().pop() else {
+                return Vec::new();
+            };
+            let run =
+                hourhand_store::run::Run::read(&*store, RunKey::of(&view.job), Head::of(&view.job));
             run.await.unwrap().steps
         })
     }
@@ -101,9 +112,16 @@ impl Sagas {
     /// Waits until the run is parked at its step of this number, from 1. Returns that step.
     #[track_caller]
     pub fn parked(&self, id: &str, number: usize) -> Step {
-        eventually(&format!("{id} is parked at step {number}"), PATIENCE, || {
-            self.steps(id).into_iter().nth(number - 1).filter(|step| step.ended_ms.is_none())
-        })
+        eventually(
+            &format!("{id} is parked at step {number}"),
+            PATIENCE,
+            || {
+                self.steps(id)
+                    .into_iter()
+                    .nth(number - 1)
+                    .filter(|step| step.ended_ms.is_none())
+            },
+        )
     }
 
     /// Waits until the job has ended, in any state.
@@ -120,12 +138,19 @@ impl Sagas {
         let (list, mut open) = (|| self.here.all_jobs(&["--queue", "saga"]), None);
         let jobs = poll(small_or_full(PATIENCE, PATIENCE * 4), || {
             let jobs = list();
-            open = jobs.iter().find(|job| job["finished_at"].is_null()).cloned();
+            open = jobs
+                .iter()
+                .find(|job| job["finished_at"].is_null())
+                .cloned();
             // A list is no snapshot: a job that changes its state meanwhile can be missing in it.
             (open.is_none() && jobs.len() >= count && jobs == list()).then_some(jobs)
         });
-        let Some(jobs) = jobs else { panic!("{count} jobs have not ended: {:#}", json!(open)) };
-        jobs.into_iter().map(|job| (job["id"].as_str().unwrap().to_owned(), job)).collect()
+        let Some(jobs) = jobs else {
+            panic!("{count} jobs have not ended: {:#}", json!(open))
+        };
+        jobs.into_iter()
+            .map(|job| (job["id"].as_str().unwrap().to_owned(), job))
+            .collect()
     }
 
     /// Asserts that the store has no steps and no events.

@@ -27,9 +27,19 @@ impl Answer {
     /// Reads the next answer of a connection.
     pub fn read(stream: &mut TcpStream) -> Self {
         let text = String::from_utf8(read_answer(stream)).expect("UTF-8");
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-        Self { status, head: head.to_owned(), text: body.to_owned() }
+        let (head, body) = text
+            .split_once("\r\n\r\n")
+            .unwrap_or_else(|| panic!("no answer: {text:?}"));
+        let status = head
+            .split(' ')
+            .nth(1)
+            .and_then(|status| status.parse().ok())
+            .expect("a status");
+        Self {
+            status,
+            head: head.to_owned(),
+            text: body.to_owned(),
+        }
     }
 
     /// The body as JSON.
@@ -41,7 +51,11 @@ impl Answer {
 
 /// Starts a runner whose API has a free port.
 pub fn runner_with_api(here: &Hourhand, args: &[&str]) -> (Runner, Api) {
-    let args: Vec<&str> = args.iter().copied().chain(["--http", "127.0.0.1:0"]).collect();
+    let args: Vec<&str> = args
+        .iter()
+        .copied()
+        .chain(["--http", "127.0.0.1:0"])
+        .collect();
     let runner = here.runner(&args);
     let api = api_of(&runner, here);
     (runner, api)
@@ -51,18 +65,36 @@ pub fn runner_with_api(here: &Hourhand, args: &[&str]) -> (Runner, Api) {
 pub fn api_of(runner: &Runner, here: &Hourhand) -> Api {
     let address = eventually("the API is open", PATIENCE, || {
         let log = runner.log();
-        let line = log.lines().find(|line| line.contains("the HTTP API is open"))?;
-        Some(line.split("address=").nth(1)?.split_whitespace().next()?.to_owned())
+        let line = log
+            .lines()
+            .find(|line| line.contains("the HTTP API is open"))?;
+        Some(
+            line.split("address=")
+                .nth(1)?
+                .split_whitespace()
+                .next()?
+                .to_owned(),
+        )
     });
-    let token = std::fs::read_to_string(here.dir.path().join("state/api-token")).expect("the token's file");
-    Api { address, token: Some(token.trim().to_owned()) }
+    let token =
+        std::fs::read_to_string(here.dir.path().join("state/api-token")).expect("the token's file");
+    Api {
+        address,
+        token: Some(token.trim().to_owned()),
+    }
 }
 
 impl Api {
     /// The same with a new token, which has these rights.
     pub fn with_token(&self, here: &Hourhand, name: &str, rights: &[&str]) -> Self {
-        let args: Vec<&str> = ["token", "add", name].into_iter().chain(rights.iter().copied()).collect();
-        Self { token: Some(here.ok(&args).trim().to_owned()), ..self.clone() }
+        let args: Vec<&str> = ["token", "add", name]
+            .into_iter()
+            .chain(rights.iter().copied())
+            .collect();
+        Self {
+            token: Some(here.ok(&args).trim().to_owned()),
+            ..self.clone()
+        }
     }
 
     pub fn get(&self, path: &str) -> Answer {
@@ -70,11 +102,22 @@ impl Api {
     }
 
     pub fn post(&self, path: &str, body: &str) -> Answer {
-        self.send("POST", path, &[("Content-Type", "application/json")], Some(body))
+        self.send(
+            "POST",
+            path,
+            &[("Content-Type", "application/json")],
+            Some(body),
+        )
     }
 
     /// Sends a request with these headers; they replace the usual ones.
-    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&str>) -> Answer {
+    pub fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Option<&str>,
+    ) -> Answer {
         let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
         let bearer = self.token.as_ref().map(|token| format!("Bearer {token}"));
         let length = body.map(|body| body.len().to_string());
@@ -83,7 +126,8 @@ impl Api {
             ("Authorization", bearer.as_deref()),
             ("Content-Length", length.as_deref()),
         ] {
-            if let Some(value) = value.filter(|_| !headers.iter().any(|(other, _)| *other == name)) {
+            if let Some(value) = value.filter(|_| !headers.iter().any(|(other, _)| *other == name))
+            {
                 head += &format!("{name}: {value}\r\n");
             }
         }
@@ -92,7 +136,9 @@ impl Api {
         }
         let mut stream = TcpStream::connect(&self.address).expect("the API is open");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        stream.write_all(format!("{head}\r\n").as_bytes()).expect("send the head");
+        stream
+            .write_all(format!("{head}\r\n").as_bytes())
+            .expect("send the head");
         // An early refusal closes the connection.
         let _ = stream.write_all(body.unwrap_or_default().as_bytes());
         Answer::read(&mut stream)
@@ -119,6 +165,8 @@ fn read_answer(stream: &mut TcpStream) -> Vec<u8> {
 fn length(answer: &[u8]) -> Option<usize> {
     let head = answer.windows(4).position(|part| part == b"\r\n\r\n")?;
     let lines = std::str::from_utf8(&answer[..head]).ok()?.to_lowercase();
-    let body = lines.lines().find_map(|line| line.strip_prefix("content-length:"))?;
+    let body = lines
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length:"))?;
     Some(head + 4 + body.trim().parse::<usize>().ok()?)
 }

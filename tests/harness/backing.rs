@@ -131,7 +131,9 @@ impl Backing {
     pub fn make(&self) {
         if let Self::Sqlite(_) = self {
             let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-            runtime.block_on(self.open().identity()).expect("a new store");
+            runtime
+                .block_on(self.open().identity())
+                .expect("a new store");
         }
     }
 
@@ -140,10 +142,12 @@ impl Backing {
         let namespace = Name::new("hourhand").expect("a name");
         match self {
             Self::Redis(server) => Arc::new(
-                RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL"),
+                RedisStore::connect(&server.url(), &namespace, RedisOptions::default())
+                    .expect("a URL"),
             ),
             Self::Sqlite(file) => Arc::new(
-                SqliteStore::open(&file.path(), &namespace, SqliteOptions::default()).expect("a path"),
+                SqliteStore::open(&file.path(), &namespace, SqliteOptions::default())
+                    .expect("a path"),
             ),
         }
     }
@@ -151,7 +155,9 @@ impl Backing {
     /// Puts jobs into it, also with metadata that only Hourhand sets.
     pub fn enqueue(&self, jobs: &[NewJob]) {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        runtime.block_on(self.open().enqueue(jobs)).expect("the store takes the jobs");
+        runtime
+            .block_on(self.open().enqueue(jobs))
+            .expect("the store takes the jobs");
     }
 
     /// Lets it answer no call that changes anything, for so long: a script that does not end, or a process that
@@ -190,7 +196,8 @@ impl Backing {
                 at_redis::command(server, &["ACL", "SETUSER", "default", "resetchannels"]);
             }
             Self::Sqlite(file) => {
-                let trigger = "CREATE TRIGGER mute BEFORE INSERT ON wakes BEGIN SELECT RAISE(IGNORE); END";
+                let trigger =
+                    "CREATE TRIGGER mute BEFORE INSERT ON wakes BEGIN SELECT RAISE(IGNORE); END";
                 file.client().execute_batch(trigger).expect("a trigger");
             }
         }
@@ -202,7 +209,10 @@ impl Backing {
             Self::Redis(server) => {
                 at_redis::command(server, &["ACL", "SETUSER", "default", "allchannels"]);
             }
-            Self::Sqlite(file) => file.client().execute_batch("DROP TRIGGER mute").expect("it was there"),
+            Self::Sqlite(file) => file
+                .client()
+                .execute_batch("DROP TRIGGER mute")
+                .expect("it was there"),
         }
     }
 
@@ -223,7 +233,9 @@ impl Backing {
             Self::Redis(server) => copy_files(&server.dir().join(AOF_DIR), backup.path()),
             Self::Sqlite(file) => {
                 let copy = backup.path().join("hourhand.db");
-                let copied = file.client().execute("VACUUM INTO ?1", [copy.to_str().expect("a plain path")]);
+                let copied = file
+                    .client()
+                    .execute("VACUUM INTO ?1", [copy.to_str().expect("a plain path")]);
                 copied.expect("a backup");
             }
         }
@@ -244,12 +256,23 @@ impl Backing {
             Self::Redis(server) => {
                 let backup = RedisServer::start();
                 let (mut from, mut to) = (server.client(), backup.client());
-                for key in redis::cmd("KEYS").arg("*").query::<Vec<Vec<u8>>>(&mut from).expect("keys") {
-                    let dump: Option<Vec<u8>> =
-                        redis::cmd("DUMP").arg(&key).query(&mut from).expect("a dump");
+                for key in redis::cmd("KEYS")
+                    .arg("*")
+                    .query::<Vec<Vec<u8>>>(&mut from)
+                    .expect("keys")
+                {
+                    let dump: Option<Vec<u8>> = redis::cmd("DUMP")
+                        .arg(&key)
+                        .query(&mut from)
+                        .expect("a dump");
                     // A key that has expired meanwhile has none.
                     if let Some(dump) = dump {
-                        redis::cmd("RESTORE").arg(&key).arg(0).arg(dump).exec(&mut to).expect("a key");
+                        redis::cmd("RESTORE")
+                            .arg(&key)
+                            .arg(0)
+                            .arg(dump)
+                            .exec(&mut to)
+                            .expect("a key");
                     }
                 }
                 Self::Redis(backup)
@@ -285,7 +308,10 @@ impl Backing {
                 at_redis::command(server, &["DEL", "hourhand:{0}:sessions"]);
             }
             Self::Sqlite(file) => {
-                let gone = file.client().execute("DELETE FROM sessions", []).expect("sessions are a table");
+                let gone = file
+                    .client()
+                    .execute("DELETE FROM sessions", [])
+                    .expect("sessions are a table");
                 assert!(gone > 0, "there were sessions");
             }
         }
@@ -300,7 +326,10 @@ pub struct SqliteFile {
 
 impl SqliteFile {
     pub fn new() -> Self {
-        Self { dir: tempfile::tempdir().expect("a directory for the store"), held: None }
+        Self {
+            dir: tempfile::tempdir().expect("a directory for the store"),
+            held: None,
+        }
     }
 
     pub fn path(&self) -> PathBuf {
@@ -341,7 +370,9 @@ pub struct WriteLock(Connection);
 impl WriteLock {
     pub(super) fn take(path: &Path) -> Self {
         let client = client(path);
-        client.execute_batch("BEGIN IMMEDIATE").expect("the write lock");
+        client
+            .execute_batch("BEGIN IMMEDIATE")
+            .expect("the write lock");
         Self(client)
     }
 }

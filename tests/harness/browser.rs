@@ -54,19 +54,38 @@ impl Browser {
             not_tried("chromedriver is missing (on Debian, `make setup` installs it)");
             return None;
         };
-        let driver = Api { address: String::new(), token: None };
-        let mut browser = Self { process, driver, session: String::new(), site: runner.address.clone(), dir };
+        let driver = Api {
+            address: String::new(),
+            token: None,
+        };
+        let mut browser = Self {
+            process,
+            driver,
+            session: String::new(),
+            site: runner.address.clone(),
+            dir,
+        };
         let port = eventually("the driver is ready", SOON * 6, || {
             // It chooses a port that is free in IPv6, and ends if another test has that port in IPv4.
-            if browser.process.try_wait().is_ok_and(|status| status.is_some()) {
+            if browser
+                .process
+                .try_wait()
+                .is_ok_and(|status| status.is_some())
+            {
                 browser.process = start().expect("the driver starts again");
             }
             let text = fs::read_to_string(&log).unwrap_or_default();
-            text.split_once("successfully on port ")?.1.split_once('.').map(|(port, _)| port.to_owned())
+            text.split_once("successfully on port ")?
+                .1
+                .split_once('.')
+                .map(|(port, _)| port.to_owned())
         });
         browser.driver.address = format!("127.0.0.1:{port}");
         let session = browser.call("POST", "/session", &browser.wishes());
-        browser.session = session.expect("a browser")["sessionId"].as_str().expect("a session").to_owned();
+        browser.session = session.expect("a browser")["sessionId"]
+            .as_str()
+            .expect("a session")
+            .to_owned();
         let link = runner.post("/v1/sign-in", "{}").json();
         browser.open(link["path"].as_str().expect("a path"));
         browser.waits_for("the first page", || browser.path() == "/");
@@ -74,7 +93,10 @@ impl Browser {
     }
 
     fn wishes(&self) -> Value {
-        let profile = format!("--user-data-dir={}", self.dir.path().join("profile").display());
+        let profile = format!(
+            "--user-data-dir={}",
+            self.dir.path().join("profile").display()
+        );
         let mut args = vec![
             "--headless=new",
             "--disable-gpu",
@@ -91,14 +113,20 @@ impl Browser {
             // Chromium doesn't start as root with its sandbox.
             args.push("--no-sandbox");
         }
-        let wishes = json!({"goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "ALL"}});
+        let wishes =
+            json!({"goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "ALL"}});
         json!({"capabilities": {"alwaysMatch": wishes}})
     }
 
     /// One call of the driver; its error as text.
     fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let body = (method == "POST").then(|| body.to_string());
-        let answer = self.driver.send(method, path, &[("Content-Type", "application/json")], body.as_deref());
+        let answer = self.driver.send(
+            method,
+            path,
+            &[("Content-Type", "application/json")],
+            body.as_deref(),
+        );
         let value = answer.json()["value"].take();
         if answer.status == 200 {
             Ok(value)
@@ -113,7 +141,8 @@ impl Browser {
 
     #[track_caller]
     fn done(&self, path: &str, body: &Value) -> Value {
-        self.command(path, body).unwrap_or_else(|error| panic!("{path}: {error}"))
+        self.command(path, body)
+            .unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
     /// Waits until it holds.
@@ -125,13 +154,19 @@ impl Browser {
     /// Opens a page of the runner, and waits until it is loaded.
     #[track_caller]
     pub fn open(&self, path: &str) {
-        self.done("url", &json!({"url": format!("http://{}{path}", self.site)}));
+        self.done(
+            "url",
+            &json!({"url": format!("http://{}{path}", self.site)}),
+        );
     }
 
     /// Path and query of the current page.
     #[track_caller]
     pub fn path(&self) -> String {
-        self.ask("return location.pathname + location.search", &[]).as_str().unwrap_or_default().to_owned()
+        self.ask("return location.pathname + location.search", &[])
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
     }
 
     /// Runs a script in the page; what it returns. A promise is awaited.
@@ -142,20 +177,26 @@ impl Browser {
 
     /// The same; nothing while the browser goes from page to page.
     pub fn ask(&self, script: &str, args: &[Value]) -> Value {
-        self.command("execute/sync", &json!({"script": script, "args": args})).unwrap_or_default()
+        self.command("execute/sync", &json!({"script": script, "args": args}))
+            .unwrap_or_default()
     }
 
     /// The text that can be seen in the first part that the selector finds; empty without one.
     #[track_caller]
     pub fn text(&self, selector: &str) -> String {
         let script = "return document.querySelector(arguments[0])?.innerText || ''";
-        self.ask(script, &[selector.into()]).as_str().unwrap_or_default().to_owned()
+        self.ask(script, &[selector.into()])
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
     }
 
     /// Waits until a part has this text.
     #[track_caller]
     pub fn shows(&self, selector: &str, text: &str) {
-        self.waits_for(&format!("{selector} shows {text:?}"), || self.text(selector).contains(text));
+        self.waits_for(&format!("{selector} shows {text:?}"), || {
+            self.text(selector).contains(text)
+        });
     }
 
     /// Clicks a button, a link or a label by its name, as soon as it can be clicked.
@@ -163,7 +204,9 @@ impl Browser {
     pub fn press(&self, label: &str) {
         self.waits_for(&format!("{label:?} can be pressed"), || {
             let found = self.ask(BY_LABEL, &[label.into()]);
-            found[ELEMENT].as_str().is_some_and(|element| self.click_on(element))
+            found[ELEMENT]
+                .as_str()
+                .is_some_and(|element| self.click_on(element))
         });
     }
 
@@ -173,30 +216,41 @@ impl Browser {
         self.run("window.isOld = true", &[]);
         self.press(label);
         let script = "return !window.isOld && document.readyState === 'complete'";
-        self.waits_for(&format!("{label:?} leads to a page"), || self.ask(script, &[]) == true);
+        self.waits_for(&format!("{label:?} leads to a page"), || {
+            self.ask(script, &[]) == true
+        });
     }
 
     /// Clicks what the selector finds, as soon as it can be clicked.
     #[track_caller]
     pub fn click(&self, selector: &str) {
         self.waits_for(&format!("{selector} can be clicked"), || {
-            self.find(selector).is_some_and(|element| self.click_on(&element))
+            self.find(selector)
+                .is_some_and(|element| self.click_on(&element))
         });
     }
 
     fn find(&self, selector: &str) -> Option<String> {
-        let found = self.command("element", &json!({"using": "css selector", "value": selector})).ok()?;
+        let found = self
+            .command(
+                "element",
+                &json!({"using": "css selector", "value": selector}),
+            )
+            .ok()?;
         Some(found[ELEMENT].as_str()?.to_owned())
     }
 
     fn click_on(&self, element: &str) -> bool {
-        self.command(&format!("element/{element}/click"), &json!({})).is_ok()
+        self.command(&format!("element/{element}/click"), &json!({}))
+            .is_ok()
     }
 
     /// Replaces the text of a field by typing.
     #[track_caller]
     pub fn fill(&self, selector: &str, text: &str) {
-        let element = self.find(selector).unwrap_or_else(|| panic!("no {selector}"));
+        let element = self
+            .find(selector)
+            .unwrap_or_else(|| panic!("no {selector}"));
         self.done(&format!("element/{element}/clear"), &json!({}));
         self.done(&format!("element/{element}/value"), &json!({"text": text}));
     }
@@ -204,16 +258,23 @@ impl Browser {
     /// Presses keys, wherever the cursor is.
     #[track_caller]
     pub fn keys(&self, keys: &str) {
-        let one =
-            |key: char| ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key.to_string()}));
+        let one = |key: char| {
+            ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key.to_string()}))
+        };
         let strokes: Vec<Value> = keys.chars().flat_map(one).collect();
-        self.done("actions", &json!({"actions": [{"type": "key", "id": "keys", "actions": strokes}]}));
+        self.done(
+            "actions",
+            &json!({"actions": [{"type": "key", "id": "keys", "actions": strokes}]}),
+        );
     }
 
     /// Sends a command of the DevTools protocol.
     #[track_caller]
     pub fn devtools(&self, command: &str, parameters: &Value) -> Value {
-        self.done("goog/cdp/execute", &json!({"cmd": command, "params": parameters}))
+        self.done(
+            "goog/cdp/execute",
+            &json!({"cmd": command, "params": parameters}),
+        )
     }
 
     /// Sets the width of the page, and whether the viewer prefers dark pages.
@@ -229,8 +290,14 @@ impl Browser {
     #[track_caller]
     pub fn errors(&self) -> Vec<String> {
         let log = self.done("se/log", &json!({"type": "browser"}));
-        let entries = log.as_array().expect("entries").iter().filter(|entry| entry["level"] == "SEVERE");
-        entries.map(|entry| entry["message"].as_str().unwrap_or_default().to_owned()).collect()
+        let entries = log
+            .as_array()
+            .expect("entries")
+            .iter()
+            .filter(|entry| entry["level"] == "SEVERE");
+        entries
+            .map(|entry| entry["message"].as_str().unwrap_or_default().to_owned())
+            .collect()
     }
 
     /// Waits for a file that the browser saves, and takes it.
@@ -249,9 +316,16 @@ impl Drop for Browser {
         if !self.session.is_empty() {
             if std::thread::panicking() {
                 let script = "return location.href + '\\n' + document.body.innerText";
-                eprintln!("--- the page ---\n{}", self.ask(script, &[]).as_str().unwrap_or_default());
+                eprintln!(
+                    "--- the page ---\n{}",
+                    self.ask(script, &[]).as_str().unwrap_or_default()
+                );
             }
-            let _ = self.call("DELETE", &format!("/session/{}", self.session), &Value::Null);
+            let _ = self.call(
+                "DELETE",
+                &format!("/session/{}", self.session),
+                &Value::Null,
+            );
         }
         // The browser ends with its driver.
         let _ = self.process.kill();

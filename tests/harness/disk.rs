@@ -32,12 +32,26 @@ pub(crate) struct Disk(PathBuf);
 impl Disk {
     fn mount(folder: &Path) -> std::io::Result<Self> {
         let text = |bytes: &[u8]| CString::new(bytes).expect("no zero byte");
-        let (place, kind, size) = (text(folder.as_os_str().as_bytes()), text(b"tmpfs"), text(b"size=64m"));
+        let (place, kind, size) = (
+            text(folder.as_os_str().as_bytes()),
+            text(b"tmpfs"),
+            text(b"size=64m"),
+        );
         // SAFETY: all are terminated strings that outlive the call.
         let done = unsafe {
-            libc::mount(kind.as_ptr(), place.as_ptr(), kind.as_ptr(), libc::MS_NOSUID, size.as_ptr().cast())
+            libc::mount(
+                kind.as_ptr(),
+                place.as_ptr(),
+                kind.as_ptr(),
+                libc::MS_NOSUID,
+                size.as_ptr().cast(),
+            )
         };
-        if done == 0 { Ok(Self(folder.to_owned())) } else { Err(std::io::Error::last_os_error()) }
+        if done == 0 {
+            Ok(Self(folder.to_owned()))
+        } else {
+            Err(std::io::Error::last_os_error())
+        }
     }
 
     /// Where it is.
@@ -100,7 +114,8 @@ fn in_a_namespace(test: &str) {
         .output();
     match output {
         Ok(output) if String::from_utf8_lossy(&output.stdout).contains("running 1 test") => {
-            let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+            let said =
+                String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
             println!("{said}");
             assert!(output.status.success(), "{said}");
         }

@@ -11,7 +11,10 @@ use serde_json::Value;
 /// With what was found.
 #[track_caller]
 pub fn assert_healthy(mut doctor: Command) {
-    let output = doctor.args(["doctor", "--json"]).output().expect("run the binary");
+    let output = doctor
+        .args(["doctor", "--json"])
+        .output()
+        .expect("run the binary");
     let stderr = String::from_utf8_lossy(&output.stderr);
     if output.status.code() == Some(5) {
         return;
@@ -19,8 +22,12 @@ pub fn assert_healthy(mut doctor: Command) {
     let found: Value = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
     // Servers of tests keep nothing, and a busy machine is slow: that is worth a warning and no failure.
     let items = found["items"].as_array();
-    let wrong =
-        items.map(|items| items.iter().filter(|item| item["severity"] != "warning").collect::<Vec<_>>());
+    let wrong = items.map(|items| {
+        items
+            .iter()
+            .filter(|item| item["severity"] != "warning")
+            .collect::<Vec<_>>()
+    });
     assert_eq!(wrong, Some(vec![]), "{}: {stderr}", output.status);
     assert!(output.status.success(), "{}: {stderr}", output.status);
     assert_eq!(stderr, "", "nothing was set aside");

@@ -34,21 +34,35 @@ impl<'a> Gate<'a> {
         let dir = here.dir.path().canonicalize().expect("a path").join("gate");
         fs::create_dir(&dir).expect("a directory");
         fs::write(dir.join("lines"), "").expect("an empty logbook");
-        let settings =
-            fs::File::options().create(true).append(true).open(here.dir.path().join("hourhand.toml"));
-        writeln!(settings.expect("settings"), "[ceiling]\ndirs = ['{}']", dir.display()).expect("written");
+        let settings = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(here.dir.path().join("hourhand.toml"));
+        writeln!(
+            settings.expect("settings"),
+            "[ceiling]\ndirs = ['{}']",
+            dir.display()
+        )
+        .expect("written");
         Self { here, dir }
     }
 
     pub fn install(&self) {
-        let dirs = format!("[{{ host = '{}', guest = '/logbook', writable = true }}]", self.dir.display());
-        self.here.manifest(HELD, &format!("timeout = '1h'\nallow.dirs = {dirs}\n"));
+        let dirs = format!(
+            "[{{ host = '{}', guest = '/logbook', writable = true }}]",
+            self.dir.display()
+        );
+        self.here
+            .manifest(HELD, &format!("timeout = '1h'\nallow.dirs = {dirs}\n"));
         self.here.install("logbook", HELD);
     }
 
     /// Enqueues a job with these flags. Returns its id.
     pub fn enqueue(&self, flags: &[&str]) -> String {
-        self.here.ok(&[&["enqueue", HELD, WAITS], flags].concat()).trim().to_owned()
+        self.here
+            .ok(&[&["enqueue", HELD, WAITS], flags].concat())
+            .trim()
+            .to_owned()
     }
 
     /// Enqueues so many jobs, and waits until all of them run.
@@ -103,7 +117,11 @@ impl<'a> Gate<'a> {
     /// The names of the runs that have this event.
     fn runs(&self, event: &str) -> Vec<String> {
         let text = fs::read_to_string(self.dir.join("lines")).expect("the logbook");
-        let lines = text.split_inclusive('\n').filter(|line| line.starts_with(event) && line.ends_with('\n'));
-        lines.map(|line| line.split(' ').nth(1).expect("a run").to_owned()).collect()
+        let lines = text
+            .split_inclusive('\n')
+            .filter(|line| line.starts_with(event) && line.ends_with('\n'));
+        lines
+            .map(|line| line.split(' ').nth(1).expect("a run").to_owned())
+            .collect()
     }
 }

@@ -38,7 +38,12 @@ impl Hourhand {
     /// A deployment on this store with these example handlers in its directory.
     pub fn new(store: &str, handlers: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a directory for the test");
-        let this = Self { store: store.to_owned(), dir, started: 0.into(), lease: None };
+        let this = Self {
+            store: store.to_owned(),
+            dir,
+            started: 0.into(),
+            lease: None,
+        };
         fs::create_dir(this.handlers()).expect("a handlers directory");
         for name in handlers {
             this.install(name, name);
@@ -63,7 +68,8 @@ impl Hourhand {
     pub fn install(&self, name: &str, kind: &str) {
         let staged = self.handlers().join(format!(".{kind}.staged"));
         fs::copy(guest(name), &staged).expect("copy the module");
-        fs::rename(&staged, self.handlers().join(format!("{kind}.wasm"))).expect("rename the module");
+        fs::rename(&staged, self.handlers().join(format!("{kind}.wasm")))
+            .expect("rename the module");
     }
 
     /// Writes the manifest of the module `name`.
@@ -74,7 +80,8 @@ impl Hourhand {
     /// The command line on this store, in an environment of its own. `HOURHAND_TEST_BIN` names another build.
     pub fn command(&self, args: &[&str]) -> Command {
         let other = std::env::var_os("HOURHAND_TEST_BIN");
-        let mut command = Command::new(other.unwrap_or_else(|| env!("CARGO_BIN_EXE_hourhand").into()));
+        let mut command =
+            Command::new(other.unwrap_or_else(|| env!("CARGO_BIN_EXE_hourhand").into()));
         command
             .args(args)
             .current_dir(self.dir.path())
@@ -82,7 +89,10 @@ impl Hourhand {
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .env("HOME", self.dir.path())
             // Compiled code is the same for all tests: share it.
-            .env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"))
+            .env(
+                "HOURHAND_CACHE_DIR",
+                Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"),
+            )
             .env("HOURHAND_STATE_DIR", self.dir.path().join("state"))
             .env("HOURHAND_STORE", &self.store)
             // Runners of all tests would want the same port.
@@ -107,13 +117,18 @@ impl Hourhand {
     pub fn terminal(&self, args: &[&str]) -> Command {
         let command = self.command(args);
         let words = std::iter::once(command.get_program()).chain(command.get_args());
-        let quoted = words.map(|word| format!("'{}'", word.to_str().expect("text").replace('\'', r"'\''")));
+        let quoted =
+            words.map(|word| format!("'{}'", word.to_str().expect("text").replace('\'', r"'\''")));
         let mut terminal = Command::new("script");
         terminal
             .args(["-qec", &quoted.collect::<Vec<_>>().join(" "), "/dev/null"])
             .current_dir(self.dir.path())
             .env_clear()
-            .envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))))
+            .envs(
+                command
+                    .get_envs()
+                    .filter_map(|(name, value)| Some((name, value?))),
+            )
             .stdin(Stdio::null());
         terminal
     }
@@ -157,7 +172,10 @@ impl Hourhand {
             last = self.job(id);
             (last["state"] == state).then_some(())
         });
-        assert!(found.is_some(), "job {id} is not {state} within {within:?}: {last:#}");
+        assert!(
+            found.is_some(),
+            "job {id} is not {state} within {within:?}: {last:#}"
+        );
         last
     }
 
@@ -198,7 +216,10 @@ impl Hourhand {
 
     /// Starts `dashboard` on a free port.
     pub fn dashboard(&self) -> Runner {
-        self.process(&["dashboard", "--http", "127.0.0.1:0", "--log", "info"], |_| {})
+        self.process(
+            &["dashboard", "--http", "127.0.0.1:0", "--log", "info"],
+            |_| {},
+        )
     }
 
     /// A command that goes on until it is stopped, with a log of its own.
@@ -208,10 +229,14 @@ impl Hourhand {
 
     /// The same for any command.
     pub fn spawned(&self, mut command: Command, make: impl FnOnce(&mut Command)) -> Runner {
-        let number = self.started.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let number = self
+            .started
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let log = self.dir.path().join(format!("runner-{number}.log"));
         let file = File::create(&log).expect("a log file");
-        command.stdout(file.try_clone().expect("a second handle")).stderr(file);
+        command
+            .stdout(file.try_clone().expect("a second handle"))
+            .stderr(file);
         make(&mut command);
         let child = command.spawn().expect("start a runner");
         Runner { child, log }
@@ -227,7 +252,9 @@ impl Hourhand {
             eprintln!("skipped: no PID namespaces here");
             return None;
         }
-        let number = self.started.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let number = self
+            .started
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let log = self.dir.path().join(format!("runner-{number}.log"));
         let file = File::create(&log).expect("a log file");
         let inner = self.command(&["run", "--handlers", "handlers"]);
@@ -238,7 +265,11 @@ impl Hourhand {
             .args(inner.get_args())
             .args(args)
             .env_clear()
-            .envs(inner.get_envs().filter_map(|(key, value)| Some((key, value?))))
+            .envs(
+                inner
+                    .get_envs()
+                    .filter_map(|(key, value)| Some((key, value?))),
+            )
             .current_dir(self.dir.path())
             .stdin(Stdio::null())
             .stdout(file.try_clone().expect("a second handle"))
@@ -260,7 +291,11 @@ impl Hourhand {
     ) -> Value {
         eventually(what, within, || {
             let stats = self.json(&["stats"]);
-            let found = stats["queues"].as_array()?.iter().find(|q| q["queue"] == queue)?.clone();
+            let found = stats["queues"]
+                .as_array()?
+                .iter()
+                .find(|q| q["queue"] == queue)?
+                .clone();
             wanted(&found).then_some(found)
         })
     }
@@ -286,12 +321,16 @@ impl Hourhand {
 
     /// Stops a process until SIGCONT, between two of its writes: within one, it would lock all others out of an embedded store.
     pub fn freeze(&self, process: &Runner) {
-        let _lock = self.store.strip_prefix("sqlite://").map(|file| WriteLock::take(Path::new(file)));
+        let _lock = self
+            .store
+            .strip_prefix("sqlite://")
+            .map(|file| WriteLock::take(Path::new(file)));
         process.signal(libc::SIGSTOP);
         eventually("all threads have stopped", PATIENCE, || {
-            let threads = fs::read_dir(format!("/proc/{}/task", process.child.id())).expect("a live process");
-            let mut states =
-                threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+            let threads =
+                fs::read_dir(format!("/proc/{}/task", process.child.id())).expect("a live process");
+            let mut states = threads
+                .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok());
             states.all(|state| state.contains(") T ")).then_some(())
         });
     }
@@ -312,13 +351,18 @@ impl Runner {
     /// Waits until its log has this text. A thread of its own writes the log, so a line may come after its event.
     #[track_caller]
     pub fn logs(&self, text: &str) {
-        eventually(&format!("the log has {text:?}"), PATIENCE, || self.log().contains(text).then_some(()));
+        eventually(&format!("the log has {text:?}"), PATIENCE, || {
+            self.log().contains(text).then_some(())
+        });
     }
 
     /// Sends a signal to this process.
     pub fn signal(&self, signal: i32) {
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
-        #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library sends no signals but SIGKILL"
+        )]
         let sent = unsafe { libc::kill(self.child.id() as i32, signal) };
         assert_eq!(sent, 0, "send signal {signal}");
     }
@@ -337,21 +381,40 @@ impl Runner {
 
     /// Waits for the end.
     pub fn wait(&mut self, within: Duration) -> ExitStatus {
-        eventually("the runner ends", within, || self.child.try_wait().expect("wait for a runner"))
+        eventually("the runner ends", within, || {
+            self.child.try_wait().expect("wait for a runner")
+        })
     }
 
     /// A figure of its memory in MiB, such as `VmRSS:`.
     pub fn memory_mib(&self, key: &str) -> f64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("a live runner");
-        let line = status.lines().find(|line| line.starts_with(key)).expect("a line of the status");
-        line.split_whitespace().nth(1).and_then(|kib| kib.parse::<f64>().ok()).expect("a number") / 1_024.0
+        let status =
+            fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("a live runner");
+        let line = status
+            .lines()
+            .find(|line| line.starts_with(key))
+            .expect("a line of the status");
+        line.split_whitespace()
+            .nth(1)
+            .and_then(|kib| kib.parse::<f64>().ok())
+            .expect("a number")
+            / 1_024.0
     }
 
     /// CPU time that it has used so far.
     pub fn cpu(&self) -> Duration {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("a live runner");
-        let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-        let ticks: u64 = [11, 12].iter().filter_map(|i| fields.get(*i)?.parse::<u64>().ok()).sum();
+        let stat =
+            fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("a live runner");
+        let fields: Vec<&str> = stat
+            .rsplit(") ")
+            .next()
+            .unwrap_or_default()
+            .split(' ')
+            .collect();
+        let ticks: u64 = [11, 12]
+            .iter()
+            .filter_map(|i| fields.get(*i)?.parse::<u64>().ok())
+            .sum();
         Duration::from_millis(ticks * 10)
     }
 }
@@ -363,7 +426,9 @@ impl Drop for Runner {
         if std::thread::panicking() {
             let log = self.log();
             let tail = log.len().saturating_sub(4_000);
-            let start = (tail..log.len()).find(|i| log.is_char_boundary(*i)).unwrap_or(0);
+            let start = (tail..log.len())
+                .find(|i| log.is_char_boundary(*i))
+                .unwrap_or(0);
             eprintln!("--- log of a runner ---\n{}", &log[start..]);
         }
     }

@@ -24,19 +24,30 @@ impl Peek {
         let namespace = Name::new("hourhand").expect("a name");
         let file = url.strip_prefix("sqlite://").map(Path::new);
         if let Some(file) = file.filter(|file| file.is_absolute() && file.is_file()) {
-            return Some(Self(Arc::new(SqliteStore::open(file, &namespace, SqliteOptions::default()).ok()?)));
+            return Some(Self(Arc::new(
+                SqliteStore::open(file, &namespace, SqliteOptions::default()).ok()?,
+            )));
         }
         let url = Some(url).filter(|url| url.starts_with("redis://127.0.0.1:"))?;
-        Some(Self(Arc::new(RedisStore::connect(url, &namespace, RedisOptions::default()).ok()?)))
+        Some(Self(Arc::new(
+            RedisStore::connect(url, &namespace, RedisOptions::default()).ok()?,
+        )))
     }
 
     /// Returns when a command is worth its cost: the job is in this state, or the library cannot tell.
     pub(super) fn wait_for(self, id: &str, state: &str) {
-        let (Ok(id), Ok(state)) = (JobId::new(id), state.parse::<State>()) else { return };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        poll(AT_MOST, || match runtime.block_on(self.0.find(None, &id)).as_deref() {
-            Ok([job]) if job.state != state => None,
-            _ => Some(()),
+        let (Ok(id), Ok(state)) = (JobId::new(id), state.parse::<State>()) else {
+            return;
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("a runtime");
+        poll(AT_MOST, || {
+            match runtime.block_on(self.0.find(None, &id)).as_deref() {
+                Ok([job]) if job.state != state => None,
+                _ => Some(()),
+            }
         });
     }
 }

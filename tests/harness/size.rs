@@ -2,5 +2,9 @@
 
 /// The first value, or at full size the second.
 pub fn small_or_full<T>(small: T, full: T) -> T {
-    if std::env::var_os("HOURHAND_TEST_FULL").is_some() { full } else { small }
+    if std::env::var_os("HOURHAND_TEST_FULL").is_some() {
+        full
+    } else {
+        small
+    }
 }

@@ -15,7 +15,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 #[track_caller]
 pub fn eventually<T>(what: &str, within: Duration, found: impl FnMut() -> Option<T>) -> T {
     let within = within.max(PATIENCE);
-    let Some(value) = poll(within, found) else { panic!("{what}: not within {within:?}") };
+    let Some(value) = poll(within, found) else {
+        panic!("{what}: not within {within:?}")
+    };
     value
 }
 
@@ -35,7 +37,9 @@ pub fn poll<T>(within: Duration, mut found: impl FnMut() -> Option<T>) -> Option
         if waited >= within {
             return None;
         }
-        let pause = (waited.saturating_sub(before) * 50).min(waited / 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = (waited.saturating_sub(before) * 50)
+            .min(waited / 2)
+            .clamp(PAUSE_MIN, PAUSE_MAX);
         std::thread::sleep(pause.min(within.saturating_sub(waited)));
     }
 }

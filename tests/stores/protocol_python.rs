@@ -41,7 +41,9 @@ fn python() -> PathBuf {
     let python = folder.join("bin/python");
     let ready = folder.join(PYTHON_CLIENT);
     if !ready.exists() {
-        run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&folder));
+        run(Command::new("python3")
+            .args(["-m", "venv", "--clear"])
+            .arg(&folder));
         run(Command::new(&python).args(["-m", "pip", "install", "--quiet", PYTHON_CLIENT]));
         fs::write(&ready, "").expect("a mark");
     }
@@ -60,7 +62,13 @@ fn example() -> String {
 async fn claim(store: &RedisStore, kind: &str) -> Vec<hourhand_store::ClaimedJob> {
     let request = ClaimRequest {
         session: SessionId("s".into()),
-        lanes: vec![LaneClaim::new(Lane { queue: name(kind), kind: name(kind) }, 5)],
+        lanes: vec![LaneClaim::new(
+            Lane {
+                queue: name(kind),
+                kind: name(kind),
+            },
+            5,
+        )],
         due_max: 10,
         ahead_max: 0,
         look_ahead_ms: 0,
@@ -74,7 +82,8 @@ async fn claim(store: &RedisStore, kind: &str) -> Vec<hourhand_store::ClaimedJob
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_python_program_of_the_page_enqueues() {
     let server = RedisServer::start();
-    let store = RedisStore::connect(&server.url(), &name(NAMESPACE), RedisOptions::default()).expect("a URL");
+    let store = RedisStore::connect(&server.url(), &name(NAMESPACE), RedisOptions::default())
+        .expect("a URL");
     let folder = tempfile::tempdir().expect("a folder");
     let program = folder.path().join("hourhand_enqueue.py");
     fs::write(&program, example()).expect("written");
@@ -96,12 +105,24 @@ async fn the_python_program_of_the_page_enqueues() {
     let (disposition, made, state) = enqueue("");
     assert_eq!((disposition.as_str(), state.as_str()), ("created", "ready"));
     let given = "Bestellung 7/ü";
-    assert_eq!(enqueue(given), ("created".to_owned(), given.to_owned(), "ready".to_owned()));
-    assert_eq!(enqueue(given), ("kept".to_owned(), given.to_owned(), "ready".to_owned()));
+    assert_eq!(
+        enqueue(given),
+        ("created".to_owned(), given.to_owned(), "ready".to_owned())
+    );
+    assert_eq!(
+        enqueue(given),
+        ("kept".to_owned(), given.to_owned(), "ready".to_owned())
+    );
 
     // The store handles the job like one of its own.
-    let again = NewJob { id: Some(JobId::new(given).expect("an id")), ..NewJob::new(name("order_close")) };
-    assert_eq!(store.enqueue(&[again]).await.expect("answered")[0].disposition, Disposition::Kept);
+    let again = NewJob {
+        id: Some(JobId::new(given).expect("an id")),
+        ..NewJob::new(name("order_close"))
+    };
+    assert_eq!(
+        store.enqueue(&[again]).await.expect("answered")[0].disposition,
+        Disposition::Kept
+    );
     let claimed = claim(&store, "order_close").await;
     let ids: Vec<&str> = claimed.iter().map(|c| c.job.id.as_str()).collect();
     assert_eq!(ids, [made.as_str(), given]);
@@ -124,13 +145,21 @@ const GOOD: [&[u8]; 11] = [b"1", b"", b"", b"", b"", b"", b"", b"", b"me", b"", 
 fn call(server: &RedisServer, call: &Call) -> redis::RedisResult<Vec<String>> {
     let script = fs::read_to_string(root().join("lua/enqueue.lua")).expect("the script");
     let prefix = format!("{NAMESPACE}:{{0}}:");
-    let globals = ["seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:"];
+    let globals = [
+        "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:",
+    ];
     let mut keys: Vec<String> = globals.iter().map(|key| format!("{prefix}{key}")).collect();
     for (queue, kind) in &call.lanes {
         keys.extend(["h", "n", "l", "s"].map(|part| format!("{prefix}due:{queue}:{kind}:{part}")));
     }
     let mut cmd = redis::cmd("EVAL");
-    cmd.arg(script).arg(keys.len()).arg(keys).arg("1").arg("abcde").arg("").arg(call.lanes.len());
+    cmd.arg(script)
+        .arg(keys.len())
+        .arg(keys)
+        .arg("1")
+        .arg("abcde")
+        .arg("")
+        .arg(call.lanes.len());
     for (queue, kind) in &call.lanes {
         cmd.arg(*queue).arg(*kind);
     }
@@ -206,16 +235,49 @@ async fn the_script_itself_refuses_what_is_against_the_rules() {
         (9, b"maybe"),
     ];
     for (place, value) in bad {
-        let refused = call(&server, &Call { lanes: lanes.clone(), jobs: vec![GOOD, with(place, value)] });
+        let refused = call(
+            &server,
+            &Call {
+                lanes: lanes.clone(),
+                jobs: vec![GOOD, with(place, value)],
+            },
+        );
         let error = refused.expect_err("it is against the rules");
-        assert_eq!(error.code(), Some("HOURHAND_INVALID"), "argument {place}, {value:?}: {error}");
-        assert!(error.detail().is_some_and(|text| text.starts_with("1 ")), "it names the job: {error}");
+        assert_eq!(
+            error.code(),
+            Some("HOURHAND_INVALID"),
+            "argument {place}, {value:?}: {error}"
+        );
+        assert!(
+            error.detail().is_some_and(|text| text.starts_with("1 ")),
+            "it names the job: {error}"
+        );
     }
-    for (queue, kind) in [("", "k"), ("a b", "k"), ("q", "-k"), ("é", "k"), ("q:x", "k"), ("q", "{x}")] {
-        let refused = call(&server, &Call { lanes: vec![(queue, kind)], jobs: vec![GOOD] });
-        assert_eq!(refused.expect_err("no name").code(), Some("HOURHAND_INVALID"), "{queue:?} {kind:?}");
+    for (queue, kind) in [
+        ("", "k"),
+        ("a b", "k"),
+        ("q", "-k"),
+        ("é", "k"),
+        ("q:x", "k"),
+        ("q", "{x}"),
+    ] {
+        let refused = call(
+            &server,
+            &Call {
+                lanes: vec![(queue, kind)],
+                jobs: vec![GOOD],
+            },
+        );
+        assert_eq!(
+            refused.expect_err("no name").code(),
+            Some("HOURHAND_INVALID"),
+            "{queue:?} {kind:?}"
+        );
     }
-    let keys: Vec<String> = redis::cmd("KEYS").arg("*").query(&mut server.client()).expect("keys");
+    let keys: Vec<String> = redis::cmd("KEYS")
+        .arg("*")
+        .query(&mut server.client())
+        .expect("keys");
     assert_eq!(keys, Vec::<String>::new(), "nothing was written");
     let good: Vec<(usize, &[u8])> = vec![
         (1, b"a"),
@@ -234,11 +296,18 @@ async fn the_script_itself_refuses_what_is_against_the_rules() {
         (10, b"\0\xff\x1f"),
     ];
     for (place, value) in &good {
-        let taken = call(&server, &Call { lanes: lanes.clone(), jobs: vec![with(*place, value)] })
-            .expect("within the rules");
+        let taken = call(
+            &server,
+            &Call {
+                lanes: lanes.clone(),
+                jobs: vec![with(*place, value)],
+            },
+        )
+        .expect("within the rules");
         assert_eq!(taken[0], "created", "argument {place}, {value:?}");
     }
-    let store = RedisStore::connect(&server.url(), &name(NAMESPACE), RedisOptions::default()).expect("a URL");
+    let store = RedisStore::connect(&server.url(), &name(NAMESPACE), RedisOptions::default())
+        .expect("a URL");
     let queue = store.counts().await.expect("counts").queues.remove(0);
     assert_eq!((queue.ready + queue.scheduled) as usize, good.len());
 }
@@ -248,11 +317,22 @@ async fn a_malformed_call_is_told_from_an_invalid_job() {
     let server = RedisServer::start();
     let script = fs::read_to_string(root().join("lua/enqueue.lua")).expect("the script");
     let eval = |keys: &[&str], args: &[&str]| -> redis::RedisResult<Vec<String>> {
-        redis::cmd("EVAL").arg(&script).arg(keys.len()).arg(keys).arg(args).query(&mut server.client())
+        redis::cmd("EVAL")
+            .arg(&script)
+            .arg(keys.len())
+            .arg(keys)
+            .arg(args)
+            .query(&mut server.client())
     };
-    let globals = ["seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:"];
+    let globals = [
+        "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:",
+    ];
     let globals: Vec<String> = globals.iter().map(|key| format!("h:{{0}}:{key}")).collect();
-    let wrong_lane: Vec<&str> = globals.iter().map(String::as_str).chain(["h:{0}:due:q:k:h"; 4]).collect();
+    let wrong_lane: Vec<&str> = globals
+        .iter()
+        .map(String::as_str)
+        .chain(["h:{0}:due:q:k:h"; 4])
+        .collect();
     let job = ["1", "", "", "", "", "", "", "", "", "", "x"];
     let one = |head: &[&'static str]| [head, &job[..]].concat();
     for (keys, args) in [
@@ -262,20 +342,30 @@ async fn a_malformed_call_is_told_from_an_invalid_job() {
         (&wrong_lane[..], one(&["1", "abcde", "", "2", "q", "k"])),
         (&wrong_lane[..], one(&["1", "abcde", "", "1", "q", "k"])),
         (&wrong_lane[..13], one(&["1", "abcde", "", "1", "q", "k"])),
-        (&wrong_lane[..], one(&["1", "abcde", "", "1", "q", "k", "more"])),
+        (
+            &wrong_lane[..],
+            one(&["1", "abcde", "", "1", "q", "k", "more"]),
+        ),
     ] {
         let error = eval(keys, &args).expect_err("malformed");
         assert_eq!(error.code(), Some("HOURHAND_PROTOCOL"), "{args:?}: {error}");
     }
-    let store = RedisStore::connect(&server.url(), &name(NAMESPACE), RedisOptions::default()).expect("a URL");
-    assert_eq!(store.find(None, &JobId::new("x").expect("an id")).await, Ok(vec![]));
+    let store = RedisStore::connect(&server.url(), &name(NAMESPACE), RedisOptions::default())
+        .expect("a URL");
+    assert_eq!(
+        store.find(None, &JobId::new("x").expect("an id")).await,
+        Ok(vec![])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_access_list_of_the_page_is_enough() {
     let server = RedisServer::start();
     let page = fs::read_to_string(root().join("docs/reference/protocol.md")).expect("the page");
-    let line = page.lines().find(|line| line.starts_with("ACL SETUSER")).expect("the command");
+    let line = page
+        .lines()
+        .find(|line| line.starts_with("ACL SETUSER"))
+        .expect("the command");
     let mut words = line.split(' ');
     let mut acl = redis::cmd(words.next().expect("ACL"));
     for word in words {
@@ -284,16 +374,43 @@ async fn the_access_list_of_the_page_is_enough() {
     let _: () = acl.query(&mut server.client()).expect("a user");
     let script = fs::read_to_string(root().join("lua/enqueue.lua")).expect("the script");
     let url = format!("redis://enqueuer:password@127.0.0.1:{}", server.port());
-    let mut client = redis::Client::open(url).expect("a URL").get_connection().expect("connected");
+    let mut client = redis::Client::open(url)
+        .expect("a URL")
+        .get_connection()
+        .expect("connected");
     let lane = ["h", "n", "l", "s"].map(|part| format!("due:k:k:{part}"));
-    let globals = ["seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:t0ken"];
+    let globals = [
+        "seq",
+        "jobs",
+        "past",
+        "running",
+        "ids",
+        "lanes",
+        "totals",
+        "meta",
+        "logs",
+        "once:t0ken",
+    ];
     let names = globals.iter().map(|name| (*name).to_owned()).chain(lane);
-    let keys: Vec<String> = names.map(|name| format!("{NAMESPACE}:{{0}}:{name}")).collect();
-    for (on_conflict, expected) in
-        [("keep", "created"), ("replace", "replaced"), ("reschedule", "rescheduled"), ("keep", "kept")]
-    {
+    let keys: Vec<String> = names
+        .map(|name| format!("{NAMESPACE}:{{0}}:{name}"))
+        .collect();
+    for (on_conflict, expected) in [
+        ("keep", "created"),
+        ("replace", "replaced"),
+        ("reschedule", "rescheduled"),
+        ("keep", "kept"),
+    ] {
         let mut cmd = redis::cmd("EVAL");
-        cmd.arg(&script).arg(keys.len()).arg(&keys).arg("1").arg("abcde").arg("").arg(1).arg("k").arg("k");
+        cmd.arg(&script)
+            .arg(keys.len())
+            .arg(&keys)
+            .arg("1")
+            .arg("abcde")
+            .arg("")
+            .arg(1)
+            .arg("k")
+            .arg("k");
         cmd.arg(&["1", "x", "", "", "", "", "", "", "", on_conflict, "payload"]);
         let reply: Vec<String> = cmd.query(&mut client).expect("allowed");
         assert_eq!(reply[0], expected);

@@ -14,7 +14,10 @@ async fn a_single_enqueue_is_not_repeated_once_its_answer_is_forgotten() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.port()).await;
     // Single enqueues have a connection of their own, and half of this time on it.
-    let options = RedisOptions { call_timeout: Duration::from_secs(31), ..RedisOptions::default() };
+    let options = RedisOptions {
+        call_timeout: Duration::from_secs(31),
+        ..RedisOptions::default()
+    };
     let store = connect_with(&proxy.url(), options);
     let enqueue = || async { store.enqueue(&[job("a")]).await };
     let mut taken = 0;
@@ -30,15 +33,27 @@ async fn a_single_enqueue_is_not_repeated_once_its_answer_is_forgotten() {
         while stored(&server) < taken + 2 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let once: Vec<String> = redis::cmd("KEYS").arg("*once:*").query(&mut client).expect("keys");
+        let once: Vec<String> = redis::cmd("KEYS")
+            .arg("*once:*")
+            .query(&mut client)
+            .expect("keys");
         // The server does so after 20 s.
-        let _: () = redis::cmd("DEL").arg(once).query(&mut client).expect("deleted");
+        let _: () = redis::cmd("DEL")
+            .arg(once)
+            .query(&mut client)
+            .expect("deleted");
     };
     let (answer, ()) = tokio::join!(enqueue(), late);
-    assert!(matches!(answer, Err(StoreError::Unreachable(_))), "{answer:?}");
+    assert!(
+        matches!(answer, Err(StoreError::Unreachable(_))),
+        "{answer:?}"
+    );
     assert_eq!(stored(&server), taken + 2, "no job is there twice");
 }
 
 fn stored(server: &RedisServer) -> usize {
-    redis::cmd("HLEN").arg("faults:{0}:jobs").query(&mut server.client()).expect("a hash")
+    redis::cmd("HLEN")
+        .arg("faults:{0}:jobs")
+        .query(&mut server.client())
+        .expect("a hash")
 }

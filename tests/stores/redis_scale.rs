@@ -2,15 +2,18 @@
 //!
 //! Ignored by default: it takes half a minute and half a gigabyte. `make scale` runs it.
 
-#![allow(clippy::print_stdout, reason = "what was measured is for people to read")]
+#![allow(
+    clippy::print_stdout,
+    reason = "what was measured is for people to read"
+)]
 
 use hourhand_core::job::{Due, JobView, NewJob, State};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, IdMemory, JobRef, Lane, LaneClaim, ListQuery, Retention, RunFacts, SessionId,
-    Settlement,
+    BATCH_MAX, ClaimRequest, IdMemory, JobRef, Lane, LaneClaim, ListQuery, Retention, RunFacts,
+    SessionId, Settlement,
 };
 
 use crate::redis_server::RedisServer;
@@ -20,16 +23,28 @@ const SCRIPT_US_MAX: u64 = 5_000;
 const BYTES_A_JOB_MAX: u64 = 400;
 
 fn info(server: &RedisServer, section: &str, field: &str) -> u64 {
-    let text: String = redis::cmd("INFO").arg(section).query(&mut server.client()).expect("info");
-    let value = text.lines().find_map(|line| line.strip_prefix(field)).expect("the field");
+    let text: String = redis::cmd("INFO")
+        .arg(section)
+        .query(&mut server.client())
+        .expect("info");
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(field))
+        .expect("the field");
     value.trim().parse().expect("a number")
 }
 
 /// Processor time of the server's main thread so far, in microseconds.
 fn cpu_us(server: &RedisServer) -> f64 {
-    let text: String = redis::cmd("INFO").arg("cpu").query(&mut server.client()).expect("info");
+    let text: String = redis::cmd("INFO")
+        .arg("cpu")
+        .query(&mut server.client())
+        .expect("info");
     let field = |name: &str| {
-        let value = text.lines().find_map(|line| line.strip_prefix(name)).expect("the field");
+        let value = text
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .expect("the field");
         value.trim().parse::<f64>().expect("a number")
     };
     (field("used_cpu_user_main_thread:") + field("used_cpu_sys_main_thread:")) * 1e6
@@ -39,27 +54,46 @@ fn cpu_us(server: &RedisServer) -> f64 {
 fn slowest(server: &RedisServer) -> Vec<(u64, String)> {
     let mut client = server.client();
     type Entry = (u64, u64, u64, Vec<Vec<u8>>, String, String);
-    let entries: Vec<Entry> =
-        redis::cmd("SLOWLOG").arg("GET").arg(-1).query(&mut client).expect("the slow log");
-    let _: () = redis::cmd("SLOWLOG").arg("RESET").query(&mut client).expect("reset");
-    let name =
-        |args: &[Vec<u8>]| String::from_utf8_lossy(&args[..args.len().min(3)].join(&b' ')).into_owned();
-    let mut slow: Vec<(u64, String)> =
-        entries.into_iter().map(|(_, _, us, args, _, _)| (us, name(&args))).collect();
+    let entries: Vec<Entry> = redis::cmd("SLOWLOG")
+        .arg("GET")
+        .arg(-1)
+        .query(&mut client)
+        .expect("the slow log");
+    let _: () = redis::cmd("SLOWLOG")
+        .arg("RESET")
+        .query(&mut client)
+        .expect("reset");
+    let name = |args: &[Vec<u8>]| {
+        String::from_utf8_lossy(&args[..args.len().min(3)].join(&b' ')).into_owned()
+    };
+    let mut slow: Vec<(u64, String)> = entries
+        .into_iter()
+        .map(|(_, _, us, args, _, _)| (us, name(&args)))
+        .collect();
     slow.sort_unstable_by(|a, b| b.cmp(a));
     slow
 }
 
 fn outcome(i: usize) -> Outcome {
     match i % 5 {
-        0 => Outcome::Retry { reason: Reason::Error, message: "not yet".to_owned(), delay_ms: 60_000 },
-        1 => Outcome::Dead { reason: Reason::Permanent, message: "no".to_owned() },
+        0 => Outcome::Retry {
+            reason: Reason::Error,
+            message: "not yet".to_owned(),
+            delay_ms: 60_000,
+        },
+        1 => Outcome::Dead {
+            reason: Reason::Permanent,
+            message: "no".to_owned(),
+        },
         _ => Outcome::Completed { result: None },
     }
 }
 
 async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
-    let lane = Lane { queue: kind.clone(), kind: kind.clone() };
+    let lane = Lane {
+        queue: kind.clone(),
+        kind: kind.clone(),
+    };
     let session = SessionId("worker".into());
     for round in 0..rounds {
         let request = ClaimRequest {
@@ -101,24 +135,44 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "half a minute and half a gigabyte: make scale"]
 async fn a_million_scheduled_jobs_slow_no_script() {
-    let server =
-        RedisServer::start_with(&["--slowlog-log-slower-than", "2000", "--slowlog-max-len", "10000"]);
+    let server = RedisServer::start_with(&[
+        "--slowlog-log-slower-than",
+        "2000",
+        "--slowlog-max-len",
+        "10000",
+    ]);
     let namespace = Name::new("scale").expect("a name");
-    let store = RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL");
+    let store =
+        RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL");
     let kind = Name::new("order_close").expect("a name");
     let empty = info(&server, "memory", "used_memory:");
-    let job =
-        NewJob { payload: vec![b'p'; 150].into(), due: Due::In(86_400_000), ..NewJob::new(kind.clone()) };
+    let job = NewJob {
+        payload: vec![b'p'; 150].into(),
+        due: Due::In(86_400_000),
+        ..NewJob::new(kind.clone())
+    };
     for _ in 0..JOBS / BATCH_MAX {
-        store.enqueue(&vec![job.clone(); BATCH_MAX]).await.expect("taken");
+        store
+            .enqueue(&vec![job.clone(); BATCH_MAX])
+            .await
+            .expect("taken");
     }
     let bytes = (info(&server, "memory", "used_memory:") - empty) / JOBS as u64;
     let enqueues = slowest(&server);
-    println!("{bytes} bytes a job; slowest enqueues: {:?}", &enqueues[..3.min(enqueues.len())]);
+    println!(
+        "{bytes} bytes a job; slowest enqueues: {:?}",
+        &enqueues[..3.min(enqueues.len())]
+    );
 
-    let due = NewJob { due: Due::NOW, ..job.clone() };
+    let due = NewJob {
+        due: Due::NOW,
+        ..job.clone()
+    };
     for _ in 0..40 {
-        store.enqueue(&vec![due.clone(); BATCH_MAX]).await.expect("taken");
+        store
+            .enqueue(&vec![due.clone(); BATCH_MAX])
+            .await
+            .expect("taken");
     }
     work(&store, &kind, 40).await;
     let queue = Some(kind.clone());
@@ -134,12 +188,21 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     let refs: Vec<JobRef> = listed
         .items
         .iter()
-        .map(|view: &JobView| JobRef { queue: kind.clone(), id: view.job.id.clone() })
+        .map(|view: &JobView| JobRef {
+            queue: kind.clone(),
+            id: view.job.id.clone(),
+        })
         .collect();
-    store.cancel(&refs[..250], Retention::FINISHED).await.expect("cancelled");
+    store
+        .cancel(&refs[..250], Retention::FINISHED)
+        .await
+        .expect("cancelled");
     store.requeue(&refs[..250]).await.expect("requeued");
     store.delete(&refs[250..500]).await.expect("deleted");
-    store.reschedule(&refs[700], Due::NOW).await.expect("rescheduled");
+    store
+        .reschedule(&refs[700], Due::NOW)
+        .await
+        .expect("rescheduled");
     store.counts().await.expect("counted");
     store.prune().await.expect("pruned");
     let start = hourhand_core::clock::monotonic();
@@ -151,7 +214,11 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     let slow = slowest(&server);
     println!("slowest: {:?}", &slow[..10.min(slow.len())]);
     assert!(bytes <= BYTES_A_JOB_MAX, "{bytes} bytes a job");
-    assert!(slow.iter().all(|(us, _)| *us <= SCRIPT_US_MAX), "{:?}", slow.first());
+    assert!(
+        slow.iter().all(|(us, _)| *us <= SCRIPT_US_MAX),
+        "{:?}",
+        slow.first()
+    );
 }
 
 /// What Redis spends on a claimed and settled job, in batches of 100.
@@ -160,9 +227,13 @@ async fn a_million_scheduled_jobs_slow_no_script() {
 async fn what_a_job_costs_redis() {
     let server = RedisServer::start();
     let namespace = Name::new("scale").expect("a name");
-    let store = RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL");
+    let store =
+        RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL");
     let kind = Name::new("order_close").expect("a name");
-    let job = NewJob { payload: vec![b'p'; 150].into(), ..NewJob::new(kind.clone()) };
+    let job = NewJob {
+        payload: vec![b'p'; 150].into(),
+        ..NewJob::new(kind.clone())
+    };
     let (jobs, batch) = (100_000u64, 100);
     // The processor time of the thread that runs commands. Wall time would include our own work.
     let mut before = cpu_us(&server);
@@ -175,7 +246,10 @@ async fn what_a_job_costs_redis() {
         store.enqueue(&vec![job.clone(); 250]).await.expect("taken");
     }
     stats("enqueue, batches of 250");
-    let lane = Lane { queue: kind.clone(), kind: kind.clone() };
+    let lane = Lane {
+        queue: kind.clone(),
+        kind: kind.clone(),
+    };
     let mut pending = Vec::new();
     for round in 0..jobs / batch {
         let request = ClaimRequest {

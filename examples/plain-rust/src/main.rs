@@ -31,7 +31,11 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     if order.items.is_empty() {
         return Ok(refused(&format!("order {} has no items", order.order)));
     }
-    eprintln!("attempt {} of job {}", std::env::var("HOURHAND_ATTEMPT")?, std::env::var("HOURHAND_ID")?);
+    eprintln!(
+        "attempt {} of job {}",
+        std::env::var("HOURHAND_ATTEMPT")?,
+        std::env::var("HOURHAND_ID")?
+    );
     let mut random = [0_u8; 16];
     // An error that leaves `main` is exit code 1: another attempt.
     getrandom::fill(&mut random).map_err(|error| error.to_string())?;

@@ -54,7 +54,9 @@ struct Closed {
 #[handler(timeout = "30s", max_attempts = 10, backoff = "exp(1s, 1m)")]
 fn daily_report(ctx: &Context, mut report: Report) -> Result<u32, Failure> {
     if report.day.is_empty() {
-        let time = ctx.scheduled_for().ok_or_else(|| Failure::permanent("the payload has no day"))?;
+        let time = ctx
+            .scheduled_for()
+            .ok_or_else(|| Failure::permanent("the payload has no day"))?;
         report.day = time.chars().take(10).collect();
     }
     for number in 0..report.parts {
@@ -64,9 +66,18 @@ fn daily_report(ctx: &Context, mut report: Report) -> Result<u32, Failure> {
                 format_args!("part {number} of {}", report.parts),
             );
         }
-        ctx.enqueue("report_part", &Part { day: report.day.clone(), number }).send()?;
+        ctx.enqueue(
+            "report_part",
+            &Part {
+                day: report.day.clone(),
+                number,
+            },
+        )
+        .send()?;
     }
-    ctx.enqueue("report_close", &report).delay(seconds(1)).send()?;
+    ctx.enqueue("report_close", &report)
+        .delay(seconds(1))
+        .send()?;
     Ok(report.parts)
 }
 
@@ -76,7 +87,10 @@ fn report_part(ctx: &Context, part: Part) -> Result<Found, Failure> {
     let of_day = ctx.state().of(&part.day);
     of_day.increment("parts", 1)?;
     of_day.increment("sales", sales)?;
-    Ok(Found { number: part.number, sales })
+    Ok(Found {
+        number: part.number,
+        sales,
+    })
 }
 
 #[handler(timeout = "30s", max_attempts = 10, backoff = "exp(1s, 1m)")]
@@ -91,7 +105,11 @@ fn report_close(ctx: &Context, report: Report) -> Result<Closed, Failure> {
     // The next report of the same day begins again.
     of_day.delete("parts")?;
     of_day.delete("sales")?;
-    Ok(Closed { day: report.day, parts, sales })
+    Ok(Closed {
+        day: report.day,
+        parts,
+        sales,
+    })
 }
 
 /// What a part finds: in place of a long look into somebody's books.
@@ -107,7 +125,10 @@ mod tests {
     fn a_report_becomes_its_parts_and_a_closing_job() {
         let run = TestHost::new().run::<daily_report>(r#"{"day":"2026-11-30","parts":3}"#);
         let kinds: Vec<&str> = run.enqueued.iter().map(|job| job.kind.as_str()).collect();
-        assert_eq!(kinds, ["report_part", "report_part", "report_part", "report_close"]);
+        assert_eq!(
+            kinds,
+            ["report_part", "report_part", "report_part", "report_close"]
+        );
         assert_eq!(run.enqueued[2].read::<Part>().number, 2);
         assert_eq!(run.progress[0].percent, 0);
     }
@@ -125,14 +146,24 @@ mod tests {
         let close = r#"{"day":"d","parts":2}"#;
         for number in 0..2 {
             let early = host.run::<report_close>(close);
-            assert!(matches!(early.outcome, Outcome::Failed(Failure::Snooze(_))), "{early:?}");
+            assert!(
+                matches!(early.outcome, Outcome::Failed(Failure::Snooze(_))),
+                "{early:?}"
+            );
             let run = host.run::<report_part>(format!(r#"{{"day":"d","number":{number}}}"#));
             for (key, value) in run.state {
                 host = host.state_bytes(key, value);
             }
         }
         let run = host.run::<report_close>(close);
-        assert_eq!(run.result::<Closed>(), Closed { day: "d".to_owned(), parts: 2, sales: 17 });
+        assert_eq!(
+            run.result::<Closed>(),
+            Closed {
+                day: "d".to_owned(),
+                parts: 2,
+                sales: 17
+            }
+        );
         assert!(run.state.is_empty(), "the next one begins again");
     }
 }

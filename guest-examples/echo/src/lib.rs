@@ -13,7 +13,12 @@ mod tests {
 
     #[test]
     fn bytes_come_back_untouched() {
-        for payload in [&b""[..], b" [ 1 ] ", b"{\"b\":1,\"a\":2,\"a\":3}", b"\x00\xff\r\n"] {
+        for payload in [
+            &b""[..],
+            b" [ 1 ] ",
+            b"{\"b\":1,\"a\":2,\"a\":3}",
+            b"\x00\xff\r\n",
+        ] {
             assert_eq!(TestHost::new().run::<echo>(payload).result_bytes(), payload);
         }
     }

@@ -95,7 +95,9 @@ fn close_in_service(ctx: &Context, url: &str) -> Result<Decision, Failure> {
         (state, closed_by) = service::close(ctx, url)?;
     }
     if state == State::Closed && closed_by.as_deref() == Some(ctx.id()) {
-        ctx.enqueue("order_notify", &Notify { order_id: order.id }).delay(seconds(1)).send()?;
+        ctx.enqueue("order_notify", &Notify { order_id: order.id })
+            .delay(seconds(1))
+            .send()?;
         (decision.decision, decision.reason) = (Verdict::Close, UNPAID.to_owned());
     } else if decision.decision == Verdict::Close {
         // Somebody was faster: the customer, who paid, or another job.
@@ -115,8 +117,16 @@ fn decide(ctx: &Context, order: &Order) -> Result<Decision, Failure> {
         None => ctx.due_at(),
     };
     let (decision, reason) = judged(order.state, now >= pay_by);
-    let looked_at_us = now.duration_since(SystemTime::UNIX_EPOCH)?.as_micros().try_into()?;
-    Ok(Decision { id: order.id, decision, reason: reason.to_owned(), looked_at_us })
+    let looked_at_us = now
+        .duration_since(SystemTime::UNIX_EPOCH)?
+        .as_micros()
+        .try_into()?;
+    Ok(Decision {
+        id: order.id,
+        decision,
+        reason: reason.to_owned(),
+        looked_at_us,
+    })
 }
 
 fn judged(state: State, overdue: bool) -> (Verdict, &'static str) {

@@ -10,11 +10,20 @@ const URL: &str = "https://shop.example.com/orders/17";
 
 fn host(passed: bool) -> TestHost {
     let deadline = SystemTime::UNIX_EPOCH + DEADLINE;
-    TestHost::new().id("close-17").now(if passed { deadline + seconds(1) } else { deadline - seconds(1) })
+    TestHost::new().id("close-17").now(if passed {
+        deadline + seconds(1)
+    } else {
+        deadline - seconds(1)
+    })
 }
 
 fn order(state: State) -> Order {
-    Order { id: 17, state, pay_by_ms: Some(DEADLINE.as_millis() as u64), closed_by: None }
+    Order {
+        id: 17,
+        state,
+        pay_by_ms: Some(DEADLINE.as_millis() as u64),
+        closed_by: None,
+    }
 }
 
 #[test]
@@ -25,7 +34,9 @@ fn only_an_unpaid_order_past_its_deadline_is_to_be_closed() {
         (State::Paid, true, Verdict::Keep),
         (State::Closed, true, Verdict::Keep),
     ] {
-        let decision = host(passed).enter(|ctx| order_close(ctx, Job::Told(order(state)))).unwrap();
+        let decision = host(passed)
+            .enter(|ctx| order_close(ctx, Job::Told(order(state))))
+            .unwrap();
         assert_eq!(decision.decision, expected, "{state:?}, passed: {passed}");
     }
 }
@@ -33,17 +44,33 @@ fn only_an_unpaid_order_past_its_deadline_is_to_be_closed() {
 #[test]
 fn the_due_time_is_the_deadline_if_none_is_given() {
     let due = SystemTime::UNIX_EPOCH + DEADLINE;
-    let host = TestHost::new().due_at(due).now(due + Duration::from_micros(1_500));
-    let decision: Decision = host.run::<order_close>(r#"{"id":1,"state":"unpaid"}"#).result();
+    let host = TestHost::new()
+        .due_at(due)
+        .now(due + Duration::from_micros(1_500));
+    let decision: Decision = host
+        .run::<order_close>(r#"{"id":1,"state":"unpaid"}"#)
+        .result();
     assert_eq!(decision.decision, Verdict::Close);
-    assert_eq!(u128::from(decision.looked_at_us), DEADLINE.as_micros() + 1_500);
+    assert_eq!(
+        u128::from(decision.looked_at_us),
+        DEADLINE.as_micros() + 1_500
+    );
 }
 
 #[test]
 fn an_order_of_another_shape_goes_to_the_dead_letters() {
-    for payload in ["", "[]", r#"{"id":1}"#, r#"{"id":1,"state":"lost"}"#, r#"{"order":7}"#] {
+    for payload in [
+        "",
+        "[]",
+        r#"{"id":1}"#,
+        r#"{"id":1,"state":"lost"}"#,
+        r#"{"order":7}"#,
+    ] {
         let run = TestHost::new().run::<order_close>(payload);
-        assert!(matches!(run.outcome, Outcome::Failed(Failure::Decode(_))), "{payload}: {run:?}");
+        assert!(
+            matches!(run.outcome, Outcome::Failed(Failure::Decode(_))),
+            "{payload}: {run:?}"
+        );
     }
 }
 
@@ -53,19 +80,27 @@ fn service(state: State, races: bool) -> TestHost {
     host(true).http(move |request| {
         let (state, closed_by) = &mut *held.borrow_mut();
         match (request.method.as_str(), request.url.as_str()) {
-            ("GET", URL) => Answer::new(200).json(&Order { closed_by: closed_by.clone(), ..order(*state) }),
+            ("GET", URL) => Answer::new(200).json(&Order {
+                closed_by: closed_by.clone(),
+                ..order(*state)
+            }),
             ("POST", "https://shop.example.com/orders/17/close") => {
                 if races {
                     *state = State::Paid;
                 }
                 if *state == State::Unpaid {
-                    (*state, *closed_by) =
-                        (State::Closed, request.header("idempotency-key").map(str::to_owned));
+                    (*state, *closed_by) = (
+                        State::Closed,
+                        request.header("idempotency-key").map(str::to_owned),
+                    );
                 }
                 let status = if *state == State::Closed { 200 } else { 409 };
-                let closed_by = closed_by.as_ref().map_or("null".to_owned(), |key| format!("{key:?}"));
+                let closed_by = closed_by
+                    .as_ref()
+                    .map_or("null".to_owned(), |key| format!("{key:?}"));
                 let state = format!("{state:?}").to_lowercase();
-                Answer::new(status).body(format!(r#"{{"state":"{state}","closed_by":{closed_by}}}"#))
+                Answer::new(status)
+                    .body(format!(r#"{{"state":"{state}","closed_by":{closed_by}}}"#))
             }
             _ => Answer::new(404),
         }
@@ -85,11 +120,20 @@ fn an_unpaid_order_is_closed_under_the_job_s_id_and_the_customer_is_told() {
     assert_eq!(run.enqueued[0].read::<Notify>(), Notify { order_id: 17 });
     // An attempt that was cut off after the closing told nobody: the next one does.
     let again = host.run::<order_close>(payload());
-    assert_eq!((again.result::<Decision>().decision, again.enqueued.len()), (Verdict::Close, 1));
+    assert_eq!(
+        (again.result::<Decision>().decision, again.enqueued.len()),
+        (Verdict::Close, 1)
+    );
     assert_eq!(again.requests.len(), 1, "it asks, and closes nothing");
     // Another job finds it closed.
     let other = host.id("other").run::<order_close>(payload());
-    assert_eq!((other.result::<Decision>().reason.as_str(), other.enqueued.len()), ("closed already", 0));
+    assert_eq!(
+        (
+            other.result::<Decision>().reason.as_str(),
+            other.enqueued.len()
+        ),
+        ("closed already", 0)
+    );
 }
 
 #[test]
@@ -97,15 +141,28 @@ fn an_order_that_is_paid_is_left_alone_also_at_the_last_moment() {
     for (state, races, requests) in [(State::Paid, false, 1), (State::Unpaid, true, 2)] {
         let run = service(state, races).run::<order_close>(payload());
         let decision: Decision = run.result();
-        assert_eq!((decision.decision, decision.reason.as_str()), (Verdict::Keep, "paid"));
+        assert_eq!(
+            (decision.decision, decision.reason.as_str()),
+            (Verdict::Keep, "paid")
+        );
         assert_eq!((run.requests.len(), run.enqueued.len()), (requests, 0));
     }
 }
 
 #[test]
 fn a_service_that_is_down_is_tried_again_and_an_order_that_is_gone_is_not() {
-    let down = host(true).http(|_| Answer::new(503)).run::<order_close>(payload());
-    assert!(matches!(down.outcome, Outcome::Failed(Failure::Retry { .. })), "{down:?}");
-    let gone = host(true).http(|_| Answer::new(404)).run::<order_close>(payload());
-    assert!(matches!(gone.outcome, Outcome::Failed(Failure::Permanent(_))), "{gone:?}");
+    let down = host(true)
+        .http(|_| Answer::new(503))
+        .run::<order_close>(payload());
+    assert!(
+        matches!(down.outcome, Outcome::Failed(Failure::Retry { .. })),
+        "{down:?}"
+    );
+    let gone = host(true)
+        .http(|_| Answer::new(404))
+        .run::<order_close>(payload());
+    assert!(
+        matches!(gone.outcome, Outcome::Failed(Failure::Permanent(_))),
+        "{gone:?}"
+    );
 }

@@ -2,8 +2,7 @@
 
 use hourhand_sdk::prelude::*;
 
-const CLOSE: &str =
-    "update orders set state = 'closed', closed_at = current_timestamp where id = $1 and state = 'unpaid'";
+const CLOSE: &str = "update orders set state = 'closed', closed_at = current_timestamp where id = $1 and state = 'unpaid'";
 
 #[derive(Deserialize)]
 struct Order {

@@ -41,8 +41,11 @@ pub fn scaled(picture: &[u8]) -> Result<Vec<u8>, ImageError> {
         image = image.resize(SIDE_MAX, SIDE_MAX, FilterType::Triangle);
     }
     image.apply_orientation(orientation);
-    let image: DynamicImage =
-        if image.color().has_alpha() { image.into_rgba8().into() } else { image.into_rgb8().into() };
+    let image: DynamicImage = if image.color().has_alpha() {
+        image.into_rgba8().into()
+    } else {
+        image.into_rgb8().into()
+    };
     let mut png = Cursor::new(Vec::new());
     image.write_to(&mut png, ImageFormat::Png)?;
     Ok(png.into_inner())

@@ -13,7 +13,10 @@ fn tick(ctx: &Context, fails_first: Option<bool>) -> Result<Tick, Failure> {
     if fails_first == Some(true) && ctx.attempt() == 1 {
         return Err(Failure::retry("the first attempt"));
     }
-    Ok(Tick { scheduled_for: ctx.scheduled_for().map(str::to_owned), attempt: ctx.attempt() })
+    Ok(Tick {
+        scheduled_for: ctx.scheduled_for().map(str::to_owned),
+        attempt: ctx.attempt(),
+    })
 }
 
 #[cfg(test)]
@@ -24,6 +27,12 @@ mod tests {
     fn the_handler_knows_its_time() {
         let host = TestHost::new().meta("hourhand.scheduled_for", "2026-12-25T01:00:00Z");
         let tick: Tick = host.run::<tick>("").result();
-        assert_eq!(tick, Tick { scheduled_for: Some("2026-12-25T01:00:00Z".to_owned()), attempt: 1 });
+        assert_eq!(
+            tick,
+            Tick {
+                scheduled_for: Some("2026-12-25T01:00:00Z".to_owned()),
+                attempt: 1
+            }
+        );
     }
 }

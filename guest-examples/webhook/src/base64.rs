@@ -5,7 +5,9 @@ const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 pub(crate) fn encode(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.chunks(3) {
-        let bits = (0..3).fold(0, |bits, at| bits << 8 | usize::from(*chunk.get(at).unwrap_or(&0)));
+        let bits = (0..3).fold(0, |bits, at| {
+            bits << 8 | usize::from(*chunk.get(at).unwrap_or(&0))
+        });
         let digit = |at: usize| char::from(ALPHABET[bits >> (18 - 6 * at) & 63]);
         text.extend((0..4).map(|at| if at <= chunk.len() { digit(at) } else { '=' }));
     }
@@ -28,7 +30,13 @@ pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
 
 #[test]
 fn it_is_that_of_rfc_4648() {
-    for (plain, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")] {
+    for (plain, text) in [
+        ("", ""),
+        ("f", "Zg=="),
+        ("fo", "Zm8="),
+        ("foo", "Zm9v"),
+        ("foobar", "Zm9vYmFy"),
+    ] {
         assert_eq!(encode(plain.as_bytes()), text);
         assert_eq!(decode(text), Some(plain.into()));
     }

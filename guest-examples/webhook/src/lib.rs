@@ -34,7 +34,11 @@ struct Delivered {
 fn webhook(ctx: &Context, delivery: Delivery) -> Result<Delivered, Failure> {
     let key = signing::key(&ctx.secret("webhook_key")?)?;
     let (id, body) = (signing::message_id(ctx.id()), delivery.event.get());
-    let timestamp = ctx.now().duration_since(SystemTime::UNIX_EPOCH)?.as_secs().to_string();
+    let timestamp = ctx
+        .now()
+        .duration_since(SystemTime::UNIX_EPOCH)?
+        .as_secs()
+        .to_string();
     let response = ctx
         .http()
         .post(&delivery.url)
@@ -42,7 +46,10 @@ fn webhook(ctx: &Context, delivery: Delivery) -> Result<Delivered, Failure> {
         .header("idempotency-key", &id)
         .header("webhook-id", &id)
         .header("webhook-timestamp", &timestamp)
-        .header("webhook-signature", signing::signature(&key, &id, &timestamp, body)?)
+        .header(
+            "webhook-signature",
+            signing::signature(&key, &id, &timestamp, body)?,
+        )
         .body(body)
         .timeout(seconds(10))
         // The other redirects would lead to a GET without the event.
@@ -55,7 +62,10 @@ fn webhook(ctx: &Context, delivery: Delivery) -> Result<Delivered, Failure> {
             let failure = Failure::retry(format_args!("the receiver asks to wait ({status})"));
             Err(failure.after(ctx.retry_delay(asked)))
         }
-        _ => Ok(Delivered { status: response.error_unless_success()?.status(), attempt: ctx.attempt() }),
+        _ => Ok(Delivered {
+            status: response.error_unless_success()?.status(),
+            attempt: ctx.attempt(),
+        }),
     }
 }
 
@@ -63,7 +73,8 @@ fn webhook(ctx: &Context, delivery: Delivery) -> Result<Delivered, Failure> {
 mod tests {
     use super::*;
 
-    const EVENT: &str = r#"{"url": "https://shop.example.com/hooks", "event": {"order": 17,  "paid": true}}"#;
+    const EVENT: &str =
+        r#"{"url": "https://shop.example.com/hooks", "event": {"order": 17,  "paid": true}}"#;
 
     fn host() -> TestHost {
         let now = SystemTime::UNIX_EPOCH + seconds(1_800_000_000);
@@ -78,8 +89,16 @@ mod tests {
     #[test]
     fn the_event_goes_out_as_it_came_with_a_signature_and_the_job_s_id() {
         let run = host().http(|_| Answer::new(202)).run::<webhook>(EVENT);
-        assert_eq!(run.result::<Delivered>(), Delivered { status: 202, attempt: 2 });
-        let [request] = &run.requests[..] else { panic!("one request: {:?}", run.requests) };
+        assert_eq!(
+            run.result::<Delivered>(),
+            Delivered {
+                status: 202,
+                attempt: 2
+            }
+        );
+        let [request] = &run.requests[..] else {
+            panic!("one request: {:?}", run.requests)
+        };
         assert_eq!(
             (request.method.as_str(), request.url.as_str()),
             ("POST", "https://shop.example.com/hooks")
@@ -99,12 +118,17 @@ mod tests {
     fn what_the_receiver_says_decides_what_becomes_of_the_job() {
         let ends = |status: u16, retry_after: Option<&'static str>| {
             let host = host().http(move |_| match retry_after {
-                Some(value) => Answer::new(status).header("Retry-After", value).body("busy"),
+                Some(value) => Answer::new(status)
+                    .header("Retry-After", value)
+                    .body("busy"),
                 None => Answer::new(status).body("busy"),
             });
             host.run::<webhook>(EVENT).outcome
         };
-        assert!(matches!(ends(410, None), Outcome::Failed(Failure::Permanent(_))));
+        assert!(matches!(
+            ends(410, None),
+            Outcome::Failed(Failure::Permanent(_))
+        ));
         for (status, asked, wait) in [
             (429, "90", seconds(90)),
             (503, "Fri, 15 Jan 2027 08:01:00 GMT", seconds(60)),
@@ -119,12 +143,22 @@ mod tests {
             assert_eq!(after, Some(wait), "{asked}");
         }
         for status in [400, 404, 500, 503] {
-            let Outcome::Failed(Failure::Retry { message, after: None }) = ends(status, None) else {
+            let Outcome::Failed(Failure::Retry {
+                message,
+                after: None,
+            }) = ends(status, None)
+            else {
                 panic!("{status} is no plain retry")
             };
-            assert!(message.contains(&status.to_string()) && message.contains("busy"), "{message}");
+            assert!(
+                message.contains(&status.to_string()) && message.contains("busy"),
+                "{message}"
+            );
         }
-        assert!(matches!(ends(304, None), Outcome::Failed(Failure::Retry { .. })));
+        assert!(matches!(
+            ends(304, None),
+            Outcome::Failed(Failure::Retry { .. })
+        ));
     }
 
     #[test]
@@ -139,7 +173,9 @@ mod tests {
             (&run.requests[1].method, &run.requests[1].body),
             (&"POST".to_owned(), &run.requests[0].body)
         );
-        let run = TestHost::new().http(|_| Answer::new(200)).run::<webhook>(EVENT);
+        let run = TestHost::new()
+            .http(|_| Answer::new(200))
+            .run::<webhook>(EVENT);
         assert!(matches!(run.outcome, Outcome::Failed(_)) && run.requests.is_empty());
     }
 }

@@ -9,7 +9,8 @@ use crate::base64;
 /// The bytes of the key. A secret is `whsec_` and base64. Without the prefix it is base64 too, as in the standard's libraries.
 pub(crate) fn key(secret: &str) -> Result<Vec<u8>, Failure> {
     let secret = secret.trim();
-    let key = base64::decode(secret.strip_prefix("whsec_").unwrap_or(secret)).filter(|key| !key.is_empty());
+    let key = base64::decode(secret.strip_prefix("whsec_").unwrap_or(secret))
+        .filter(|key| !key.is_empty());
     // A retry, so that no event is lost while the operator repairs the secret.
     key.ok_or_else(|| {
         Failure::retry(
@@ -29,12 +30,20 @@ pub(crate) fn message_id(job_id: &str) -> String {
 }
 
 /// The value of `Webhook-Signature`.
-pub(crate) fn signature(key: &[u8], id: &str, timestamp: &str, body: &str) -> Result<String, Failure> {
+pub(crate) fn signature(
+    key: &[u8],
+    id: &str,
+    timestamp: &str,
+    body: &str,
+) -> Result<String, Failure> {
     let mut mac = Hmac::<Sha256>::new_from_slice(key)?;
     for part in [id, ".", timestamp, ".", body] {
         mac.update(part.as_bytes());
     }
-    Ok(format!("v1,{}", base64::encode(&mac.finalize().into_bytes())))
+    Ok(format!(
+        "v1,{}",
+        base64::encode(&mac.finalize().into_bytes())
+    ))
 }
 
 #[cfg(test)]
@@ -47,7 +56,10 @@ mod tests {
             assert_eq!(key(secret), Ok(b"hush".to_vec()), "{secret}");
         }
         for secret in ["", "whsec_", "a key that both know", "whsec_aHVzaA"] {
-            assert!(matches!(key(secret), Err(Failure::Retry { .. })), "{secret}");
+            assert!(
+                matches!(key(secret), Err(Failure::Retry { .. })),
+                "{secret}"
+            );
         }
     }
 

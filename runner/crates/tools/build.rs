@@ -8,8 +8,16 @@ use std::{env, fs, io};
 /// The SDKs: a name, its directory, and the files and directories in it that are copied.
 const SDKS: [(&str, &str, &[&str]); 3] = [
     ("rust", "templates/sdk", &["src", "macros/src"]),
-    ("js", "templates/packages/js", &["package.json", "build", "src", "types"]),
-    ("python", "templates/packages/python", &["pyproject.toml", "hourhand"]),
+    (
+        "js",
+        "templates/packages/js",
+        &["package.json", "build", "src", "types"],
+    ),
+    (
+        "python",
+        "templates/packages/python",
+        &["pyproject.toml", "hourhand"],
+    ),
 ];
 /// Other files, such as the backups of editors, are not copied.
 const EXTENSIONS: [&str; 8] = ["js", "json", "py", "rs", "toml", "ts", "typed", "wit"];
@@ -24,14 +32,21 @@ fn main() -> io::Result<()> {
         files.sort();
         // Cargo watches all that is below a directory, and Python writes its caches there. So only Python's files
         // are watched: a new module comes with a change in the one that imports it.
-        let watched =
-            if name == "python" { files.iter().map(String::as_str).collect() } else { parts.to_vec() };
+        let watched = if name == "python" {
+            files.iter().map(String::as_str).collect()
+        } else {
+            parts.to_vec()
+        };
         for path in watched {
             println!("cargo::rerun-if-changed={root}/{path}");
         }
-        let text =
-            |file| format!(r#"include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/{root}/", {file:?}))"#);
-        let items: String = files.iter().map(|file| format!("({file:?}, {}),\n", text(file))).collect();
+        let text = |file| {
+            format!(r#"include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/{root}/", {file:?}))"#)
+        };
+        let items: String = files
+            .iter()
+            .map(|file| format!("({file:?}, {}),\n", text(file)))
+            .collect();
         fs::write(out.join(format!("{name}.rs")), format!("[\n{items}]\n"))?;
     }
     Ok(())
@@ -46,7 +61,10 @@ fn collect(root: &Path, path: &str, files: &mut Vec<String>) -> io::Result<()> {
                 collect(root, &format!("{path}/{name}"), files)?;
             }
         }
-    } else if path.rsplit_once('.').is_some_and(|(_, extension)| EXTENSIONS.contains(&extension)) {
+    } else if path
+        .rsplit_once('.')
+        .is_some_and(|(_, extension)| EXTENSIONS.contains(&extension))
+    {
         files.push(path.to_owned());
     }
     Ok(())

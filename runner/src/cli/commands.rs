@@ -211,10 +211,13 @@ pub(super) fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, 
             context.out.bytes(&script);
             Ok(ExitCode::Done)
         }
-        Command::ManPages { dir } => {
-            clap_mangen::generate_to(definition(), dir).map(|()| ExitCode::Done).map_err(|error| {
-                CliError::failed(format!("cannot write man pages into {}: {error}", dir.display()))
-            })
-        }
+        Command::ManPages { dir } => clap_mangen::generate_to(definition(), dir)
+            .map(|()| ExitCode::Done)
+            .map_err(|error| {
+                CliError::failed(format!(
+                    "cannot write man pages into {}: {error}",
+                    dir.display()
+                ))
+            }),
     }
 }

@@ -8,9 +8,15 @@ use hourhand_admin::config::settings::{self, EVERY, Section, Setting};
 
 /// Adds the flags to the command with this path, such as `handler list`, and to its subcommands.
 pub(crate) fn add(command: Command, path: &str) -> Command {
-    let below: Vec<String> = command.get_subcommands().map(|sub| sub.get_name().to_owned()).collect();
+    let below: Vec<String> = command
+        .get_subcommands()
+        .map(|sub| sub.get_name().to_owned())
+        .collect();
     let own = settings::SECTIONS.iter().flat_map(|section| {
-        let taken = section.settings.iter().filter(move |setting| setting.commands.contains(&path));
+        let taken = section
+            .settings
+            .iter()
+            .filter(move |setting| setting.commands.contains(&path));
         taken.map(move |setting| flag(section, setting))
     });
     // Accepts `--by Day` too. `ignore_case` affects only flags with a list of possible values.
@@ -24,9 +30,11 @@ pub(crate) fn add(command: Command, path: &str) -> Command {
 /// The settings that were given as flags, by key.
 pub(crate) fn given(matches: &ArgMatches, path: &str) -> BTreeMap<&'static str, String> {
     let taken = settings::all().filter(|setting| setting.commands.contains(&path));
-    let own =
-        taken.filter_map(|setting| Some((setting.key, matches.get_one::<String>(setting.key)?.clone())));
-    let below = matches.subcommand().map(|(name, matches)| given(matches, &path_below(path, name)));
+    let own = taken
+        .filter_map(|setting| Some((setting.key, matches.get_one::<String>(setting.key)?.clone())));
+    let below = matches
+        .subcommand()
+        .map(|(name, matches)| given(matches, &path_below(path, name)));
     own.chain(below.unwrap_or_default()).collect()
 }
 
@@ -35,7 +43,13 @@ fn path_below(path: &str, name: &str) -> String {
 }
 
 fn flag(section: &Section, setting: &'static Setting) -> Arg {
-    let Setting { key, value, default, commands, help } = setting;
+    let Setting {
+        key,
+        value,
+        default,
+        commands,
+        help,
+    } = setting;
     // clap needs names that live as long as the process.
     let name: &'static str = setting.flag().leak().trim_start_matches('-');
     let flag = Arg::new(*key)
@@ -46,7 +60,10 @@ fn flag(section: &Section, setting: &'static Setting) -> Arg {
         .global(*commands == EVERY);
     match *key {
         // `--spool` without a value means on.
-        "spool" => flag.num_args(0..=1).require_equals(true).default_missing_value("on"),
+        "spool" => flag
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("on"),
         _ => flag,
     }
 }

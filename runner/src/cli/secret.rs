@@ -15,8 +15,12 @@ use hourhand_tools::dev::STORE_VARIABLE;
 
 /// Replaces this process if its arguments hold a password. Returns if they hold none, or if that fails.
 pub(crate) fn hide(args: &[OsString]) {
-    let Some((program, args, variables)) = replacement(args) else { return };
-    let Some(binary) = hourhand_commands::binary::launcher().or_else(|| std::env::current_exe().ok()) else {
+    let Some((program, args, variables)) = replacement(args) else {
+        return;
+    };
+    let Some(binary) =
+        hourhand_commands::binary::launcher().or_else(|| std::env::current_exe().ok())
+    else {
         return;
     };
     let mut command = std::process::Command::new(binary);
@@ -49,7 +53,10 @@ fn replacement(args: &[OsString]) -> Option<(OsString, Vec<OsString>, Variables)
     ];
     for (flag, variable, is_secret) in flags {
         let (rest, mut values) = without(flag, &kept);
-        if let Some(value) = values.pop().filter(|value| value.to_str().is_some_and(is_secret)) {
+        if let Some(value) = values
+            .pop()
+            .filter(|value| value.to_str().is_some_and(is_secret))
+        {
             kept = rest;
             if flag == "--store" {
                 // `dev` ignores `HOURHAND_STORE`, so its own variable is set too.
@@ -59,7 +66,9 @@ fn replacement(args: &[OsString]) -> Option<(OsString, Vec<OsString>, Variables)
         }
     }
     let (rest, databases) = without("--database", &kept);
-    let mut urls = databases.iter().filter_map(|value| value.to_str()?.split_once('='));
+    let mut urls = databases
+        .iter()
+        .filter_map(|value| value.to_str()?.split_once('='));
     if urls.any(|(_, url)| Address::parse(url).is_ok_and(|url| url.has_password())) {
         kept = rest;
         variables.push((DATABASES_VARIABLE.to_owned(), databases.join("\n".as_ref())));
@@ -82,7 +91,12 @@ fn without(flag: &str, args: &[OsString]) -> (Vec<OsString>, Vec<OsString>) {
             kept.extend(rest.cloned());
             break;
         }
-        let value = |arg: &OsString| arg.to_str()?.strip_prefix(flag)?.strip_prefix('=').map(OsString::from);
+        let value = |arg: &OsString| {
+            arg.to_str()?
+                .strip_prefix(flag)?
+                .strip_prefix('=')
+                .map(OsString::from)
+        };
         if arg == flag {
             found.extend(rest.next().cloned());
         } else if let Some(value) = value(arg) {
@@ -108,20 +122,66 @@ mod tests {
         let moved = replacement(&os(&["hourhand", "run", "--store", url, "--lease", "3s"]));
         let store = ("HOURHAND_STORE".to_owned(), url.into());
         let dev_store = (STORE_VARIABLE.to_owned(), url.into());
-        assert_eq!(moved, Some(("hourhand".into(), os(&["run", "--lease", "3s"]), vec![dev_store, store])));
-        let moved = replacement(&os(&["h", "store", "copy", "--from", "sqlite://x", "--to=redis://:pw@h"]));
+        assert_eq!(
+            moved,
+            Some((
+                "hourhand".into(),
+                os(&["run", "--lease", "3s"]),
+                vec![dev_store, store]
+            ))
+        );
+        let moved = replacement(&os(&[
+            "h",
+            "store",
+            "copy",
+            "--from",
+            "sqlite://x",
+            "--to=redis://:pw@h",
+        ]));
         let to = ("HOURHAND_COPY_TO".to_owned(), url.into());
-        assert_eq!(moved, Some(("h".into(), os(&["store", "copy", "--from", "sqlite://x"]), vec![to])));
+        assert_eq!(
+            moved,
+            Some((
+                "h".into(),
+                os(&["store", "copy", "--from", "sqlite://x"]),
+                vec![to]
+            ))
+        );
         let webhook = "https://hooks.example.com/T0/x";
-        let moved = replacement(&os(&["h", "run", "--alert-webhook", webhook, "--alert-secret", "@key"]));
+        let moved = replacement(&os(&[
+            "h",
+            "run",
+            "--alert-webhook",
+            webhook,
+            "--alert-secret",
+            "@key",
+        ]));
         let variable = ("HOURHAND_ALERT_WEBHOOK".to_owned(), webhook.into());
-        assert_eq!(moved, Some(("h".into(), os(&["run", "--alert-secret", "@key"]), vec![variable])));
-        let moved = replacement(&os(&["h", "--database", "a=mysql://u:pw@h/a", "--database=b", "x"]));
-        let variable = (DATABASES_VARIABLE.to_owned(), "a=mysql://u:pw@h/a\nb".into());
+        assert_eq!(
+            moved,
+            Some((
+                "h".into(),
+                os(&["run", "--alert-secret", "@key"]),
+                vec![variable]
+            ))
+        );
+        let moved = replacement(&os(&[
+            "h",
+            "--database",
+            "a=mysql://u:pw@h/a",
+            "--database=b",
+            "x",
+        ]));
+        let variable = (
+            DATABASES_VARIABLE.to_owned(),
+            "a=mysql://u:pw@h/a\nb".into(),
+        );
         assert_eq!(moved, Some(("h".into(), os(&["x"]), vec![variable])));
-        for args in
-            [&["hourhand", "run", "--store", "redis://h"][..], &["hourhand", "run"], &["h", "--store"]]
-        {
+        for args in [
+            &["hourhand", "run", "--store", "redis://h"][..],
+            &["hourhand", "run"],
+            &["h", "--store"],
+        ] {
             assert_eq!(replacement(&os(args)), None, "{args:?}");
         }
     }
@@ -140,7 +200,10 @@ mod tests {
             without("--store", &os(&["h", "--store", "u", "run", "--json"])),
             (os(&["h", "run", "--json"]), os(&["u"]))
         );
-        assert_eq!(without("--store", &os(&["h", "run", "--store=u"])), (os(&["h", "run"]), os(&["u"])));
+        assert_eq!(
+            without("--store", &os(&["h", "run", "--store=u"])),
+            (os(&["h", "run"]), os(&["u"]))
+        );
         let after = os(&["h", "job", "cancel", "--", "--store", "u"]);
         assert_eq!(without("--store", &after), (after.clone(), Vec::new()));
         let longer = os(&["h", "enqueue", "--from-line", "3"]);

@@ -4,7 +4,9 @@ use hourhand_admin::config::machine::Machine;
 use hourhand_admin::config::{self, Layers};
 use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Manifest, Operator};
 use hourhand_handlers::schedules_file;
-use hourhand_sandbox::{HandlerMetadata, SCRIPT_BYTES_MAX, check_script, check_sections, declared_in};
+use hourhand_sandbox::{
+    HandlerMetadata, SCRIPT_BYTES_MAX, check_script, check_sections, declared_in,
+};
 use hourhand_util::text::decoded;
 use wasm_encoder::CustomSection;
 
@@ -36,8 +38,12 @@ const TOML: Target = Target {
 
 /// Combines a manifest with a module's handlers, for an operator who has the secrets that it names.
 fn applied(declared: &[HandlerMetadata], manifest: &Manifest) -> Result<(), String> {
-    let operator = Operator { stands_in: true, ..Operator::default() };
-    let kinds = manifest::kinds("k", declared, Some(manifest)).map_err(|problems| problems.to_string())?;
+    let operator = Operator {
+        stands_in: true,
+        ..Operator::default()
+    };
+    let kinds =
+        manifest::kinds("k", declared, Some(manifest)).map_err(|problems| problems.to_string())?;
     let effective = manifest::effective_of(&kinds, declared, Some(manifest), &operator);
     effective.map(drop).map_err(|problems| problems.to_string())
 }
@@ -47,7 +53,13 @@ pub const MANIFESTS: Target = Target {
         let manifest =
             manifest::parse("k.toml", &decoded(input)?).map_err(|problems| problems.to_string())?;
         // Each kind gets its own copy of the grants.
-        applied(&[], &Manifest { kinds: None, ..manifest })
+        applied(
+            &[],
+            &Manifest {
+                kinds: None,
+                ..manifest
+            },
+        )
     },
     texts: &[
         "record = 'all'\nrecord_without = [«'/a/§',»]\n[canary]\nramp = [1, 50, 100]\ndwell = '1m'\n[fleet]\nrate = '5/s'\n\
@@ -68,7 +80,11 @@ pub const MANIFESTS: Target = Target {
 pub const SCHEDULE_FILES: Target = Target {
     parse: |input| {
         let problems = schedules_file::parse(&decoded(input)?).problems();
-        if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(problems.join("\n"))
+        }
     },
     texts: &[
         "«[s§]\ncron = '0 2 * * *'\ntz = 'Europe/Berlin'\nkind = 'k'\nmissed = 'all'\njitter = '30s'\n\
@@ -87,10 +103,21 @@ pub const SETTINGS: Target = Target {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("hourhand.toml"), input).expect("a file");
         // These two can name a file to read. The flags hide whatever the input has for them.
-        let flags = [("alert_webhook", "https://hook.invalid".to_owned()), ("alert_secret", "s".to_owned())];
-        let layers = Layers::new(flags.into(), []).and_then(|layers| layers.with_file(None, dir.path()));
+        let flags = [
+            ("alert_webhook", "https://hook.invalid".to_owned()),
+            ("alert_secret", "s".to_owned()),
+        ];
+        let layers =
+            Layers::new(flags.into(), []).and_then(|layers| layers.with_file(None, dir.path()));
         let (host, user, cache_dir, state_dir) = Default::default();
-        let machine = Machine { host, pid: 1, user, memory_bytes: 1 << 30, cache_dir, state_dir };
+        let machine = Machine {
+            host,
+            pid: 1,
+            user,
+            memory_bytes: 1 << 30,
+            cache_dir,
+            state_dir,
+        };
         let checked = layers.and_then(|layers| config::all_problems(&layers, &machine).or(()));
         checked.map_err(|problems| problems.to_string())
     },
@@ -101,7 +128,9 @@ pub const SETTINGS: Target = Target {
         "lease = '«9»'\nname = '«x»'\nlog = '«a§=debug,»info'\nstore = '«x»'\nhttp = '«x»'",
         "«key§ = 1\n»",
     ],
-    files: &[include_bytes!("../../../tests/released/2dd5fd4/files/hourhand.toml")],
+    files: &[include_bytes!(
+        "../../../tests/released/2dd5fd4/files/hourhand.toml"
+    )],
     bytes_max: 1 << 20,
     ..TOML
 };
@@ -117,8 +146,16 @@ pub const MODULES: Target = Target {
         // A component with many core modules.
         "\0asm\x0d\0\x01\0«\x01\x08\0asm\x01\0\0\0»\x0b\x18\x01\0\x12wasi:cli/run@0.2.0\x05\0\0",
     ],
-    files: &[include_bytes!("../../../tests/released/2dd5fd4/handlers/echo.wasm")],
-    words: &["\0asm\x0d\0\x01\0", "\x07linking", "\x0ecomponent-type", "\x7f", "env"],
+    files: &[include_bytes!(
+        "../../../tests/released/2dd5fd4/handlers/echo.wasm"
+    )],
+    words: &[
+        "\0asm\x0d\0\x01\0",
+        "\x07linking",
+        "\x0ecomponent-type",
+        "\x7f",
+        "env",
+    ],
     bytes_max: 4 << 20,
     ..USUAL
 };
@@ -133,7 +170,9 @@ pub const SQL_FILES: Target = Target {
         "«# it's\n»DELIMITER $$\ncreate procedure `p`() begin «do 'a\\'';» end$$",
         "create trigger t after insert on [a] begin «select 1;» end; select «/*»«*/»",
     ],
-    words: &["\u{feff}", "\u{a0}", "’", "\\'", "/*!", "#>", "$1", "= ?", ":=", "begin", "where"],
+    words: &[
+        "\u{feff}", "\u{a0}", "’", "\\'", "/*!", "#>", "$1", "= ?", ":=", "begin", "where",
+    ],
     bytes_max: SCRIPT_BYTES_MAX as usize,
     memory: 100,
     ..USUAL
@@ -143,10 +182,19 @@ pub const SQL_FILES: Target = Target {
 pub const HANDLER_SECTIONS: Target = Target {
     parse: |input| {
         let mut module = wasm_encoder::Module::new();
-        module.section(&CustomSection { name: "hourhand.handlers".into(), data: input.into() });
+        module.section(&CustomSection {
+            name: "hourhand.handlers".into(),
+            data: input.into(),
+        });
         let declared = declared_in(&module.finish()).map_err(|error| error.to_string())?;
         let manifest = manifest::parse("k.toml", MANIFEST).expect("a manifest");
-        applied(&declared, &Manifest { kinds: None, ..manifest })
+        applied(
+            &declared,
+            &Manifest {
+                kinds: None,
+                ..manifest
+            },
+        )
     },
     texts: &[
         "«{\"kind\":\"k§\",\"timeout_ms\":3000,\"max_attempts\":2,\"backoff\":{\"base_ms\":1,\"max_ms\":9,\"jitter\":0.5},\

@@ -19,7 +19,11 @@ pub struct Memory {
     pub total: usize,
 }
 
-const NOTHING: Memory = Memory { held: 0, peak: 0, total: 0 };
+const NOTHING: Memory = Memory {
+    held: 0,
+    peak: 0,
+    total: 0,
+};
 
 thread_local! {
     static MEMORY: Cell<Memory> = const { Cell::new(NOTHING) };
@@ -36,7 +40,11 @@ pub fn memory_of<T>(work: impl FnOnce() -> T) -> (T, Memory) {
 fn count(old: usize, new: usize) -> bool {
     let Memory { held, peak, total } = MEMORY.get();
     let held = held.saturating_sub(old).saturating_add(new);
-    MEMORY.set(Memory { held, peak: peak.max(held), total: total.saturating_add(new.saturating_sub(old)) });
+    MEMORY.set(Memory {
+        held,
+        peak: peak.max(held),
+        total: total.saturating_add(new.saturating_sub(old)),
+    });
     held <= HELD_BYTES_MAX
 }
 
@@ -48,7 +56,11 @@ static ALLOCATOR: Counting = Counting;
 // SAFETY: every call goes to the system's allocator unchanged, or fails with null.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if count(0, layout.size()) { unsafe { System.alloc(layout) } } else { std::ptr::null_mut() }
+        if count(0, layout.size()) {
+            unsafe { System.alloc(layout) }
+        } else {
+            std::ptr::null_mut()
+        }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
@@ -75,11 +87,18 @@ pub fn time_of<T>(thread: &JoinHandle<T>) -> Duration {
     let mut clock = 0;
     // SAFETY: the handle keeps the thread's id valid, and the pointer is to a variable of ours.
     let error = unsafe { libc::pthread_getcpuclockid(thread.as_pthread_t(), &raw mut clock) };
-    if error == 0 { time_by(clock) } else { Duration::ZERO }
+    if error == 0 {
+        time_by(clock)
+    } else {
+        Duration::ZERO
+    }
 }
 
 fn time_by(clock: libc::clockid_t) -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
     // SAFETY: the pointer is to a timespec of ours. It stays zero if the call fails.
     unsafe { libc::clock_gettime(clock, &raw mut time) };
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

@@ -7,9 +7,9 @@ use crate::dice::Dice;
 
 /// Pieces that mean something in most grammars.
 const WORDS: &[&str] = &[
-    "\"", "'", "\\", ",", ".", ":", "=", " ", "\n", "\r\n", "\0", "{", "}", "[", "]", "{}", "[]", "\"\"",
-    "null", "true", "-", "+", "*", "/", "#", "@", "%", "é", "İ", "𝄞", "\u{a0}", "\u{feff}", "\\u0000",
-    "\\ud800",
+    "\"", "'", "\\", ",", ".", ":", "=", " ", "\n", "\r\n", "\0", "{", "}", "[", "]", "{}", "[]",
+    "\"\"", "null", "true", "-", "+", "*", "/", "#", "@", "%", "é", "İ", "𝄞", "\u{a0}", "\u{feff}",
+    "\\u0000", "\\ud800",
 ];
 /// Numbers at the edges of their types.
 const NUMBERS: &[&str] = &[
@@ -43,9 +43,8 @@ pub fn expanded(text: &str, times: usize) -> Vec<u8> {
         match (n % 2, part.contains('§')) {
             (0, _) => bytes.extend_from_slice(part.as_bytes()),
             (_, false) => bytes.extend(part.repeat(times).into_bytes()),
-            (_, true) => {
-                (0..times).for_each(|n| bytes.extend(part.replace('§', &format!("{n:06}")).into_bytes()))
-            }
+            (_, true) => (0..times)
+                .for_each(|n| bytes.extend(part.replace('§', &format!("{n:06}")).into_bytes())),
         }
     }
     bytes
@@ -69,8 +68,15 @@ pub struct Mutator {
 impl Mutator {
     pub fn new(target: Target, seed: u64) -> Self {
         let texts = target.texts.iter().map(|text| expanded(text, 2));
-        let known: Vec<Vec<u8>> = texts.chain(target.files.iter().map(|file| file.to_vec())).collect();
-        Self { dice: Dice::new(seed), target, own: known.len(), known }
+        let known: Vec<Vec<u8>> = texts
+            .chain(target.files.iter().map(|file| file.to_vec()))
+            .collect();
+        Self {
+            dice: Dice::new(seed),
+            target,
+            own: known.len(),
+            known,
+        }
     }
 
     /// Keeps an accepted input, so that changes add up.
@@ -104,14 +110,23 @@ impl Mutator {
         let before = part.start..part.start;
         let (place, new) = match self.below(8) {
             0 => (part, Vec::new()),
-            1 => (part.start..input.len().min(part.start + 1), vec![self.below(256) as u8]),
+            1 => (
+                part.start..input.len().min(part.start + 1),
+                vec![self.below(256) as u8],
+            ),
             2 => (before, input[part].to_vec()),
             3 => (before, self.word()),
             4 => (part, self.word()),
-            5 | 6 => (number_from(input, part.start), NUMBERS[self.below(NUMBERS.len())].into()),
+            5 | 6 => (
+                number_from(input, part.start),
+                NUMBERS[self.below(NUMBERS.len())].into(),
+            ),
             _ => {
                 let other = self.any_known();
-                (if self.dice.percent(50) { part } else { before }, other[self.part_of(&other)].to_vec())
+                (
+                    if self.dice.percent(50) { part } else { before },
+                    other[self.part_of(&other)].to_vec(),
+                )
             }
         };
         input.splice(place, new);
@@ -120,13 +135,17 @@ impl Mutator {
     /// Repeats a part: as it is, or with a number in it, so that keys differ.
     fn blow_up(&mut self, input: &mut Vec<u8>, bytes: usize) {
         let part = self.part_of(input);
-        let word =
-            input[part.clone()].iter().position(u8::is_ascii_alphabetic).filter(|_| self.dice.percent(50));
+        let word = input[part.clone()]
+            .iter()
+            .position(u8::is_ascii_alphabetic)
+            .filter(|_| self.dice.percent(50));
         let (head, tail) = input[part.clone()].split_at(word.map_or(0, |at| at + 1));
         let mut copies = Vec::new();
         while !part.is_empty() && input.len() + copies.len() + part.len() + 8 < bytes {
             let number = word.map(|_| copies.len().to_string()).unwrap_or_default();
-            [head, number.as_bytes(), tail].iter().for_each(|piece| copies.extend_from_slice(piece));
+            [head, number.as_bytes(), tail]
+                .iter()
+                .for_each(|piece| copies.extend_from_slice(piece));
         }
         input.splice(part.start..part.start, copies);
     }
@@ -135,21 +154,36 @@ impl Mutator {
     fn part_of(&mut self, input: &[u8]) -> Range<usize> {
         let start = self.below(input.len() + 1);
         let separator = b"\n,\" "[self.below(4)];
-        let next =
-            |from: usize| Some(from + 1 + input.get(from..)?.iter().position(|byte| *byte == separator)?);
-        let between =
-            next(start).and_then(|start| Some(start..next(start)?)).filter(|_| self.dice.percent(60));
+        let next = |from: usize| {
+            Some(
+                from + 1
+                    + input
+                        .get(from..)?
+                        .iter()
+                        .position(|byte| *byte == separator)?,
+            )
+        };
+        let between = next(start)
+            .and_then(|start| Some(start..next(start)?))
+            .filter(|_| self.dice.percent(60));
         between.unwrap_or_else(|| start..input.len().min(start + 1 + self.below(12)))
     }
 
     fn word(&mut self) -> Vec<u8> {
-        let words =
-            if self.target.words.is_empty() || self.dice.percent(50) { WORDS } else { self.target.words };
+        let words = if self.target.words.is_empty() || self.dice.percent(50) {
+            WORDS
+        } else {
+            self.target.words
+        };
         words[self.below(words.len())].into()
     }
 
     fn any_known(&mut self) -> Vec<u8> {
-        let among = if self.dice.percent(50) { self.own } else { self.known.len() };
+        let among = if self.dice.percent(50) {
+            self.own
+        } else {
+            self.known.len()
+        };
         let at = self.below(among);
         self.known[at].clone()
     }
@@ -161,6 +195,15 @@ impl Mutator {
 
 /// The first digits from an offset on; empty without any.
 fn number_from(input: &[u8], from: usize) -> Range<usize> {
-    let start = from + input[from..].iter().position(u8::is_ascii_digit).unwrap_or(0);
-    start..start + input[start..].iter().take_while(|byte| byte.is_ascii_digit()).count()
+    let start = from
+        + input[from..]
+            .iter()
+            .position(u8::is_ascii_digit)
+            .unwrap_or(0);
+    start
+        ..start
+            + input[start..]
+                .iter()
+                .take_while(|byte| byte.is_ascii_digit())
+                .count()
 }

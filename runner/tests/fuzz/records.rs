@@ -17,7 +17,11 @@ fn name() -> Name {
 }
 
 fn readable(is_readable: bool) -> Result<(), String> {
-    if is_readable { Ok(()) } else { Err("unreadable".to_owned()) }
+    if is_readable {
+        Ok(())
+    } else {
+        Err("unreadable".to_owned())
+    }
 }
 
 /// Record, lease, progress and past of a job in Redis, with `|` between them. The embedded store has the same events.
@@ -25,7 +29,21 @@ pub const JOBS: Target = Target {
     parse: |input| {
         let mut parts = input.splitn(4, |byte| *byte == b'|');
         let [record, lease, progress, past] = [(); 4].map(|()| parts.next().unwrap_or_default());
-        readable(read_view(7, Raw { record, past, lease, runner: "r", progress, name: "" }, NOW_MS).is_some())
+        readable(
+            read_view(
+                7,
+                Raw {
+                    record,
+                    past,
+                    lease,
+                    runner: "r",
+                    progress,
+                    name: "",
+                },
+                NOW_MS,
+            )
+            .is_some(),
+        )
     },
     texts: &[
         "5\x1fq\x1fk\x1fid\x1f12345678\x1f100\x1fph\x1et3000\x1em[«[\"k§\",\"v\"],»[\"k\",\"v\"]]\x1escli\x1fpayload\
@@ -61,11 +79,18 @@ pub const RUNNERS: Target = Target {
 
 pub const SCHEDULES: Target = Target {
     parse: |input| {
-        let stored =
-            StoredSchedule { name: name(), version: 1, wake_ms: None, record: text(input)?.to_owned() };
+        let stored = StoredSchedule {
+            name: name(),
+            version: 1,
+            wake_ms: None,
+            record: text(input)?.to_owned(),
+        };
         let record = Record::read(&stored).map_err(|error| error.to_string())?;
         _ = ScheduleDetails::new(&stored.name, &record, NOW_MS);
-        record.look_after(&stored.name, 1, NOW_MS, None).map(drop).map_err(|error| error.to_string())
+        record
+            .look_after(&stored.name, 1, NOW_MS, None)
+            .map(drop)
+            .map_err(|error| error.to_string())
     },
     texts: &[
         r#"{"cron":"0 * * * *","tz":"Europe/Berlin","kind":"k","queue":"q","payload":"p","missed":"all","overlap":"skip","jitter_ms":1000,"until_ms":1900000000000,"origin":{"added":{"by":"cli"}},"paused":false,"settled_ms":1799999000000,"looked_ms":1799999000000,"waiting":[«1800000000000,»1800003600000],"last":{"slot_ms":1,"ended_ms":2,"state":"dead"}}"#,
@@ -83,7 +108,11 @@ pub const CANARIES: Target = Target {
         for canary in canaries.kinds.values() {
             assert!(canary.percent() <= 100);
         }
-        assert_eq!(Canaries::read(&canaries.record()), Ok(canaries), "a record reads back");
+        assert_eq!(
+            Canaries::read(&canaries.record()),
+            Ok(canaries),
+            "a record reads back"
+        );
         Ok(())
     },
     texts: &[
@@ -113,7 +142,11 @@ pub const TOKENS: Target = Target {
 pub const COPIES: Target = Target {
     parse: |input| {
         let stretches = Stretches::read(text(input)?);
-        assert_eq!(Stretches::read(&stretches.text()), stretches, "a record reads back");
+        assert_eq!(
+            Stretches::read(&stretches.text()),
+            stretches,
+            "a record reads back"
+        );
         _ = stretches.number_in_source(stretches.place(50));
         Ok(())
     },
@@ -124,9 +157,17 @@ pub const COPIES: Target = Target {
 pub const JOURNALS: Target = Target {
     parse: |input| {
         let journal = Journal::read(input)?;
-        _ = (journal.version(), journal.guest_job(), journal.outputs.line());
+        _ = (
+            journal.version(),
+            journal.guest_job(),
+            journal.outputs.line(),
+        );
         _ = Recorder::replay(&journal, Scrub::default());
-        assert_eq!(Journal::read(&journal.bytes()), Ok(journal), "a journal reads back");
+        assert_eq!(
+            Journal::read(&journal.bytes()),
+            Ok(journal),
+            "a journal reads back"
+        );
         Ok(())
     },
     texts: &[

@@ -62,11 +62,22 @@ pub const UNITS: Target = Target {
             units::limit(text, units::whole).map(Option::unwrap_or_default),
         ];
         if let Ok(ms) = answers[1] {
-            assert_eq!(units::instant_ms(&units::rfc3339(ms)), Ok(ms), "a time reads back");
+            assert_eq!(
+                units::instant_ms(&units::rfc3339(ms)),
+                Ok(ms),
+                "a time reads back"
+            );
         }
-        let refusals: Vec<&str> =
-            answers.iter().filter_map(|answer| answer.as_ref().err()).map(String::as_str).collect();
-        if refusals.len() < answers.len() { Ok(()) } else { Err(refusals.join("\n")) }
+        let refusals: Vec<&str> = answers
+            .iter()
+            .filter_map(|answer| answer.as_ref().err())
+            .map(String::as_str)
+            .collect();
+        if refusals.len() < answers.len() {
+            Ok(())
+        } else {
+            Err(refusals.join("\n"))
+        }
     },
     texts: &[
         "1y2w3d4h5m6.5s7ms",
@@ -91,11 +102,20 @@ pub const CRON: Target = Target {
         let times = Times::parse(expression, zone).map_err(|(_, message)| message)?;
         let next = times.after(NOW_MS);
         assert!(
-            next.is_none_or(|next| next > NOW_MS) && times.until(NOW_MS).is_none_or(|last| last <= NOW_MS)
+            next.is_none_or(|next| next > NOW_MS)
+                && times.until(NOW_MS).is_none_or(|last| last <= NOW_MS)
         );
         let stored = Times::accepted(expression.trim(), times.zone()).expect("it was accepted");
-        assert_eq!(stored.after(NOW_MS), next, "a stored schedule has the same times");
-        _ = (times.in_words(), times.surprises(NOW_MS, None), next.map(|next| times.local(next)));
+        assert_eq!(
+            stored.after(NOW_MS),
+            next,
+            "a stored schedule has the same times"
+        );
+        _ = (
+            times.in_words(),
+            times.surprises(NOW_MS, None),
+            next.map(|next| times.local(next)),
+        );
         Ok(())
     },
     texts: &[
@@ -108,14 +128,19 @@ pub const CRON: Target = Target {
         "@weekly\nberlin«in»",
         "2030-03-31 02:30\nEurope/Berlin",
     ],
-    words: &["L", "W", "LW", "#5", "?", "SUN", "FEB", "31", "/0", "-7", "@daily", "@reboot", " * "],
+    words: &[
+        "L", "W", "LW", "#5", "?", "SUN", "FEB", "31", "/0", "-7", "@daily", "@reboot", " * ",
+    ],
     ..USUAL
 };
 
 pub const SCHEDULES: Target = Target {
     parse: |input| {
         let (name, wanted) = schedule_out::parse(input)?;
-        wanted.read(&name).map(drop).map_err(|wrong| wrong.to_string())
+        wanted
+            .read(&name)
+            .map(drop)
+            .map_err(|wrong| wrong.to_string())
     },
     texts: &[
         r#"{"name":"n","cron":"0 2 * * *","tz":"Europe/Berlin","kind":"k","queue":"q","missed":"all","overlap":"skip","jitter":"30s","until":"2030-01-01 00:00","payload":[«1,»1]}"#,
@@ -143,7 +168,16 @@ pub const STORE_URLS: Target = Target {
         "redis://one.invalid«\\»",
         "sqlite://«dir/»hourhand.db",
     ],
-    words: &["://", "+cluster", "+sentinel", "#insecure", "?", "&", "%ff", "xn--"],
+    words: &[
+        "://",
+        "+cluster",
+        "+sentinel",
+        "#insecure",
+        "?",
+        "&",
+        "%ff",
+        "xn--",
+    ],
     // Each host of a URL has a copy of the password.
     memory: 2_000,
     micros: 100,

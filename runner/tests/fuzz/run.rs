@@ -55,13 +55,24 @@ struct Tally {
 pub fn fuzz(name: &'static str, target: Target) {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let long = number("HOURHAND_FUZZ_SECONDS").map(Duration::from_secs);
-    let seed = if long.is_some() { dice::seed() } else { number("HOURHAND_TEST_SEED").unwrap_or(QUICK_SEED) };
+    let seed = if long.is_some() {
+        dice::seed()
+    } else {
+        number("HOURHAND_TEST_SEED").unwrap_or(QUICK_SEED)
+    };
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("fuzz-{name}-{seed}"));
     fs::create_dir_all(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let deadline = Arc::new(Mutex::new(Duration::MAX));
     let file = File::create(&path).expect("a file for the inputs");
-    let run = Run { target, file, deadline: Arc::clone(&deadline), tally: Tally::default() };
-    let thread = std::thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
+    let run = Run {
+        target,
+        file,
+        deadline: Arc::clone(&deadline),
+        tally: Tally::default(),
+    };
+    let thread = std::thread::Builder::new()
+        .name(name.to_owned())
+        .stack_size(STACK_BYTES);
     let thread = thread.spawn(move || run.all(seed, long)).expect("a thread");
     let ended = loop {
         if thread.is_finished() {
@@ -90,16 +101,26 @@ impl Run {
     /// Tries the target's own inputs, then each at the size limit, then random ones.
     fn all(mut self, seed: u64, long: Option<Duration>) -> Result<Tally, String> {
         let (target, began) = (self.target, clock::monotonic());
-        let bytes_max = if long.is_some() { target.bytes_max } else { target.bytes_max.min(QUICK_BYTES_MAX) };
-        for valid in [&mutate::expanded(target.texts[0], 2)[..]].iter().chain(target.files) {
-            self.one(valid)?.map_err(|message| format!("a valid input is refused: {message}"))?;
+        let bytes_max = if long.is_some() {
+            target.bytes_max
+        } else {
+            target.bytes_max.min(QUICK_BYTES_MAX)
+        };
+        for valid in [&mutate::expanded(target.texts[0], 2)[..]]
+            .iter()
+            .chain(target.files)
+        {
+            self.one(valid)?
+                .map_err(|message| format!("a valid input is refused: {message}"))?;
         }
         for text in target.texts {
             _ = self.one(&mutate::filled(text, bytes_max))?;
         }
         let mut mutator = Mutator::new(target, seed);
         for done in 0.. {
-            if long.map_or(done == QUICK_INPUTS, |long| clock::monotonic() > began + long) {
+            if long.map_or(done == QUICK_INPUTS, |long| {
+                clock::monotonic() > began + long
+            }) {
                 break;
             }
             let input = mutator.input(bytes_max);
@@ -116,7 +137,12 @@ impl Run {
             .write_all_at(input, 0)
             .and_then(|()| self.file.set_len(input.len() as u64))
             .expect("written");
-        let Target { parse, micros, memory, .. } = self.target;
+        let Target {
+            parse,
+            micros,
+            memory,
+            ..
+        } = self.target;
         let time_max = TIME_BASE + Duration::from_micros(micros * input.len() as u64);
         let memory_max = MEMORY_BASE + memory * input.len();
         let began = meter::own_time();
@@ -127,7 +153,11 @@ impl Run {
         let answer = answer.map_err(|_| "it panics")?;
         let message = answer.as_ref().err().map_or("", String::as_str);
         for (what, used, most) in [
-            ("milliseconds of processor time", time.as_millis() as usize, time_max.as_millis() as usize),
+            (
+                "milliseconds of processor time",
+                time.as_millis() as usize,
+                time_max.as_millis() as usize,
+            ),
             ("bytes of memory at once", used.peak, memory_max),
             ("bytes of memory in all", used.total, TURNOVER * memory_max),
             (
@@ -153,10 +183,17 @@ impl Run {
 #[test]
 fn a_panic_a_hang_too_much_memory_and_an_endless_message_are_reported_with_the_input() {
     let report = |parse| {
-        let target = Target { parse, texts: &["the input"], ..crate::USUAL };
+        let target = Target {
+            parse,
+            texts: &["the input"],
+            ..crate::USUAL
+        };
         let report = catch_unwind(|| fuzz("faulty", target)).expect_err("a fault");
         let report = *report.downcast::<String>().expect("a message");
-        assert!(report.contains("HOURHAND_TEST_SEED=") && report.ends_with("\nthe input"), "{report}");
+        assert!(
+            report.contains("HOURHAND_TEST_SEED=") && report.ends_with("\nthe input"),
+            "{report}"
+        );
         report
     };
     assert!(report(|_| panic!("on purpose")).contains("it panics"));

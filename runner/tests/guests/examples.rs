@@ -7,8 +7,18 @@ use super::{Guest, PAYLOAD_LEN, PAYLOAD_PTR, RESULT, TEXT, at, guest, ok, put};
 pub fn echo() -> Guest {
     let mut body = Vec::new();
     body.extend(put(0, 0));
-    body.extend([I::I32Const(RESULT), I::LocalGet(0), I::I32Load(at(PAYLOAD_PTR)), I::I32Store(at(8))]);
-    body.extend([I::I32Const(RESULT), I::LocalGet(0), I::I32Load(at(PAYLOAD_LEN)), I::I32Store(at(12))]);
+    body.extend([
+        I::I32Const(RESULT),
+        I::LocalGet(0),
+        I::I32Load(at(PAYLOAD_PTR)),
+        I::I32Store(at(8)),
+    ]);
+    body.extend([
+        I::I32Const(RESULT),
+        I::LocalGet(0),
+        I::I32Load(at(PAYLOAD_LEN)),
+        I::I32Store(at(12)),
+    ]);
     body.push(I::I32Const(RESULT));
     guest(body)
 }
@@ -48,8 +58,14 @@ pub fn sleeping(nanoseconds: u64, once: bool) -> Vec<I<'static>> {
         I::I64Const(nanoseconds as i64),
         I::I64Store(at(24)),
     ];
-    let poll =
-        [I::I32Const(SUBSCRIPTION), I::I32Const(EVENT), I::I32Const(1), I::I32Const(64), I::Call(0), I::Drop];
+    let poll = [
+        I::I32Const(SUBSCRIPTION),
+        I::I32Const(EVENT),
+        I::I32Const(1),
+        I::I32Const(64),
+        I::Call(0),
+        I::Drop,
+    ];
     if once {
         body.extend(poll);
     } else {
@@ -63,7 +79,13 @@ pub fn sleeping(nanoseconds: u64, once: bool) -> Vec<I<'static>> {
 pub fn print(fd: i32, text: &[u8], times: i32) -> Guest {
     const VECTOR: i32 = 512;
     const WRITTEN: i32 = 528;
-    let write = [I::I32Const(fd), I::I32Const(VECTOR), I::I32Const(1), I::I32Const(WRITTEN), I::Call(0)];
+    let write = [
+        I::I32Const(fd),
+        I::I32Const(VECTOR),
+        I::I32Const(1),
+        I::I32Const(WRITTEN),
+        I::Call(0),
+    ];
     let mut body = vec![
         I::I32Const(VECTOR),
         I::I32Const(TEXT),
@@ -78,9 +100,19 @@ pub fn print(fd: i32, text: &[u8], times: i32) -> Guest {
     body.extend(write);
     // A write that fails traps.
     body.extend([I::If(BlockType::Empty), I::Unreachable, I::End]);
-    body.extend([I::LocalGet(1), I::I32Const(1), I::I32Sub, I::LocalTee(1), I::BrIf(0), I::End]);
+    body.extend([
+        I::LocalGet(1),
+        I::I32Const(1),
+        I::I32Sub,
+        I::LocalTee(1),
+        I::BrIf(0),
+        I::End,
+    ]);
     body.extend(ok(0, 0));
-    guest(body).locals(&[ValType::I32]).text(text).wasi("fd_write", &[ValType::I32; 4])
+    guest(body)
+        .locals(&[ValType::I32])
+        .text(text)
+        .wasi("fd_write", &[ValType::I32; 4])
 }
 
 pub fn exit(code: i32) -> Guest {
@@ -134,7 +166,11 @@ pub fn bomb() -> Vec<u8> {
     const LOCALS: u32 = 3_000;
     let mut body = Vec::new();
     for block in 0..6_000_u32 {
-        body.extend([I::Block(BlockType::Empty), I::LocalGet(1 + block % LOCALS), I::BrIf(0)]);
+        body.extend([
+            I::Block(BlockType::Empty),
+            I::LocalGet(1 + block % LOCALS),
+            I::BrIf(0),
+        ]);
         body.extend([
             I::LocalGet(1 + (block * 7) % LOCALS),
             I::LocalGet(1 + (block * 13) % LOCALS),
@@ -149,7 +185,9 @@ pub fn bomb() -> Vec<u8> {
         body.extend([I::LocalGet(5), I::BrIf(0), I::End]);
     }
     body.extend(ok(0, 0));
-    guest(body).locals(&vec![ValType::I32; LOCALS as usize]).build()
+    guest(body)
+        .locals(&vec![ValType::I32; LOCALS as usize])
+        .build()
 }
 
 /// The example `fetch` of version 0.2, which sends its requests through `wasi:http`.

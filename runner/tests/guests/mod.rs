@@ -4,14 +4,19 @@
 //! Each is a core module with a bump allocator for the payload; `build` adds the WIT world, as the SDK
 //! does. The offsets are those of `wit/job.wit` in memory, by the canonical ABI.
 
-#![allow(dead_code, unused_imports, unreachable_pub, reason = "each test uses some of them")]
+#![allow(
+    dead_code,
+    unused_imports,
+    unreachable_pub,
+    reason = "each test uses some of them"
+)]
 
 use wasi_preview1_component_adapter_provider::WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER;
 use wasm_encoder::{
-    CodeSection, ConstExpr, CustomSection, DataSection, EntityType, ExportKind, ExportSection, Function,
-    FunctionSection, GlobalSection, GlobalType, ImportSection, Instruction as I, MemArg, MemorySection,
-    MemoryType, Module, NameMap, NameSection, RefType, StartSection, TableSection, TableType, TypeSection,
-    ValType,
+    CodeSection, ConstExpr, CustomSection, DataSection, EntityType, ExportKind, ExportSection,
+    Function, FunctionSection, GlobalSection, GlobalType, ImportSection, Instruction as I, MemArg,
+    MemorySection, MemoryType, Module, NameMap, NameSection, RefType, StartSection, TableSection,
+    TableType, TypeSection, ValType,
 };
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
@@ -97,7 +102,8 @@ impl Guest {
         params: &[ValType],
         results: &[ValType],
     ) -> Self {
-        self.imports.push((module, name, params.to_vec(), results.to_vec()));
+        self.imports
+            .push((module, name, params.to_vec(), results.to_vec()));
         self
     }
 
@@ -162,7 +168,8 @@ impl Guest {
 
     /// Makes it an engine: the program's address and length are the locals of `prepare`.
     pub fn prepare(mut self, body: impl IntoIterator<Item = I<'static>>) -> Self {
-        let export = "export handler; export prepare: func(program: list<u8>) -> result<list<u8>, string>;";
+        let export =
+            "export handler; export prepare: func(program: list<u8>) -> result<list<u8>, string>;";
         self.wit = self.wit.replace("export handler;", export);
         self.prepare = Some(body.into_iter().collect());
         self
@@ -218,8 +225,11 @@ impl Guest {
         let package = resolve.push_str("job.wit", &self.wit).expect("valid WIT");
         // The wider world where the WIT has it, so that a guest can import any interface.
         let select = |name| resolve.select_world(&[package], Some(name));
-        let world = select("interpreter").or_else(|_| select("job-handler")).expect("the world is there");
-        embed_component_metadata(&mut bytes, &resolve, world, StringEncoding::UTF8).expect("embeds");
+        let world = select("interpreter")
+            .or_else(|_| select("job-handler"))
+            .expect("the world is there");
+        embed_component_metadata(&mut bytes, &resolve, world, StringEncoding::UTF8)
+            .expect("embeds");
         bytes
     }
 
@@ -230,10 +240,15 @@ impl Guest {
         let mut types = TypeSection::new();
         let mut imports = ImportSection::new();
         for (index, (module, name, params, results)) in self.imports.iter().enumerate() {
-            types.ty().function(params.iter().copied(), results.iter().copied());
+            types
+                .ty()
+                .function(params.iter().copied(), results.iter().copied());
             imports.import(module, name, EntityType::Function(index as u32));
         }
-        types.ty().function(self.handle_params.iter().copied(), self.handle_results.iter().copied());
+        types.ty().function(
+            self.handle_params.iter().copied(),
+            self.handle_results.iter().copied(),
+        );
         types.ty().function([ValType::I32; 4], [ValType::I32]);
         types.ty().function([], []);
         types.ty().function([ValType::I32], []);
@@ -250,7 +265,11 @@ impl Guest {
         let mut memories = MemorySection::new();
         memories.memory(self.memory);
         if self.second_memory {
-            memories.memory(MemoryType { minimum: 1, maximum: None, ..self.memory });
+            memories.memory(MemoryType {
+                minimum: 1,
+                maximum: None,
+                ..self.memory
+            });
         }
         let mut tables = TableSection::new();
         for _ in 0..self.tables {
@@ -263,7 +282,11 @@ impl Guest {
             });
         }
         let mut globals = GlobalSection::new();
-        let heap = GlobalType { val_type: ValType::I32, mutable: true, shared: false };
+        let heap = GlobalType {
+            val_type: ValType::I32,
+            mutable: true,
+            shared: false,
+        };
         globals.global(heap, &ConstExpr::i32_const(HEAP));
         let mut exports = ExportSection::new();
         exports.export("memory", ExportKind::Memory, 0);
@@ -276,14 +299,21 @@ impl Guest {
             exports.export(name, ExportKind::Func, start);
         }
         if self.post_return.is_some() {
-            exports.export(&format!("cabi_post_{}", self.export), ExportKind::Func, start + 1);
+            exports.export(
+                &format!("cabi_post_{}", self.export),
+                ExportKind::Func,
+                start + 1,
+            );
         }
         if self.prepare.is_some() {
             exports.export("prepare", ExportKind::Func, imported + functions.len() - 1);
         }
         let mut code = CodeSection::new();
         code.function(&function(&self.locals, &self.handle));
-        code.function(&function(&[], &self.realloc.clone().unwrap_or_else(bump_allocator)));
+        code.function(&function(
+            &[],
+            &self.realloc.clone().unwrap_or_else(bump_allocator),
+        ));
         code.function(&function(&[], self.start.as_deref().unwrap_or(&[])));
         for body in [&self.post_return, &self.prepare].into_iter().flatten() {
             code.function(&function(&[], body));
@@ -296,13 +326,21 @@ impl Guest {
         if self.tables > 0 {
             module.section(&tables);
         }
-        module.section(&memories).section(&globals).section(&exports);
+        module
+            .section(&memories)
+            .section(&globals)
+            .section(&exports);
         if self.start.is_some() {
-            module.section(&StartSection { function_index: start });
+            module.section(&StartSection {
+                function_index: start,
+            });
         }
         module.section(&code).section(&data);
         if let Some(lines) = &self.handlers {
-            let section = CustomSection { name: "hourhand.handlers".into(), data: lines.as_bytes().into() };
+            let section = CustomSection {
+                name: "hourhand.handlers".into(),
+                data: lines.as_bytes().into(),
+            };
             module.section(&section);
         }
         if let Some(name) = &self.name {
@@ -318,8 +356,13 @@ impl Guest {
 
 /// The core module of a handler, wrapped as a component.
 pub fn as_component(module: &[u8]) -> Vec<u8> {
-    let encoder = ComponentEncoder::default().module(module).expect("a module with its world");
-    let encoder = encoder.adapter("wasi_snapshot_preview1", WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER);
+    let encoder = ComponentEncoder::default()
+        .module(module)
+        .expect("a module with its world");
+    let encoder = encoder.adapter(
+        "wasi_snapshot_preview1",
+        WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
+    );
     encoder.expect("the adapter").encode().expect("a component")
 }
 
@@ -334,8 +377,15 @@ fn function(locals: &[ValType], body: &[I<'static>]) -> Function {
 
 /// `cabi_realloc`: never frees; grows the memory when it must, and traps where that fails.
 fn bump_allocator() -> Vec<I<'static>> {
-    let end_after_this =
-        [I::GlobalGet(0), I::LocalGet(3), I::I32Add, I::I32Const(15), I::I32Add, I::I32Const(-8), I::I32And];
+    let end_after_this = [
+        I::GlobalGet(0),
+        I::LocalGet(3),
+        I::I32Add,
+        I::I32Const(15),
+        I::I32Add,
+        I::I32Const(-8),
+        I::I32And,
+    ];
     let mut body = vec![I::GlobalGet(0)];
     body.extend(end_after_this);
     body.extend([
@@ -367,12 +417,20 @@ fn bump_allocator() -> Vec<I<'static>> {
 }
 
 pub fn at(offset: u64) -> MemArg {
-    MemArg { offset, align: 0, memory_index: 0 }
+    MemArg {
+        offset,
+        align: 0,
+        memory_index: 0,
+    }
 }
 
 /// Stores `value` at `RESULT + offset`.
 pub fn put(offset: u64, value: i32) -> [I<'static>; 3] {
-    [I::I32Const(RESULT), I::I32Const(value), I::I32Store(at(offset))]
+    [
+        I::I32Const(RESULT),
+        I::I32Const(value),
+        I::I32Store(at(offset)),
+    ]
 }
 
 /// Completes with the `len` bytes at `ptr`.

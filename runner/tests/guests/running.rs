@@ -5,7 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand_sandbox::{GuestJob, JobLog, Limits, Module, RunReport, Sandbox, SandboxConfig, StopSignal};
+use hourhand_sandbox::{
+    GuestJob, JobLog, Limits, Module, RunReport, Sandbox, SandboxConfig, StopSignal,
+};
 
 use super::Guest;
 
@@ -14,7 +16,10 @@ pub const CONCURRENCY: u32 = 8;
 /// Shared by all tests of this program: a pool for each would cost time.
 pub fn sandbox() -> Arc<Sandbox> {
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
-    let config = SandboxConfig { concurrency: CONCURRENCY, ..SandboxConfig::default() };
+    let config = SandboxConfig {
+        concurrency: CONCURRENCY,
+        ..SandboxConfig::default()
+    };
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
 }
 
@@ -23,7 +28,11 @@ pub fn sandbox() -> Arc<Sandbox> {
 /// Generated guests do without it: each is loaded once, and they would fill it.
 pub fn with_shared_cache(concurrency: u32) -> SandboxConfig {
     let cache_dir = Some(Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"));
-    SandboxConfig { concurrency, cache_dir, ..SandboxConfig::default() }
+    SandboxConfig {
+        concurrency,
+        cache_dir,
+        ..SandboxConfig::default()
+    }
 }
 
 /// As [`sandbox`], for the modules of `guest-examples`.
@@ -55,13 +64,24 @@ pub fn job(payload: impl Into<Bytes>) -> GuestJob {
 }
 
 pub fn limits(timeout_ms: u64) -> Limits {
-    Limits { timeout_ms, ..Limits::default() }
+    Limits {
+        timeout_ms,
+        ..Limits::default()
+    }
 }
 
 pub async fn run_logged(guest: &Guest, limits: &Limits) -> (RunReport, Arc<JobLog>) {
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let module = load(guest);
-    let report = sandbox().run(&module, job("hello"), limits, StopSignal::new(), Arc::clone(&log)).await;
+    let report = sandbox()
+        .run(
+            &module,
+            job("hello"),
+            limits,
+            StopSignal::new(),
+            Arc::clone(&log),
+        )
+        .await;
     (report, log)
 }
 
@@ -72,7 +92,11 @@ pub async fn run(guest: &Guest, limits: &Limits) -> RunReport {
 #[track_caller]
 pub fn assert_failed(report: &RunReport, wanted: Reason, words: &str) {
     match &report.end {
-        RunEnd::Failed { reason, message, after_ms: None } if *reason == wanted => {
+        RunEnd::Failed {
+            reason,
+            message,
+            after_ms: None,
+        } if *reason == wanted => {
             assert!(message.contains(words), "{message}");
         }
         other => panic!("wanted {wanted} with {words:?}, got {other:?}"),

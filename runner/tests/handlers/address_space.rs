@@ -12,22 +12,40 @@ use crate::own_process::in_a_process_with;
 fn run_echo(concurrency: u32, pooled: bool) {
     // The compile process has no pool, and makes the same code.
     compile_with(env!("CARGO_BIN_EXE_hourhand").into());
-    let sandbox = Sandbox::new(SandboxConfig { concurrency, ..SandboxConfig::default() }).unwrap();
+    let sandbox = Sandbox::new(SandboxConfig {
+        concurrency,
+        ..SandboxConfig::default()
+    })
+    .unwrap();
     assert_eq!(sandbox.pooled(), pooled);
     let module = sandbox.load("echo", &echo().build()).unwrap();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_time()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let mut jobs = Vec::new();
         for _ in 0..64 {
             let (sandbox, module) = (Arc::clone(&sandbox), module.clone());
             jobs.push(tokio::spawn(async move {
                 let log = Arc::new(JobLog::new(10));
-                sandbox.run(&module, job("x"), &Limits::default(), StopSignal::new(), log).await
+                sandbox
+                    .run(
+                        &module,
+                        job("x"),
+                        &Limits::default(),
+                        StopSignal::new(),
+                        log,
+                    )
+                    .await
             }));
         }
         for job in jobs {
-            assert_eq!(job.await.unwrap().end, RunEnd::Completed(Bytes::from_static(b"x")));
+            assert_eq!(
+                job.await.unwrap().end,
+                RunEnd::Completed(Bytes::from_static(b"x"))
+            );
         }
     });
 }

@@ -69,7 +69,12 @@ impl Import {
         let signature = resolve.wasm_signature(AbiVariant::GuestImport, function);
         let [params, results] =
             [signature.params, signature.results].map(|types| types.into_iter().map(val).collect());
-        Self { module: interface.to_owned().leak(), name: function.name.clone().leak(), params, results }
+        Self {
+            module: interface.to_owned().leak(),
+            name: function.name.clone().leak(),
+            params,
+            results,
+        }
     }
 }
 
@@ -80,16 +85,29 @@ fn preview1() -> Vec<Import> {
     let core = |types: &[wasmparser::ValType]| {
         types
             .iter()
-            .map(|ty| if *ty == wasmparser::ValType::I64 { ValType::I64 } else { ValType::I32 })
+            .map(|ty| {
+                if *ty == wasmparser::ValType::I64 {
+                    ValType::I64
+                } else {
+                    ValType::I32
+                }
+            })
             .collect()
     };
     let exports = types.as_ref().core_exports().expect("a core module");
     let imports = exports
         .filter(|(name, _)| !name.starts_with("cabi_") && !name.contains("adapter"))
         .filter_map(|(name, ty)| {
-            let EntityType::Func(id) = ty else { return None };
+            let EntityType::Func(id) = ty else {
+                return None;
+            };
             let (name, ty) = (name.to_owned().leak(), types[id].unwrap_func());
-            Some(Import { module: PREVIEW1, name, params: core(ty.params()), results: core(ty.results()) })
+            Some(Import {
+                module: PREVIEW1,
+                name,
+                params: core(ty.params()),
+                results: core(ty.results()),
+            })
         });
     imports.collect()
 }
@@ -99,25 +117,48 @@ fn job_functions() -> Vec<Import> {
     let wit = wit();
     let mut functions = wit.functions(true);
     functions.retain(|(interface, _)| !interface.contains("/steps@"));
-    functions.iter().map(|(interface, function)| Import::of_wit(&wit.resolve, interface, function)).collect()
+    functions
+        .iter()
+        .map(|(interface, function)| Import::of_wit(&wit.resolve, interface, function))
+        .collect()
 }
 
 /// All functions of WASI 0.2, with those that drop a resource.
 fn wasi() -> Vec<Import> {
     let mut resolve = Resolve::default();
-    let (package, _) =
-        resolve.push_path(Path::new(env!("CARGO_MANIFEST_DIR")).join("../wit/wasi")).expect("valid WIT");
-    let world = resolve.select_world(&[package], Some("imports")).expect("the world is there");
+    let (package, _) = resolve
+        .push_path(Path::new(env!("CARGO_MANIFEST_DIR")).join("../wit/wasi"))
+        .expect("valid WIT");
+    let world = resolve
+        .select_world(&[package], Some("imports"))
+        .expect("the world is there");
     let mut all = Vec::new();
     for item in resolve.worlds[world].imports.values() {
-        let WorldItem::Interface { id, .. } = item else { panic!("try the world's own functions here too") };
-        let (module, interface) = (&*resolve.id_of(*id).expect("a name").leak(), &resolve.interfaces[*id]);
-        all.extend(interface.functions.values().map(|function| Import::of_wit(&resolve, module, function)));
-        let resources =
-            interface.types.iter().filter(|(_, ty)| resolve.types[**ty].kind == TypeDefKind::Resource);
+        let WorldItem::Interface { id, .. } = item else {
+            panic!("try the world's own functions here too")
+        };
+        let (module, interface) = (
+            &*resolve.id_of(*id).expect("a name").leak(),
+            &resolve.interfaces[*id],
+        );
+        all.extend(
+            interface
+                .functions
+                .values()
+                .map(|function| Import::of_wit(&resolve, module, function)),
+        );
+        let resources = interface
+            .types
+            .iter()
+            .filter(|(_, ty)| resolve.types[**ty].kind == TypeDefKind::Resource);
         all.extend(resources.map(|(name, _)| {
             let name = format!("[resource-drop]{name}").leak();
-            Import { module, name, params: vec![ValType::I32], results: Vec::new() }
+            Import {
+                module,
+                name,
+                params: vec![ValType::I32],
+                results: Vec::new(),
+            }
         }));
     }
     all
@@ -138,15 +179,29 @@ fn imports_of(way: Way) -> Vec<Import> {
 fn call(imports: &[Import], index: usize, arguments: &[i32]) -> Vec<I<'static>> {
     let import = &imports[index];
     let values = arguments.iter().copied().chain(std::iter::repeat(0));
-    let arguments = import.params.iter().zip(values).map(|(ty, value)| match ty {
-        ValType::I64 => I::I64Const(value.into()),
-        _ => I::I32Const(value),
-    });
-    arguments.chain([I::Call(index as u32)]).chain(import.results.iter().map(|_| I::Drop)).collect()
+    let arguments = import
+        .params
+        .iter()
+        .zip(values)
+        .map(|(ty, value)| match ty {
+            ValType::I64 => I::I64Const(value.into()),
+            _ => I::I32Const(value),
+        });
+    arguments
+        .chain([I::Call(index as u32)])
+        .chain(import.results.iter().map(|_| I::Drop))
+        .collect()
 }
 
 fn call_named(imports: &[Import], name: &str, arguments: &[i32]) -> Vec<I<'static>> {
-    call(imports, imports.iter().position(|import| import.name == name).expect(name), arguments)
+    call(
+        imports,
+        imports
+            .iter()
+            .position(|import| import.name == name)
+            .expect(name),
+        arguments,
+    )
 }
 
 fn repeated(code: &[I<'static>], times: usize) -> Vec<I<'static>> {
@@ -157,8 +212,15 @@ fn repeated(code: &[I<'static>], times: usize) -> Vec<I<'static>> {
 fn calls_of(imports: &[Import], times: usize) -> Vec<Step> {
     let step = |(index, import): (usize, &Import)| {
         // Its arguments are in memory, and the answer must not overwrite them.
-        let arguments = if import.name == "enqueue" { &[ARGUMENTS as i32][..] } else { &[] };
-        (format!("{}.{}", import.module, import.name), repeated(&call(imports, index, arguments), times))
+        let arguments = if import.name == "enqueue" {
+            &[ARGUMENTS as i32][..]
+        } else {
+            &[]
+        };
+        (
+            format!("{}.{}", import.module, import.name),
+            repeated(&call(imports, index, arguments), times),
+        )
     };
     imports.iter().enumerate().map(step).collect()
 }
@@ -177,11 +239,18 @@ fn select(steps: &[Step]) -> Vec<I<'static>> {
 }
 
 fn read_selection_of_handler() -> Vec<I<'static>> {
-    vec![I::I32Const(0), I::LocalGet(0), I::I32Load(at(PAYLOAD_LEN)), I::I32Store(at(SELECTED))]
+    vec![
+        I::I32Const(0),
+        I::LocalGet(0),
+        I::I32Load(at(PAYLOAD_LEN)),
+        I::I32Store(at(SELECTED)),
+    ]
 }
 
 fn importing(imports: &[Import], guest: Guest) -> Guest {
-    imports.iter().fold(guest, |guest, one| guest.import(one.module, one.name, &one.params, &one.results))
+    imports.iter().fold(guest, |guest, one| {
+        guest.import(one.module, one.name, &one.params, &one.results)
+    })
 }
 
 /// A module that recurses `frames` times, prints a byte, and runs the selected step at each level on the way back.
@@ -192,13 +261,38 @@ fn module(way: Way, imports: &[Import], frames: i32, steps: &[Step]) -> Module {
         let read = call_named(imports, "fd_read", &[0, IOVEC as i32, 1, SELECTED as i32]);
         ([iovec(1_000), read].concat(), vec![itself], Vec::new())
     } else {
-        (read_selection_of_handler(), vec![I::LocalGet(0), itself, I::Drop], ok(0, 0))
+        (
+            read_selection_of_handler(),
+            vec![I::LocalGet(0), itself, I::Drop],
+            ok(0, 0),
+        )
     };
     let body = [
-        [get(DEPTH), vec![I::I32Eqz, I::If(BlockType::Empty)], read_selection, vec![I::End]].concat(),
-        [vec![I::I32Const(0)], get(DEPTH), vec![I::I32Const(1), I::I32Add, I::I32Store(at(DEPTH))]].concat(),
-        [get(DEPTH), vec![I::I32Const(frames), I::I32LtU, I::If(BlockType::Empty)], recurse].concat(),
-        [vec![I::Else], iovec(1), call_named(imports, "fd_write", &[2, IOVEC as i32, 1, WRITTEN])].concat(),
+        [
+            get(DEPTH),
+            vec![I::I32Eqz, I::If(BlockType::Empty)],
+            read_selection,
+            vec![I::End],
+        ]
+        .concat(),
+        [
+            vec![I::I32Const(0)],
+            get(DEPTH),
+            vec![I::I32Const(1), I::I32Add, I::I32Store(at(DEPTH))],
+        ]
+        .concat(),
+        [
+            get(DEPTH),
+            vec![I::I32Const(frames), I::I32LtU, I::If(BlockType::Empty)],
+            recurse,
+        ]
+        .concat(),
+        [
+            vec![I::Else],
+            iovec(1),
+            call_named(imports, "fd_write", &[2, IOVEC as i32, 1, WRITTEN]),
+        ]
+        .concat(),
         vec![I::End],
         select(steps),
         end,
@@ -207,12 +301,20 @@ fn module(way: Way, imports: &[Import], frames: i32, steps: &[Step]) -> Module {
     let bytes = match way {
         Way::Direct => guest.build(),
         Way::Wrapped => guest.without_sdk().build(),
-        Way::Program => {
-            guest.without_sdk().tables(1).export("_start").handle_params(&[]).no_results().build_bare()
-        }
+        Way::Program => guest
+            .without_sdk()
+            .tables(1)
+            .export("_start")
+            .handle_params(&[])
+            .no_results()
+            .build_bare(),
     };
     let module = sandbox().load("test", &bytes).expect("loads");
-    assert_eq!(module.build().tables == 0, way == Way::Direct, "{way:?}: the wrapper has tables");
+    assert_eq!(
+        module.build().tables == 0,
+        way == Way::Direct,
+        "{way:?}: the wrapper has tables"
+    );
     module
 }
 
@@ -226,8 +328,26 @@ fn assert_interruptible(way: Way, imports: &[Import], frames: i32, steps: &[Step
     in_a_guest_runtime(async {
         for (index, (name, _)) in steps.iter().enumerate() {
             let (job, log) = (|| job(vec![0; index]), || Arc::new(JobLog::new(1_000)));
-            let end = sandbox.run(&module, job(), &limits(TIMEOUT_MS), StopSignal::new(), log()).await.end;
-            assert!(matches!(end, RunEnd::Failed { reason: Reason::Timeout, .. }), "{way:?} {name}: {end:?}");
+            let end = sandbox
+                .run(
+                    &module,
+                    job(),
+                    &limits(TIMEOUT_MS),
+                    StopSignal::new(),
+                    log(),
+                )
+                .await
+                .end;
+            assert!(
+                matches!(
+                    end,
+                    RunEnd::Failed {
+                        reason: Reason::Timeout,
+                        ..
+                    }
+                ),
+                "{way:?} {name}: {end:?}"
+            );
 
             let (stop, log, limits) = (StopSignal::new(), log(), limits(60_000));
             let stop_it = async {
@@ -262,8 +382,11 @@ fn every_import_of_a_directly_run_handler_is_a_checkpoint() {
 fn every_import_of_a_wrapped_handler_is_a_checkpoint() {
     let mut imports = imports_of(Way::Wrapped);
     // The other functions of WASI 0.2 need a handle, or make one: the last test has them all.
-    imports
-        .extend(wasi().into_iter().filter(|one| ["now", "resolution", "get-random-u64"].contains(&one.name)));
+    imports.extend(
+        wasi()
+            .into_iter()
+            .filter(|one| ["now", "resolution", "get-random-u64"].contains(&one.name)),
+    );
     let mut steps = calls_of(&imports, CALLS);
     // Preview 1 is the adapter here, which is code of the guest.
     steps.retain(|(name, _)| !name.starts_with(PREVIEW1));
@@ -279,12 +402,19 @@ fn every_import_of_a_plain_program_is_a_checkpoint() {
 fn a_few_large_calls_can_be_stopped() {
     for way in [Way::Direct, Way::Wrapped, Way::Program] {
         let mut imports = imports_of(way);
-        imports.retain(|import| ["fd_read", "fd_write", "random_get", "log"].contains(&import.name));
+        imports
+            .retain(|import| ["fd_read", "fd_write", "random_get", "log"].contains(&import.name));
         let calls = |name: &str, arguments: &[i32], times| {
-            (name.to_owned(), repeated(&call_named(&imports, name, arguments), times))
+            (
+                name.to_owned(),
+                repeated(&call_named(&imports, name, arguments), times),
+            )
         };
-        let mut steps =
-            vec![calls("random_get", &[1 << 20, 50 << 20], if way == Way::Program { 20 } else { 1 })];
+        let mut steps = vec![calls(
+            "random_get",
+            &[1 << 20, 50 << 20],
+            if way == Way::Program { 20 } else { 1 },
+        )];
         if way != Way::Wrapped {
             // A list of 6 million empty buffers. The adapter searches it in a loop of the guest.
             steps.push(calls("fd_write", &[2, 1 << 20, 6 << 20, WRITTEN], 200));
@@ -299,20 +429,54 @@ fn a_few_large_calls_can_be_stopped() {
 #[test]
 fn every_instruction_on_memories_and_tables_is_a_checkpoint() {
     const ELEMENTS: i32 = 10_000;
-    let (bytes, null) = ([HEAP, 2 * HEAP, HEAP].map(I::I32Const), I::RefNull(HeapType::FUNC));
+    let (bytes, null) = (
+        [HEAP, 2 * HEAP, HEAP].map(I::I32Const),
+        I::RefNull(HeapType::FUNC),
+    );
     let (zero, elements) = (I::I32Const(0), I::I32Const(ELEMENTS));
     // Fails once the table has its largest size.
     let grow_table = vec![null.clone(), elements.clone(), I::TableGrow(0), I::Drop];
-    let copy_table = I::TableCopy { src_table: 0, dst_table: 0 };
+    let copy_table = I::TableCopy {
+        src_table: 0,
+        dst_table: 0,
+    };
     let steps = [
-        ("memory.fill", vec![], [&bytes[..], &[I::MemoryFill(0)]].concat()),
-        ("memory.copy", vec![], [&bytes[..], &[I::MemoryCopy { src_mem: 0, dst_mem: 0 }]].concat()),
-        ("memory.grow", vec![], vec![I::I32Const(1), I::MemoryGrow(0), I::Drop]),
+        (
+            "memory.fill",
+            vec![],
+            [&bytes[..], &[I::MemoryFill(0)]].concat(),
+        ),
+        (
+            "memory.copy",
+            vec![],
+            [
+                &bytes[..],
+                &[I::MemoryCopy {
+                    src_mem: 0,
+                    dst_mem: 0,
+                }],
+            ]
+            .concat(),
+        ),
+        (
+            "memory.grow",
+            vec![],
+            vec![I::I32Const(1), I::MemoryGrow(0), I::Drop],
+        ),
         ("table.grow", vec![], grow_table.clone()),
-        ("table.fill", grow_table.clone(), vec![zero.clone(), null, elements.clone(), I::TableFill(0)]),
-        ("table.copy", grow_table, vec![zero, I::I32Const(1), elements, copy_table]),
+        (
+            "table.fill",
+            grow_table.clone(),
+            vec![zero.clone(), null, elements.clone(), I::TableFill(0)],
+        ),
+        (
+            "table.copy",
+            grow_table,
+            vec![zero, I::I32Const(1), elements, copy_table],
+        ),
     ];
-    let steps = steps.map(|(name, first, code)| (name.to_owned(), [first, repeated(&code, CALLS)].concat()));
+    let steps = steps
+        .map(|(name, first, code)| (name.to_owned(), [first, repeated(&code, CALLS)].concat()));
     assert_interruptible(Way::Program, &imports_of(Way::Program), FRAMES, &steps);
 }
 
@@ -336,7 +500,12 @@ fn no_import_of_a_component_begins_after_a_stop() {
     let imports = [job_functions(), wasi()].concat();
     assert!(imports.len() > 200, "{} imports", imports.len());
     let steps = calls_of(&imports, 1);
-    let body = [read_selection_of_handler(), call_named(&imports, "progress", &[]), select(&steps), ok(0, 0)];
+    let body = [
+        read_selection_of_handler(),
+        call_named(&imports, "progress", &[]),
+        select(&steps),
+        ok(0, 0),
+    ];
     let (sandbox, module) = (sandbox(), load(&importing(&imports, guest(body.concat()))));
     in_a_guest_runtime(async {
         for (index, (name, _)) in steps.iter().enumerate() {
@@ -345,8 +514,16 @@ fn no_import_of_a_component_begins_after_a_stop() {
                 services: Some(Arc::new(StopAtProgress(stop.clone()))),
                 ..HostAccess::default()
             };
-            let report =
-                sandbox.run_with(&module, job(vec![0; index]), &limits(60_000), access, stop, log).await;
+            let report = sandbox
+                .run_with(
+                    &module,
+                    job(vec![0; index]),
+                    &limits(60_000),
+                    access,
+                    stop,
+                    log,
+                )
+                .await;
             assert_eq!(report.end, released(), "{name}");
         }
     });

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{
-    Form, Format, GuestJob, HostAccess, JobLog, Limits, Module, Role, RunReport, Stop, StopSignal, inspect,
+    Form, Format, GuestJob, HostAccess, JobLog, Limits, Module, Role, RunReport, Stop, StopSignal,
+    inspect,
 };
 use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
@@ -23,12 +24,18 @@ fn bytes() -> &'static [u8] {
 
 fn command() -> &'static Module {
     static MODULE: OnceLock<Module> = OnceLock::new();
-    MODULE.get_or_init(|| sandbox_of_examples().load("my.command", bytes()).expect("loads"))
+    MODULE.get_or_init(|| {
+        sandbox_of_examples()
+            .load("my.command", bytes())
+            .expect("loads")
+    })
 }
 
 async fn run_job(job: GuestJob, limits: &Limits) -> (RunReport, String) {
     let log = Arc::new(JobLog::new(limits.log_bytes));
-    let report = sandbox_of_examples().run(command(), job, limits, StopSignal::new(), Arc::clone(&log)).await;
+    let report = sandbox_of_examples()
+        .run(command(), job, limits, StopSignal::new(), Arc::clone(&log))
+        .await;
     (report, log.text())
 }
 
@@ -47,8 +54,11 @@ fn result(report: &RunReport) -> &str {
 #[test]
 fn a_payload_goes_through_stdin_and_stdout_byte_for_byte() {
     in_a_guest_runtime(async {
-        for payload in [vec![], vec![0, 159, 146, 150, b'\n'], (0..1 << 20).map(|n| (n / 7) as u8).collect()]
-        {
+        for payload in [
+            vec![],
+            vec![0, 159, 146, 150, b'\n'],
+            (0..1 << 20).map(|n| (n / 7) as u8).collect(),
+        ] {
             let (report, log) = run_job(job(payload.clone()), &limits(60_000)).await;
             assert_eq!(report.end, RunEnd::Completed(Bytes::from(payload)));
             assert_eq!(log, "", "stdout is the result, not the log");
@@ -59,27 +69,51 @@ fn a_payload_goes_through_stdin_and_stdout_byte_for_byte() {
 
 #[test]
 fn each_way_to_end_has_its_outcome_and_what_was_said_last() {
-    let failed =
-        |reason, message: &str| RunEnd::Failed { reason, message: message.to_owned(), after_ms: None };
-    let permanent =
-        |message: &str| RunEnd::Permanent { reason: Reason::Permanent, message: message.to_owned() };
+    let failed = |reason, message: &str| RunEnd::Failed {
+        reason,
+        message: message.to_owned(),
+        after_ms: None,
+    };
+    let permanent = |message: &str| RunEnd::Permanent {
+        reason: Reason::Permanent,
+        message: message.to_owned(),
+    };
     in_a_guest_runtime(async {
         for (asked, wanted) in [
             ("do return", RunEnd::Completed("returned\n".into())),
             ("do exit 0", RunEnd::Completed("half a result".into())),
-            ("do exit 0 said on the way", RunEnd::Completed("half a result".into())),
-            ("do exit 75 the bank is closed", failed(Reason::Error, "the bank is closed")),
-            ("do exit 75", failed(Reason::Error, "exit code 75: retry later")),
+            (
+                "do exit 0 said on the way",
+                RunEnd::Completed("half a result".into()),
+            ),
+            (
+                "do exit 75 the bank is closed",
+                failed(Reason::Error, "the bank is closed"),
+            ),
+            (
+                "do exit 75",
+                failed(Reason::Error, "exit code 75: retry later"),
+            ),
             ("do exit 65 no such order", permanent("no such order")),
             ("do exit 65", permanent("exit code 65: a retry cannot help")),
-            ("do exit 7 disk on fire", failed(Reason::Exit, "exit code 7: disk on fire")),
+            (
+                "do exit 7 disk on fire",
+                failed(Reason::Exit, "exit code 7: disk on fire"),
+            ),
             ("do exit 7", failed(Reason::Exit, "exit code 7")),
             ("do exit 255", failed(Reason::Exit, "exit code 255")),
             // As usual, the low 8 bits of a code count.
             ("do exit 256", RunEnd::Completed("half a result".into())),
-            ("do error not today", failed(Reason::Exit, "exit code 1: Error: \"not today\"")),
+            (
+                "do error not today",
+                failed(Reason::Exit, "exit code 1: Error: \"not today\""),
+            ),
         ] {
-            assert_eq!(perform(asked, &limits(60_000)).await.0.end, wanted, "{asked}");
+            assert_eq!(
+                perform(asked, &limits(60_000)).await.0.end,
+                wanted,
+                "{asked}"
+            );
         }
         let (report, log) = perform("do panic bad id 7", &limits(60_000)).await;
         assert_failed(&report, Reason::Panic, "src/main.rs:");
@@ -91,28 +125,49 @@ fn each_way_to_end_has_its_outcome_and_what_was_said_last() {
         let (report, _) = perform("do trap on the way", &limits(60_000)).await;
         assert_failed(&report, Reason::Trap, "out of bounds memory");
         // It ends before it has read its input.
-        let early =
-            |code: &str| GuestJob { meta: vec![("early".into(), code.into())], ..job(vec![b'x'; 1 << 20]) };
-        assert_eq!(run_job(early("0"), &limits(60_000)).await.0.end, RunEnd::Completed(Bytes::new()));
-        assert_failed(&run_job(early("9"), &limits(60_000)).await.0, Reason::Exit, "exit code 9");
+        let early = |code: &str| GuestJob {
+            meta: vec![("early".into(), code.into())],
+            ..job(vec![b'x'; 1 << 20])
+        };
+        assert_eq!(
+            run_job(early("0"), &limits(60_000)).await.0.end,
+            RunEnd::Completed(Bytes::new())
+        );
+        assert_failed(
+            &run_job(early("9"), &limits(60_000)).await.0,
+            Reason::Exit,
+            "exit code 9",
+        );
     });
 }
 
 #[test]
 fn stdout_has_the_limit_of_results_and_stderr_that_of_logs() {
     in_a_guest_runtime(async {
-        let limits = Limits { output_bytes: 10_000, log_bytes: 1_000, ..limits(60_000) };
+        let limits = Limits {
+            output_bytes: 10_000,
+            log_bytes: 1_000,
+            ..limits(60_000)
+        };
         let (report, _) = perform("do print 10000", &limits).await;
         assert_eq!(result(&report).len(), 10_000);
         let (report, log) = perform("do print 10001", &limits).await;
-        assert_failed(&report, Reason::Output, "stdout is over the output limit 10000 bytes");
+        assert_failed(
+            &report,
+            Reason::Output,
+            "stdout is over the output limit 10000 bytes",
+        );
         assert_eq!(log, "");
         // It ends at the limit, and does not write forever.
         let (report, _) = perform("do print 4000000000", &limits).await;
         assert_failed(&report, Reason::Output, "10000 bytes");
         let (report, log) = perform("do scream 1000000", &limits).await;
         assert_eq!(result(&report), "", "a log never fails a guest");
-        assert!(log.contains("bytes cut") && log.len() < 1_100, "{}", log.len());
+        assert!(
+            log.contains("bytes cut") && log.len() < 1_100,
+            "{}",
+            log.len()
+        );
     });
 }
 
@@ -130,13 +185,26 @@ fn the_job_s_facts_are_variables_and_so_is_what_the_manifest_grants() {
                 .into(),
             ..Grants::default()
         };
-        let offer = HostAccess { grants: Arc::new(grants), ..HostAccess::default() };
+        let offer = HostAccess {
+            grants: Arc::new(grants),
+            ..HostAccess::default()
+        };
         let log = Arc::new(JobLog::new(100));
         let report = sandbox_of_examples()
-            .run_with(command(), job, &limits(60_000), offer, StopSignal::new(), log)
+            .run_with(
+                command(),
+                job,
+                &limits(60_000),
+                offer,
+                StopSignal::new(),
+                log,
+            )
             .await;
         let lines: Vec<&str> = result(&report).lines().collect();
-        assert_eq!(lines[0], "my.command", "argv[0] is the file stem, and there is nothing else");
+        assert_eq!(
+            lines[0], "my.command",
+            "argv[0] is the file stem, and there is nothing else"
+        );
         for wanted in [
             "HOURHAND_ID=1",
             "HOURHAND_KIND=k",
@@ -152,11 +220,23 @@ fn the_job_s_facts_are_variables_and_so_is_what_the_manifest_grants() {
         ] {
             assert!(lines.contains(&wanted), "{wanted}: {lines:#?}");
         }
-        assert!(lines.iter().any(|line| line.starts_with("HOURHAND_DEADLINE=2")), "{lines:#?}");
-        let first = lines.iter().find(|line| line.starts_with("HOURHAND_ID=")).unwrap();
+        assert!(
+            lines
+                .iter()
+                .any(|line| line.starts_with("HOURHAND_DEADLINE=2")),
+            "{lines:#?}"
+        );
+        let first = lines
+            .iter()
+            .find(|line| line.starts_with("HOURHAND_ID="))
+            .unwrap();
         assert_eq!(*first, "HOURHAND_ID=1", "what the job is comes first");
         let foreign = |line: &&&str| !line.starts_with("HOURHAND_") && !line.starts_with("LANG=");
-        assert_eq!(lines[1..].iter().find(foreign), None, "and nothing of the runner's own");
+        assert_eq!(
+            lines[1..].iter().find(foreign),
+            None,
+            "and nothing of the runner's own"
+        );
     });
 }
 
@@ -167,19 +247,36 @@ fn limits_and_stops_hold_as_for_handlers() {
     }
     in_a_guest_runtime(async {
         for asked in ["do spin", "do sleep 3600000"] {
-            assert_failed(&perform(asked, &limits(200)).await.0, Reason::Timeout, "200 ms");
+            assert_failed(
+                &perform(asked, &limits(200)).await.0,
+                Reason::Timeout,
+                "200 ms",
+            );
             let stop = StopSignal::new();
             let (sandbox, minute, given) = (sandbox_of_examples(), limits(60_000), stop.clone());
-            let run = sandbox.run(command(), job(asked), &minute, stop, Arc::new(JobLog::new(10)));
+            let run = sandbox.run(
+                command(),
+                job(asked),
+                &minute,
+                stop,
+                Arc::new(JobLog::new(10)),
+            );
             let (report, ()) = tokio::join!(run, async {
                 tokio::time::sleep(Duration::from_millis(30)).await;
                 given.stop(Stop::Cancel);
             });
             assert_eq!(report.end, RunEnd::Cancelled, "{asked}");
         }
-        let limits = Limits { memory_bytes: 32 << 20, ..limits(60_000) };
+        let limits = Limits {
+            memory_bytes: 32 << 20,
+            ..limits(60_000)
+        };
         assert_eq!(result(&perform("do grow 20", &limits).await.0), "20\n");
-        assert_failed(&perform("do grow 40", &limits).await.0, Reason::Memory, "memory limit 32 MiB");
+        assert_failed(
+            &perform("do grow 40", &limits).await.0,
+            Reason::Memory,
+            "memory limit 32 MiB",
+        );
         assert_eq!(sandbox_of_examples().memory_in_use(), 0);
     });
 }
@@ -191,7 +288,10 @@ fn random_numbers_and_clocks_differ_from_job_to_job() {
         for _ in 0..20 {
             let (report, _) = perform("do lots", &limits(60_000)).await;
             let (random, now) = result(&report).trim().split_once(' ').unwrap();
-            assert!(seen.insert(format!("random {random}")) && seen.insert(format!("now {now}")), "{seen:?}");
+            assert!(
+                seen.insert(format!("random {random}")) && seen.insert(format!("now {now}")),
+                "{seen:?}"
+            );
         }
     });
 }
@@ -201,7 +301,10 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
     let component = ComponentEncoder::default()
         .module(bytes())
         .and_then(|encoder| {
-            encoder.adapter(WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER)
+            encoder.adapter(
+                WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME,
+                WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
+            )
         })
         .and_then(|mut encoder| encoder.encode())
         .unwrap();
@@ -209,27 +312,69 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
         let module = sandbox_of_examples().load("c", &component).expect("loads");
         let run = async |payload: &'static str| {
             let log = Arc::new(JobLog::new(1_000));
-            sandbox_of_examples().run(&module, job(payload), &limits(60_000), StopSignal::new(), log).await
+            sandbox_of_examples()
+                .run(
+                    &module,
+                    job(payload),
+                    &limits(60_000),
+                    StopSignal::new(),
+                    log,
+                )
+                .await
         };
         assert_eq!(result(&run("hello").await), "hello");
-        assert_failed(&run("do error not today").await, Reason::Exit, "exit code 1: Error");
+        assert_failed(
+            &run("do error not today").await,
+            Reason::Exit,
+            "exit code 1: Error",
+        );
         // `exit` of WASI 0.2 has no exit code, only success and failure.
-        assert_failed(&run("do exit 7 why").await, Reason::Exit, "exit code 1: why");
+        assert_failed(
+            &run("do exit 7 why").await,
+            Reason::Exit,
+            "exit code 1: why",
+        );
     });
     for (bytes, form) in [(bytes(), Form::Core), (&component, Form::Component)] {
-        let inspection = inspect(Format::Wasm, "c", bytes, Limits::default().memory_bytes, None);
-        assert_eq!((inspection.form, inspection.role), (Some(form), Some(Role::Command)));
+        let inspection = inspect(
+            Format::Wasm,
+            "c",
+            bytes,
+            Limits::default().memory_bytes,
+            None,
+        );
+        assert_eq!(
+            (inspection.form, inspection.role),
+            (Some(form), Some(Role::Command))
+        );
         let build = inspection.build.expect("it loads");
-        assert!(build.memories >= 1 && build.compile_ms.is_some(), "{build:?}");
+        assert!(
+            build.memories >= 1 && build.compile_ms.is_some(),
+            "{build:?}"
+        );
     }
     let version = b"wasi:cli/run@0.2";
     let mut newer = component.clone();
-    let at: Vec<usize> =
-        newer.windows(version.len()).enumerate().filter(|(_, w)| *w == version).map(|(at, _)| at).collect();
-    at.iter().for_each(|at| newer[at + version.len() - 1] = b'3');
-    let refusal = inspect(Format::Wasm, "c", &newer, Limits::default().memory_bytes, None)
-        .refusal
-        .expect("is refused")
-        .to_string();
-    assert!(refusal.contains("a command of WASI 0.3") && refusal.contains("wasm32-wasip2"), "{refusal}");
+    let at: Vec<usize> = newer
+        .windows(version.len())
+        .enumerate()
+        .filter(|(_, w)| *w == version)
+        .map(|(at, _)| at)
+        .collect();
+    at.iter()
+        .for_each(|at| newer[at + version.len() - 1] = b'3');
+    let refusal = inspect(
+        Format::Wasm,
+        "c",
+        &newer,
+        Limits::default().memory_bytes,
+        None,
+    )
+    .refusal
+    .expect("is refused")
+    .to_string();
+    assert!(
+        refusal.contains("a command of WASI 0.3") && refusal.contains("wasm32-wasip2"),
+        "{refusal}"
+    );
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::outcome::RunEnd;
-use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Module, Recorder, RunReport, Scrub, Stop, StopSignal};
+use hourhand_sandbox::{
+    GuestJob, HostAccess, JobLog, Module, Recorder, RunReport, Scrub, Stop, StopSignal,
+};
 use wasm_encoder::{Instruction as I, ValType};
 
 use crate::built;
@@ -18,19 +20,46 @@ fn both_ways(module: &[u8]) -> [Module; 2] {
     [module, &as_component(module)].map(|bytes| sandbox().load("test", bytes).expect("loads"))
 }
 
-fn run_recorded(module: &Module, job: &GuestJob, recorder: Option<Arc<Recorder>>) -> (RunReport, String) {
-    let (log, access) = (Arc::new(JobLog::new(10_000)), HostAccess { recorder, ..HostAccess::default() });
+fn run_recorded(
+    module: &Module,
+    job: &GuestJob,
+    recorder: Option<Arc<Recorder>>,
+) -> (RunReport, String) {
+    let (log, access) = (
+        Arc::new(JobLog::new(10_000)),
+        HostAccess {
+            recorder,
+            ..HostAccess::default()
+        },
+    );
     let (sandbox, limits) = (sandbox(), limits(20_000));
-    let run = sandbox.run_with(module, job.clone(), &limits, access, StopSignal::new(), Arc::clone(&log));
+    let run = sandbox.run_with(
+        module,
+        job.clone(),
+        &limits,
+        access,
+        StopSignal::new(),
+        Arc::clone(&log),
+    );
     (in_a_guest_runtime(run), log.text())
 }
 
 #[test]
 fn handlers_of_the_sdk_are_wrapped_only_for_files() {
     // The wrapper has a table of its own.
-    for (name, tables) in [("noop", 1), ("reach", 1), ("nonce", 1), ("files", 2), ("fetch", 1)] {
+    for (name, tables) in [
+        ("noop", 1),
+        ("reach", 1),
+        ("nonce", 1),
+        ("files", 2),
+        ("fetch", 1),
+    ] {
         assert_eq!(
-            sandbox_of_examples().load(name, &example(name)).expect("loads").build().tables,
+            sandbox_of_examples()
+                .load(name, &example(name))
+                .expect("loads")
+                .build()
+                .tables,
             tables,
             "{name}"
         );
@@ -62,9 +91,18 @@ fn a_job_arrives_with_the_same_bytes_both_ways() {
 #[test]
 fn a_journal_of_one_way_is_replayed_by_the_other() {
     let [direct, wrapped] = both_ways(&example("nonce"));
-    let job = GuestJob { kind: "nonce".to_owned(), ..job("") };
-    let (first, second) = (same_both_ways(&direct, &wrapped, &job), same_both_ways(&wrapped, &direct, &job));
-    assert!(matches!(first.0, RunEnd::Completed(_)) && first.1.contains("nonce"), "{first:?}");
+    let job = GuestJob {
+        kind: "nonce".to_owned(),
+        ..job("")
+    };
+    let (first, second) = (
+        same_both_ways(&direct, &wrapped, &job),
+        same_both_ways(&wrapped, &direct, &job),
+    );
+    assert!(
+        matches!(first.0, RunEnd::Completed(_)) && first.1.contains("nonce"),
+        "{first:?}"
+    );
     assert_ne!(first, second, "each run has its own random numbers");
 }
 
@@ -72,17 +110,33 @@ fn a_journal_of_one_way_is_replayed_by_the_other() {
 fn same_both_ways(one: &Module, other: &Module, job: &GuestJob) -> (RunEnd, String) {
     let recorder = Recorder::record("test", job).expect("a recorder");
     let (report, log) = run_recorded(one, job, Some(Arc::clone(&recorder)));
-    let journal = recorder.journal(&report, Duration::ZERO).expect("a journal");
-    let (again, log_again) = run_recorded(other, job, Some(Recorder::replay(&journal, Scrub::default())));
+    let journal = recorder
+        .journal(&report, Duration::ZERO)
+        .expect("a journal");
+    let (again, log_again) = run_recorded(
+        other,
+        job,
+        Some(Recorder::replay(&journal, Scrub::default())),
+    );
     assert_eq!((&again.end, &log_again), (&report.end, &log));
     (report.end, log)
 }
 
 #[test]
 fn every_end_and_all_output_is_the_same_both_ways() {
-    let later = [put(24, 1).to_vec(), put(32, 70).to_vec(), put(36, 1).to_vec(), failure(0, 3)].concat();
-    let ends = (0..4).map(|case| failure(case, 3)).chain([later, ok(TEXT, 3)]);
-    for guest in ends.map(|body| guest(body).text("why")).chain([print(1, b"out\n", 3), print(2, b"\xff", 2)])
+    let later = [
+        put(24, 1).to_vec(),
+        put(32, 70).to_vec(),
+        put(36, 1).to_vec(),
+        failure(0, 3),
+    ]
+    .concat();
+    let ends = (0..4)
+        .map(|case| failure(case, 3))
+        .chain([later, ok(TEXT, 3)]);
+    for guest in ends
+        .map(|body| guest(body).text("why"))
+        .chain([print(1, b"out\n", 3), print(2, b"\xff", 2)])
     {
         let [direct, wrapped] = both_ways(&guest.build());
         same_both_ways(&direct, &wrapped, &job("x"));
@@ -92,10 +146,22 @@ fn every_end_and_all_output_is_the_same_both_ways() {
 #[test]
 fn a_module_of_another_tool_may_pass_what_only_the_adapter_accepts() {
     for (clock, address) in [(0, 604), (9, 600)] {
-        let call = vec![I::I32Const(clock), I::I64Const(0), I::I32Const(address), I::Call(0), I::Drop];
-        let module = guest([call, ok(0, 0)].concat())
-            .wasi("clock_time_get", &[ValType::I32, ValType::I64, ValType::I32]);
-        assert_eq!(load(&module).build().tables, 0, "as a module of the SDK it runs directly");
+        let call = vec![
+            I::I32Const(clock),
+            I::I64Const(0),
+            I::I32Const(address),
+            I::Call(0),
+            I::Drop,
+        ];
+        let module = guest([call, ok(0, 0)].concat()).wasi(
+            "clock_time_get",
+            &[ValType::I32, ValType::I64, ValType::I32],
+        );
+        assert_eq!(
+            load(&module).build().tables,
+            0,
+            "as a module of the SDK it runs directly"
+        );
         let (report, _) = run_recorded(&load(&module.without_sdk()), &job(""), None);
         assert_eq!(report.end, RunEnd::Completed("".into()));
     }
@@ -104,9 +170,16 @@ fn a_module_of_another_tool_may_pass_what_only_the_adapter_accepts() {
 #[test]
 fn one_large_print_can_be_stopped() {
     let list = [put(0, 0), put(4, 32 << 20)].concat();
-    let call = [1, RESULT, 1, TEXT].map(I::I32Const).into_iter().chain([I::Call(0), I::Drop]).collect();
-    let module =
-        load(&guest([list, call, ok(0, 0)].concat()).pages(600).wasi("fd_write", &[ValType::I32; 4]));
+    let call = [1, RESULT, 1, TEXT]
+        .map(I::I32Const)
+        .into_iter()
+        .chain([I::Call(0), I::Drop])
+        .collect();
+    let module = load(
+        &guest([list, call, ok(0, 0)].concat())
+            .pages(600)
+            .wasi("fd_write", &[ValType::I32; 4]),
+    );
     let (sandbox, limits) = (sandbox(), limits(20_000));
     let (stop, log) = (StopSignal::new(), Arc::new(JobLog::new(1_000)));
     let run = sandbox.run(&module, job(""), &limits, stop.clone(), Arc::clone(&log));

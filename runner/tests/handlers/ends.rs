@@ -38,7 +38,10 @@ fn what_the_handler_says_is_what_it_ends_in() {
         assert_failed(&run(&said(0), &limits).await, Reason::Error, text);
         for (case, reason) in [(1, Reason::Permanent), (3, Reason::Decode)] {
             let message = text.to_owned();
-            assert_eq!(run(&said(case), &limits).await.end, RunEnd::Permanent { reason, message });
+            assert_eq!(
+                run(&said(case), &limits).await.end,
+                RunEnd::Permanent { reason, message }
+            );
         }
         // snooze(1): a second at least. Its number lies where the text's address would.
         let mut body = Vec::new();
@@ -48,13 +51,29 @@ fn what_the_handler_says_is_what_it_ends_in() {
         // retry(after 90 s)
         let mut body = Vec::new();
         body.extend(
-            [put(0, 1), put(8, 0), put(16, crate::guests::TEXT), put(20, 2), put(24, 1), put(32, 90_000)]
-                .concat(),
+            [
+                put(0, 1),
+                put(8, 0),
+                put(16, crate::guests::TEXT),
+                put(20, 2),
+                put(24, 1),
+                put(32, 90_000),
+            ]
+            .concat(),
         );
-        body.extend([put(36, 0).to_vec(), vec![I::I32Const(crate::guests::RESULT)]].concat());
+        body.extend(
+            [
+                put(36, 0).to_vec(),
+                vec![I::I32Const(crate::guests::RESULT)],
+            ]
+            .concat(),
+        );
         let end = run(&guest(body).text("no"), &limits).await.end;
-        let wanted =
-            RunEnd::Failed { reason: Reason::Error, message: "no".to_owned(), after_ms: Some(90_000) };
+        let wanted = RunEnd::Failed {
+            reason: Reason::Error,
+            message: "no".to_owned(),
+            after_ms: Some(90_000),
+        };
         assert_eq!(end, wanted);
     });
 }
@@ -62,8 +81,15 @@ fn what_the_handler_says_is_what_it_ends_in() {
 #[test]
 fn exit_zero_completes_and_any_other_code_is_shown() {
     in_a_guest_runtime(async {
-        assert_eq!(run(&exit(0), &limits(60_000)).await.end, RunEnd::Completed(Bytes::new()));
-        assert_failed(&run(&exit(7), &limits(60_000)).await, Reason::Exit, "exit code 7");
+        assert_eq!(
+            run(&exit(0), &limits(60_000)).await.end,
+            RunEnd::Completed(Bytes::new())
+        );
+        assert_failed(
+            &run(&exit(7), &limits(60_000)).await,
+            Reason::Exit,
+            "exit code 7",
+        );
     });
 }
 
@@ -80,7 +106,12 @@ fn a_panic_report_reaches_the_record_with_its_place() {
                 I::Call(0),
                 I::Unreachable,
             ])
-            .import("hourhand:job/host@0.1.0", "report-panic", &[ValType::I32; 5], &[])
+            .import(
+                "hourhand:job/host@0.1.0",
+                "report-panic",
+                &[ValType::I32; 5],
+                &[],
+            )
         };
         let text = "main.rs: bad id 7";
         let end = run(&report(text.len() as i32).text(text), &limits(60_000)).await;
@@ -88,11 +119,12 @@ fn a_panic_report_reaches_the_record_with_its_place() {
         let long = "main.rs:".to_owned() + &"x".repeat(60_000);
         let end = run(&report(long.len() as i32).text(&long), &limits(60_000)).await;
         assert_failed(&end, Reason::Panic, "(cut)");
-        let RunEnd::Failed { message, .. } = end.end else { unreachable!() };
+        let RunEnd::Failed { message, .. } = end.end else {
+            unreachable!()
+        };
         assert!(message.len() <= 4096);
         // Without our hook, Rust writes it to stderr.
-        let printed =
-            "thread 'main' panicked at src/lib.rs:7:9:\nbad id 8\nnote: run with `RUST_BACKTRACE=1`\n";
+        let printed = "thread 'main' panicked at src/lib.rs:7:9:\nbad id 8\nnote: run with `RUST_BACKTRACE=1`\n";
         let mut trapping = print(2, printed.as_bytes(), 1);
         trapping = trapping.then_unreachable();
         let end = run(&trapping, &limits(60_000)).await;
@@ -105,17 +137,41 @@ fn every_trap_leaves_the_host_alive_and_names_itself() {
     in_a_guest_runtime(async {
         let traps: Vec<(&str, Vec<I<'static>>)> = vec![
             ("unreachable", vec![I::Unreachable]),
-            ("divide by zero", vec![I::I32Const(1), I::I32Const(0), I::I32DivU]),
-            ("out of bounds memory", vec![I::I32Const(-1), I::I32Load(crate::guests::at(0))]),
-            ("integer overflow", vec![I::I32Const(i32::MIN), I::I32Const(-1), I::I32DivS]),
-            ("invalid conversion", vec![I::F32Const(f32::NAN.into()), I::I32TruncF32S]),
+            (
+                "divide by zero",
+                vec![I::I32Const(1), I::I32Const(0), I::I32DivU],
+            ),
+            (
+                "out of bounds memory",
+                vec![I::I32Const(-1), I::I32Load(crate::guests::at(0))],
+            ),
+            (
+                "integer overflow",
+                vec![I::I32Const(i32::MIN), I::I32Const(-1), I::I32DivS],
+            ),
+            (
+                "invalid conversion",
+                vec![I::F32Const(f32::NAN.into()), I::I32TruncF32S],
+            ),
         ];
         for (words, body) in traps {
-            assert_failed(&run(&guest(body), &limits(60_000)).await, Reason::Trap, words);
+            assert_failed(
+                &run(&guest(body), &limits(60_000)).await,
+                Reason::Trap,
+                words,
+            );
         }
         // A result that lies outside of its memory, and one that is no valid record.
-        assert_failed(&run(&guest(ok(-64, 1_000)), &limits(60_000)).await, Reason::Trap, "");
-        assert_failed(&run(&guest([I::I32Const(-8)]), &limits(60_000)).await, Reason::Trap, "");
+        assert_failed(
+            &run(&guest(ok(-64, 1_000)), &limits(60_000)).await,
+            Reason::Trap,
+            "",
+        );
+        assert_failed(
+            &run(&guest([I::I32Const(-8)]), &limits(60_000)).await,
+            Reason::Trap,
+            "",
+        );
     });
 }
 
@@ -125,11 +181,20 @@ fn a_trap_between_two_successes_changes_nothing() {
         let (good, bad) = (load(&echo()), load(&guest([I::Unreachable])));
         for round in 0..1_000 {
             let log = || Arc::new(JobLog::new(10));
-            let report = sandbox().run(&bad, job(""), &limits(60_000), StopSignal::new(), log()).await;
+            let report = sandbox()
+                .run(&bad, job(""), &limits(60_000), StopSignal::new(), log())
+                .await;
             assert_failed(&report, Reason::Trap, "unreachable");
             let payload = format!("{round}");
-            let report =
-                sandbox().run(&good, job(payload.clone()), &limits(60_000), StopSignal::new(), log()).await;
+            let report = sandbox()
+                .run(
+                    &good,
+                    job(payload.clone()),
+                    &limits(60_000),
+                    StopSignal::new(),
+                    log(),
+                )
+                .await;
             assert_eq!(report.end, RunEnd::Completed(Bytes::from(payload)));
         }
     });
@@ -169,9 +234,19 @@ fn no_job_sees_what_another_left_in_memory() {
         let module = load(&dirty);
         for _ in 0..200 {
             let report = sandbox()
-                .run(&module, job(""), &limits(60_000), StopSignal::new(), Arc::new(JobLog::new(10)))
+                .run(
+                    &module,
+                    job(""),
+                    &limits(60_000),
+                    StopSignal::new(),
+                    Arc::new(JobLog::new(10)),
+                )
                 .await;
-            assert_eq!(report.end, RunEnd::Completed(Bytes::new()), "memory was not zero at the start");
+            assert_eq!(
+                report.end,
+                RunEnd::Completed(Bytes::new()),
+                "memory was not zero at the start"
+            );
         }
     });
 }
@@ -179,28 +254,48 @@ fn no_job_sees_what_another_left_in_memory() {
 #[test]
 fn printing_too_much_never_fails_and_keeps_both_ends() {
     in_a_guest_runtime(async {
-        let (report, log) =
-            run_logged(&print(1, b"hello\x1b[0m \xF0\x9F\x98\x80\n", 3), &limits(60_000)).await;
+        let (report, log) = run_logged(
+            &print(1, b"hello\x1b[0m \xF0\x9F\x98\x80\n", 3),
+            &limits(60_000),
+        )
+        .await;
         assert_eq!(report.end, RunEnd::Completed(Bytes::new()));
         assert_eq!(log.text(), "hello\\x1b[0m \u{1F600}\n".repeat(3));
         assert!(log.version() >= 3);
 
-        let limits = Limits { log_bytes: 1_000, ..limits(60_000) };
+        let limits = Limits {
+            log_bytes: 1_000,
+            ..limits(60_000)
+        };
         // 64 MiB, through the adapter's pieces of 4 KiB.
-        let (report, log) = run_logged(&print(2, &[b'y'; 65_536 - 2_048], 1_058).pages(4), &limits).await;
+        let (report, log) =
+            run_logged(&print(2, &[b'y'; 65_536 - 2_048], 1_058).pages(4), &limits).await;
         assert_eq!(report.end, RunEnd::Completed(Bytes::new()));
         let text = log.text();
-        assert!(text.len() < 1_100 && text.contains("bytes cut"), "{} bytes", text.len());
+        assert!(
+            text.len() < 1_100 && text.contains("bytes cut"),
+            "{} bytes",
+            text.len()
+        );
     });
 }
 
 #[test]
 fn log_lines_carry_their_level_and_stand_on_lines_of_their_own() {
     in_a_guest_runtime(async {
-        let mut body = vec![I::I32Const(1), I::I32Const(crate::guests::TEXT), I::I32Const(5), I::Call(0)];
+        let mut body = vec![
+            I::I32Const(1),
+            I::I32Const(crate::guests::TEXT),
+            I::I32Const(5),
+            I::Call(0),
+        ];
         body.extend(ok(0, 0));
-        let logging =
-            guest(body).text("paid!").import("hourhand:job/host@0.1.0", "log", &[ValType::I32; 3], &[]);
+        let logging = guest(body).text("paid!").import(
+            "hourhand:job/host@0.1.0",
+            "log",
+            &[ValType::I32; 3],
+            &[],
+        );
         let (report, log) = run_logged(&logging, &limits(60_000)).await;
         assert_eq!(report.end, RunEnd::Completed(Bytes::new()));
         assert_eq!(log.text(), "WARN paid!\n");
@@ -218,10 +313,24 @@ fn what_a_module_calls_its_functions_decides_nothing() {
             "resource limit exceeded: instance count too high",
         ] {
             let trapping = guest([I::Unreachable]).name(name);
-            assert_failed(&run(&trapping, &limits(60_000)).await, Reason::Trap, "unreachable");
-            assert_failed(&run(&trapping, &limits(60_000)).await, Reason::Trap, &name[..20]);
+            assert_failed(
+                &run(&trapping, &limits(60_000)).await,
+                Reason::Trap,
+                "unreachable",
+            );
+            assert_failed(
+                &run(&trapping, &limits(60_000)).await,
+                Reason::Trap,
+                &name[..20],
+            );
             // An access outside the memory, of a function that calls itself.
-            let body = [I::I32Const(-70_000), I::I32Load(at(1 << 31)), I::Drop, I::LocalGet(0), I::Call(0)];
+            let body = [
+                I::I32Const(-70_000),
+                I::I32Load(at(1 << 31)),
+                I::Drop,
+                I::LocalGet(0),
+                I::Call(0),
+            ];
             assert_failed(
                 &run(&guest(body).name(name), &limits(60_000)).await,
                 Reason::Trap,

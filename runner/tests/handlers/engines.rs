@@ -17,12 +17,39 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// with the number of its heap's page.
 fn interpreter(step: i32) -> Guest {
     let ballast = || std::iter::repeat_n([I::I64Const(i64::MAX), I::Drop], 100_000).flatten();
-    let add = [I::I32Const(TEXT), I::I32Const(TEXT), I::I32Load8U(at(0)), I::I32Const(step), I::I32Add];
-    let page = [I::I32Const(TEXT), I::GlobalGet(0), I::I32Const(16), I::I32ShrU, I::I32Const(48), I::I32Add];
-    let stores = add.into_iter().chain([I::I32Store8(at(0))]).chain(page).chain([I::I32Store8(at(12))]);
+    let add = [
+        I::I32Const(TEXT),
+        I::I32Const(TEXT),
+        I::I32Load8U(at(0)),
+        I::I32Const(step),
+        I::I32Add,
+    ];
+    let page = [
+        I::I32Const(TEXT),
+        I::GlobalGet(0),
+        I::I32Const(16),
+        I::I32ShrU,
+        I::I32Const(48),
+        I::I32Add,
+    ];
+    let stores = add
+        .into_iter()
+        .chain([I::I32Store8(at(0))])
+        .chain(page)
+        .chain([I::I32Store8(at(12))]);
     guest(stores.chain(ok(TEXT, 13)))
-        .import("wasi:clocks/monotonic-clock@0.2.12", "now", &[], &[ValType::I64])
-        .import("hourhand:job/host@0.1.0", "is-cancelled", &[], &[ValType::I32])
+        .import(
+            "wasi:clocks/monotonic-clock@0.2.12",
+            "now",
+            &[],
+            &[ValType::I64],
+        )
+        .import(
+            "hourhand:job/host@0.1.0",
+            "is-cancelled",
+            &[],
+            &[ValType::I32],
+        )
         .start(ballast())
         .post_return(ballast())
 }
@@ -30,16 +57,44 @@ fn interpreter(step: i32) -> Guest {
 /// Its `prepare` keeps the program as its text, and returns it. A program of 1, 2, 3 or 4 bytes misbehaves.
 fn engine() -> Vec<u8> {
     let at_length = |length: i32, body: &[I<'static>]| {
-        [&[I::LocalGet(1), I::I32Const(length), I::I32Eq, I::If(BlockType::Empty)], body, &[I::End]].concat()
+        [
+            &[
+                I::LocalGet(1),
+                I::I32Const(length),
+                I::I32Eq,
+                I::If(BlockType::Empty),
+            ],
+            body,
+            &[I::End],
+        ]
+        .concat()
     };
     let body = [
-        vec![I::Call(0), I::Drop, I::I32Const(TEXT), I::LocalGet(0), I::LocalGet(1)],
-        vec![I::MemoryCopy { src_mem: 0, dst_mem: 0 }, I::I32Const(3), I::MemoryGrow(0), I::Drop],
+        vec![
+            I::Call(0),
+            I::Drop,
+            I::I32Const(TEXT),
+            I::LocalGet(0),
+            I::LocalGet(1),
+        ],
+        vec![
+            I::MemoryCopy {
+                src_mem: 0,
+                dst_mem: 0,
+            },
+            I::I32Const(3),
+            I::MemoryGrow(0),
+            I::Drop,
+        ],
         at_length(1, &[I::Call(1), I::Drop]),
         at_length(2, &[I::Loop(BlockType::Empty), I::Br(0), I::End]),
         at_length(3, &[I::Unreachable]),
         at_length(4, &put(0, 1)),
-        [put(4, TEXT), [I::I32Const(RESULT), I::LocalGet(1), I::I32Store(at(8))]].concat(),
+        [
+            put(4, TEXT),
+            [I::I32Const(RESULT), I::LocalGet(1), I::I32Store(at(8))],
+        ]
+        .concat(),
         vec![I::I32Const(RESULT)],
     ];
     as_component(&interpreter(0).prepare(body.concat()).build())
@@ -47,7 +102,11 @@ fn engine() -> Vec<u8> {
 
 async fn result(sandbox: &Arc<Sandbox>, module: &Module) -> String {
     let log = Arc::new(JobLog::new(1_000));
-    match sandbox.run(module, job(""), &limits(60_000), StopSignal::new(), log).await.end {
+    match sandbox
+        .run(module, job(""), &limits(60_000), StopSignal::new(), log)
+        .await
+        .end
+    {
         RunEnd::Completed(result) => String::from_utf8(result.to_vec()).unwrap(),
         other => panic!("{other:?}"),
     }
@@ -56,12 +115,22 @@ async fn result(sandbox: &Arc<Sandbox>, module: &Module) -> String {
 #[tokio::test]
 async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
-    let start =
-        |cache_dir| Sandbox::new(SandboxConfig { concurrency: 1, cache_dir, ..Default::default() }).unwrap();
-    let version = |step, text, pages| as_component(&interpreter(step).text(text).pages(pages).build());
+    let start = |cache_dir| {
+        Sandbox::new(SandboxConfig {
+            concurrency: 1,
+            cache_dir,
+            ..Default::default()
+        })
+        .unwrap()
+    };
+    let version =
+        |step, text, pages| as_component(&interpreter(step).text(text).pages(pages).build());
     let (first, mut second) = (version(1, "a first text", 2), version(1, "one more try", 9));
     // The initial value of a variable is data too: its heap begins at 3 << 16, not at 1 << 16.
-    let heap = second.windows(7).position(|bytes| bytes == [0x7f, 1, 0x41, 0x80, 0x80, 4, 0x0b]).unwrap();
+    let heap = second
+        .windows(7)
+        .position(|bytes| bytes == [0x7f, 1, 0x41, 0x80, 0x80, 4, 0x0b])
+        .unwrap();
     second[heap + 5] = 12;
     for cache_dir in [None, Some(dir.path().join("code"))] {
         let sandbox = start(cache_dir);
@@ -69,7 +138,10 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
         let one = sandbox.load("k", &first).unwrap();
         assert!(sandbox.has_code(&second, &sha256_of(&second)));
         let two = sandbox.load("k", &second).unwrap();
-        assert_eq!((one.build().compile_ms.is_some(), two.build().compile_ms), (true, None));
+        assert_eq!(
+            (one.build().compile_ms.is_some(), two.build().compile_ms),
+            (true, None)
+        );
         assert_eq!((two.build().memories, two.memory_needed()), (1, 9 << 16));
         for _ in 0..3 {
             assert_eq!(result(&sandbox, &one).await, "b first text1");
@@ -77,9 +149,25 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
         }
     }
     let restarted = start(Some(dir.path().join("code")));
-    assert_eq!(restarted.load("k", &version(1, "a third text", 3)).unwrap().build().compile_ms, None);
-    assert_eq!(std::fs::read_dir(dir.path().join("code")).unwrap().count(), 1);
-    let inspection = inspect(Format::Wasm, "k", &second, 1 << 20, Some(&dir.path().join("code")));
+    assert_eq!(
+        restarted
+            .load("k", &version(1, "a third text", 3))
+            .unwrap()
+            .build()
+            .compile_ms,
+        None
+    );
+    assert_eq!(
+        std::fs::read_dir(dir.path().join("code")).unwrap().count(),
+        1
+    );
+    let inspection = inspect(
+        Format::Wasm,
+        "k",
+        &second,
+        1 << 20,
+        Some(&dir.path().join("code")),
+    );
     assert_eq!(inspection.build.unwrap().compile_ms, None);
     let other_code = restarted.load("k", &version(2, "a first text", 2)).unwrap();
     assert!(other_code.build().compile_ms.is_some());
@@ -88,52 +176,95 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
 
 #[tokio::test]
 async fn a_large_component_of_another_shape_is_compiled_whole() {
-    let sandbox = Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).unwrap();
+    let sandbox = Sandbox::new(SandboxConfig {
+        concurrency: 1,
+        ..SandboxConfig::default()
+    })
+    .unwrap();
     let two_memories = as_component(&interpreter(1).text("a first text").second_memory().build());
     let module = sandbox.load("k", &two_memories).unwrap();
-    assert_eq!((module.build().memories, result(&sandbox, &module).await.as_str()), (2, "b first text1"));
+    assert_eq!(
+        (
+            module.build().memories,
+            result(&sandbox, &module).await.as_str()
+        ),
+        (2, "b first text1")
+    );
     // The error has the offset in the file, not in the engine.
     let mut invalid = as_component(&interpreter(1).build());
-    let drop = invalid.windows(2).position(|bytes| bytes == [0x1a, 0x42]).unwrap();
+    let drop = invalid
+        .windows(2)
+        .position(|bytes| bytes == [0x1a, 0x42])
+        .unwrap();
     invalid[drop] = 0x6a;
     let error = sandbox.load("k", &invalid).unwrap_err();
-    let is_at =
-        |text: &String| text.contains(&format!("{drop:#x}")) || text.contains(&format!("offset {drop}"));
-    assert!(matches!(&error, LoadError::Compile(text) if is_at(text)), "{drop}: {error}");
+    let is_at = |text: &String| {
+        text.contains(&format!("{drop:#x}")) || text.contains(&format!("offset {drop}"))
+    };
+    assert!(
+        matches!(&error, LoadError::Compile(text) if is_at(text)),
+        "{drop}: {error}"
+    );
 }
 
 #[tokio::test]
 async fn an_engine_keeps_the_program_that_it_prepared_and_names_what_failed() {
     let dir = tempfile::tempdir().unwrap();
     let cache_dir = Some(dir.path().join("code"));
-    let sandbox =
-        Sandbox::new(SandboxConfig { concurrency: 1, cache_dir, ..SandboxConfig::default() }).unwrap();
+    let sandbox = Sandbox::new(SandboxConfig {
+        concurrency: 1,
+        cache_dir,
+        ..SandboxConfig::default()
+    })
+    .unwrap();
     let engine = engine();
     let made = |engine: &[u8], program: &str, time_max| {
-        let module =
-            sandbox.prepare(engine, program.as_bytes(), time_max, |_| {}).and_then(|p| p.into_module());
+        let module = sandbox
+            .prepare(engine, program.as_bytes(), time_max, |_| {})
+            .and_then(|p| p.into_module());
         module.map_err(|error| error.to_string())
     };
     for kind in ["a", "b"] {
         let program = format!(r#"{{"kind":"{kind}"}}"#);
-        let module = sandbox.load("k", &made(&engine, &program, PATIENCE).unwrap()).unwrap();
-        assert_eq!(module.build().compile_ms, None, "the engine was compiled for the snapshot");
-        assert_eq!((module.declared()[0].kind.as_str(), module.memory_needed()), (kind, 5 << 16));
+        let module = sandbox
+            .load("k", &made(&engine, &program, PATIENCE).unwrap())
+            .unwrap();
+        assert_eq!(
+            module.build().compile_ms,
+            None,
+            "the engine was compiled for the snapshot"
+        );
+        assert_eq!(
+            (module.declared()[0].kind.as_str(), module.memory_needed()),
+            (kind, 5 << 16)
+        );
         assert_eq!(result(&sandbox, &module).await, program + "1");
     }
     for (program, time_max, cause) in [
-        ("1", PATIENCE, "called hourhand:job/host.is-cancelled, which works only in a job"),
+        (
+            "1",
+            PATIENCE,
+            "called hourhand:job/host.is-cancelled, which works only in a job",
+        ),
         ("22", Duration::from_millis(30), "look for an endless loop"),
         ("333", PATIENCE, "the engine crashed"),
         ("oops", PATIENCE, "oops"),
         (r#"{"kind":"a b"}"#, PATIENCE, "invalid name"),
-        ("{\"kind\":\"a\"}\n{\"kind\":\"a\"}", PATIENCE, "kind a more than once"),
+        (
+            "{\"kind\":\"a\"}\n{\"kind\":\"a\"}",
+            PATIENCE,
+            "kind a more than once",
+        ),
     ] {
         let error = made(&engine, program, time_max).unwrap_err();
         assert!(error.contains(cause), "{program}: {error}");
     }
     let snapshot = made(&engine, r#"{"kind":"a"}"#, PATIENCE).unwrap();
-    for other in [as_component(&interpreter(0).build()), interpreter(0).build(), snapshot] {
+    for other in [
+        as_component(&interpreter(0).build()),
+        interpreter(0).build(),
+        snapshot,
+    ] {
         let error = made(&other, "", PATIENCE).unwrap_err();
         assert!(error.starts_with("it is no engine: "), "{error}");
     }

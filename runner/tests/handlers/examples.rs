@@ -13,7 +13,9 @@ fn example(file: &str) -> Module {
     static LOADED: Mutex<BTreeMap<String, Module>> = Mutex::new(BTreeMap::new());
     let mut loaded = LOADED.lock().unwrap();
     let load = || {
-        sandbox_of_examples().load(file, &std::fs::read(crate::built::guest(file)).unwrap()).expect("loads")
+        sandbox_of_examples()
+            .load(file, &std::fs::read(crate::built::guest(file)).unwrap())
+            .expect("loads")
     };
     loaded.entry(file.to_owned()).or_insert_with(load).clone()
 }
@@ -26,14 +28,30 @@ async fn run_example(
     limits: &Limits,
 ) -> (RunReport, Arc<JobLog>) {
     let module = example(file);
-    assert!(module.declared().iter().any(|declared| declared.kind.as_str() == kind), "{kind} is declared");
+    assert!(
+        module
+            .declared()
+            .iter()
+            .any(|declared| declared.kind.as_str() == kind),
+        "{kind} is declared"
+    );
     let log = Arc::new(JobLog::new(limits.log_bytes));
-    let job = GuestJob { kind: kind.to_owned(), ..job(payload) };
-    (sandbox_of_examples().run(&module, job, limits, StopSignal::new(), Arc::clone(&log)).await, log)
+    let job = GuestJob {
+        kind: kind.to_owned(),
+        ..job(payload)
+    };
+    (
+        sandbox_of_examples()
+            .run(&module, job, limits, StopSignal::new(), Arc::clone(&log))
+            .await,
+        log,
+    )
 }
 
 async fn fault(kind: &str, payload: &'static str) -> RunReport {
-    run_example("faults", kind, payload, &limits(60_000)).await.0
+    run_example("faults", kind, payload, &limits(60_000))
+        .await
+        .0
 }
 
 #[test]
@@ -60,19 +78,46 @@ fn what_rust_handlers_do_wrong_reads_as_what_it_is() {
                 "200 ms",
             );
         }
-        assert_eq!(fault("exit0", "null").await.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(
+            fault("exit0", "null").await.end,
+            RunEnd::Completed(Bytes::new())
+        );
         let permanent = fault("permanent", "null").await.end;
-        assert!(matches!(&permanent, RunEnd::Permanent { reason: Reason::Permanent, .. }), "{permanent:?}");
+        assert!(
+            matches!(
+                &permanent,
+                RunEnd::Permanent {
+                    reason: Reason::Permanent,
+                    ..
+                }
+            ),
+            "{permanent:?}"
+        );
         let decode = fault("flaky", "[").await.end;
-        assert!(matches!(&decode, RunEnd::Permanent { reason: Reason::Decode, .. }), "{decode:?}");
+        assert!(
+            matches!(
+                &decode,
+                RunEnd::Permanent {
+                    reason: Reason::Decode,
+                    ..
+                }
+            ),
+            "{decode:?}"
+        );
     });
 }
 
 #[test]
 fn limits_meet_rust_handlers() {
     in_a_guest_runtime(async {
-        let limits = Limits { memory_bytes: 64 << 20, log_bytes: 1_000, ..limits(60_000) };
-        let grown = run_example("grow", "grow", r#"{"mib":60}"#, &limits).await.0;
+        let limits = Limits {
+            memory_bytes: 64 << 20,
+            log_bytes: 1_000,
+            ..limits(60_000)
+        };
+        let grown = run_example("grow", "grow", r#"{"mib":60}"#, &limits)
+            .await
+            .0;
         assert!(matches!(grown.end, RunEnd::Completed(_)), "{grown:?}");
         for payload in [r#"{"mib":65}"#, r#"{"mib":4096}"#] {
             let report = run_example("grow", "grow", payload, &limits).await.0;
@@ -90,16 +135,24 @@ fn limits_meet_rust_handlers() {
 fn a_handler_sees_nothing_of_the_machine_and_nothing_of_the_job_before() {
     in_a_guest_runtime(async {
         for _ in 0..3 {
-            assert_eq!(fault("seen", "null").await.end, RunEnd::Completed(Bytes::from("1")));
+            assert_eq!(
+                fault("seen", "null").await.end,
+                RunEnd::Completed(Bytes::from("1"))
+            );
         }
-        let RunEnd::Completed(report) = fault("probe", "null").await.end else { panic!("no report") };
+        let RunEnd::Completed(report) = fault("probe", "null").await.end else {
+            panic!("no report")
+        };
         let report: serde_json::Value = serde_json::from_slice(&report).unwrap();
         assert_eq!(report["arguments"], serde_json::json!([]));
         assert_eq!(report["environment"], serde_json::json!([]));
         let opened = report["opened"].as_array().unwrap();
         assert!(!opened.is_empty());
         for attempt in opened {
-            assert!(attempt[1].as_str().unwrap().starts_with("refused"), "{attempt}");
+            assert!(
+                attempt[1].as_str().unwrap().starts_with("refused"),
+                "{attempt}"
+            );
         }
     });
 }
@@ -109,8 +162,12 @@ fn two_jobs_get_different_random_numbers() {
     in_a_guest_runtime(async {
         let mut seen = BTreeSet::new();
         for _ in 0..20 {
-            let report = run_example("nonce", "nonce", "null", &limits(60_000)).await.0;
-            let RunEnd::Completed(result) = report.end else { panic!("{report:?}") };
+            let report = run_example("nonce", "nonce", "null", &limits(60_000))
+                .await
+                .0;
+            let RunEnd::Completed(result) = report.end else {
+                panic!("{report:?}")
+            };
             let result: serde_json::Value = serde_json::from_slice(&result).unwrap();
             assert!(seen.insert(result["nonce"].as_str().unwrap().to_owned()));
         }

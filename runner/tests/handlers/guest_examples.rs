@@ -36,14 +36,23 @@ fn run_for(timeout_ms: u64, module: &Module, kind: &str, payload: &str) -> (RunE
         payload: payload.to_owned().into(),
         ..GuestJob::default()
     };
-    let limits = Limits { timeout_ms, ..Limits::default() };
+    let limits = Limits {
+        timeout_ms,
+        ..Limits::default()
+    };
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let report = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_time()
         .build()
         .expect("a guest runtime")
-        .block_on(sandbox_of_examples().run(module, job, &limits, StopSignal::new(), Arc::clone(&log)));
+        .block_on(sandbox_of_examples().run(
+            module,
+            job,
+            &limits,
+            StopSignal::new(),
+            Arc::clone(&log),
+        ));
     (report.end, log.text())
 }
 
@@ -56,8 +65,13 @@ fn completed(module: &Module, kind: &str, payload: &str) -> Value {
 }
 
 fn declared(module: &Module, kind: &str) -> HandlerMetadata {
-    let declared = module.declared().iter().find(|declared| declared.kind.as_str() == kind);
-    declared.unwrap_or_else(|| panic!("no {kind} in {:?}", module.declared())).clone()
+    let declared = module
+        .declared()
+        .iter()
+        .find(|declared| declared.kind.as_str() == kind);
+    declared
+        .unwrap_or_else(|| panic!("no {kind} in {:?}", module.declared()))
+        .clone()
 }
 
 #[test]
@@ -78,9 +92,16 @@ fn what_the_attribute_says_is_what_the_module_declares() {
     assert!(declared(&load("thumbnail"), "thumbnail").keep_results);
 
     let faults = load("faults");
-    assert!(faults.declared().len() > 20, "one module serves many kinds: {:?}", faults.declared());
+    assert!(
+        faults.declared().len() > 20,
+        "one module serves many kinds: {:?}",
+        faults.declared()
+    );
     let backoff = declared(&faults, "flaky").backoff.expect("a backoff");
-    assert_eq!((backoff.base_ms, backoff.max_ms, backoff.jitter), (1_000, 1_000, 0.2));
+    assert_eq!(
+        (backoff.base_ms, backoff.max_ms, backoff.jitter),
+        (1_000, 1_000, 0.2)
+    );
     assert_eq!(declared(&faults, "permanent").max_attempts, Some(10));
 }
 
@@ -88,7 +109,12 @@ fn what_the_attribute_says_is_what_the_module_declares() {
 fn a_handler_sees_its_job_and_nothing_else() {
     let faults = load("faults");
     let told = completed(&faults, "told", "");
-    assert!(told["remaining_ms"].as_u64().is_some_and(|ms| (1..=60_000).contains(&ms)), "{told}");
+    assert!(
+        told["remaining_ms"]
+            .as_u64()
+            .is_some_and(|ms| (1..=60_000).contains(&ms)),
+        "{told}"
+    );
     let expected = json!({
         "id": "j1", "kind": "told", "queue": "q1", "attempt": 1, "max_attempts": 5,
         "enqueued_at_ms": 1_000, "due_at_ms": 2_000, "remaining_ms": told["remaining_ms"],
@@ -97,20 +123,45 @@ fn a_handler_sees_its_job_and_nothing_else() {
     assert_eq!(told, expected);
 
     let probe = completed(&faults, "probe", "");
-    assert_eq!((&probe["arguments"], &probe["environment"]), (&json!([]), &json!([])), "{probe}");
-    assert!(probe["connected"].as_str().is_some_and(|text| text.starts_with("refused")), "{probe}");
+    assert_eq!(
+        (&probe["arguments"], &probe["environment"]),
+        (&json!([]), &json!([])),
+        "{probe}"
+    );
+    assert!(
+        probe["connected"]
+            .as_str()
+            .is_some_and(|text| text.starts_with("refused")),
+        "{probe}"
+    );
     for opened in probe["opened"].as_array().expect("a list") {
-        assert!(opened[1].as_str().is_some_and(|text| text.starts_with("refused")), "{opened}");
+        assert!(
+            opened[1]
+                .as_str()
+                .is_some_and(|text| text.starts_with("refused")),
+            "{opened}"
+        );
     }
     assert_eq!(completed(&faults, "seen", ""), 1);
-    assert_eq!(completed(&faults, "seen", ""), 1, "nothing of the first run is left");
+    assert_eq!(
+        completed(&faults, "seen", ""),
+        1,
+        "nothing of the first run is left"
+    );
 }
 
 #[test]
 fn log_lines_carry_their_level() {
     let (end, log) = run(&load("faults"), "logs", "");
     assert_eq!(end, RunEnd::Completed(Vec::new().into()));
-    for words in ["an error", "a warning", "and a second one", "Zoë", "a detail", "a step"] {
+    for words in [
+        "an error",
+        "a warning",
+        "and a second one",
+        "Zoë",
+        "a detail",
+        "a step",
+    ] {
         assert!(log.contains(words), "{log}");
     }
     for level in ["ERROR", "WARN", "INFO", "DEBUG", "TRACE"] {
@@ -122,7 +173,10 @@ fn log_lines_carry_their_level() {
 #[test]
 fn exits_end_by_their_code() {
     let faults = load("faults");
-    assert_eq!(run(&faults, "exit0", "").0, RunEnd::Completed(Vec::new().into()));
+    assert_eq!(
+        run(&faults, "exit0", "").0,
+        RunEnd::Completed(Vec::new().into())
+    );
     assert_failed(&faults, "exit7", Reason::Exit, "exit code 7");
     assert_failed(&faults, "abort_now", Reason::Trap, "unreachable");
     assert_failed(&faults, "unreachable", Reason::Trap, "unreachable");
@@ -142,27 +196,56 @@ fn panics_say_what_and_where() {
         let message = assert_failed(&faults, kind, Reason::Panic, words);
         assert!(message.len() <= 4 << 10, "{} bytes", message.len());
         if kind != "spawn_thread" {
-            assert!(message.contains("faults/src/panics.rs:"), "{kind}: {message}");
+            assert!(
+                message.contains("faults/src/panics.rs:"),
+                "{kind}: {message}"
+            );
         }
     }
     // The message itself panicked: nobody could write it down, but it is one failed attempt all the same.
     let (end, log) = run(&faults, "panic_in_panic", "");
-    assert!(matches!(end, RunEnd::Failed { reason: Reason::Trap | Reason::Panic, .. }), "{end:?}");
+    assert!(
+        matches!(
+            end,
+            RunEnd::Failed {
+                reason: Reason::Trap | Reason::Panic,
+                ..
+            }
+        ),
+        "{end:?}"
+    );
     assert!(log.contains("panicked while"), "{log}");
 }
 
 #[test]
 fn failures_are_what_the_handler_says() {
     let faults = load("faults");
-    let permanent = |reason, message: &str| RunEnd::Permanent { reason, message: message.to_owned() };
+    let permanent = |reason, message: &str| RunEnd::Permanent {
+        reason,
+        message: message.to_owned(),
+    };
     let (end, _) = run(&faults, "permanent", r#"{"msg":"never"}"#);
     assert_eq!(end, permanent(Reason::Permanent, "never"));
     let (end, _) = run(&faults, "flaky", r#"{"fails":1,"after_ms":1500}"#);
     let message = "attempt 1 fails".to_owned();
-    assert_eq!(end, RunEnd::Failed { reason: Reason::Error, message, after_ms: Some(1_500) });
+    assert_eq!(
+        end,
+        RunEnd::Failed {
+            reason: Reason::Error,
+            message,
+            after_ms: Some(1_500)
+        }
+    );
     assert_eq!(completed(&faults, "flaky", r#"{"fails":0}"#), 1);
-    assert_eq!(run(&faults, "snooze", r#"{"ms":90000}"#).0, RunEnd::Snoozed(90_000));
-    let RunEnd::Permanent { reason: Reason::Decode, message } = run(&faults, "flaky", "[]").0 else {
+    assert_eq!(
+        run(&faults, "snooze", r#"{"ms":90000}"#).0,
+        RunEnd::Snoozed(90_000)
+    );
+    let RunEnd::Permanent {
+        reason: Reason::Decode,
+        message,
+    } = run(&faults, "flaky", "[]").0
+    else {
         panic!()
     };
     assert!(message.contains("line 1 column"), "{message}");
@@ -181,22 +264,52 @@ fn what_goes_on_for_ever_is_stopped() {
 #[test]
 fn memory_ends_where_the_limit_is() {
     let grow = load("grow");
-    assert_eq!(completed(&grow, "grow", r#"{"mib":63}"#), json!({"mib": 63}));
+    assert_eq!(
+        completed(&grow, "grow", r#"{"mib":63}"#),
+        json!({"mib": 63})
+    );
     for mib in ["200", "5000"] {
         let (end, _) = run(&grow, "grow", &format!(r#"{{"mib":{mib}}}"#));
-        assert!(matches!(end, RunEnd::Failed { reason: Reason::Memory, .. }), "{mib} MiB: {end:?}");
+        assert!(
+            matches!(
+                end,
+                RunEnd::Failed {
+                    reason: Reason::Memory,
+                    ..
+                }
+            ),
+            "{mib} MiB: {end:?}"
+        );
     }
     let output = load("faults");
-    assert!(matches!(run(&output, "output", r#"{"bytes":1048576}"#).0, RunEnd::Completed(_)));
+    assert!(matches!(
+        run(&output, "output", r#"{"bytes":1048576}"#).0,
+        RunEnd::Completed(_)
+    ));
     let (end, _) = run(&output, "output", r#"{"bytes":1048577}"#);
-    assert!(matches!(end, RunEnd::Failed { reason: Reason::Output, .. }), "{end:?}");
+    assert!(
+        matches!(
+            end,
+            RunEnd::Failed {
+                reason: Reason::Output,
+                ..
+            }
+        ),
+        "{end:?}"
+    );
 }
 
 #[track_caller]
 fn assert_failed(module: &Module, kind: &str, wanted: Reason, words: &str) -> String {
-    let timeout_ms = if wanted == Reason::Timeout { 200 } else { 60_000 };
+    let timeout_ms = if wanted == Reason::Timeout {
+        200
+    } else {
+        60_000
+    };
     match run_for(timeout_ms, module, kind, "").0 {
-        RunEnd::Failed { reason, message, .. } if reason == wanted && message.contains(words) => message,
+        RunEnd::Failed {
+            reason, message, ..
+        } if reason == wanted && message.contains(words) => message,
         other => panic!("{kind}: wanted {wanted} with {words:?}, got {other:?}"),
     }
 }

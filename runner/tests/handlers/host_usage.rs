@@ -8,7 +8,9 @@ use std::time::Duration;
 use hourhand::clock;
 use hourhand::outcome::{Reason, RunEnd};
 use hourhand_sandbox::grants::{DirGrant, Grants, HttpGrant, Origin, Scheme};
-use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal};
+use hourhand_sandbox::{
+    GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal,
+};
 use serde_json::json;
 use wasm_encoder::{BlockType, Instruction as I, ValType};
 
@@ -74,14 +76,24 @@ fn what_the_host_holds_for_a_job_is_bounded_by_its_memory_limit() {
         return;
     }
     in_a_guest_runtime(async {
-        let eight = Limits { memory_bytes: 8 << 20, ..limits(60_000) };
-        assert_eq!(run(&hoarder(100, 0), &eight).await.end, RunEnd::Completed("".into()));
+        let eight = Limits {
+            memory_bytes: 8 << 20,
+            ..limits(60_000)
+        };
+        assert_eq!(
+            run(&hoarder(100, 0), &eight).await.end,
+            RunEnd::Completed("".into())
+        );
         let report = run(&hoarder(900, 0), &eight).await;
         assert_failed(&report, Reason::Memory, "memory limit 8 MiB");
         let report = run(&hoarder(900, 0), &limits(60_000)).await;
         assert_eq!(report.end, RunEnd::Completed("".into()));
         let wanted = 900 * FIELD as u64;
-        assert!(report.memory_bytes_peak > wanted, "{} is what it took", report.memory_bytes_peak);
+        assert!(
+            report.memory_bytes_peak > wanted,
+            "{} is what it took",
+            report.memory_bytes_peak
+        );
         assert_eq!(sandbox().memory_in_use(), 0);
     });
 }
@@ -90,9 +102,22 @@ fn what_the_host_holds_for_a_job_is_bounded_by_its_memory_limit() {
 fn subscriber(count: i32, drops: bool) -> Guest {
     const STREAMS: &str = "wasi:io/streams@0.2.0";
     let mut body = vec![I::Call(1), I::LocalTee(2), I::Call(2), I::LocalSet(3)];
-    body.extend([I::I32Const(count), I::LocalSet(1), I::Loop(BlockType::Empty), I::LocalGet(2), I::Call(2)]);
+    body.extend([
+        I::I32Const(count),
+        I::LocalSet(1),
+        I::Loop(BlockType::Empty),
+        I::LocalGet(2),
+        I::Call(2),
+    ]);
     body.push(if drops { I::Call(3) } else { I::Drop });
-    body.extend([I::LocalGet(1), I::I32Const(1), I::I32Sub, I::LocalTee(1), I::BrIf(0), I::End]);
+    body.extend([
+        I::LocalGet(1),
+        I::I32Const(1),
+        I::I32Sub,
+        I::LocalTee(1),
+        I::BrIf(0),
+        I::End,
+    ]);
     if drops {
         body.extend([I::LocalGet(3), I::Call(3), I::LocalGet(2), I::Call(4)]);
     }
@@ -101,8 +126,18 @@ fn subscriber(count: i32, drops: bool) -> Guest {
         .locals(&[ValType::I32; 3])
         .wasi("poll_oneoff", &[ValType::I32; 4])
         .import("wasi:cli/stdin@0.2.0", "get-stdin", &[], &[ValType::I32])
-        .import(STREAMS, "[method]input-stream.subscribe", &[ValType::I32], &[ValType::I32])
-        .import("wasi:io/poll@0.2.0", "[resource-drop]pollable", &[ValType::I32], &[])
+        .import(
+            STREAMS,
+            "[method]input-stream.subscribe",
+            &[ValType::I32],
+            &[ValType::I32],
+        )
+        .import(
+            "wasi:io/poll@0.2.0",
+            "[resource-drop]pollable",
+            &[ValType::I32],
+            &[],
+        )
         .import(STREAMS, "[resource-drop]input-stream", &[ValType::I32], &[])
 }
 
@@ -110,16 +145,35 @@ fn subscriber(count: i32, drops: bool) -> Guest {
 fn the_pollables_of_a_stream_count_as_handles_and_as_one_object() {
     in_a_guest_runtime(async {
         let minute = limits(60_000);
-        assert_eq!(run(&subscriber(9_000, false), &minute).await.end, RunEnd::Completed("".into()));
-        assert_eq!(run(&subscriber(11_000, true), &minute).await.end, RunEnd::Completed("".into()));
-        assert_failed(&run(&subscriber(11_000, false), &minute).await, Reason::Trap, "handle limit");
+        assert_eq!(
+            run(&subscriber(9_000, false), &minute).await.end,
+            RunEnd::Completed("".into())
+        );
+        assert_eq!(
+            run(&subscriber(11_000, true), &minute).await.end,
+            RunEnd::Completed("".into())
+        );
+        assert_failed(
+            &run(&subscriber(11_000, false), &minute).await,
+            Reason::Trap,
+            "handle limit",
+        );
     });
 }
 
 fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().strip_suffix("kB").unwrap().trim().parse::<u64>().unwrap() << 10
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .unwrap();
+    line.trim()
+        .strip_suffix("kB")
+        .unwrap()
+        .trim()
+        .parse::<u64>()
+        .unwrap()
+        << 10
 }
 
 #[test]
@@ -128,15 +182,23 @@ fn all_jobs_together_stay_within_the_runner_s_memory_with_what_the_host_holds_fo
         "host_usage::all_jobs_together_stay_within_the_runner_s_memory_with_what_the_host_holds_for_them",
         || {
             const TOTAL: u64 = 64 << 20;
-            let config =
-                SandboxConfig { concurrency: 16, memory_bytes_total: TOTAL, ..SandboxConfig::default() };
+            let config = SandboxConfig {
+                concurrency: 16,
+                memory_bytes_total: TOTAL,
+                ..SandboxConfig::default()
+            };
             let sandbox = Sandbox::new(config).unwrap();
-            let hoarder = sandbox.load("hoarder", &hoarder(900, 1_000_000_000).build()).unwrap();
+            let hoarder = sandbox
+                .load("hoarder", &hoarder(900, 1_000_000_000).build())
+                .unwrap();
             let echo = sandbox.load("echo", &echo().build()).unwrap();
             in_a_guest_runtime(async {
                 let minute = limits(60_000);
                 assert_eq!(
-                    sandbox.run(&echo, job("x"), &minute, StopSignal::new(), log()).await.end,
+                    sandbox
+                        .run(&echo, job("x"), &minute, StopSignal::new(), log())
+                        .await
+                        .end,
                     RunEnd::Completed("x".into())
                 );
                 let before = resident_bytes();
@@ -145,7 +207,10 @@ fn all_jobs_together_stay_within_the_runner_s_memory_with_what_the_host_holds_fo
                         let (sandbox, hoarder, limits) =
                             (Arc::clone(&sandbox), hoarder.clone(), minute.clone());
                         tokio::spawn(async move {
-                            sandbox.run(&hoarder, job(""), &limits, StopSignal::new(), log()).await.end
+                            sandbox
+                                .run(&hoarder, job(""), &limits, StopSignal::new(), log())
+                                .await
+                                .end
                         })
                     })
                     .collect();
@@ -162,7 +227,10 @@ fn all_jobs_together_stay_within_the_runner_s_memory_with_what_the_host_holds_fo
                         other => panic!("{other:?}"),
                     }
                 }
-                assert!(completed >= 1 && no_room >= 1, "{completed} completed, {no_room} had no room");
+                assert!(
+                    completed >= 1 && no_room >= 1,
+                    "{completed} completed, {no_room} had no room"
+                );
                 // Stacks, and what each may have uncounted.
                 assert!(most < TOTAL + (32 << 20), "{} MiB", most >> 20);
             });
@@ -172,15 +240,34 @@ fn all_jobs_together_stay_within_the_runner_s_memory_with_what_the_host_holds_fo
 }
 
 /// Reads a file below `/data`, and says what it read.
-async fn read(sandbox: &Sandbox, files: &Module, folder: &Path, name: &str, limits: &Limits) -> RunEnd {
+async fn read(
+    sandbox: &Sandbox,
+    files: &Module,
+    folder: &Path,
+    name: &str,
+    limits: &Limits,
+) -> RunEnd {
     let grants = Grants {
-        dirs: vec![DirGrant { host: folder.to_owned(), guest: "/data".to_owned(), writable: true }],
+        dirs: vec![DirGrant {
+            host: folder.to_owned(),
+            guest: "/data".to_owned(),
+            writable: true,
+        }],
         ..Grants::default()
     };
-    let offer = HostAccess { grants: Arc::new(grants), ..HostAccess::default() };
+    let offer = HostAccess {
+        grants: Arc::new(grants),
+        ..HostAccess::default()
+    };
     let payload = json!([{ "read": format!("/data/{name}") }]).to_string();
-    let job = GuestJob { kind: "files".to_owned(), ..job(payload) };
-    sandbox.run_with(files, job, limits, offer, StopSignal::new(), log()).await.end
+    let job = GuestJob {
+        kind: "files".to_owned(),
+        ..job(payload)
+    };
+    sandbox
+        .run_with(files, job, limits, offer, StopSignal::new(), log())
+        .await
+        .end
 }
 
 #[test]
@@ -188,60 +275,121 @@ fn a_program_removes_all_that_it_finds_and_writes_much_at_once() {
     in_a_guest_runtime(async {
         let folder = tempfile::tempdir().unwrap();
         let folder = fs::canonicalize(folder.path()).unwrap();
-        let program =
-            sandbox_of_examples().load("command", &fs::read(built::guest("command")).unwrap()).unwrap();
+        let program = sandbox_of_examples()
+            .load("command", &fs::read(built::guest("command")).unwrap())
+            .unwrap();
         for number in 0..700 {
             fs::write(folder.join(format!("file-{number}")), "").unwrap();
         }
         let ask = async |payload: &'static str| {
-            let dirs = vec![DirGrant { host: folder.clone(), guest: "/data".to_owned(), writable: true }];
+            let dirs = vec![DirGrant {
+                host: folder.clone(),
+                guest: "/data".to_owned(),
+                writable: true,
+            }];
             let offer = HostAccess {
-                grants: Arc::new(Grants { dirs, ..Grants::default() }),
+                grants: Arc::new(Grants {
+                    dirs,
+                    ..Grants::default()
+                }),
                 ..HostAccess::default()
             };
             sandbox_of_examples()
-                .run_with(&program, job(payload), &limits(20_000), offer, StopSignal::new(), log())
+                .run_with(
+                    &program,
+                    job(payload),
+                    &limits(20_000),
+                    offer,
+                    StopSignal::new(),
+                    log(),
+                )
                 .await
                 .end
         };
-        assert_eq!(ask("do drain /data").await, RunEnd::Completed("700\n".into()));
+        assert_eq!(
+            ask("do drain /data").await,
+            RunEnd::Completed("700\n".into())
+        );
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
-        assert_eq!(ask("do keep /data/large 5").await, RunEnd::Completed("true\n".into()));
+        assert_eq!(
+            ask("do keep /data/large 5").await,
+            RunEnd::Completed("true\n".into())
+        );
         assert_eq!(fs::metadata(folder.join("large")).unwrap().len(), 5 << 20);
     });
 }
 
 #[test]
 fn a_handler_with_folders_sends_requests_like_others() {
-    in_its_own_process("host_usage::a_handler_with_folders_sends_requests_like_others", || {
-        let web = crate::web::Web::start(|_| crate::web::Reply::status(204));
-        let folder = tempfile::tempdir().unwrap();
-        let folder = fs::canonicalize(folder.path()).unwrap();
-        let sandbox = Sandbox::new(with_shared_cache(1)).unwrap();
-        let fetch = sandbox.load("fetch", &fs::read(built::guest("fetch")).unwrap()).unwrap();
-        let port = web.url("").trim_end_matches('/').rsplit_once(':').unwrap().1.parse().unwrap();
-        let origin = Origin { scheme: Scheme::Http, host: "127.0.0.1".to_owned(), port };
-        let grants = Grants {
-            dirs: vec![DirGrant { host: folder, guest: "/data".to_owned(), writable: false }],
-            http: HttpGrant {
-                allow: vec![origin],
-                private: vec!["127.0.0.0/8".parse().unwrap()],
-                ..HttpGrant::default()
-            },
-            ..Grants::default()
-        };
-        let offer = HostAccess { grants: Arc::new(grants), ..HostAccess::default() };
-        let asked =
-            GuestJob { kind: "fetch".to_owned(), ..job(json!([{ "url": web.url("/z") }]).to_string()) };
-        // Input and output run where the guest does.
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let end = runtime
-            .block_on(sandbox.run_with(&fetch, asked, &limits(20_000), offer, StopSignal::new(), log()))
-            .end;
-        let RunEnd::Completed(answers) = end else { panic!("{end:?}") };
-        assert!(String::from_utf8_lossy(&answers).contains("204"), "{answers:?}");
-    });
+    in_its_own_process(
+        "host_usage::a_handler_with_folders_sends_requests_like_others",
+        || {
+            let web = crate::web::Web::start(|_| crate::web::Reply::status(204));
+            let folder = tempfile::tempdir().unwrap();
+            let folder = fs::canonicalize(folder.path()).unwrap();
+            let sandbox = Sandbox::new(with_shared_cache(1)).unwrap();
+            let fetch = sandbox
+                .load("fetch", &fs::read(built::guest("fetch")).unwrap())
+                .unwrap();
+            let port = web
+                .url("")
+                .trim_end_matches('/')
+                .rsplit_once(':')
+                .unwrap()
+                .1
+                .parse()
+                .unwrap();
+            let origin = Origin {
+                scheme: Scheme::Http,
+                host: "127.0.0.1".to_owned(),
+                port,
+            };
+            let grants = Grants {
+                dirs: vec![DirGrant {
+                    host: folder,
+                    guest: "/data".to_owned(),
+                    writable: false,
+                }],
+                http: HttpGrant {
+                    allow: vec![origin],
+                    private: vec!["127.0.0.0/8".parse().unwrap()],
+                    ..HttpGrant::default()
+                },
+                ..Grants::default()
+            };
+            let offer = HostAccess {
+                grants: Arc::new(grants),
+                ..HostAccess::default()
+            };
+            let asked = GuestJob {
+                kind: "fetch".to_owned(),
+                ..job(json!([{ "url": web.url("/z") }]).to_string())
+            };
+            // Input and output run where the guest does.
+            let runtime = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(2)
+                .enable_all()
+                .build()
+                .unwrap();
+            let end = runtime
+                .block_on(sandbox.run_with(
+                    &fetch,
+                    asked,
+                    &limits(20_000),
+                    offer,
+                    StopSignal::new(),
+                    log(),
+                ))
+                .end;
+            let RunEnd::Completed(answers) = end else {
+                panic!("{end:?}")
+            };
+            assert!(
+                String::from_utf8_lossy(&answers).contains("204"),
+                "{answers:?}"
+            );
+        },
+    );
 }
 
 fn threads_for_files() -> usize {
@@ -259,28 +407,45 @@ fn a_file_that_does_not_answer_costs_its_handler_threads_and_others_nothing() {
             let folder = fs::canonicalize(folder.path()).unwrap();
             fs::write(folder.join("there"), "text").unwrap();
             // Nothing writes into it: a call that opens it waits forever.
-            let made = std::process::Command::new("mkfifo").arg(folder.join("pipe")).status().unwrap();
+            let made = std::process::Command::new("mkfifo")
+                .arg(folder.join("pipe"))
+                .status()
+                .unwrap();
             assert!(made.success());
             let sandbox = Sandbox::new(with_shared_cache(8)).unwrap();
             let bytes = fs::read(built::guest("files")).unwrap();
-            let (stuck, other) =
-                (sandbox.load("stuck", &bytes).unwrap(), sandbox.load("other", &bytes).unwrap());
+            let (stuck, other) = (
+                sandbox.load("stuck", &bytes).unwrap(),
+                sandbox.load("other", &bytes).unwrap(),
+            );
             in_a_guest_runtime(async {
                 let (short, long) = (limits(50), limits(60_000));
                 let begun = clock::monotonic();
                 let mut jobs = 0;
                 loop {
                     let end = read(&sandbox, &stuck, &folder, "pipe", &short).await;
-                    let RunEnd::Failed { reason: Reason::Timeout, message, .. } = end else {
+                    let RunEnd::Failed {
+                        reason: Reason::Timeout,
+                        message,
+                        ..
+                    } = end
+                    else {
                         panic!("a job that waits forever times out: {end:?}");
                     };
                     jobs += 1;
                     if message.contains("do not respond: too many calls") {
                         break;
                     }
-                    assert!(clock::monotonic().duration_since(begun) < Duration::from_secs(60), "{message}");
+                    assert!(
+                        clock::monotonic().duration_since(begun) < Duration::from_secs(60),
+                        "{message}"
+                    );
                     let end = read(&sandbox, &other, &folder, "there", &long).await;
-                    assert_eq!(end, RunEnd::Completed(r#"["text"]"#.into()), "after {jobs} jobs");
+                    assert_eq!(
+                        end,
+                        RunEnd::Completed(r#"["text"]"#.into()),
+                        "after {jobs} jobs"
+                    );
                 }
                 // 32 for calls of each handler, and one that keeps the time.
                 assert!(

@@ -25,10 +25,18 @@ fn sandbox() -> Arc<Sandbox> {
 }
 
 fn module(sandbox: &Sandbox, name: &str) -> Module {
-    sandbox.load(name, &fs::read(guest(name)).expect("read the module")).expect("loads")
+    sandbox
+        .load(name, &fs::read(guest(name)).expect("read the module"))
+        .expect("loads")
 }
 
-async fn run(sandbox: &Sandbox, module: &Module, kind: &str, payload: &Value, grants: Grants) -> RunEnd {
+async fn run(
+    sandbox: &Sandbox,
+    module: &Module,
+    kind: &str,
+    payload: &Value,
+    grants: Grants,
+) -> RunEnd {
     let job = GuestJob {
         id: format!("j{payload}").chars().take(50).collect(),
         kind: kind.to_owned(),
@@ -39,8 +47,21 @@ async fn run(sandbox: &Sandbox, module: &Module, kind: &str, payload: &Value, gr
         ..GuestJob::default()
     };
     let log = Arc::new(JobLog::new(1_000));
-    let offer = HostAccess { grants: Arc::new(grants), ..HostAccess::default() };
-    sandbox.run_with(module, job, &Limits::default(), offer, StopSignal::new(), log).await.end
+    let offer = HostAccess {
+        grants: Arc::new(grants),
+        ..HostAccess::default()
+    };
+    sandbox
+        .run_with(
+            module,
+            job,
+            &Limits::default(),
+            offer,
+            StopSignal::new(),
+            log,
+        )
+        .await
+        .end
 }
 
 fn found(end: RunEnd) -> Value {
@@ -74,7 +95,12 @@ fn many_jobs_in_four_slots_find_nothing_of_each_other() {
 #[test]
 #[allow(clippy::print_stderr, reason = "why it does not run")]
 fn jobs_find_nothing_of_each_other_while_their_memory_is_swapped_out() {
-    if fs::read_to_string("/proc/swaps").unwrap_or_default().lines().count() < 2 {
+    if fs::read_to_string("/proc/swaps")
+        .unwrap_or_default()
+        .lines()
+        .count()
+        < 2
+    {
         not_tried("this machine has no swap");
         return;
     }
@@ -92,8 +118,14 @@ fn jobs_find_nothing_of_each_other_while_their_memory_is_swapped_out() {
                 done.store(true, Relaxed);
             });
             let status = fs::read_to_string("/proc/self/status").unwrap();
-            let swapped = status.lines().find_map(|line| line.strip_prefix("VmSwap:")).unwrap();
-            assert!(!swapped.trim().starts_with("0 "), "something was swapped out");
+            let swapped = status
+                .lines()
+                .find_map(|line| line.strip_prefix("VmSwap:"))
+                .unwrap();
+            assert!(
+                !swapped.trim().starts_with("0 "),
+                "something was swapped out"
+            );
         },
     );
 }
@@ -117,12 +149,20 @@ fn find_nothing_of_each_other(jobs: u64) {
     in_a_guest_runtime(async {
         let sandbox = sandbox();
         let (residue, other) = (module(&sandbox, "residue"), module(&sandbox, "echo"));
-        let (next, looked, panicked) = (Arc::new(AtomicU64::new(0)), AtomicU64::new(0), AtomicU64::new(0));
+        let (next, looked, panicked) = (
+            Arc::new(AtomicU64::new(0)),
+            AtomicU64::new(0),
+            AtomicU64::new(0),
+        );
         let (looked, panicked) = (Arc::new(looked), Arc::new(panicked));
         let mut hands = tokio::task::JoinSet::new();
         for _ in 0..SLOTS {
             let (sandbox, residue, other) = (Arc::clone(&sandbox), residue.clone(), other.clone());
-            let (next, looked, panicked) = (Arc::clone(&next), Arc::clone(&looked), Arc::clone(&panicked));
+            let (next, looked, panicked) = (
+                Arc::clone(&next),
+                Arc::clone(&looked),
+                Arc::clone(&panicked),
+            );
             hands.spawn(async move {
                 loop {
                     let number = next.fetch_add(1, Relaxed);
@@ -136,7 +176,11 @@ fn find_nothing_of_each_other(jobs: u64) {
                     let panics = number % 5 == 0;
                     let payload = json!({"number": number + 1, "panics": panics});
                     match run(&sandbox, &residue, "residue", &payload, Grants::default()).await {
-                        RunEnd::Failed { reason: Reason::Panic, message, .. } if panics => {
+                        RunEnd::Failed {
+                            reason: Reason::Panic,
+                            message,
+                            ..
+                        } if panics => {
                             assert!(message.contains("with the borrow taken"), "{message}");
                             panicked.fetch_add(1, Relaxed);
                         }
@@ -149,7 +193,10 @@ fn find_nothing_of_each_other(jobs: u64) {
             });
         }
         hands.join_all().await;
-        assert_eq!((looked.load(Relaxed), panicked.load(Relaxed)), (jobs / 5 * 4, jobs / 5));
+        assert_eq!(
+            (looked.load(Relaxed), panicked.load(Relaxed)),
+            (jobs / 5 * 4, jobs / 5)
+        );
         assert!(sandbox.pooled(), "the slots are those of the pool");
     });
 }
@@ -180,25 +227,63 @@ fn what_the_host_lends_one_job_the_next_does_not_have() {
             .collect();
         assert_eq!(files, BTreeSet::from(["1".to_owned()]));
         let second = json!({"number": 2, "scratch": "/scratch"});
-        assert_eq!(found(run(&sandbox, &residue, "residue", &second, lent()).await)["scratch"], json!(["1"]));
+        assert_eq!(
+            found(run(&sandbox, &residue, "residue", &second, lent()).await)["scratch"],
+            json!(["1"])
+        );
         // Without a grant, there is no directory.
         assert_eq!(
-            found(run(&sandbox, &residue, "residue", &json!({"number": 3}), Grants::default()).await),
+            found(
+                run(
+                    &sandbox,
+                    &residue,
+                    "residue",
+                    &json!({"number": 3}),
+                    Grants::default()
+                )
+                .await
+            ),
             nothing()
         );
         let end = run(&sandbox, &residue, "residue", &with, Grants::default()).await;
-        assert!(matches!(end, RunEnd::Failed { reason: Reason::Error, .. }), "no such folder: {end:?}");
+        assert!(
+            matches!(
+                end,
+                RunEnd::Failed {
+                    reason: Reason::Error,
+                    ..
+                }
+            ),
+            "no such folder: {end:?}"
+        );
         // A read-only directory cannot be written, and a missing one is named.
         let mut read = lent();
         read.dirs[0].writable = false;
-        let end =
-            run(&sandbox, &residue, "residue", &json!({"number": 4, "scratch": "/scratch"}), read).await;
-        assert!(matches!(end, RunEnd::Failed { reason: Reason::Error, .. }), "read only: {end:?}");
+        let end = run(
+            &sandbox,
+            &residue,
+            "residue",
+            &json!({"number": 4, "scratch": "/scratch"}),
+            read,
+        )
+        .await;
+        assert!(
+            matches!(
+                end,
+                RunEnd::Failed {
+                    reason: Reason::Error,
+                    ..
+                }
+            ),
+            "read only: {end:?}"
+        );
         let gone = dir.path().join("gone");
         let mut grants = lent();
         grants.dirs[0].host = gone.clone();
         let end = run(&sandbox, &residue, "residue", &with, grants).await;
-        let RunEnd::Failed { message, .. } = end else { panic!("{end:?}") };
+        let RunEnd::Failed { message, .. } = end else {
+            panic!("{end:?}")
+        };
         assert!(message.contains(gone.to_str().unwrap()), "{message}");
     });
 }

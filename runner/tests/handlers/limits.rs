@@ -14,8 +14,16 @@ use crate::guests::*;
 /// Endless guests of several kinds.
 fn endless() -> Vec<(&'static str, Guest)> {
     let wait_on_stdin = {
-        let mut body = vec![I::I32Const(512), I::I32Const(8192), I::I32Store(crate::guests::at(0))];
-        body.extend([I::I32Const(512), I::I32Const(16), I::I32Store(crate::guests::at(4))]);
+        let mut body = vec![
+            I::I32Const(512),
+            I::I32Const(8192),
+            I::I32Store(crate::guests::at(0)),
+        ];
+        body.extend([
+            I::I32Const(512),
+            I::I32Const(16),
+            I::I32Store(crate::guests::at(4)),
+        ]);
         body.extend(forever([
             I::I32Const(0),
             I::I32Const(512),
@@ -52,18 +60,36 @@ fn a_guest_that_goes_on_for_ever_ends_at_its_time_out_however_it_does_it() {
             let (limits, minute) = (limits(300), limits(60_000));
             let endless = async {
                 sandbox()
-                    .run(&module, job(""), &limits, StopSignal::new(), Arc::new(JobLog::new(1_000)))
+                    .run(
+                        &module,
+                        job(""),
+                        &limits,
+                        StopSignal::new(),
+                        Arc::new(JobLog::new(1_000)),
+                    )
                     .await
             };
             // Another job runs in the meantime.
             let other = async {
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                sandbox().run(&others, job("x"), &minute, StopSignal::new(), Arc::new(JobLog::new(10))).await
+                sandbox()
+                    .run(
+                        &others,
+                        job("x"),
+                        &minute,
+                        StopSignal::new(),
+                        Arc::new(JobLog::new(10)),
+                    )
+                    .await
             };
             let (report, other) = tokio::join!(endless, other);
             let took = clock::monotonic().duration_since(started);
             assert_failed(&report, Reason::Timeout, "300 ms");
-            assert_eq!(other.end, RunEnd::Completed(Bytes::from("x")), "beside a guest that {what}");
+            assert_eq!(
+                other.end,
+                RunEnd::Completed(Bytes::from("x")),
+                "beside a guest that {what}"
+            );
             assert!(took >= Duration::from_millis(300), "{what}: {took:?}");
         }
         assert_eq!(sandbox().memory_in_use(), 0);
@@ -76,17 +102,26 @@ fn spinning_guests_on_every_thread_stop_neither_timers_nor_other_jobs() {
         let (spinning, echo, stop) = (load(&spin()), load(&echo()), StopSignal::new());
         let start = |module: &hourhand_sandbox::Module, timeout_ms| {
             let (module, stop, log) = (module.clone(), stop.clone(), Arc::new(JobLog::new(10)));
-            tokio::spawn(
-                async move { sandbox().run(&module, job("x"), &limits(timeout_ms), stop, log).await },
-            )
+            tokio::spawn(async move {
+                sandbox()
+                    .run(&module, job("x"), &limits(timeout_ms), stop, log)
+                    .await
+            })
         };
         // They spin until they are stopped, so all else ends beside them.
         let spinners = [(); 4].map(|()| start(&spinning, 3_600_000));
         for _ in 0..5 {
             tokio::time::sleep(Duration::from_millis(5)).await;
-            assert_eq!(start(&echo, 60_000).await.unwrap().end, RunEnd::Completed(Bytes::from("x")));
+            assert_eq!(
+                start(&echo, 60_000).await.unwrap().end,
+                RunEnd::Completed(Bytes::from("x"))
+            );
         }
-        assert_failed(&start(&spinning, 100).await.unwrap(), Reason::Timeout, "100 ms");
+        assert_failed(
+            &start(&spinning, 100).await.unwrap(),
+            Reason::Timeout,
+            "100 ms",
+        );
         stop.stop(Stop::Cancel);
         for spinner in spinners {
             assert_eq!(spinner.await.unwrap().end, RunEnd::Cancelled);
@@ -118,8 +153,15 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
         }
         let stopped = StopSignal::new();
         stopped.stop(Stop::Cancel);
-        let report =
-            sandbox().run(&load(&echo()), job(""), &limits(60_000), stopped, Arc::new(JobLog::new(10))).await;
+        let report = sandbox()
+            .run(
+                &load(&echo()),
+                job(""),
+                &limits(60_000),
+                stopped,
+                Arc::new(JobLog::new(10)),
+            )
+            .await;
         assert_eq!(report.end, RunEnd::Cancelled, "stopped before it began");
     });
 }
@@ -127,54 +169,131 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
 #[test]
 fn memory_over_the_limit_reads_as_memory() {
     in_a_guest_runtime(async {
-        let limits = Limits { memory_bytes: 64 << 20, ..limits(60_000) };
+        let limits = Limits {
+            memory_bytes: 64 << 20,
+            ..limits(60_000)
+        };
         // 2 pages are there: 1006 more are 63 MiB, 1038 more are 65 MiB.
         let fits = run(&grow(1_006), &limits).await;
         assert_eq!(fits.end, RunEnd::Completed(Bytes::new()));
         assert_eq!(fits.memory_bytes_peak, 63 << 20);
         for pages in [1_038, 65_533, i32::MAX, -1] {
-            assert_failed(&run(&grow(pages), &limits).await, Reason::Memory, "memory limit 64 MiB");
+            assert_failed(
+                &run(&grow(pages), &limits).await,
+                Reason::Memory,
+                "memory limit 64 MiB",
+            );
         }
-        assert_failed(&run(&echo().pages(2_000), &limits).await, Reason::Memory, "memory limit 64 MiB");
-        let tiny = Limits { memory_bytes: 32 << 10, ..limits.clone() };
-        assert_failed(&run(&echo(), &tiny).await, Reason::Memory, "memory limit 32 KiB");
-        let none = Limits { memory_bytes: 0, ..limits.clone() };
-        assert_failed(&run(&echo(), &none).await, Reason::Memory, "memory limit 0 bytes");
+        assert_failed(
+            &run(&echo().pages(2_000), &limits).await,
+            Reason::Memory,
+            "memory limit 64 MiB",
+        );
+        let tiny = Limits {
+            memory_bytes: 32 << 10,
+            ..limits.clone()
+        };
+        assert_failed(
+            &run(&echo(), &tiny).await,
+            Reason::Memory,
+            "memory limit 32 KiB",
+        );
+        let none = Limits {
+            memory_bytes: 0,
+            ..limits.clone()
+        };
+        assert_failed(
+            &run(&echo(), &none).await,
+            Reason::Memory,
+            "memory limit 0 bytes",
+        );
         // More than the pool has for any job.
-        let everything = Limits { memory_bytes: u64::MAX, ..limits };
-        assert_failed(&run(&grow(60_000), &everything).await, Reason::Memory, "memory limit");
+        let everything = Limits {
+            memory_bytes: u64::MAX,
+            ..limits
+        };
+        assert_failed(
+            &run(&grow(60_000), &everything).await,
+            Reason::Memory,
+            "memory limit",
+        );
         // The module's own maximum.
-        let own =
-            MemoryType { minimum: 2, maximum: Some(4), memory64: false, shared: false, page_size_log2: None };
-        assert_failed(&run(&grow(10).memory(own), &everything).await, Reason::Memory, "memory limit");
+        let own = MemoryType {
+            minimum: 2,
+            maximum: Some(4),
+            memory64: false,
+            shared: false,
+            page_size_log2: None,
+        };
+        assert_failed(
+            &run(&grow(10).memory(own), &everything).await,
+            Reason::Memory,
+            "memory limit",
+        );
     });
 }
 
 #[test]
 fn the_limit_is_for_all_memories_and_tables_together() {
     in_a_guest_runtime(async {
-        let limits = Limits { memory_bytes: 4 << 20, ..limits(60_000) };
+        let limits = Limits {
+            memory_bytes: 4 << 20,
+            ..limits(60_000)
+        };
         let grow_both = |pages| {
             let mut body = vec![I::I32Const(pages), I::MemoryGrow(0), I::Drop];
-            body.extend([I::I32Const(pages), I::MemoryGrow(1), I::I32Const(-1), I::I32Eq]);
-            body.extend([I::If(wasm_encoder::BlockType::Empty), I::Unreachable, I::End]);
+            body.extend([
+                I::I32Const(pages),
+                I::MemoryGrow(1),
+                I::I32Const(-1),
+                I::I32Eq,
+            ]);
+            body.extend([
+                I::If(wasm_encoder::BlockType::Empty),
+                I::Unreachable,
+                I::End,
+            ]);
             body.extend(ok(0, 0));
             guest(body).second_memory()
         };
         let both = run(&grow_both(30), &limits).await;
-        assert_eq!((both.end, both.memory_bytes_peak), (RunEnd::Completed(Bytes::new()), 63 << 16));
-        assert_failed(&run(&grow_both(31), &limits).await, Reason::Memory, "memory limit 4 MiB");
+        assert_eq!(
+            (both.end, both.memory_bytes_peak),
+            (RunEnd::Completed(Bytes::new()), 63 << 16)
+        );
+        assert_failed(
+            &run(&grow_both(31), &limits).await,
+            Reason::Memory,
+            "memory limit 4 MiB",
+        );
 
         let grow_table = |elements| {
             let null = I::RefNull(wasm_encoder::HeapType::FUNC);
-            let mut body = vec![null, I::I32Const(elements), I::TableGrow(0), I::I32Const(-1), I::I32Eq];
-            body.extend([I::If(wasm_encoder::BlockType::Empty), I::Unreachable, I::End]);
+            let mut body = vec![
+                null,
+                I::I32Const(elements),
+                I::TableGrow(0),
+                I::I32Const(-1),
+                I::I32Eq,
+            ];
+            body.extend([
+                I::If(wasm_encoder::BlockType::Empty),
+                I::Unreachable,
+                I::End,
+            ]);
             body.extend(ok(0, 0));
             guest(body).tables(1)
         };
-        assert_eq!(run(&grow_table(50_000), &limits).await.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(
+            run(&grow_table(50_000), &limits).await.end,
+            RunEnd::Completed(Bytes::new())
+        );
         for elements in [600_000, -1] {
-            assert_failed(&run(&grow_table(elements), &limits).await, Reason::Memory, "memory limit 4 MiB");
+            assert_failed(
+                &run(&grow_table(elements), &limits).await,
+                Reason::Memory,
+                "memory limit 4 MiB",
+            );
         }
     });
 }
@@ -190,15 +309,21 @@ fn a_denied_growth_explains_a_failure_but_is_none_by_itself() {
             "memory limit 128 MiB: MemoryError",
         );
         body.extend(ok(0, 0));
-        assert_eq!(run(&guest(body), &limits(60_000)).await.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(
+            run(&guest(body), &limits(60_000)).await.end,
+            RunEnd::Completed(Bytes::new())
+        );
     });
 }
 
 #[test]
 fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
     in_a_guest_runtime(async {
-        let config =
-            SandboxConfig { concurrency: 4, memory_bytes_total: 100 << 20, ..SandboxConfig::default() };
+        let config = SandboxConfig {
+            concurrency: 4,
+            memory_bytes_total: 100 << 20,
+            ..SandboxConfig::default()
+        };
         let sandbox = Sandbox::new(config).unwrap();
         // Takes 80 MiB and sleeps. Another job needs 40.
         let mut body = vec![I::I32Const(1_278), I::MemoryGrow(0), I::Drop];
@@ -209,22 +334,50 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
         let stop = StopSignal::new();
         let holding = tokio::spawn({
             let (sandbox, stop) = (Arc::clone(&sandbox), stop.clone());
-            async move { sandbox.run(&holder, job(""), &limits(60_000), stop, Arc::new(JobLog::new(10))).await }
+            async move {
+                sandbox
+                    .run(
+                        &holder,
+                        job(""),
+                        &limits(60_000),
+                        stop,
+                        Arc::new(JobLog::new(10)),
+                    )
+                    .await
+            }
         });
         while sandbox.memory_in_use() < 80 << 20 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert!(greedy.memory_needed() < 1 << 20, "it starts small");
         let late = sandbox
-            .run(&greedy, job(""), &limits(60_000), StopSignal::new(), Arc::new(JobLog::new(10)))
+            .run(
+                &greedy,
+                job(""),
+                &limits(60_000),
+                StopSignal::new(),
+                Arc::new(JobLog::new(10)),
+            )
             .await;
-        assert!(matches!(&late.end, RunEnd::NoRoom(text) if text.contains("memory")), "{late:?}");
-        assert!(greedy.memory_needed() > 39 << 20, "what it wanted is expected the next time");
+        assert!(
+            matches!(&late.end, RunEnd::NoRoom(text) if text.contains("memory")),
+            "{late:?}"
+        );
+        assert!(
+            greedy.memory_needed() > 39 << 20,
+            "what it wanted is expected the next time"
+        );
         stop.stop(Stop::Cancel);
         assert_eq!(holding.await.unwrap().end, RunEnd::Cancelled);
         assert_eq!(sandbox.memory_in_use(), 0);
         let alone = sandbox
-            .run(&greedy, job(""), &limits(60_000), StopSignal::new(), Arc::new(JobLog::new(10)))
+            .run(
+                &greedy,
+                job(""),
+                &limits(60_000),
+                StopSignal::new(),
+                Arc::new(JobLog::new(10)),
+            )
             .await;
         assert_eq!(alone.end, RunEnd::Completed(Bytes::new()));
     });
@@ -233,12 +386,18 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
 #[test]
 fn a_job_that_the_runner_s_memory_cannot_hold_says_whose_limit_that_is() {
     in_a_guest_runtime(async {
-        let config =
-            SandboxConfig { concurrency: 1, memory_bytes_total: 16 << 20, ..SandboxConfig::default() };
+        let config = SandboxConfig {
+            concurrency: 1,
+            memory_bytes_total: 16 << 20,
+            ..SandboxConfig::default()
+        };
         let sandbox = Sandbox::new(config).unwrap();
         let greedy = sandbox.load("greedy", &grow(638).build()).unwrap();
         let log = Arc::new(JobLog::new(10));
-        let end = sandbox.run(&greedy, job(""), &limits(60_000), StopSignal::new(), log).await.end;
+        let end = sandbox
+            .run(&greedy, job(""), &limits(60_000), StopSignal::new(), log)
+            .await
+            .end;
         let said = "memory limit 16 MiB for all jobs of this runner (--memory-total)";
         assert!(
             matches!(&end, RunEnd::Failed { reason: Reason::Memory, message, .. } if message == said),
@@ -251,30 +410,51 @@ fn a_job_that_the_runner_s_memory_cannot_hold_says_whose_limit_that_is() {
 fn a_full_pool_is_no_room_and_no_failure() {
     in_a_guest_runtime(async {
         // A sandbox of its own: the other tests need theirs.
-        let config = SandboxConfig { concurrency: CONCURRENCY, ..SandboxConfig::default() };
+        let config = SandboxConfig {
+            concurrency: CONCURRENCY,
+            ..SandboxConfig::default()
+        };
         let sandbox = Sandbox::new(config).unwrap();
-        let module = sandbox.load("sleep", &sleep(u64::MAX, true).build()).unwrap();
+        let module = sandbox
+            .load("sleep", &sleep(u64::MAX, true).build())
+            .unwrap();
         let stop = StopSignal::new();
         // More than the slots and all that may come on top of them.
         let mut running = Vec::new();
         for _ in 0..CONCURRENCY + 16 * 16 + 8 {
             let (sandbox, module, stop) = (Arc::clone(&sandbox), module.clone(), stop.clone());
             running.push(tokio::spawn(async move {
-                sandbox.run(&module, job(""), &limits(60_000), stop, Arc::new(JobLog::new(10))).await
+                sandbox
+                    .run(
+                        &module,
+                        job(""),
+                        &limits(60_000),
+                        stop,
+                        Arc::new(JobLog::new(10)),
+                    )
+                    .await
             }));
         }
         // The pool has refused whom it has to by the time that anybody ended.
         let released = loop {
-            let ended = running.iter().position(tokio::task::JoinHandle::is_finished);
+            let ended = running
+                .iter()
+                .position(tokio::task::JoinHandle::is_finished);
             match ended {
                 Some(at) => break running.remove(at).await.unwrap(),
                 None => tokio::time::sleep(Duration::from_millis(5)).await,
             }
         };
-        assert!(matches!(&released.end, RunEnd::NoRoom(text) if text.contains("pool")), "{released:?}");
+        assert!(
+            matches!(&released.end, RunEnd::NoRoom(text) if text.contains("pool")),
+            "{released:?}"
+        );
         stop.stop(Stop::Release);
         for run in running {
-            assert!(matches!(run.await.unwrap().end, RunEnd::Released(_) | RunEnd::NoRoom(_)));
+            assert!(matches!(
+                run.await.unwrap().end,
+                RunEnd::Released(_) | RunEnd::NoRoom(_)
+            ));
         }
     });
 }
@@ -283,7 +463,11 @@ fn a_full_pool_is_no_room_and_no_failure() {
 fn endless_recursion_reads_as_stack() {
     in_a_guest_runtime(async {
         for guest in [recurse(), crate::guests::recurse_in_memory()] {
-            assert_failed(&run(&guest, &limits(60_000)).await, Reason::Stack, "stack overflow");
+            assert_failed(
+                &run(&guest, &limits(60_000)).await,
+                Reason::Stack,
+                "stack overflow",
+            );
         }
     });
 }
@@ -291,15 +475,32 @@ fn endless_recursion_reads_as_stack() {
 #[test]
 fn a_result_over_the_limit_reads_as_output() {
     in_a_guest_runtime(async {
-        let limits = Limits { output_bytes: 1_000, ..limits(60_000) };
-        assert!(matches!(run(&guest(ok(0, 1_000)), &limits).await.end, RunEnd::Completed(_)));
-        assert_failed(&run(&guest(ok(0, 1_001)), &limits).await, Reason::Output, "output limit 1000 bytes");
-        let mib = Limits { output_bytes: 1 << 20, ..limits.clone() };
+        let limits = Limits {
+            output_bytes: 1_000,
+            ..limits(60_000)
+        };
+        assert!(matches!(
+            run(&guest(ok(0, 1_000)), &limits).await.end,
+            RunEnd::Completed(_)
+        ));
+        assert_failed(
+            &run(&guest(ok(0, 1_001)), &limits).await,
+            Reason::Output,
+            "output limit 1000 bytes",
+        );
+        let mib = Limits {
+            output_bytes: 1 << 20,
+            ..limits.clone()
+        };
         let over = run(&guest(ok(0, (1 << 20) + 1)).pages(20), &mib).await;
         let words = "a result of 1048577 bytes is over the output limit 1048576 bytes";
         assert_failed(&over, Reason::Output, words);
         // So large that the host does not even take it over.
         let huge = guest(ok(0, 20 << 20)).pages(400);
-        assert_failed(&run(&huge, &limits).await, Reason::Output, "output limit 1000 bytes");
+        assert_failed(
+            &run(&huge, &limits).await,
+            Reason::Output,
+            "output limit 1000 bytes",
+        );
     });
 }

@@ -13,11 +13,23 @@ use crate::guests::{TEXT, WIT, at, echo, guest, limits, ok, run};
 
 /// Describes a module for a runner with the default limits.
 fn inspect(name: &str, bytes: &[u8]) -> Inspection {
-    sandbox::inspect(sandbox::Format::Wasm, name, bytes, sandbox::Limits::default().memory_bytes, None)
+    sandbox::inspect(
+        sandbox::Format::Wasm,
+        name,
+        bytes,
+        sandbox::Limits::default().memory_bytes,
+        None,
+    )
 }
 
 fn memory(memory64: bool, shared: bool) -> MemoryType {
-    MemoryType { minimum: 2, maximum: Some(4), memory64, shared, page_size_log2: None }
+    MemoryType {
+        minimum: 2,
+        maximum: Some(4),
+        memory64,
+        shared,
+        page_size_log2: None,
+    }
 }
 
 const LONG_NAME: &str = match std::str::from_utf8(&[b'n'; 50_000]) {
@@ -28,23 +40,51 @@ const LONG_NAME: &str = match std::str::from_utf8(&[b'n'; 50_000]) {
 /// Files that no runner loads, each with the cause and the fix in its refusal.
 fn refused() -> Vec<(&'static str, Vec<u8>, &'static str, &'static str)> {
     const BUILD: &str = "wasm32-wasip1";
-    let importing = |module, name| echo().import(module, name, &[], &[]).export("handle").build_bare();
+    let importing = |module, name| {
+        echo()
+            .import(module, name, &[], &[])
+            .export("handle")
+            .build_bare()
+    };
     let newer = WIT.replace("hourhand:job@0.1.0", "hourhand:job@0.2.0");
-    let newer = echo().export("hourhand:job/handler@0.2.0#handle").wit(newer).build();
+    let newer = echo()
+        .export("hourhand:job/handler@0.2.0#handle")
+        .wit(newer)
+        .build();
     let truncated = |bytes: Vec<u8>| bytes[..bytes.len() / 2].to_vec();
     vec![
         ("an empty file", Vec::new(), "empty", ""),
         ("a beginning", b"\0as".to_vec(), "3 bytes", ""),
-        ("half a module", truncated(echo().build()), "ends too early", ""),
-        ("native code", b"\x7fELF\x02\x01\x01\0\0\0".to_vec(), "native code", BUILD),
+        (
+            "half a module",
+            truncated(echo().build()),
+            "ends too early",
+            "",
+        ),
+        (
+            "native code",
+            b"\x7fELF\x02\x01\x01\0\0\0".to_vec(),
+            "native code",
+            BUILD,
+        ),
         (
             "compiled WebAssembly",
             b"\x7fELF\x02\x01\x01\xc8\0\0\0".to_vec(),
             ".cwasm",
             "portable modules only",
         ),
-        ("native code of Windows", b"MZ\x90\0\x03\0\0\0".to_vec(), "native code", BUILD),
-        ("a Rust library", b"!<arch>\n/   ".to_vec(), "static library", BUILD),
+        (
+            "native code of Windows",
+            b"MZ\x90\0\x03\0\0\0".to_vec(),
+            "native code",
+            BUILD,
+        ),
+        (
+            "a Rust library",
+            b"!<arch>\n/   ".to_vec(),
+            "static library",
+            BUILD,
+        ),
         (
             "Python",
             b"import json\n\ndef handle(job):\n    pass\n".to_vec(),
@@ -57,28 +97,118 @@ fn refused() -> Vec<(&'static str, Vec<u8>, &'static str, &'static str)> {
             "text",
             "docs/handlers/wasi.md",
         ),
-        ("an error page", b"<!DOCTYPE html><html>".to_vec(), "a web page", "download"),
-        ("gzip", b"\x1f\x8b\x08\0\0\0\0\0".to_vec(), "compressed", "unpack it"),
-        ("room that is being filled", b"\0asm\0\0\0\0\0\0".to_vec(), "no contents", ""),
-        ("a version of tomorrow", b"\0asm\x02\0\0\0\0\0".to_vec(), "version 02000000", "update the runner"),
+        (
+            "an error page",
+            b"<!DOCTYPE html><html>".to_vec(),
+            "a web page",
+            "download",
+        ),
+        (
+            "gzip",
+            b"\x1f\x8b\x08\0\0\0\0\0".to_vec(),
+            "compressed",
+            "unpack it",
+        ),
+        (
+            "room that is being filled",
+            b"\0asm\0\0\0\0\0\0".to_vec(),
+            "no contents",
+            "",
+        ),
+        (
+            "a version of tomorrow",
+            b"\0asm\x02\0\0\0\0\0".to_vec(),
+            "version 02000000",
+            "update the runner",
+        ),
         ("text", b"(module)".to_vec(), "WebAssembly text", "wat2wasm"),
-        ("text with a comment", b";; a\n(module)".to_vec(), "WebAssembly text", "wat2wasm"),
-        ("an archive", b"PK\x03\x04abcdefgh".to_vec(), "begins with 504b0304", "unpack it"),
-        ("noise", b"\xfe\x01\x02\x03\x04\x05".to_vec(), "begins with fe010203", BUILD),
-        ("a Git LFS pointer", b"version https://git-lfs.github.com/spec/v1".to_vec(), "LFS", "git lfs pull"),
-        ("garbage after the header", b"\0asm\x01\0\0\0\xff\xff\xff\xff\xff\xff".to_vec(), "not valid", ""),
-        ("wasm-bindgen", importing("__wbindgen_placeholder__", "__wbindgen_describe"), "JavaScript", BUILD),
-        ("wasm-bindgen after its tool", importing("wbg", "__wbg_now"), "JavaScript", BUILD),
-        ("Emscripten", importing("env", "emscripten_notify_memory_growth"), "Emscripten", BUILD),
-        ("wasm32-unknown-unknown", importing("env", "host_call"), "imports env.host_call", BUILD),
-        ("names for a terminal", importing("env", "\u{1b}[2Jcleared\nand a new line"), "env.", BUILD),
-        ("a name without end", importing("env", LONG_NAME), "(cut)", ""),
-        ("Go for browsers", importing("gojs", "runtime.wasmExit"), "GOOS=js", "GOOS=wasip1"),
-        ("AssemblyScript", importing("env", "abort"), "AssemblyScript", "wasi-shim"),
+        (
+            "text with a comment",
+            b";; a\n(module)".to_vec(),
+            "WebAssembly text",
+            "wat2wasm",
+        ),
+        (
+            "an archive",
+            b"PK\x03\x04abcdefgh".to_vec(),
+            "begins with 504b0304",
+            "unpack it",
+        ),
+        (
+            "noise",
+            b"\xfe\x01\x02\x03\x04\x05".to_vec(),
+            "begins with fe010203",
+            BUILD,
+        ),
+        (
+            "a Git LFS pointer",
+            b"version https://git-lfs.github.com/spec/v1".to_vec(),
+            "LFS",
+            "git lfs pull",
+        ),
+        (
+            "garbage after the header",
+            b"\0asm\x01\0\0\0\xff\xff\xff\xff\xff\xff".to_vec(),
+            "not valid",
+            "",
+        ),
+        (
+            "wasm-bindgen",
+            importing("__wbindgen_placeholder__", "__wbindgen_describe"),
+            "JavaScript",
+            BUILD,
+        ),
+        (
+            "wasm-bindgen after its tool",
+            importing("wbg", "__wbg_now"),
+            "JavaScript",
+            BUILD,
+        ),
+        (
+            "Emscripten",
+            importing("env", "emscripten_notify_memory_growth"),
+            "Emscripten",
+            BUILD,
+        ),
+        (
+            "wasm32-unknown-unknown",
+            importing("env", "host_call"),
+            "imports env.host_call",
+            BUILD,
+        ),
+        (
+            "names for a terminal",
+            importing("env", "\u{1b}[2Jcleared\nand a new line"),
+            "env.",
+            BUILD,
+        ),
+        (
+            "a name without end",
+            importing("env", LONG_NAME),
+            "(cut)",
+            "",
+        ),
+        (
+            "Go for browsers",
+            importing("gojs", "runtime.wasmExit"),
+            "GOOS=js",
+            "GOOS=wasip1",
+        ),
+        (
+            "AssemblyScript",
+            importing("env", "abort"),
+            "AssemblyScript",
+            "wasi-shim",
+        ),
         (
             "a command that wants more than WASI",
             echo()
-                .import("hourhand:job/host@0.1.0", "is-cancelled", &[], &[ValType::I32])
+                .import(
+                    "hourhand:job/host@0.1.0",
+                    "is-cancelled",
+                    &[],
+                    &[ValType::I32],
+                )
                 .export("_start")
                 .build_bare(),
             "a command (exports _start) that imports hourhand:job/host@0.1.0.is-cancelled",
@@ -117,7 +247,12 @@ fn refused() -> Vec<(&'static str, Vec<u8>, &'static str, &'static str)> {
             "a command of an old C library that imports WASI 0.2",
             made_by(
                 echo()
-                    .import("wasi:clocks/monotonic-clock@0.2.0", "now", &[], &[ValType::I64])
+                    .import(
+                        "wasi:clocks/monotonic-clock@0.2.0",
+                        "now",
+                        &[],
+                        &[ValType::I64],
+                    )
                     .export("_start")
                     .build_bare(),
                 "Debian clang",
@@ -128,52 +263,125 @@ fn refused() -> Vec<(&'static str, Vec<u8>, &'static str, &'static str)> {
         ),
         (
             "a function that WASI does not have",
-            echo().import("wasi:http/types@0.2.0", "f", &[], &[]).build(),
+            echo()
+                .import("wasi:http/types@0.2.0", "f", &[], &[])
+                .build(),
             "cannot be wrapped",
             "wasi:http/types",
         ),
         (
             "a function of WASI with another signature",
-            echo().import("wasi:clocks/monotonic-clock@0.2.0", "now", &[], &[ValType::I32]).build(),
+            echo()
+                .import(
+                    "wasi:clocks/monotonic-clock@0.2.0",
+                    "now",
+                    &[],
+                    &[ValType::I32],
+                )
+                .build(),
             "cannot be wrapped",
             "",
         ),
         (
             "another WASI",
-            echo().import("wasi:http/types@0.3.0", "f", &[], &[]).build(),
+            echo()
+                .import("wasi:http/types@0.3.0", "f", &[], &[])
+                .build(),
             "cannot be wrapped",
             "wasm32-wasip1",
         ),
-        ("an object file", object_file(), "not linked", "leave out -c"),
-        ("an HTTP component", http_component(), "an HTTP component", "hourhand-sdk"),
+        (
+            "an object file",
+            object_file(),
+            "not linked",
+            "leave out -c",
+        ),
+        (
+            "an HTTP component",
+            http_component(),
+            "an HTTP component",
+            "hourhand-sdk",
+        ),
         (
             "a library without handlers",
             echo().export("add").build_bare(),
             "exports no handler",
             "hourhand-sdk",
         ),
-        ("a newer interface", newer, "hourhand:job@0.2.0; this runner serves 0.1.0", "update the runner"),
+        (
+            "a newer interface",
+            newer,
+            "hourhand:job@0.2.0; this runner serves 0.1.0",
+            "update the runner",
+        ),
         (
             "a wrong signature",
             echo().handle_params(&[ValType::I64]).build(),
             "another signature",
             "hourhand-sdk",
         ),
-        ("packages that need each other", cyclic(), "does not export hourhand:job/handler", "hourhand-sdk"),
-        ("no world", echo().build_bare(), "no WIT world", "component-type"),
-        ("threads", echo().memory(memory(false, true)).build(), "threads", BUILD),
-        ("64-bit memory", echo().memory(memory(true, false)).build(), "64-bit memory", BUILD),
-        ("bad declarations", echo().handlers("{").build(), "hourhand.handlers", ""),
+        (
+            "packages that need each other",
+            cyclic(),
+            "does not export hourhand:job/handler",
+            "hourhand-sdk",
+        ),
+        (
+            "no world",
+            echo().build_bare(),
+            "no WIT world",
+            "component-type",
+        ),
+        (
+            "threads",
+            echo().memory(memory(false, true)).build(),
+            "threads",
+            BUILD,
+        ),
+        (
+            "64-bit memory",
+            echo().memory(memory(true, false)).build(),
+            "64-bit memory",
+            BUILD,
+        ),
+        (
+            "bad declarations",
+            echo().handlers("{").build(),
+            "hourhand.handlers",
+            "",
+        ),
         (
             "a kind twice",
-            echo().handlers("{\"kind\":\"a\"}\n{\"kind\":\"a\"}").build(),
+            echo()
+                .handlers("{\"kind\":\"a\"}\n{\"kind\":\"a\"}")
+                .build(),
             "kind a more than once",
             "",
         ),
-        ("memory for no one", echo().pages(9_000).build(), "562.5 MiB", "128 MiB"),
-        ("memory over the default", echo().pages(3_000).build(), "187.5 MiB", "128 MiB"),
-        ("a page too many", echo().pages(2_049).build(), "131136 KiB", "128 MiB"),
-        ("a component of another world", other_component(), "does not export hourhand:job/handler", BUILD),
+        (
+            "memory for no one",
+            echo().pages(9_000).build(),
+            "562.5 MiB",
+            "128 MiB",
+        ),
+        (
+            "memory over the default",
+            echo().pages(3_000).build(),
+            "187.5 MiB",
+            "128 MiB",
+        ),
+        (
+            "a page too many",
+            echo().pages(2_049).build(),
+            "131136 KiB",
+            "128 MiB",
+        ),
+        (
+            "a component of another world",
+            other_component(),
+            "does not export hourhand:job/handler",
+            BUILD,
+        ),
     ]
 }
 
@@ -182,7 +390,10 @@ fn refused() -> Vec<(&'static str, Vec<u8>, &'static str, &'static str)> {
 fn cyclic() -> Vec<u8> {
     const NAME: &[u8] = b"hourhand:job/handler@0.1.0";
     let mut bytes = echo().build();
-    let in_world = bytes.windows(NAME.len()).rposition(|window| window == NAME).unwrap();
+    let in_world = bytes
+        .windows(NAME.len())
+        .rposition(|window| window == NAME)
+        .unwrap();
     bytes[in_world + "hourhand:jo".len()] = b'v';
     bytes
 }
@@ -200,7 +411,10 @@ fn made_by(mut bytes: Vec<u8>, tool: &str, version: &str) -> Vec<u8> {
 /// The output of a compiler before linking.
 fn object_file() -> Vec<u8> {
     let mut bytes = echo().build_bare();
-    let linking = wasm_encoder::CustomSection { name: "linking".into(), data: [2].as_slice().into() };
+    let linking = wasm_encoder::CustomSection {
+        name: "linking".into(),
+        data: [2].as_slice().into(),
+    };
     bytes.push(0);
     wasm_encoder::Encode::encode(&linking, &mut bytes);
     bytes
@@ -211,28 +425,49 @@ fn http_component() -> Vec<u8> {
         package a:b;
         world job-handler { export wasi:http/incoming-handler@0.2.0; }
         package wasi:http@0.2.0 { interface incoming-handler { handle: func(); } }";
-    let module = guest([wasm_encoder::Instruction::I32Const(1), wasm_encoder::Instruction::Drop])
-        .export("wasi:http/incoming-handler@0.2.0#handle")
-        .no_results()
-        .handle_params(&[])
-        .wit(WIT.to_owned())
-        .build();
-    ComponentEncoder::default().module(&module).unwrap().encode().unwrap()
+    let module = guest([
+        wasm_encoder::Instruction::I32Const(1),
+        wasm_encoder::Instruction::Drop,
+    ])
+    .export("wasi:http/incoming-handler@0.2.0#handle")
+    .no_results()
+    .handle_params(&[])
+    .wit(WIT.to_owned())
+    .build();
+    ComponentEncoder::default()
+        .module(&module)
+        .unwrap()
+        .encode()
+        .unwrap()
 }
 
 fn other_component() -> Vec<u8> {
     let wit = "package a:b; world job-handler { export run: func(x: u32) -> u32; }".to_owned();
-    let module = guest([wasm_encoder::Instruction::I32Const(1)]).export("run").wit(wit).build();
-    ComponentEncoder::default().module(&module).unwrap().encode().unwrap()
+    let module = guest([wasm_encoder::Instruction::I32Const(1)])
+        .export("run")
+        .wit(wit)
+        .build();
+    ComponentEncoder::default()
+        .module(&module)
+        .unwrap()
+        .encode()
+        .unwrap()
 }
 
 #[test]
 fn what_is_no_handler_is_refused_with_its_cause_and_the_fix_by_runner_and_check_alike() {
-    let sandbox = Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).unwrap();
+    let sandbox = Sandbox::new(SandboxConfig {
+        concurrency: 1,
+        ..SandboxConfig::default()
+    })
+    .unwrap();
     for (what, bytes, cause, fix) in refused() {
         let error = sandbox.load("k", &bytes).map(|_| ()).expect_err(what);
         let message = error.to_string();
-        assert!(message.contains(cause) && message.contains(fix), "{what}: {message}");
+        assert!(
+            message.contains(cause) && message.contains(fix),
+            "{what}: {message}"
+        );
         let one_line = message.len() <= 1_100 && !message.chars().any(char::is_control);
         assert!(one_line, "{what}: one line, not {message:?}");
         assert_eq!(inspect("k", &bytes).refusal, Some(error), "{what}");
@@ -243,22 +478,42 @@ fn what_is_no_handler_is_refused_with_its_cause_and_the_fix_by_runner_and_check_
 
 #[test]
 fn every_beginning_of_a_module_is_incomplete_or_refused_and_never_more() {
-    let sandbox = Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).unwrap();
+    let sandbox = Sandbox::new(SandboxConfig {
+        concurrency: 1,
+        ..SandboxConfig::default()
+    })
+    .unwrap();
     let whole = echo().handlers(r#"{"kind":"k"}"#).build();
     assert!(sandbox.load("k", &whole).is_ok());
     for end in 0..whole.len() {
-        assert!(sandbox.load("k", &whole[..end]).is_err(), "the first {end} bytes of {}", whole.len());
+        assert!(
+            sandbox.load("k", &whole[..end]).is_err(),
+            "the first {end} bytes of {}",
+            whole.len()
+        );
     }
 }
 
 #[test]
 fn a_ready_component_loads_as_it_is() {
-    let sandbox = Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).unwrap();
+    let sandbox = Sandbox::new(SandboxConfig {
+        concurrency: 1,
+        ..SandboxConfig::default()
+    })
+    .unwrap();
     let core = echo().handlers(r#"{"kind":"a","timeout_ms":7}"#).build();
-    let component = ComponentEncoder::default().module(&core).unwrap().encode().unwrap();
+    let component = ComponentEncoder::default()
+        .module(&core)
+        .unwrap()
+        .encode()
+        .unwrap();
     let module = sandbox.load("k", &component).unwrap();
     assert_eq!(module.sha256().len(), 64);
-    let declared: Vec<_> = module.declared().iter().map(|d| (d.kind.as_str(), d.timeout_ms)).collect();
+    let declared: Vec<_> = module
+        .declared()
+        .iter()
+        .map(|d| (d.kind.as_str(), d.timeout_ms))
+        .collect();
     assert_eq!(declared, [("a", Some(7))]);
 }
 
@@ -278,7 +533,10 @@ async fn a_core_module_that_imports_wasi_0_2_by_itself_runs_whatever_its_patch_v
 
 #[test]
 fn inspect_says_what_a_module_is_and_needs() {
-    let with_wasi = guest(ok(0, 0)).wasi("fd_write", &[ValType::I32; 4]).handlers(r#"{"kind":"a"}"#).build();
+    let with_wasi = guest(ok(0, 0))
+        .wasi("fd_write", &[ValType::I32; 4])
+        .handlers(r#"{"kind":"a"}"#)
+        .build();
     let inspection = inspect("k", &with_wasi);
     assert_eq!(inspection.refusal, None);
     assert_eq!(inspection.form, Some(Form::Core));
@@ -292,7 +550,11 @@ fn inspect_says_what_a_module_is_and_needs() {
 #[test]
 fn a_module_that_is_refused_is_webassembly_all_the_same() {
     let core = echo().build();
-    let component = ComponentEncoder::default().module(&core).unwrap().encode().unwrap();
+    let component = ComponentEncoder::default()
+        .module(&core)
+        .unwrap()
+        .encode()
+        .unwrap();
     let half = |bytes: &[u8]| bytes[..bytes.len() / 2].to_vec();
     for (bytes, form) in [
         (echo().handlers("{").build(), Some(Form::Core)),
@@ -314,8 +576,11 @@ fn compiled_code_is_kept_between_starts() {
     let dir = tempfile::tempdir().unwrap();
     let cache_dir = dir.path().join("code");
     let start = || {
-        let config =
-            SandboxConfig { concurrency: 1, cache_dir: Some(cache_dir.clone()), ..SandboxConfig::default() };
+        let config = SandboxConfig {
+            concurrency: 1,
+            cache_dir: Some(cache_dir.clone()),
+            ..SandboxConfig::default()
+        };
         Sandbox::new(config).unwrap()
     };
     let files = || std::fs::read_dir(&cache_dir).unwrap().count();
@@ -333,10 +598,22 @@ fn compiled_code_is_kept_between_starts() {
 #[test]
 fn settings_that_make_no_sense_are_refused() {
     for config in [
-        SandboxConfig { memory_bytes_max: 0, ..SandboxConfig::default() },
-        SandboxConfig { memory_bytes_max: 32 << 10, ..SandboxConfig::default() },
-        SandboxConfig { memory_bytes_total: 1, ..SandboxConfig::default() },
-        SandboxConfig { memory_bytes_max: 5 << 30, ..SandboxConfig::default() },
+        SandboxConfig {
+            memory_bytes_max: 0,
+            ..SandboxConfig::default()
+        },
+        SandboxConfig {
+            memory_bytes_max: 32 << 10,
+            ..SandboxConfig::default()
+        },
+        SandboxConfig {
+            memory_bytes_total: 1,
+            ..SandboxConfig::default()
+        },
+        SandboxConfig {
+            memory_bytes_max: 5 << 30,
+            ..SandboxConfig::default()
+        },
     ] {
         let message = Sandbox::new(config).map(|_| ()).unwrap_err().to_string();
         assert!(message.starts_with("memory of "), "{message}");
@@ -345,12 +622,17 @@ fn settings_that_make_no_sense_are_refused() {
 
 /// Damaged modules either do not load or run and end: whatever the damage, the host goes on.
 #[test]
-#[allow(clippy::print_stderr, reason = "the seed, for who wants to see it again")]
+#[allow(
+    clippy::print_stderr,
+    reason = "the seed, for who wants to see it again"
+)]
 fn damaged_modules_do_the_host_no_harm() {
     if crate::own_process::ran_in_its_own_process() {
         return;
     }
-    let seed = std::env::var("HOURHAND_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
+    let seed = std::env::var("HOURHAND_TEST_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(|| hourhand::clock::wall_us() | 1);
     eprintln!("HOURHAND_TEST_SEED={seed}");
     let mut state = seed;
@@ -361,7 +643,9 @@ fn damaged_modules_do_the_host_no_harm() {
         state ^= state << 17;
         (state % below as u64) as usize
     };
-    let whole = crate::guests::print(1, b"hello", 3).handlers(r#"{"kind":"k"}"#).build();
+    let whole = crate::guests::print(1, b"hello", 3)
+        .handlers(r#"{"kind":"k"}"#)
+        .build();
     let (mut loaded, mut refused) = (0, 0);
     crate::guests::in_a_guest_runtime(async {
         let limits = crate::guests::limits(50);
@@ -381,12 +665,21 @@ fn damaged_modules_do_the_host_no_harm() {
             loaded += 1;
             let log = Arc::new(JobLog::new(100));
             crate::guests::sandbox()
-                .run(&module, crate::guests::job("x"), &limits, StopSignal::new(), log)
+                .run(
+                    &module,
+                    crate::guests::job("x"),
+                    &limits,
+                    StopSignal::new(),
+                    log,
+                )
                 .await;
             assert_eq!(crate::guests::sandbox().memory_in_use(), 0);
         }
     });
-    assert!(loaded > 0 && refused > 0, "{loaded} loaded, {refused} refused");
+    assert!(
+        loaded > 0 && refused > 0,
+        "{loaded} loaded, {refused} refused"
+    );
 }
 
 /// Calls a function through a table by a type that others may be derived from, as languages with garbage collection do.
@@ -395,10 +688,24 @@ const CALLS_BY_A_DERIVED_TYPE: &[u8] = b"\x00asm\x01\x00\x00\x00\x01\x0d\x03P\x0
 
 #[test]
 fn a_module_with_types_of_garbage_collection_is_refused() {
-    let sandbox = Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).unwrap();
-    let refusal = sandbox.load("k", CALLS_BY_A_DERIVED_TYPE).map(drop).unwrap_err().to_string();
+    let sandbox = Sandbox::new(SandboxConfig {
+        concurrency: 1,
+        ..SandboxConfig::default()
+    })
+    .unwrap();
+    let refusal = sandbox
+        .load("k", CALLS_BY_A_DERIVED_TYPE)
+        .map(drop)
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("gc"), "{refusal}");
-    assert_eq!(inspect("k", CALLS_BY_A_DERIVED_TYPE).refusal.unwrap().to_string(), refusal);
+    assert_eq!(
+        inspect("k", CALLS_BY_A_DERIVED_TYPE)
+            .refusal
+            .unwrap()
+            .to_string(),
+        refusal
+    );
 }
 
 /// A core module with so many tables and memories, and nothing else.
@@ -439,7 +746,10 @@ pub(crate) fn with_module(component: &[u8], module: &[u8], instances: u32) -> Ve
     wasm_encoder::Encode::encode(module, &mut component);
     let mut section = wasm_encoder::InstanceSection::new();
     for _ in 0..instances {
-        section.instantiate(present, std::iter::empty::<(&str, wasm_encoder::ModuleArg)>());
+        section.instantiate(
+            present,
+            std::iter::empty::<(&str, wasm_encoder::ModuleArg)>(),
+        );
     }
     wasm_encoder::ComponentSection::append_to_component(&section, &mut component);
     component
@@ -447,9 +757,17 @@ pub(crate) fn with_module(component: &[u8], module: &[u8], instances: u32) -> Ve
 
 #[test]
 fn what_loads_can_run_also_where_one_job_runs_at_a_time() {
-    let component = ComponentEncoder::default().module(&echo().build()).unwrap().encode().unwrap();
+    let component = ComponentEncoder::default()
+        .module(&echo().build())
+        .unwrap()
+        .encode()
+        .unwrap();
     let plain = |tables: u32, second_memory: bool| {
-        let mut program = guest([]).tables(tables).export("_start").handle_params(&[]).no_results();
+        let mut program = guest([])
+            .tables(tables)
+            .export("_start")
+            .handle_params(&[])
+            .no_results();
         if second_memory {
             program = program.second_memory();
         }
@@ -458,26 +776,38 @@ fn what_loads_can_run_also_where_one_job_runs_at_a_time() {
     let mut shapes: Vec<(String, Vec<u8>)> = Vec::new();
     for modules in [1, 2, 3, 7, 8, 9, 30, 59, 60, 61, 62, 63, 64, 65] {
         for (tables, memories) in [(0, 0), (1, 0), (4, 0), (5, 0), (0, 1), (0, 2), (0, 3)] {
-            let what = format!("{modules} more modules with {tables} tables and {memories} memories each");
-            shapes.push((what, with_module(&component, &room(tables, memories), modules)));
+            let what =
+                format!("{modules} more modules with {tables} tables and {memories} memories each");
+            shapes.push((
+                what,
+                with_module(&component, &room(tables, memories), modules),
+            ));
         }
     }
     for tables in 0..6 {
         for second_memory in [false, true] {
-            let what = format!("a program with {tables} tables, and a second memory: {second_memory}");
+            let what =
+                format!("a program with {tables} tables, and a second memory: {second_memory}");
             shapes.push((what, plain(tables, second_memory)));
         }
     }
     crate::guests::in_a_guest_runtime(async {
         for concurrency in [1, 2] {
-            let sandbox = Sandbox::new(SandboxConfig { concurrency, ..SandboxConfig::default() }).unwrap();
+            let sandbox = Sandbox::new(SandboxConfig {
+                concurrency,
+                ..SandboxConfig::default()
+            })
+            .unwrap();
             let mut loaded = 0;
             for (what, bytes) in &shapes {
                 let module = match sandbox.load("k", bytes) {
                     Ok(module) => module,
                     Err(error) => {
                         let said = error.to_string();
-                        assert!(said.contains("at most") || said.contains("does not fit"), "{what}: {said}");
+                        assert!(
+                            said.contains("at most") || said.contains("does not fit"),
+                            "{what}: {said}"
+                        );
                         assert_eq!(inspect("k", bytes).refusal, Some(error), "{what}");
                         continue;
                     }
@@ -485,12 +815,26 @@ fn what_loads_can_run_also_where_one_job_runs_at_a_time() {
                 loaded += 1;
                 let log = Arc::new(JobLog::new(100));
                 let end = sandbox
-                    .run(&module, crate::guests::job(""), &limits(60_000), StopSignal::new(), log)
+                    .run(
+                        &module,
+                        crate::guests::job(""),
+                        &limits(60_000),
+                        StopSignal::new(),
+                        log,
+                    )
                     .await
                     .end;
-                assert_eq!(end, RunEnd::Completed("".into()), "{what}, {concurrency} at once");
+                assert_eq!(
+                    end,
+                    RunEnd::Completed("".into()),
+                    "{what}, {concurrency} at once"
+                );
             }
-            assert!(loaded > 20 && loaded < shapes.len(), "{loaded} of {}", shapes.len());
+            assert!(
+                loaded > 20 && loaded < shapes.len(),
+                "{loaded} of {}",
+                shapes.len()
+            );
         }
     });
 }

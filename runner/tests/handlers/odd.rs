@@ -38,7 +38,9 @@ impl Random {
     }
 
     fn bytes(&mut self, count: u64) -> Vec<u8> {
-        (0..count.div_ceil(8)).flat_map(|_| self.next().to_le_bytes()).collect()
+        (0..count.div_ceil(8))
+            .flat_map(|_| self.next().to_le_bytes())
+            .collect()
     }
 }
 
@@ -94,33 +96,65 @@ fn config(random: &mut Random) -> Config {
 fn made(config: Config, random: &mut Random) -> Option<Vec<u8>> {
     let count = 64 << random.below(9);
     let bytes = random.bytes(count);
-    wasm_smith::Module::new(config, &mut Unstructured::new(&bytes)).ok().map(|module| module.to_bytes())
+    wasm_smith::Module::new(config, &mut Unstructured::new(&bytes))
+        .ok()
+        .map(|module| module.to_bytes())
 }
 
 /// A program, or a handler with another module in it that runs as it starts.
 fn odd(random: &mut Random, handler: &[u8]) -> Option<Vec<u8>> {
     let config = config(random);
     if random.below(2) == 0 {
-        let program = guest([]).export("_start").handle_params(&[]).no_results().build_bare();
-        return made(Config { exports: Some(program), available_imports: Some(wasi()), ..config }, random);
+        let program = guest([])
+            .export("_start")
+            .handle_params(&[])
+            .no_results()
+            .build_bare();
+        return made(
+            Config {
+                exports: Some(program),
+                available_imports: Some(wasi()),
+                ..config
+            },
+            random,
+        );
     }
     let no_imports = Some(b"\0asm\x01\0\0\0".to_vec());
-    let inner = made(Config { available_imports: no_imports, allow_start_export: true, ..config }, random)?;
+    let inner = made(
+        Config {
+            available_imports: no_imports,
+            allow_start_export: true,
+            ..config
+        },
+        random,
+    )?;
     Some(with_module(handler, &inner, 1 + random.below(3) as u32))
 }
 
 #[test]
-#[allow(clippy::print_stderr, reason = "the seed, for who wants to see it again")]
+#[allow(
+    clippy::print_stderr,
+    reason = "the seed, for who wants to see it again"
+)]
 fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
     if crate::own_process::ran_in_its_own_process() {
         return;
     }
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let number = |name: &str| {
+        std::env::var(name)
+            .ok()
+            .and_then(|text| text.parse::<u64>().ok())
+    };
     let seed = number("HOURHAND_TEST_SEED").unwrap_or_else(|| clock::wall_us() | 1);
-    let until = clock::monotonic() + Duration::from_secs(number("HOURHAND_SOAK_SECONDS").unwrap_or(SECONDS));
+    let until = clock::monotonic()
+        + Duration::from_secs(number("HOURHAND_SOAK_SECONDS").unwrap_or(SECONDS));
     eprintln!("HOURHAND_TEST_SEED={seed}");
     let mut random = Random(seed.max(1));
-    let handler = ComponentEncoder::default().module(&echo().build()).unwrap().encode().unwrap();
+    let handler = ComponentEncoder::default()
+        .module(&echo().build())
+        .unwrap()
+        .encode()
+        .unwrap();
     let neighbour = load(&echo());
     let (mut ran, mut refused, mut completed, mut beside) = (0_u64, 0_u64, 0_u64, 0_u64);
     in_a_guest_runtime(async {
@@ -128,23 +162,42 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
         let neighbours = tokio::spawn(neighbours(neighbour, Arc::clone(&done)));
         loop {
             let has_every_end = completed > 0 && completed < ran && refused > 0;
-            let end = if has_every_end { until } else { until + PATIENCE };
+            let end = if has_every_end {
+                until
+            } else {
+                until + PATIENCE
+            };
             if clock::monotonic() >= end {
                 break;
             }
-            let Some(bytes) = odd(&mut random, &handler) else { continue };
+            let Some(bytes) = odd(&mut random, &handler) else {
+                continue;
+            };
             let Ok(module) = sandbox().load("odd", &bytes) else {
                 refused += 1;
                 continue;
             };
             ran += 1;
-            let limits = Limits { memory_bytes: 16 << 20, log_bytes: 1_000, ..limits(50) };
+            let limits = Limits {
+                memory_bytes: 16 << 20,
+                log_bytes: 1_000,
+                ..limits(50)
+            };
             let log = Arc::new(JobLog::new(1_000));
-            match sandbox().run(&module, job("x"), &limits, StopSignal::new(), log).await.end {
+            match sandbox()
+                .run(&module, job("x"), &limits, StopSignal::new(), log)
+                .await
+                .end
+            {
                 RunEnd::Completed(_) => completed += 1,
-                RunEnd::NoRoom(why) => panic!("seed {seed}, module {ran}: there is room, but {why}"),
+                RunEnd::NoRoom(why) => {
+                    panic!("seed {seed}, module {ran}: there is room, but {why}")
+                }
                 RunEnd::Failed { message, .. } => {
-                    assert!(!message.contains("the sandbox itself"), "seed {seed}, module {ran}: {message}");
+                    assert!(
+                        !message.contains("the sandbox itself"),
+                        "seed {seed}, module {ran}: {message}"
+                    );
                 }
                 _ => {}
             }
@@ -164,7 +217,10 @@ async fn neighbours(echo: Module, done: Arc<AtomicBool>) -> u64 {
     let mut count = 0;
     while !done.load(Relaxed) {
         let log = Arc::new(JobLog::new(100));
-        let end = sandbox().run(&echo, job("hello"), &limits(20_000), StopSignal::new(), log).await.end;
+        let end = sandbox()
+            .run(&echo, job("hello"), &limits(20_000), StopSignal::new(), log)
+            .await
+            .end;
         assert_eq!(end, RunEnd::Completed("hello".into()), "after {count}");
         count += 1;
         tokio::time::sleep(Duration::from_millis(2)).await;

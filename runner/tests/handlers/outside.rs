@@ -52,11 +52,23 @@ const HOST_FUNCTIONS: &[(&str, &[i32], &[Reached])] = &[
     ("host.secret", &[TEXT, LENGTH, ANSWER], &[]),
     // Jobs and changes of state are only in the run's report.
     ("jobs.enqueue", &[ARGUMENTS as i32, ANSWER], &[]),
-    ("sql.run", &[TEXT, LENGTH, TEXT, LENGTH, 0, 0, ANSWER], &[Reached::Database]),
+    (
+        "sql.run",
+        &[TEXT, LENGTH, TEXT, LENGTH, 0, 0, ANSWER],
+        &[Reached::Database],
+    ),
     ("state.get", &[TEXT, LENGTH, ANSWER], &[Reached::Store]),
-    ("state.set", &[TEXT, LENGTH, TEXT, LENGTH, ANSWER], &[Reached::Store]),
+    (
+        "state.set",
+        &[TEXT, LENGTH, TEXT, LENGTH, ANSWER],
+        &[Reached::Store],
+    ),
     ("state.delete", &[TEXT, LENGTH, ANSWER], &[Reached::Store]),
-    ("state.increment", &[TEXT, LENGTH, 1, ANSWER], &[Reached::Store]),
+    (
+        "state.increment",
+        &[TEXT, LENGTH, 1, ANSWER],
+        &[Reached::Store],
+    ),
 ];
 
 /// The other functions: `a_replay_sends_no_request` calls them.
@@ -80,7 +92,11 @@ const WASI: &[(&str, usize, &str)] = &[
     ("io", 19, "works on the objects of the other packages"),
     ("http", 53, "a_replay_sends_no_request"),
     ("filesystem", 30, "a_replay_writes_no_file"),
-    ("sockets", 52, "no_run_gets_a_socket, no_run_looks_up_a_name"),
+    (
+        "sockets",
+        52,
+        "no_run_gets_a_socket, no_run_looks_up_a_name",
+    ),
 ];
 
 /// A runner, its store, a database, a server and a directory, all granted to the handler.
@@ -97,7 +113,11 @@ struct Calls(Mutex<Vec<Reached>>);
 impl HostServices for Calls {
     async fn read_state(&self, _: &Name, keys: &[String]) -> Result<StateFound, String> {
         self.0.lock().push(Reached::Store);
-        Ok(StateFound { values: vec![None; keys.len()], entries: 0, bytes: 0 })
+        Ok(StateFound {
+            values: vec![None; keys.len()],
+            entries: 0,
+            bytes: 0,
+        })
     }
 
     fn progress(&self, _: Progress) {
@@ -116,7 +136,11 @@ impl Peer for Calls {
 impl Outside {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        Self { calls: Arc::default(), web: Web::start(|_| Reply::text("hello".repeat(20_000))), dir }
+        Self {
+            calls: Arc::default(),
+            web: Web::start(|_| Reply::text("hello".repeat(20_000))),
+            dir,
+        }
     }
 
     fn grants(&self) -> Grants {
@@ -133,13 +157,21 @@ impl Outside {
                 entries_max: 9,
                 bytes_max: 99,
             }),
-            enqueue: Some(EnqueueGrant { kinds: vec!["*".to_owned()], jobs_max: 9, depth_max: 9 }),
+            enqueue: Some(EnqueueGrant {
+                kinds: vec!["*".to_owned()],
+                jobs_max: 9,
+                depth_max: 9,
+            }),
             sql: vec![Grant {
                 name: Name::new(WORD).expect("a name"),
                 access: Access::Write,
                 settings: None,
             }],
-            dirs: vec![DirGrant { host, guest: "/data".to_owned(), writable: true }],
+            dirs: vec![DirGrant {
+                host,
+                guest: "/data".to_owned(),
+                writable: true,
+            }],
             env: Vec::new(),
             hidden: Vec::new(),
             webhook: None,
@@ -155,7 +187,12 @@ impl Outside {
     }
 
     /// Runs a job, which must complete. Returns its journal, and what it has reached.
-    fn run(&self, module: &Module, job: &GuestJob, recorder: Arc<Recorder>) -> (Journal, Vec<Reached>) {
+    fn run(
+        &self,
+        module: &Module,
+        job: &GuestJob,
+        recorder: Arc<Recorder>,
+    ) -> (Journal, Vec<Reached>) {
         let access = HostAccess {
             grants: Arc::new(self.grants()),
             services: Some(self.calls.clone()),
@@ -165,22 +202,43 @@ impl Outside {
         };
         let (sandbox, limits, log) = (sandbox(), limits(20_000), Arc::new(JobLog::new(1_000)));
         let connections = self.web.connections();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let report =
-            runtime.block_on(sandbox.run_with(module, job.clone(), &limits, access, StopSignal::new(), log));
-        assert!(matches!(report.end, RunEnd::Completed(_)), "{}: {:?}", module.name(), report.end);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("a runtime");
+        let report = runtime.block_on(sandbox.run_with(
+            module,
+            job.clone(),
+            &limits,
+            access,
+            StopSignal::new(),
+            log,
+        ));
+        assert!(
+            matches!(report.end, RunEnd::Completed(_)),
+            "{}: {:?}",
+            module.name(),
+            report.end
+        );
         let mut reached = std::mem::take(&mut *self.calls.0.lock());
         reached.extend((self.web.connections() > connections).then_some(Reached::Server));
         for file in fs::read_dir(self.dir.path()).expect("list the directory") {
             fs::remove_file(file.expect("a file").path()).expect("remove the file");
             reached.push(Reached::Files);
         }
-        (recorder.journal(&report, Duration::ZERO).expect("a journal"), reached)
+        (
+            recorder
+                .journal(&report, Duration::ZERO)
+                .expect("a journal"),
+            reached,
+        )
     }
 
     /// Checks that a real run reaches `expected`, and that replays don't. Returns the journal of the real run.
     fn check(&self, module: &Module, job: &GuestJob, expected: &[Reached]) -> Journal {
-        let (name, record) = (module.name(), || Recorder::record("test", job).expect("a recorder"));
+        let (name, record) = (module.name(), || {
+            Recorder::record("test", job).expect("a recorder")
+        });
         let (journal, reached) = self.run(module, job, record());
         assert_eq!(reached, expected, "{name}");
         let (_, reached) = self.run(module, job, Recorder::replay(&journal, Scrub::default()));
@@ -190,19 +248,40 @@ impl Outside {
         let (without_calls, _) = self.run(&load(&echo()), job, record());
         let recorder = Recorder::replay(&without_calls, Scrub::default());
         let (_, reached) = self.run(module, job, Arc::clone(&recorder));
-        let reads = recorder.missing().into_iter().filter(|what| what.starts_with("state entry"));
-        assert_eq!(reached, reads.map(|_| Reached::Store).collect::<Vec<_>>(), "a shadow of {name}");
+        let reads = recorder
+            .missing()
+            .into_iter()
+            .filter(|what| what.starts_with("state entry"));
+        assert_eq!(
+            reached,
+            reads.map(|_| Reached::Store).collect::<Vec<_>>(),
+            "a shadow of {name}"
+        );
         journal
     }
 }
 
 fn example(name: &str) -> Module {
-    sandbox().load(name, &fs::read(built::guest(name)).expect("read the module")).expect("loads")
+    sandbox()
+        .load(
+            name,
+            &fs::read(built::guest(name)).expect("read the module"),
+        )
+        .expect("loads")
 }
 
 /// Calls function 0, and completes with the first byte of the answer: 0 for success, 1 for an error.
 fn calling(arguments: Vec<I<'static>>, results: usize) -> Guest {
-    guest([arguments, vec![I::Call(0)], vec![I::Drop; results], ok(ANSWER, 1)].concat()).text(WORD)
+    guest(
+        [
+            arguments,
+            vec![I::Call(0)],
+            vec![I::Drop; results],
+            ok(ANSWER, 1),
+        ]
+        .concat(),
+    )
+    .text(WORD)
 }
 
 #[test]
@@ -214,25 +293,47 @@ fn no_host_function_reaches_the_outside_from_a_replay() {
     // These read the job, and end the attempt. `steps::trials` replays them.
     functions.retain(|(interface, _)| !interface.starts_with("hourhand:job/steps@"));
     for (interface, function) in &functions {
-        let short = interface.trim_start_matches("hourhand:job/").trim_end_matches("@0.1.0");
+        let short = interface
+            .trim_start_matches("hourhand:job/")
+            .trim_end_matches("@0.1.0");
         let name = format!("{short}.{}", function.name);
         if OF_REQUESTS.contains(&name.as_str()) {
             continue;
         }
-        let Some((_, arguments, reaches)) = HOST_FUNCTIONS.iter().find(|(known, ..)| *known == name) else {
+        let Some((_, arguments, reaches)) =
+            HOST_FUNCTIONS.iter().find(|(known, ..)| *known == name)
+        else {
             panic!("add {name} to HOST_FUNCTIONS");
         };
-        let signature = wit.resolve.wasm_signature(AbiVariant::GuestImport, function);
+        let signature = wit
+            .resolve
+            .wasm_signature(AbiVariant::GuestImport, function);
         // Arguments in memory begin with a text, and are zero after it.
         let mut code = [store(ARGUMENTS, TEXT), store(ARGUMENTS + 4, LENGTH)].concat();
-        code.extend(signature.params.iter().zip(*arguments).map(|(ty, value)| constant(*ty, *value)));
-        let [params, results] =
-            [signature.params, signature.results].map(|types| types.into_iter().map(val).collect::<Vec<_>>());
+        code.extend(
+            signature
+                .params
+                .iter()
+                .zip(*arguments)
+                .map(|(ty, value)| constant(*ty, *value)),
+        );
+        let [params, results] = [signature.params, signature.results]
+            .map(|types| types.into_iter().map(val).collect::<Vec<_>>());
         let (interface, function) = (interface.clone().leak(), function.name.clone().leak());
-        let direct = calling(code, results.len()).import(interface, function, &params, &results).build();
+        let direct = calling(code, results.len())
+            .import(interface, function, &params, &results)
+            .build();
         for bytes in [as_component(&direct), direct] {
-            let journal = outside.check(&sandbox().load(&name, &bytes).expect("loads"), &job(""), reaches);
-            assert_eq!(journal.outputs.result.bytes(), [0][..], "{name} was refused");
+            let journal = outside.check(
+                &sandbox().load(&name, &bytes).expect("loads"),
+                &job(""),
+                reaches,
+            );
+            assert_eq!(
+                journal.outputs.result.bytes(),
+                [0][..],
+                "{name} was refused"
+            );
         }
     }
     assert_eq!(functions.len(), HOST_FUNCTIONS.len() + OF_REQUESTS.len());
@@ -241,28 +342,48 @@ fn no_host_function_reaches_the_outside_from_a_replay() {
 #[test]
 fn every_package_of_wasi_is_known() {
     let mut resolve = Resolve::default();
-    resolve.push_path(Path::new(env!("CARGO_MANIFEST_DIR")).join("../wit/wasi")).expect("valid WIT");
+    resolve
+        .push_path(Path::new(env!("CARGO_MANIFEST_DIR")).join("../wit/wasi"))
+        .expect("valid WIT");
     let mut functions = BTreeMap::new();
     for (_, interface) in &resolve.interfaces {
-        let package = &resolve.packages[interface.package.expect("a package")].name.name;
+        let package = &resolve.packages[interface.package.expect("a package")]
+            .name
+            .name;
         *functions.entry(package.as_str()).or_default() += interface.functions.len();
     }
-    assert_eq!(functions, WASI.iter().map(|(package, functions, _)| (*package, *functions)).collect());
+    assert_eq!(
+        functions,
+        WASI.iter()
+            .map(|(package, functions, _)| (*package, *functions))
+            .collect()
+    );
 }
 
 #[test]
 fn a_replay_sends_no_request() {
     let outside = Outside::new();
     let asks = json!([{"url": outside.web.url("/"), "method": "POST", "body_bytes": 70_000}]);
-    let job = GuestJob { kind: "fetch".to_owned(), ..job(asks.to_string()) };
-    for module in [example("fetch"), sandbox().load("released", &released_fetch()).expect("loads")] {
+    let job = GuestJob {
+        kind: "fetch".to_owned(),
+        ..job(asks.to_string())
+    };
+    for module in [
+        example("fetch"),
+        sandbox()
+            .load("released", &released_fetch())
+            .expect("loads"),
+    ] {
         outside.check(&module, &job, &[Reached::Server]);
     }
 }
 
 #[test]
 fn a_replay_writes_no_file() {
-    let job = GuestJob { kind: "files".to_owned(), ..job(json!([{"write": ["/data/a", "x"]}]).to_string()) };
+    let job = GuestJob {
+        kind: "files".to_owned(),
+        ..job(json!([{"write": ["/data/a", "x"]}]).to_string())
+    };
     Outside::new().check(&example("files"), &job, &[Reached::Files]);
 }
 
@@ -275,7 +396,11 @@ fn no_run_gets_a_socket() {
     ] {
         let guest = calling(vec![I::I32Const(0), I::I32Const(ANSWER)], 0);
         let module = load(&guest.import(interface, name, &[ValType::I32; 2], &[]));
-        assert_eq!(outside.check(&module, &job(""), &[]).outputs.result.bytes(), [1][..], "{name}");
+        assert_eq!(
+            outside.check(&module, &job(""), &[]).outputs.result.bytes(),
+            [1][..],
+            "{name}"
+        );
     }
 }
 
@@ -285,7 +410,24 @@ fn no_run_looks_up_a_name() {
     let arguments = [TEXT, HOST.len() as i32, ANSWER].map(I::I32Const);
     let guest = calling([I::Call(1)].into_iter().chain(arguments).collect(), 0)
         .text(HOST)
-        .import("wasi:sockets/ip-name-lookup@0.2.12", "resolve-addresses", &[ValType::I32; 4], &[])
-        .import("wasi:sockets/instance-network@0.2.12", "instance-network", &[], &[ValType::I32]);
-    assert_eq!(Outside::new().check(&load(&guest), &job(""), &[]).outputs.result.bytes(), [1][..]);
+        .import(
+            "wasi:sockets/ip-name-lookup@0.2.12",
+            "resolve-addresses",
+            &[ValType::I32; 4],
+            &[],
+        )
+        .import(
+            "wasi:sockets/instance-network@0.2.12",
+            "instance-network",
+            &[],
+            &[ValType::I32],
+        );
+    assert_eq!(
+        Outside::new()
+            .check(&load(&guest), &job(""), &[])
+            .outputs
+            .result
+            .bytes(),
+        [1][..]
+    );
 }

@@ -16,7 +16,9 @@ pub(crate) fn in_its_own_process(test: &str, body: impl FnOnce()) {
 pub(crate) fn ran_in_its_own_process() -> bool {
     let thread = std::thread::current();
     // A test's thread has the test's name. On the main thread, tests run one at a time.
-    let Some(test) = thread.name().filter(|name| *name != "main") else { return false };
+    let Some(test) = thread.name().filter(|name| *name != "main") else {
+        return false;
+    };
     let mut is_inside = false;
     in_its_own_process(test, || is_inside = true);
     !is_inside
@@ -28,18 +30,28 @@ pub(crate) fn in_a_process_with(address_space: Option<u64>, test: &str, body: im
         return body();
     }
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", test, "--nocapture"]).env(INSIDE, "yes");
+    command
+        .args(["--exact", test, "--nocapture"])
+        .env(INSIDE, "yes");
     if let Some(bytes) = address_space {
-        let limit = libc::rlimit { rlim_cur: bytes, rlim_max: bytes };
+        let limit = libc::rlimit {
+            rlim_cur: bytes,
+            rlim_max: bytes,
+        };
         // SAFETY: setrlimit may be called between fork and exec, and reads `limit` only.
         unsafe {
-            command.pre_exec(move || match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
-                0 => Ok(()),
-                _ => Err(std::io::Error::last_os_error()),
-            });
+            command.pre_exec(
+                move || match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
+                    0 => Ok(()),
+                    _ => Err(std::io::Error::last_os_error()),
+                },
+            );
         }
     }
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    assert!(
+        output.status.success() && said.contains("1 passed"),
+        "{said}"
+    );
 }

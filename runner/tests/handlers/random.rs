@@ -23,16 +23,34 @@ const FUNCTIONS: [(&str, &str); 2] = [
 /// Calls `random_get`, traps if that fails, and then runs `rest`.
 fn random_get(length: i32, rest: Vec<I<'static>>) -> Guest {
     let call = vec![I::I32Const(PLACE), I::I32Const(length), I::Call(0)];
-    let check = vec![I::If(wasm_encoder::BlockType::Empty), I::Unreachable, I::End];
-    guest([call, check, rest].concat()).pages(10).wasi("random_get", &[ValType::I32; 2])
+    let check = vec![
+        I::If(wasm_encoder::BlockType::Empty),
+        I::Unreachable,
+        I::End,
+    ];
+    guest([call, check, rest].concat())
+        .pages(10)
+        .wasi("random_get", &[ValType::I32; 2])
 }
 
 fn program(length: i32) -> Module {
-    let write = [1, ANSWER, 1, RESULT].map(I::I32Const).into_iter().chain([I::Call(1), I::Drop]);
-    let rest = [store(ANSWER as u64, PLACE), store(ANSWER as u64 + 4, length)].concat();
-    let guest =
-        random_get(length, rest.into_iter().chain(write).collect()).wasi("fd_write", &[ValType::I32; 4]);
-    let bytes = guest.without_sdk().export("_start").handle_params(&[]).no_results().build_bare();
+    let write = [1, ANSWER, 1, RESULT]
+        .map(I::I32Const)
+        .into_iter()
+        .chain([I::Call(1), I::Drop]);
+    let rest = [
+        store(ANSWER as u64, PLACE),
+        store(ANSWER as u64 + 4, length),
+    ]
+    .concat();
+    let guest = random_get(length, rest.into_iter().chain(write).collect())
+        .wasi("fd_write", &[ValType::I32; 4]);
+    let bytes = guest
+        .without_sdk()
+        .export("_start")
+        .handle_params(&[])
+        .no_results()
+        .build_bare();
     sandbox().load("test", &bytes).expect("loads")
 }
 
@@ -48,16 +66,36 @@ fn asking((interface, name): (&'static str, &'static str), length: i64) -> Guest
 }
 
 fn run_with(module: &Module, recorder: Option<Arc<Recorder>>) -> RunReport {
-    let (log, access) = (Arc::new(JobLog::new(1_000)), HostAccess { recorder, ..HostAccess::default() });
-    in_a_guest_runtime(sandbox().run_with(module, job(""), &limits(60_000), access, StopSignal::new(), log))
+    let (log, access) = (
+        Arc::new(JobLog::new(1_000)),
+        HostAccess {
+            recorder,
+            ..HostAccess::default()
+        },
+    );
+    in_a_guest_runtime(sandbox().run_with(
+        module,
+        job(""),
+        &limits(60_000),
+        access,
+        StopSignal::new(),
+        log,
+    ))
 }
 
 #[track_caller]
 fn random_result(report: RunReport) -> Bytes {
-    let RunEnd::Completed(bytes) = report.end else { panic!("{:?}", report.end) };
+    let RunEnd::Completed(bytes) = report.end else {
+        panic!("{:?}", report.end)
+    };
     assert_eq!(bytes.len(), LENGTH as usize);
-    let blocks: std::collections::BTreeSet<_> = bytes.rchunks_exact(16).chain([&[0; 16][..]]).collect();
-    assert_eq!(blocks.len(), bytes.len() / 16 + 1, "no block is empty, and none repeats");
+    let blocks: std::collections::BTreeSet<_> =
+        bytes.rchunks_exact(16).chain([&[0; 16][..]]).collect();
+    assert_eq!(
+        blocks.len(),
+        bytes.len() / 16 + 1,
+        "no block is empty, and none repeats"
+    );
     bytes
 }
 
@@ -65,16 +103,29 @@ fn random_result(report: RunReport) -> Bytes {
 fn more_than_64_kib_are_random_and_the_same_in_a_replay() {
     let handler = || random_get(LENGTH, ok(PLACE, LENGTH));
     let [secure, insecure] = FUNCTIONS.map(|function| load(&asking(function, LENGTH.into())));
-    let (direct, wrapped, program) = (load(&handler()), load(&handler().without_sdk()), program(LENGTH));
-    for (recorded, replayed) in
-        [(&direct, &wrapped), (&wrapped, &secure), (&insecure, &insecure), (&program, &program)]
-    {
+    let (direct, wrapped, program) = (
+        load(&handler()),
+        load(&handler().without_sdk()),
+        program(LENGTH),
+    );
+    for (recorded, replayed) in [
+        (&direct, &wrapped),
+        (&wrapped, &secure),
+        (&insecure, &insecure),
+        (&program, &program),
+    ] {
         let recorder = Recorder::record("test", &job("")).expect("a recorder");
         let report = run_with(recorded, Some(Arc::clone(&recorder)));
-        let journal = recorder.journal(&report, Duration::ZERO).expect("a journal");
+        let journal = recorder
+            .journal(&report, Duration::ZERO)
+            .expect("a journal");
         let bytes = random_result(report);
         assert!(
-            bytes == random_result(run_with(replayed, Some(Recorder::replay(&journal, Scrub::default()))))
+            bytes
+                == random_result(run_with(
+                    replayed,
+                    Some(Recorder::replay(&journal, Scrub::default()))
+                ))
         );
         assert!(bytes != random_result(run_with(recorded, None)));
     }
@@ -83,7 +134,11 @@ fn more_than_64_kib_are_random_and_the_same_in_a_replay() {
 #[test]
 fn more_than_fits_the_memory_is_refused_at_once() {
     for (function, length) in FUNCTIONS.into_iter().zip([1 << 30, -1]) {
-        assert_failed(&run_with(&load(&asking(function, length)), None), Reason::Memory, "memory limit");
+        assert_failed(
+            &run_with(&load(&asking(function, length)), None),
+            Reason::Memory,
+            "memory limit",
+        );
     }
     for module in [load(&random_get(-1, ok(0, 0))), program(-1)] {
         assert_failed(&run_with(&module, None), Reason::Trap, "out of bounds");

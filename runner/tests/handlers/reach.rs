@@ -7,14 +7,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand::effects::{Effects, META_DEPTH, META_PARENT, Progress, StateChange, StateFound, StateValue};
+use hourhand::effects::{
+    Effects, META_DEPTH, META_PARENT, Progress, StateChange, StateFound, StateValue,
+};
 use hourhand::job::{Due, Priority};
 use hourhand::names::Name;
 use hourhand::outcome::{Reason, RunEnd};
 use hourhand_sandbox::grants::{EnqueueGrant, Grants, SecretGrant, SecretText, StateGrant};
 use hourhand_sandbox::{
-    GuestJob, HOST_CALLS_MAX, HostAccess, HostServices, JobLog, Limits, Module, RunId, RunReport, Stop,
-    StopSignal,
+    GuestJob, HOST_CALLS_MAX, HostAccess, HostServices, JobLog, Limits, Module, RunId, RunReport,
+    Stop, StopSignal,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -30,7 +32,11 @@ fn module(is_wrapped: bool) -> Module {
     static MODULES: [OnceLock<Module>; 2] = [OnceLock::new(), OnceLock::new()];
     let load = || {
         let bytes = fs::read(guest("reach")).expect("read the module");
-        let bytes = if is_wrapped { crate::guests::as_component(&bytes) } else { bytes };
+        let bytes = if is_wrapped {
+            crate::guests::as_component(&bytes)
+        } else {
+            bytes
+        };
         sandbox_of_examples().load("reach", &bytes).expect("loads")
     };
     MODULES[usize::from(is_wrapped)].get_or_init(load).clone()
@@ -55,8 +61,12 @@ impl HostServices for Runner {
         if self.silent {
             std::future::pending::<()>().await;
         }
-        let value =
-            |key: &String| Some(StateValue { value: self.entries.get(key)?.as_bytes().into(), version: 7 });
+        let value = |key: &String| {
+            Some(StateValue {
+                value: self.entries.get(key)?.as_bytes().into(),
+                version: 7,
+            })
+        };
         Ok(StateFound {
             values: keys.iter().map(value).collect(),
             entries: self.entries.len() as u64,
@@ -77,7 +87,11 @@ fn granted() -> Grants {
             jobs_max: 10,
             depth_max: 3,
         }),
-        state: Some(StateGrant { bucket: Name::new("shop").unwrap(), entries_max: 10, bytes_max: 1_000 }),
+        state: Some(StateGrant {
+            bucket: Name::new("shop").unwrap(),
+            entries_max: 10,
+            bytes_max: 1_000,
+        }),
         secrets: vec![
             SecretGrant {
                 name: "readable".to_owned(),
@@ -107,9 +121,15 @@ struct Fixture {
 }
 
 fn fixture(entries: &[(&str, &'static str)]) -> Fixture {
-    let entries = entries.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect();
+    let entries = entries
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), *value))
+        .collect();
     Fixture {
-        runner: Arc::new(Runner { entries, ..Runner::default() }),
+        runner: Arc::new(Runner {
+            entries,
+            ..Runner::default()
+        }),
         grants: granted(),
         stop: StopSignal::new(),
         meta: Vec::new(),
@@ -134,10 +154,17 @@ impl Fixture {
             meta: self.meta.clone(),
             facts: vec![("traceparent".to_owned(), "00-1".to_owned())],
             payload: script.to_string().into(),
-            run_id: RunId { record: 9, session: Arc::from("s"), token: 4 },
+            run_id: RunId {
+                record: 9,
+                session: Arc::from("s"),
+                token: 4,
+            },
             ..GuestJob::default()
         };
-        let limits = Limits { timeout_ms: self.timeout_ms, ..Limits::default() };
+        let limits = Limits {
+            timeout_ms: self.timeout_ms,
+            ..Limits::default()
+        };
         let services: Arc<dyn HostServices> = Arc::<Runner>::clone(&self.runner);
         let offer = HostAccess {
             grants: Arc::new(self.grants.clone()),
@@ -145,7 +172,14 @@ impl Fixture {
             ..HostAccess::default()
         };
         sandbox_of_examples()
-            .run_with(&module(self.is_wrapped), job, &limits, offer, self.stop.clone(), Arc::clone(&self.log))
+            .run_with(
+                &module(self.is_wrapped),
+                job,
+                &limits,
+                offer,
+                self.stop.clone(),
+                Arc::clone(&self.log),
+            )
             .await
     }
 }
@@ -163,9 +197,10 @@ fn in_a_guest_runtime<F: Future>(body: F) -> F::Output {
 #[track_caller]
 fn completed(report: RunReport) -> (Vec<Value>, Option<Effects>) {
     match report.end {
-        RunEnd::Completed(result) => {
-            (serde_json::from_slice(&result).unwrap(), report.effects.map(|effects| *effects))
-        }
+        RunEnd::Completed(result) => (
+            serde_json::from_slice(&result).unwrap(),
+            report.effects.map(|effects| *effects),
+        ),
         other => panic!("it did not complete: {other:?}"),
     }
 }
@@ -174,7 +209,10 @@ fn completed(report: RunReport) -> (Vec<Value>, Option<Effects>) {
 fn failed(report: &RunReport) -> (Reason, &str) {
     assert_eq!(report.effects, None, "what failed leaves nothing");
     match &report.end {
-        RunEnd::Failed { reason, message, .. } | RunEnd::Permanent { reason, message } => (*reason, message),
+        RunEnd::Failed {
+            reason, message, ..
+        }
+        | RunEnd::Permanent { reason, message } => (*reason, message),
         other => panic!("it did not fail: {other:?}"),
     }
 }
@@ -192,21 +230,40 @@ fn children_come_as_they_were_asked_for_and_know_where_they_come_from() {
     let children = effects.unwrap().children;
     let first = &children[0];
     assert_eq!(answers[0], json!(["mine"]));
-    assert_eq!((first.id.as_ref().unwrap().as_str(), first.queue.as_str()), ("mine", "other"));
+    assert_eq!(
+        (first.id.as_ref().unwrap().as_str(), first.queue.as_str()),
+        ("mine", "other")
+    );
     assert_eq!((first.due, first.priority), (Due::In(300), Priority::High));
     assert_eq!(
         (first.max_attempts, first.timeout_ms, &first.payload[..]),
         (Some(2), Some(700), &b"{\"a\":1}"[..])
     );
     let meta = [("k", "v"), (META_DEPTH, "2"), (META_PARENT, "q1/j1")];
-    assert_eq!(first.meta, meta.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    assert_eq!((first.traceparent.as_deref(), first.source.as_str()), (Some("00-1"), "job:reach/j1"));
-    assert_eq!((children[1].queue.as_str(), &children[1].payload[..]), ("mail.now", &b"raw"[..]));
-    let made: Vec<&str> = children[1..].iter().map(|child| child.id.as_ref().unwrap().as_str()).collect();
+    assert_eq!(
+        first.meta,
+        meta.map(|(key, value)| (key.to_owned(), value.to_owned()))
+    );
+    assert_eq!(
+        (first.traceparent.as_deref(), first.source.as_str()),
+        (Some("00-1"), "job:reach/j1")
+    );
+    assert_eq!(
+        (children[1].queue.as_str(), &children[1].payload[..]),
+        ("mail.now", &b"raw"[..])
+    );
+    let made: Vec<&str> = children[1..]
+        .iter()
+        .map(|child| child.id.as_ref().unwrap().as_str())
+        .collect();
     assert_eq!(answers[1], json!(made));
     assert_ne!(made[0], made[1]);
     let (_, again) = completed(fixture.run(&script));
-    assert_eq!(again.unwrap().children, children, "the same run makes the same");
+    assert_eq!(
+        again.unwrap().children,
+        children,
+        "the same run makes the same"
+    );
 }
 
 #[test]
@@ -219,16 +276,25 @@ fn state_is_read_once_changed_in_the_hand_and_checked_by_what_was_read() {
         {"do": "delete", "key": "gone"}, {"do": "get", "key": "visits", "of": "a/b"},
     ]});
     let (answers, effects) = completed(fixture.run(&script));
-    assert_eq!(json!(answers), json!([41, 42, "Ada", "Ada", null, "Bob", null, null]));
+    assert_eq!(
+        json!(answers),
+        json!([41, 42, "Ada", "Ada", null, "Bob", null, null])
+    );
     let state = effects.unwrap().state.unwrap();
     assert_eq!(state.bucket.as_str(), "shop");
-    assert_eq!(state.reads, [("a%2Fb/visits".to_owned(), 0), ("name".to_owned(), 7)]);
+    assert_eq!(
+        state.reads,
+        [("a%2Fb/visits".to_owned(), 0), ("name".to_owned(), 7)]
+    );
     let changes = [
         ("gone", StateChange::Delete),
         ("n", StateChange::Add(2)),
         ("name", StateChange::Set("\"Bob\"".into())),
     ];
-    assert_eq!(state.changes, changes.map(|(key, change)| (key.to_owned(), change)));
+    assert_eq!(
+        state.changes,
+        changes.map(|(key, change)| (key.to_owned(), change))
+    );
     assert_eq!(*fixture.runner.asked.lock(), 4);
 }
 
@@ -243,10 +309,16 @@ fn a_job_without_effects_hands_over_none_and_one_that_only_read_its_reads() {
 #[test]
 fn what_fails_leaves_nothing() {
     let fixture = fixture(&[]);
-    let doing = [json!({"do": "enqueue", "kind": "part"}), json!({"do": "set", "key": "a", "value": 1})];
+    let doing = [
+        json!({"do": "enqueue", "kind": "part"}),
+        json!({"do": "set", "key": "a", "value": 1}),
+    ];
     for (last, reason) in [
         (json!({"do": "fail", "message": "no"}), Reason::Error),
-        (json!({"do": "fail_for_good", "message": "no"}), Reason::Permanent),
+        (
+            json!({"do": "fail_for_good", "message": "no"}),
+            Reason::Permanent,
+        ),
         (json!({"do": "panic"}), Reason::Panic),
     ] {
         let steps = [doing.as_slice(), &[last]].concat();
@@ -259,22 +331,40 @@ fn what_is_not_granted_is_refused_with_the_line_that_is_missing() {
     let mut fixture = fixture(&[]);
     fixture.grants = Grants::default();
     for (step, line) in [
-        (json!({"do": "enqueue", "kind": "part"}), r#"reach.toml: [allow] enqueue = ["part"]"#),
-        (json!({"do": "get", "key": "a"}), "reach.toml: [allow] state = true"),
-        (json!({"do": "increment", "key": "a", "by": 1}), "reach.toml: [allow] state = true"),
-        (json!({"do": "secret", "name": "pin"}), r#"reach.toml: [allow] secrets = ["pin"]"#),
+        (
+            json!({"do": "enqueue", "kind": "part"}),
+            r#"reach.toml: [allow] enqueue = ["part"]"#,
+        ),
+        (
+            json!({"do": "get", "key": "a"}),
+            "reach.toml: [allow] state = true",
+        ),
+        (
+            json!({"do": "increment", "key": "a", "by": 1}),
+            "reach.toml: [allow] state = true",
+        ),
+        (
+            json!({"do": "secret", "name": "pin"}),
+            r#"reach.toml: [allow] secrets = ["pin"]"#,
+        ),
     ] {
         // A guest that can do without may.
         let (answers, effects) = completed(fixture.run(&json!({"steps": [step]})));
         let answer = answers[0].as_str().unwrap().replace(r#"\""#, "\"");
-        assert!(answer.starts_with("Denied(") && answer.contains(line), "{answer}");
+        assert!(
+            answer.starts_with("Denied(") && answer.contains(line),
+            "{answer}"
+        );
         assert_eq!(effects, None);
         // One that cannot fails for that.
         let report = fixture.run(&json!({"strict": true, "steps": [step]}));
         let (reason, message) = failed(&report);
         assert_eq!(reason, Reason::Denied);
         assert!(message.contains(line), "{message}");
-        for end in [json!({"do": "fail_for_good", "message": "so be it"}), json!({"do": "panic"})] {
+        for end in [
+            json!({"do": "fail_for_good", "message": "so be it"}),
+            json!({"do": "panic"}),
+        ] {
             let report = fixture.run(&json!({"steps": [step, end]}));
             let (reason, message) = failed(&report);
             assert_eq!(reason, Reason::Denied);
@@ -290,7 +380,10 @@ fn a_secret_is_read_only_where_the_manifest_says_so() {
     let (answers, _) = completed(fixture.run(&json!({"steps": steps})));
     assert_eq!(answers[0], "hush");
     let refusal = answers[1].as_str().unwrap();
-    assert!(refusal.starts_with("Denied(") && !refusal.contains("never seen"), "{refusal}");
+    assert!(
+        refusal.starts_with("Denied(") && !refusal.contains("never seen"),
+        "{refusal}"
+    );
 }
 
 #[test]
@@ -302,14 +395,21 @@ fn a_limit_explains_a_failure_and_is_no_denial() {
     assert_eq!(reason, Reason::Error);
     assert!(message.contains("at most 10 jobs"), "{message}");
     fixture.meta = vec![(META_DEPTH.to_owned(), "3".to_owned())];
-    let report = fixture.run(&json!({"strict": true, "steps": [{"do": "enqueue", "kind": "part"}]}));
+    let report =
+        fixture.run(&json!({"strict": true, "steps": [{"do": "enqueue", "kind": "part"}]}));
     let (reason, message) = failed(&report);
     assert_eq!(reason, Reason::Error);
-    assert!(message.contains("to depth 3, and the new job would have depth 4"), "{message}");
+    assert!(
+        message.contains("to depth 3, and the new job would have depth 4"),
+        "{message}"
+    );
     // An invalid argument is not a denial.
     let steps = json!([{"do": "enqueue", "kind": "mail.x", "id": " "}]);
     let report = fixture.run(&json!({"strict": true, "steps": steps}));
-    assert!(failed(&report).1.contains("to depth 3"), "the depth comes first");
+    assert!(
+        failed(&report).1.contains("to depth 3"),
+        "the depth comes first"
+    );
     fixture.meta.clear();
     let report = fixture.run(&json!({"strict": true, "steps": steps}));
     let (reason, message) = failed(&report);
@@ -328,16 +428,26 @@ fn progress_is_told_at_once_and_fit_to_be_shown() {
     ]);
     failed(&fixture.run(&json!({"steps": steps})));
     let told = fixture.runner.told.lock();
-    assert_eq!((told[0].percent, told[0].message.as_str()), (7, "line [31m line"));
+    assert_eq!(
+        (told[0].percent, told[0].message.as_str()),
+        (7, "line [31m line")
+    );
     assert_eq!(told[1].percent, 100);
-    assert!(told[1].message.len() <= 500 && told[1].message.ends_with("(cut)"), "{}", told[1].message);
+    assert!(
+        told[1].message.len() <= 500 && told[1].message.ends_with("(cut)"),
+        "{}",
+        told[1].message
+    );
 }
 
 #[test]
 fn calls_of_the_host_are_bounded() {
     let fixture = fixture(&[]);
     let ask = |times: u64| json!({"steps": [{"do": "ask_cancelled", "times": times}]});
-    assert_eq!(completed(fixture.run(&ask(small_or_full(1_000, HOST_CALLS_MAX)))).0, [json!(false)]);
+    assert_eq!(
+        completed(fixture.run(&ask(small_or_full(1_000, HOST_CALLS_MAX)))).0,
+        [json!(false)]
+    );
     let report = fixture.run(&ask(HOST_CALLS_MAX + 1));
     let (reason, message) = failed(&report);
     assert_eq!(reason, Reason::Trap);
@@ -347,7 +457,10 @@ fn calls_of_the_host_are_bounded() {
 #[test]
 fn a_store_that_does_not_answer_holds_nobody_beyond_its_time_out() {
     let mut fixture = fixture(&[]);
-    fixture.runner = Arc::new(Runner { silent: true, ..Runner::default() });
+    fixture.runner = Arc::new(Runner {
+        silent: true,
+        ..Runner::default()
+    });
     fixture.timeout_ms = 300;
     let report = fixture.run(&json!({"steps": [{"do": "get", "key": "a"}]}));
     assert_eq!(failed(&report).0, Reason::Timeout);
@@ -358,7 +471,14 @@ fn stopped_once_it_runs(fixture: &Fixture, steps: &[Value], why: Stop) -> RunRep
     let first = json!({"do": "progress", "percent": 1, "message": "runs"});
     // The stop may come before the next step. A guest that asks must have asked by then.
     let asks = steps.iter().any(|step| step["do"] == "until_cancelled");
-    let steps = [&[json!({"do": "ask_cancelled", "times": u64::from(asks)}), first], steps].concat();
+    let steps = [
+        &[
+            json!({"do": "ask_cancelled", "times": u64::from(asks)}),
+            first,
+        ],
+        steps,
+    ]
+    .concat();
     in_a_guest_runtime(async {
         let script = json!({"steps": steps});
         let cancel = async {
@@ -367,16 +487,19 @@ fn stopped_once_it_runs(fixture: &Fixture, steps: &[Value], why: Stop) -> RunRep
         };
         // Far below its timeout of ten minutes.
         let both = async { tokio::join!(fixture.start(&script), cancel).0 };
-        tokio::time::timeout(Duration::from_secs(60), both).await.expect("it ends")
+        tokio::time::timeout(Duration::from_secs(60), both)
+            .await
+            .expect("it ends")
     })
 }
 
 #[test]
 fn a_guest_that_asks_ends_itself_and_is_cancelled_whatever_it_returns() {
     for nap_ms in [None, Some(20)] {
-        for end in
-            [json!({"do": "set", "key": "a", "value": 1}), json!({"do": "fail", "message": "tidied up"})]
-        {
+        for end in [
+            json!({"do": "set", "key": "a", "value": 1}),
+            json!({"do": "fail", "message": "tidied up"}),
+        ] {
             let fixture = fixture(&[]);
             let asks = json!({"do": "until_cancelled", "nap_ms": nap_ms});
             let report = stopped_once_it_runs(&fixture, &[asks, end], Stop::Cancel);
@@ -409,7 +532,11 @@ fn a_guest_that_never_asks_is_stopped_in_whatever_it_does() {
 fn a_runner_that_stops_waits_for_nobody_who_asks() {
     let asks = json!({"do": "until_cancelled", "nap_ms": 5});
     let report = stopped_once_it_runs(&fixture(&[]), &[asks], Stop::Release);
-    assert!(matches!(report.end, RunEnd::Released(_)), "{:?}", report.end);
+    assert!(
+        matches!(report.end, RunEnd::Released(_)),
+        "{:?}",
+        report.end
+    );
 }
 
 #[test]
@@ -427,8 +554,14 @@ fn every_call_has_the_same_answer_and_effect_when_the_handler_is_wrapped() {
         {"do": "progress", "percent": 40, "message": "some"}, {"do": "ask_cancelled", "times": 1},
     ]});
     let [direct, wrapped] = [false, true].map(|is_wrapped| {
-        let fixture = Fixture { is_wrapped, ..fixture(&[("n", "4"), ("word", "\"w\"")]) };
-        (completed(fixture.run(&script)), fixture.runner.told.lock().clone())
+        let fixture = Fixture {
+            is_wrapped,
+            ..fixture(&[("n", "4"), ("word", "\"w\"")])
+        };
+        (
+            completed(fixture.run(&script)),
+            fixture.runner.told.lock().clone(),
+        )
     });
     assert_eq!(direct, wrapped);
     assert_eq!(direct.0.1.expect("effects").children.len(), 10);

@@ -21,7 +21,13 @@ pub(crate) mod restarts;
 
 /// The result of `handler check`, without operator limits.
 fn looked_at(path: &Path, bytes: &[u8]) -> FileCheck {
-    check_file(path, bytes, &Operator::default(), Limits::default().memory_bytes, None)
+    check_file(
+        path,
+        bytes,
+        &Operator::default(),
+        Limits::default().memory_bytes,
+        None,
+    )
 }
 
 #[tokio::test]
@@ -30,7 +36,11 @@ async fn what_is_there_at_the_start_serves_once_settled() {
     fs::write(dir.path().join("order_close.wasm"), echo().build()).unwrap();
     let several = r#"{"kind":"b","timeout_ms":3000,"max_attempts":7,"backoff":{"base_ms":5},"keep_results":true}
 {"kind":"c"}"#;
-    fs::write(dir.path().join("several.wasm"), echo().handlers(several).build()).unwrap();
+    fs::write(
+        dir.path().join("several.wasm"),
+        echo().handlers(several).build(),
+    )
+    .unwrap();
     fs::write(dir.path().join(".hidden.wasm"), echo().build()).unwrap();
     fs::write(dir.path().join("copy.wasm.part"), echo().build()).unwrap();
     fs::write(dir.path().join("readme.txt"), "no handler").unwrap();
@@ -40,10 +50,16 @@ async fn what_is_there_at_the_start_serves_once_settled() {
     let kinds: Vec<&str> = snapshot.handlers.keys().map(Name::as_str).collect();
     assert_eq!(kinds, ["b", "c", "order_close"]);
     let b = &snapshot.handlers[&Name::new("b").unwrap()];
-    assert_eq!((b.limits.timeout_ms, b.max_attempts, b.backoff.base_ms), (3000, 7, 5));
+    assert_eq!(
+        (b.limits.timeout_ms, b.max_attempts, b.backoff.base_ms),
+        (3000, 7, 5)
+    );
     assert!(b.keep_results && b.sha256.starts_with(&b.hash) && b.hash.len() == 12);
     let c = &snapshot.handlers[&Name::new("c").unwrap()];
-    assert_eq!((c.limits.timeout_ms, c.max_attempts, c.keep_results), (30_000, 5, false));
+    assert_eq!(
+        (c.limits.timeout_ms, c.max_attempts, c.keep_results),
+        (30_000, 5, false)
+    );
     assert!(Arc::ptr_eq(&b.module, &c.module));
 }
 
@@ -51,7 +67,9 @@ async fn what_is_there_at_the_start_serves_once_settled() {
 async fn a_folder_that_is_not_there_is_said_with_its_path() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("nowhere");
-    let error = Registry::start(RegistryConfig::new(missing), sandbox()).err().expect("no registry");
+    let error = Registry::start(RegistryConfig::new(missing), sandbox())
+        .err()
+        .expect("no registry");
     assert!(error.to_string().contains("nowhere"), "{error}");
 }
 
@@ -70,17 +88,31 @@ async fn a_file_is_dropped_in_replaced_and_removed() {
     let next = dir.path().join("k.wasm.tmp");
     fs::write(&next, version("two")).unwrap();
     fs::rename(&next, &file).unwrap();
-    let second = until(&registry, |s| sha256_of(s, "k").is_some_and(|hash| hash != first_hash)).await;
+    let second = until(&registry, |s| {
+        sha256_of(s, "k").is_some_and(|hash| hash != first_hash)
+    })
+    .await;
     assert!(second.generation > first.generation);
     assert!(status_of(&second, "k.wasm", Status::Active).is_some());
 
     // A job still uses the first version, which drains.
     let held = Arc::clone(&first.handlers[&Name::new("k").unwrap()]);
     drop(first);
-    let draining = until(&registry, |s| status_of(s, "k.wasm", Status::Draining).is_some()).await;
-    assert_eq!(status_of(&draining, "k.wasm", Status::Draining).unwrap().sha256, Some(first_hash));
+    let draining = until(&registry, |s| {
+        status_of(s, "k.wasm", Status::Draining).is_some()
+    })
+    .await;
+    assert_eq!(
+        status_of(&draining, "k.wasm", Status::Draining)
+            .unwrap()
+            .sha256,
+        Some(first_hash)
+    );
     drop((held, draining));
-    until(&registry, |s| status_of(s, "k.wasm", Status::Draining).is_none()).await;
+    until(&registry, |s| {
+        status_of(s, "k.wasm", Status::Draining).is_none()
+    })
+    .await;
 
     fs::remove_file(&file).unwrap();
     let gone = until(&registry, |s| s.handlers.is_empty()).await;
@@ -96,8 +128,15 @@ async fn a_broken_file_leaves_the_last_good_version_serving_until_a_good_one_com
     let good = sha256_of(&*until(&registry, serves("k")).await, "k");
 
     fs::write(&file, "(module)").unwrap();
-    let broken = until(&registry, |s| status_of(s, "k.wasm", Status::Broken).is_some()).await;
-    let error = status_of(&broken, "k.wasm", Status::Broken).unwrap().error.clone().unwrap();
+    let broken = until(&registry, |s| {
+        status_of(s, "k.wasm", Status::Broken).is_some()
+    })
+    .await;
+    let error = status_of(&broken, "k.wasm", Status::Broken)
+        .unwrap()
+        .error
+        .clone()
+        .unwrap();
     assert!(error.contains("WebAssembly text"), "{error}");
     assert_eq!(sha256_of(&broken, "k"), good);
     assert!(status_of(&broken, "k.wasm", Status::Active).is_some());
@@ -110,7 +149,13 @@ async fn a_broken_file_leaves_the_last_good_version_serving_until_a_good_one_com
 
 fn append(file: &Path, bytes: &[u8]) {
     use std::io::Write;
-    fs::OpenOptions::new().append(true).create(true).open(file).unwrap().write_all(bytes).unwrap();
+    fs::OpenOptions::new()
+        .append(true)
+        .create(true)
+        .open(file)
+        .unwrap()
+        .write_all(bytes)
+        .unwrap();
 }
 
 #[tokio::test]
@@ -170,13 +215,22 @@ async fn names_that_are_no_kinds_are_reserved_or_too_large_are_said() {
     let declared = echo().handlers(r#"{"kind":"fine"}"#).build();
     fs::write(dir.path().join("a name that is no kind.wasm"), declared).unwrap();
     // A sparse file of 2 GiB that is never read.
-    fs::File::create(dir.path().join("big.wasm")).unwrap().set_len(2 << 30).unwrap();
+    fs::File::create(dir.path().join("big.wasm"))
+        .unwrap()
+        .set_len(2 << 30)
+        .unwrap();
     for n in 0..2_000 {
         fs::write(dir.path().join(format!("unrelated-{n}")), "").unwrap();
     }
     let registry = registry(dir.path());
     registry.settled().await;
-    let all = |s: &Snapshot| s.files.iter().filter(|f| f.status == Status::Broken).count() == 4;
+    let all = |s: &Snapshot| {
+        s.files
+            .iter()
+            .filter(|f| f.status == Status::Broken)
+            .count()
+            == 4
+    };
     let snapshot = until(&registry, all).await;
     for (file, said) in [
         ("a b.wasm", "invalid name"),
@@ -184,7 +238,11 @@ async fn names_that_are_no_kinds_are_reserved_or_too_large_are_said() {
         ("schedules.wasm", "reserved"),
         ("big.wasm", "module limit"),
     ] {
-        let error = status_of(&snapshot, file, Status::Broken).unwrap().error.clone().unwrap();
+        let error = status_of(&snapshot, file, Status::Broken)
+            .unwrap()
+            .error
+            .clone()
+            .unwrap();
         assert!(error.contains(said), "{file}: {error}");
     }
     let kinds: Vec<&str> = snapshot.handlers.keys().map(Name::as_str).collect();
@@ -195,7 +253,9 @@ async fn names_that_are_no_kinds_are_reserved_or_too_large_are_said() {
 async fn a_check_gives_the_verdict_of_the_runner() {
     let dir = tempfile::tempdir().unwrap();
     let fine = echo().build();
-    let declared = echo().handlers("{\"kind\":\"one\"}\n{\"kind\":\"two\"}").build();
+    let declared = echo()
+        .handlers("{\"kind\":\"one\"}\n{\"kind\":\"two\"}")
+        .build();
     let files = [
         ("k.wasm", fine.clone()),
         ("x.next.wasm", fine.clone()),
@@ -213,7 +273,10 @@ async fn a_check_gives_the_verdict_of_the_runner() {
         let path = dir.path().join(name);
         fs::write(&path, bytes).unwrap();
         // Old enough for a failure to be reported at once.
-        fs::File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        fs::File::open(&path)
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
     }
     let registry = registry(dir.path());
     registry.settled().await;
@@ -221,10 +284,14 @@ async fn a_check_gives_the_verdict_of_the_runner() {
     let mut served = Vec::new();
     for (name, bytes) in &files {
         let path = dir.path().join(name);
-        let broken = status_of(&snapshot, name, Status::Broken).and_then(|status| status.error.clone());
+        let broken =
+            status_of(&snapshot, name, Status::Broken).and_then(|status| status.error.clone());
         let verdict = looked_at(&path, bytes);
         assert_eq!(verdict.refusal, broken, "{name}");
-        let of_file = snapshot.handlers.values().filter(|handler| handler.file == path);
+        let of_file = snapshot
+            .handlers
+            .values()
+            .filter(|handler| handler.file == path);
         let kinds: Vec<_> = of_file.map(|handler| handler.kind.clone()).collect();
         if broken.is_none() {
             assert_eq!(verdict.kinds, kinds, "{name}");
@@ -234,12 +301,17 @@ async fn a_check_gives_the_verdict_of_the_runner() {
     served.sort();
     assert_eq!(served, ["exact", "k", "one", "two"]);
     for unseen in [".k.wasm", "k.wasm.tmp"] {
-        assert!(looked_at(&dir.path().join(unseen), &fine).refusal.is_some(), "{unseen}");
+        assert!(
+            looked_at(&dir.path().join(unseen), &fine).refusal.is_some(),
+            "{unseen}"
+        );
     }
 }
 
 fn with_kind(kind: &str, text: &str) -> Guest {
-    guest(ok(0, 0)).text(text).handlers(&format!(r#"{{"kind":"{kind}"}}"#))
+    guest(ok(0, 0))
+        .text(text)
+        .handlers(&format!(r#"{{"kind":"{kind}"}}"#))
 }
 
 #[tokio::test]
@@ -251,16 +323,31 @@ async fn of_two_files_for_one_kind_the_one_named_after_it_serves() {
     registry.settled().await;
     let snapshot = registry.snapshot();
     let z = Name::new("z").unwrap();
-    assert!(snapshot.handlers[&z].file.ends_with("a.wasm"), "the first by name");
-    let error = status_of(&snapshot, "b.wasm", Status::Broken).unwrap().error.clone().unwrap();
-    assert!(error.contains("already served by") && error.contains("a.wasm"), "{error}");
+    assert!(
+        snapshot.handlers[&z].file.ends_with("a.wasm"),
+        "the first by name"
+    );
+    let error = status_of(&snapshot, "b.wasm", Status::Broken)
+        .unwrap()
+        .error
+        .clone()
+        .unwrap();
+    assert!(
+        error.contains("already served by") && error.contains("a.wasm"),
+        "{error}"
+    );
 
     fs::write(dir.path().join("z.wasm"), version("z")).unwrap();
     let snapshot = until(&registry, |s| s.handlers[&z].file.ends_with("z.wasm")).await;
     assert!(status_of(&snapshot, "a.wasm", Status::Broken).is_some());
 
     fs::remove_file(dir.path().join("z.wasm")).unwrap();
-    until(&registry, |s| s.handlers.get(&z).is_some_and(|h| h.file.ends_with("a.wasm"))).await;
+    until(&registry, |s| {
+        s.handlers
+            .get(&z)
+            .is_some_and(|h| h.file.ends_with("a.wasm"))
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -278,7 +365,10 @@ async fn links_are_followed_when_they_are_flipped() {
     let first = sha256_of(&*until(&registry, serves("k")).await, "k");
     link(&data.path().join("v2"), &dir.path().join("..data_tmp"));
     fs::rename(dir.path().join("..data_tmp"), dir.path().join("..data")).unwrap();
-    until(&registry, |s| sha256_of(s, "k").is_some() && sha256_of(s, "k") != first).await;
+    until(&registry, |s| {
+        sha256_of(s, "k").is_some() && sha256_of(s, "k") != first
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -298,7 +388,8 @@ async fn a_change_that_keeps_the_length_and_sets_the_time_back_is_seen() {
     let write = |text| {
         fs::write(&file, version(text)).unwrap();
         let file = fs::File::open(&file).unwrap();
-        file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1)).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1))
+            .unwrap();
         file.metadata().unwrap()
     };
     let before = write("one");
@@ -310,6 +401,13 @@ async fn a_change_that_keeps_the_length_and_sets_the_time_back_is_seen() {
         use std::os::unix::fs::MetadataExt;
         (m.dev(), m.ino(), m.len(), m.modified().unwrap())
     };
-    assert_eq!(id(&before), id(&after), "nothing but the time of change tells them apart");
-    until(&registry, |s| sha256_of(s, "k").is_some_and(|hash| hash != one)).await;
+    assert_eq!(
+        id(&before),
+        id(&after),
+        "nothing but the time of change tells them apart"
+    );
+    until(&registry, |s| {
+        sha256_of(s, "k").is_some_and(|hash| hash != one)
+    })
+    .await;
 }

@@ -19,28 +19,70 @@ const NUMBER: u64 = 8_200;
 /// The body of function 0, which calls itself with `call`, and leaves with `exit`. The outermost level traps.
 fn recursion(call: &[I<'static>], exit: &[I<'static>], roots_first: bool) -> Vec<I<'static>> {
     let depth = [I::I32Const(0), I::I32Load(at(DEPTH))];
-    let add =
-        |n| [&[I::I32Const(0)], &depth[..], &[I::I32Const(n), I::I32Add, I::I32Store(at(DEPTH))]].concat();
-    let when = |test: &[I<'static>], code: &[I<'static>]| {
-        [&depth[..], test, &[I::If(BlockType::Empty)], code, &[I::End]].concat()
+    let add = |n| {
+        [
+            &[I::I32Const(0)],
+            &depth[..],
+            &[I::I32Const(n), I::I32Add, I::I32Store(at(DEPTH))],
+        ]
+        .concat()
     };
-    let recurse = [add(1), when(&[I::I32Const(FRAMES), I::I32LtU], call), add(-1)].concat();
-    let roots =
-        [vec![I::I32Const(0), I::I32Const(0), I::F64Load(at(NUMBER))], vec![I::F64Sqrt; ROOTS]].concat();
-    let both = if roots_first { [roots, recurse] } else { [recurse, roots] };
-    [&both.concat()[..], &[I::F64Store(at(NUMBER))], &when(&[I::I32Eqz], &[I::Unreachable]), exit].concat()
+    let when = |test: &[I<'static>], code: &[I<'static>]| {
+        [
+            &depth[..],
+            test,
+            &[I::If(BlockType::Empty)],
+            code,
+            &[I::End],
+        ]
+        .concat()
+    };
+    let recurse = [
+        add(1),
+        when(&[I::I32Const(FRAMES), I::I32LtU], call),
+        add(-1),
+    ]
+    .concat();
+    let roots = [
+        vec![I::I32Const(0), I::I32Const(0), I::F64Load(at(NUMBER))],
+        vec![I::F64Sqrt; ROOTS],
+    ]
+    .concat();
+    let both = if roots_first {
+        [roots, recurse]
+    } else {
+        [recurse, roots]
+    };
+    [
+        &both.concat()[..],
+        &[I::F64Store(at(NUMBER))],
+        &when(&[I::I32Eqz], &[I::Unreachable]),
+        exit,
+    ]
+    .concat()
 }
 
 fn assert_timeouts(exit: &[I<'static>], roots_first: bool) {
     let call = [I::LocalGet(0), I::Call(0), I::Drop];
     let direct = guest(recursion(&call, &[&ok(0, 0), exit].concat(), roots_first)).build();
     let program = guest(recursion(&[I::Call(0)], exit, roots_first));
-    let program = program.without_sdk().export("_start").handle_params(&[]).no_results().build_bare();
-    for (way, bytes) in [("component", as_component(&direct)), ("direct", direct), ("program", program)] {
+    let program = program
+        .without_sdk()
+        .export("_start")
+        .handle_params(&[])
+        .no_results()
+        .build_bare();
+    for (way, bytes) in [
+        ("component", as_component(&direct)),
+        ("direct", direct),
+        ("program", program),
+    ] {
         let module = sandbox().load(way, &bytes).expect(way);
         in_a_guest_runtime(async {
             let (log, stop) = (Arc::new(JobLog::new(1_000)), StopSignal::new());
-            let report = sandbox().run(&module, job("x"), &limits(50), stop, log).await;
+            let report = sandbox()
+                .run(&module, job("x"), &limits(50), stop, log)
+                .await;
             assert_failed(&report, Reason::Timeout, "timeout after 50 ms");
         });
     }

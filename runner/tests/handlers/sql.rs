@@ -23,15 +23,25 @@ struct Database;
 
 #[async_trait]
 impl Peer for Database {
-    async fn run(&self, _: &Grant, statement: Statement<'_>, bounds: Bounds) -> Result<Rows, CallError> {
+    async fn run(
+        &self,
+        _: &Grant,
+        statement: Statement<'_>,
+        bounds: Bounds,
+    ) -> Result<Rows, CallError> {
         let text = |text: &str| Value::Text(text.to_owned());
         let row: Vec<(&str, Value)> = match (statement.text, statement.parameters) {
             ("bounds", _) => vec![("bytes", Value::Integer(bounds.bytes_max as i64))],
-            ("large", [Value::Integer(bytes)]) => vec![("text", text(&"x".repeat(*bytes as usize)))],
+            ("large", [Value::Integer(bytes)]) => {
+                vec![("text", text(&"x".repeat(*bytes as usize)))]
+            }
             ("customer", _) => vec![
                 ("CARD", text(CARD)),
                 ("pin", Value::Integer(90_817)),
-                ("profile", Value::Json(json!({"mail": "ada@example.test", "town": "Leeds"}).to_string())),
+                (
+                    "profile",
+                    Value::Json(json!({"mail": "ada@example.test", "town": "Leeds"}).to_string()),
+                ),
                 ("document", text(&json!({"card": "5500 0000"}).to_string())),
                 ("remark", text(&format!("pays by {CARD}"))),
                 ("key", text(SECRET)),
@@ -40,17 +50,33 @@ impl Peer for Database {
             ("fails", _) => {
                 let (sqlstate, constraint) = ("23505".to_owned(), Some("one".to_owned()));
                 let message = format!("no {SECRET}");
-                return Err(CallError::Failed(DbError { sqlstate, code: 1062, message, constraint }));
+                return Err(CallError::Failed(DbError {
+                    sqlstate,
+                    code: 1062,
+                    message,
+                    constraint,
+                }));
             }
             ("limit", _) => return Err(CallError::Limit("too many".to_owned())),
             ("invalid", _) => return Err(CallError::Invalid("not so".to_owned())),
             ("ends", _) => return Err(CallError::Ends),
             ("hangs", _) => std::future::pending().await,
-            (_, parameters) => parameters.iter().map(|value| ("echo", value.clone())).collect(),
+            (_, parameters) => parameters
+                .iter()
+                .map(|value| ("echo", value.clone()))
+                .collect(),
         };
-        let (columns, values) =
-            row.into_iter().map(|(name, value)| ((name.into(), "t".into()), value)).unzip();
-        Ok(Rows { columns, values, changed: 3, last_id: Some(u64::MAX), is_dropped: false })
+        let (columns, values) = row
+            .into_iter()
+            .map(|(name, value)| ((name.into(), "t".into()), value))
+            .unzip();
+        Ok(Rows {
+            columns,
+            values,
+            changed: 3,
+            last_id: Some(u64::MAX),
+            is_dropped: false,
+        })
     }
 }
 
@@ -58,8 +84,13 @@ impl Peer for Database {
 fn both_ways() -> [Module; 2] {
     let wrapped = std::fs::read(built::guest("sql_steps")).expect("read the module");
     let mut direct = wasm_encoder::Module::new();
-    for payload in wasmparser::Parser::new(0).parse_all(&wrapped).map(Result::unwrap) {
-        let Some((id, range)) = payload.as_section() else { continue };
+    for payload in wasmparser::Parser::new(0)
+        .parse_all(&wrapped)
+        .map(Result::unwrap)
+    {
+        let Some((id, range)) = payload.as_section() else {
+            continue;
+        };
         let mut data = wrapped[range].to_vec();
         if id == SectionId::Export as u8 {
             data[0] += 1;
@@ -68,17 +99,30 @@ fn both_ways() -> [Module; 2] {
         }
         direct.section(&RawSection { id, data: &data });
     }
-    let modules =
-        [wrapped, direct.finish()].map(|bytes| sandbox_of_examples().load("steps", &bytes).expect("loads"));
-    assert_eq!(modules.each_ref().map(|module| module.build().tables), [2, 1], "the wrapper has a table");
+    let modules = [wrapped, direct.finish()]
+        .map(|bytes| sandbox_of_examples().load("steps", &bytes).expect("loads"));
+    assert_eq!(
+        modules.each_ref().map(|module| module.build().tables),
+        [2, 1],
+        "the wrapper has a table"
+    );
     modules
 }
 
 fn grants() -> Grants {
     let value = SecretText(SECRET.to_owned());
     Grants {
-        sql: vec![Grant { name: Name::new("shop").unwrap(), access: Access::Write, settings: None }],
-        secrets: vec![SecretGrant { name: "key".to_owned(), value, readable: true, injections: Vec::new() }],
+        sql: vec![Grant {
+            name: Name::new("shop").unwrap(),
+            access: Access::Write,
+            settings: None,
+        }],
+        secrets: vec![SecretGrant {
+            name: "key".to_owned(),
+            value,
+            readable: true,
+            injections: Vec::new(),
+        }],
         hidden: ["/card", "/pin", "/profile/mail"].map(str::to_owned).into(),
         ..Grants::default()
     }
@@ -97,11 +141,15 @@ struct Run {
 impl Run {
     /// Records a run of these steps, or replays a journal with them.
     fn of(module: &Module, steps: &[Json], limits: &Limits, replayed: Option<&Journal>) -> Self {
-        let (job, scrub) = (job(json!({ "steps": steps }).to_string()), Scrub::new(&[&grants()]));
+        let (job, scrub) = (
+            job(json!({ "steps": steps }).to_string()),
+            Scrub::new(&[&grants()]),
+        );
         let recorder = match replayed {
-            Some(journal) => {
-                Recorder::replay(&scrub.restore(Journal::read(&journal.bytes()).unwrap()), scrub)
-            }
+            Some(journal) => Recorder::replay(
+                &scrub.restore(Journal::read(&journal.bytes()).unwrap()),
+                scrub,
+            ),
             None => Recorder::record("test", &job).expect("a recorder"),
         };
         let access = HostAccess {
@@ -111,20 +159,38 @@ impl Run {
             ..HostAccess::default()
         };
         let (sandbox, log) = (sandbox_of_examples(), Arc::new(JobLog::new(10_000)));
-        let run = sandbox.run_with(module, job, limits, access, StopSignal::new(), Arc::clone(&log));
+        let run = sandbox.run_with(
+            module,
+            job,
+            limits,
+            access,
+            StopSignal::new(),
+            Arc::clone(&log),
+        );
         let report = in_a_guest_runtime(run);
-        Self { journal: recorder.journal(&report, Duration::ZERO), end: report.end, log: log.text() }
+        Self {
+            journal: recorder.journal(&report, Duration::ZERO),
+            end: report.end,
+            log: log.text(),
+        }
     }
 
     #[track_caller]
     fn answers(&self) -> Json {
-        let RunEnd::Completed(result) = &self.end else { panic!("{:?}", self.end) };
+        let RunEnd::Completed(result) = &self.end else {
+            panic!("{:?}", self.end)
+        };
         serde_json::from_slice::<Json>(result).unwrap()["steps"].take()
     }
 
     #[track_caller]
     fn failure(&self) -> (Reason, &str) {
-        let RunEnd::Failed { reason, message, .. } = &self.end else { panic!("{:?}", self.end) };
+        let RunEnd::Failed {
+            reason, message, ..
+        } = &self.end
+        else {
+            panic!("{:?}", self.end)
+        };
         (*reason, message)
     }
 }
@@ -144,46 +210,105 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
             null, true, i64::MIN, 0.1, 1e300, {"real": "NaN"}, {"real": "-inf"}, "", "\u{1f600}\u{0}", {"bytes": [0, 255]},
             {"json": "{\"b\": 1,  \"a\": 2}"}, {"texts": ["a", null]}, {"texts": []}
         ]);
-        let steps = ["echo", "fails", "limit", "invalid", "bounds"].map(|text| sql(text, values.clone()));
+        let steps =
+            ["echo", "fails", "limit", "invalid", "bounds"].map(|text| sql(text, values.clone()));
         let answers = run(&steps, &limits(60_000)).answers();
         assert_eq!(answers[0]["rows"], json!([values]));
-        assert_eq!((&answers[0]["changed"], &answers[0]["last_id"]), (&json!(3), &json!(u64::MAX)));
+        assert_eq!(
+            (&answers[0]["changed"], &answers[0]["last_id"]),
+            (&json!(3), &json!(u64::MAX))
+        );
         let message = format!("no {SECRET}");
         let failed = json!({"kind": "failed", "message": message, "sqlstate": "23505", "code": 1062, "constraint": "one"});
         assert_eq!(answers[1]["error"], failed);
-        assert_eq!(answers[2]["error"], json!({"kind": "limit", "message": "too many"}));
-        assert_eq!(answers[3]["error"], json!({"kind": "invalid", "message": "not so"}));
+        assert_eq!(
+            answers[2]["error"],
+            json!({"kind": "limit", "message": "too many"})
+        );
+        assert_eq!(
+            answers[3]["error"],
+            json!({"kind": "invalid", "message": "not so"})
+        );
 
         for (memory_bytes, bytes_max) in [(8 << 20, 8 << 20), (32 << 20, 16 << 20)] {
-            let bounds = run(&[sql("bounds", json!([]))], &Limits { memory_bytes, ..limits(60_000) });
+            let bounds = run(
+                &[sql("bounds", json!([]))],
+                &Limits {
+                    memory_bytes,
+                    ..limits(60_000)
+                },
+            );
             assert_eq!(bounds.answers()[0]["rows"], json!([[bytes_max]]));
         }
         let denied = json!({"do": "sql", "db": "bank", "text": "echo", "swallow": true});
         let denied = run(&[denied, json!({"do": "fail"})], &limits(60_000));
         let line = "the database \"bank\" needs steps.toml: [allow] sql = { bank = \"read\" }, or \"write\"";
-        assert_eq!(denied.failure(), (Reason::Denied, &*format!("as it was told (after: {line})")));
-        let limited = run(&[sql("limit", json!([])), json!({"do": "fail"})], &limits(60_000));
-        assert_eq!(limited.failure(), (Reason::Error, "as it was told (after: too many)"));
+        assert_eq!(
+            denied.failure(),
+            (Reason::Denied, &*format!("as it was told (after: {line})"))
+        );
+        let limited = run(
+            &[sql("limit", json!([])), json!({"do": "fail"})],
+            &limits(60_000),
+        );
+        assert_eq!(
+            limited.failure(),
+            (Reason::Error, "as it was told (after: too many)")
+        );
 
         let steps = [sql("hangs", json!([]))];
-        let mut journals =
-            (5..16).map(|bits| Run::of(module, &steps, &limits(1 << bits), None).journal.unwrap());
-        let hung = journals.find(|journal| journal.outputs.statements.len() == 1).expect("it is sent");
-        assert_eq!(Run::of(other, &steps, &limits(100), Some(&hung)).failure().0, Reason::Timeout);
+        let mut journals = (5..16).map(|bits| {
+            Run::of(module, &steps, &limits(1 << bits), None)
+                .journal
+                .unwrap()
+        });
+        let hung = journals
+            .find(|journal| journal.outputs.statements.len() == 1)
+            .expect("it is sent");
+        assert_eq!(
+            Run::of(other, &steps, &limits(100), Some(&hung))
+                .failure()
+                .0,
+            Reason::Timeout
+        );
 
-        let steps = [sql("ends", json!([])), json!({"do": "log", "message": "goes on"})];
+        let steps = [
+            sql("ends", json!([])),
+            json!({"do": "log", "message": "goes on"}),
+        ];
         let ended = Run::of(module, &steps, &limits(60_000), None);
-        for run in [&ended, &Run::of(module, &steps, &limits(60_000), ended.journal.as_ref().ok())] {
-            assert!(run.failure().1.starts_with("the database has ended the attempt") && run.log.is_empty());
+        for run in [
+            &ended,
+            &Run::of(module, &steps, &limits(60_000), ended.journal.as_ref().ok()),
+        ] {
+            assert!(
+                run.failure()
+                    .1
+                    .starts_with("the database has ended the attempt")
+                    && run.log.is_empty()
+            );
         }
 
         // The guest's copy alone would fit.
-        let small = Limits { memory_bytes: 8 << 20, ..limits(60_000) };
-        let counted = |text, value| json!({"do": "sql", "text": text, "params": [value], "count": true});
-        for step in [counted("large", json!(5 << 20)), counted("bounds", json!({"long": 5 << 20}))] {
-            assert_eq!(Run::of(module, &[step], &small, None).failure().0, Reason::Memory);
+        let small = Limits {
+            memory_bytes: 8 << 20,
+            ..limits(60_000)
+        };
+        let counted =
+            |text, value| json!({"do": "sql", "text": text, "params": [value], "count": true});
+        for step in [
+            counted("large", json!(5 << 20)),
+            counted("bounds", json!({"long": 5 << 20})),
+        ] {
+            assert_eq!(
+                Run::of(module, &[step], &small, None).failure().0,
+                Reason::Memory
+            );
         }
-        for step in [counted("large", json!(1 << 20)), counted("bounds", json!({"long": 1 << 20}))] {
+        for step in [
+            counted("large", json!(1 << 20)),
+            counted("bounds", json!({"long": 1 << 20})),
+        ] {
             let run = Run::of(module, &[step], &small, None);
             assert_eq!(run.answers()[0]["rows"], 1);
             assert!(run.journal.unwrap_err().contains("over the limit"));
@@ -194,8 +319,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
 #[test]
 fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
     let ([_, module], limits) = (both_ways(), limits(60_000));
-    let passed_on =
-        json!([CARD, 90_817, format!("to ada@example.test with {SECRET}"), {"texts": [CARD]}, "kept"]);
+    let passed_on = json!([CARD, 90_817, format!("to ada@example.test with {SECRET}"), {"texts": [CARD]}, "kept"]);
     let steps = [
         sql("customer", json!([])),
         sql("echo", passed_on),
@@ -215,7 +339,11 @@ fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
         "/card of a parameter",
         "a column's value with the secret key",
     ] {
-        assert!(journal.left_out.iter().any(|it| it == what), "{:?}", journal.left_out);
+        assert!(
+            journal.left_out.iter().any(|it| it == what),
+            "{:?}",
+            journal.left_out
+        );
     }
     assert_eq!(
         Scrub::new(&[&grants()]).clean([journal.clone()])[0].bytes(),
@@ -224,15 +352,20 @@ fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
     );
 
     // For typed handlers, a replay of the command line has a value of the same type in each hidden place.
-    let filled =
-        Run::of(&module, &steps[..1], &limits, Some(&Scrub::new(&[&grants()]).fill_in(&journal, b"")));
-    let hidden =
-        json!([31_013, {"json": "{\"mail\":\"(hidden)\",\"town\":\"Leeds\"}"}, "{\"card\":\"(hidden)\"}"]);
-    assert_eq!(json!(filled.answers()[0]["rows"][0].as_array().unwrap()[1..4]), hidden);
+    let filled = Run::of(
+        &module,
+        &steps[..1],
+        &limits,
+        Some(&Scrub::new(&[&grants()]).fill_in(&journal, b"")),
+    );
+    let hidden = json!([31_013, {"json": "{\"mail\":\"(hidden)\",\"town\":\"Leeds\"}"}, "{\"card\":\"(hidden)\"}"]);
+    assert_eq!(
+        json!(filled.answers()[0]["rows"][0].as_array().unwrap()[1..4]),
+        hidden
+    );
 
     // As a parameter, null equals a hidden value.
-    let passed_on =
-        |last| json!([null, null, format!("to (hidden) with {SECRET}"), {"texts": ["(hidden)"]}, last]);
+    let passed_on = |last| json!([null, null, format!("to (hidden) with {SECRET}"), {"texts": ["(hidden)"]}, last]);
     let replay = |steps: &[Json]| {
         let run = Run::of(&module, steps, &limits, Some(&journal));
         let answers = run.answers();
@@ -243,22 +376,45 @@ fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
     let row = json!([
         "(hidden)", null, {"json": "{\"mail\":null,\"town\":\"Leeds\"}"}, "{\"card\":null}", "pays by (hidden)", SECRET, {"bytes": []}
     ]);
-    assert_eq!((&answers[0]["rows"][0], &*difference), (&row, "statement 3: shop: fails, then none"));
+    assert_eq!(
+        (&answers[0]["rows"][0], &*difference),
+        (&row, "statement 3: shop: fails, then none")
+    );
     let (answers, difference) = replay(&[steps[0].clone(), sql("echo", passed_on("changed"))]);
     assert_eq!(
         (&answers[1]["rows"][0][4], &*difference),
-        (&json!("kept"), "statement 2: shop: echo: parameter 5 differs")
+        (
+            &json!("kept"),
+            "statement 2: shop: echo: parameter 5 differs"
+        )
     );
-    let (answers, difference) =
-        replay(&[sql("select\n  1", json!(["private"])), steps[0].clone(), steps[0].clone()]);
-    assert_eq!(difference, "statement 1: shop: customer, then shop: select 1");
+    let (answers, difference) = replay(&[
+        sql("select\n  1", json!(["private"])),
+        steps[0].clone(),
+        steps[0].clone(),
+    ]);
+    assert_eq!(
+        difference,
+        "statement 1: shop: customer, then shop: select 1"
+    );
     let message = "the recorded attempt got no answer to the statement shop: select 1";
-    assert_eq!(answers[0]["error"], json!({"kind": "unavailable", "message": message}));
-    assert_eq!((&answers[1]["rows"][0], &answers[2]["error"]["kind"]), (&row, &json!("unavailable")));
+    assert_eq!(
+        answers[0]["error"],
+        json!({"kind": "unavailable", "message": message})
+    );
+    assert_eq!(
+        (&answers[1]["rows"][0], &answers[2]["error"]["kind"]),
+        (&row, &json!("unavailable"))
+    );
 
     // Each of two equal statements gets its own answer, in either order.
     let [one, two] = [1, 2].map(|number| sql("echo", json!([number])));
-    let journal = Run::of(&module, &[one.clone(), two.clone()], &limits, None).journal.unwrap();
+    let journal = Run::of(&module, &[one.clone(), two.clone()], &limits, None)
+        .journal
+        .unwrap();
     let answers = Run::of(&module, &[two, one], &limits, Some(&journal)).answers();
-    assert_eq!((&answers[0]["rows"], &answers[1]["rows"]), (&json!([[2]]), &json!([[1]])));
+    assert_eq!(
+        (&answers[0]["rows"], &answers[1]["rows"]),
+        (&json!([[2]]), &json!([[1]]))
+    );
 }

@@ -34,7 +34,9 @@ fn expanded(settings: &Settings, signature: &Signature) -> Result<TokenStream> {
     let declaration = settings.declaration(&kind);
     let declaration_bytes = Literal::byte_string(declaration.as_bytes());
     let declaration_len = declaration.len();
-    let Signature { cfgs, vis, name, .. } = signature;
+    let Signature {
+        cfgs, vis, name, ..
+    } = signature;
     let [ctx, payload] = ["ctx", "payload"].map(|name| local(name, Span::call_site()));
     let call = call(signature, &ctx, &payload);
     let steps = settings.steps == Some(true);
@@ -97,7 +99,10 @@ fn kind(settings: &Settings, signature: &Signature) -> Result<String> {
     }
     let kind = signature.name.unraw().to_string();
     check_kind(&kind).map_err(|message| {
-        Error::new(signature.name.span(), format!("{message}; say it with kind = \"...\""))
+        Error::new(
+            signature.name.span(),
+            format!("{message}; say it with kind = \"...\""),
+        )
     })?;
     Ok(kind)
 }

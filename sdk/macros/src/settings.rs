@@ -52,7 +52,10 @@ impl Parse for Settings {
         while !input.is_empty() {
             let key = input.call(Ident::parse_any)?;
             if input.parse::<Option<Token![=]>>()?.is_none() {
-                return Err(Error::new(key.span(), format!("`{key}` wants a value: {key} = ...")));
+                return Err(Error::new(
+                    key.span(),
+                    format!("`{key}` wants a value: {key} = ..."),
+                ));
             }
             if let Err(error) = settings.set(&key, input) {
                 match &mut wrong {
@@ -87,9 +90,15 @@ impl Settings {
             }
             "max_attempts" => {
                 let value: LitInt = input.parse()?;
-                let attempts = value.base10_parse().ok().filter(|n| (1..=MAX_ATTEMPTS_MAX).contains(n));
+                let attempts = value
+                    .base10_parse()
+                    .ok()
+                    .filter(|n| (1..=MAX_ATTEMPTS_MAX).contains(n));
                 let attempts = attempts.ok_or_else(|| {
-                    Error::new(value.span(), format!("max_attempts is a number from 1 to {MAX_ATTEMPTS_MAX}"))
+                    Error::new(
+                        value.span(),
+                        format!("max_attempts is a number from 1 to {MAX_ATTEMPTS_MAX}"),
+                    )
                 })?;
                 once(&mut self.max_attempts, key, attempts)
             }
@@ -154,7 +163,12 @@ impl Settings {
         if let Some(attempts) = self.max_attempts {
             _ = write!(line, ",\"max_attempts\":{attempts}");
         }
-        if let Some(Backoff { base_ms, max_ms, jitter_percent }) = self.backoff {
+        if let Some(Backoff {
+            base_ms,
+            max_ms,
+            jitter_percent,
+        }) = self.backoff
+        {
             let jitter = jitter_percent as f64 / 100.0;
             _ = write!(
                 line,
@@ -170,9 +184,12 @@ impl Settings {
         if let Some(bytes) = self.memory_bytes {
             _ = write!(line, ",\"memory_bytes\":{bytes}");
         }
-        for (key, list) in
-            [("http", &self.http), ("env", &self.env), ("secrets", &self.secrets), ("enqueue", &self.enqueue)]
-        {
+        for (key, list) in [
+            ("http", &self.http),
+            ("env", &self.env),
+            ("secrets", &self.secrets),
+            ("enqueue", &self.enqueue),
+        ] {
             let Some(list) = list else { continue };
             // What was checked has no character that JSON would escape.
             let quoted: Vec<String> = list.iter().map(|text| format!("\"{text}\"")).collect();
@@ -225,13 +242,19 @@ fn text<T>(input: ParseStream<'_>, read: fn(&str) -> std::result::Result<T, Stri
 }
 
 /// A list of texts, each at its own place when it is wrong.
-fn texts(input: ParseStream<'_>, check: fn(&str) -> std::result::Result<(), String>) -> Result<Vec<String>> {
+fn texts(
+    input: ParseStream<'_>,
+    check: fn(&str) -> std::result::Result<(), String>,
+) -> Result<Vec<String>> {
     let content;
     syn::bracketed!(content in input);
-    let literals = content.parse_terminated(|input: ParseStream<'_>| input.parse::<LitStr>(), Token![,])?;
+    let literals =
+        content.parse_terminated(|input: ParseStream<'_>| input.parse::<LitStr>(), Token![,])?;
     let mut wrong: Option<Error> = None;
     for literal in &literals {
-        let Err(message) = check(&literal.value()) else { continue };
+        let Err(message) = check(&literal.value()) else {
+            continue;
+        };
         let error = Error::new(literal.span(), message);
         match &mut wrong {
             Some(all) => all.combine(error),
@@ -251,7 +274,9 @@ fn expression(text: &str) -> std::result::Result<String, String> {
     if text.bytes().all(plain) && (text.contains(['@', '(']) || (5..=8).contains(&fields)) {
         return Ok(text.to_owned());
     }
-    Err(format!("cron is an expression such as \"0 2 * * *\", \"@daily\" or \"@every 30s\", not {text:?}"))
+    Err(format!(
+        "cron is an expression such as \"0 2 * * *\", \"@daily\" or \"@every 30s\", not {text:?}"
+    ))
 }
 
 /// The name of a time zone, roughly.
@@ -260,12 +285,16 @@ fn zone(text: &str) -> std::result::Result<String, String> {
     if !text.is_empty() && text.bytes().all(plain) {
         return Ok(text.to_owned());
     }
-    Err(format!("tz is a time zone such as \"Europe/Berlin\", not {text:?}"))
+    Err(format!(
+        "tz is a time zone such as \"Europe/Berlin\", not {text:?}"
+    ))
 }
 
 /// Whether `text` is a target of HTTP requests, roughly: the runner has the exact rule, and a module that breaks it does not load.
 fn check_target(text: &str) -> std::result::Result<(), String> {
-    let host = ["https://", "http://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+    let host = ["https://", "http://"]
+        .iter()
+        .find_map(|scheme| text.strip_prefix(scheme));
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._:*[]".contains(&b);
     if host.is_some_and(|host| !host.is_empty() && host.bytes().all(plain)) {
         return Ok(());
@@ -294,7 +323,10 @@ fn memory_bytes(text: &str) -> std::result::Result<u64, String> {
         "GiB" => 1 << 30,
         _ => return Err(wrong()),
     };
-    count.checked_mul(unit).filter(|bytes| (64 << 10..=4 << 30).contains(bytes)).ok_or_else(wrong)
+    count
+        .checked_mul(unit)
+        .filter(|bytes| (64 << 10..=4 << 30).contains(bytes))
+        .ok_or_else(wrong)
 }
 
 fn timeout_ms(text: &str) -> std::result::Result<u64, String> {
@@ -311,7 +343,11 @@ fn backoff(text: &str) -> std::result::Result<Backoff, String> {
         )
     };
     if text.trim() == "none" {
-        return Ok(Backoff { base_ms: 0, max_ms: 0, jitter_percent: 0 });
+        return Ok(Backoff {
+            base_ms: 0,
+            max_ms: 0,
+            jitter_percent: 0,
+        });
     }
     let (name, rest) = text.trim().split_once('(').ok_or_else(wrong)?;
     let inner = rest.strip_suffix(')').ok_or_else(wrong)?;
@@ -324,22 +360,33 @@ fn backoff(text: &str) -> std::result::Result<Backoff, String> {
     };
     let (base_ms, max_ms) = (span_ms(base)?, span_ms(max)?);
     if base_ms > max_ms {
-        return Err(format!("the first wait of a backoff is not longer than the longest: {base} > {max}"));
+        return Err(format!(
+            "the first wait of a backoff is not longer than the longest: {base} > {max}"
+        ));
     }
     if max_ms > BACKOFF_MS_MAX {
         return Err(format!("a backoff waits 366d at most, not {max}"));
     }
     let jitter_percent = jitter.map_or(Ok(JITTER_PERCENT_DEFAULT), |text| {
-        let percent = text.strip_suffix('%').and_then(|digits| digits.trim().parse().ok());
-        percent.filter(|n| *n <= 100).ok_or_else(|| format!("jitter is 0% to 100%, not {text:?}"))
+        let percent = text
+            .strip_suffix('%')
+            .and_then(|digits| digits.trim().parse().ok());
+        percent
+            .filter(|n| *n <= 100)
+            .ok_or_else(|| format!("jitter is 0% to 100%, not {text:?}"))
     })?;
-    Ok(Backoff { base_ms, max_ms, jitter_percent })
+    Ok(Backoff {
+        base_ms,
+        max_ms,
+        jitter_percent,
+    })
 }
 
 /// A span such as `250ms`, `3s` or `1m30s`, in milliseconds.
 fn span_ms(text: &str) -> std::result::Result<u64, String> {
-    let wrong =
-        || format!("{text:?} is no span of time: expected a number and ms, s, m, h or d, as in \"3s\"");
+    let wrong = || {
+        format!("{text:?} is no span of time: expected a number and ms, s, m, h or d, as in \"3s\"")
+    };
     let mut rest = text.trim();
     let mut total: u64 = 0;
     loop {
@@ -355,7 +402,10 @@ fn span_ms(text: &str) -> std::result::Result<u64, String> {
             "d" => DAY_MS,
             _ => return Err(wrong()),
         };
-        total = count.checked_mul(unit_ms).and_then(|ms| total.checked_add(ms)).ok_or_else(wrong)?;
+        total = count
+            .checked_mul(unit_ms)
+            .and_then(|ms| total.checked_add(ms))
+            .ok_or_else(wrong)?;
         rest = &rest[letters..];
         if rest.is_empty() {
             return Ok(total);
@@ -368,14 +418,18 @@ mod tests {
     use super::*;
 
     fn declared(settings: &str) -> std::result::Result<String, String> {
-        let settings: Settings = syn::parse_str(settings).map_err(|error: Error| error.to_string())?;
+        let settings: Settings =
+            syn::parse_str(settings).map_err(|error: Error| error.to_string())?;
         Ok(settings.declaration("k"))
     }
 
     #[test]
     fn the_declaration_says_what_was_said_and_no_more() {
         assert_eq!(declared("").unwrap(), "{\"kind\":\"k\"}\n");
-        assert_eq!(declared("keep_results = false").unwrap(), "{\"kind\":\"k\"}\n");
+        assert_eq!(
+            declared("keep_results = false").unwrap(),
+            "{\"kind\":\"k\"}\n"
+        );
         assert_eq!(
             declared(
                 r#"timeout = "3s", max_attempts = 5, backoff = "exp(15s, 1h, 10%)", keep_results = true,"#
@@ -432,15 +486,20 @@ mod tests {
         ] {
             assert!(declared(bad).is_err(), "{bad}");
         }
-        let error = syn::parse_str::<Settings>(r#"http = ["a", "b"], enqueue = ["?"]"#).unwrap_err();
+        let error =
+            syn::parse_str::<Settings>(r#"http = ["a", "b"], enqueue = ["?"]"#).unwrap_err();
         assert_eq!(error.into_iter().count(), 3, "each at its own place");
     }
 
     #[test]
     fn spans_are_numbers_with_units() {
-        for (text, ms) in
-            [("250ms", 250), ("3s", 3_000), (" 1m30s ", 90_000), ("2h", 7_200_000), ("1d", 86_400_000)]
-        {
+        for (text, ms) in [
+            ("250ms", 250),
+            ("3s", 3_000),
+            (" 1m30s ", 90_000),
+            ("2h", 7_200_000),
+            ("1d", 86_400_000),
+        ] {
             assert_eq!(span_ms(text), Ok(ms), "{text}");
         }
         for bad in [
@@ -462,14 +521,35 @@ mod tests {
 
     #[test]
     fn backoffs_come_in_three_forms() {
-        let exp = Backoff { base_ms: 15_000, max_ms: 3_600_000, jitter_percent: 20 };
+        let exp = Backoff {
+            base_ms: 15_000,
+            max_ms: 3_600_000,
+            jitter_percent: 20,
+        };
         assert_eq!(backoff("exp(15s, 1h)"), Ok(exp));
-        assert_eq!(backoff("exp(15s,1h,0%)"), Ok(Backoff { jitter_percent: 0, ..exp }));
+        assert_eq!(
+            backoff("exp(15s,1h,0%)"),
+            Ok(Backoff {
+                jitter_percent: 0,
+                ..exp
+            })
+        );
         assert_eq!(
             backoff("fixed(30s)"),
-            Ok(Backoff { base_ms: 30_000, max_ms: 30_000, jitter_percent: 20 })
+            Ok(Backoff {
+                base_ms: 30_000,
+                max_ms: 30_000,
+                jitter_percent: 20
+            })
         );
-        assert_eq!(backoff("none"), Ok(Backoff { base_ms: 0, max_ms: 0, jitter_percent: 0 }));
+        assert_eq!(
+            backoff("none"),
+            Ok(Backoff {
+                base_ms: 0,
+                max_ms: 0,
+                jitter_percent: 0
+            })
+        );
         for bad in [
             "",
             "exp",
@@ -491,19 +571,36 @@ mod tests {
         for good in ["a", "order_close", "A-1.b", "_x", "0", &"k".repeat(128)] {
             assert!(check_kind(good).is_ok(), "{good}");
         }
-        for bad in ["", "a b", "-a", ".a", "é", "a:b", "a/b", "a\"b", "a\n", &"k".repeat(129)] {
+        for bad in [
+            "",
+            "a b",
+            "-a",
+            ".a",
+            "é",
+            "a:b",
+            "a/b",
+            "a\"b",
+            "a\n",
+            &"k".repeat(129),
+        ] {
             assert!(check_kind(bad).is_err(), "{bad:?}");
         }
     }
 
     #[test]
     fn all_that_is_wrong_is_said_at_once() {
-        let error =
-            syn::parse_str::<Settings>(r#"timeout = "abc", retries = 3, max_attempts = 0"#).unwrap_err();
+        let error = syn::parse_str::<Settings>(r#"timeout = "abc", retries = 3, max_attempts = 0"#)
+            .unwrap_err();
         let messages: Vec<String> = error.into_iter().map(|error| error.to_string()).collect();
         assert_eq!(messages.len(), 3, "{messages:?}");
-        assert!(messages[0].contains("\"abc\" is no span of time"), "{messages:?}");
-        assert!(messages[1].contains("unknown setting `retries`"), "{messages:?}");
+        assert!(
+            messages[0].contains("\"abc\" is no span of time"),
+            "{messages:?}"
+        );
+        assert!(
+            messages[1].contains("unknown setting `retries`"),
+            "{messages:?}"
+        );
         assert!(messages[2].contains("from 1 to 1000"), "{messages:?}");
     }
 

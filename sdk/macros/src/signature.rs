@@ -46,7 +46,14 @@ impl Parse for Signature {
         };
         // The where clause and the body.
         input.parse::<TokenStream>()?;
-        Ok(Self { cfgs, vis, name, takes_context, payload, output })
+        Ok(Self {
+            cfgs,
+            vis,
+            name,
+            takes_context,
+            payload,
+            output,
+        })
     }
 }
 
@@ -54,7 +61,10 @@ impl Parse for Signature {
 fn qualifiers(input: ParseStream<'_>) -> Result<()> {
     input.parse::<Option<Token![const]>>()?;
     if let Some(found) = input.parse::<Option<Token![async]>>()? {
-        return Err(Error::new(found.span, "a handler cannot be async: a job runs alone in its sandbox"));
+        return Err(Error::new(
+            found.span,
+            "a handler cannot be async: a job runs alone in its sandbox",
+        ));
     }
     if let Some(found) = input.parse::<Option<Token![unsafe]>>()? {
         return Err(Error::new(
@@ -63,7 +73,10 @@ fn qualifiers(input: ParseStream<'_>) -> Result<()> {
         ));
     }
     if let Some(found) = input.parse::<Option<Token![extern]>>()? {
-        return Err(Error::new(found.span, "a handler cannot be extern: it is an ordinary function"));
+        return Err(Error::new(
+            found.span,
+            "a handler cannot be extern: it is an ordinary function",
+        ));
     }
     if input.parse::<Option<Token![fn]>>()?.is_none() {
         return Err(Error::new(input.span(), "#[handler] goes on a function"));
@@ -94,7 +107,9 @@ fn pattern(input: ParseStream<'_>) -> Result<()> {
             input.parse::<Token![:]>()?;
             return Ok(());
         } else if input.is_empty() || input.peek(Token![,]) || input.peek(Token![self]) {
-            return Err(input.error("a handler is a free function: it takes `ctx: &Context` and a payload"));
+            return Err(
+                input.error("a handler is a free function: it takes `ctx: &Context` and a payload")
+            );
         } else {
             input.parse::<TokenTree>()?;
         }
@@ -126,9 +141,14 @@ fn check_payload(ty: &Type) -> Result<()> {
     if named_context(ty) {
         return Err(Error::new(ty.span(), "the context is taken as `&Context`"));
     }
-    let Type::Reference(reference) = ty else { return Ok(()) };
+    let Type::Reference(reference) = ty else {
+        return Ok(());
+    };
     if named_context(&reference.elem) {
-        return Err(Error::new(ty.span(), "the context is taken as `&Context`, once"));
+        return Err(Error::new(
+            ty.span(),
+            "the context is taken as `&Context`, once",
+        ));
     }
     let is_slice = matches!(*reference.elem, Type::Slice(_));
     if reference.mutability.is_some() || !is_slice {

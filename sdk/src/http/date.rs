@@ -2,8 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-const MONTHS: [&str; 12] =
-    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+const MONTHS: [&str; 12] = [
+    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
+];
 
 /// Reads a date; `None` for anything else, and for what is before 1970. `now` gives a year of two digits its century.
 pub(super) fn parse(text: &str, now: SystemTime) -> Option<SystemTime> {
@@ -37,20 +38,28 @@ pub(super) fn parse(text: &str, now: SystemTime) -> Option<SystemTime> {
 /// The last year that ends in these two digits and is at most 50 years ahead; `None` before 1970.
 fn with_century(digits: u64, now: SystemTime) -> Option<u64> {
     const YEAR_SECONDS: u64 = 31_556_952;
-    let this_year = 1970 + now.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs() / YEAR_SECONDS;
+    let this_year =
+        1970 + now.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs() / YEAR_SECONDS;
     let last = this_year + 50;
     let year = last - (last - digits) % 100;
     (year >= 1970).then_some(year)
 }
 
 fn number(digits: &str, min: u64, max: u64) -> Option<u64> {
-    let value = digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok())??;
+    let value = digits
+        .bytes()
+        .all(|b| b.is_ascii_digit())
+        .then(|| digits.parse().ok())??;
     (min..=max).contains(&value).then_some(value)
 }
 
 /// Days from 1970 to a day of the Gregorian calendar. Years begin in March here, so that a leap day is the last.
 fn days(year: u64, month: u64, day: u64) -> u64 {
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    let (year, month) = if month > 2 {
+        (year, month - 3)
+    } else {
+        (year - 1, month + 9)
+    };
     let before = year * 365 + year / 4 - year / 100 + year / 400;
     before + (month * 153 + 2) / 5 + day - 1 - 719_468
 }
@@ -62,7 +71,11 @@ mod tests {
     /// What is read at the end of 2026.
     fn seconds(text: &str) -> Option<u64> {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_000_000);
-        parse(text, now).map(|time| time.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs())
+        parse(text, now).map(|time| {
+            time.duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap()
+                .as_secs()
+        })
     }
 
     #[test]
@@ -76,7 +89,10 @@ mod tests {
             assert_eq!(seconds(text), Some(784_111_777), "{text}");
         }
         assert_eq!(seconds("Thu, 01 Jan 1970 00:00:00 GMT"), Some(0));
-        assert_eq!(seconds("Thu, 29 Feb 2024 23:59:59 GMT"), Some(1_709_251_199));
+        assert_eq!(
+            seconds("Thu, 29 Feb 2024 23:59:59 GMT"),
+            Some(1_709_251_199)
+        );
         assert_eq!(seconds("Thu Feb 29 23:59:59 2024"), Some(1_709_251_199));
     }
 

@@ -31,7 +31,9 @@ fn answered(sent: &Sent, is_redirect: bool) -> Result<Response, Fault> {
         headers: sent.headers.clone(),
         body_length: sent.body.as_ref().map(|body| body.len() as u64),
         body: pieces.next().unwrap_or_default().to_vec(),
-        timeout_ns: sent.timeout.map(|span| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)),
+        timeout_ns: sent
+            .timeout
+            .map(|span| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)),
         is_redirect,
     })?;
     let mut response = loop {
@@ -45,7 +47,12 @@ fn answered(sent: &Sent, is_redirect: bool) -> Result<Response, Fault> {
         response.body.extend_from_slice(&piece);
         response.has_more = has_more;
     }
-    let fields = response.headers.split('\n').filter_map(|line| line.split_once(':'));
-    let headers = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let fields = response
+        .headers
+        .split('\n')
+        .filter_map(|line| line.split_once(':'));
+    let headers = fields
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
     Ok(Response::new(sent, response.status, headers, response.body))
 }

@@ -21,15 +21,26 @@ pub(super) struct Redirects {
 }
 
 pub(super) fn send(mut sent: Sent, followed: Redirects) -> Result<Response, HttpError> {
-    let Redirects { max: redirects_max, statuses } = followed;
+    let Redirects {
+        max: redirects_max,
+        statuses,
+    } = followed;
     let mut redirects = 0;
     loop {
         let response = host::http(&sent, redirects > 0)?;
         let is_redirect = statuses.contains(&response.status());
-        let location = response.header("location").filter(|_| is_redirect && redirects_max > 0);
-        let Some(location) = location else { return Ok(response) };
+        let location = response
+            .header("location")
+            .filter(|_| is_redirect && redirects_max > 0);
+        let Some(location) = location else {
+            return Ok(response);
+        };
         if redirects == redirects_max {
-            let text = format!("{} {}: more than {redirects_max} redirects", sent.method, sent.url.origin());
+            let text = format!(
+                "{} {}: more than {redirects_max} redirects",
+                sent.method,
+                sent.url.origin()
+            );
             return Err(HttpError::Response(text));
         }
         redirects += 1;
@@ -47,7 +58,11 @@ fn follow(sent: &mut Sent, status: u16, location: &str) -> Result<(), HttpError>
         ))
     })?;
     if !to.is_same_origin(&sent.url) {
-        sent.headers.retain(|(name, _)| !PRIVATE.iter().any(|private| name.eq_ignore_ascii_case(private)));
+        sent.headers.retain(|(name, _)| {
+            !PRIVATE
+                .iter()
+                .any(|private| name.eq_ignore_ascii_case(private))
+        });
     }
     sent.url = to;
     let becomes_get = match status {
@@ -58,7 +73,8 @@ fn follow(sent: &mut Sent, status: u16, location: &str) -> Result<(), HttpError>
     if becomes_get {
         sent.method = "GET".to_owned();
         sent.body = None;
-        sent.headers.retain(|(name, _)| !name.to_ascii_lowercase().starts_with(OF_BODY));
+        sent.headers
+            .retain(|(name, _)| !name.to_ascii_lowercase().starts_with(OF_BODY));
     }
     Ok(())
 }

@@ -39,10 +39,15 @@ impl Sent {
         }
         let bytes = |(name, value): &(String, String)| name.len() + value.len() + FIELD_COSTS_BYTES;
         // The body's length is a field, too.
-        let own = if self.body.is_some() { 2 * FIELD_COSTS_BYTES } else { 0 };
+        let own = if self.body.is_some() {
+            2 * FIELD_COSTS_BYTES
+        } else {
+            0
+        };
         let all = own + self.headers.iter().map(bytes).sum::<usize>();
-        (all > FIELDS_BYTES_MAX)
-            .then_some("its header fields are too large, expected 32 KiB at most with 72 bytes for each")
+        (all > FIELDS_BYTES_MAX).then_some(
+            "its header fields are too large, expected 32 KiB at most with 72 bytes for each",
+        )
     }
 }
 
@@ -50,11 +55,22 @@ impl Request {
     pub(super) fn new(method: String, url: &str) -> Self {
         let sent = Url::parse(url).and_then(|url| {
             if !is_token(&method) {
-                return Err(HttpError::Invalid(format!("{method:?} is no method, as GET or POST are")));
+                return Err(HttpError::Invalid(format!(
+                    "{method:?} is no method, as GET or POST are"
+                )));
             }
-            Ok(Sent { method, url, headers: Vec::new(), body: None, timeout: None })
+            Ok(Sent {
+                method,
+                url,
+                headers: Vec::new(),
+                body: None,
+                timeout: None,
+            })
         });
-        Self { sent, redirects: Redirects::default() }
+        Self {
+            sent,
+            redirects: Redirects::default(),
+        }
     }
 
     fn with(mut self, change: impl FnOnce(&mut Sent)) -> Self {
@@ -79,7 +95,8 @@ impl Request {
         match serde_json::to_vec(value) {
             Ok(body) => self.with(|sent| {
                 if header(&sent.headers, "content-type").is_none() {
-                    sent.headers.push(("content-type".to_owned(), "application/json".to_owned()));
+                    sent.headers
+                        .push(("content-type".to_owned(), "application/json".to_owned()));
                 }
                 sent.body = Some(body);
             }),
@@ -112,14 +129,20 @@ impl Request {
     /// As in a browser, 301, 302 and 303 turn a POST into a GET without the body. To deliver something, use
     /// [`follow_preserving_redirects`](Self::follow_preserving_redirects).
     pub fn follow_redirects(mut self, max: u32) -> Self {
-        self.redirects = Redirects { max, statuses: redirect::ALL };
+        self.redirects = Redirects {
+            max,
+            statuses: redirect::ALL,
+        };
         self
     }
 
     /// Like [`follow_redirects`](Self::follow_redirects), but only for 307 and 308, which preserve method and body. Any other
     /// redirect is the response.
     pub fn follow_preserving_redirects(mut self, max: u32) -> Self {
-        self.redirects = Redirects { max, statuses: redirect::PRESERVING };
+        self.redirects = Redirects {
+            max,
+            statuses: redirect::PRESERVING,
+        };
         self
     }
 
@@ -130,7 +153,11 @@ impl Request {
     pub fn send(self) -> Result<Response, HttpError> {
         let sent = self.sent?;
         if let Some(fault) = sent.fault_of_fields() {
-            return Err(HttpError::Invalid(format!("{} {}: {fault}", sent.method, sent.url.origin())));
+            return Err(HttpError::Invalid(format!(
+                "{} {}: {fault}",
+                sent.method,
+                sent.url.origin()
+            )));
         }
         redirect::send(sent, self.redirects)
     }
@@ -138,10 +165,16 @@ impl Request {
 
 /// Whether this can be a method, or the name of a header field.
 pub(crate) fn is_token(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b))
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b))
 }
 
 /// The first field of this name, which is in lower case.
 pub(super) fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+    headers
+        .iter()
+        .find(|(key, _)| key.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value.as_str())
 }

@@ -22,8 +22,18 @@ pub struct Response {
 }
 
 impl Response {
-    pub(crate) fn new(sent: &Sent, status: u16, headers: Vec<(String, String)>, body: Vec<u8>) -> Self {
-        Self { status, headers, body, asked: format!("{} {}", sent.method, sent.url.origin()) }
+    pub(crate) fn new(
+        sent: &Sent,
+        status: u16,
+        headers: Vec<(String, String)>,
+        body: Vec<u8>,
+    ) -> Self {
+        Self {
+            status,
+            headers,
+            body,
+            asked: format!("{} {}", sent.method, sent.url.origin()),
+        }
     }
 
     /// Its status, such as 200.
@@ -43,7 +53,9 @@ impl Response {
 
     /// All header fields, names in lower case. Bytes that are no UTF-8 are replaced.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+        self.headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// The body.
@@ -61,8 +73,9 @@ impl Response {
     /// # Errors
     /// [`HttpError::Decode`] when it is not UTF-8.
     pub fn text(&self) -> Result<&str, HttpError> {
-        std::str::from_utf8(&self.body)
-            .map_err(|error| HttpError::Decode(format!("{}: the response is no text: {error}", self.asked)))
+        std::str::from_utf8(&self.body).map_err(|error| {
+            HttpError::Decode(format!("{}: the response is no text: {error}", self.asked))
+        })
     }
 
     /// The body, read as JSON.
@@ -71,7 +84,10 @@ impl Response {
     /// [`HttpError::Decode`] when it is something else.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
         serde_json::from_slice(&self.body).map_err(|error| {
-            HttpError::Decode(format!("{}: the response is not what is expected: {error}", self.asked))
+            HttpError::Decode(format!(
+                "{}: the response is not what is expected: {error}",
+                self.asked
+            ))
         })
     }
 
@@ -83,7 +99,11 @@ impl Response {
             return Some(Duration::from_secs(seconds.into()));
         }
         let now = host::now();
-        Some(date::parse(value, now)?.duration_since(now).unwrap_or(Duration::ZERO))
+        Some(
+            date::parse(value, now)?
+                .duration_since(now)
+                .unwrap_or(Duration::ZERO),
+        )
     }
 
     /// Itself, if its status is 200 to 299.
@@ -101,7 +121,10 @@ impl Response {
             Some(_) => "a redirect that is not followed: use the URL in its Location header",
             None => "expected 200 to 299",
         };
-        Err(HttpError::Status { status: *status, message: format!("{asked}: status {status}, {why}") })
+        Err(HttpError::Status {
+            status: *status,
+            message: format!("{asked}: status {status}, {why}"),
+        })
     }
 
     /// Itself, unless its status is 400 or above. A redirect passes, unlike with
@@ -121,6 +144,9 @@ impl Response {
             format!(": {}", &text[..text.floor_char_boundary(EXCERPT_BYTES)])
         };
         let message = format!("{}: status {}{said}", self.asked, self.status);
-        Err(HttpError::Status { status: self.status, message })
+        Err(HttpError::Status {
+            status: self.status,
+            message,
+        })
     }
 }

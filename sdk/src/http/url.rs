@@ -32,9 +32,14 @@ impl Url {
             return Err(wrong("the URL names no host"));
         }
         if authority.contains('@') {
-            return Err(wrong("a URL has no user name and no password: put credentials into a header"));
+            return Err(wrong(
+                "a URL has no user name and no password: put credentials into a header",
+            ));
         }
-        if !authority.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:[]".contains(&b)) {
+        if !authority
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:[]".contains(&b))
+        {
             return Err(wrong(
                 "the URL's host is written in ASCII, other scripts as in xn--bcher-kva.example",
             ));
@@ -44,13 +49,22 @@ impl Url {
         }
         let slash = if path.starts_with('/') { "" } else { "/" };
         let path_and_query = format!("{slash}{}", encoded(path));
-        Ok(Self { https, authority: authority.to_owned(), path_and_query })
+        Ok(Self {
+            https,
+            authority: authority.to_owned(),
+            path_and_query,
+        })
     }
 
     /// Adds a pair to the query.
     pub(crate) fn add_query(&mut self, name: &str, value: &str) {
-        let sign = if self.path_and_query.contains('?') { '&' } else { '?' };
-        self.path_and_query.push_str(&format!("{sign}{}={}", component(name), component(value)));
+        let sign = if self.path_and_query.contains('?') {
+            '&'
+        } else {
+            '?'
+        };
+        self.path_and_query
+            .push_str(&format!("{sign}{}={}", component(name), component(value)));
     }
 
     /// Where a redirect to `location` leads.
@@ -58,7 +72,9 @@ impl Url {
         let location = location.trim();
         let has_scheme = location.split_once(':').is_some_and(|(scheme, _)| {
             scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
+                && scheme
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
         });
         if has_scheme {
             return Self::parse(location);
@@ -79,7 +95,10 @@ impl Url {
             format!("{folder}{location}")
         };
         let (path, query) = joined.split_at(joined.find('?').unwrap_or(joined.len()));
-        Ok(Self { path_and_query: encoded(&format!("{}{query}", without_dots(path))), ..self.clone() })
+        Ok(Self {
+            path_and_query: encoded(&format!("{}{query}", without_dots(path))),
+            ..self.clone()
+        })
     }
 
     /// Whether both name the same scheme, host and port.
@@ -99,14 +118,23 @@ impl Url {
 
 impl std::fmt::Display for Url {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}://{}{}", self.scheme(), self.authority, self.path_and_query)
+        write!(
+            f,
+            "{}://{}{}",
+            self.scheme(),
+            self.authority,
+            self.path_and_query
+        )
     }
 }
 
 /// Whether what follows the host is a port, or nothing. Else it might be a password, and errors name host and port.
 fn has_port(authority: &str) -> bool {
     // An address in brackets has colons of its own.
-    let host_end = authority.find(']').map(|end| end + 1).or_else(|| authority.find(':'));
+    let host_end = authority
+        .find(']')
+        .map(|end| end + 1)
+        .or_else(|| authority.find(':'));
     match authority[host_end.unwrap_or(authority.len())..].strip_prefix(':') {
         Some(port) => {
             let is_number = port.bytes().all(|b| b.is_ascii_digit());
@@ -118,7 +146,9 @@ fn has_port(authority: &str) -> bool {
 
 /// A path and query with percent signs for what may not stand there. What is encoded already stays.
 fn encoded(path: &str) -> String {
-    encode(path, |b| b.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&b))
+    encode(path, |b| {
+        b.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&b)
+    })
 }
 
 /// A name or value of a query.
@@ -129,7 +159,11 @@ fn component(text: &str) -> String {
 fn encode(text: &str, keep: impl Fn(u8) -> bool) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
-        if keep(byte) { encoded.push(char::from(byte)) } else { encoded.push_str(&format!("%{byte:02X}")) }
+        if keep(byte) {
+            encoded.push(char::from(byte))
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"))
+        }
     }
     encoded
 }
@@ -168,15 +202,24 @@ mod tests {
         for (text, read) in [
             ("https://a.example", "https://a.example/"),
             ("HTTP://A.example:80?x", "http://A.example:80/?x"),
-            ("https://a.example/b c?d=\u{fc}&e=%20#part", "https://a.example/b%20c?d=%C3%BC&e=%20"),
+            (
+                "https://a.example/b c?d=\u{fc}&e=%20#part",
+                "https://a.example/b%20c?d=%C3%BC&e=%20",
+            ),
             ("https://[::1]:8080/x", "https://[::1]:8080/x"),
-            ("https://a.example\\@evil.example/", "https://a.example/%5C@evil.example/"),
+            (
+                "https://a.example\\@evil.example/",
+                "https://a.example/%5C@evil.example/",
+            ),
         ] {
             assert_eq!(url(text).to_string(), read);
         }
         let mut with_query = url("https://a.example/x?y=1");
         with_query.add_query("a&b", "c d=\u{20ac}");
-        assert_eq!(with_query.to_string(), "https://a.example/x?y=1&a%26b=c%20d%3D%E2%82%AC");
+        assert_eq!(
+            with_query.to_string(),
+            "https://a.example/x?y=1&a%26b=c%20d%3D%E2%82%AC"
+        );
     }
 
     #[test]
@@ -236,7 +279,9 @@ mod tests {
             ("y:z", "error"),
             ("./y:z", "https://a.example/b/y:z"),
         ] {
-            let joined = from.join(location).map_or_else(|_| "error".to_owned(), |url| url.to_string());
+            let joined = from
+                .join(location)
+                .map_or_else(|_| "error".to_owned(), |url| url.to_string());
             assert_eq!(joined, to, "{location}");
         }
         assert!(from.join("javascript:alert(1)").is_err());

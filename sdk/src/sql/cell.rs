@@ -21,7 +21,10 @@ pub(super) struct Mismatch {
 
 impl Mismatch {
     pub(super) fn new(why: impl fmt::Display) -> Self {
-        Self { why: why.to_string(), column: None }
+        Self {
+            why: why.to_string(),
+            column: None,
+        }
     }
 }
 
@@ -53,7 +56,9 @@ impl de::Error for Mismatch {
     }
 
     fn invalid_value(_: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::new(format_args!("expected {expected}, got a value that does not fit"))
+        Self::new(format_args!(
+            "expected {expected}, got a value that does not fit"
+        ))
     }
 
     fn invalid_length(length: usize, expected: &dyn Expected) -> Self {
@@ -61,7 +66,9 @@ impl de::Error for Mismatch {
     }
 
     fn unknown_variant(_: &str, expected: &[&str]) -> Self {
-        Self::new(format_args!("expected one of {expected:?}, got another text"))
+        Self::new(format_args!(
+            "expected one of {expected:?}, got another text"
+        ))
     }
 
     fn unknown_field(_: &str, expected: &[&str]) -> Self {
@@ -114,7 +121,9 @@ impl Cell<'_> {
             }
             _ => return self.deserialize_any(visitor),
         };
-        let whole = text.split_once('.').filter(|(_, places)| places.bytes().all(|digit| digit == b'0'));
+        let whole = text
+            .split_once('.')
+            .filter(|(_, places)| places.bytes().all(|digit| digit == b'0'));
         let whole = whole.map_or(&**text, |(whole, _)| whole);
         match (whole.parse(), whole.parse(), whole.parse(), whole.parse()) {
             (Ok(number), ..) => visitor.visit_i64(number),
@@ -186,7 +195,9 @@ impl<'de> Deserializer<'de> for Cell<'_> {
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         match &self.value {
             Value::Integer(number @ (0 | 1)) => visitor.visit_bool(*number == 1),
-            Value::Text(text) if self.is_element && matches!(&**text, "t" | "true" | "f" | "false") => {
+            Value::Text(text)
+                if self.is_element && matches!(&**text, "t" | "true" | "f" | "false") =>
+            {
                 visitor.visit_bool(text.starts_with('t'))
             }
             _ => self.deserialize_any(visitor),
@@ -210,7 +221,11 @@ impl<'de> Deserializer<'de> for Cell<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        if is_none(&self.value) { visitor.visit_none() } else { visitor.visit_some(self) }
+        if is_none(&self.value) {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -231,7 +246,11 @@ impl<'de> Deserializer<'de> for Cell<'_> {
         if let Value::Text(text) | Value::Json(text) = &self.value
             && let Ok(texts) = serde_json::from_str(text)
         {
-            return Cell { value: Value::Texts(texts), ..self }.deserialize_any(visitor);
+            return Cell {
+                value: Value::Texts(texts),
+                ..self
+            }
+            .deserialize_any(visitor);
         }
         self.deserialize_map(visitor)
     }

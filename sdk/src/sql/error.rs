@@ -31,31 +31,61 @@ pub enum SqlError {
 impl SqlError {
     /// The SQLSTATE, if the server rejected the statement.
     pub fn sqlstate(&self) -> Option<&str> {
-        if let Self::Failed { sqlstate, .. } = self { Some(sqlstate) } else { None }
+        if let Self::Failed { sqlstate, .. } = self {
+            Some(sqlstate)
+        } else {
+            None
+        }
     }
 
     /// The number of the error, if MySQL or SQLite rejected the statement.
     pub fn code(&self) -> Option<u32> {
-        if let Self::Failed { code: code @ 1.., .. } = self { Some(*code) } else { None }
+        if let Self::Failed {
+            code: code @ 1.., ..
+        } = self
+        {
+            Some(*code)
+        } else {
+            None
+        }
     }
 
     /// The constraint that was violated, if the server names it.
     pub fn constraint(&self) -> Option<&str> {
-        if let Self::Failed { constraint, .. } = self { constraint.as_deref() } else { None }
+        if let Self::Failed { constraint, .. } = self {
+            constraint.as_deref()
+        } else {
+            None
+        }
     }
 }
 
 impl fmt::Display for SqlError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Failed { message, sqlstate, code: 0, .. } => write!(f, "{message} (SQLSTATE {sqlstate})"),
-            Self::Failed { message, sqlstate, code, .. } => {
+            Self::Failed {
+                message,
+                sqlstate,
+                code: 0,
+                ..
+            } => write!(f, "{message} (SQLSTATE {sqlstate})"),
+            Self::Failed {
+                message,
+                sqlstate,
+                code,
+                ..
+            } => {
                 write!(f, "{message} (SQLSTATE {sqlstate}, code {code})")
             }
             Self::Refused(refused) => refused.fmt(f),
             Self::Decode(text) => f.write_str(text),
-            Self::RowCount(0) => f.write_str("expected one row, got none: use optional if there may be none"),
-            Self::RowCount(count) => write!(f, "expected one row, got {count}: use query, or add LIMIT 1"),
+            Self::RowCount(0) => {
+                f.write_str("expected one row, got none: use optional if there may be none")
+            }
+            Self::RowCount(count) => write!(
+                f,
+                "expected one row, got {count}: use query, or add LIMIT 1"
+            ),
         }
     }
 }

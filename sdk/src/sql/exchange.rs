@@ -20,19 +20,39 @@ macro_rules! converted {
     };
 }
 
-pub(crate) fn exchange(database: &str, statement: &str, parameters: Vec<Value>) -> Result<Rows, SqlError> {
+pub(crate) fn exchange(
+    database: &str,
+    statement: &str,
+    parameters: Vec<Value>,
+) -> Result<Rows, SqlError> {
     use sql::Value as WitValue;
 
-    match sql::run(database, statement, &converted!(parameters, Value => WitValue)) {
+    match sql::run(
+        database,
+        statement,
+        &converted!(parameters, Value => WitValue),
+    ) {
         Ok(rows) => Ok(Rows {
-            columns: rows.columns.into_iter().map(|(name, type_name)| Column { name, type_name }).collect(),
+            columns: rows
+                .columns
+                .into_iter()
+                .map(|(name, type_name)| Column { name, type_name })
+                .collect(),
             values: converted!(rows.values, WitValue => Value),
             changed: rows.changed,
             last_id: rows.last_id,
         }),
         Err(Error::Refused(refusal)) => Err(host::refused(refusal).into()),
-        Err(Error::Failed(DbError { sqlstate, code, message, constraint_name })) => {
-            Err(SqlError::Failed { sqlstate, code, message, constraint: constraint_name })
-        }
+        Err(Error::Failed(DbError {
+            sqlstate,
+            code,
+            message,
+            constraint_name,
+        })) => Err(SqlError::Failed {
+            sqlstate,
+            code,
+            message,
+            constraint: constraint_name,
+        }),
     }
 }

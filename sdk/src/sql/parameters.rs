@@ -37,7 +37,9 @@ fn one<T: Serialize + ?Sized>(value: &T) -> Result<Value, Stop> {
 }
 
 fn json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Stop> {
-    serde_json::to_string(value).map(Value::Json).map_err(|_| Stop::Unwritable(type_name::<T>()))
+    serde_json::to_string(value)
+        .map(Value::Json)
+        .map_err(|_| Stop::Unwritable(type_name::<T>()))
 }
 
 /// A `SystemTime` as RFC 3339.
@@ -47,8 +49,23 @@ fn time<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
     let (mut day, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
     let is_leap = |year: u32| year.is_multiple_of(if year.is_multiple_of(100) { 400 } else { 4 });
     let mut months = (1970..=9999).flat_map(|year| {
-        let days = [31, 28 + u64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-        (1..).zip(days).map(move |(month, days): (u8, _)| (year, month, days))
+        let days = [
+            31,
+            28 + u64::from(is_leap(year)),
+            31,
+            30,
+            31,
+            30,
+            31,
+            31,
+            30,
+            31,
+            30,
+            31,
+        ];
+        (1..)
+            .zip(days)
+            .map(move |(month, days): (u8, _)| (year, month, days))
     });
     let (year, month, _) =
         months.find(|&(.., days)| day.checked_sub(days).map(|left| day = left).is_none())?;
@@ -106,7 +123,11 @@ fn is_byte<T: ?Sized>() -> bool {
 }
 
 fn byte(value: &Value) -> Option<u8> {
-    if let Value::Integer(number) = value { u8::try_from(*number).ok() } else { None }
+    if let Value::Integer(number) = value {
+        u8::try_from(*number).ok()
+    } else {
+        None
+    }
 }
 
 impl List {
@@ -192,7 +213,11 @@ impl Serializer for Flat {
         serialize_char(char) Text, serialize_str(&str) Text, serialize_bytes(&[u8]) Bytes
     }
 
-    wide!(serialize_u64(u64), serialize_i128(i128), serialize_u128(u128));
+    wide!(
+        serialize_u64(u64),
+        serialize_i128(i128),
+        serialize_u128(u128)
+    );
 
     fn serialize_none(self) -> Result<Shape, Stop> {
         Ok(Shape::One(Value::Null))
@@ -214,7 +239,11 @@ impl Serializer for Flat {
         self.serialize_str(variant)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Result<Shape, Stop> {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        name: &str,
+        value: &T,
+    ) -> Result<Shape, Stop> {
         if name == JSON {
             return json(value).map(Shape::One);
         }
@@ -247,7 +276,13 @@ impl Serializer for Flat {
         Ok(List::default())
     }
 
-    fn serialize_newtype_variant<T: ?Sized>(self, _: &str, _: u32, _: &str, _: &T) -> Result<Shape, Stop> {
+    fn serialize_newtype_variant<T: ?Sized>(
+        self,
+        _: &str,
+        _: u32,
+        _: &str,
+        _: &T,
+    ) -> Result<Shape, Stop> {
         Err(Stop::Nested)
     }
 
@@ -260,7 +295,11 @@ impl Serializer for Flat {
     }
 
     fn serialize_struct(self, name: &str, _: usize) -> Result<Never, Stop> {
-        Err(if name == "SystemTime" { Stop::Time } else { Stop::Nested })
+        Err(if name == "SystemTime" {
+            Stop::Time
+        } else {
+            Stop::Nested
+        })
     }
 
     fn serialize_struct_variant(self, _: &str, _: u32, _: &str, _: usize) -> Result<Never, Stop> {

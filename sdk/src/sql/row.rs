@@ -15,9 +15,19 @@ impl Rows {
     /// # Errors
     /// [`SqlError::Decode`].
     pub fn read<T: DeserializeOwned>(self) -> Result<Vec<T>, SqlError> {
-        let count = if self.columns.is_empty() { 0 } else { self.iter().len() };
+        let count = if self.columns.is_empty() {
+            0
+        } else {
+            self.iter().len()
+        };
         let (columns, mut values) = (self.columns, self.values.into_iter());
-        let read = |_| T::deserialize(Row { columns: &columns, values: &mut values, next: 0 });
+        let read = |_| {
+            T::deserialize(Row {
+                columns: &columns,
+                values: &mut values,
+                next: 0,
+            })
+        };
         (0..count)
             .map(read)
             .collect::<Result<_, _>>()
@@ -26,16 +36,22 @@ impl Rows {
 }
 
 fn decode(error: &Mismatch, columns: &[Column], target: &str) -> SqlError {
-    SqlError::Decode(match (error.column.and_then(|index| columns.get(index)), columns) {
-        (Some(Column { name, type_name }), _) | (None, [Column { name, type_name }]) => {
-            let type_name = if type_name.is_empty() { String::new() } else { format!(" ({type_name})") };
-            format!("cannot read the column {name:?}{type_name}: {error}")
-        }
-        (None, _) => {
-            let names: Vec<&str> = columns.iter().map(|column| &*column.name).collect();
-            format!("cannot read the columns {names:?} as {target}: {error}")
-        }
-    })
+    SqlError::Decode(
+        match (error.column.and_then(|index| columns.get(index)), columns) {
+            (Some(Column { name, type_name }), _) | (None, [Column { name, type_name }]) => {
+                let type_name = if type_name.is_empty() {
+                    String::new()
+                } else {
+                    format!(" ({type_name})")
+                };
+                format!("cannot read the column {name:?}{type_name}: {error}")
+            }
+            (None, _) => {
+                let names: Vec<&str> = columns.iter().map(|column| &*column.name).collect();
+                format!("cannot read the columns {names:?} as {target}: {error}")
+            }
+        },
+    )
 }
 
 /// The next row of an answer.
@@ -49,7 +65,9 @@ struct Row<'a> {
 /// Skips what was not read, so that the next row begins at its first column.
 impl Drop for Row<'_> {
     fn drop(&mut self) {
-        self.values.take(self.columns.len().saturating_sub(self.next)).for_each(drop);
+        self.values
+            .take(self.columns.len().saturating_sub(self.next))
+            .for_each(drop);
     }
 }
 
@@ -57,20 +75,29 @@ impl<'a> Row<'a> {
     fn cell(&mut self) -> Option<Cell<'a>> {
         let type_name = &self.columns.get(self.next)?.type_name;
         self.next += 1;
-        Some(Cell { value: self.values.next()?, type_name, is_element: false })
+        Some(Cell {
+            value: self.values.next()?,
+            type_name,
+            is_element: false,
+        })
     }
 
     /// For a row that is read as a single value.
     fn only(mut self) -> Result<Cell<'a>, Mismatch> {
         let count = self.columns.len();
-        self.cell().filter(|_| count == 1).ok_or_else(|| de::Error::invalid_length(count, &"one column"))
+        self.cell()
+            .filter(|_| count == 1)
+            .ok_or_else(|| de::Error::invalid_length(count, &"one column"))
     }
 }
 
 impl<'de> de::SeqAccess<'de> for Row<'_> {
     type Error = Mismatch;
 
-    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Mismatch> {
+    fn next_element_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Mismatch> {
         let column = Some(self.next);
         self.cell()
             .map(|cell| seed.deserialize(cell))
@@ -82,13 +109,21 @@ impl<'de> de::SeqAccess<'de> for Row<'_> {
 impl<'de> de::MapAccess<'de> for Row<'_> {
     type Error = Mismatch;
 
-    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Mismatch> {
-        let name = self.columns.get(self.next).map(|column| column.name.as_str());
-        name.map(|name| seed.deserialize(name.into_deserializer())).transpose()
+    fn next_key_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Mismatch> {
+        let name = self
+            .columns
+            .get(self.next)
+            .map(|column| column.name.as_str());
+        name.map(|name| seed.deserialize(name.into_deserializer()))
+            .transpose()
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Mismatch> {
-        de::SeqAccess::next_element_seed(self, seed)?.ok_or_else(|| Mismatch::new("no column is left"))
+        de::SeqAccess::next_element_seed(self, seed)?
+            .ok_or_else(|| Mismatch::new("no column is left"))
     }
 }
 
@@ -106,7 +141,11 @@ impl<'de> Deserializer<'de> for Row<'_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         let mut names = BTreeSet::new();
-        if let Some(Column { name, .. }) = self.columns.iter().find(|column| !names.insert(&column.name)) {
+        if let Some(Column { name, .. }) = self
+            .columns
+            .iter()
+            .find(|column| !names.insert(&column.name))
+        {
             return Err(de::Error::custom(format_args!(
                 "two columns have the name {name:?}: rename one with AS"
             )));
@@ -129,10 +168,18 @@ impl<'de> Deserializer<'de> for Row<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        if self.columns.len() == 1 { self.only()?.deserialize_seq(visitor) } else { visitor.visit_seq(self) }
+        if self.columns.len() == 1 {
+            self.only()?.deserialize_seq(visitor)
+        } else {
+            visitor.visit_seq(self)
+        }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Mismatch> {
+    fn deserialize_tuple<V: Visitor<'de>>(
+        self,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, Mismatch> {
         match self.columns.len() {
             count if count == length => visitor.visit_seq(self),
             1 => self.only()?.deserialize_seq(visitor),
@@ -150,8 +197,13 @@ impl<'de> Deserializer<'de> for Row<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        let is_none = self.columns.len() == 1 && self.values.as_slice().first().is_some_and(is_none);
-        if is_none { visitor.visit_none() } else { visitor.visit_some(self) }
+        let is_none =
+            self.columns.len() == 1 && self.values.as_slice().first().is_some_and(is_none);
+        if is_none {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(

@@ -57,7 +57,10 @@ impl SentRequest {
 
     /// The first header field of this name, in whatever case.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+        self.headers
+            .iter()
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.as_str())
     }
 
     /// The body, read as JSON.
@@ -111,7 +114,8 @@ impl Answer {
     /// When it cannot be written as JSON: the test has failed.
     #[must_use]
     pub fn json<T: Serialize + ?Sized>(self, value: &T) -> Self {
-        let body = serde_json::to_vec(value).unwrap_or_else(|error| panic!("an answer's body: {error}"));
+        let body =
+            serde_json::to_vec(value).unwrap_or_else(|error| panic!("an answer's body: {error}"));
         self.header("content-type", "application/json").body(body)
     }
 }
@@ -144,7 +148,11 @@ impl Answers {
 
 impl fmt::Debug for Answers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Answers" } else { "no answers" })
+        f.write_str(if self.0.is_some() {
+            "Answers"
+        } else {
+            "no answers"
+        })
     }
 }
 
@@ -152,7 +160,11 @@ impl fmt::Debug for Answers {
 pub(super) fn check(sent: &Sent) -> Result<(), HttpError> {
     let fault = fault_of_fields(sent).or_else(|| fault_of_target(sent).map(str::to_owned));
     match fault {
-        Some(what) => Err(HttpError::Invalid(format!("{} {}: {what}", sent.method, sent.url.origin()))),
+        Some(what) => Err(HttpError::Invalid(format!(
+            "{} {}: {what}",
+            sent.method,
+            sent.url.origin()
+        ))),
         None => Ok(()),
     }
 }
@@ -170,13 +182,21 @@ fn fault_of_target(sent: &Sent) -> Option<&'static str> {
 
 /// Whether a host and port begin with a name or an address. The port is good: see [`Url`](crate::http::Url).
 fn is_host(authority: &str) -> bool {
-    if let Some((address, _)) = authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+    if let Some((address, _)) = authority
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once(']'))
+    {
         return address.parse::<Ipv6Addr>().is_ok();
     }
     let name = authority.split(':').next().unwrap_or_default();
     let name = name.strip_suffix('.').unwrap_or(name);
-    let labels_fit = name.split('.').all(|label| (1..=LABEL_BYTES_MAX).contains(&label.len()));
-    labels_fit && name.len() <= HOST_BYTES_MAX && !name.contains(['[', ']']) && !is_wrong_address(name)
+    let labels_fit = name
+        .split('.')
+        .all(|label| (1..=LABEL_BYTES_MAX).contains(&label.len()));
+    labels_fit
+        && name.len() <= HOST_BYTES_MAX
+        && !name.contains(['[', ']'])
+        && !is_wrong_address(name)
 }
 
 /// A name whose last part is a number is an address in one of its notations (`127.1`, `0x7f000001`), or nothing.
@@ -192,13 +212,20 @@ fn is_wrong_address(name: &str) -> bool {
         is_number.then(|| u64::from_str_radix(digits, radix).unwrap_or(u64::MAX))
     };
     let parts: Vec<&str> = name.split('.').collect();
-    let Some((last, before)) = parts.split_last() else { return false };
+    let Some((last, before)) = parts.split_last() else {
+        return false;
+    };
     if number(last).is_none() && !last.bytes().all(|b| b.is_ascii_digit()) {
         return false;
     }
-    let room = 1_u64.checked_shl(8 * (4_u32.saturating_sub(before.len() as u32))).unwrap_or(0);
+    let room = 1_u64
+        .checked_shl(8 * (4_u32.saturating_sub(before.len() as u32)))
+        .unwrap_or(0);
     let fits = before.len() < 4 && number(last).is_some_and(|last| last < room);
-    !(fits && before.iter().all(|part| number(part).is_some_and(|part| part < 256)))
+    !(fits
+        && before
+            .iter()
+            .all(|part| number(part).is_some_and(|part| part < 256)))
 }
 
 fn fault_of_fields(sent: &Sent) -> Option<String> {
@@ -228,12 +255,25 @@ mod tests {
 
     #[test]
     fn a_number_at_the_end_makes_an_address() {
-        for host in
-            ["127.0.0.1", "127.1", "0x7f000001", "0177.0.0.1", "2130706433", "1.example", "0x.example"]
-        {
+        for host in [
+            "127.0.0.1",
+            "127.1",
+            "0x7f000001",
+            "0177.0.0.1",
+            "2130706433",
+            "1.example",
+            "0x.example",
+        ] {
             assert!(is_host(host), "{host}");
         }
-        for host in ["256.1.1.1", "1.2.3.4.5", "4294967296", "a.0x4", "1.2.3.08", "example.1"] {
+        for host in [
+            "256.1.1.1",
+            "1.2.3.4.5",
+            "4294967296",
+            "a.0x4",
+            "1.2.3.08",
+            "example.1",
+        ] {
             assert!(!is_host(host), "{host}");
         }
     }

@@ -25,15 +25,23 @@ const DAY_MS: u64 = 86_400_000;
 pub(crate) fn enqueue(job: &NewJob) -> Result<String, Refused> {
     let host = recorder::required()?;
     host.life.borrow_mut().admit("an enqueue or a send");
-    let place = job.id.as_ref().map(|id| format!("{}/{id}", job.queue.as_ref().unwrap_or(&job.kind)));
+    let place = job
+        .id
+        .as_ref()
+        .map(|id| format!("{}/{id}", job.queue.as_ref().unwrap_or(&job.kind)));
     if host.life.borrow().run.is_some() && place.as_ref() == Some(&host.jobs.borrow().parent) {
-        return Err(invalid("the run keeps its own id until it ends: choose another id".to_owned()));
+        return Err(invalid(
+            "the run keeps its own id until it ends: choose another id".to_owned(),
+        ));
     }
     add(job)
 }
 
 pub(super) fn add(job: &NewJob) -> Result<String, Refused> {
-    recorder::required()?.jobs.borrow_mut().add(job.clone(), host::now())
+    recorder::required()?
+        .jobs
+        .borrow_mut()
+        .add(job.clone(), host::now())
 }
 
 /// The jobs that an attempt has enqueued so far.
@@ -52,14 +60,22 @@ impl Jobs {
     /// Those of this job; none yet.
     pub(super) fn of(job: &Context, earlier: usize) -> Self {
         let parent = format!("{}/{}", job.queue, job.id);
-        Self { parent, inherited: job.meta.clone(), enqueued: Vec::new(), payload_bytes: 0, earlier }
+        Self {
+            parent,
+            inherited: job.meta.clone(),
+            enqueued: Vec::new(),
+            payload_bytes: 0,
+            earlier,
+        }
     }
 
     /// Takes a job, and returns its id.
     fn add(&mut self, job: NewJob, now: SystemTime) -> Result<String, Refused> {
         check_name(&job.kind)?;
         self.check_room(job.payload.len())?;
-        let id = reserved::event_id(&job).map_err(invalid)?.or(job.id.clone());
+        let id = reserved::event_id(&job)
+            .map_err(invalid)?
+            .or(job.id.clone());
         let id = id.unwrap_or_else(|| format!("child-{}", self.earlier + self.enqueued.len()));
         job.id.as_deref().map_or(Ok(()), check_id)?;
         let queue = job.queue.clone().unwrap_or_else(|| job.kind.clone());
@@ -90,7 +106,9 @@ impl Jobs {
 
     fn check_room(&self, payload: usize) -> Result<(), Refused> {
         if self.enqueued.len() >= JOBS_MAX {
-            return Err(Refused::Limit(format!("an attempt may enqueue at most {JOBS_MAX} jobs")));
+            return Err(Refused::Limit(format!(
+                "an attempt may enqueue at most {JOBS_MAX} jobs"
+            )));
         }
         let together = self.payload_bytes + payload;
         if together > ALL_PAYLOADS_BYTES_MAX {
@@ -104,19 +122,32 @@ impl Jobs {
 
     fn check_meta(&self, meta: &[(String, String)]) -> Result<(), Refused> {
         let own = META_DEPTH.len() + "1".len() + META_PARENT.len() + self.parent.len();
-        let given = meta.iter().filter(|(key, _)| !RUNNERS_OWN.contains(&key.as_str()));
-        let bytes = own + given.map(|(key, value)| key.len() + value.len()).sum::<usize>();
+        let given = meta
+            .iter()
+            .filter(|(key, _)| !RUNNERS_OWN.contains(&key.as_str()));
+        let bytes = own
+            + given
+                .map(|(key, value)| key.len() + value.len())
+                .sum::<usize>();
         if bytes > META_BYTES_MAX {
-            return Err(invalid(format!("meta of {bytes} bytes: expected at most {META_BYTES_MAX}")));
+            return Err(invalid(format!(
+                "meta of {bytes} bytes: expected at most {META_BYTES_MAX}"
+            )));
         }
         if meta.iter().any(|(key, _)| key.is_empty()) {
-            return Err(invalid("empty meta key: expected a name before the value".to_owned()));
+            return Err(invalid(
+                "empty meta key: expected a name before the value".to_owned(),
+            ));
         }
         Ok(())
     }
 
     fn check_lane(&self, queue: &str, kind: &str) -> Result<(), Refused> {
-        let mut lanes: BTreeSet<_> = self.enqueued.iter().map(|job| (&*job.queue, &*job.kind)).collect();
+        let mut lanes: BTreeSet<_> = self
+            .enqueued
+            .iter()
+            .map(|job| (&*job.queue, &*job.kind))
+            .collect();
         lanes.insert((queue, kind));
         if lanes.len() > LANES_MAX {
             return Err(Refused::Limit(format!(
@@ -129,7 +160,9 @@ impl Jobs {
 
 fn check_name(name: &str) -> Result<(), Refused> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(plain) && !name.starts_with(['.', '-'])
+    if (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.chars().all(plain)
+        && !name.starts_with(['.', '-'])
     {
         return Ok(());
     }
@@ -139,7 +172,10 @@ fn check_name(name: &str) -> Result<(), Refused> {
 }
 
 pub(super) fn check_id(id: &str) -> Result<(), Refused> {
-    if (1..=ID_BYTES_MAX).contains(&id.len()) && id.trim() == id && !id.chars().any(char::is_control) {
+    if (1..=ID_BYTES_MAX).contains(&id.len())
+        && id.trim() == id
+        && !id.chars().any(char::is_control)
+    {
         return Ok(());
     }
     Err(invalid(format!(
@@ -163,19 +199,25 @@ fn check_numbers(job: &NewJob, now: SystemTime) -> Result<(), Refused> {
         }
         // A day less: the clocks of runner and store may differ.
         Due::At(time) if time > now + Duration::from_millis(DELAY_MS_MAX - DAY_MS) => {
-            return Err(invalid("due time: expected at most 100 years ahead".to_owned()));
+            return Err(invalid(
+                "due time: expected at most 100 years ahead".to_owned(),
+            ));
         }
         _ => {}
     }
     if let Some(attempts) = job.max_attempts
         && !(1..=ATTEMPTS_MAX).contains(&attempts)
     {
-        return Err(invalid(format!("max_attempts of {attempts}: expected 1 to {ATTEMPTS_MAX}")));
+        return Err(invalid(format!(
+            "max_attempts of {attempts}: expected 1 to {ATTEMPTS_MAX}"
+        )));
     }
     if let Some(timeout) = job.timeout
         && !(1..=TIMEOUT_MS_MAX).contains(&whole_milliseconds(timeout))
     {
-        return Err(invalid(format!("timeout of {timeout:?}: expected 1 ms to 24 h ({TIMEOUT_MS_MAX} ms)")));
+        return Err(invalid(format!(
+            "timeout of {timeout:?}: expected 1 ms to 24 h ({TIMEOUT_MS_MAX} ms)"
+        )));
     }
     Ok(())
 }

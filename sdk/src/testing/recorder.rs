@@ -67,7 +67,8 @@ impl Recorder {
 
     /// Whether the handler has heard that it is cancelled.
     pub(super) fn has_told_cancelled(&self) -> bool {
-        self.cancelled_after.is_some_and(|after| self.asked.get() > after)
+        self.cancelled_after
+            .is_some_and(|after| self.asked.get() > after)
     }
 }
 
@@ -97,7 +98,10 @@ pub(super) fn required() -> Result<Rc<Recorder>, Refused> {
 
 pub(super) fn with_state() -> Result<Rc<Recorder>, Refused> {
     let is_plain = required()?.life.borrow().run.is_none();
-    required()?.life.borrow_mut().demand(is_plain, "a handler with steps has no state");
+    required()?
+        .life
+        .borrow_mut()
+        .demand(is_plain, "a handler with steps has no state");
     required()
 }
 
@@ -113,13 +117,19 @@ pub(crate) fn time_of_test() -> Option<SystemTime> {
 
 pub(crate) fn log(level: Level, message: &str) {
     if let Some(host) = current() {
-        host.logs.borrow_mut().push(LogLine { level, message: message.to_owned() });
+        host.logs.borrow_mut().push(LogLine {
+            level,
+            message: message.to_owned(),
+        });
     }
 }
 
 pub(crate) fn progress(percent: u8, message: &str) {
     if let Some(host) = current() {
-        host.progress.borrow_mut().push(Progress { percent, message: message.to_owned() });
+        host.progress.borrow_mut().push(Progress {
+            percent,
+            message: message.to_owned(),
+        });
     }
 }
 
@@ -130,7 +140,11 @@ pub(crate) fn is_cancelled() -> bool {
 }
 
 pub(crate) fn secret(name: &str) -> Result<String, Refused> {
-    let denied = || Refused::Denied(format!("secret {name:?}: the test grants none, see TestHost::secret"));
+    let denied = || {
+        Refused::Denied(format!(
+            "secret {name:?}: the test grants none, see TestHost::secret"
+        ))
+    };
     required()?.secrets.get(name).cloned().ok_or_else(denied)
 }
 
@@ -146,7 +160,11 @@ pub(crate) fn http(sent: &Sent, _is_redirected: bool) -> Result<Response, HttpEr
 pub(crate) fn sql(database: &str, text: &str, parameters: Vec<Value>) -> Result<Rows, SqlError> {
     let host = required()?;
     host.life.borrow_mut().admit("a SQL statement");
-    let sent = SentStatement { database: database.to_owned(), text: text.to_owned(), parameters };
+    let sent = SentStatement {
+        database: database.to_owned(),
+        text: text.to_owned(),
+        parameters,
+    };
     let answer = host.databases.answer(&sent);
     host.statements.borrow_mut().push(sent);
     answer

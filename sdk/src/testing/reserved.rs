@@ -6,15 +6,23 @@ use crate::enqueue::{Due, META_DEADLINE, NewJob};
 use crate::spans::whole_milliseconds;
 
 /// What a runner attaches itself. It counts as metadata, and what a handler puts there is dropped.
-pub(super) const RUNNERS_OWN: [&str; 4] =
-    [META_DEPTH, META_PARENT, "hourhand.receipt", "hourhand.outbox_row"];
+pub(super) const RUNNERS_OWN: [&str; 4] = [
+    META_DEPTH,
+    META_PARENT,
+    "hourhand.receipt",
+    "hourhand.outbox_row",
+];
 pub(super) const META_DEPTH: &str = "hourhand.depth";
 pub(super) const META_PARENT: &str = "hourhand.parent";
 pub(super) const META_EVENT: &str = "hourhand.event";
 pub(super) const META_BATCH: &str = "hourhand.batch";
 pub(super) const META_AFTER_BATCH: &str = "hourhand.after_batch";
 /// A job has one of these at most.
-const KEYS: [&str; 3] = ["hourhand.ordering_key", "hourhand.limit_key", META_AFTER_BATCH];
+const KEYS: [&str; 3] = [
+    "hourhand.ordering_key",
+    "hourhand.limit_key",
+    META_AFTER_BATCH,
+];
 
 const KEY_BYTES_MAX: usize = 200;
 const BATCH_BYTES_MAX: usize = 194;
@@ -28,16 +36,22 @@ pub(super) fn is_step_name(name: &str, is_event: bool) -> bool {
 
 /// The id of a job that is an event. A runner hashes one that is too long.
 pub(super) fn event_id(job: &NewJob) -> Result<Option<String>, String> {
-    let get = |name: &str| job.meta.iter().find(|pair| pair.0 == name).map(|pair| &pair.1);
-    let has_own = job.id.is_some() || job.due != Due::In(crate::seconds(0)) || KEYS.map(get) != [None; 3];
+    let get = |name: &str| {
+        job.meta
+            .iter()
+            .find(|pair| pair.0 == name)
+            .map(|pair| &pair.1)
+    };
+    let has_own =
+        job.id.is_some() || job.due != Due::In(crate::seconds(0)) || KEYS.map(get) != [None; 3];
     let fits = job.payload.len() <= EVENT_BYTES_MAX && str::from_utf8(&job.payload).is_ok();
     match (get("hourhand.to"), get(META_EVENT)) {
         (None, None) => Ok(None),
         (Some(to), Some(name)) if fits && !has_own => Ok(Some(format!("{to}@{name}"))),
-        _ => {
-            Err("event: expected a run, a name, at most 60 KiB of text, and no id, due time or key"
-                .to_owned())
-        }
+        _ => Err(
+            "event: expected a run, a name, at most 60 KiB of text, and no id, due time or key"
+                .to_owned(),
+        ),
     }
 }
 
@@ -49,34 +63,54 @@ pub(super) fn check(job: &NewJob, inherited: &[(String, String)]) -> Result<(), 
     if job.kind.ends_with(".-") {
         return Err(format!("invalid kind {}: no kind ends with .-", job.kind));
     }
-    let within_ms = job.meta.iter().find(|(key, _)| key == META_DEADLINE).map(|(_, ms)| ms.parse::<u64>());
-    if matches!((within_ms, job.due), (Some(Ok(ms)), Due::In(delay)) if ms <= whole_milliseconds(delay)) {
+    let within_ms = job
+        .meta
+        .iter()
+        .find(|(key, _)| key == META_DEADLINE)
+        .map(|(_, ms)| ms.parse::<u64>());
+    if matches!((within_ms, job.due), (Some(Ok(ms)), Due::In(delay)) if ms <= whole_milliseconds(delay))
+    {
         return Err("deadline: expected later than the job's due time".to_owned());
     }
     check_key(job)
 }
 
 fn check_value(name: &str, value: &str) -> Result<(), String> {
-    let Some(name) = name.strip_prefix("hourhand.") else { return Ok(()) };
-    let is_text = |bytes_max| (1..=bytes_max).contains(&value.len()) && !value.contains(char::is_control);
+    let Some(name) = name.strip_prefix("hourhand.") else {
+        return Ok(());
+    };
+    let is_text =
+        |bytes_max| (1..=bytes_max).contains(&value.len()) && !value.contains(char::is_control);
     let ms = value.parse::<u64>().ok();
     let (is_valid, expected) = match name {
         "depth" | "parent" | "receipt" | "outbox_row" => return Ok(()),
-        "ordering_key" | "limit_key" => (is_text(KEY_BYTES_MAX), "1 to 200 bytes without control characters"),
+        "ordering_key" | "limit_key" => (
+            is_text(KEY_BYTES_MAX),
+            "1 to 200 bytes without control characters",
+        ),
         "batch" | "after_batch" => (
             is_text(BATCH_BYTES_MAX) && !value.contains(['"', '\\']) && value.trim() == value,
             "1 to 194 bytes without control characters, quotes and backslashes, and no white space at either end",
         ),
-        "expires_in" => (ms.is_some_and(|ms| ms <= DELAY_MS_MAX), "milliseconds, at most 100 years"),
+        "expires_in" => (
+            ms.is_some_and(|ms| ms <= DELAY_MS_MAX),
+            "milliseconds, at most 100 years",
+        ),
         "deadline" => {
-            let (digits, max) =
-                value.strip_prefix('@').map_or((value, DELAY_MS_MAX), |at| (at, (1 << 53) - 1));
-            let is_valid = !digits.starts_with('+') && digits.parse().is_ok_and(|ms: u64| ms <= max);
-            (is_valid, "milliseconds, at most 100 years, or @ and milliseconds since 1970")
+            let (digits, max) = value
+                .strip_prefix('@')
+                .map_or((value, DELAY_MS_MAX), |at| (at, (1 << 53) - 1));
+            let is_valid =
+                !digits.starts_with('+') && digits.parse().is_ok_and(|ms: u64| ms <= max);
+            (
+                is_valid,
+                "milliseconds, at most 100 years, or @ and milliseconds since 1970",
+            )
         }
-        "id_until" => {
-            (ms.is_some() || matches!(value, "started" | "ended"), "started, ended or milliseconds")
-        }
+        "id_until" => (
+            ms.is_some() || matches!(value, "started" | "ended"),
+            "started, ended or milliseconds",
+        ),
         "to" => (check_id(value).is_ok(), "the id of a run"),
         "event" => (is_step_name(value, true), STEP_NAME),
         "at_latest" => (ms.is_some(), "milliseconds"),
@@ -84,19 +118,39 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
         "schedule" | "overlap" | "edited_from" | "batches" => {
             return Err("only Hourhand sets this key: leave it out".to_owned());
         }
-        _ => return Err("keys that begin with \"hourhand.\" are reserved: choose another key".to_owned()),
+        _ => {
+            return Err(
+                "keys that begin with \"hourhand.\" are reserved: choose another key".to_owned(),
+            );
+        }
     };
-    if is_valid { Ok(()) } else { Err(format!("expected {expected}, got {value:?}")) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(format!("expected {expected}, got {value:?}"))
+    }
 }
 
 fn check_key(job: &NewJob) -> Result<(), String> {
-    let mut keys = job.meta.iter().filter(|(name, _)| KEYS.contains(&name.as_str()));
-    let Some((name, key)) = keys.next() else { return Ok(()) };
+    let mut keys = job
+        .meta
+        .iter()
+        .filter(|(name, _)| KEYS.contains(&name.as_str()));
+    let Some((name, key)) = keys.next() else {
+        return Ok(());
+    };
     if keys.next().is_some() {
-        return Err("ordering key, limit key and after_batch: expected one of them, got more".to_owned());
+        return Err(
+            "ordering key, limit key and after_batch: expected one of them, got more".to_owned(),
+        );
     }
     if name == META_AFTER_BATCH {
-        if job.meta.iter().find(|(name, _)| name == META_BATCH).is_some_and(|(_, batch)| batch == key) {
+        if job
+            .meta
+            .iter()
+            .find(|(name, _)| name == META_BATCH)
+            .is_some_and(|(_, batch)| batch == key)
+        {
             return Err("a job cannot come after its own batch".to_owned());
         }
         if !job.payload.is_empty() {
@@ -114,14 +168,27 @@ fn check_key(job: &NewJob) -> Result<(), String> {
 
 /// Whether a text is a date, a time and an offset in the form of ISO 8601. A zone in brackets may follow.
 fn is_instant(text: &str) -> bool {
-    let text = text.split_once('[').filter(|_| text.ends_with(']')).map_or(text, |(text, _)| text);
-    let Some((date, rest)) = text.split_once(['T', 't', ' ']) else { return false };
+    let text = text
+        .split_once('[')
+        .filter(|_| text.ends_with(']'))
+        .map_or(text, |(text, _)| text);
+    let Some((date, rest)) = text.split_once(['T', 't', ' ']) else {
+        return false;
+    };
     let is_zoned = match rest.split_once(['+', '-']) {
         Some((time, offset)) => is_clock(time, 23) && is_clock(offset, 25),
-        None => rest.strip_suffix(['Z', 'z']).is_some_and(|time| is_clock(time, 23)),
+        None => rest
+            .strip_suffix(['Z', 'z'])
+            .is_some_and(|time| is_clock(time, 23)),
     };
-    let Some(&[century, year, month, day]) = pairs(date, '-').as_deref() else { return false };
-    let is_leap = if year == 0 { century % 4 == 0 } else { year % 4 == 0 };
+    let Some(&[century, year, month, day]) = pairs(date, '-').as_deref() else {
+        return false;
+    };
+    let is_leap = if year == 0 {
+        century % 4 == 0
+    } else {
+        year % 4 == 0
+    };
     let days = match month {
         2 => 28 + u8::from(is_leap),
         4 | 6 | 9 | 11 => 30,
@@ -133,10 +200,14 @@ fn is_instant(text: &str) -> bool {
 /// Whether a text has hours, and maybe minutes, seconds and a fraction.
 fn is_clock(text: &str, hours_max: u8) -> bool {
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
-    let is_fraction = (1..=9).contains(&fraction.len()) && fraction.bytes().all(|byte| byte.is_ascii_digit());
+    let is_fraction =
+        (1..=9).contains(&fraction.len()) && fraction.bytes().all(|byte| byte.is_ascii_digit());
     let is_in_range = |parts: Vec<u8>| {
         (1..=3).contains(&parts.len())
-            && parts.iter().zip([hours_max, 59, 60]).all(|(part, max)| *part <= max)
+            && parts
+                .iter()
+                .zip([hours_max, 59, 60])
+                .all(|(part, max)| *part <= max)
     };
     is_fraction && pairs(whole, ':').is_some_and(is_in_range)
 }
@@ -147,5 +218,8 @@ fn pairs(text: &str, separator: char) -> Option<Vec<u8>> {
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
         _ => None,
     };
-    text.split(separator).flat_map(|part| part.as_bytes().chunks(2)).map(number).collect()
+    text.split(separator)
+        .flat_map(|part| part.as_bytes().chunks(2))
+        .map(number)
+        .collect()
 }

@@ -122,7 +122,10 @@ impl TestRun {
     pub fn result_bytes(&self) -> &[u8] {
         match &self.outcome {
             Outcome::Completed(bytes) => bytes,
-            other => panic!("the handler did not complete: {other:?}, logs {:?}", self.logs),
+            other => panic!(
+                "the handler did not complete: {other:?}, logs {:?}",
+                self.logs
+            ),
         }
     }
 }

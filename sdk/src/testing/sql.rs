@@ -27,7 +27,10 @@ pub struct SqlAnswer(Result<Rows, SqlError>);
 impl SqlAnswer {
     /// No rows are returned, and so many were matched.
     pub fn changed(changed: u64) -> Self {
-        Self(Ok(Rows { changed, ..Rows::default() }))
+        Self(Ok(Rows {
+            changed,
+            ..Rows::default()
+        }))
     }
 
     /// Rows with these columns. Each is written like the parameters of a statement, so a decimal is a string.
@@ -38,11 +41,22 @@ impl SqlAnswer {
         columns: impl IntoIterator<Item: Into<String>>,
         rows: impl IntoIterator<Item = R>,
     ) -> Self {
-        let columns = columns.into_iter().map(|name| Column { name: name.into(), type_name: String::new() });
-        let mut answer = Rows { columns: columns.collect(), ..Rows::default() };
+        let columns = columns.into_iter().map(|name| Column {
+            name: name.into(),
+            type_name: String::new(),
+        });
+        let mut answer = Rows {
+            columns: columns.collect(),
+            ..Rows::default()
+        };
         for row in rows {
-            let values = parameters::all(&row).unwrap_or_else(|error| panic!("an answer's row: {error}"));
-            assert_eq!(values.len(), answer.columns.len(), "an answer's row has one value for each column");
+            let values =
+                parameters::all(&row).unwrap_or_else(|error| panic!("an answer's row: {error}"));
+            assert_eq!(
+                values.len(),
+                answer.columns.len(),
+                "an answer's row has one value for each column"
+            );
             answer.values.extend(values);
         }
         Self(Ok(answer))
@@ -56,7 +70,10 @@ impl SqlAnswer {
     /// Sets the id that the database generated.
     #[must_use]
     pub fn last_id(self, id: u64) -> Self {
-        Self(self.0.map(|rows| Rows { last_id: Some(id), ..rows }))
+        Self(self.0.map(|rows| Rows {
+            last_id: Some(id),
+            ..rows
+        }))
     }
 }
 
@@ -72,13 +89,22 @@ impl Answers {
     }
 
     pub(super) fn answer(&self, sent: &SentStatement) -> Result<Rows, SqlError> {
-        let denied = || format!("database {:?}: the test answers nothing, see TestHost::sql", sent.database);
+        let denied = || {
+            format!(
+                "database {:?}: the test answers nothing, see TestHost::sql",
+                sent.database
+            )
+        };
         self.0.as_ref().ok_or_else(|| Refused::Denied(denied()))?(sent).0
     }
 }
 
 impl fmt::Debug for Answers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Answers" } else { "no answers" })
+        f.write_str(if self.0.is_some() {
+            "Answers"
+        } else {
+            "no answers"
+        })
     }
 }

@@ -19,7 +19,10 @@ pub(crate) fn get(key: &str) -> Result<Option<Vec<u8>>, Refused> {
 }
 
 pub(crate) fn set(key: &str, value: &[u8]) -> Result<(), Refused> {
-    recorder::with_state()?.state.borrow_mut().put(key, Some(value))
+    recorder::with_state()?
+        .state
+        .borrow_mut()
+        .put(key, Some(value))
 }
 
 pub(crate) fn delete(key: &str) -> Result<(), Refused> {
@@ -27,7 +30,10 @@ pub(crate) fn delete(key: &str) -> Result<(), Refused> {
 }
 
 pub(crate) fn increment(key: &str, by: i64) -> Result<i64, Refused> {
-    recorder::with_state()?.state.borrow_mut().increment(key, by)
+    recorder::with_state()?
+        .state
+        .borrow_mut()
+        .increment(key, by)
 }
 
 /// All entries, as the handler has left them so far.
@@ -55,13 +61,21 @@ enum Change {
 
 impl Touched {
     fn bytes(self) -> usize {
-        self.found + if let Change::Put(bytes) = self.change { bytes } else { 0 }
+        self.found
+            + if let Change::Put(bytes) = self.change {
+                bytes
+            } else {
+                0
+            }
     }
 }
 
 impl State {
     pub(super) fn new(values: BTreeMap<String, Vec<u8>>) -> Self {
-        Self { values, touched: BTreeMap::new() }
+        Self {
+            values,
+            touched: BTreeMap::new(),
+        }
     }
 
     /// All entries.
@@ -83,7 +97,13 @@ impl State {
             )));
         }
         let touched = self.touch(key)?;
-        self.keep(key, Touched { change: Change::Put(bytes), ..touched })?;
+        self.keep(
+            key,
+            Touched {
+                change: Change::Put(bytes),
+                ..touched
+            },
+        )?;
         match value {
             Some(value) => self.values.insert(key.to_owned(), value.to_vec()),
             None => self.values.remove(key),
@@ -94,9 +114,15 @@ impl State {
     fn increment(&mut self, key: &str, by: i64) -> Result<i64, Refused> {
         let touched = self.touch(key)?;
         let too_large = || invalid(format!("state entry {key:?} would not fit into 64 bits"));
-        let old = self.values.get(key).map_or(Some(0), |value| whole_number(value)).ok_or_else(|| {
-            invalid(format!("state entry {key:?}: expected a whole number of 64 bits in decimal digits"))
-        })?;
+        let old = self
+            .values
+            .get(key)
+            .map_or(Some(0), |value| whole_number(value))
+            .ok_or_else(|| {
+                invalid(format!(
+                    "state entry {key:?}: expected a whole number of 64 bits in decimal digits"
+                ))
+            })?;
         let new = old.checked_add(by).ok_or_else(too_large)?;
         let change = match touched.change {
             Change::None => Change::Added(by),
@@ -104,7 +130,8 @@ impl State {
             Change::Put(_) => Change::Put(new.to_string().len()),
         };
         self.keep(key, Touched { change, ..touched })?;
-        self.values.insert(key.to_owned(), new.to_string().into_bytes());
+        self.values
+            .insert(key.to_owned(), new.to_string().into_bytes());
         Ok(new)
     }
 
@@ -124,7 +151,13 @@ impl State {
             )));
         }
         let found = self.values.get(key).map_or(0, Vec::len);
-        self.keep(key, Touched { found, change: Change::None })
+        self.keep(
+            key,
+            Touched {
+                found,
+                change: Change::None,
+            },
+        )
     }
 
     /// Notes what the handler did with an entry, unless that is too much.
@@ -143,8 +176,13 @@ impl State {
 /// What a runner takes for a whole number: decimal digits, with a minus or without.
 fn whole_number(value: &[u8]) -> Option<i64> {
     let digits = value.strip_prefix(b"-").unwrap_or(value);
-    let are_digits = (1..=DIGITS_MAX).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(value).ok().filter(|_| are_digits)?.parse().ok()
+    let are_digits =
+        (1..=DIGITS_MAX).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
+    std::str::from_utf8(value)
+        .ok()
+        .filter(|_| are_digits)?
+        .parse()
+        .ok()
 }
 
 fn invalid(text: String) -> Refused {

@@ -30,7 +30,11 @@ on_one_store! {
 pub(crate) fn cancels(here: &Hourhand, id: &str, cancel: impl FnOnce() -> Value) {
     let (began, answer) = (monotonic(), cancel());
     let has_given_up = answer["result"] == "asked" && began.elapsed() >= Duration::from_secs(2);
-    let (result, state) = if has_given_up { ("asked", "running") } else { ("cancelled", "cancelled") };
+    let (result, state) = if has_given_up {
+        ("asked", "running")
+    } else {
+        ("cancelled", "cancelled")
+    };
     let queue = here.job_in(id, "cancelled", SOON)["queue"].take();
     assert_eq!(
         answer,
@@ -52,11 +56,18 @@ fn a_running_job_is_cancelled_and_cannot_be_deleted_or_moved(on: StoreKind) {
     ] {
         assert_eq!(here.run(args).status.code(), Some(4), "{args:?}");
     }
-    cancels(&here, "n", || here.json(&["job", "cancel", "n"])["items"][0].take());
+    cancels(&here, "n", || {
+        here.json(&["job", "cancel", "n"])["items"][0].take()
+    });
     let job = here.job("n");
     let asked = &job["history"].as_array().expect("events")[2];
     assert_eq!(asked["event"], "cancelling", "{job:#}");
-    assert!(asked["message"].as_str().is_some_and(|message| message.starts_with("by cli:")), "{job:#}");
+    assert!(
+        asked["message"]
+            .as_str()
+            .is_some_and(|message| message.starts_with("by cli:")),
+        "{job:#}"
+    );
 }
 
 fn following_a_log_ends_with_the_job_and_shows_what_it_wrote(on: StoreKind) {
@@ -65,7 +76,10 @@ fn following_a_log_ends_with_the_job_and_shows_what_it_wrote(on: StoreKind) {
     here.ok(&["enqueue", "nonce", "--id", "n", "--delay", "1s"]);
     let _runner = here.runner(&[]);
     let followed = here.ok(&["job", "logs", "n", "--follow"]);
-    assert!(followed.starts_with("== attempt 1 ==\n") && followed.contains("n "), "{followed}");
+    assert!(
+        followed.starts_with("== attempt 1 ==\n") && followed.contains("n "),
+        "{followed}"
+    );
     let logs = here.json(&["job", "logs", "n"]);
     let text = logs["items"][0]["text"].as_str().expect("text");
     assert_eq!(followed, format!("== attempt 1 ==\n{text}"));
@@ -77,18 +91,40 @@ fn the_logs_of_a_retried_job_come_behind_those_before_it(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", "[retry]\nbase = '10ms'\nmax = '10ms'\n");
     let _runner = here.runner(&[]);
-    here.ok(&["enqueue", "command", "do exit 1 hello", "--id", "x", "--max-attempts", "2"]);
+    here.ok(&[
+        "enqueue",
+        "command",
+        "do exit 1 hello",
+        "--id",
+        "x",
+        "--max-attempts",
+        "2",
+    ]);
     here.job_in("x", "dead", SOON);
     here.ok(&["job", "retry", "x"]);
     here.job_in("x", "dead", SOON);
     let logs = here.json(&["job", "logs", "x"]);
-    let told: Vec<_> =
-        logs["items"].as_array().expect("logs").iter().map(|log| (&log["life"], &log["attempt"])).collect();
+    let told: Vec<_> = logs["items"]
+        .as_array()
+        .expect("logs")
+        .iter()
+        .map(|log| (&log["life"], &log["attempt"]))
+        .collect();
     let number = |n: u32| json!(n);
-    let expected = [(1, 1), (1, 2), (2, 1), (2, 2)].map(|(life, attempt)| (number(life), number(attempt)));
-    assert_eq!(told, expected.iter().map(|(life, attempt)| (life, attempt)).collect::<Vec<_>>());
+    let expected =
+        [(1, 1), (1, 2), (2, 1), (2, 2)].map(|(life, attempt)| (number(life), number(attempt)));
+    assert_eq!(
+        told,
+        expected
+            .iter()
+            .map(|(life, attempt)| (life, attempt))
+            .collect::<Vec<_>>()
+    );
     let text = here.ok(&["job", "logs", "x"]);
-    assert!(text.contains("== attempt 2 ==\nhello\n== attempt 1, after job retry ==\nhello\n"), "{text}");
+    assert!(
+        text.contains("== attempt 2 ==\nhello\n== attempt 1, after job retry ==\nhello\n"),
+        "{text}"
+    );
 }
 
 fn dead_letters_are_listed_counted_brought_back_and_deleted(on: StoreKind) {
@@ -106,36 +142,60 @@ fn dead_letters_are_listed_counted_brought_back_and_deleted(on: StoreKind) {
     here.counts("boom", "all are dead", SOON, |q| q["dead"] == 620);
 
     let by_error = here.json(&["dead", "list", "--by", "error"]);
-    let counts: Vec<(&Value, &Value)> =
-        by_error["items"].as_array().unwrap().iter().map(|i| (&i["error"], &i["count"])).collect();
+    let counts: Vec<(&Value, &Value)> = by_error["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|i| (&i["error"], &i["count"]))
+        .collect();
     assert_eq!(
         counts,
-        [(&json!("error: pear #"), &json!(465)), (&json!("error: apple #"), &json!(155))],
+        [
+            (&json!("error: pear #"), &json!(465)),
+            (&json!("error: apple #"), &json!(155))
+        ],
         "messages that differ in a number are one error"
     );
-    assert_eq!(here.json(&["dead", "list", "--by", "kind"])["items"][0]["kind"], "boom");
+    assert_eq!(
+        here.json(&["dead", "list", "--by", "kind"])["items"][0]["kind"],
+        "boom"
+    );
     let filtered = here.json(&["dead", "list", "--error", "apple", "--limit", "1000"]);
     assert_eq!(filtered["items"].as_array().unwrap().len(), 155);
 
     for verb in ["delete", "retry"] {
         for filter in ["--error", "--queue", "--kind", "--since"] {
-            check(&here.run(&["dead", verb, filter, ""]), 2, "an empty filter: name what is meant");
+            check(
+                &here.run(&["dead", verb, filter, ""]),
+                2,
+                "an empty filter: name what is meant",
+            );
         }
     }
-    assert_eq!(here.json(&["dead", "delete", "--error", "pear"]), json!({"deleted": 465, "skipped": 0}));
+    assert_eq!(
+        here.json(&["dead", "delete", "--error", "pear"]),
+        json!({"deleted": 465, "skipped": 0})
+    );
     here.ok(&["queue", "pause", "boom"]);
     assert_eq!(
         here.json(&["dead", "retry", "--all", "--queue", "boom"]),
         json!({"requeued": 155, "skipped": 0})
     );
     let waiting = here.json(&["queue", "show", "boom"]);
-    assert_eq!((&waiting["dead"], &waiting["ready"]), (&json!(0), &json!(155)), "paused ones wait");
+    assert_eq!(
+        (&waiting["dead"], &waiting["ready"]),
+        (&json!(0), &json!(155)),
+        "paused ones wait"
+    );
     assert_eq!(here.job("0")["attempt"], 0);
     here.ok(&["queue", "resume", "boom"]);
     here.counts("boom", "all are dead again", SOON, |q| q["dead"] == 155);
     here.ok(&["dead", "retry", "0"]);
     here.job_in("0", "dead", SOON);
-    assert_eq!(here.json(&["dead", "delete", "--since", "1h"])["deleted"], 155);
+    assert_eq!(
+        here.json(&["dead", "delete", "--since", "1h"])["deleted"],
+        155
+    );
 
     // The log has a few of them, and how many more there were.
     assert!(runner.stop().success());
@@ -143,12 +203,29 @@ fn dead_letters_are_listed_counted_brought_back_and_deleted(on: StoreKind) {
     let lines = |what: &str| log.lines().filter(|line| line.contains(what)).count();
     // Ten lines in ten seconds.
     let most = 10 * (began.elapsed().as_secs() as usize / 10 + 1);
-    assert!((10..=most).contains(&lines("a job became a dead letter")), "{log}");
+    assert!(
+        (10..=most).contains(&lines("a job became a dead letter")),
+        "{log}"
+    );
     assert!(lines("more jobs became dead letters") > 0, "{log}");
-    let more = log.lines().filter(|line| line.contains("more jobs became dead letters"));
-    let counted: usize =
-        more.filter_map(|line| line.split("jobs=").nth(1)?.split(' ').next()?.parse::<usize>().ok()).sum();
-    assert_eq!(lines("a job became a dead letter") + counted, 620 + 155 + 1, "{log}");
+    let more = log
+        .lines()
+        .filter(|line| line.contains("more jobs became dead letters"));
+    let counted: usize = more
+        .filter_map(|line| {
+            line.split("jobs=")
+                .nth(1)?
+                .split(' ')
+                .next()?
+                .parse::<usize>()
+                .ok()
+        })
+        .sum();
+    assert_eq!(
+        lines("a job became a dead letter") + counted,
+        620 + 155 + 1,
+        "{log}"
+    );
 }
 
 fn a_kind_that_nobody_serves_is_warned_of_and_a_served_one_is_not(on: StoreKind) {
@@ -166,9 +243,17 @@ fn a_kind_that_nobody_serves_is_warned_of_and_a_served_one_is_not(on: StoreKind)
     });
     assert_eq!(stderr("echo"), "");
     assert!(stderr("other").contains("no live runner serves kind other"));
-    assert_eq!((&runner["runner"], &runner["live"]), (&json!("r1"), &json!(true)));
+    assert_eq!(
+        (&runner["runner"], &runner["live"]),
+        (&json!("r1"), &json!(true))
+    );
     let stats = here.json(&["stats"]);
-    let served: Vec<&Value> = stats["queues"].as_array().unwrap().iter().map(|q| &q["served"]).collect();
+    let served: Vec<&Value> = stats["queues"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|q| &q["served"])
+        .collect();
     assert_eq!(served, [&json!(true), &json!(false)]);
 }
 
@@ -179,21 +264,60 @@ fn waiting_prints_the_outcome_and_the_result(on: StoreKind) {
     let _runner = here.runner(&["--completed-age", "0"]);
     let told = here.ok(&["enqueue", "echo", "hello", "--id", "e", "--wait"]);
     let lines: Vec<&str> = told.lines().collect();
-    assert!(lines[0] == "e" && lines[1].starts_with("completed in ") && lines[2] == "hello", "{told}");
+    assert!(
+        lines[0] == "e" && lines[1].starts_with("completed in ") && lines[2] == "hello",
+        "{told}"
+    );
     let job = here.json(&["enqueue", "echo", "again", "--wait"]);
-    assert_eq!((&job["state"], &job["result"]), (&json!("completed"), &json!("again")));
-    let output = here.run(&["enqueue", "boom", r#"{"msg":"no"}"#, "--max-attempts", "1", "--wait", "--json"]);
+    assert_eq!(
+        (&job["state"], &job["result"]),
+        (&json!("completed"), &json!("again"))
+    );
+    let output = here.run(&[
+        "enqueue",
+        "boom",
+        r#"{"msg":"no"}"#,
+        "--max-attempts",
+        "1",
+        "--wait",
+        "--json",
+    ]);
     assert_eq!(output.status.code(), Some(1));
-    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["error"]["message"], "no");
+    assert_eq!(
+        serde_json::from_slice::<Value>(&output.stdout).unwrap()["error"]["message"],
+        "no"
+    );
     let again = here.run(&["enqueue", "echo", "hello", "--id", "e", "--wait", "--json"]);
-    assert_eq!(again.status.code(), Some(0), "a finished job is kept, and had completed");
-    assert!(here.ok(&["doctor", "--smoke=echo"]).contains("a job of kind echo completed"));
+    assert_eq!(
+        again.status.code(),
+        Some(0),
+        "a finished job is kept, and had completed"
+    );
+    assert!(
+        here.ok(&["doctor", "--smoke=echo"])
+            .contains("a job of kind echo completed")
+    );
     let large = here.run(&["enqueue", "command", "do print 5000", "--wait"]);
-    check(&large, 0, "its result of 5000 bytes was not kept: `results = true`");
-    let late = here.run(&["enqueue", "spin", "--timeout", "300ms", "--max-attempts", "1", "--wait"]);
+    check(
+        &large,
+        0,
+        "its result of 5000 bytes was not kept: `results = true`",
+    );
+    let late = here.run(&[
+        "enqueue",
+        "spin",
+        "--timeout",
+        "300ms",
+        "--max-attempts",
+        "1",
+        "--wait",
+    ]);
     assert_eq!(late.status.code(), Some(1));
     let told = String::from_utf8_lossy(&late.stdout).into_owned();
-    assert!(told.contains("timeout after 300 ms (the job's own timeout)"), "{told}");
+    assert!(
+        told.contains("timeout after 300 ms (the job's own timeout)"),
+        "{told}"
+    );
 }
 
 fn a_waiting_job_shows_what_it_waits_for(on: StoreKind) {
@@ -201,17 +325,38 @@ fn a_waiting_job_shows_what_it_waits_for(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["nap"]);
     let waits = |id: &str, reasons: &str, words: &str| {
         eventually(&format!("{id} waits for {reasons}"), SOON, || {
-            let waits = here.job(id)["waits_for"].as_array().expect("a list").clone();
-            let told: Vec<&str> = waits.iter().filter_map(|wait| wait["reason"].as_str()).collect();
+            let waits = here.job(id)["waits_for"]
+                .as_array()
+                .expect("a list")
+                .clone();
+            let told: Vec<&str> = waits
+                .iter()
+                .filter_map(|wait| wait["reason"].as_str())
+                .collect();
             (told.join(" ") == reasons).then_some(())
         });
         let text = here.ok(&["job", "show", id]);
-        assert!(text.lines().any(|line| line.starts_with("waits for ") && line.contains(words)), "{text}");
+        assert!(
+            text.lines()
+                .any(|line| line.starts_with("waits for ") && line.contains(words)),
+            "{text}"
+        );
     };
-    for (kind, id, delay) in
-        [("nap", "1", "0s"), ("nap", "2", "1h"), ("other", "3", "0s"), ("bad", "4", "0s")]
-    {
-        here.ok(&["enqueue", kind, r#"{"ms":3000000}"#, "--id", id, "--delay", delay]);
+    for (kind, id, delay) in [
+        ("nap", "1", "0s"),
+        ("nap", "2", "1h"),
+        ("other", "3", "0s"),
+        ("bad", "4", "0s"),
+    ] {
+        here.ok(&[
+            "enqueue",
+            kind,
+            r#"{"ms":3000000}"#,
+            "--id",
+            id,
+            "--delay",
+            delay,
+        ]);
     }
     waits("1", "no_runner", "none is live");
     waits("2", "due_time no_runner", "its due time, 20");
@@ -226,7 +371,11 @@ fn a_waiting_job_shows_what_it_waits_for(on: StoreKind) {
     waits("5", "full_runners", "a free slot: all 1 of r1 are busy");
     here.ok(&["queue", "pause", "nap"]);
     waits("5", "paused_queue", "hourhand queue resume nap");
-    assert_eq!(here.all_jobs(&["--queue", "other"])[0]["waits_for"], Value::Null, "lists do not look for it");
+    assert_eq!(
+        here.all_jobs(&["--queue", "other"])[0]["waits_for"],
+        Value::Null,
+        "lists do not look for it"
+    );
 }
 
 fn no_text_of_a_job_or_a_file_steers_a_terminal_and_a_pipe_gets_it_as_it_is(on: StoreKind) {
@@ -248,6 +397,9 @@ fn no_text_of_a_job_or_a_file_steers_a_terminal_and_a_pipe_gets_it_as_it_is(on: 
     ] {
         let shown = here.on_terminal(args);
         assert!(shown.contains("mine"), "{args:?}: {shown:?}");
-        assert!(!shown.contains(['\u{1b}', '\u{7}', '\u{9b}']), "{args:?}: {shown:?}");
+        assert!(
+            !shown.contains(['\u{1b}', '\u{7}', '\u{9b}']),
+            "{args:?}: {shown:?}"
+        );
     }
 }

@@ -27,8 +27,10 @@ const WORLDS_AT_ONCE: usize = 2;
 
 #[test]
 fn copies_in_both_directions_and_from_backups_agree_with_the_model() {
-    let (seeds, played) =
-        (Mutex::new(seeds_or(SEEDS.into_iter())), Mutex::new((Vec::new(), Hits::default())));
+    let (seeds, played) = (
+        Mutex::new(seeds_or(SEEDS.into_iter())),
+        Mutex::new((Vec::new(), Hits::default())),
+    );
     let next = || seeds.lock().expect("the seeds").next();
     thread::scope(|scope| {
         for _ in 0..WORLDS_AT_ONCE {
@@ -45,6 +47,10 @@ fn copies_in_both_directions_and_from_backups_agree_with_the_model() {
     let (seeds, hits) = played.into_inner().expect("the results");
     println!("{} worlds\n{hits}", seeds.len());
     if SEEDS.iter().all(|seed| seeds.contains(seed)) {
-        assert_eq!(hits.missing(), [], "rules that have decided nothing: choose other seeds");
+        assert_eq!(
+            hits.missing(),
+            [],
+            "rules that have decided nothing: choose other seeds"
+        );
     }
 }

@@ -33,33 +33,62 @@ on_one_store! {
 }
 
 fn try_copy(from: &Hourhand, to: &Hourhand, flags: &[&str]) -> Output {
-    from.run(&[&["store", "copy", "--from", &from.store, "--to", &to.store], flags].concat())
+    from.run(
+        &[
+            &["store", "copy", "--from", &from.store, "--to", &to.store],
+            flags,
+        ]
+        .concat(),
+    )
 }
 
 fn what_a_killed_copy_has_brought_follows_the_source(on: StoreKind) {
     const JOBS: u64 = 1_500;
     let stores = stores(on);
-    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &[]));
-    enqueue(&a, (0..JOBS).map(|n| json!({"kind": "k", "id": format!("n{n}"), "delay": "1h"})));
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &[]));
+    enqueue(
+        &a,
+        (0..JOBS).map(|n| json!({"kind": "k", "id": format!("n{n}"), "delay": "1h"})),
+    );
     a.ok(&["token", "add", "t", "--role", "admin"]);
     stores[1].make();
-    let (runtime, target) = (tokio::runtime::Runtime::new().expect("a runtime"), stores[1].open());
-    let arrived =
-        || runtime.block_on(target.counts()).expect("counts").queues.first().map_or(0, |it| it.scheduled);
+    let (runtime, target) = (
+        tokio::runtime::Runtime::new().expect("a runtime"),
+        stores[1].open(),
+    );
+    let arrived = || {
+        runtime
+            .block_on(target.counts())
+            .expect("counts")
+            .queues
+            .first()
+            .map_or(0, |it| it.scheduled)
+    };
     let mut command = a.command(&["store", "copy", "--from", &a.store, "--to", &b.store]);
     let mut child = command.stdout(Stdio::null()).spawn().expect("a copy");
     let first = eventually("a job has arrived", SOON, || {
         runtime
-            .block_on(target.list(&ListQuery { limit: 1, ..ListQuery::default() }))
+            .block_on(target.list(&ListQuery {
+                limit: 1,
+                ..ListQuery::default()
+            }))
             .expect("jobs")
             .items
             .pop()
     });
     // A copy may not have noted its last jobs. On a busy machine it can end before the kill, with the same results.
     let enough = JOBS.min(arrived() + 300);
-    eventually("more jobs have arrived", SOON, || (arrived() >= enough).then_some(()));
+    eventually("more jobs have arrived", SOON, || {
+        (arrived() >= enough).then_some(())
+    });
     child.kill().expect("a kill");
-    println!("{}, after {} of {JOBS} jobs", child.wait().expect("its end"), arrived());
+    println!(
+        "{}, after {} of {JOBS} jobs",
+        child.wait().expect("its end"),
+        arrived()
+    );
 
     a.ok(&["token", "revoke", "t"]);
     a.ok(&["job", "delete", first.job.id.as_str()]);
@@ -71,10 +100,13 @@ fn what_a_killed_copy_has_brought_follows_the_source(on: StoreKind) {
 
 fn jobs_that_were_purged_in_the_target_are_named_until_the_source_is_preferred(on: StoreKind) {
     let stores = stores(on);
-    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &[]));
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &[]));
     enqueue(
         &a,
-        [("due", "0"), ("later", "1h")].map(|(id, delay)| json!({"kind": "k", "id": id, "delay": delay})),
+        [("due", "0"), ("later", "1h")]
+            .map(|(id, delay)| json!({"kind": "k", "id": id, "delay": delay})),
     );
     copy(&a, &b);
     b.ok(&["queue", "purge", "k", "--yes"]);
@@ -82,8 +114,12 @@ fn jobs_that_were_purged_in_the_target_are_named_until_the_source_is_preferred(o
         let output = try_copy(&a, &b, &["--json"]);
         check(&output, 1, "--prefer source");
         let done: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-        let mut names: Vec<_> =
-            done["left_out"].as_array().expect("a list").iter().map(|it| it["name"].as_str()).collect();
+        let mut names: Vec<_> = done["left_out"]
+            .as_array()
+            .expect("a list")
+            .iter()
+            .map(|it| it["name"].as_str())
+            .collect();
         names.sort_unstable();
         assert_eq!(names, ["k/due", "k/later"].map(Some));
         assert_eq!(json!(waiting(&b)), json!([]));
@@ -94,17 +130,28 @@ fn jobs_that_were_purged_in_the_target_are_named_until_the_source_is_preferred(o
 
 fn the_runs_of_other_jobs_do_not_explain_a_deleted_one(on: StoreKind) {
     let stores = stores(on);
-    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &["nonce"]));
-    enqueue(&a, ["deleted", "runs"].map(|id| json!({"kind": "nonce", "id": id})));
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &["nonce"]));
+    enqueue(
+        &a,
+        ["deleted", "runs"].map(|id| json!({"kind": "nonce", "id": id})),
+    );
     copy(&a, &b);
     b.ok(&["job", "delete", "deleted"]);
     b.ok(&["run", "--handlers", "handlers", "--until-idle"]);
-    check(&try_copy(&a, &b, &[]), 1, "job nonce/deleted: it waits in the source");
+    check(
+        &try_copy(&a, &b, &[]),
+        1,
+        "job nonce/deleted: it waits in the source",
+    );
 }
 
 fn after_a_rehearsal_from_a_snapshot_a_job_that_is_gone_is_a_conflict(on: StoreKind) {
     let stores = stores(on);
-    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &["nonce"]));
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &["nonce"]));
     a.ok(&["enqueue", "nonce", "--id", "ran", "--id-until", "ended"]);
     a.ok(&["enqueue", "other", "--id", "waits", "--delay", "1h"]);
     let snapshot = stores[0].opened_backup();
@@ -119,9 +166,20 @@ fn after_a_rehearsal_from_a_snapshot_a_job_that_is_gone_is_a_conflict(on: StoreK
 
 fn a_debounce_keeps_its_latest_due_time(on: StoreKind) {
     let stores = stores(on);
-    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &[]));
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &[]));
     let put_off = |here: &Hourhand, delay| {
-        let flags = ["--id", "x", "--on-conflict", "reschedule", "--at-latest", "2h", "--delay", delay];
+        let flags = [
+            "--id",
+            "x",
+            "--on-conflict",
+            "reschedule",
+            "--at-latest",
+            "2h",
+            "--delay",
+            delay,
+        ];
         here.json(&[&["enqueue", "k"], &flags[..]].concat())["due_at"].clone()
     };
     put_off(&a, "30m");
@@ -129,13 +187,20 @@ fn a_debounce_keeps_its_latest_due_time(on: StoreKind) {
     let due = put_off(&a, "1h");
     copy(&a, &b);
     assert_eq!(b.job("x")["due_at"], due);
-    assert_eq!(put_off(&b, "3h"), put_off(&a, "3h"), "two hours after the first enqueue");
+    assert_eq!(
+        put_off(&b, "3h"),
+        put_off(&a, "3h"),
+        "two hours after the first enqueue"
+    );
 }
 
 fn a_job_that_ran_in_the_source_is_cancelled_beside_a_runner_and_keeps_its_id(on: StoreKind) {
     let stores = stores(on);
     // The runner of the target has no handler for the job.
-    let (a, b) = (Hourhand::new(&stores[0].url(), &["nonce"]), Hourhand::new(&stores[1].url(), &["echo"]));
+    let (a, b) = (
+        Hourhand::new(&stores[0].url(), &["nonce"]),
+        Hourhand::new(&stores[1].url(), &["echo"]),
+    );
     let again = ["enqueue", "nonce", "--id", "x"];
     a.ok(&again);
     copy(&a, &b);
@@ -151,7 +216,9 @@ fn a_job_that_ran_in_the_source_is_cancelled_beside_a_runner_and_keeps_its_id(on
 
 fn a_job_that_was_deleted_in_the_source_frees_its_id_in_the_target(on: StoreKind) {
     let stores = stores(on);
-    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &[]));
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &[]));
     let again = ["enqueue", "k", "--id", "x", "--delay", "1h"];
     a.ok(&again);
     copy(&a, &b);
@@ -162,9 +229,19 @@ fn a_job_that_was_deleted_in_the_source_frees_its_id_in_the_target(on: StoreKind
 
 fn a_key_is_free_once_a_copy_has_cancelled_the_job_that_held_it(on: StoreKind) {
     let stores = stores(on);
-    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &["command"]));
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &["command"]));
     a.manifest("command", "[retry]\nbase = '1h'\nmax = '1h'\n");
-    a.ok(&["enqueue", "command", "do exit 7", "--id", "fails", "--ordering-key", "k"]);
+    a.ok(&[
+        "enqueue",
+        "command",
+        "do exit 7",
+        "--id",
+        "fails",
+        "--ordering-key",
+        "k",
+    ]);
     a.ok(&["enqueue", "command", "--id", "next", "--ordering-key", "k"]);
     let mut runner = a.runner(&[]);
     a.job_in("fails", "scheduled", SOON);
@@ -178,23 +255,45 @@ fn a_key_is_free_once_a_copy_has_cancelled_the_job_that_held_it(on: StoreKind) {
 
 fn a_job_that_is_quarantined_in_the_source_stays_in_the_target(on: StoreKind) {
     let stores = stores(on);
-    let [mut a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &[]));
+    let [mut a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &[]));
     a.ok(&["enqueue", "k", "--id", "damaged", "--delay", "1h"]);
     copy(&a, &b);
     lose_jobs(&stores[0]);
     a.ok(&["doctor", "--repair"]);
     a.ok(&["enqueue", "k", "--id", "new", "--delay", "1h"]);
-    check(&try_copy(&a, &b, &[]), 4, "k/damaged: the source no longer has it, or has it in quarantine");
+    check(
+        &try_copy(&a, &b, &[]),
+        4,
+        "k/damaged: the source no longer has it, or has it in quarantine",
+    );
     check(&try_copy(&a, &b, &["--prefer", "target"]), 1, "k/damaged");
-    assert_eq!(["damaged", "new"].map(|id| b.job(id)["state"].clone()), ["scheduled"; 2]);
+    assert_eq!(
+        ["damaged", "new"].map(|id| b.job(id)["state"].clone()),
+        ["scheduled"; 2]
+    );
     // The doctor would report the quarantine at the end of the test.
     a.store.clear();
 }
 
 fn a_schedule_can_change_in_the_source_while_the_target_runs_it(on: StoreKind) {
     let stores = stores(on);
-    let [a, b] = stores.each_ref().map(|store| Hourhand::new(&store.url(), &["nonce"]));
-    let add = |payload| a.ok(&["cron", "add", "bill", "@every 1s", "nonce", payload, "--missed", "all"]);
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &["nonce"]));
+    let add = |payload| {
+        a.ok(&[
+            "cron",
+            "add",
+            "bill",
+            "@every 1s",
+            "nonce",
+            payload,
+            "--missed",
+            "all",
+        ])
+    };
     add("old");
     copy(&a, &b);
     let before = run_until(&b, 2);

@@ -29,7 +29,9 @@ fn lose_place(store: &Backing) {
             at_redis::command(server, &["DEL", "hourhand:{0}:due:k:k:n"]);
         }
         Backing::Sqlite(file) => {
-            file.client().execute("DELETE FROM waiting", []).expect("waiting is a table");
+            file.client()
+                .execute("DELETE FROM waiting", [])
+                .expect("waiting is a table");
         }
     }
 }
@@ -41,7 +43,9 @@ pub(super) fn lose_jobs(store: &Backing) {
             at_redis::command(server, &["DEL", "hourhand:{0}:jobs"]);
         }
         Backing::Sqlite(file) => {
-            file.client().execute("DELETE FROM jobs", []).expect("jobs is a table");
+            file.client()
+                .execute("DELETE FROM jobs", [])
+                .expect("jobs is a table");
         }
     }
 }
@@ -51,18 +55,39 @@ fn a_sound_store_has_nothing_wrong(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["nonce"]);
     here.ok(&["enqueue", "nonce", "--id", "done"]);
     here.ok(&["enqueue", "nonce", "--delay", "1h"]);
-    here.ok(&["run", "--handlers", "handlers", "--until-idle", "--kinds", "other"]);
+    here.ok(&[
+        "run",
+        "--handlers",
+        "handlers",
+        "--until-idle",
+        "--kinds",
+        "other",
+    ]);
     for args in [&["doctor"][..], &["doctor", "--repair"]] {
         let output = here.run(args);
         check(&output, 0, "");
         assert_eq!(text(&output.stderr), "");
-        let last = text(&output.stdout).lines().last().unwrap_or_default().to_owned();
+        let last = text(&output.stdout)
+            .lines()
+            .last()
+            .unwrap_or_default()
+            .to_owned();
         assert!(last.contains("nothing is wrong"), "{output:?}");
     }
     let said = here.json(&["doctor"]);
     let items = said["items"].as_array().expect("a list");
-    assert!(items.iter().all(|item| item["severity"] == "warning" && item["fix"].is_string()), "{items:?}");
-    assert!(said["server"]["claim_median_ms"].as_f64().is_some_and(|ms| ms > 0.0), "{said:#}");
+    assert!(
+        items
+            .iter()
+            .all(|item| item["severity"] == "warning" && item["fix"].is_string()),
+        "{items:?}"
+    );
+    assert!(
+        said["server"]["claim_median_ms"]
+            .as_f64()
+            .is_some_and(|ms| ms > 0.0),
+        "{said:#}"
+    );
     assert_eq!(said["cursor"], json!(null));
 }
 
@@ -73,8 +98,15 @@ fn a_job_that_is_nowhere_is_told_and_put_back(on: StoreKind) {
     let mut before = here.job("lost");
     lose_place(&store);
     let output = here.run(&["doctor"]);
-    check(&output, 1, "1 found: doctor --repair repairs what it can, and deletes nothing");
-    assert!(text(&output.stdout).contains("\nlost-job: job lost of queue k: it waits"), "{output:?}");
+    check(
+        &output,
+        1,
+        "1 found: doctor --repair repairs what it can, and deletes nothing",
+    );
+    assert!(
+        text(&output.stdout).contains("\nlost-job: job lost of queue k: it waits"),
+        "{output:?}"
+    );
     let output = here.run(&["doctor", "--json"]);
     check(&output, 1, "");
     let found: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
@@ -84,7 +116,10 @@ fn a_job_that_is_nowhere_is_told_and_put_back(on: StoreKind) {
     );
     let output = here.run(&["doctor", "--repair"]);
     check(&output, 0, "all 1 repaired");
-    assert!(text(&output.stdout).contains("(put into its place)\n"), "{output:?}");
+    assert!(
+        text(&output.stdout).contains("(put into its place)\n"),
+        "{output:?}"
+    );
     assert_eq!(here.job("lost"), before);
     // Lists do not ask what each job waits for.
     before["waits_for"] = json!(null);
@@ -103,8 +138,15 @@ fn what_has_no_job_any_more_is_set_aside(on: StoreKind) {
     let checks: Vec<_> = damages.map(|item| &item["check"]).collect();
     assert_eq!(checks, ["orphan-entry", "wrong-id"]);
     let output = here.run(&["doctor"]);
-    check(&output, 0, "warning: the store has 1 quarantined index entries");
-    assert!(text(&output.stdout).contains("nothing is wrong"), "{output:?}");
+    check(
+        &output,
+        0,
+        "warning: the store has 1 quarantined index entries",
+    );
+    assert!(
+        text(&output.stdout).contains("nothing is wrong"),
+        "{output:?}"
+    );
     // What was set aside stays to be looked at.
     here.store.clear();
 }
@@ -113,29 +155,61 @@ fn due_jobs_that_nothing_starts_are_told(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
     here.ok(&["queue", "pause", "later"]);
-    for [kind, queue] in [["nonce", "later"], ["nonce", "later"], ["typo", "mixed"], ["nonce", "mixed"]] {
+    for [kind, queue] in [
+        ["nonce", "later"],
+        ["nonce", "later"],
+        ["typo", "mixed"],
+        ["nonce", "mixed"],
+    ] {
         here.ok(&["enqueue", kind, "--queue", queue]);
     }
     let unserved = || {
         let said = here.json(&["doctor"]);
         let items = said["items"].as_array().expect("a list").iter();
-        let word = |item: &serde_json::Value, name: &str| item[name].as_str().expect("text").to_owned();
+        let word =
+            |item: &serde_json::Value, name: &str| item[name].as_str().expect("text").to_owned();
         let told = items.filter(|item| item["check"] == "unserved");
-        told.map(|item| ["place", "message", "fix"].map(|name| word(item, name))).collect::<Vec<_>>()
+        told.map(|item| ["place", "message", "fix"].map(|name| word(item, name)))
+            .collect::<Vec<_>>()
     };
-    here.counts("mixed", "its jobs are overdue", Duration::from_secs(120), |q| q["overdue"] == 2);
-    assert_eq!(unserved(), [["runners", "none is live, and 4 jobs are due", "hourhand run"]]);
+    here.counts(
+        "mixed",
+        "its jobs are overdue",
+        Duration::from_secs(120),
+        |q| q["overdue"] == 2,
+    );
+    assert_eq!(
+        unserved(),
+        [[
+            "runners",
+            "none is live, and 4 jobs are due",
+            "hourhand run"
+        ]]
+    );
     // It is no risk of the store's: a script may ask before it starts the first runner. A busy machine may be a risk.
     let strict = here.run(&["doctor", "--strict", "--json"]);
     let said: serde_json::Value = serde_json::from_slice(&strict.stdout).expect("JSON");
-    let has_other = said["items"].as_array().expect("a list").iter().any(|item| item["check"] != "unserved");
+    let has_other = said["items"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .any(|item| item["check"] != "unserved");
     assert!(strict.status.success() || has_other, "{said:#}");
     let _runner = here.runner(&[]);
-    here.counts("mixed", "the job with a handler ends", Duration::from_secs(120), |q| q["completed"] == 1);
+    here.counts(
+        "mixed",
+        "the job with a handler ends",
+        Duration::from_secs(120),
+        |q| q["completed"] == 1,
+    );
     assert_eq!(
         unserved(),
         [
-            ["queues", "2 jobs are due in paused queues: later", "hourhand queue resume later"],
+            [
+                "queues",
+                "2 jobs are due in paused queues: later",
+                "hourhand queue resume later"
+            ],
             [
                 "kinds",
                 "jobs are due, and no live runner has a handler for them, or takes their queue: typo",
@@ -153,7 +227,9 @@ fn a_damaged_file_is_told_and_cannot_be_repaired() {
         &here,
         (0..50).map(|n| json!({"kind": "k", "id": format!("n{n}"), "payload": "x".repeat(3_000)})),
     );
-    file.client().query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(())).expect("all is in the file");
+    file.client()
+        .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))
+        .expect("all is in the file");
     let mut bytes = std::fs::read(file.path()).expect("the file");
     let half = bytes.len() / 2;
     bytes[half..half + 20_000].fill(0xAB);
@@ -161,7 +237,10 @@ fn a_damaged_file_is_told_and_cannot_be_repaired() {
     for args in [&["doctor"][..], &["doctor", "--repair"]] {
         let output = here.run(args);
         assert_eq!(output.status.code(), Some(1), "{output:?}");
-        assert!(text(&output.stdout).contains("integrity: file "), "{output:?}");
+        assert!(
+            text(&output.stdout).contains("integrity: file "),
+            "{output:?}"
+        );
         assert!(text(&output.stdout).contains("keep a copy"), "{output:?}");
     }
     here.store.clear();
@@ -180,7 +259,11 @@ fn foreign_data_under_our_names_is_moved_aside_whole() {
     let redis = RedisServer::start();
     let here = Hourhand::new(&redis.url(), &[]);
     here.ok(&["enqueue", "k", "--id", "x", "--delay", "1h"]);
-    for key in ["hourhand:{0}:paused", "hourhand:{0}:totals:odd", "hourhand:elsewhere"] {
+    for key in [
+        "hourhand:{0}:paused",
+        "hourhand:{0}:totals:odd",
+        "hourhand:elsewhere",
+    ] {
         at_redis::command(&redis, &["SET", key, "somebody's"]);
     }
     let output = here.run(&["doctor"]);
@@ -189,8 +272,16 @@ fn foreign_data_under_our_names_is_moved_aside_whole() {
     assert!(text(&output.stdout).contains(told), "{output:?}");
     check(&here.run(&["doctor", "--repair"]), 0, "all 1 repaired");
     // What is in the way of none of ours is left alone.
-    for key in ["hourhand:{0}:quarantine:paused", "hourhand:{0}:totals:odd", "hourhand:elsewhere"] {
+    for key in [
+        "hourhand:{0}:quarantine:paused",
+        "hourhand:{0}:totals:odd",
+        "hourhand:elsewhere",
+    ] {
         let value = at_redis::command(&redis, &["GET", key]);
-        assert_eq!(redis::from_redis_value::<String>(value).expect("a string"), "somebody's", "{key}");
+        assert_eq!(
+            redis::from_redis_value::<String>(value).expect("a string"),
+            "somebody's",
+            "{key}"
+        );
     }
 }

@@ -14,15 +14,20 @@ use crate::harness::servers::redis_server::RedisServer;
 fn found(here: &Hourhand, args: &[&str]) -> (Vec<String>, Option<i32>, Value) {
     let args: Vec<&str> = ["doctor", "--json"].iter().chain(args).copied().collect();
     let output = here.run(&args);
-    let said: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+    let said: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
     let items = said["items"].as_array().expect("a list").iter();
     let items = items.filter(|item| {
         assert!(item["fix"].is_string(), "each finding has its fix: {item}");
-        !["round-trip", "claim-latency", "memory", "disk"].iter().any(|busy| item["check"] == *busy)
+        !["round-trip", "claim-latency", "memory", "disk"]
+            .iter()
+            .any(|busy| item["check"] == *busy)
             || item["severity"] == "error"
     });
     let word = |item: &Value, name: &str| item[name].as_str().unwrap_or_default().to_owned();
-    let words = items.map(|item| format!("{} {}", word(item, "severity"), word(item, "check"))).collect();
+    let words = items
+        .map(|item| format!("{} {}", word(item, "severity"), word(item, "check")))
+        .collect();
     (words, output.status.code(), said)
 }
 
@@ -36,14 +41,23 @@ fn each_fault_of_a_redis_is_told_with_its_fix_and_by_the_exit_code() {
         (words.join(", "), code)
     };
     assert_eq!(words(&[]), ("warning persistence".into(), Some(0)));
-    assert_eq!(words(&["--strict"]), ("warning persistence".into(), Some(1)));
+    assert_eq!(
+        words(&["--strict"]),
+        ("warning persistence".into(), Some(1))
+    );
     set("save", "3600 1");
     let (_, _, said) = found(&here, &[]);
-    assert!(said["items"].to_string().contains("since the last one"), "{said:#}");
+    assert!(
+        said["items"].to_string().contains("since the last one"),
+        "{said:#}"
+    );
     set("appendonly", "yes");
     set("appendfsync", "no");
     set("auto-aof-rewrite-percentage", "0");
-    assert_eq!(words(&[]), ("warning persistence, warning aof-rewrite".into(), Some(0)));
+    assert_eq!(
+        words(&[]),
+        ("warning persistence, warning aof-rewrite".into(), Some(0))
+    );
     set("appendfsync", "everysec");
     set("auto-aof-rewrite-percentage", "100");
     assert_eq!(words(&[]), (String::new(), Some(0)));
@@ -70,7 +84,10 @@ fn each_fault_of_a_redis_is_told_with_its_fix_and_by_the_exit_code() {
     set("maxmemory", "1mb");
     check(&here.run(&["enqueue", "k"]), 5, "store full: ");
     assert_eq!(words(&[]), ("error memory".into(), Some(1)));
-    assert_eq!(here.json(&["stats"])["problems"][0]["cause"], "refusing_store");
+    assert_eq!(
+        here.json(&["stats"])["problems"][0]["cause"],
+        "refusing_store"
+    );
     set("maxmemory", "0");
 }
 
@@ -85,7 +102,9 @@ fn a_replica_is_no_place_for_jobs_and_the_primary_is_named() {
     assert!(words.contains(&"error replica".to_owned()), "{words:?}");
     assert_eq!(code, Some(1));
     assert!(
-        said.to_string().contains(&format!("name the primary in --store: redis://127.0.0.1:{port}")),
+        said.to_string().contains(&format!(
+            "name the primary in --store: redis://127.0.0.1:{port}"
+        )),
         "{said:#}"
     );
     assert_eq!(found(&here, &[]).1, Some(0));
@@ -100,14 +119,32 @@ fn what_a_user_may_not_do_is_named_with_the_rule_that_grants_it() {
     let mut store = here.command(&["doctor", "--json"]);
     store.env("HOURHAND_STORE", &url);
     let mut ask = |rules: &[&str]| {
-        let base = ["ACL", "SETUSER", "h", "reset", "on", ">pw", "~hourhand:*", "&hourhand:*", "+@all"];
-        command(&redis, &base.iter().chain(rules).copied().collect::<Vec<_>>());
+        let base = [
+            "ACL",
+            "SETUSER",
+            "h",
+            "reset",
+            "on",
+            ">pw",
+            "~hourhand:*",
+            "&hourhand:*",
+            "+@all",
+        ];
+        command(
+            &redis,
+            &base.iter().chain(rules).copied().collect::<Vec<_>>(),
+        );
         let output = store.output().expect("run the binary");
         let said: Value =
             serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
-        let items = said["items"].as_array().expect("a list").iter().filter(|item| item["check"] == "access");
-        let fixes: Vec<String> =
-            items.map(|item| format!("{} {}", item["severity"], item["fix"]).replace('"', "")).collect();
+        let items = said["items"]
+            .as_array()
+            .expect("a list")
+            .iter()
+            .filter(|item| item["check"] == "access");
+        let fixes: Vec<String> = items
+            .map(|item| format!("{} {}", item["severity"], item["fix"]).replace('"', ""))
+            .collect();
         assert!(!said.to_string().contains("pw@"), "the password is nowhere");
         (fixes.join("; "), output.status.code())
     };
@@ -115,19 +152,41 @@ fn what_a_user_may_not_do_is_named_with_the_rule_that_grants_it() {
     let denied = "warning redis-cli ACL SETUSER <user> +info '+config|get'";
     assert_eq!(ask(&["-info", "-config"]), (denied.into(), Some(0)));
     let (fixes, code) = ask(&["-hset", "-time", "-scan", "-publish"]);
-    assert!(fixes.starts_with("error redis-cli ACL SETUSER <user> +hset +time; "), "{fixes}");
-    assert!(fixes.contains("warning redis-cli ACL SETUSER <user> +scan; "), "{fixes}");
-    assert!(fixes.contains("warning redis-cli ACL SETUSER <user> +publish '&hourhand:*'"), "{fixes}");
+    assert!(
+        fixes.starts_with("error redis-cli ACL SETUSER <user> +hset +time; "),
+        "{fixes}"
+    );
+    assert!(
+        fixes.contains("warning redis-cli ACL SETUSER <user> +scan; "),
+        "{fixes}"
+    );
+    assert!(
+        fixes.contains("warning redis-cli ACL SETUSER <user> +publish '&hourhand:*'"),
+        "{fixes}"
+    );
     assert_eq!(code, Some(1));
     let (fixes, code) = ask(&["resetkeys", "~other:*"]);
-    assert!(fixes.contains("error redis-cli ACL SETUSER <user> '~hourhand:*'"), "{fixes}");
+    assert!(
+        fixes.contains("error redis-cli ACL SETUSER <user> '~hourhand:*'"),
+        "{fixes}"
+    );
     assert_eq!(code, Some(1));
     let (fixes, code) = ask(&["resetkeys", "~hourhand:{0}:*"]);
-    let beside = ["keyed:{0}:*", "tokens", "schedules:{0}:*", "minutes:{0}:*", "journals:{0}:*"];
-    let wanted = beside.map(|keys| format!("warning redis-cli ACL SETUSER <user> '~hourhand:{keys}'"));
+    let beside = [
+        "keyed:{0}:*",
+        "tokens",
+        "schedules:{0}:*",
+        "minutes:{0}:*",
+        "journals:{0}:*",
+    ];
+    let wanted =
+        beside.map(|keys| format!("warning redis-cli ACL SETUSER <user> '~hourhand:{keys}'"));
     assert_eq!((fixes, code), (wanted.join("; "), Some(0)));
     let (fixes, code) = ask(&["-evalsha", "-eval"]);
-    assert!(fixes.starts_with("error redis-cli ACL SETUSER <user> +eval +evalsha"), "{fixes}");
+    assert!(
+        fixes.starts_with("error redis-cli ACL SETUSER <user> +eval +evalsha"),
+        "{fixes}"
+    );
     assert_eq!(code, Some(1));
 }
 
@@ -148,16 +207,29 @@ fn foreign_keys_are_found_among_a_hundred_thousand_of_others_which_stay() {
         "key hourhand:{0}:paused is not ours: it holds a string, expected a set; `hourhand doctor --repair`",
     );
     let (words, code, _) = found(&here, &[]);
-    let mut words: Vec<&str> = words.iter().map(String::as_str).filter(|w| w.starts_with("error")).collect();
+    let mut words: Vec<&str> = words
+        .iter()
+        .map(String::as_str)
+        .filter(|w| w.starts_with("error"))
+        .collect();
     words.sort_unstable();
     // Claims need to know what is paused.
-    assert_eq!((words, code), (vec!["error access", "error wrong-type"], Some(1)));
+    assert_eq!(
+        (words, code),
+        (vec!["error access", "error wrong-type"], Some(1))
+    );
     check(&here.run(&["doctor", "--repair"]), 0, "all 1 repaired");
     let (words, code, _) = found(&here, &[]);
-    assert!(words.contains(&"warning unknown-name".to_owned()), "what is in nobody's way is left: {words:?}");
+    assert!(
+        words.contains(&"warning unknown-name".to_owned()),
+        "what is in nobody's way is left: {words:?}"
+    );
     assert_eq!(code, Some(0));
     let left = "return #redis.call('KEYS', 'other:*') + #redis.call('KEYS', 'hourhand:{1}:*')";
-    assert_eq!(command(&redis, &["EVAL", left, "0"]), redis::Value::Int(100_001));
+    assert_eq!(
+        command(&redis, &["EVAL", left, "0"]),
+        redis::Value::Int(100_001)
+    );
 }
 
 /// A small disk in memory, where this user may mount one.
@@ -167,7 +239,13 @@ impl Disk {
     fn mount(bytes: &str) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a folder");
         let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={bytes},mode=700"), "tmpfs"])
+            .args([
+                "-t",
+                "tmpfs",
+                "-o",
+                &format!("size={bytes},mode=700"),
+                "tmpfs",
+            ])
             .arg(dir.path())
             .output()
             .is_ok_and(|output| output.status.success());
@@ -177,7 +255,10 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.0.path()).output();
+        let _ = Command::new("umount")
+            .arg("--lazy")
+            .arg(self.0.path())
+            .output();
     }
 }
 
@@ -191,7 +272,10 @@ fn a_file_in_memory_and_on_a_full_disk_is_told() {
     let here = Hourhand::new(&url, &[]);
     here.ok(&["enqueue", "k", "--delay", "1h"]);
     let (words, code, said) = found(&here, &[]);
-    assert_eq!((words.join(", "), code), ("warning persistence".into(), Some(0)));
+    assert_eq!(
+        (words.join(", "), code),
+        ("warning persistence".into(), Some(0))
+    );
     assert_eq!(
         (&said["server"]["file_system"], &said["server"]["journal"]),
         (&json!("tmpfs"), &json!("wal"))
@@ -199,12 +283,18 @@ fn a_file_in_memory_and_on_a_full_disk_is_told() {
     std::fs::write(disk.0.path().join("other"), vec![7; 10 << 20]).expect("written");
     check(&here.run(&["enqueue", "k"]), 5, "free some space");
     let (words, code, _) = found(&here, &[]);
-    assert_eq!((words.join(", "), code), ("warning persistence, error disk".into(), Some(1)));
+    assert_eq!(
+        (words.join(", "), code),
+        ("warning persistence, error disk".into(), Some(1))
+    );
     std::fs::remove_file(disk.0.path().join("other")).expect("removed");
     std::fs::set_permissions(
         disk.0.path().join("jobs.db"),
         std::os::unix::fs::PermissionsExt::from_mode(0o644),
     )
     .expect("changed");
-    assert_eq!(found(&here, &[]).0.join(", "), "warning persistence, warning file-mode");
+    assert_eq!(
+        found(&here, &[]).0.join(", "),
+        "warning persistence, warning file-mode"
+    );
 }

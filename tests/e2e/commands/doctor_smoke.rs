@@ -28,8 +28,15 @@ fn said(output: &Output) -> Value {
 
 /// The messages of what went wrong with the smoke job.
 fn complaints(said: &Value) -> String {
-    let items = said["items"].as_array().expect("a list").iter().filter(|item| item["check"] == "smoke");
-    items.map(|item| item["message"].as_str().unwrap_or_default()).collect::<Vec<_>>().join("; ")
+    let items = said["items"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter(|item| item["check"] == "smoke");
+    items
+        .map(|item| item["message"].as_str().unwrap_or_default())
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// Starts a runner, and waits until its heartbeat names its kinds.
@@ -44,7 +51,10 @@ fn live_runner(here: &Hourhand) -> Runner {
 
 fn send(child: &Child, signal: i32) {
     // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
-    #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+    #[allow(
+        unsafe_code,
+        reason = "the standard library sends no signals but SIGKILL"
+    )]
     let sent = unsafe { libc::kill(child.id() as i32, signal) };
     assert_eq!(sent, 0);
 }
@@ -58,15 +68,32 @@ fn without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing(on: StoreKind
         let said = said(&output);
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         let smoke = &said["smoke"];
-        assert_eq!((&smoke["kind"], &smoke["state"]), (&json!("hourhand_smoke"), &json!("completed")));
-        let ms = |name: &str| smoke[name].as_f64().unwrap_or_else(|| panic!("{name}: {smoke:#}"));
-        assert!(ms("lateness_ms") >= 0.0 && ms("settled_ms") >= ms("lateness_ms"), "{smoke:#}");
-        assert!(ms("total_ms") >= 1_000.0, "it was due in a second: {smoke:#}");
+        assert_eq!(
+            (&smoke["kind"], &smoke["state"]),
+            (&json!("hourhand_smoke"), &json!("completed"))
+        );
+        let ms = |name: &str| {
+            smoke[name]
+                .as_f64()
+                .unwrap_or_else(|| panic!("{name}: {smoke:#}"))
+        };
+        assert!(
+            ms("lateness_ms") >= 0.0 && ms("settled_ms") >= ms("lateness_ms"),
+            "{smoke:#}"
+        );
+        assert!(
+            ms("total_ms") >= 1_000.0,
+            "it was due in a second: {smoke:#}"
+        );
         assert_eq!(here.all_jobs(&[]), [] as [Value; 0]);
         assert_eq!(here.json(&["runner", "list"])["items"], json!([]));
         queues.push(here.json(&["queue", "list"])["items"].clone());
         assert_eq!(queues[round][0]["completed_total"], round + 1);
-        assert_eq!(queues[round].as_array().map(Vec::len), Some(1), "one queue, however often: {queues:#?}");
+        assert_eq!(
+            queues[round].as_array().map(Vec::len),
+            Some(1),
+            "one queue, however often: {queues:#?}"
+        );
     }
     // `nohup` lets it go on when its terminal is closed. The pause holds its job until the signal is sent.
     here.ok(&["queue", "pause", "hourhand_smoke"]);
@@ -81,7 +108,9 @@ fn without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing(on: StoreKind
         });
     }
     let child = command.spawn().expect("start");
-    eventually("the smoke job waits", LONG, || here.all_jobs(&[]).first().map(drop));
+    eventually("the smoke job waits", LONG, || {
+        here.all_jobs(&[]).first().map(drop)
+    });
     send(&child, libc::SIGHUP);
     here.ok(&["queue", "resume", "hourhand_smoke"]);
     let output = child.wait_with_output().expect("it ends");
@@ -99,21 +128,33 @@ fn with_a_kind_the_live_runners_run_it(on: StoreKind) {
     // It doesn't wait for a runner.
     let output = here.run(&["doctor", "--smoke=nonce", "--within", "1h", "--json"]);
     assert_eq!(output.status.code(), Some(1));
-    assert_eq!(complaints(&said(&output)), "no live runner serves kind nonce: nothing was enqueued");
+    assert_eq!(
+        complaints(&said(&output)),
+        "no live runner serves kind nonce: nothing was enqueued"
+    );
     let mut runner = live_runner(&here);
     let output = here.run(&["doctor", "--smoke=nonce", "--json"]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let smoke = said(&output)["smoke"].clone();
-    assert_eq!((&smoke["runner"], &smoke["state"]), (&json!("live"), &json!("completed")));
+    assert_eq!(
+        (&smoke["runner"], &smoke["state"]),
+        (&json!("live"), &json!("completed"))
+    );
     assert_eq!(here.all_jobs(&[]), [] as [Value; 0]);
     // A handler that wants another payload says so, and its dead letter does not stay.
     let output = here.run(&["doctor", "--smoke=order_close", "--json"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert!(complaints(&said(&output)).starts_with("the job ended dead: "), "{output:?}");
+    assert!(
+        complaints(&said(&output)).starts_with("the job ended dead: "),
+        "{output:?}"
+    );
     assert_eq!(here.all_jobs(&[]), [] as [Value; 0]);
     here.ok(&["queue", "pause", "nonce"]);
     let output = here.run(&["doctor", "--smoke=nonce", "--json"]);
-    assert_eq!(complaints(&said(&output)), "queue nonce is paused: nothing was enqueued");
+    assert_eq!(
+        complaints(&said(&output)),
+        "queue nonce is paused: nothing was enqueued"
+    );
     assert!(runner.stop().success());
 }
 
@@ -124,20 +165,46 @@ fn a_job_that_does_not_end_is_taken_back(on: StoreKind) {
     let mut runner = live_runner(&here);
     // On a busy machine, the time may be over before the runner has taken the job.
     eventually("the time is over while the job runs", LONG, || {
-        let output = here.run(&["doctor", "--smoke=sleep_forever", "--within", "1s", "--json"]);
+        let output = here.run(&[
+            "doctor",
+            "--smoke=sleep_forever",
+            "--within",
+            "1s",
+            "--json",
+        ]);
         let said = said(&output);
-        assert_eq!((output.status.code(), &said["smoke"]["state"]), (Some(1), &json!(null)), "{output:?}");
+        assert_eq!(
+            (output.status.code(), &said["smoke"]["state"]),
+            (Some(1), &json!(null)),
+            "{output:?}"
+        );
         assert_eq!(here.all_jobs(&[]), [] as [Value; 0]);
         let why = complaints(&said).replace("the job did not end within 1 s: ", "");
-        assert!(["it still ran", "no runner took it"].contains(&&*why), "{why}");
+        assert!(
+            ["it still ran", "no runner took it"].contains(&&*why),
+            "{why}"
+        );
         (why == "it still ran").then_some(())
     });
 
     for signal in [libc::SIGINT, libc::SIGHUP] {
-        let mut child = here.command(&["doctor", "--smoke=sleep_forever", "--within", "1h", "--json"]);
-        let child = child.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("start");
+        let mut child = here.command(&[
+            "doctor",
+            "--smoke=sleep_forever",
+            "--within",
+            "1h",
+            "--json",
+        ]);
+        let child = child
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("start");
         eventually("the smoke job runs", LONG, || {
-            here.all_jobs(&[]).first().filter(|job| job["state"] == "running").map(drop)
+            here.all_jobs(&[])
+                .first()
+                .filter(|job| job["state"] == "running")
+                .map(drop)
         });
         send(&child, signal);
         let output = child.wait_with_output().expect("it ends");
@@ -152,5 +219,9 @@ fn a_store_that_is_away_takes_no_smoke_job() {
     let here = Hourhand::new(&format!("redis://127.0.0.1:{}", free_port()), &[]);
     check(&here.run(&["doctor", "--smoke"]), 5, "store unavailable");
     check(&here.run(&["doctor", "--within", "1s"]), 2, "--smoke");
-    check(&here.run(&["doctor", "--smoke", "--within", "soon"]), 2, "--within");
+    check(
+        &here.run(&["doctor", "--smoke", "--within", "soon"]),
+        2,
+        "--within",
+    );
 }

@@ -10,8 +10,19 @@ use crate::harness::hourhand::Hourhand;
 #[test]
 fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {
     let (first, second) = (StoreKind::Sqlite.start(), StoreKind::Sqlite.start());
-    let (source, target) = (Hourhand::new(&first.url(), &[]), Hourhand::new(&second.url(), &[]));
-    let payloads: [&[u8]; 7] = [br#"{"a": 1.0}"#, b"null", b"", b"text", b" 1", b"[\n]", b"\xff\x00"];
+    let (source, target) = (
+        Hourhand::new(&first.url(), &[]),
+        Hourhand::new(&second.url(), &[]),
+    );
+    let payloads: [&[u8]; 7] = [
+        br#"{"a": 1.0}"#,
+        b"null",
+        b"",
+        b"text",
+        b" 1",
+        b"[\n]",
+        b"\xff\x00",
+    ];
     let enqueue = "enqueue mail --payload-file payload --queue q --delay 1h --deadline 2h --priority high \
         --max-attempts 9 --timeout 1500ms --ordering-key k --meta from=shop";
     for payload in payloads {
@@ -21,7 +32,13 @@ fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {
     let kept = |here: &Hourhand| -> Vec<Value> {
         let keys = "/id /kind /queue /priority /due_at /deadline /max_attempts /payload /payload_base64 \
             /meta/from /meta/hourhand.ordering_key";
-        let parts = |job: &Value| json!(keys.split(' ').map(|key| job.pointer(key)).collect::<Vec<_>>());
+        let parts = |job: &Value| {
+            json!(
+                keys.split(' ')
+                    .map(|key| job.pointer(key))
+                    .collect::<Vec<_>>()
+            )
+        };
         here.all_jobs(&[]).iter().map(parts).collect()
     };
     let before = kept(&source);
@@ -33,23 +50,43 @@ fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {
     target.ok(&["enqueue", "--ndjson", "jobs"]);
     assert_eq!(kept(&target), before);
     let again = target.ok(&["job", "list", "--ndjson"]);
-    assert!(again.contains(r#""timeout":"1500ms""#) && again.contains(r#""payload":{"a": 1.0}"#), "{again}");
+    assert!(
+        again.contains(r#""timeout":"1500ms""#) && again.contains(r#""payload":{"a": 1.0}"#),
+        "{again}"
+    );
 }
 
 #[test]
 fn an_export_has_every_unfinished_job_and_event() {
     let (first, second) = (StoreKind::Redis.start(), StoreKind::Sqlite.start());
-    let (source, target) = (Hourhand::new(&first.url(), &[]), Hourhand::new(&second.url(), &[]));
-    let jobs: Vec<_> =
-        (0..1100).map(|n| json!({"kind": "mail", "id": format!("m{n}")}).to_string()).collect();
+    let (source, target) = (
+        Hourhand::new(&first.url(), &[]),
+        Hourhand::new(&second.url(), &[]),
+    );
+    let jobs: Vec<_> = (0..1100)
+        .map(|n| json!({"kind": "mail", "id": format!("m{n}")}).to_string())
+        .collect();
     fs::write(source.dir.path().join("jobs"), jobs.join("\n")).expect("a file");
     source.ok(&["enqueue", "--ndjson", "jobs"]);
     source.ok(&["job", "cancel", "m0", "m1"]);
     source.ok(&["send", "mail", "m2", "paid"]);
 
-    fs::write(target.dir.path().join("jobs"), source.ok(&["job", "list", "--ndjson"])).expect("a file");
+    fs::write(
+        target.dir.path().join("jobs"),
+        source.ok(&["job", "list", "--ndjson"]),
+    )
+    .expect("a file");
     target.ok(&["enqueue", "--ndjson", "jobs"]);
-    assert_eq!(target.ok(&["job", "list", "--ndjson"]).lines().count(), 1099);
+    assert_eq!(
+        target.ok(&["job", "list", "--ndjson"]).lines().count(),
+        1099
+    );
     target.ok(&["job", "show", "m2@paid"]);
-    assert_eq!(source.ok(&["job", "list", "--ndjson", "--state", "cancelled"]).lines().count(), 2);
+    assert_eq!(
+        source
+            .ok(&["job", "list", "--ndjson", "--state", "cancelled"])
+            .lines()
+            .count(),
+        2
+    );
 }

@@ -24,7 +24,9 @@ pub fn losing(server: u16, marker: &'static str) -> u16 {
 }
 
 fn pass_on(mut client: TcpStream, server: u16, marker: &str) {
-    let Ok(mut server) = TcpStream::connect(("127.0.0.1", server)) else { return };
+    let Ok(mut server) = TcpStream::connect(("127.0.0.1", server)) else {
+        return;
+    };
     let (mut request, mut reply) = (vec![0; 1 << 20], vec![0; 1 << 20]);
     // The command line asks one thing at a time, and its scripts come in one piece or end soon.
     let _ = client.set_read_timeout(Some(std::time::Duration::from_millis(2)));
@@ -56,23 +58,44 @@ fn pass_on(mut client: TcpStream, server: u16, marker: &str) {
 }
 
 pub fn run_at(here: &Hourhand, port: u16, args: &[&str]) -> Output {
-    here.command(args).env("HOURHAND_STORE", format!("redis://127.0.0.1:{port}")).output().expect("run")
+    here.command(args)
+        .env("HOURHAND_STORE", format!("redis://127.0.0.1:{port}"))
+        .output()
+        .expect("run")
 }
 
 #[test]
 fn an_enqueue_without_a_reply_may_have_been_taken() {
-    let (without_id, with_id) =
-        ("the job may or may not have been enqueued", "x may or may not have been enqueued: repeat the");
+    let (without_id, with_id) = (
+        "the job may or may not have been enqueued",
+        "x may or may not have been enqueued: repeat the",
+    );
     for (script, flags, message) in [
         ("-- enqueue_lane: ", &[][..], without_id),
         ("-- enqueue_lane: ", &["--id", "x"], with_id),
         ("-- enqueue: ", &["--ordering-key", "a"], without_id),
-        ("-- enqueue: ", &["--ordering-key", "a", "--id", "x"], with_id),
+        (
+            "-- enqueue: ",
+            &["--ordering-key", "a", "--id", "x"],
+            with_id,
+        ),
     ] {
         let redis = RedisServer::start();
         let here = Hourhand::new(&redis.url(), &[]);
-        check(&run_at(&here, losing(redis.port(), script), &[&["enqueue", "k"], flags].concat()), 5, message);
-        assert_eq!(here.json(&["stats"])["queues"][0]["enqueued_total"], 1, "it was taken, once: {flags:?}");
+        check(
+            &run_at(
+                &here,
+                losing(redis.port(), script),
+                &[&["enqueue", "k"], flags].concat(),
+            ),
+            5,
+            message,
+        );
+        assert_eq!(
+            here.json(&["stats"])["queues"][0]["enqueued_total"],
+            1,
+            "it was taken, once: {flags:?}"
+        );
     }
 }
 
@@ -88,11 +111,19 @@ fn a_verb_without_a_reply_says_so_for_each_job() {
         ("cancel", "-- cancel: cancels", "cancelled"),
         ("delete", "-- delete: deletes", "deleted"),
     ] {
-        let output = run_at(&here, losing(redis.port(), marker), &["job", verb, "b", "nope", "a", "--json"]);
+        let output = run_at(
+            &here,
+            losing(redis.port(), marker),
+            &["job", verb, "b", "nope", "a", "--json"],
+        );
         check(&output, 5, &format!("a may or may not have been {done}"));
         let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-        let results: Vec<(&Value, &Value)> =
-            answer["items"].as_array().expect("items").iter().map(|i| (&i["id"], &i["result"])).collect();
+        let results: Vec<(&Value, &Value)> = answer["items"]
+            .as_array()
+            .expect("items")
+            .iter()
+            .map(|i| (&i["id"], &i["result"]))
+            .collect();
         assert_eq!(
             results,
             [

@@ -45,35 +45,64 @@ impl Site {
     fn new(backing: &Backing, handlers: &[&str]) -> Self {
         let io = Runtime::new().expect("a runtime");
         backing.make();
-        Self { here: Hourhand::patient(&backing.url(), handlers), store: backing.open(), io }
+        Self {
+            here: Hourhand::patient(&backing.url(), handlers),
+            store: backing.open(),
+            io,
+        }
     }
 
     fn now_ms(&self) -> u64 {
-        self.io.block_on(self.store.counts()).expect("counts").now_ms
+        self.io
+            .block_on(self.store.counts())
+            .expect("counts")
+            .now_ms
     }
 
     fn view(&self, id: &str) -> JobView {
-        self.io.block_on(self.store.find(None, &job_id(id))).expect("find answers").remove(0)
+        self.io
+            .block_on(self.store.find(None, &job_id(id)))
+            .expect("find answers")
+            .remove(0)
     }
 
     /// Runs `enqueue` with these words; what became of the job.
     fn enqueue(&self, words: &str) -> String {
         let args: Vec<&str> = ["enqueue"].into_iter().chain(words.split(' ')).collect();
-        self.here.json(&args)["result"].as_str().expect("a result").to_owned()
+        self.here.json(&args)["result"]
+            .as_str()
+            .expect("a result")
+            .to_owned()
     }
 
     /// Stands in for a runner that has prefetched a new job, and releases it when it is recalled. A real runner holds a job
     /// for milliseconds only. Returns the result of `event`, which runs meanwhile.
     fn while_prefetched<T: Send>(&self, id: &str, event: impl FnOnce() -> T + Send) -> T {
         let (kind, session) = (name(id), SessionId(id.into()));
-        let job = NewJob { id: Some(job_id(id)), due: Due::In(HOUR_MS), ..NewJob::new(kind.clone()) };
-        self.io.block_on(self.store.enqueue(&[job])).expect("enqueued");
+        let job = NewJob {
+            id: Some(job_id(id)),
+            due: Due::In(HOUR_MS),
+            ..NewJob::new(kind.clone())
+        };
+        self.io
+            .block_on(self.store.enqueue(&[job]))
+            .expect("enqueued");
         let info = runner_info();
-        let beat = || self.io.block_on(self.store.heartbeat(&session, &info, 0, &[])).expect("a pulse");
+        let beat = || {
+            self.io
+                .block_on(self.store.heartbeat(&session, &info, 0, &[]))
+                .expect("a pulse")
+        };
         beat();
         let request = ClaimRequest {
             session: session.clone(),
-            lanes: vec![LaneClaim::new(Lane { queue: kind.clone(), kind }, 5)],
+            lanes: vec![LaneClaim::new(
+                Lane {
+                    queue: kind.clone(),
+                    kind,
+                },
+                5,
+            )],
             due_max: 0,
             ahead_max: 1,
             look_ahead_ms: 2 * HOUR_MS,
@@ -81,7 +110,12 @@ impl Site {
             first_token: 1,
             beat: 0,
         };
-        let held = self.io.block_on(self.store.claim(&request)).expect("a claim").jobs.remove(0);
+        let held = self
+            .io
+            .block_on(self.store.claim(&request))
+            .expect("a claim")
+            .jobs
+            .remove(0);
         std::thread::scope(|scope| {
             let event = scope.spawn(event);
             eventually("the job is recalled", PATIENCE, || beat().recalls.pop());
@@ -95,8 +129,12 @@ impl Site {
                 effects: None,
                 receipt: held.receipt,
             };
-            self.io.block_on(self.store.settle(&[released])).expect("released");
-            self.io.block_on(self.store.end_session(&session)).expect("the session ends");
+            self.io
+                .block_on(self.store.settle(&[released]))
+                .expect("released");
+            self.io
+                .block_on(self.store.end_session(&session))
+                .expect("the session ends");
             event.join().expect("the event succeeds")
         })
     }
@@ -141,7 +179,10 @@ fn event(kind: &str, id: &str, payload: &str, on_conflict: OnConflict) -> NewJob
 }
 
 fn dispositions(site: &Site, jobs: &[NewJob]) -> Vec<Disposition> {
-    let answers = site.io.block_on(Client::new(Arc::clone(&site.store)).enqueue(jobs)).expect("answered");
+    let answers = site
+        .io
+        .block_on(Client::new(Arc::clone(&site.store)).enqueue(jobs))
+        .expect("answered");
     let stored = |answer| match answer {
         Accepted::Stored(answer) => answer.disposition,
         Accepted::Spooled(_) => panic!("the client has no spool"),
@@ -161,28 +202,50 @@ fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
             let answer = site.enqueue(&format!("{id} new --id {id} {words}"));
             // With the spool, the whole recall has one second. After that, the event reaches the job by a drain.
             if id == "spool" && answer == "spooled" {
-                let drains = || site.here.run(&["spool", "drain"]).status.success().then_some(());
+                let drains = || {
+                    site.here
+                        .run(&["spool", "drain"])
+                        .status
+                        .success()
+                        .then_some(())
+                };
                 eventually("the spool is drained", PATIENCE, drains);
             } else {
                 assert_eq!(answer, result);
             }
         });
         let job = site.view(id);
-        assert_eq!((job.state, &job.job.payload[..]), (State::Ready, payload.as_bytes()), "{id}");
+        assert_eq!(
+            (job.state, &job.job.payload[..]),
+            (State::Ready, payload.as_bytes()),
+            "{id}"
+        );
     }
 
     let events = [
         event("library", "library", "1", OnConflict::Replace),
         event("library", "other", "", OnConflict::Replace),
         event("library", "library", "2", OnConflict::Replace),
-        NewJob { due: Due::In(HOUR_MS), ..event("library", "library", "3", OnConflict::Reschedule) },
-        NewJob { queue: name("library"), ..event("another_kind", "library", "4", OnConflict::Replace) },
+        NewJob {
+            due: Due::In(HOUR_MS),
+            ..event("library", "library", "3", OnConflict::Reschedule)
+        },
+        NewJob {
+            queue: name("library"),
+            ..event("another_kind", "library", "4", OnConflict::Replace)
+        },
     ];
     let answers = site.while_prefetched("library", || dispositions(&site, &events));
     use Disposition::{Conflict, Created, Replaced, Rescheduled};
-    assert_eq!(answers, [Replaced, Created, Replaced, Rescheduled, Conflict]);
+    assert_eq!(
+        answers,
+        [Replaced, Created, Replaced, Rescheduled, Conflict]
+    );
     let job = site.view("library");
-    assert_eq!((job.state, &job.job.payload[..]), (State::Scheduled, &b"2"[..]));
+    assert_eq!(
+        (job.state, &job.job.payload[..]),
+        (State::Scheduled, &b"2"[..])
+    );
 
     let (_runner, api) = runner_with_api(&site.here, &[]);
     let body = r#"{"kind":"http","id":"http","payload":2,"on_conflict":"replace"}"#;
@@ -194,14 +257,27 @@ fn a_stream_of_events_meets_no_conflict_and_its_last_event_runs(kind: StoreKind)
     let backing = kind.start();
     let site = Site::new(&backing, &["echo"]);
     let _runner = site.here.runner(&[]);
-    let meta = [(reserved::META_ID_UNTIL, "started"), (reserved::META_AT_LATEST, "30")];
-    let meta = meta.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec();
+    let meta = [
+        (reserved::META_ID_UNTIL, "started"),
+        (reserved::META_AT_LATEST, "30"),
+    ];
+    let meta = meta
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .to_vec();
     // The events follow each other without a pause, so one meets each job while it is prefetched.
     let (mut events, mut created) = (0, 0);
     while created < small_or_full(8, 20) {
         events += 1;
         let job = event("echo", "d", &events.to_string(), OnConflict::Replace);
-        match dispositions(&site, &[NewJob { due: Due::In(20), meta: meta.clone(), ..job }])[0] {
+        match dispositions(
+            &site,
+            &[NewJob {
+                due: Due::In(20),
+                meta: meta.clone(),
+                ..job
+            }],
+        )[0]
+        {
             Disposition::Created => created += 1,
             other => assert_eq!(other, Disposition::Replaced, "event {events}"),
         }
@@ -213,7 +289,8 @@ fn a_stream_of_events_meets_no_conflict_and_its_last_event_runs(kind: StoreKind)
 fn an_event_changes_a_job_that_got_its_key_from_its_payload(kind: StoreKind) {
     let backing = kind.start();
     let site = Site::new(&backing, &["echo"]);
-    site.here.manifest("echo", "[fleet.key]\nfrom = \"/c\"\nrate = \"1/h\"\n");
+    site.here
+        .manifest("echo", "[fleet.key]\nfrom = \"/c\"\nrate = \"1/h\"\n");
     let _runner = site.here.runner(&[]);
     site.enqueue(r#"echo {"c":1} --id first"#);
     site.here.job_in("first", "completed", PATIENCE);
@@ -228,7 +305,10 @@ fn an_event_changes_a_job_that_got_its_key_from_its_payload(kind: StoreKind) {
     }
     assert_eq!(site.view("s").job.payload, r#"{"c":1,"n":2}"#);
     // The new payload has another key, which is free.
-    assert_eq!(site.enqueue(r#"echo {"c":2} --id s --id-until started --on-conflict replace"#), "replaced");
+    assert_eq!(
+        site.enqueue(r#"echo {"c":2} --id s --id-until started --on-conflict replace"#),
+        "replaced"
+    );
     site.here.job_in("s", "completed", PATIENCE);
     assert_eq!(site.view("s").result, Some(r#"{"c":2}"#.into()));
 }
@@ -237,13 +317,23 @@ fn at_latest_does_not_change_the_wait_of_a_retry(kind: StoreKind) {
     let backing = kind.start();
     let site = Site::new(&backing, &["command"]);
     let mut runner = site.here.runner(&[]);
-    site.here.ok(&["enqueue", "command", "do exit 7", "--id", "b", "--max-attempts", "100"]);
+    site.here.ok(&[
+        "enqueue",
+        "command",
+        "do exit 7",
+        "--id",
+        "b",
+        "--max-attempts",
+        "100",
+    ]);
     eventually("an attempt has failed", PATIENCE, || site.view("b").error);
     runner.stop();
     let due_ms = site.view("b").due_ms;
     for delay in ["1h", "1ms"] {
         assert_eq!(
-            site.enqueue(&format!("command --id b --on-conflict reschedule --delay {delay} --at-latest 2h")),
+            site.enqueue(&format!(
+                "command --id b --on-conflict reschedule --delay {delay} --at-latest 2h"
+            )),
             "rescheduled"
         );
         assert_eq!(site.view("b").due_ms, due_ms);
@@ -264,16 +354,30 @@ fn a_rescheduled_job_expires(kind: StoreKind) {
     let meta = vec![(reserved::META_EXPIRES.to_owned(), "3000".to_owned())];
     dispositions(
         &site,
-        &[NewJob { due: Due::In(2_900), meta, ..event("echo", "moved", "", OnConflict::Keep) }],
+        &[NewJob {
+            due: Due::In(2_900),
+            meta,
+            ..event("echo", "moved", "", OnConflict::Keep)
+        }],
     );
-    let moved = JobRef { queue: name("echo"), id: job_id("moved") };
-    site.io.block_on(site.store.reschedule(&moved, Due::NOW)).expect("rescheduled");
+    let moved = JobRef {
+        queue: name("echo"),
+        id: job_id("moved"),
+    };
+    site.io
+        .block_on(site.store.reschedule(&moved, Due::NOW))
+        .expect("rescheduled");
     let expired_ms = site.now_ms() + 3_000;
-    eventually("both have expired", PATIENCE, || (site.now_ms() > expired_ms).then_some(()));
+    eventually("both have expired", PATIENCE, || {
+        (site.now_ms() > expired_ms).then_some(())
+    });
     site.here.ok(&["run", "--until-idle"]);
     // On a very slow machine, the move came after the deadline.
     let was_moved_in_time = site.view("moved").due_ms <= site.view("moved").job.enqueued_ms + 3_000;
-    for id in ["event"].into_iter().chain(was_moved_in_time.then_some("moved")) {
+    for id in ["event"]
+        .into_iter()
+        .chain(was_moved_in_time.then_some("moved"))
+    {
         let job = site.here.job(id);
         assert_eq!(
             (&job["state"], &job["error"]["reason"]),
@@ -287,17 +391,26 @@ fn expiry_counts_from_the_last_event(kind: StoreKind) {
     let backing = kind.start();
     let site = Site::new(&backing, &[]);
     for id in ["replace", "reschedule"] {
-        let words = format!("echo --id {id} --on-conflict {id} --delay 10m --at-latest 20m --expires-in 1h");
+        let words = format!(
+            "echo --id {id} --on-conflict {id} --delay 10m --at-latest 20m --expires-in 1h"
+        );
         site.enqueue(&words);
         let first_ms = site.view(id).job.enqueued_ms;
-        let before_ms =
-            eventually("time passes", PATIENCE, || Some(site.now_ms()).filter(|now| *now > first_ms));
+        let before_ms = eventually("time passes", PATIENCE, || {
+            Some(site.now_ms()).filter(|now| *now > first_ms)
+        });
         site.enqueue(&words);
         let job = site.view(id).job;
-        let expires_in =
-            reserved::value(&job.meta, reserved::META_EXPIRES).and_then(|ms| ms.parse::<u64>().ok());
+        let expires_in = reserved::value(&job.meta, reserved::META_EXPIRES)
+            .and_then(|ms| ms.parse::<u64>().ok());
         let counts_from_ms = job.enqueued_ms + expires_in.expect("an expiry") - HOUR_MS;
-        assert!((before_ms..=site.now_ms()).contains(&counts_from_ms), "{id}: {job:?}");
-        assert_eq!(job.enqueued_ms, first_ms, "at_latest still counts from the first event");
+        assert!(
+            (before_ms..=site.now_ms()).contains(&counts_from_ms),
+            "{id}: {job:?}"
+        );
+        assert_eq!(
+            job.enqueued_ms, first_ms,
+            "at_latest still counts from the first event"
+        );
     }
 }

@@ -27,11 +27,14 @@ fn site(store: &str) -> Hourhand {
 
 /// Returns the result, also for a conflict.
 fn enqueue(here: &Hourhand, words: &str) -> Value {
-    let output = here.run(&Vec::from_iter(["--json", "enqueue"].into_iter().chain(words.split(' '))));
+    let output = here.run(&Vec::from_iter(
+        ["--json", "enqueue"].into_iter().chain(words.split(' ')),
+    ));
     if output.status.code() == Some(4) {
         return "conflict".into();
     }
-    let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let answer: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     answer["result"].clone()
 }
 
@@ -42,7 +45,9 @@ fn counts(here: &Hourhand) -> Value {
 }
 
 fn awaits_retry(here: &Hourhand, id: &str) {
-    eventually("an attempt has failed", PATIENCE, || here.job(id)["error"].is_object().then_some(()));
+    eventually("an attempt has failed", PATIENCE, || {
+        here.job(id)["error"].is_object().then_some(())
+    });
 }
 
 fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
@@ -53,15 +58,29 @@ fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
         let event = format!("c --id {id} --id-until started --on-conflict replace");
         enqueue(&here, &format!("{event} {FAILS}"));
         awaits_retry(&here, id);
-        assert_eq!([enqueue(&here, &event), enqueue(&here, &event)], ["created", "replaced"]);
+        assert_eq!(
+            [enqueue(&here, &event), enqueue(&here, &event)],
+            ["created", "replaced"]
+        );
         let due = here.job(id)["due_at"].clone();
         let job = eventually("a claim postpones it", PATIENCE, || {
             Some(here.job(id)).filter(|job| job["due_at"] != due)
         });
         assert_eq!(job["attempt"], 0);
-        let earlier = here.all_jobs(&["--state", "scheduled"]).into_iter().find(|job| job["attempt"] == 1);
-        let name = earlier.expect("the retry")["id"].as_str().expect("a name").to_owned();
-        assert!(job["waits_for"][0].to_string().contains(&format!("{name} goes first")), "{job}");
+        let earlier = here
+            .all_jobs(&["--state", "scheduled"])
+            .into_iter()
+            .find(|job| job["attempt"] == 1);
+        let name = earlier.expect("the retry")["id"]
+            .as_str()
+            .expect("a name")
+            .to_owned();
+        assert!(
+            job["waits_for"][0]
+                .to_string()
+                .contains(&format!("{name} goes first")),
+            "{job}"
+        );
         name
     };
     here.ok(&["job", "cancel", &follow("price")]);
@@ -83,13 +102,18 @@ fn only_a_live_job_of_the_same_kind_is_a_duplicate(on: StoreKind) {
     for limit in ["deadline", "expires-in"] {
         enqueue(&here, &format!("c --id {limit} --{limit} 1ms"));
         let again = || enqueue(&here, &format!("c --id {limit} --{limit} 1h"));
-        eventually("the id is free", PATIENCE, || (again() == "created").then_some(()));
+        eventually("the id is free", PATIENCE, || {
+            (again() == "created").then_some(())
+        });
         assert_eq!(again(), "kept");
     }
     assert_eq!(enqueue(&here, "other --queue c --id deadline"), "conflict");
     let later = "c --id deadline --on-conflict reschedule --delay 2h";
     assert_eq!(enqueue(&here, later), "conflict");
-    assert_eq!(enqueue(&here, &format!("{later} --deadline 3h")), "rescheduled");
+    assert_eq!(
+        enqueue(&here, &format!("{later} --deadline 3h")),
+        "rescheduled"
+    );
 }
 
 fn a_due_job_keeps_its_time(on: StoreKind) {
@@ -109,13 +133,25 @@ fn a_replaced_job_keeps_its_key_and_its_batch(on: StoreKind) {
     let store = on.start();
     let here = site(&store.url());
     let _runner = here.runner(&[]);
-    enqueue(&here, &format!("c --id a --ordering-key k --batch import {FAILS}"));
+    enqueue(
+        &here,
+        &format!("c --id a --ordering-key k --batch import {FAILS}"),
+    );
     enqueue(&here, "c --id b --ordering-key k");
     enqueue(&here, "c --id last --meta hourhand.after_batch=import");
     awaits_retry(&here, "a");
-    assert_eq!(enqueue(&here, "c --id a --ordering-key k --on-conflict replace --delay 1h"), "replaced");
+    assert_eq!(
+        enqueue(
+            &here,
+            "c --id a --ordering-key k --on-conflict replace --delay 1h"
+        ),
+        "replaced"
+    );
     here.ok(&["job", "reschedule", "a", "--delay", "2h"]);
-    assert_eq!(["b", "last"].map(|id| here.job(id)["state"].clone()), ["blocked"; 2]);
+    assert_eq!(
+        ["b", "last"].map(|id| here.job(id)["state"].clone()),
+        ["blocked"; 2]
+    );
     enqueue(&here, "c --id a --ordering-key k --on-conflict replace");
     here.job_in("b", "completed", PATIENCE);
     assert_eq!(counts(&here)["completed"], 1);
@@ -125,7 +161,10 @@ fn a_batch_waits_for_rescheduled_and_retried_jobs(on: StoreKind) {
     let store = on.start();
     let here = site(&store.url());
     enqueue(&here, "c --id a --delay 1h");
-    assert_eq!(enqueue(&here, "c --id a --on-conflict reschedule --batch import"), "rescheduled");
+    assert_eq!(
+        enqueue(&here, "c --id a --on-conflict reschedule --batch import"),
+        "rescheduled"
+    );
     enqueue(&here, "c --id last --meta hourhand.after_batch=import");
     assert_eq!(here.job("last")["state"], "blocked");
     for (verb, state) in [("cancel", "ready"), ("retry", "blocked")] {

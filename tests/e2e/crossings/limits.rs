@@ -37,8 +37,11 @@ fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
         job["kind"] = "command".into();
         job.to_string()
     };
-    fs::write(here.dir.path().join("jobs.ndjson"), jobs.map(line).collect::<Vec<_>>().join("\n"))
-        .expect("a file");
+    fs::write(
+        here.dir.path().join("jobs.ndjson"),
+        jobs.map(line).collect::<Vec<_>>().join("\n"),
+    )
+    .expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
 }
 
@@ -46,8 +49,11 @@ fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
 fn ids_in(here: &Hourhand, state: &str, count: usize) -> Vec<String> {
     let mut ids: Vec<String> = eventually(&format!("{count} jobs are {state}"), PATIENCE, || {
         let jobs = here.all_jobs(&["--state", state]);
-        (jobs.len() >= count)
-            .then(|| jobs.iter().map(|job| job["id"].as_str().expect("an id").to_owned()).collect())
+        (jobs.len() >= count).then(|| {
+            jobs.iter()
+                .map(|job| job["id"].as_str().expect("an id").to_owned())
+                .collect()
+        })
     });
     ids.sort();
     ids
@@ -55,15 +61,21 @@ fn ids_in(here: &Hourhand, state: &str, count: usize) -> Vec<String> {
 
 fn jobs_get_their_keys_whatever_the_rate_and_start_at_the_rate(on: StoreKind) {
     let store = on.start();
-    let manifest =
-        "[fleet]\nrate = '1/h'\nburst = 3\n[fleet.key]\nfrom = '/customer'\nrate = '1/h'\nburst = 2";
+    let manifest = "[fleet]\nrate = '1/h'\nburst = 3\n[fleet.key]\nfrom = '/customer'\nrate = '1/h'\nburst = 2";
     let here = with_manifest(&store.url(), manifest);
     let customer = |n: usize| if n < 598 { "large" } else { "small" };
-    enqueue(&here, (0..600).map(|n| json!({"id": format!("{n:03}"), "payload": {"customer": customer(n)}})));
+    enqueue(
+        &here,
+        (0..600).map(|n| json!({"id": format!("{n:03}"), "payload": {"customer": customer(n)}})),
+    );
     let _runner = here.runner(&[]);
     assert_eq!(ids_in(&here, "completed", 3), ["000", "001", "598"]);
     assert_eq!(ids_in(&here, "blocked", 596).len(), 596);
-    assert_eq!(here.job("599")["state"], "ready", "it waits for the rate of its kind");
+    assert_eq!(
+        here.job("599")["state"],
+        "ready",
+        "it waits for the rate of its kind"
+    );
 }
 
 fn a_payload_without_a_key_has_the_limits_of_its_kind_alone(on: StoreKind) {
@@ -81,50 +93,99 @@ fn a_payload_without_a_key_has_the_limits_of_its_kind_alone(on: StoreKind) {
         (job.to_string().contains("limit_key") && job["state"] == "ready").then_some(())
     });
     let waits = here.job("waits");
-    assert_eq!((&waits["state"], &waits["attempt"]), (&json!("ready"), &json!(0)), "{waits}");
+    assert_eq!(
+        (&waits["state"], &waits["attempt"]),
+        (&json!("ready"), &json!(0)),
+        "{waits}"
+    );
     assert_healthy(here.command(&[]));
 }
 
 fn a_job_without_a_key_gets_one_under_a_corrected_manifest(on: StoreKind) {
     let store = on.start();
-    let here =
-        with_manifest(&store.url(), "[fleet]\nrate = '1/h'\n[fleet.key]\nfrom = '/typo'\nrate = '1/h'");
+    let here = with_manifest(
+        &store.url(),
+        "[fleet]\nrate = '1/h'\n[fleet.key]\nfrom = '/typo'\nrate = '1/h'",
+    );
     enqueue(&here, (0..7).map(|_| json!({"payload": {"customer": 1}})));
     let _runner = here.runner(&[]);
     ids_in(&here, "completed", 1);
     here.manifest("command", "[fleet.key]\nfrom = '/customer'\nrate = '1/h'");
-    assert_eq!((ids_in(&here, "blocked", 5).len(), ids_in(&here, "completed", 2).len()), (5, 2));
+    assert_eq!(
+        (
+            ids_in(&here, "blocked", 5).len(),
+            ids_in(&here, "completed", 2).len()
+        ),
+        (5, 2)
+    );
 }
 
 fn expired_jobs_use_no_rate(on: StoreKind) {
     let store = on.start();
-    let manifest = "[fleet]\nrate = '1/h'\nburst = 2\nconcurrency = 1\n[fleet.key]\nrate = '1/h'\nburst = 1";
+    let manifest =
+        "[fleet]\nrate = '1/h'\nburst = 2\nconcurrency = 1\n[fleet.key]\nrate = '1/h'\nburst = 1";
     let here = with_manifest(&store.url(), manifest);
-    let key = |n: usize| if n.is_multiple_of(2) { json!("k") } else { Value::Null };
-    enqueue(&here, (0..20).map(|n| json!({"expires_in": "1ms", "limit_key": key(n)})));
-    enqueue(&here, (0..4).map(|n| json!({"id": format!("fresh-{n}"), "limit_key": key(n)})));
+    let key = |n: usize| {
+        if n.is_multiple_of(2) {
+            json!("k")
+        } else {
+            Value::Null
+        }
+    };
+    enqueue(
+        &here,
+        (0..20).map(|n| json!({"expires_in": "1ms", "limit_key": key(n)})),
+    );
+    enqueue(
+        &here,
+        (0..4).map(|n| json!({"id": format!("fresh-{n}"), "limit_key": key(n)})),
+    );
     let _runner = here.runner(&[]);
     assert_eq!(ids_in(&here, "cancelled", 20).len(), 20);
     let ran = ids_in(&here, "completed", 2);
-    assert!(ran.len() == 2 && ran.contains(&"fresh-1".to_owned()), "{ran:?}");
+    assert!(
+        ran.len() == 2 && ran.contains(&"fresh-1".to_owned()),
+        "{ran:?}"
+    );
 }
 
 fn jobs_with_and_without_keys_start_by_their_due_times(on: StoreKind) {
     let store = on.start();
-    let here = with_manifest(&store.url(), "[fleet]\nrate = '1/h'\nburst = 4\nconcurrency = 1");
-    let key = |n: usize| if n.is_multiple_of(3) { json!(n.to_string()) } else { Value::Null };
-    enqueue(&here, (0..10).map(|n| json!({"id": n.to_string(), "ordering_key": key(n)})));
+    let here = with_manifest(
+        &store.url(),
+        "[fleet]\nrate = '1/h'\nburst = 4\nconcurrency = 1",
+    );
+    let key = |n: usize| {
+        if n.is_multiple_of(3) {
+            json!(n.to_string())
+        } else {
+            Value::Null
+        }
+    };
+    enqueue(
+        &here,
+        (0..10).map(|n| json!({"id": n.to_string(), "ordering_key": key(n)})),
+    );
     let _runner = here.runner(&[]);
     assert_eq!(ids_in(&here, "completed", 4), ["0", "1", "2", "3"]);
 }
 
 fn a_priority_decides_between_keys_and_not_within_one(on: StoreKind) {
     let store = on.start();
-    let here = with_manifest(&store.url(), "[fleet]\nrate = '1/h'\nburst = 2\n[fleet.key]\nrate = '1/h'");
-    let jobs = [("a1", "a", "normal"), ("b", "b", "normal"), ("a2", "a", "high"), ("c", "c", "high")];
+    let here = with_manifest(
+        &store.url(),
+        "[fleet]\nrate = '1/h'\nburst = 2\n[fleet.key]\nrate = '1/h'",
+    );
+    let jobs = [
+        ("a1", "a", "normal"),
+        ("b", "b", "normal"),
+        ("a2", "a", "high"),
+        ("c", "c", "high"),
+    ];
     enqueue(
         &here,
-        jobs.into_iter().map(|(id, key, priority)| json!({"id": id, "limit_key": key, "priority": priority})),
+        jobs.into_iter()
+            .map(|(id, key, priority)| json!({"id": id, "limit_key": key, "priority": priority})),
     );
     let _runner = here.runner(&[]);
     assert_eq!(ids_in(&here, "completed", 2), ["a1", "c"]);
@@ -144,7 +205,10 @@ fn a_raised_rate_of_keys_applies_at_once_also_in_a_paused_queue(on: StoreKind) {
     let store = on.start();
     let here = with_manifest(&store.url(), "[fleet.key]\nrate = '1/h'");
     let queue = |n: usize| if n < 3 { "open" } else { "paused" };
-    enqueue(&here, (0..6).map(|n| json!({"limit_key": "k", "queue": queue(n)})));
+    enqueue(
+        &here,
+        (0..6).map(|n| json!({"limit_key": "k", "queue": queue(n)})),
+    );
     let _runner = here.runner(&[]);
     assert_eq!(ids_in(&here, "completed", 2).len(), 2);
     here.ok(&["queue", "pause", "paused"]);
@@ -156,19 +220,39 @@ fn a_raised_rate_of_keys_applies_at_once_also_in_a_paused_queue(on: StoreKind) {
 
 fn the_log_says_that_an_ordering_key_passes_the_limits_of_each_key(on: StoreKind) {
     let store = on.start();
-    let here = with_manifest(&store.url(), "[fleet.key]\nfrom = '/customer'\nconcurrency = 1");
-    enqueue(&here, (0..3).map(|n| json!({"ordering_key": n.to_string(), "payload": {"customer": 1}})));
+    let here = with_manifest(
+        &store.url(),
+        "[fleet.key]\nfrom = '/customer'\nconcurrency = 1",
+    );
+    enqueue(
+        &here,
+        (0..3).map(|n| json!({"ordering_key": n.to_string(), "payload": {"customer": 1}})),
+    );
     let runner = here.runner(&[]);
     ids_in(&here, "completed", 3);
-    let warnings = || runner.log().matches("do not apply to jobs with an ordering key").count();
-    assert_eq!(eventually("the warning", PATIENCE, || Some(warnings()).filter(|count| *count > 0)), 1);
+    let warnings = || {
+        runner
+            .log()
+            .matches("do not apply to jobs with an ordering key")
+            .count()
+    };
+    assert_eq!(
+        eventually("the warning", PATIENCE, || Some(warnings())
+            .filter(|count| *count > 0)),
+        1
+    );
 }
 
 #[test]
 fn rates_go_on_when_the_clock_of_redis_is_set_back_and_batches_are_forgotten_when_it_moves_on() {
-    let Some(clock) = FakeClock::new() else { return };
+    let Some(clock) = FakeClock::new() else {
+        return;
+    };
     let redis = RedisServer::start_among(clock.variables_without_allocator());
-    let here = with_manifest(&redis.url(), "[fleet]\nrate = '2/s'\n[fleet.key]\nrate = '1/s'");
+    let here = with_manifest(
+        &redis.url(),
+        "[fleet]\nrate = '2/s'\n[fleet.key]\nrate = '1/s'",
+    );
     let _runner = here.runner(&[]);
     let job = || json!({"limit_key": "k", "batch": "b"});
     enqueue(&here, [job()].into_iter());

@@ -43,11 +43,21 @@ pub(super) fn has(text: &str, part: &str) {
 }
 
 fn ids(jobs: &[Value]) -> Vec<String> {
-    jobs.iter().map(|job| job["id"].as_str().expect("an id").to_owned()).collect()
+    jobs.iter()
+        .map(|job| job["id"].as_str().expect("an id").to_owned())
+        .collect()
 }
 
 fn enqueue(here: &Hourhand, id: &str, key: &str, payload: &str) {
-    here.ok(&["enqueue", "command", payload, "--id", id, "--ordering-key", key]);
+    here.ok(&[
+        "enqueue",
+        "command",
+        payload,
+        "--id",
+        id,
+        "--ordering-key",
+        key,
+    ]);
 }
 
 fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) {
@@ -63,7 +73,9 @@ fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) 
         write_jobs(&here, (0..count).map(job));
         here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
         here.ok(&["queue", "resume", "command"]);
-        here.counts("command", "all have died", PATIENCE, |counts| counts["dead"] == count);
+        here.counts("command", "all have died", PATIENCE, |counts| {
+            counts["dead"] == count
+        });
         here.ok(&["queue", "pause", "command"]);
     };
     // A list has waiting jobs in the order in which they start.
@@ -71,29 +83,56 @@ fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) 
         let waiting = ids(&here.all_jobs(&["--state", "ready,blocked"]));
         assert_eq!(waiting.len(), count);
         for key in 0..8 {
-            let numbers = waiting.iter().map(|id| id.parse::<usize>().expect("a number"));
-            assert!(numbers.filter(|n| n % 8 == key).is_sorted(), "key {key}: {waiting:?}");
+            let numbers = waiting
+                .iter()
+                .map(|id| id.parse::<usize>().expect("a number"));
+            assert!(
+                numbers.filter(|n| n % 8 == key).is_sorted(),
+                "key {key}: {waiting:?}"
+            );
         }
         here.ok(&["queue", "purge", "command", "--yes"]);
     };
     // Three pages.
     die(510);
-    assert_eq!(here.json(&["dead", "retry", "--all"]), json!({"requeued": 510, "skipped": 0}));
+    assert_eq!(
+        here.json(&["dead", "retry", "--all"]),
+        json!({"requeued": 510, "skipped": 0})
+    );
     in_order(510);
 
     die(20);
     let page = browser.get("/dead").text;
-    assert_eq!(browser.submit_from(&page, "/dead", "action=retry", &["kind", "group"]).status, 303);
+    assert_eq!(
+        browser
+            .submit_from(&page, "/dead", "action=retry", &["kind", "group"])
+            .status,
+        303
+    );
     eventually("the retry ends", PATIENCE, || {
-        browser.get("/dead").text.contains("20 requeued").then_some(())
+        browser
+            .get("/dead")
+            .text
+            .contains("20 requeued")
+            .then_some(())
     });
     in_order(20);
 
     die(20);
     let newest = ids(&here.all_jobs(&[]));
-    let chosen: String = newest.iter().map(|id| format!("&job=command/{id}")).collect();
+    let chosen: String = newest
+        .iter()
+        .map(|id| format!("&job=command/{id}"))
+        .collect();
     has(
-        &browser.submit_from(&browser.get("/jobs").text, "/jobs", &format!("action=retry{chosen}"), &[]).text,
+        &browser
+            .submit_from(
+                &browser.get("/jobs").text,
+                "/jobs",
+                &format!("action=retry{chosen}"),
+                &[],
+            )
+            .text,
         "20 requeued",
     );
     in_order(20);
@@ -108,19 +147,36 @@ fn an_edited_job_keeps_its_place_before_the_others_of_its_key(on: StoreKind) {
     let edit = |way: &str, id: &str, payload: &str, retry: bool| match way {
         "cli" => {
             let args = ["job", "edit", id, payload, "--retry"];
-            assert_eq!(here.json(&args[..4 + usize::from(retry)])["result"], "edited");
+            assert_eq!(
+                here.json(&args[..4 + usize::from(retry)])["result"],
+                "edited"
+            );
         }
         "api" => {
             let body = format!(r#"{{"payload":{payload},"retry":{retry}}}"#);
-            assert_eq!(api.post(&format!("/v1/jobs/{id}/edit"), &body).json()["result"], "edited");
+            assert_eq!(
+                api.post(&format!("/v1/jobs/{id}/edit"), &body).json()["result"],
+                "edited"
+            );
         }
         _ => {
-            let fields = format!("action={}&payload={payload}", if retry { "edit" } else { "save" });
-            assert_eq!(browser.submit(&format!("/job?queue=command&id={id}"), &fields).status, 303);
+            let fields = format!(
+                "action={}&payload={payload}",
+                if retry { "edit" } else { "save" }
+            );
+            assert_eq!(
+                browser
+                    .submit(&format!("/job?queue=command&id={id}"), &fields)
+                    .status,
+                303
+            );
         }
     };
-    for (way, payload, state) in [("cli", FAILS, "scheduled"), ("api", DIES, "dead"), ("page", DIES, "dead")]
-    {
+    for (way, payload, state) in [
+        ("cli", FAILS, "scheduled"),
+        ("api", DIES, "dead"),
+        ("page", DIES, "dead"),
+    ] {
         let key = format!("{way}-{state}");
         let [first, second, third] = [1, 2, 3].map(|n| format!("{key}-{n}"));
         [(&first, payload), (&second, "old"), (&third, "3")]
@@ -141,8 +197,15 @@ fn an_edited_job_keeps_its_place_before_the_others_of_its_key(on: StoreKind) {
 
         edit(way, &first, "1", true);
         let jobs = [&first, &second, &third].map(|id| here.job_in(id, "completed", PATIENCE));
-        assert_eq!(jobs.each_ref().map(|job| job["result"].as_str()), ["1", "2", "3"].map(Some), "{key}");
-        assert!(jobs.is_sorted_by_key(|job| job["started_at"].to_string()), "{jobs:#?}");
+        assert_eq!(
+            jobs.each_ref().map(|job| job["result"].as_str()),
+            ["1", "2", "3"].map(Some),
+            "{key}"
+        );
+        assert!(
+            jobs.is_sorted_by_key(|job| job["started_at"].to_string()),
+            "{jobs:#?}"
+        );
         has(&jobs[0]["history"].to_string(), r#""event":"edited""#);
     }
     assert_eq!(here.all_jobs(&[]).len(), 9);
@@ -154,8 +217,18 @@ fn an_edit_is_refused_outside_its_limits_and_the_bounds_of_a_token(on: StoreKind
     here.manifest("command", "timeout = '1h'");
     let (_runner, api) = runner_with_api(&here, &[]);
     here.ok(&["enqueue", "command", "do sleep 600000", "--id", "runs"]);
-    here.ok(&["enqueue", "mail", "old", "--id", "own", "--batch", "b", "--then", "mail"]);
-    here.ok(&["enqueue", "bill", "old", "--id", "other-kind", "--queue", "mail"]);
+    here.ok(&[
+        "enqueue", "mail", "old", "--id", "own", "--batch", "b", "--then", "mail",
+    ]);
+    here.ok(&[
+        "enqueue",
+        "bill",
+        "old",
+        "--id",
+        "other-kind",
+        "--queue",
+        "mail",
+    ]);
     here.job_in("runs", "running", PATIENCE);
     std::fs::write(here.dir.path().join("large"), vec![0xff; (1 << 20) + 1]).expect("a file");
     for (id, payload, code, said) in [
@@ -169,8 +242,15 @@ fn an_edit_is_refused_outside_its_limits_and_the_bounds_of_a_token(on: StoreKind
     has(&stderr(&here, &["job", "edit", "own"], 2), "PAYLOAD");
 
     let mail = api.with_token(&here, "mail", &["--role", "admin", "--kinds", "mail"]);
-    let shop = api.with_token(&here, "shop", &["--role", "enqueue,cancel,read", "--payloads"]);
-    let (good, large) = (r#"{"payload":1}"#, json!({"payload": "x".repeat(1 << 20)}).to_string());
+    let shop = api.with_token(
+        &here,
+        "shop",
+        &["--role", "enqueue,cancel,read", "--payloads"],
+    );
+    let (good, large) = (
+        r#"{"payload":1}"#,
+        json!({"payload": "x".repeat(1 << 20)}).to_string(),
+    );
     for (api, path, body, status) in [
         (&shop, "own/edit", good, 403),
         (&mail, "other-kind/edit", good, 404),
@@ -185,8 +265,13 @@ fn an_edit_is_refused_outside_its_limits_and_the_bounds_of_a_token(on: StoreKind
         let answer = api.post(&format!("/v1/jobs/{path}"), body);
         assert_eq!(answer.status, status, "{path}: {answer:?}");
     }
-    assert_eq!(["own", "other-kind"].map(|id| here.job(id)["payload"].clone()), ["old"; 2]);
-    let answer = mail.post("/v1/jobs/own/edit", r#"{"payload_base64":"/wA="}"#).json();
+    assert_eq!(
+        ["own", "other-kind"].map(|id| here.job(id)["payload"].clone()),
+        ["old"; 2]
+    );
+    let answer = mail
+        .post("/v1/jobs/own/edit", r#"{"payload_base64":"/wA="}"#)
+        .json();
     assert_eq!(
         answer,
         json!({"id": "own", "queue": "mail", "result": "edited", "state": "ready", "id_taken_until": null})
@@ -200,9 +285,21 @@ fn refusals_and_advice_name_the_state_that_job_show_prints(on: StoreKind) {
     here.manifest("command", HOLD);
     let (_runner, api) = runner_with_api(&here, &[]);
     for (state, payload, advice) in [
-        ("dead", DIES, "dead goes first, and is a dead letter that holds the key"),
-        ("scheduled", FAILS, "scheduled goes first, and waits for its next attempt"),
-        ("running", "do sleep 600000", "running goes first, and is running"),
+        (
+            "dead",
+            DIES,
+            "dead goes first, and is a dead letter that holds the key",
+        ),
+        (
+            "scheduled",
+            FAILS,
+            "scheduled goes first, and waits for its next attempt",
+        ),
+        (
+            "running",
+            "do sleep 600000",
+            "running goes first, and is running",
+        ),
     ] {
         let next = format!("after-{state}");
         enqueue(&here, state, state, payload);
@@ -219,18 +316,39 @@ fn refusals_and_advice_name_the_state_that_job_show_prints(on: StoreKind) {
         (&["dead", "retry", id], 4),
         (&["dead", "delete", id], 4),
         (&["enqueue", "command", "--id", id], 0),
-        (&["enqueue", "command", "--id", id, "--on-conflict", "reject"], 4),
+        (
+            &["enqueue", "command", "--id", id, "--on-conflict", "reject"],
+            4,
+        ),
     ] {
         has(&stderr(&here, args, code), "is blocked");
     }
-    has(&text(&here.run(&["job", "retry", id, "--json"]).stdout), r#""state":"blocked""#);
-    has(&api.post("/v1/jobs/after-dead/retry", "").text, "is blocked");
+    has(
+        &text(&here.run(&["job", "retry", id, "--json"]).stdout),
+        r#""state":"blocked""#,
+    );
+    has(
+        &api.post("/v1/jobs/after-dead/retry", "").text,
+        "is blocked",
+    );
 
     // The advice names the dead letter, and not the job that has taken its id.
-    here.ok(&["enqueue", "command", "--id", "dead", "--ordering-key", "dead", "--on-conflict", "replace"]);
+    here.ok(&[
+        "enqueue",
+        "command",
+        "--id",
+        "dead",
+        "--ordering-key",
+        "dead",
+        "--on-conflict",
+        "replace",
+    ]);
     let holder = ids(&here.all_jobs(&["--state", "dead"])).remove(0);
     has(&holder, "dead~");
-    has(&here.ok(&["job", "show", "dead"]), &format!("{holder} goes first, and is a dead letter"));
+    has(
+        &here.ok(&["job", "show", "dead"]),
+        &format!("{holder} goes first, and is a dead letter"),
+    );
 }
 
 fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
@@ -242,20 +360,59 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
     here.job_in("a", "dead", PATIENCE);
     assert_eq!(stderr(&here, &["dead", "retry", "a"], 0), "");
     here.job_in("a", "dead", PATIENCE);
-    here.ok(&["enqueue", "command", "--id", "a", "--on-conflict", "replace", "--delay", "1h"]);
+    here.ok(&[
+        "enqueue",
+        "command",
+        "--id",
+        "a",
+        "--on-conflict",
+        "replace",
+        "--delay",
+        "1h",
+    ]);
     let old = ids(&here.all_jobs(&["--state", "dead"])).remove(0);
-    let (one, many) =
-        ("a newer job has the id a and is scheduled", "newer jobs have taken the ids of 1 of them");
+    let (one, many) = (
+        "a newer job has the id a and is scheduled",
+        "newer jobs have taken the ids of 1 of them",
+    );
     let ways: [(&dyn Fn() -> String, &str); 7] = [
         (&|| stderr(&here, &["dead", "retry", &old], 0), one),
-        (&|| stderr(&here, &["job", "edit", &old, DIES, "--retry"], 0), one),
-        (&|| here.json(&["dead", "retry", "--all"])["warning"].to_string(), many),
-        (&|| api.post(&format!("/v1/jobs/{old}/retry"), "").json()["warning"].to_string(), one),
-        (&|| browser.submit(&format!("/job?queue=command&id={old}"), "action=retry").text, one),
-        (&|| browser.submit("/jobs", &format!("action=retry&job=command/{old}")).text, many),
+        (
+            &|| stderr(&here, &["job", "edit", &old, DIES, "--retry"], 0),
+            one,
+        ),
+        (
+            &|| here.json(&["dead", "retry", "--all"])["warning"].to_string(),
+            many,
+        ),
+        (
+            &|| api.post(&format!("/v1/jobs/{old}/retry"), "").json()["warning"].to_string(),
+            one,
+        ),
         (
             &|| {
-                browser.submit_from(&browser.get("/dead").text, "/dead", "action=retry", &["kind", "group"]);
+                browser
+                    .submit(&format!("/job?queue=command&id={old}"), "action=retry")
+                    .text
+            },
+            one,
+        ),
+        (
+            &|| {
+                browser
+                    .submit("/jobs", &format!("action=retry&job=command/{old}"))
+                    .text
+            },
+            many,
+        ),
+        (
+            &|| {
+                browser.submit_from(
+                    &browser.get("/dead").text,
+                    "/dead",
+                    "action=retry",
+                    &["kind", "group"],
+                );
                 eventually("the retry ends", PATIENCE, || {
                     Some(browser.get("/dead").text).filter(|page| page.contains(": done<"))
                 })
@@ -277,15 +434,25 @@ fn a_rate_takes_any_duration() {
     let check = |fleet: &str| {
         here.manifest("echo", &format!("[fleet]\n{fleet}"));
         let output = here.run(&["handler", "check", "handlers/echo.wasm"]);
-        (output.status.success(), format!("{}{}", text(&output.stdout), text(&output.stderr)))
+        (
+            output.status.success(),
+            format!("{}{}", text(&output.stdout), text(&output.stderr)),
+        )
     };
     for (fleet, is_valid, said) in [
         ("rate = '2000/d'", true, "2000 starts a day"),
         ("rate = '3/15m'", true, "12 starts an hour"),
-        ("rate = '1/y'\nburst = 21", false, "expected a burst of at most 20"),
+        (
+            "rate = '1/y'\nburst = 21",
+            false,
+            "expected a burst of at most 20",
+        ),
         ("rate = ['10/s', '2000/d']", false, "and burst = 10"),
     ] {
         let (passed, shown) = check(fleet);
-        assert!(passed == is_valid && shown.contains(said), "{fleet}: {shown}");
+        assert!(
+            passed == is_valid && shown.contains(said),
+            "{fleet}: {shown}"
+        );
     }
 }

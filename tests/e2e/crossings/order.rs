@@ -63,13 +63,21 @@ fn dying(id: &str, key: &str) -> Value {
 
 fn dead_ids(here: &Hourhand) -> Vec<String> {
     let dead = here.all_jobs(&["--state", "dead"]);
-    let mut ids: Vec<String> = dead.iter().map(|job| job["id"].as_str().expect("an id").to_owned()).collect();
+    let mut ids: Vec<String> = dead
+        .iter()
+        .map(|job| job["id"].as_str().expect("an id").to_owned())
+        .collect();
     ids.sort();
     ids
 }
 
 fn runs_of(job: &Value) -> usize {
-    job["history"].as_array().expect("a history").iter().filter(|event| event["event"] == "started").count()
+    job["history"]
+        .as_array()
+        .expect("a history")
+        .iter()
+        .filter(|event| event["event"] == "started")
+        .count()
 }
 
 fn a_retried_job_with_a_key_runs_although_no_other_has_one(on: StoreKind) {
@@ -77,10 +85,15 @@ fn a_retried_job_with_a_key_runs_although_no_other_has_one(on: StoreKind) {
     let here = site(&store.url(), "");
     let _runner = here.runner(&[]);
     for key in ["ordering_key", "limit_key", "after_batch"] {
-        enqueue(&here, [json!({"kind": "c", "id": key, key: "k", "meta": {"early": "65"}})]);
+        enqueue(
+            &here,
+            [json!({"kind": "c", "id": key, key: "k", "meta": {"early": "65"}})],
+        );
         here.job_in(key, "dead", PATIENCE);
         here.ok(&["dead", "retry", key]);
-        eventually("a second run", PATIENCE, || (runs_of(&here.job(key)) == 2).then_some(()));
+        eventually("a second run", PATIENCE, || {
+            (runs_of(&here.job(key)) == 2).then_some(())
+        });
     }
 }
 
@@ -93,7 +106,10 @@ fn the_doctor_repairs_a_job_that_is_not_in_the_line_of_its_key() {
         command(&redis, &["DEL", &format!("hourhand:keyed:{{0}}:{name}")]);
     }
     let output = here.run(&["doctor", "--repair"]);
-    assert!(String::from_utf8_lossy(&output.stdout).contains("put into the line"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("put into the line"),
+        "{output:?}"
+    );
     let _runner = here.runner(&[]);
     here.job_in("a", "completed", PATIENCE);
 }
@@ -102,18 +118,37 @@ fn the_doctor_repairs_a_job_that_is_not_in_the_line_of_its_key() {
 fn a_user_without_permission_for_keys_works_on_other_jobs_only() {
     let redis = RedisServer::start();
     let here = site(&redis.url(), "");
-    command(&redis, &["ACL", "SETUSER", "plain", "on", ">pw", "~hourhand:{0}:*", "&*", "+@all"]);
+    command(
+        &redis,
+        &[
+            "ACL",
+            "SETUSER",
+            "plain",
+            "on",
+            ">pw",
+            "~hourhand:{0}:*",
+            "&*",
+            "+@all",
+        ],
+    );
     let url = format!("redis://plain:pw@127.0.0.1:{}", redis.port());
     let plain = |args: &[&str]| here.run(&[args, &["--store", &url]].concat());
     enqueue(&here, [ordered("keyed", "k")]);
     here.ok(&["job", "cancel", "keyed"]);
     for _ in 0..2 {
-        check(&plain(&["enqueue", "c", "1", "--id", "p", "--on-conflict", "replace"]), 0, "");
+        check(
+            &plain(&["enqueue", "c", "1", "--id", "p", "--on-conflict", "replace"]),
+            0,
+            "",
+        );
     }
     check(&plain(&["job", "cancel", "p"]), 0, "");
     check(&plain(&["job", "retry", "p"]), 0, "");
     let refused = plain(&["job", "retry", "keyed"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("lacks a permission"), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("lacks a permission"),
+        "{refused:?}"
+    );
     assert_eq!(here.job("keyed")["state"], "cancelled");
 }
 
@@ -131,10 +166,20 @@ fn assert_due_in_order(here: &Hourhand, queue: &str, count: usize) {
     let mut jobs = here.all_jobs(&["--queue", queue]);
     assert_eq!(jobs.len(), count);
     jobs.sort_by_key(|job| job["id"].to_string());
-    let due =
-        |job: &Value| job["due_at"].as_str().expect("a time").parse::<jiff::Timestamp>().expect("RFC 3339");
+    let due = |job: &Value| {
+        job["due_at"]
+            .as_str()
+            .expect("a time")
+            .parse::<jiff::Timestamp>()
+            .expect("RFC 3339")
+    };
     for pair in jobs.windows(2) {
-        assert!(due(&pair[0]) <= due(&pair[1]), "{queue}: {} is due before {}", pair[1]["id"], pair[0]["id"]);
+        assert!(
+            due(&pair[0]) <= due(&pair[1]),
+            "{queue}: {} is due before {}",
+            pair[1]["id"],
+            pair[0]["id"]
+        );
     }
 }
 
@@ -159,12 +204,18 @@ fn the_spool_keeps_the_order_of_a_key(on: StoreKind) {
     let queues = spool_three_queues(&here, 150);
     store.bring_back();
     here.ok(&["spool", "drain"]);
-    queues.iter().for_each(|queue| assert_due_in_order(&here, queue, 150));
+    queues
+        .iter()
+        .for_each(|queue| assert_due_in_order(&here, queue, 150));
 }
 
 #[test]
 fn the_spool_keeps_its_order_on_a_slow_and_unsteady_link() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));
     let here = Hourhand::patient(&proxy.url(), &[]);
@@ -174,7 +225,9 @@ fn the_spool_keeps_its_order_on_a_slow_and_unsteady_link() {
     proxy.refuse(false);
     here.ok(&["spool", "drain"]);
     proxy.delay(Duration::ZERO, Duration::ZERO);
-    queues.iter().for_each(|queue| assert_due_in_order(&here, queue, 80));
+    queues
+        .iter()
+        .for_each(|queue| assert_due_in_order(&here, queue, 80));
 }
 
 #[test]
@@ -184,7 +237,12 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
     let mut jobs: Vec<Value> = numbered(4, json!({"ordering_key": "k"})).collect();
     jobs[2]["expires_in"] = json!("1h");
     // It is overdue too, but due after the jobs that follow it.
-    jobs.insert(1, numbered(5, json!({"ordering_key": "k", "delay": "300ms"})).last().unwrap());
+    jobs.insert(
+        1,
+        numbered(5, json!({"ordering_key": "k", "delay": "300ms"}))
+            .last()
+            .unwrap(),
+    );
     // The call times out, and Redis drops it. The test makes it again, as a server that was only slow would have.
     command(&redis, &["CLIENT", "PAUSE", "600000", "WRITE"]);
     enqueue_with(&here, &["--spool"], [jobs[0].clone()]);
@@ -197,7 +255,11 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
     let _runner = here.runner(&[]);
     here.job_in("0004", "completed", PATIENCE);
     let started = |id| here.job_in(id, "completed", PATIENCE)["started_at"].to_string();
-    assert!(["0000", "0001", "0002", "0003", "0004"].map(started).is_sorted());
+    assert!(
+        ["0000", "0001", "0002", "0003", "0004"]
+            .map(started)
+            .is_sorted()
+    );
 }
 
 fn spooled_jobs_of_a_key_run_by_their_due_times(on: StoreKind) {
@@ -221,20 +283,36 @@ fn spooled_jobs_of_a_key_run_by_their_due_times(on: StoreKind) {
 #[test]
 fn a_past_due_time_survives_copies_and_is_no_start_delay() {
     let stores = [StoreKind::Sqlite, StoreKind::Redis, StoreKind::Sqlite].map(|kind| kind.start());
-    let (sites, at) = (stores.each_ref().map(|store| site(&store.url(), "")), "2020-01-01T00:00:00.000Z");
+    let (sites, at) = (
+        stores.each_ref().map(|store| site(&store.url(), "")),
+        "2020-01-01T00:00:00.000Z",
+    );
     enqueue(
         &sites[0],
-        [ordered("now", "k"), json!({"kind": "c", "id": "past", "ordering_key": "k", "at": at})],
+        [
+            ordered("now", "k"),
+            json!({"kind": "c", "id": "past", "ordering_key": "k", "at": at}),
+        ],
     );
     for pair in stores.windows(2) {
-        sites[0].ok(&["store", "copy", "--from", &pair[0].url(), "--to", &pair[1].url()]);
+        sites[0].ok(&[
+            "store",
+            "copy",
+            "--from",
+            &pair[0].url(),
+            "--to",
+            &pair[1].url(),
+        ]);
     }
     for here in &sites[1..] {
         here.ok(&["job", "reschedule", "past", "--delay", "0s"]);
         assert_eq!(here.job("now")["state"], "blocked");
         let _runner = here.runner(&[]);
         let job = here.job_in("past", "completed", PATIENCE);
-        assert!(job["due_at"] == at && job["lateness_ms"].as_f64().unwrap() < 864e5, "{job:#}");
+        assert!(
+            job["due_at"] == at && job["lateness_ms"].as_f64().unwrap() < 864e5,
+            "{job:#}"
+        );
     }
 }
 
@@ -251,7 +329,10 @@ fn debounces_across_lanes(here: &Hourhand) {
         here.job_in("s", "blocked", PATIENCE);
         assert_eq!(again(r#"{"c":1,"n":2}"#, how)["created"], false, "{how}");
     }
-    assert_eq!(here.job_in("s", "blocked", PATIENCE)["payload"], r#"{"c":1,"n":2}"#);
+    assert_eq!(
+        here.job_in("s", "blocked", PATIENCE)["payload"],
+        r#"{"c":1,"n":2}"#
+    );
     // A job without a key waits for no rate.
     again("{}", "replace");
     here.job_in("s", "completed", PATIENCE);
@@ -270,8 +351,13 @@ fn debounce_finds_a_job_that_got_its_key_in_another_shard() {
     here.ok(&["shards", "buckets", "c", "3"]);
     debounces_across_lanes(&here);
     let _runner = here.runner(&[]);
-    enqueue(&here, (0..20).map(|n| json!({"kind": "c", "id": format!("j{n}"), "payload": {"c": 10 + n}})));
-    here.counts("c", "the jobs of all shards complete", PATIENCE, |queue| queue["completed"] == 22);
+    enqueue(
+        &here,
+        (0..20).map(|n| json!({"kind": "c", "id": format!("j{n}"), "payload": {"c": 10 + n}})),
+    );
+    here.counts("c", "the jobs of all shards complete", PATIENCE, |queue| {
+        queue["completed"] == 22
+    });
 }
 
 #[test]
@@ -279,17 +365,32 @@ fn a_replace_lists_no_lane_that_gets_no_job() {
     let redis = RedisServer::start();
     let here = Hourhand::patient(&redis.url(), &[]);
     here.ok(&["enqueue", "c", "1", "--id", "a", "--on-conflict", "replace"]);
-    assert_eq!(command(&redis, &["SCARD", "hourhand:{0}:lanes"]), redis::Value::Int(1));
+    assert_eq!(
+        command(&redis, &["SCARD", "hourhand:{0}:lanes"]),
+        redis::Value::Int(1)
+    );
 }
 
 fn a_limit_spares_dead_letters_that_hold_up_jobs(on: StoreKind) {
-    for limit in ["dead_count = 1", "dead_count = 0", "dead_bytes = '1B'", "dead_age = '0'"] {
+    for limit in [
+        "dead_count = 1",
+        "dead_count = 0",
+        "dead_bytes = '1B'",
+        "dead_age = '0'",
+    ] {
         let store = on.start();
         let here = site(&store.url(), &format!("{HOLD}[retention]\n{limit}\n"));
-        let held = [dying("a", "1"), ordered("after-a", "1"), dying("b", "2"), ordered("after-b", "2")];
+        let held = [
+            dying("a", "1"),
+            ordered("after-a", "1"),
+            dying("b", "2"),
+            ordered("after-b", "2"),
+        ];
         enqueue(&here, held.into_iter().chain([dying("alone", "3")]));
         let mut runner = here.runner(&[]);
-        here.counts("c", "three jobs die", PATIENCE, |queue| queue["failed_total"] == 3);
+        here.counts("c", "three jobs die", PATIENCE, |queue| {
+            queue["failed_total"] == 3
+        });
         runner.stop();
         assert_eq!(dead_ids(&here), ["a", "b"], "{limit}");
         assert_eq!(here.job("after-a")["state"], "blocked", "{limit}");
@@ -302,20 +403,33 @@ fn many_spared_dead_letters_protect_no_others(on: StoreKind) {
     /// More than one step looks at.
     const HELD: usize = 510;
     let store = on.start();
-    let here = site(&store.url(), &format!("{HOLD}[retention]\ndead_age = '1ms'\n"));
+    let here = site(
+        &store.url(),
+        &format!("{HOLD}[retention]\ndead_age = '1ms'\n"),
+    );
     let pair = |n: usize| {
-        [dying(&format!("held-{n}"), &n.to_string()), ordered(&format!("next-{n}"), &n.to_string())]
+        [
+            dying(&format!("held-{n}"), &n.to_string()),
+            ordered(&format!("next-{n}"), &n.to_string()),
+        ]
     };
     enqueue(&here, (0..HELD).flat_map(pair));
     let dies = |runner_args: &[&str], id: &str, failed: usize| {
         let mut runner = here.runner(runner_args);
-        here.counts("c", "the holders die", PATIENCE, |queue| queue["failed_total"] == failed - 1);
+        here.counts("c", "the holders die", PATIENCE, |queue| {
+            queue["failed_total"] == failed - 1
+        });
         enqueue(&here, [dying(id, id)]);
-        here.counts("c", "one more dies", PATIENCE, |queue| queue["failed_total"] == failed);
+        here.counts("c", "one more dies", PATIENCE, |queue| {
+            queue["failed_total"] == failed
+        });
         runner.stop();
     };
     dies(&[], "by-age", HELD + 1);
-    let (opened, runtime) = (store.open(), tokio::runtime::Runtime::new().expect("a runtime"));
+    let (opened, runtime) = (
+        store.open(),
+        tokio::runtime::Runtime::new().expect("a runtime"),
+    );
     eventually("pruning passes the holders", PATIENCE, || {
         runtime.block_on(opened.prune()).expect("pruned");
         (here.run(&["job", "show", "by-age"]).status.code() == Some(3)).then_some(())
@@ -323,29 +437,56 @@ fn many_spared_dead_letters_protect_no_others(on: StoreKind) {
     here.manifest("c", HOLD);
     dies(&["--dead-count", "5"], "by-count", HELD + 2);
     let dead = dead_ids(&here);
-    assert!(dead.len() == HELD && dead.iter().all(|id| id.starts_with("held-")), "{dead:?}");
+    assert!(
+        dead.len() == HELD && dead.iter().all(|id| id.starts_with("held-")),
+        "{dead:?}"
+    );
 }
 
 fn a_blocked_job_names_a_holder_that_has_lost_its_id(on: StoreKind) {
     let store = on.start();
     let here = site(&store.url(), HOLD);
     let _runner = here.runner(&[]);
-    let options = ["--id", "a", "--ordering-key", "k", "--on-conflict", "replace"];
+    let options = [
+        "--id",
+        "a",
+        "--ordering-key",
+        "k",
+        "--on-conflict",
+        "replace",
+    ];
     here.ok(&[&["enqueue", "c", DIES][..], &options].concat());
     here.job_in("a", "dead", PATIENCE);
     here.ok(&[&["enqueue", "c", "mended"][..], &options].concat());
-    let [holder] = &dead_ids(&here)[..] else { panic!("one dead letter") };
+    let [holder] = &dead_ids(&here)[..] else {
+        panic!("one dead letter")
+    };
     let waits_for = here.job_in("a", "blocked", PATIENCE)["waits_for"].to_string();
-    assert!(holder.starts_with("a~") && waits_for.contains(holder), "{holder}: {waits_for}");
+    assert!(
+        holder.starts_with("a~") && waits_for.contains(holder),
+        "{holder}: {waits_for}"
+    );
     here.ok(&["job", "delete", holder]);
     here.job_in("a", "completed", PATIENCE);
 }
 
 fn a_copy_recognises_a_job_that_got_its_key_from_the_payload(on: StoreKind) {
     let (source, target) = (StoreKind::Sqlite.start(), on.start());
-    let (there, here) = (Hourhand::patient(&source.url(), &[]), site(&target.url(), FROM));
+    let (there, here) = (
+        Hourhand::patient(&source.url(), &[]),
+        site(&target.url(), FROM),
+    );
     enqueue(&there, numbered(3, json!({"payload": {"c": 1}})));
-    let copy = || here.json(&["store", "copy", "--from", &source.url(), "--to", &target.url()]);
+    let copy = || {
+        here.json(&[
+            "store",
+            "copy",
+            "--from",
+            &source.url(),
+            "--to",
+            &target.url(),
+        ])
+    };
     assert_eq!(copy()["copied"], 3);
     let mut runner = here.runner(&[]);
     here.job_in("0000", "completed", PATIENCE);

@@ -23,17 +23,29 @@ on_one_store! {
 
 /// Adds or changes the schedule `s`. Returns the id of its next job.
 fn add(here: &Hourhand, args: &[&str]) -> String {
-    here.ok(&[&["cron", "add", "s", "@yearly"], args, &["--overlap", "skip"]].concat());
+    here.ok(&[
+        &["cron", "add", "s", "@yearly"],
+        args,
+        &["--overlap", "skip"],
+    ]
+    .concat());
     let next = here.json(&["cron", "show", "s"])["next_at"].take();
     format!("s@{}", next.as_str().expect("a time").replace(".000Z", "Z"))
 }
 
 fn trigger(here: &Hourhand, flags: &[&str]) -> String {
-    here.ok(&[&["cron", "trigger", "s"], flags].concat()).trim().to_owned()
+    here.ok(&[&["cron", "trigger", "s"], flags].concat())
+        .trim()
+        .to_owned()
 }
 
 fn count(job: &Value, event: &str) -> usize {
-    job["history"].as_array().expect("a history").iter().filter(|it| it["event"] == event).count()
+    job["history"]
+        .as_array()
+        .expect("a history")
+        .iter()
+        .filter(|it| it["event"] == event)
+        .count()
 }
 
 fn only_a_forced_job_runs_beside_the_one_that_holds_the_schedule(on: StoreKind) {
@@ -41,30 +53,49 @@ fn only_a_forced_job_runs_beside_the_one_that_holds_the_schedule(on: StoreKind) 
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = Gate::new(&here);
     let waits = |id: &str| {
-        eventually("the job waits", PATIENCE, || (count(&here.job(id), "snoozed") > 0).then_some(()));
+        eventually("the job waits", PATIENCE, || {
+            (count(&here.job(id), "snoozed") > 0).then_some(())
+        });
     };
     add(&here, &[HELD, WAITS]);
     let triggered = [trigger(&here, &[]), trigger(&here, &[])];
     let (_runner, api) = runner_with_api(&here, &[]);
     let holder = gate.started(1).remove(0);
-    let other = triggered.iter().find(|id| **id != holder).expect("another job");
+    let other = triggered
+        .iter()
+        .find(|id| **id != holder)
+        .expect("another job");
     waits(other);
     here.ok(&["job", "cancel", other]);
 
     here.ok(&["cron", "remove", "s"]);
     let slot = add(&here, &[HELD, WAITS, "--queue", "elsewhere"]);
     let refused = here.run(&["cron", "trigger", "s"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("--force"), "{refused:?}");
-    assert_eq!(api.send("POST", "/v1/schedules/s/trigger", &[], None).status, 409);
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("--force"),
+        "{refused:?}"
+    );
+    assert_eq!(
+        api.send("POST", "/v1/schedules/s/trigger", &[], None)
+            .status,
+        409
+    );
     here.ok(&["job", "reschedule", &slot, "--delay", "0s"]);
     let skipped = here.job_in(&slot, "cancelled", PATIENCE);
-    assert_eq!(skipped["error"]["message"], format!("job {holder} had not ended"));
+    assert_eq!(
+        skipped["error"]["message"],
+        format!("job {holder} had not ended")
+    );
     here.ok(&["job", "retry", &slot]);
     waits(&slot);
     assert_eq!(gate.starts().len(), 1);
 
     trigger(&here, &["--force"]);
-    assert_eq!(api.send("POST", "/v1/schedules/s/trigger?force=true", &[], None).status, 200);
+    assert_eq!(
+        api.send("POST", "/v1/schedules/s/trigger?force=true", &[], None)
+            .status,
+        200
+    );
     assert!(!gate.started(3).contains(&slot));
     gate.open();
     assert_eq!(gate.started(4)[3], slot);
@@ -78,10 +109,21 @@ fn times_are_counted_as_left_out_until_a_triggered_job_is_cancelled(on: StoreKin
     let holder = trigger(&here, &[]);
     let _runner = here.runner(&[]);
     gate.started(1);
-    here.ok(&["cron", "add", "s", "@every 1s", HELD, WAITS, "--overlap", "skip"]);
+    here.ok(&[
+        "cron",
+        "add",
+        "s",
+        "@every 1s",
+        HELD,
+        WAITS,
+        "--overlap",
+        "skip",
+    ]);
     eventually("a time is left out", PATIENCE, || {
         here.all_jobs(&["--state", "cancelled"]).pop()?;
-        here.json(&["cron", "show", "s"])["left_out"].as_u64().filter(|count| *count > 0)
+        here.json(&["cron", "show", "s"])["left_out"]
+            .as_u64()
+            .filter(|count| *count > 0)
     });
     here.ok(&["job", "cancel", &holder]);
     gate.started(2);
@@ -111,16 +153,27 @@ fn after_an_outage_of_the_database_the_newest_time_runs(on: StoreKind) {
     fs::write(here.handlers().join("tally.sql"), "select 1;").expect("written");
     here.ok(&["cron", "add", "piles", "@yearly", "tally"]);
     let _runner = here.runner(&[]);
-    here.ok(&["cron", "add", "s", "@every 1s", "tally", "--overlap", "skip"]);
+    here.ok(&[
+        "cron",
+        "add",
+        "s",
+        "@every 1s",
+        "tally",
+        "--overlap",
+        "skip",
+    ]);
     let ids = |state, least| {
         eventually(&format!("{least} jobs are {state}"), PATIENCE, || {
             let jobs = here.all_jobs(&["--state", state]);
-            (jobs.len() >= least).then(|| Vec::from_iter(jobs.iter().map(|job| job["id"].to_string())))
+            (jobs.len() >= least)
+                .then(|| Vec::from_iter(jobs.iter().map(|job| job["id"].to_string())))
         })
     };
     eventually("the list warns", PATIENCE, || {
         let said = here.run(&["cron", "list"]).stderr;
-        String::from_utf8_lossy(&said).contains("is unavailable, but schedule piles").then_some(())
+        String::from_utf8_lossy(&said)
+            .contains("is unavailable, but schedule piles")
+            .then_some(())
     });
     let oldest = ids("ready", 2).into_iter().min().expect("a job");
     fs::write(file, "").expect("an empty database");

@@ -40,7 +40,9 @@ fn each_step_of_a_run_writes_once_and_in_order(on: StoreKind) {
 }
 
 fn order_and_limits_hold_and_no_job_waits_without_a_reason(on: StoreKind) {
-    let seeds = Mutex::new(seeds_or(SEEDS.into_iter().chain(1_000..small_or_full(1_000, 1_030))));
+    let seeds = Mutex::new(seeds_or(
+        SEEDS.into_iter().chain(1_000..small_or_full(1_000, 1_030)),
+    ));
     let next = || seeds.lock().expect("the seeds").next();
     thread::scope(|scope| {
         for _ in 0..WORLDS_AT_ONCE {

@@ -33,17 +33,27 @@ fn fill(here: &Hourhand, backing: &Backing) -> u64 {
         "long",
     ]);
     let mut runner = here.runner(&[]);
-    eventually("a retry", PATIENCE, || (here.job("holder")["state"] == "scheduled").then_some(()));
+    eventually("a retry", PATIENCE, || {
+        (here.job("holder")["state"] == "scheduled").then_some(())
+    });
     runner.stop();
     here.ok(&["job", "reschedule", "holder", "--delay", "0s"]);
 
-    let job = |kind| NewJob { queue: Name::new("q").unwrap(), ..NewJob::new(Name::new(kind).unwrap()) };
+    let job = |kind| NewJob {
+        queue: Name::new("q").unwrap(),
+        ..NewJob::new(Name::new(kind).unwrap())
+    };
     let keys = Vec::from_iter((0..100).map(|key| format!("order-{key}")));
     let mut jobs = vec![
         job("charge").in_batch("inner"),
-        job("ship").with_key(Key::AfterBatch("inner")).in_batch("outer"),
+        job("ship")
+            .with_key(Key::AfterBatch("inner"))
+            .in_batch("outer"),
     ];
-    jobs.extend(keys.iter().map(|key| job("charge").with_key(Key::Ordering(key))));
+    jobs.extend(
+        keys.iter()
+            .map(|key| job("charge").with_key(Key::Ordering(key))),
+    );
     for key in keys.iter().cycle().take(270) {
         jobs.extend([key.as_str(), "long"].map(|key| job("ship").with_key(Key::Ordering(key))));
     }
@@ -60,11 +70,25 @@ fn a_bulk_removal_that_stops_half_way_has_unblocked_nothing(on: StoreKind) {
         let mut left = fill(&here, &backing);
         let store = backing.open();
         while left > 0 {
-            let waiting =
-                (ListQuery { states: WAITING.to_vec(), ..ListQuery::default() }, &Wanted::default());
-            let (counts, ended) =
-                io.block_on(change_all(&*store, change, "", waiting, |_| true, |counts| counts.done == 0));
-            assert!(ended.is_ok() && (1..=250).contains(&counts.done), "{counts:?} {ended:?}");
+            let waiting = (
+                ListQuery {
+                    states: WAITING.to_vec(),
+                    ..ListQuery::default()
+                },
+                &Wanted::default(),
+            );
+            let (counts, ended) = io.block_on(change_all(
+                &*store,
+                change,
+                "",
+                waiting,
+                |_| true,
+                |counts| counts.done == 0,
+            ));
+            assert!(
+                ended.is_ok() && (1..=250).contains(&counts.done),
+                "{counts:?} {ended:?}"
+            );
             left -= counts.done;
             let ready = here.all_jobs(&["--kind", "ship", "--state", "ready"]);
             assert!(ready.is_empty(), "{change:?}, {left} left: {ready:?}");
@@ -77,7 +101,17 @@ fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
     let (backing, io) = (StoreKind::Sqlite.start(), Runtime::new().unwrap());
     let here = Hourhand::patient(&backing.url(), &["boom"]);
     here.manifest("boom", "retry = { attempts = 5, base = '1h', max = '1h' }");
-    here.ok(&["enqueue", "boom", r#"{"msg": "no"}"#, "--id", "x", "--id-until", "started", "--queue", "q"]);
+    here.ok(&[
+        "enqueue",
+        "boom",
+        r#"{"msg": "no"}"#,
+        "--id",
+        "x",
+        "--id-until",
+        "started",
+        "--queue",
+        "q",
+    ]);
     let mut runner = here.runner(&[]);
     here.job_in("x", "scheduled", PATIENCE);
     runner.stop();
@@ -85,11 +119,24 @@ fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
     backing.enqueue(&vec![NewJob::new(Name::new("other").unwrap()); 250]);
     here.ok(&["enqueue", "ship", "--id", "x", "--queue", "q"]);
 
-    let waiting = (ListQuery { states: WAITING.to_vec(), ..ListQuery::default() }, &Wanted::default());
+    let waiting = (
+        ListQuery {
+            states: WAITING.to_vec(),
+            ..ListQuery::default()
+        },
+        &Wanted::default(),
+    );
     let store = backing.open();
-    io.block_on(change_all(&*store, Change::Delete, "", waiting, |_| true, |counts| counts.done == 0))
-        .1
-        .unwrap();
+    io.block_on(change_all(
+        &*store,
+        Change::Delete,
+        "",
+        waiting,
+        |_| true,
+        |counts| counts.done == 0,
+    ))
+    .1
+    .unwrap();
     assert_eq!(here.all_jobs(&["--queue", "q"]).len(), 2);
 }
 
@@ -107,12 +154,24 @@ fn commands_start_none_of_the_jobs_that_they_remove() {
         fs::write(here.dir.path().join("jobs.ndjson"), lines).unwrap();
         here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
         if verb == "purge" {
-            assert_eq!(here.json(&["queue", "purge", "q", "--yes"])["deleted"], jobs.len());
+            assert_eq!(
+                here.json(&["queue", "purge", "q", "--yes"])["deleted"],
+                jobs.len()
+            );
         } else {
             let ids = Vec::from_iter(jobs.iter().map(|job| job["id"].as_str().unwrap()));
             let answers = here.json(&[&["job", verb, "--queue", "q"], &ids[..]].concat());
-            assert!(ids.iter().enumerate().all(|(n, id)| answers["items"][n]["id"] == *id), "{answers}");
+            assert!(
+                ids.iter()
+                    .enumerate()
+                    .all(|(n, id)| answers["items"][n]["id"] == *id),
+                "{answers}"
+            );
         }
-        assert_eq!(here.json(&["queue", "show", "q"])["completed_total"], 0, "{verb}");
+        assert_eq!(
+            here.json(&["queue", "show", "q"])["completed_total"],
+            0,
+            "{verb}"
+        );
     }
 }

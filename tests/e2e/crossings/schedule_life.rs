@@ -28,7 +28,9 @@ fn run(here: &Hourhand, line: &str) -> Value {
 
 fn ids(here: &Hourhand, states: &str) -> Vec<String> {
     let jobs = here.all_jobs(&["--state", states]);
-    jobs.iter().map(|job| job["id"].as_str().expect("an id").to_owned()).collect()
+    jobs.iter()
+        .map(|job| job["id"].as_str().expect("an id").to_owned())
+        .collect()
 }
 
 fn declare(here: &Hourhand, text: &str) {
@@ -40,7 +42,12 @@ fn declare(here: &Hourhand, text: &str) {
 fn schedules_become(here: &Hourhand, names: &[&str]) {
     eventually(&format!("the schedules are {names:?}"), PATIENCE, || {
         let list = run(here, "cron list");
-        list["items"].as_array()?.iter().map(|item| &item["name"]).eq(names).then_some(())
+        list["items"]
+            .as_array()?
+            .iter()
+            .map(|item| &item["name"])
+            .eq(names)
+            .then_some(())
     });
 }
 
@@ -48,9 +55,14 @@ fn scheduled_and_triggered_jobs_have_the_settings_of_their_schedule(on: StoreKin
     const AT: &str = "2099-01-01T09:00:00Z";
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
-    let table = "kind = 'echo'\ndeadline = '1h'\npriority = 'high'\nmax_attempts = 2\ntimeout = '20s'";
-    declare(&here, &format!("[file]\ncron = {AT}\n{table}\nordering_key = 'k'\nmeta.a = 'b'"));
-    let flags = "--deadline 1h --priority high --max-attempts 2 --timeout 20s --ordering-key k --meta a=b";
+    let table =
+        "kind = 'echo'\ndeadline = '1h'\npriority = 'high'\nmax_attempts = 2\ntimeout = '20s'";
+    declare(
+        &here,
+        &format!("[file]\ncron = {AT}\n{table}\nordering_key = 'k'\nmeta.a = 'b'"),
+    );
+    let flags =
+        "--deadline 1h --priority high --max-attempts 2 --timeout 20s --ordering-key k --meta a=b";
     run(&here, &format!("cron add cli {AT} echo {flags}"));
     let (_runner, local) = runner_with_api(&here, &[]);
     let api = local.with_token(&here, "bound", &["--role", "admin", "--queues", "echo"]);
@@ -58,45 +70,83 @@ fn scheduled_and_triggered_jobs_have_the_settings_of_their_schedule(on: StoreKin
         "name": "api", "cron": AT, "kind": "echo", "deadline": "1h", "priority": "high", "max_attempts": 2,
         "timeout": "20s", "ordering_key": "k", "meta": {"a": "b"},
     });
-    assert_eq!(api.post("/v1/schedules", &body.to_string()).json()["result"], "added");
+    assert_eq!(
+        api.post("/v1/schedules", &body.to_string()).json()["result"],
+        "added"
+    );
     schedules_become(&here, &["api", "cli", "file"]);
     for name in ["api", "cli", "file"] {
-        assert_eq!(run(&here, &format!("cron show {name}"))["deadline_ms"], 3_600_000);
+        assert_eq!(
+            run(&here, &format!("cron show {name}"))["deadline_ms"],
+            3_600_000
+        );
         let next = here.job(&format!("{name}@{AT}"));
         assert_eq!(next["meta"]["hourhand.deadline"], "@4070944800000");
         let id = format!("{name}@{AT}").parse().expect("an id");
-        let stored =
-            tokio::runtime::Runtime::new().expect("a runtime").block_on(store.open().find(None, &id));
+        let stored = tokio::runtime::Runtime::new()
+            .expect("a runtime")
+            .block_on(store.open().find(None, &id));
         assert_eq!(stored.expect("read")[0].job.timeout_ms, Some(20_000));
         let triggered = run(&here, &format!("cron trigger {name}"));
-        for job in [next, here.job_in(triggered["id"].as_str().expect("an id"), "completed", PATIENCE)] {
+        for job in [
+            next,
+            here.job_in(
+                triggered["id"].as_str().expect("an id"),
+                "completed",
+                PATIENCE,
+            ),
+        ] {
             let meta = &job["meta"];
-            assert_eq!(json!([job["priority"], job["max_attempts"]]), json!(["high", 2]));
+            assert_eq!(
+                json!([job["priority"], job["max_attempts"]]),
+                json!(["high", 2])
+            );
             assert_eq!([&meta["a"], &meta["hourhand.ordering_key"]], ["b", "k"]);
             assert!(meta["hourhand.deadline"].is_string());
         }
     }
     run(&here, &format!("cron add cli {AT} echo --limit-key l"));
-    assert_eq!(here.job(&format!("cli@{AT}"))["meta"]["hourhand.limit_key"], "l");
+    assert_eq!(
+        here.job(&format!("cli@{AT}"))["meta"]["hourhand.limit_key"],
+        "l"
+    );
 
     for (key, value, part) in [
         ("expires_in", json!("1m"), "set deadline"),
         ("jitter", json!("2h"), "deadline: expected more than"),
         ("max_attempts", json!(0), "max_attempts of 0"),
         ("limit_key", json!("l"), "expected one of them"),
-        ("meta", json!({"hourhand.batch": "of-another"}), "no reserved one"),
+        (
+            "meta",
+            json!({"hourhand.batch": "of-another"}),
+            "no reserved one",
+        ),
     ] {
         let mut wrong = body.clone();
         wrong[key] = value;
         let refused = api.post("/v1/schedules", &wrong.to_string());
-        assert!(refused.status == 400 && refused.text.contains(part), "{refused:?}");
+        assert!(
+            refused.status == 400 && refused.text.contains(part),
+            "{refused:?}"
+        );
     }
 }
 
 fn a_pause_keeps_due_jobs_and_a_correction_reaches_a_job_whose_time_has_passed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let add = |payload| here.ok(&["cron", "add", "s", "@every 1s", "echo", payload, "--missed", "all"]);
+    let add = |payload| {
+        here.ok(&[
+            "cron",
+            "add",
+            "s",
+            "@every 1s",
+            "echo",
+            payload,
+            "--missed",
+            "all",
+        ])
+    };
     add("1");
     let mut all = ids(&here, "scheduled,ready");
     all.sort();
@@ -109,9 +159,15 @@ fn a_pause_keeps_due_jobs_and_a_correction_reaches_a_job_whose_time_has_passed(o
     assert_eq!(ids(&here, "scheduled"), all[..1]);
     run(&here, "cron resume s");
     let job = here.job(moved);
-    assert_eq!(json!([job["payload"], job["due_at"], here.job(due)["state"]]), json!(["2", due_at, "ready"]));
+    assert_eq!(
+        json!([job["payload"], job["due_at"], here.job(due)["state"]]),
+        json!(["2", due_at, "ready"])
+    );
     run(&here, "cron remove s");
-    assert_eq!([&here.job(moved)["state"], &here.job(due)["state"]], ["cancelled"; 2]);
+    assert_eq!(
+        [&here.job(moved)["state"], &here.job(due)["state"]],
+        ["cancelled"; 2]
+    );
 }
 
 fn a_cancelled_time_comes_back_on_request_and_one_that_has_run_never(on: StoreKind) {
@@ -130,7 +186,10 @@ fn a_cancelled_time_comes_back_on_request_and_one_that_has_run_never(on: StoreKi
     run(&here, "cron remove s");
     add();
     let moved = run(&here, &format!("job reschedule {first} --delay 1h"));
-    assert_eq!(run(&here, "cron list")["items"][0]["next_at"], moved["due_at"]);
+    assert_eq!(
+        run(&here, "cron list")["items"][0]["next_at"],
+        moved["due_at"]
+    );
 
     run(&here, &format!("job retry {first}"));
     here.ok(&["run", "--until-idle"]);
@@ -144,14 +203,21 @@ fn a_cancelled_time_comes_back_on_request_and_one_that_has_run_never(on: StoreKi
 /// Notes in all schedules that their runners have been gone for years.
 fn leave_long_ago(store: &Backing) {
     let store = store.open();
-    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
-        for stored in store.schedules(None).await.expect("read").items {
-            let record = stored.record.replace(r#""upheld":"#, r#""left_ms":1,"upheld":"#);
-            let text = ScheduleText { wake_ms: stored.wake_ms, record };
-            let change = ScheduleChange::new(stored.name, stored.version, Some(text));
-            store.change_schedules(&[change]).await.expect("written");
-        }
-    });
+    tokio::runtime::Runtime::new()
+        .expect("a runtime")
+        .block_on(async {
+            for stored in store.schedules(None).await.expect("read").items {
+                let record = stored
+                    .record
+                    .replace(r#""upheld":"#, r#""left_ms":1,"upheld":"#);
+                let text = ScheduleText {
+                    wake_ms: stored.wake_ms,
+                    record,
+                };
+                let change = ScheduleChange::new(stored.name, stored.version, Some(text));
+                store.change_schedules(&[change]).await.expect("written");
+            }
+        });
 }
 
 fn a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule(on: StoreKind) {
@@ -177,7 +243,14 @@ fn a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule(on: StoreKin
     let newer = on.start();
     let added = Hourhand::patient(&newer.url(), &[]);
     added.ok(&["cron", "add", "echo", "2099-01-01 00:00"]);
-    here.ok(&["store", "copy", "--from", &store.url(), "--to", &newer.url()]);
+    here.ok(&[
+        "store",
+        "copy",
+        "--from",
+        &store.url(),
+        "--to",
+        &newer.url(),
+    ]);
     assert_eq!(run(&added, "cron show echo")["paused"], false);
 
     let copy = on.start();

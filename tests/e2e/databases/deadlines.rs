@@ -10,11 +10,16 @@ use crate::harness::waiting::eventually;
 /// Plays a scenario with a duration in milliseconds. It returns false if the machine was too slow to set it up within that
 /// time, and then gets more.
 pub(crate) fn with_enough_time(scenario: impl FnMut(u64) -> bool) {
-    assert!([1_500, 6_000, 30_000, 100_000].into_iter().any(scenario), "the scenario was never set up");
+    assert!(
+        [1_500, 6_000, 30_000, 100_000].into_iter().any(scenario),
+        "the scenario was never set up"
+    );
 }
 
 fn wait_until(at_ms: u64) {
-    eventually("the time passes", PATIENCE, || (wall_ms() > at_ms).then_some(()));
+    eventually("the time passes", PATIENCE, || {
+        (wall_ms() > at_ms).then_some(())
+    });
 }
 
 #[test]
@@ -23,7 +28,11 @@ fn after_its_deadline_a_job_completes_from_its_receipt_and_no_other_starts() {
     shop.enqueue(&[job("write", "wrote", &[shop.write()])]);
     shop.run_and_forget();
     shop.here.ok(&["job", "edit", "wrote", "--deadline", "1ms"]);
-    shop.enqueue(&[with(job("write", "new", &[shop.write()]), "deadline", "1ms")]);
+    shop.enqueue(&[with(
+        job("write", "new", &[shop.write()]),
+        "deadline",
+        "1ms",
+    )]);
     let _runner = shop.runner();
     let jobs = shop.ended();
     assert_eq!(jobs["wrote"]["state"], "completed");
@@ -43,16 +52,25 @@ fn finding_the_database_down_is_no_start() {
             format!("{ms}ms"),
         )]);
         let expires_ms = wall_ms() + ms;
-        let is_decided = || shop.gates.arrivals(&id) > 0 || shop.here.job(&id)["state"] == "cancelled";
-        eventually("it starts or expires", PATIENCE, || is_decided().then_some(()));
+        let is_decided =
+            || shop.gates.arrivals(&id) > 0 || shop.here.job(&id)["state"] == "cancelled";
+        eventually("it starts or expires", PATIENCE, || {
+            is_decided().then_some(())
+        });
         shop.db.stop();
         shop.gates.open(&id);
         wait_until(expires_ms);
-        eventually("its run ends", PATIENCE, || (shop.here.job(&id)["state"] != "running").then_some(()));
+        eventually("its run ends", PATIENCE, || {
+            (shop.here.job(&id)["state"] != "running").then_some(())
+        });
         shop.db.start();
         shop.ended();
         let ended = shop.here.job(&id);
-        assert_eq!((ended["error"]["reason"].as_str(), shop.writes(&id)), (Some("expired"), 0), "{ended:#}");
+        assert_eq!(
+            (ended["error"]["reason"].as_str(), shop.writes(&id)),
+            (Some("expired"), 0),
+            "{ended:#}"
+        );
         !events(&ended, "released").is_empty()
     });
 }
@@ -61,9 +79,17 @@ fn finding_the_database_down_is_no_start() {
 fn a_job_expires_while_it_waits_for_a_connection() {
     let shop = Shop::new(StoreKind::Sqlite, DatabaseKind::Sqlite.start());
     let _runner = shop.runner();
-    shop.enqueue(&[job("write", "long", &[shop.write(), shop.gates.step("long")])]);
+    shop.enqueue(&[job(
+        "write",
+        "long",
+        &[shop.write(), shop.gates.step("long")],
+    )]);
     shop.gates.wait_for("long", 1);
-    shop.enqueue(&[with(job("write", "late", &[shop.write()]), "deadline", "400ms")]);
+    shop.enqueue(&[with(
+        job("write", "late", &[shop.write()]),
+        "deadline",
+        "400ms",
+    )]);
     wait_until(wall_ms() + 500);
     shop.gates.open("long");
     assert_eq!(shop.ended()["late"]["error"]["reason"], "expired");

@@ -16,7 +16,11 @@ use crate::harness::servers::database::DatabaseKind;
 use crate::harness::size::small_or_full;
 
 /// The offset for MariaDB, and the zone in POSIX's spelling.
-const ZONES: [(&str, &str); 3] = [("+00:00", "UTC0"), ("+08:00", "<+08>-8"), ("-05:00", "<-05>5")];
+const ZONES: [(&str, &str); 3] = [
+    ("+00:00", "UTC0"),
+    ("+08:00", "<+08>-8"),
+    ("-05:00", "<-05>5"),
+];
 
 struct Script {
     name: &'static str,
@@ -32,7 +36,9 @@ fn scripts(dialect: Dialect) -> (&'static str, Vec<Script>) {
         Dialect::Mysql => include_str!("differential/mysql.sql"),
         Dialect::Sqlite => include_str!("differential/sqlite.sql"),
     };
-    let mut sections = file.split("\n--- ").map(|section| section.split_once('\n').unwrap());
+    let mut sections = file
+        .split("\n--- ")
+        .map(|section| section.split_once('\n').unwrap());
     let fixture = sections.next().unwrap().1;
     let script = |(head, text): (&'static str, _)| {
         let mut words = head.splitn(3, ' ');
@@ -48,7 +54,13 @@ fn scripts(dialect: Dialect) -> (&'static str, Vec<Script>) {
 
 #[test]
 fn there_are_sixty_scripts() {
-    assert!(Dialect::ALL.into_iter().map(|dialect| scripts(dialect).1.len()).sum::<usize>() >= 60);
+    assert!(
+        Dialect::ALL
+            .into_iter()
+            .map(|dialect| scripts(dialect).1.len())
+            .sum::<usize>()
+            >= 60
+    );
 }
 
 #[test]
@@ -69,8 +81,10 @@ fn like_sqlite3() {
 #[test]
 fn like_psql_behind_a_pooler() {
     let (fixture, scripts) = scripts(Dialect::Postgres);
-    let scripts: Vec<_> =
-        scripts.iter().filter(|script| small_or_full(script.grant != "write", true)).collect();
+    let scripts: Vec<_> = scripts
+        .iter()
+        .filter(|script| small_or_full(script.grant != "write", true))
+        .collect();
     let refused = compare_in(DatabaseKind::PgBouncer, ZONES[1], fixture, &scripts);
     assert!(
         refused.iter().any(|(_, why)| why.contains("a pooler")) && refused.len() < scripts.len(),
@@ -84,9 +98,17 @@ fn compare(kind: DatabaseKind) {
     let mut refused = Vec::new();
     for (turn, zone) in ZONES.into_iter().enumerate() {
         let is_due = |(index, script): &(usize, &Script)| {
-            small_or_full(index % ZONES.len() == turn || script.name.contains("_time"), true)
+            small_or_full(
+                index % ZONES.len() == turn || script.name.contains("_time"),
+                true,
+            )
         };
-        let due: Vec<_> = scripts.iter().enumerate().filter(is_due).map(|(_, script)| script).collect();
+        let due: Vec<_> = scripts
+            .iter()
+            .enumerate()
+            .filter(is_due)
+            .map(|(_, script)| script)
+            .collect();
         refused.extend(compare_in(kind, zone, fixture, &due));
     }
     refused.sort();
@@ -123,12 +145,18 @@ fn compare_in(
         // The dumps have the hour.
         let (seen, _) = std::iter::repeat_with(|| {
             let hour = wall_ms() / 3_600_000;
-            (Seen::of(&site, zone, fixture, script), hour == wall_ms() / 3_600_000)
+            (
+                Seen::of(&site, zone, fixture, script),
+                hour == wall_ms() / 3_600_000,
+            )
         })
         .find(|(_, is_same_hour)| *is_same_hour)
         .unwrap();
         let what = format!("{} at {offset}", script.name);
-        refused.extend(seen.judge(script, &what).map(|why| (script.name.to_owned(), why)));
+        refused.extend(
+            seen.judge(script, &what)
+                .map(|why| (script.name.to_owned(), why)),
+        );
     }
     refused
 }
@@ -156,8 +184,15 @@ impl Seen {
         let reset = || client(site, zone, fixture).unwrap();
         reset();
         let (before, file) = (dump(), format!("handlers/{}.sql", script.name));
-        let mut trial =
-            site.here.command(&["handler", "run", &file, "--database", "shop", "--payload", script.payload]);
+        let mut trial = site.here.command(&[
+            "handler",
+            "run",
+            &file,
+            "--database",
+            "shop",
+            "--payload",
+            script.payload,
+        ]);
         let trial = trial.arg("--json").env("TZ", zone).output().unwrap();
         let check = site.here.run(&["handler", "check", &file]);
         let trial = match check.status.success() {
@@ -166,25 +201,46 @@ impl Seen {
         };
         let after_trial = dump();
         reset();
-        let job = if trial.is_ok() { site.job(script.name, script.payload) } else { Value::Null };
+        let job = if trial.is_ok() {
+            site.job(script.name, script.payload)
+        } else {
+            Value::Null
+        };
         let after_job = dump();
         reset();
         let client = client(site, zone, &for_client(script));
-        Self { before, trial, after_trial, job, after_job, client, after_client: dump() }
+        Self {
+            before,
+            trial,
+            after_trial,
+            job,
+            after_job,
+            client,
+            after_client: dump(),
+        }
     }
 
     /// Returns why the script was refused, if it was.
     fn judge(self, script: &Script, what: &str) -> Option<String> {
         let differences = |one: &[String], other: &[String]| {
             let only = |one: &[String], other: &[String]| {
-                one.iter().filter(|line| !other.contains(line)).cloned().collect()
+                one.iter()
+                    .filter(|line| !other.contains(line))
+                    .cloned()
+                    .collect()
             };
             (one != other).then(|| -> [Vec<String>; 2] { [only(one, other), only(other, one)] })
         };
-        assert_eq!(self.client.is_err(), script.name.ends_with("_fails"), "{what}: {:?}", self.client);
+        assert_eq!(
+            self.client.is_err(),
+            script.name.ends_with("_fails"),
+            "{what}: {:?}",
+            self.client
+        );
         // No rollback returns the ids.
         let without_ids = |dump: &[String]| -> Vec<String> {
-            let is_kept = |line: &&String| !line.contains("setval") && !line.starts_with(") ENGINE=");
+            let is_kept =
+                |line: &&String| !line.contains("setval") && !line.starts_with(") ENGINE=");
             dump.iter().filter(is_kept).cloned().collect()
         };
         assert_eq!(
@@ -196,17 +252,36 @@ impl Seen {
             Ok(trial) => trial,
             Err(why) => return Some(why),
         };
-        let (job, error) = (&self.job, self.job["error"]["message"].as_str().unwrap_or_default());
+        let (job, error) = (
+            &self.job,
+            self.job["error"]["message"].as_str().unwrap_or_default(),
+        );
         if error.contains("a pooler") {
-            assert_eq!(differences(&self.before, &self.after_job), None, "{what}: refused too late");
+            assert_eq!(
+                differences(&self.before, &self.after_job),
+                None,
+                "{what}: refused too late"
+            );
             assert!(trial.to_string().contains("a pooler"), "{what}: {trial:#}");
             return Some(error.to_owned());
         }
-        assert_eq!(job["state"] == "completed", self.client.is_ok(), "{what}: {job:#}");
-        assert_eq!(differences(&self.after_client, &self.after_job), None, "{what}: client and job");
+        assert_eq!(
+            job["state"] == "completed",
+            self.client.is_ok(),
+            "{what}: {job:#}"
+        );
+        assert_eq!(
+            differences(&self.after_client, &self.after_job),
+            None,
+            "{what}: client and job"
+        );
         if !trial.to_string().contains("a trial cannot run this") {
             let result = |of: &Value| to_the_hour(&of["result"].to_string());
-            assert_eq!(trial["outcome"] == "completed", job["state"] == "completed", "{what}: {trial:#}");
+            assert_eq!(
+                trial["outcome"] == "completed",
+                job["state"] == "completed",
+                "{what}: {trial:#}"
+            );
             assert_eq!(result(&trial), result(job), "{what}: trial and job");
         } else {
             assert_eq!(script.grant, "autocommit", "{what}: {trial:#}");
@@ -218,13 +293,20 @@ impl Seen {
 /// The script with literals in place of its names, and in one transaction for the grant `write`.
 fn for_client(script: &Script) -> String {
     let payload: serde_json::Map<String, Value> = serde_json::from_str(script.payload).unwrap();
-    let text = payload.iter().fold(script.text.to_owned(), |text, (key, value)| {
-        let literal = value
-            .as_str()
-            .map_or_else(|| value.to_string(), |text| format!("'{}'", text.replace('\'', "''")));
-        text.replace(&format!(":{key}"), &literal)
-    });
-    if script.grant == "write" { format!("begin;\n{text}\n;commit;") } else { text }
+    let text = payload
+        .iter()
+        .fold(script.text.to_owned(), |text, (key, value)| {
+            let literal = value.as_str().map_or_else(
+                || value.to_string(),
+                |text| format!("'{}'", text.replace('\'', "''")),
+            );
+            text.replace(&format!(":{key}"), &literal)
+        });
+    if script.grant == "write" {
+        format!("begin;\n{text}\n;commit;")
+    } else {
+        text
+    }
 }
 
 /// Runs a script in the database's own client, which stops at the first error.
@@ -234,22 +316,36 @@ fn client(site: &Site, zone: &str, text: &str) -> Result<(), String> {
     write!(
         fs::File::create(&input).unwrap(),
         "{}\n{text}\n",
-        if is_sqlite { "pragma foreign_keys = on;" } else { "" }
+        if is_sqlite {
+            "pragma foreign_keys = on;"
+        } else {
+            ""
+        }
     )
     .unwrap();
     let mut client = site.db.client();
-    client.env_remove("PGTZ").env("TZ", zone).stdin(fs::File::open(input).unwrap()).stdout(Stdio::null());
+    client
+        .env_remove("PGTZ")
+        .env("TZ", zone)
+        .stdin(fs::File::open(input).unwrap())
+        .stdout(Stdio::null());
     client.args((site.db.kind == DatabaseKind::MariaDb).then_some("--comments"));
     let output = client.output().unwrap();
-    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
 }
 
 /// Removes minutes, seconds and fractions from times.
 fn to_the_hour(text: &str) -> String {
     let (mut short, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once(':') {
-        let is_time =
-            matches!(after.as_bytes(), [b'0'..=b'5', b'0'..=b'9', b':', b'0'..=b'5', b'0'..=b'9', ..]);
+        let is_time = matches!(
+            after.as_bytes(),
+            [b'0'..=b'5', b'0'..=b'9', b':', b'0'..=b'5', b'0'..=b'9', ..]
+        );
         short.extend([before, ":"]);
         rest = if is_time {
             after[5..].trim_start_matches(|c: char| c == '.' || c.is_ascii_digit())

@@ -22,8 +22,16 @@ fn printed(here: &Hourhand, args: &[&str]) -> String {
 
 /// Repeats the enqueue until it is acknowledged, and waits for the job.
 fn pay(here: &Hourhand, id: &str) {
-    let args = ["enqueue", "pay", &format!(r#"{{"name": "{id}"}}"#), "--id", id];
-    eventually("the enqueue is acknowledged", PATIENCE, || here.run(&args).status.success().then_some(()));
+    let args = [
+        "enqueue",
+        "pay",
+        &format!(r#"{{"name": "{id}"}}"#),
+        "--id",
+        id,
+    ];
+    eventually("the enqueue is acknowledged", PATIENCE, || {
+        here.run(&args).status.success().then_some(())
+    });
     here.job_in(id, "completed", PATIENCE);
 }
 
@@ -37,9 +45,17 @@ fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_wr
     }
     db.sql("create table payments (name text)");
     let here = Hourhand::patient(&watched.url(None), &[]);
-    let settings = format!("{}\n{}", advised("wait_replicas").next().unwrap(), db.settings());
+    let settings = format!(
+        "{}\n{}",
+        advised("wait_replicas").next().unwrap(),
+        db.settings()
+    );
     fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
-    fs::write(here.handlers().join("pay.sql"), "insert into payments values (:name)").unwrap();
+    fs::write(
+        here.handlers().join("pay.sql"),
+        "insert into payments values (:name)",
+    )
+    .unwrap();
     here.manifest("pay", "[allow]\nsql = { shop = 'write' }");
     let runner = here.runner(&[]);
     pay(&here, "early");
@@ -52,7 +68,9 @@ fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_wr
     }
     let late = ["enqueue", "pay", r#"{"name": "late"}"#, "--id", "late"];
     eventually("the job is stored, and unconfirmed", PATIENCE, || {
-        printed(&here, &late).contains("repeat the same call").then_some(())
+        printed(&here, &late)
+            .contains("repeat the same call")
+            .then_some(())
     });
     runner.logs("jobs start only once a replica confirms them");
     let old = watched.servers[0].port();
@@ -63,15 +81,22 @@ fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_wr
     }
     assert_eq!(db.sql("select name from payments"), "early");
     eventually("the error does not blame the URL", PATIENCE, || {
-        printed(&here, &late).contains("wait for the failover").then_some(())
+        printed(&here, &late)
+            .contains("wait for the failover")
+            .then_some(())
     });
 
     watched.wait_for_another(old);
     pay(&here, "late");
     pay(&here, "early");
-    assert_eq!(db.sql("select name from payments order by name"), "early\nlate");
+    assert_eq!(
+        db.sql("select name from payments order by name"),
+        "early\nlate"
+    );
     for report in ["doctor", "stats"] {
-        eventually(report, PATIENCE, || printed(&here, &[report]).contains(NO_SPARE).then_some(()));
+        eventually(report, PATIENCE, || {
+            printed(&here, &[report]).contains(NO_SPARE).then_some(())
+        });
     }
 }
 

@@ -43,18 +43,28 @@ fn scenario(is_of_another_user: bool) {
         chown(&path, Some(65_534), None).unwrap();
     }
     let mut file = File::create(&path).unwrap();
-    file.write_all(b"update orders set state = 'closed'").unwrap();
+    file.write_all(b"update orders set state = 'closed'")
+        .unwrap();
     runner.logs("close.sql: it is still being written");
-    assert_eq!(result(&site.job("close", ""))["rows"], json!([{"version": 1}]));
+    assert_eq!(
+        result(&site.job("close", ""))["rows"],
+        json!([{"version": 1}])
+    );
     if !is_of_another_user {
         let deploy = site.here.run(&["deploy", "handlers"]);
         fs::remove_file(site.here.handlers().join("Upper.SQL")).unwrap();
-        assert!(format!("{deploy:?}").contains("still open for writing"), "{deploy:?}");
+        assert!(
+            format!("{deploy:?}").contains("still open for writing"),
+            "{deploy:?}"
+        );
     }
     file.write_all(b" where id = 7").unwrap();
     drop(file);
     eventually("the whole file runs", PATIENCE, || {
         (result(&site.job("close", "")) == json!({"changed": 1})).then_some(())
     });
-    assert_eq!(site.db.sql("select state from orders order by id"), "closed\npaid");
+    assert_eq!(
+        site.db.sql("select state from orders order by id"),
+        "closed\npaid"
+    );
 }

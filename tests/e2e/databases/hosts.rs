@@ -8,15 +8,23 @@ use crate::harness::servers::database::{Database, DatabaseKind, PASSWORD};
 use crate::harness::waiting::eventually;
 
 fn set_read_only(db: &Database, state: &str) {
-    db.admin(&format!("alter system set default_transaction_read_only = {state}; select pg_reload_conf();"));
+    db.admin(&format!(
+        "alter system set default_transaction_read_only = {state}; select pg_reload_conf();"
+    ));
 }
 
 #[test]
 fn jobs_and_the_outbox_go_to_the_host_that_takes_writes() {
-    let (site, second) = (Site::new(DatabaseKind::Postgres), DatabaseKind::Postgres.start());
+    let (site, second) = (
+        Site::new(DatabaseKind::Postgres),
+        DatabaseKind::Postgres.start(),
+    );
     let first = &site.db;
     for db in [first, &second] {
-        db.sql(&format!("create table marks (a int); {}", hourhand_sql::outbox::schema(db.kind.dialect())));
+        db.sql(&format!(
+            "create table marks (a int); {}",
+            hourhand_sql::outbox::schema(db.kind.dialect())
+        ));
     }
     set_read_only(first, "on");
     let url = format!(
@@ -38,5 +46,7 @@ fn jobs_and_the_outbox_go_to_the_host_that_takes_writes() {
     let is_primary = || (first.sql("show transaction_read_only") == "off").then_some(());
     eventually("the first host takes writes", PATIENCE, is_primary);
     first.sql(r#"insert into hourhand_outbox (job) values ('{"kind": "mark"}')"#);
-    eventually("the row's job writes there", PATIENCE, || (marks() == [1, 1]).then_some(()));
+    eventually("the row's job writes there", PATIENCE, || {
+        (marks() == [1, 1]).then_some(())
+    });
 }

@@ -34,7 +34,8 @@ fn a_job_is_stopped_at_its_limits() {
 }
 
 fn no_output_has_parameters_or_the_password(shop: &Shop, runner: &Runner) {
-    shop.db.sql("create table cards (number varchar(40) primary key)");
+    shop.db
+        .sql("create table cards (number varchar(40) primary key)");
     // The handler makes this text, so the payload doesn't have it.
     let (secret, text) = (json!([{"long": 24}]), "x".repeat(12));
     let insert = shop.bound("insert into cards values ($1)", secret.clone());
@@ -46,13 +47,25 @@ fn no_output_has_parameters_or_the_password(shop: &Shop, runner: &Runner) {
     let jobs = shop.run_in_order(vec![
         job("write", "card", std::slice::from_ref(&insert)),
         job("write", "duplicate", std::slice::from_ref(&insert)),
-        job("write", "duplicate-swallowed", &[with(insert.clone(), "swallow", true)]),
+        job(
+            "write",
+            "duplicate-swallowed",
+            &[with(insert.clone(), "swallow", true)],
+        ),
         job("autocommit", "duplicate-alone", &[insert]),
         job("write", "misfit", &[shop.bound(misfit, secret)]),
     ]);
-    assert_eq!(jobs.values().filter(|job| job["state"] == "dead").count(), 4, "{jobs:#?}");
+    assert_eq!(
+        jobs.values().filter(|job| job["state"] == "dead").count(),
+        4,
+        "{jobs:#?}"
+    );
     let doctor = shop.here.run(&["doctor", "--log", "trace"]);
-    let mut outputs = vec![json!(jobs).to_string(), runner.log(), shop.here.ok(&["job", "logs", "misfit"])];
+    let mut outputs = vec![
+        json!(jobs).to_string(),
+        runner.log(),
+        shop.here.ok(&["job", "logs", "misfit"]),
+    ];
     outputs.extend([doctor.stdout, doctor.stderr].map(|bytes| String::from_utf8(bytes).unwrap()));
     for line in outputs.iter().flat_map(|output| output.lines()) {
         assert!(!line.contains(&text) && !line.contains(PASSWORD), "{line}");
@@ -76,28 +89,59 @@ fn large_answers_fail_and_take_no_memory(shop: &Shop, runner: &Runner) {
     let statements = |times: usize| with(swallowed("select 1"), "times", times);
     let jobs = shop.run_in_order(vec![
         job("read", "most-rows", &[rows(shop, 10_000, 1)]),
-        job("read", "more-rows", &[rows(shop, 10_001, 1), sql("select 7")]),
-        job("write", "most-statements", &[statements(1_000), statements(1)]),
+        job(
+            "read",
+            "more-rows",
+            &[rows(shop, 10_001, 1), sql("select 7")],
+        ),
+        job(
+            "write",
+            "most-statements",
+            &[statements(1_000), statements(1)],
+        ),
     ]);
     assert_eq!(result(&jobs["most-rows"])["steps"][0]["rows"], 10_000);
     let more = result(&jobs["more-rows"]);
     assert_eq!(more["steps"][0]["error"]["kind"], "limit", "{more}");
     assert_eq!(more["steps"][1]["rows"], json!([[7]]));
-    assert!(jobs["most-statements"].to_string().contains("1000 statements"), "{:#}", jobs["most-statements"]);
+    assert!(
+        jobs["most-statements"]
+            .to_string()
+            .contains("1000 statements"),
+        "{:#}",
+        jobs["most-statements"]
+    );
 
     // At full size, each answer would have 200 MB or more.
     let before = runner.memory_mib("VmHWM:");
     let jobs = shop.run_in_order(vec![
         job("read", "million", &[rows(shop, 1_000_000, 200)]),
         job("read", "wide", &[rows(shop, 1_000, 1 << 20)]),
-        job("read", "huge", &[rows(shop, 1, small_or_full(20, 200) << 20)]),
-        job("write", "million-written", &[add(1), shop.write(), rows(shop, 1_000_000, 200)]),
+        job(
+            "read",
+            "huge",
+            &[rows(shop, 1, small_or_full(20, 200) << 20)],
+        ),
+        job(
+            "write",
+            "million-written",
+            &[add(1), shop.write(), rows(shop, 1_000_000, 200)],
+        ),
         job("write", "next", &[add(1)]),
     ]);
     for id in ["million", "wide"] {
-        assert_eq!(result(&jobs[id])["steps"][0]["error"]["kind"], "limit", "{:#}", jobs[id]);
+        assert_eq!(
+            result(&jobs[id])["steps"][0]["error"]["kind"],
+            "limit",
+            "{:#}",
+            jobs[id]
+        );
     }
-    assert!(failure(&jobs["million-written"]).contains("10000 rows"), "{:#}", jobs["million-written"]);
+    assert!(
+        failure(&jobs["million-written"]).contains("10000 rows"),
+        "{:#}",
+        jobs["million-written"]
+    );
     assert_eq!((shop.writes("million-written"), counter(shop)), (0, 1));
     let grown = runner.memory_mib("VmHWM:") - before;
     println!("the runner's peak has grown by {grown:.0} MiB");
@@ -107,7 +151,11 @@ fn large_answers_fail_and_take_no_memory(shop: &Shop, runner: &Runner) {
 /// Row 1 of `counters`, as soon as nobody has its lock. The client gives up long before any job's statement would end.
 #[track_caller]
 fn counter(shop: &Shop) -> i64 {
-    let patience = shop.pick("set lock_timeout = '60s';", "set innodb_lock_wait_timeout = 60;", "");
+    let patience = shop.pick(
+        "set lock_timeout = '60s';",
+        "set innodb_lock_wait_timeout = 60;",
+        "",
+    );
     shop.db.number(&format!(
         "{patience} update counters set n = n where id = 1; select n from counters where id = 1;"
     ))
@@ -122,21 +170,38 @@ fn a_timeout_and_a_cancel_free_the_locks(shop: &Shop) {
         "with recursive s (i) as (select 1 union all select i + 1 from s) select count(*) from s",
     );
     let slow = shop.pick(endless, "select sleep(600)", endless);
-    shop.enqueue(&[with(job("write", "slow", &[add(1), sql(slow)]), "timeout", "1s")]);
+    shop.enqueue(&[with(
+        job("write", "slow", &[add(1), sql(slow)]),
+        "timeout",
+        "1s",
+    )]);
     let slow = shop.here.job_in("slow", "dead", PATIENCE);
     let ended = monotonic();
-    assert_eq!((&slow["error"]["reason"], counter(shop)), (&json!("timeout"), before), "{slow:#}");
-    println!("the row is free {:?} after the timeout was seen", ended.elapsed());
+    assert_eq!(
+        (&slow["error"]["reason"], counter(shop)),
+        (&json!("timeout"), before),
+        "{slow:#}"
+    );
+    println!(
+        "the row is free {:?} after the timeout was seen",
+        ended.elapsed()
+    );
 
     shop.gates.open("endless");
-    shop.enqueue(&[job("write", "endless", &[add(1), shop.gates.step("endless"), sql(endless)])]);
+    shop.enqueue(&[job(
+        "write",
+        "endless",
+        &[add(1), shop.gates.step("endless"), sql(endless)],
+    )]);
     shop.gates.wait_for("endless", 1);
     let running = shop.pick(
         "select count(*) from pg_stat_activity where wait_event = 'PgSleep'",
         "select count(*) from information_schema.processlist where info like 'select benchmark%'",
         "select 1",
     );
-    eventually("the statement runs", PATIENCE, || (shop.db.admin(running) == "1").then_some(()));
+    eventually("the statement runs", PATIENCE, || {
+        (shop.db.admin(running) == "1").then_some(())
+    });
     let cancelled = monotonic();
     shop.here.ok(&["job", "cancel", "endless"]);
     assert_eq!(counter(shop), before);
@@ -148,7 +213,11 @@ fn an_idle_transaction_ends(shop: &Shop) {
     let before = counter(shop);
     shop.configure("idle_timeout = '1s'");
     let _runner = shop.runner();
-    shop.enqueue(&[job("write", "idle", &[add(1), shop.gates.step("idle"), shop.write()])]);
+    shop.enqueue(&[job(
+        "write",
+        "idle",
+        &[add(1), shop.gates.step("idle"), shop.write()],
+    )]);
     let is_idle = || shop.gates.arrivals("idle") > 0 || shop.here.job("idle")["state"] == "dead";
     eventually("the job has its lock", PATIENCE, || is_idle().then_some(()));
     // The runner's clock for this limit starts later than the server's.
@@ -156,7 +225,11 @@ fn an_idle_transaction_ends(shop: &Shop) {
     assert_eq!(counter(shop), before);
     shop.gates.open("idle");
     let jobs = shop.ended();
-    assert!(failure(&jobs["idle"]).contains("idle_timeout"), "{:#}", jobs["idle"]);
+    assert!(
+        failure(&jobs["idle"]).contains("idle_timeout"),
+        "{:#}",
+        jobs["idle"]
+    );
     assert_eq!((shop.writes("idle"), counter(shop)), (0, before));
 }
 
@@ -211,12 +284,20 @@ fn more_jobs_than_connections(
     meanwhile: impl FnOnce(),
 ) {
     let writing = [shop.write(), json!({"do": "sleep", "ms": 150})];
-    let reading =
-        [sql(shop.pick("select pg_sleep(0.15)", "select sleep(0.15)", "select count(*) from writes"))];
+    let reading = [sql(shop.pick(
+        "select pg_sleep(0.15)",
+        "select sleep(0.15)",
+        "select count(*) from writes",
+    ))];
     let ids = |kind| (0..count).map(move |number| format!("{name}-{kind}-{number}"));
     let writers = ids("write").map(|id| job("write", &id, &writing));
     let readers = ids("read").map(|id| job("read", &id, &reading));
-    shop.enqueue(&writers.chain(readers).map(|job| with(job, "timeout", timeout)).collect::<Vec<_>>());
+    shop.enqueue(
+        &writers
+            .chain(readers)
+            .map(|job| with(job, "timeout", timeout))
+            .collect::<Vec<_>>(),
+    );
     meanwhile();
     let (jobs, writes) = (shop.ended(), shop.all_writes());
     for id in ids("write").chain(ids("read")) {
@@ -228,20 +309,37 @@ fn more_jobs_than_connections(
 /// Waits until a job was released for a cause with this word.
 #[track_caller]
 fn wait_for_release(shop: &Shop, id: &str, word: &str) {
-    eventually(&format!("{id} is released because of {word}"), PATIENCE, || {
-        let job = shop.here.job(id);
-        assert!(job["finished_at"].is_null(), "{job:#}");
-        assert!(!job.to_string().contains(PASSWORD), "{job:#}");
-        events(&job, "released").iter().any(|event| event["message"].to_string().contains(word)).then_some(())
-    });
+    eventually(
+        &format!("{id} is released because of {word}"),
+        PATIENCE,
+        || {
+            let job = shop.here.job(id);
+            assert!(job["finished_at"].is_null(), "{job:#}");
+            assert!(!job.to_string().contains(PASSWORD), "{job:#}");
+            events(&job, "released")
+                .iter()
+                .any(|event| event["message"].to_string().contains(word))
+                .then_some(())
+        },
+    );
 }
 
 fn the_table_of_receipts_is_missing(shop: &Shop) {
     shop.db.sql("drop table hourhand_receipts");
     shop.enqueue(&[job("write", "unreceipted", &[shop.write()])]);
-    let is_named = || shop.here.job("unreceipted").to_string().contains("hourhand_receipts");
-    eventually("the job names the table", PATIENCE, || is_named().then_some(()));
-    shop.enqueue(&[job("read", "reads", &[sql("select 1")]), job("autocommit", "commits", &[shop.write()])]);
+    let is_named = || {
+        shop.here
+            .job("unreceipted")
+            .to_string()
+            .contains("hourhand_receipts")
+    };
+    eventually("the job names the table", PATIENCE, || {
+        is_named().then_some(())
+    });
+    shop.enqueue(&[
+        job("read", "reads", &[sql("select 1")]),
+        job("autocommit", "commits", &[shop.write()]),
+    ]);
     for id in ["reads", "commits"] {
         shop.here.job_in(id, "completed", PATIENCE);
     }
@@ -255,7 +353,11 @@ fn the_table_of_receipts_is_missing(shop: &Shop) {
 fn the_server_is_gone(shop: &mut Shop) {
     let (write, gate) = (shop.write(), shop.gates.step("outage"));
     shop.enqueue(&[
-        job("write", "between", &[write.clone(), gate.clone(), sql("select 1")]),
+        job(
+            "write",
+            "between",
+            &[write.clone(), gate.clone(), sql("select 1")],
+        ),
         job("write", "before-commit", &[write.clone(), gate]),
     ]);
     shop.gates.wait_for("outage", 2);
@@ -272,9 +374,20 @@ fn the_server_is_gone(shop: &mut Shop) {
     sleep(Duration::from_secs(small_or_full(1, 60)));
     shop.db.start();
     let jobs = shop.ended();
-    for id in ["between", "before-commit", "later", "later-alone", "later-read"] {
+    for id in [
+        "between",
+        "before-commit",
+        "later",
+        "later-alone",
+        "later-read",
+    ] {
         assert_eq!(result(&jobs[id])["attempt"], 1, "{:#}", jobs[id]);
-        assert_eq!(shop.writes(id), usize::from(id != "later-read"), "{:#}", jobs[id]);
+        assert_eq!(
+            shop.writes(id),
+            usize::from(id != "later-read"),
+            "{:#}",
+            jobs[id]
+        );
     }
 }
 
@@ -300,8 +413,15 @@ fn a_timeout_counts_if_it_is_the_fault_of_the_job() {
     shop.gates.wait_for("silent", 1);
     proxy.hold(true, true);
     shop.gates.open("silent");
-    let is_noticed = || shop.here.json(&["runner", "list"]).to_string().contains("unavailable");
-    eventually("the runner notices the silence", PATIENCE, || is_noticed().then_some(()));
+    let is_noticed = || {
+        shop.here
+            .json(&["runner", "list"])
+            .to_string()
+            .contains("unavailable")
+    };
+    eventually("the runner notices the silence", PATIENCE, || {
+        is_noticed().then_some(())
+    });
     proxy.hold(false, false);
     assert_eq!(result(&shop.ended()["silent"])["attempt"], 1);
     assert_eq!(shop.writes("silent"), 1);
@@ -314,7 +434,9 @@ fn a_timeout_counts_if_it_is_the_fault_of_the_job() {
     proxy.freeze_open();
     shop.gates.open("refused");
     eventually("the job is released", PATIENCE, || {
-        events(&shop.here.job("refused"), "released").first().map(drop)
+        events(&shop.here.job("refused"), "released")
+            .first()
+            .map(drop)
     });
     shop.db.admin("alter user shop connection limit -1");
     proxy.reset_all();

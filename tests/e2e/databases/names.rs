@@ -34,11 +34,18 @@ fn a_receipt_finds_its_job_outside_shard_0() {
     // The receipt of an unfinished job stays.
     shop.here.ok(&["queue", "pause", "mail"]);
     shop.here.ok(&["job", "retry", old]);
-    shop.db.sql("update hourhand_receipts set written_at = datetime('now', '-3 days')");
+    shop.db
+        .sql("update hourhand_receipts set written_at = datetime('now', '-3 days')");
     let _runner = shop.runner();
     let left = || shop.db.sql("select job from hourhand_receipts");
-    eventually("old receipts are deleted", PATIENCE, || (left().lines().count() <= 1).then_some(()));
-    assert!(left().ends_with(&format!("/{}/mail/x", &old[2..])), "{}", left());
+    eventually("old receipts are deleted", PATIENCE, || {
+        (left().lines().count() <= 1).then_some(())
+    });
+    assert!(
+        left().ends_with(&format!("/{}/mail/x", &old[2..])),
+        "{}",
+        left()
+    );
 }
 
 #[test]
@@ -47,17 +54,31 @@ fn a_chosen_id_that_looks_generated_stays_taken_until_its_job_is_deleted() {
     let _runner = shop.runner();
     let id = "42-notification-20261228";
     let run = |parent| {
-        shop.enqueue(&[job("write", parent, &[with(shop.child("chosen"), "id", id), shop.child("made")])]);
+        shop.enqueue(&[job(
+            "write",
+            parent,
+            &[with(shop.child("chosen"), "id", id), shop.child("made")],
+        )]);
         shop.ended();
         shop.writes("chosen")
     };
     assert_eq!((run("first"), run("second")), (1, 1));
     let deleted = &shop.here.json(&["job", "delete", id, "--free-id"])["items"][0];
-    assert_eq!((&deleted["result"], &deleted["id_taken_until"]), (&json!("deleted"), &json!(null)));
+    assert_eq!(
+        (&deleted["result"], &deleted["id_taken_until"]),
+        (&json!("deleted"), &json!(null))
+    );
     assert_eq!(run("third"), 2);
 
     // A generated id takes no room from chosen ones.
-    let made = result(&shop.here.job("first"))["steps"][1].as_str().unwrap().to_owned();
+    let made = result(&shop.here.job("first"))["steps"][1]
+        .as_str()
+        .unwrap()
+        .to_owned();
     assert_eq!(shop.here.job(&made)["meta"].get("hourhand.made_id"), None);
-    assert_eq!(shop.here.json(&["enqueue", "write", "--id", &made, "--delay", "1h"])["created"], true);
+    assert_eq!(
+        shop.here
+            .json(&["enqueue", "write", "--id", &made, "--delay", "1h"])["created"],
+        true
+    );
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::shop::{ALL, PATIENCE, SAT_OUT, Shop, add, events, fail, failure, job, on_pairs, result, with};
+use super::shop::{
+    ALL, PATIENCE, SAT_OUT, Shop, add, events, fail, failure, job, on_pairs, result, with,
+};
 use crate::harness::scenario::dice::{Dice, seed};
 use crate::harness::servers::database::DatabaseKind::{self, MariaDb, PgBouncer, Postgres, Sqlite};
 use crate::harness::servers::links::Links;
@@ -18,7 +20,11 @@ use crate::harness::waiting::eventually;
 
 /// Whether a request commits. In PostgreSQL that may be a named statement, but it is sent together with the outcome.
 fn is_commit(kind: DatabaseKind, piece: &[u8]) -> bool {
-    let wanted: &[u8] = if kind == MariaDb { b"commit" } else { b"taken_ms" };
+    let wanted: &[u8] = if kind == MariaDb {
+        b"commit"
+    } else {
+        b"taken_ms"
+    };
     piece
         .split(|byte| !byte.is_ascii_alphabetic() && *byte != b'_')
         .any(|word| word.eq_ignore_ascii_case(wanted))
@@ -31,7 +37,10 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
         let mut dice = Dice::new(seed());
         let shop = Shop::new(store, kind.start());
         let rows: Vec<String> = (0..count).map(|row| format!("({row}, 0, 0)")).collect();
-        shop.db.sql(&format!("delete from counters; insert into counters values {};", rows.join(", ")));
+        shop.db.sql(&format!(
+            "delete from counters; insert into counters values {};",
+            rows.join(", ")
+        ));
         let links = (kind != Sqlite).then(|| Links::to(shop.db.port(), 1));
         let commits = Arc::new(AtomicUsize::new(0));
         if let Some(links) = &links {
@@ -39,7 +48,11 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
             links.link(0).decide(move |piece| {
                 let is_commit = is_commit(kind, piece);
                 commits.fetch_add(is_commit.into(), SeqCst);
-                if is_commit && dice.percent(10) { Fate::LosesReply } else { Fate::Passes }
+                if is_commit && dice.percent(10) {
+                    Fate::LosesReply
+                } else {
+                    Fate::Passes
+                }
             });
             shop.configure_at(links.link(0).port(), "connections = 4");
         }
@@ -50,7 +63,11 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
                 json!({"do": "sleep", "ms": dice.of(0..=small_or_full(10, 2))}),
                 shop.child(&format!("child-{row}")),
             ];
-            with(job("write", &format!("parent-{row}"), &steps), "max_attempts", 100)
+            with(
+                job("write", &format!("parent-{row}"), &steps),
+                "max_attempts",
+                100,
+            )
         };
         let parents: Vec<Value> = (0..count).map(parent).collect();
 
@@ -59,7 +76,9 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
         let size = count.div_ceil(kills);
         for (number, round) in parents.chunks(size).enumerate() {
             shop.enqueue(round);
-            eventually("jobs of this round write", PATIENCE, || (written() > number * size).then_some(()));
+            eventually("jobs of this round write", PATIENCE, || {
+                (written() > number * size).then_some(())
+            });
             sleep(Duration::from_millis(dice.of(0..=small_or_full(20, 300))));
             runners.swap_remove(dice.below(2) as usize).kill();
             runners.push(shop.runner());
@@ -70,9 +89,15 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
         for job in &dead {
             assert_eq!(job["error"]["reason"], "lost", "{job:#}");
         }
-        let reclaimed = jobs.values().filter(|job| !events(job, "reclaimed").is_empty()).count();
+        let reclaimed = jobs
+            .values()
+            .filter(|job| !events(job, "reclaimed").is_empty())
+            .count();
         let lost = links.as_ref().map(|links| links.link(0).lost());
-        println!("{reclaimed} jobs reclaimed, {} dead letters, answers lost: {lost:?}", dead.len());
+        println!(
+            "{reclaimed} jobs reclaimed, {} dead letters, answers lost: {lost:?}",
+            dead.len()
+        );
 
         if !dead.is_empty() {
             shop.here.ok(&["dead", "retry", "--all"]);
@@ -87,14 +112,21 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
         for row in shop.db.rows("select id, attempt from counters") {
             let parent = &jobs[&format!("parent-{}", row[0])];
             let said = result(parent);
-            assert_eq!(said["attempt"].to_string(), row[1], "the result of another attempt: {parent:#}");
+            assert_eq!(
+                said["attempt"].to_string(),
+                row[1],
+                "the result of another attempt: {parent:#}"
+            );
             assert_eq!(events(parent, "retry").len(), 0, "{parent:#}");
             let child = &jobs[said["steps"][2].as_str().unwrap()];
             assert_eq!(child["state"], "completed", "{child:#}");
             children.insert(child["id"].as_str());
         }
         assert_eq!(children.len(), count);
-        assert!(links.is_none() || commits.load(SeqCst) >= 2 * count, "the proxy has missed commits");
+        assert!(
+            links.is_none() || commits.load(SeqCst) >= 2 * count,
+            "the proxy has missed commits"
+        );
     });
 }
 
@@ -114,13 +146,21 @@ fn the_attempt_that_commits_decides_the_result() {
 #[track_caller]
 fn attempt_that_wrote(shop: &Shop, id: &str) -> String {
     let attempt = result(&shop.here.job(id))["attempt"].to_string();
-    assert_eq!(shop.db.sql(&format!("select attempt from writes where job = '{id}'")), attempt);
+    assert_eq!(
+        shop.db
+            .sql(&format!("select attempt from writes where job = '{id}'")),
+        attempt
+    );
     attempt
 }
 
 fn a_frozen_runner_loses_its_transaction(shop: &Shop) {
     shop.configure(&format!("idle_timeout = '{SAT_OUT}'"));
-    let steps = [add(1), shop.write(), with(shop.gates.step("frozen"), "attempts", [1])];
+    let steps = [
+        add(1),
+        shop.write(),
+        with(shop.gates.step("frozen"), "attempts", [1]),
+    ];
     shop.enqueue(&[with(job("write", "frozen", &steps), "max_attempts", 100)]);
     let mut first = shop.here.runner(&["--lease", SAT_OUT]);
     shop.gates.wait_for("frozen", 1);
@@ -129,7 +169,9 @@ fn a_frozen_runner_loses_its_transaction(shop: &Shop) {
     if shop.db.kind == Sqlite {
         // A file has no server that could take the lock from a frozen process.
         let is_reclaimed = || !events(&shop.here.job("frozen"), "reclaimed").is_empty();
-        eventually("the job is reclaimed", PATIENCE, || is_reclaimed().then_some(()));
+        eventually("the job is reclaimed", PATIENCE, || {
+            is_reclaimed().then_some(())
+        });
     } else {
         shop.here.job_in("frozen", "completed", PATIENCE);
     }
@@ -146,14 +188,26 @@ fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
     let links = Links::to(shop.db.port(), 1);
     let proxy = links.link(0);
     shop.configure_at(proxy.port(), "");
-    let steps = [shop.write(), shop.child("child-of-late"), shop.gates.step("late")];
+    let steps = [
+        shop.write(),
+        shop.child("child-of-late"),
+        shop.gates.step("late"),
+    ];
     shop.enqueue(&[with(job("write", "late", &steps), "max_attempts", 2)]);
     let mut first = shop.runner();
     shop.gates.wait_for("late", 1);
     let kind = shop.db.kind;
-    proxy.decide(move |piece| if is_commit(kind, piece) { Fate::IsHeld } else { Fate::Passes });
+    proxy.decide(move |piece| {
+        if is_commit(kind, piece) {
+            Fate::IsHeld
+        } else {
+            Fate::Passes
+        }
+    });
     shop.gates.open("late");
-    eventually("the commit is sent", PATIENCE, || proxy.holds().then_some(()));
+    eventually("the commit is sent", PATIENCE, || {
+        proxy.holds().then_some(())
+    });
     first.kill();
 
     shop.configure("");
@@ -163,7 +217,9 @@ fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
         "select variable_value from information_schema.global_status where variable_name = 'INNODB_ROW_LOCK_CURRENT_WAITS'",
         "",
     );
-    eventually("the next attempt waits", PATIENCE, || (shop.db.number(waiting) > 0).then_some(()));
+    eventually("the next attempt waits", PATIENCE, || {
+        (shop.db.number(waiting) > 0).then_some(())
+    });
     proxy.hold(false, false);
     shop.ended();
     assert_eq!(attempt_that_wrote(shop, "late"), "1");
@@ -173,7 +229,11 @@ fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
 /// Three crashes in a row make a dead letter. The third comes after the commit.
 fn a_dead_letter_that_has_committed_completes(shop: &mut Shop) {
     shop.configure("");
-    let steps = [shop.write(), shop.child("child-of-fatal"), shop.gates.step("fatal")];
+    let steps = [
+        shop.write(),
+        shop.child("child-of-fatal"),
+        shop.gates.step("fatal"),
+    ];
     shop.enqueue(&[with(job("write", "fatal", &steps), "max_attempts", 100)]);
     for crash in 1..=2 {
         let _killed = shop.runner();
@@ -183,32 +243,64 @@ fn a_dead_letter_that_has_committed_completes(shop: &mut Shop) {
     shop.gates.wait_for("fatal", 3);
     shop.crash_after_commit(runner, "fatal");
     let _runner = shop.runner();
-    assert_eq!(shop.here.job_in("fatal", "dead", PATIENCE)["error"]["reason"], "lost");
+    assert_eq!(
+        shop.here.job_in("fatal", "dead", PATIENCE)["error"]["reason"],
+        "lost"
+    );
     assert_eq!(shop.writes("child-of-fatal"), 0);
-    assert!(shop.here.ok(&["job", "show", "fatal"]).contains("may have done its work"));
+    assert!(
+        shop.here
+            .ok(&["job", "show", "fatal"])
+            .contains("may have done its work")
+    );
 
     shop.here.ok(&["dead", "retry", "fatal"]);
     shop.ended();
     assert_eq!(attempt_that_wrote(shop, "fatal"), "3");
-    assert_eq!((shop.writes("child-of-fatal"), shop.gates.arrivals("fatal")), (1, 3));
+    assert_eq!(
+        (shop.writes("child-of-fatal"), shop.gates.arrivals("fatal")),
+        (1, 3)
+    );
 }
 
 #[test]
 fn a_receipt_decides_what_a_second_run_does() {
     on_pairs(&[PgBouncer, MariaDb], |kind, store| {
         let mut shop = Shop::new(store, kind.start());
-        let forgeries =
-            [("null", "null"), ("empty", "''"), ("text", "'done'"), ("cut", "substr(outcome, 1, 9)")];
-        let mut jobs = forgeries.map(|(id, _)| job("write", id, &[shop.write()])).to_vec();
+        let forgeries = [
+            ("null", "null"),
+            ("empty", "''"),
+            ("text", "'done'"),
+            ("cut", "substr(outcome, 1, 9)"),
+        ];
+        let mut jobs = forgeries
+            .map(|(id, _)| job("write", id, &[shop.write()]))
+            .to_vec();
         jobs.push(job("write", "intact", &[shop.write()]));
-        jobs.push(job("write", "parent", &[shop.write(), json!({"do": "enqueue", "kind": "read"})]));
-        shop.enqueue(&jobs.into_iter().map(|job| with(job, "max_attempts", 5)).collect::<Vec<_>>());
+        jobs.push(job(
+            "write",
+            "parent",
+            &[shop.write(), json!({"do": "enqueue", "kind": "read"})],
+        ));
+        shop.enqueue(
+            &jobs
+                .into_iter()
+                .map(|job| with(job, "max_attempts", 5))
+                .collect::<Vec<_>>(),
+        );
         shop.grant("write", "'read'");
         let first = shop.run_and_forget();
         for (id, outcome) in forgeries {
             let receipt = format!("job like '%/write/{id}'");
-            assert_eq!(shop.db.number(&format!("select count(*) from hourhand_receipts where {receipt}")), 1);
-            shop.db.sql(&format!("update hourhand_receipts set outcome = {outcome} where {receipt}"));
+            assert_eq!(
+                shop.db.number(&format!(
+                    "select count(*) from hourhand_receipts where {receipt}"
+                )),
+                1
+            );
+            shop.db.sql(&format!(
+                "update hourhand_receipts set outcome = {outcome} where {receipt}"
+            ));
         }
         // The receipt of `parent` now asks for a job that the manifest doesn't allow.
         shop.grant("write", "'write'");

@@ -11,8 +11,14 @@ const COOKBOOK: &str = include_str!("../../../docs/guide/cookbook.md");
 
 /// The blocks in a language below a heading.
 fn blocks(heading: &str, language: &str) -> Vec<&'static str> {
-    let section = COOKBOOK.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
-    section.split("```").filter_map(|block| block.strip_prefix(language)).collect()
+    let section = COOKBOOK
+        .split("\n## ")
+        .find(|section| section.starts_with(heading))
+        .unwrap();
+    section
+        .split("```")
+        .filter_map(|block| block.strip_prefix(language))
+        .collect()
 }
 
 #[test]
@@ -29,18 +35,35 @@ fn on_postgres() {
     site.put_with("purge", "autocommit", blocks("Delete in batches", "sql")[0]);
     site.file("index.toml", blocks("Run long maintenance", "toml")[0]);
     site.file("index.sql", blocks("Run long maintenance", "sql")[0]);
-    site.put_with("remind", "write", blocks("Enqueue a job for each row", "sql")[0]);
-    site.put_with("order_remind", "write", "update orders set state = 'notified' where id = :id");
+    site.put_with(
+        "remind",
+        "write",
+        blocks("Enqueue a job for each row", "sql")[0],
+    );
+    site.put_with(
+        "order_remind",
+        "write",
+        "update orders set state = 'notified' where id = :id",
+    );
     let _runner = site.here.runner(&[]);
     result(&site.job("purge", ""));
     assert_eq!(site.db.number("select count(*) from events"), 1);
     result(&site.job("index", ""));
-    assert_eq!(site.db.sql("select indisvalid from pg_index where indrelid = 'events'::regclass"), "t");
+    assert_eq!(
+        site.db
+            .sql("select indisvalid from pg_index where indrelid = 'events'::regclass"),
+        "t"
+    );
     assert_eq!(result(&site.job("remind", "")), json!({"changed": 2}));
-    let notified = || site.db.sql("select id from orders where state = 'notified' order by id");
-    eventually("both follow-up jobs have updated their orders", PATIENCE, || {
-        (notified() == "7\n9").then_some(())
-    });
+    let notified = || {
+        site.db
+            .sql("select id from orders where state = 'notified' order by id")
+    };
+    eventually(
+        "both follow-up jobs have updated their orders",
+        PATIENCE,
+        || (notified() == "7\n9").then_some(()),
+    );
 }
 
 #[test]

@@ -34,7 +34,10 @@ fn a_replay_needs_no_database_and_reaches_none() {
     let settings = here.dir.path().join("hourhand.toml");
     fs::write(&settings, db.settings()).unwrap();
     for name in ["sql_steps", "close", "copies"] {
-        here.manifest(name, &manifest("record = \"all\"\nrecord_without = [\"/card\"]"));
+        here.manifest(
+            name,
+            &manifest("record = \"all\"\nrecord_without = [\"/card\"]"),
+        );
     }
     let close = "update orders set closed = closed + 1 where id = :id";
     fs::write(here.handlers().join("close.sql"), close).unwrap();
@@ -43,11 +46,32 @@ fn a_replay_needs_no_database_and_reaches_none() {
     fs::write(here.handlers().join("copies.sql"), copies).unwrap();
     let mut runner = here.runner(&[]);
     let sql = |text: &str| json!({"do": "sql", "text": text, "swallow": true, "count": true});
-    let (read, write) = (sql("select * from orders"), sql("update orders set closed = closed + 1"));
+    let (read, write) = (
+        sql("select * from orders"),
+        sql("update orders set closed = closed + 1"),
+    );
     let jobs = [
-        ("good", "sql_steps", json!({"steps": [read, write]}), "completed", 2),
-        ("fails", "sql_steps", json!({"steps": [write, {"do": "sql", "text": "select no"}]}), "dead", 2),
-        ("swallows", "sql_steps", json!({"steps": [write, sql("select no")]}), "dead", 2),
+        (
+            "good",
+            "sql_steps",
+            json!({"steps": [read, write]}),
+            "completed",
+            2,
+        ),
+        (
+            "fails",
+            "sql_steps",
+            json!({"steps": [write, {"do": "sql", "text": "select no"}]}),
+            "dead",
+            2,
+        ),
+        (
+            "swallows",
+            "sql_steps",
+            json!({"steps": [write, sql("select no")]}),
+            "dead",
+            2,
+        ),
         ("script", "close", json!({"id": 80_417}), "completed", 1),
     ];
     for (id, kind, payload, state, _) in &jobs {
@@ -57,7 +81,8 @@ fn a_replay_needs_no_database_and_reaches_none() {
     let large = json!({"steps": [sql("select zeroblob(2000000)")]});
     here.ok(&["enqueue", "sql_steps", &large.to_string(), "--id", "large"]);
     here.job_in("large", "completed", LONG);
-    let module = json!({"steps": [{"do": "sql", "text": "select hex(id) as card from orders"}]}).to_string();
+    let module =
+        json!({"steps": [{"do": "sql", "text": "select hex(id) as card from orders"}]}).to_string();
     for (kind, payload) in [("copies", "{}"), ("sql_steps", &module)] {
         here.ok(&["enqueue", kind, payload, "--id", kind]);
         here.job_in(kind, "completed", LONG);
@@ -65,34 +90,73 @@ fn a_replay_needs_no_database_and_reaches_none() {
         assert_eq!(answer["same"], true, "{answer}");
     }
     assert!(runner.stop().success());
-    assert!(here.ok(&["job", "logs", "large"]).contains("no journal of this attempt is kept"));
+    assert!(
+        here.ok(&["job", "logs", "large"])
+            .contains("no journal of this attempt is kept")
+    );
 
     // With the database, with one whose URL is missing, and without one.
-    for text in [db.settings(), "[databases.shop]\nurl = { env = \"NONE\" }\n".to_owned(), String::new()] {
+    for text in [
+        db.settings(),
+        "[databases.shop]\nurl = { env = \"NONE\" }\n".to_owned(),
+        String::new(),
+    ] {
         fs::write(&settings, text).unwrap();
         for (id, .., statements) in &jobs {
             let answer = here.json(&["job", "replay", id]);
-            assert!(answer["same"] == true && answer["replayed"]["statements"] == *statements, "{answer}");
-            assert_eq!(answer["left_out"] == json!(["/card of a row"]), *id == "good", "{answer}");
+            assert!(
+                answer["same"] == true && answer["replayed"]["statements"] == *statements,
+                "{answer}"
+            );
+            assert_eq!(
+                answer["left_out"] == json!(["/card of a row"]),
+                *id == "good",
+                "{answer}"
+            );
         }
     }
     fs::write(&settings, db.settings()).unwrap();
-    fs::write(here.dir.path().join("close.sql"), "delete from orders where id = :id").unwrap();
+    fs::write(
+        here.dir.path().join("close.sql"),
+        "delete from orders where id = :id",
+    )
+    .unwrap();
     fs::write(here.dir.path().join("close.toml"), manifest("")).unwrap();
-    let out = here.run(&["--json", "job", "replay", "script", "--handler", "close.sql"]);
+    let out = here.run(&[
+        "--json",
+        "job",
+        "replay",
+        "script",
+        "--handler",
+        "close.sql",
+    ]);
     let answer: Value = serde_json::from_slice(&out.stdout).unwrap();
     let delete = "shop: delete from orders where id = :id";
-    assert_eq!(answer["difference"], format!("statement 1: shop: {close}, then {delete}"));
+    assert_eq!(
+        answer["difference"],
+        format!("statement 1: shop: {close}, then {delete}")
+    );
     assert_eq!(
         answer["missing"],
-        json!([format!("the recorded attempt got no answer to the statement {delete}")])
+        json!([format!(
+            "the recorded attempt got no answer to the statement {delete}"
+        )])
     );
-    assert!(out.status.code() == Some(1) && !answer.to_string().contains("80417"), "{answer}");
+    assert!(
+        out.status.code() == Some(1) && !answer.to_string().contains("80417"),
+        "{answer}"
+    );
 
     assert_eq!(db.number("select closed from orders"), 2);
     let path = store.url().replace("sqlite://", "");
-    let stored = ["", "-wal"].map(|end| fs::read(format!("{path}{end}")).unwrap_or_default()).concat();
-    let has = |text: &str| stored.windows(text.len()).any(|part| part == text.as_bytes());
+    let stored = ["", "-wal"]
+        .map(|end| fs::read(format!("{path}{end}")).unwrap_or_default())
+        .concat();
+    let has = |text: &str| {
+        stored
+            .windows(text.len())
+            .any(|part| part == text.as_bytes())
+    };
     assert!(has("/card of a row") && !has(CARD));
 }
 
@@ -115,7 +179,13 @@ fn a_shadow_compares_statements_and_writes_nothing() {
         here.ok(&["handler", "canary", kind, "--shadow"]);
         eventually("a shadow is compared", LONG, || {
             jobs += 1;
-            here.ok(&["enqueue", kind, &payload.to_string(), "--id", &format!("j{jobs}")]);
+            here.ok(&[
+                "enqueue",
+                kind,
+                &payload.to_string(),
+                "--id",
+                &format!("j{jobs}"),
+            ]);
             here.job_in(&format!("j{jobs}"), "completed", LONG);
             let shadow = here.json(&["handler", "canary", kind])["shadow"].take();
             (shadow["compared"].as_u64() > Some(0)).then_some(shadow)

@@ -22,18 +22,46 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
     let close = "\u{feff}-- It's for :nothing;\r\nupdate orders set state = 'closed', note = :by.name\r\n\
                  where id = :id and state = 'unpaid';\r\n\
                  select id, note, ':id;' as plain from orders where id = :id";
-    site.put("close", close.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
-    site.put("half", "delete from orders;\n\n/* b */ insert into orders (id) values (:id), (:id);");
-    site.put("keep", "insert into orders values (:id, :hourhand.job_id, :total, :note)");
+    site.put(
+        "close",
+        close
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect::<Vec<u8>>(),
+    );
+    site.put(
+        "half",
+        "delete from orders;\n\n/* b */ insert into orders (id) values (:id), (:id);",
+    );
+    site.put(
+        "keep",
+        "insert into orders values (:id, :hourhand.job_id, :total, :note)",
+    );
     site.put(
         "compare",
         "select id from orders where total > :low and total = :exact and total + 1 > cast(:low as decimal(37, 2))",
     );
-    site.put("add", "update orders set total = total + cast(:more as decimal(37, 2)) where id = :id");
-    site.put("any", "select id from orders where id = any(:ids) and :flag::boolean order by id");
-    site.put("others", "update orders set state = 'x'; delete from orders where id not in (:ids)");
-    let as_text = if kind == DatabaseKind::MariaDb { "concat(:state)" } else { ":state" };
-    site.put("text", format!("select id from orders where state = {as_text}"));
+    site.put(
+        "add",
+        "update orders set total = total + cast(:more as decimal(37, 2)) where id = :id",
+    );
+    site.put(
+        "any",
+        "select id from orders where id = any(:ids) and :flag::boolean order by id",
+    );
+    site.put(
+        "others",
+        "update orders set state = 'x'; delete from orders where id not in (:ids)",
+    );
+    let as_text = if kind == DatabaseKind::MariaDb {
+        "concat(:state)"
+    } else {
+        ":state"
+    };
+    site.put(
+        "text",
+        format!("select id from orders where state = {as_text}"),
+    );
     site.put("twice", "select id, state as id from orders where id = 8");
     let (row, misnamed, advice) = match kind.dialect() {
         Dialect::Postgres => (
@@ -41,11 +69,25 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
             "select :a is null",
             "type of :a: give the placeholder a type, as in :name::text",
         ),
-        Dialect::Sqlite => ("| SQLite | `", "create view seen as select :a", "parameters are not allowed"),
-        Dialect::Mysql => ("| MySQL, MariaDB | `", "update orders set total = :a", "'(:a)'"),
+        Dialect::Sqlite => (
+            "| SQLite | `",
+            "create view seen as select :a",
+            "parameters are not allowed",
+        ),
+        Dialect::Mysql => (
+            "| MySQL, MariaDB | `",
+            "update orders set total = :a",
+            "'(:a)'",
+        ),
     };
     site.put("misnamed", misnamed);
-    let forms = MANUAL.lines().find(|line| line.starts_with(row)).unwrap().split('`').skip(1).step_by(2);
+    let forms = MANUAL
+        .lines()
+        .find(|line| line.starts_with(row))
+        .unwrap()
+        .split('`')
+        .skip(1)
+        .step_by(2);
     for (stem, form) in ["listed", "unlisted"].into_iter().zip(forms) {
         site.put(stem, format!("select id from orders where {form}"));
     }
@@ -57,20 +99,32 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
         assert!(failure(&others).contains(remedy), "{others:#}");
     }
     for (stem, id) in [("listed", 7), ("unlisted", 8)] {
-        assert_eq!(result(&site.job(stem, r#"{"ids": [1, 7]}"#))["rows"], json!([{"id": id}]));
+        assert_eq!(
+            result(&site.job(stem, r#"{"ids": [1, 7]}"#))["rows"],
+            json!([{"id": id}])
+        );
     }
     for payload in [r#"{"state": 0}"#, r#"{"state": false}"#] {
         assert_eq!(result(&site.job("text", payload))["rows"], json!([]));
     }
-    assert_eq!(result(&site.job("twice", ""))["rows"], json!([{"id": 8, "id:2": "paid"}]));
+    assert_eq!(
+        result(&site.job("twice", ""))["rows"],
+        json!([{"id": 8, "id:2": "paid"}])
+    );
     let misnamed = site.job("misnamed", r#"{"a": "many"}"#);
     assert!(failure(&misnamed).contains(advice), "{misnamed:#}");
 
     let name = "'); delete from orders; -- \\ é😀";
     let payload = json!({"id": 7, "by": {"name": name}}).to_string();
     let rows = json!([{"id": 7, "note": name, "plain": ":id;"}]);
-    assert_eq!(result(&site.job("close", &payload)), json!({"changed": 1, "rows": rows}));
-    assert_eq!(result(&site.job("close", &payload)), json!({"changed": 0, "rows": rows}));
+    assert_eq!(
+        result(&site.job("close", &payload)),
+        json!({"changed": 1, "rows": rows})
+    );
+    assert_eq!(
+        result(&site.job("close", &payload)),
+        json!({"changed": 0, "rows": rows})
+    );
 
     let unfit = site.job("close", r#"{"Id": 8, "by": {"name": null}}"#);
     assert_eq!(
@@ -79,17 +133,28 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
     );
     assert_eq!(unfit["error"]["reason"], "decode");
     let half = site.job("half", r#"{"id": 9}"#);
-    assert!(failure(&half).starts_with("half.sql:3: ") && failure(&half).contains("SQLSTATE 23"), "{half:#}");
+    assert!(
+        failure(&half).starts_with("half.sql:3: ") && failure(&half).contains("SQLSTATE 23"),
+        "{half:#}"
+    );
     assert_eq!(half["error"]["reason"], "error");
-    assert_eq!(site.db.sql("select id, state from orders order by id"), "7\tclosed\n8\tpaid");
+    assert_eq!(
+        site.db.sql("select id, state from orders order by id"),
+        "7\tclosed\n8\tpaid"
+    );
 
     // As text, "12.5" would be less than "3.5".
     let compared = site.job("compare", r#"{"low": 3.5, "exact": 12.50}"#);
     assert_eq!(result(&compared)["rows"], json!([{"id": 7}]));
     let (id, digits) = (i64::MAX, "12345678901234567890123456789012345.67");
-    let stored = |column: &str| site.db.sql(&format!("select {column} from orders where id = {id}"));
-    let kept =
-        site.job("keep", &format!(r#"{{"id": {id}, "total": {digits}, "note": [1.10, {{"a": null}}]}}"#));
+    let stored = |column: &str| {
+        site.db
+            .sql(&format!("select {column} from orders where id = {id}"))
+    };
+    let kept = site.job(
+        "keep",
+        &format!(r#"{{"id": {id}, "total": {digits}, "note": [1.10, {{"a": null}}]}}"#),
+    );
     assert_eq!(result(&kept), json!({"changed": 1}));
     assert_eq!(
         (json!(stored("state")), stored("note").as_str()),
@@ -132,15 +197,23 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
         eventually(text, PATIENCE, || runner.log().contains(text).then_some(()));
     };
     // The module `echo` returns this payload.
-    let version = || result(&site.job("echo", r#"{"rows": [{"version": 0}]}"#))["rows"][0]["version"].clone();
+    let version =
+        || result(&site.job("echo", r#"{"rows": [{"version": 0}]}"#))["rows"][0]["version"].clone();
     let serves = |wanted: u8| {
-        eventually(&format!("version {wanted} serves"), PATIENCE, || (version() == wanted).then_some(()));
+        eventually(&format!("version {wanted} serves"), PATIENCE, || {
+            (version() == wanted).then_some(())
+        });
     };
     // These commands need what the runner writes into its history, or into the store.
     let succeeds = |args: &[&str]| {
-        eventually(&args.join(" "), PATIENCE, || here.run(args).status.success().then_some(()));
+        eventually(&args.join(" "), PATIENCE, || {
+            here.run(args).status.success().then_some(())
+        });
     };
-    logs(&runner, "a .sql handler needs a database: add [allow] sql = { NAME = ");
+    logs(
+        &runner,
+        "a .sql handler needs a database: add [allow] sql = { NAME = ",
+    );
     let first = site.job("echo", "");
 
     site.put("echo", "select 2 as version");
@@ -155,9 +228,16 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
     logs(&runner, "line 1: the file ends too early");
     let browser = Browser::sign_in(&api);
     eventually("the dashboard has the cause", PATIENCE, || {
-        browser.get("/handlers").text.contains("a .sql handler needs a database").then_some(())
+        browser
+            .get("/handlers")
+            .text
+            .contains("a .sql handler needs a database")
+            .then_some(())
     });
-    assert_eq!(here.json(&["job", "replay", first["id"].as_str().unwrap()])["same"], true);
+    assert_eq!(
+        here.json(&["job", "replay", first["id"].as_str().unwrap()])["same"],
+        true
+    );
 
     // The module serves while both files are there.
     site.put("echo", "select 3 as version");
@@ -165,8 +245,16 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
     site.file("echo.wasm", fs::read(guest("echo")).unwrap());
     site.file("echo.toml", MANIFEST);
     serves(0);
-    logs(&runner, "echo.wasm has the same name: remove one of the two");
-    assert_eq!(here.run(&["handler", "check", "handlers/echo.sql"]).status.code(), Some(2));
+    logs(
+        &runner,
+        "echo.wasm has the same name: remove one of the two",
+    );
+    assert_eq!(
+        here.run(&["handler", "check", "handlers/echo.sql"])
+            .status
+            .code(),
+        Some(2)
+    );
     succeeds(&["handler", "rollback", "echo", "--to", &one]);
     serves(1);
     here.ok(&["handler", "unpin", "echo"]);
@@ -179,15 +267,22 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
     succeeds(&["handler", "canary", "echo", "--shadow"]);
     eventually("the shadow differs", PATIENCE, || {
         assert_eq!(version(), 4);
-        (here.json(&["handler", "canary", "echo"])["shadow"]["different"].as_u64()? > 0).then_some(())
+        (here.json(&["handler", "canary", "echo"])["shadow"]["different"].as_u64()? > 0)
+            .then_some(())
     });
     here.ok(&["handler", "canary", "echo", "--percent", "100"]);
     serves(5);
 
-    site.put("tick", "update orders set note = :hourhand.scheduled_for where id = 8");
+    site.put(
+        "tick",
+        "update orders set note = :hourhand.scheduled_for where id = 8",
+    );
     site.file("schedules.toml", "[tick]\ncron = '@every 1s'\n");
     eventually("a schedule's job writes", PATIENCE, || {
-        site.db.sql("select note from orders where id = 8").starts_with("20").then_some(())
+        site.db
+            .sql("select note from orders where id = 8")
+            .starts_with("20")
+            .then_some(())
     });
     runner.stop();
 }
@@ -196,15 +291,28 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
 fn a_new_project_passes_its_case_and_check_names_what_is_wrong() {
     let site = Site::new(DatabaseKind::Sqlite);
     let here = &site.here;
-    let block = MANUAL.split("```").find(|block| block.starts_with("console")).unwrap();
-    let lines: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
+    let block = MANUAL
+        .split("```")
+        .find(|block| block.starts_with("console"))
+        .unwrap();
+    let lines: Vec<&str> = block
+        .lines()
+        .filter_map(|line| line.strip_prefix("$ "))
+        .collect();
     let hourhand = here.command(&[]);
     let shell = Command::new("sh")
-        .args(["-ec", &format!("hourhand() {{ \"$0\" \"$@\"; }}\n{}", lines.join("\n"))])
+        .args([
+            "-ec",
+            &format!("hourhand() {{ \"$0\" \"$@\"; }}\n{}", lines.join("\n")),
+        ])
         .arg(hourhand.get_program())
         .current_dir(here.dir.path())
         .env_clear()
-        .envs(hourhand.get_envs().filter_map(|(name, value)| Some((name, value?))))
+        .envs(
+            hourhand
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        )
         .output()
         .unwrap();
     assert!(shell.status.success(), "{shell:?}");
@@ -219,7 +327,10 @@ fn a_new_project_passes_its_case_and_check_names_what_is_wrong() {
     fs::write(here.dir.path().join("order.close/schema.sql"), "begin;").unwrap();
     here.ok(&["handler", "test", "order.close"]);
     let checked = here.json(&["handler", "check", "order.close/order.close.sql"]);
-    assert_eq!((&checked["form"], &checked["kinds"]), (&json!("sql"), &json!(["order.close"])));
+    assert_eq!(
+        (&checked["form"], &checked["kinds"]),
+        (&json!("sql"), &json!(["order.close"]))
+    );
 
     site.put("large", "delete from orders returning *");
     site.file("large.toml", format!("output = '64B'\n{MANIFEST}"));
@@ -229,7 +340,10 @@ fn a_new_project_passes_its_case_and_check_names_what_is_wrong() {
 
     site.put("begins", "begin;\nselect 1;");
     site.put("two", "select 1");
-    site.file("two.toml", "[allow]\nsql = { shop = 'read', other = 'read' }");
+    site.file(
+        "two.toml",
+        "[allow]\nsql = { shop = 'read', other = 'read' }",
+    );
     site.put("dump", "select 1;".repeat(100_000));
     site.put("denied", "select 1");
     site.put("typo", "select 1");
@@ -246,6 +360,9 @@ fn a_new_project_passes_its_case_and_check_names_what_is_wrong() {
     ] {
         let refused = here.run(&["handler", "check", &format!("handlers/{name}.sql")]);
         let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(refused.status.code() == Some(2) && said.contains(expected), "{said}");
+        assert!(
+            refused.status.code() == Some(2) && said.contains(expected),
+            "{said}"
+        );
     }
 }

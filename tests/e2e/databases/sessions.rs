@@ -15,7 +15,11 @@ impl Site {
     /// All that a command of `handler` prints for a file.
     pub fn said(&self, verb: &str, stem: &str) -> String {
         let file = format!("handlers/{stem}.sql");
-        let more: &[&str] = if verb == "run" { &["--database", "shop"] } else { &[] };
+        let more: &[&str] = if verb == "run" {
+            &["--database", "shop"]
+        } else {
+            &[]
+        };
         let output = self.here.run(&[&["handler", verb, &file], more].concat());
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
@@ -25,7 +29,10 @@ impl Site {
         for (grant, text, expected) in cases {
             self.put_with("tried", grant, text);
             let said = self.said(verb, "tried");
-            assert!(said.contains(expected), "{text}: expected {expected}, got {said}");
+            assert!(
+                said.contains(expected),
+                "{text}: expected {expected}, got {said}"
+            );
         }
     }
 }
@@ -41,7 +48,11 @@ fn on_postgres() {
         create constraint trigger late after insert on docs initially deferred for each row when (new.doc = '1') execute function note();",
     );
     for (stem, grant, text) in [
-        ("skipped", "autocommit", "vacuum pg_authid; do $$ begin raise notice 'step %', 1; end $$"),
+        (
+            "skipped",
+            "autocommit",
+            "vacuum pg_authid; do $$ begin raise notice 'step %', 1; end $$",
+        ),
         (
             "tells",
             "write",
@@ -58,36 +69,70 @@ fn on_postgres() {
             "set time zone 'Asia/Tokyo'; select current_setting('lock_timeout') a, current_setting('timezone') b, \
                            to_regclass('pg_temp.t') c, (select count(*) from pg_locks where locktype = 'advisory') d",
         ),
-        ("deferred", "write", "set search_path to tenant; insert into public.docs values ('1')"),
+        (
+            "deferred",
+            "write",
+            "set search_path to tenant; insert into public.docs values ('1')",
+        ),
         ("string", "write", "insert into docs values (:a)"),
         ("days", "write", "select now() < current_date - :days"),
-        ("many", "write", "select pg_catalog.abs(n) from generate_series(1, 10001) n"),
+        (
+            "many",
+            "write",
+            "select pg_catalog.abs(n) from generate_series(1, 10001) n",
+        ),
         ("many_read", "read", "select generate_series(1, 10001)"),
-        ("twice", "autocommit", "update orders set total = total + 1 where id = 8; select pg_sleep(600)"),
+        (
+            "twice",
+            "autocommit",
+            "update orders set total = total + 1 where id = 8; select pg_sleep(600)",
+        ),
     ] {
         site.put_with(stem, grant, text);
     }
     let mut runner = site.here.runner(&["--grace", "0s"]);
 
     let skipped = site.job("skipped", "");
-    assert_eq!((result(&skipped), &skipped["warnings"]), (json!({"changed": 0}), &json!(1)));
+    assert_eq!(
+        (result(&skipped), &skipped["warnings"]),
+        (json!({"changed": 0}), &json!(1))
+    );
     let log = site.log_of(&skipped);
-    assert!(log.contains("WARN") && log.contains("skipping") && log.contains("INFO step 1"), "{log}");
-    assert!(site.here.ok(&["job", "show", skipped["id"].as_str().unwrap()]).contains("warnings"));
-    assert!(site.log_of(&site.job("tells", r#"{"a": "ada"}"#)).contains("WARN of ada"));
+    assert!(
+        log.contains("WARN") && log.contains("skipping") && log.contains("INFO step 1"),
+        "{log}"
+    );
+    assert!(
+        site.here
+            .ok(&["job", "show", skipped["id"].as_str().unwrap()])
+            .contains("warnings")
+    );
+    assert!(
+        site.log_of(&site.job("tells", r#"{"a": "ada"}"#))
+            .contains("WARN of ada")
+    );
 
     failure(&site.job("sets", ""));
     let looks = site.job("looks", "");
-    assert_eq!(result(&looks)["rows"], json!([{"a": "0", "b": "Asia/Tokyo", "c": null, "d": 0}]));
+    assert_eq!(
+        result(&looks)["rows"],
+        json!([{"a": "0", "b": "Asia/Tokyo", "c": null, "d": 0}])
+    );
     assert_eq!(looks["warnings"], 0);
     result(&site.job("deferred", ""));
     assert_eq!(site.db.sql("select path from tenant.seen"), "tenant");
 
-    assert!(site.log_of(&site.job("string", r#"{"a": "123"}"#)).contains("to_jsonb"));
+    assert!(
+        site.log_of(&site.job("string", r#"{"a": "123"}"#))
+            .contains("to_jsonb")
+    );
     assert_eq!(site.job("string", r#"{"a": 1.5}"#)["warnings"], 0);
     assert!(failure(&site.job("string", r#"{"a": "hello"}"#)).contains("to_jsonb(:name::text)"));
     assert!(failure(&site.job("days", r#"{"days": 30}"#)).contains(":name::int"));
-    assert_eq!(result(&site.job("many", "")), json!({"changed": 0, "rows_dropped": true}));
+    assert_eq!(
+        result(&site.job("many", "")),
+        json!({"changed": 0, "rows_dropped": true})
+    );
     assert!(failure(&site.job("many_read", "")).contains("10000 rows"));
 
     // Neither a lost connection nor a shutdown repeats the update.
@@ -100,7 +145,9 @@ fn on_postgres() {
         if is_shutdown {
             runner.stop();
         } else {
-            site.db.admin(&format!("select pg_terminate_backend(pid, 60000) {sleeper}"));
+            site.db.admin(&format!(
+                "select pg_terminate_backend(pid, 60000) {sleeper}"
+            ));
         }
         assert!(failure(&site.ended(&id)).contains("counts as an attempt"));
         assert_eq!(site.db.sql("select total from orders where id = 8"), total);
@@ -119,7 +166,11 @@ fn on_postgres() {
                 "select 1;\ndo $$ begin perform :id; end $$",
                 "line 2: DO takes no parameter such as :id",
             ),
-            ("write", "alter table orders alter state set default :state", "ALTER takes no parameter"),
+            (
+                "write",
+                "alter table orders alter state set default :state",
+                "ALTER takes no parameter",
+            ),
             ("write", "select :'name'", "write :name without quotes"),
             ("write", "# a\nselect 1", "# begins a comment only in MySQL"),
         ],
@@ -129,14 +180,34 @@ fn on_postgres() {
         "run",
         &[
             ("autocommit", "delete from docs; vacuum docs", no_trial),
-            ("autocommit", "set local search_path to tenant; delete from seen", no_trial),
+            (
+                "autocommit",
+                "set local search_path to tenant; delete from seen",
+                no_trial,
+            ),
             ("autocommit", commits, no_trial),
-            ("autocommit", "do $$ begin set local search_path to tenant; end $$; delete from seen", no_trial),
+            (
+                "autocommit",
+                "do $$ begin set local search_path to tenant; end $$; delete from seen",
+                no_trial,
+            ),
             ("write", "select setval('ids', 1)", no_trial),
-            ("read", "select json_build_object('a', 10 < 9), (array[1, 2])[1 :2]", "completed"),
+            (
+                "read",
+                "select json_build_object('a', 10 < 9), (array[1, 2])[1 :2]",
+                "completed",
+            ),
             ("write", commits, "grant \"autocommit\""),
-            ("write", "insert into notes values (1)", "the commit would fail"),
-            ("autocommit", "insert into notes values (1); insert into orders (id) values (1)", "23503"),
+            (
+                "write",
+                "insert into notes values (1)",
+                "the commit would fail",
+            ),
+            (
+                "autocommit",
+                "insert into notes values (1); insert into orders (id) values (1)",
+                "23503",
+            ),
             ("autocommit", "analyze pg_authid", "skipping"),
         ],
     );
@@ -145,13 +216,24 @@ fn on_postgres() {
 #[test]
 fn a_reset_returns_to_the_schema_of_the_url_and_the_zone_of_the_settings() {
     let site = Site::new(Postgres);
-    site.db.sql("create schema own; alter table hourhand_receipts set schema own");
-    let settings =
-        site.db.settings_with("shop", &(site.db.url() + "?schema=own")) + "time_zone = 'Asia/Tokyo'";
+    site.db
+        .sql("create schema own; alter table hourhand_receipts set schema own");
+    let settings = site
+        .db
+        .settings_with("shop", &(site.db.url() + "?schema=own"))
+        + "time_zone = 'Asia/Tokyo'";
     std::fs::write(site.here.dir.path().join("hourhand.toml"), settings).unwrap();
     let look = "select current_schema::text a, current_setting('timezone') b, :a < :b c";
-    site.put_with("write", "write", &format!("set search_path to default; reset timezone; {look}"));
-    site.put_with("autocommit", "autocommit", &format!("set search_path to public; discard all; {look}"));
+    site.put_with(
+        "write",
+        "write",
+        &format!("set search_path to default; reset timezone; {look}"),
+    );
+    site.put_with(
+        "autocommit",
+        "autocommit",
+        &format!("set search_path to public; discard all; {look}"),
+    );
     let _runner = site.here.runner(&[]);
     for kind in ["write", "autocommit"] {
         let rows = result(&site.job(kind, r#"{"a": 10, "b": 9}"#))["rows"].take();
@@ -162,20 +244,32 @@ fn a_reset_returns_to_the_schema_of_the_url_and_the_zone_of_the_settings() {
 #[test]
 fn a_module_is_warned_of_a_lost_setting_and_a_candidate_that_has_committed_is_not_repeated() {
     let site = Site::new(Sqlite);
-    site.here.manifest("module", "[allow]\nsql = { shop = 'autocommit' }");
+    site.here
+        .manifest("module", "[allow]\nsql = { shop = 'autocommit' }");
     site.here.install("sql_steps", "module");
     site.put_with("add", "autocommit", "insert into orders (id) values (1)");
-    site.file("add.next.sql", "insert into orders (id) values (2); select * from nowhere");
+    site.file(
+        "add.next.sql",
+        "insert into orders (id) values (2); select * from nowhere",
+    );
     let _runner = site.here.runner(&[]);
     let steps = json!({"steps": [sql("pragma foreign_keys = off"), sql("select 1")]});
     let job = site.job("module", &steps.to_string());
     assert!(
-        job["warnings"] == 1 && site.log_of(&job).contains("PRAGMA reaches no other statement"),
+        job["warnings"] == 1
+            && site
+                .log_of(&job)
+                .contains("PRAGMA reaches no other statement"),
         "{job:#}"
     );
 
-    let start =
-        || site.here.run(&["handler", "canary", "add", "--percent", "100"]).status.success().then_some(());
+    let start = || {
+        site.here
+            .run(&["handler", "canary", "add", "--percent", "100"])
+            .status
+            .success()
+            .then_some(())
+    };
     eventually("the canary starts", PATIENCE, start);
     let job = eventually("the candidate gets a job", PATIENCE, || {
         site.db.sql("delete from orders");
@@ -194,7 +288,11 @@ fn a_pooler_refuses_what_needs_a_session_before_the_first_statement() {
         "autocommit",
         "delete from orders; set search_path to staging; delete from imports",
     );
-    site.put_with("plain", "autocommit", "delete from orders where id = 7; vacuum orders");
+    site.put_with(
+        "plain",
+        "autocommit",
+        "delete from orders where id = 7; vacuum orders",
+    );
     let _runner = site.here.runner(&[]);
     assert!(failure(&site.job("sets", "")).contains("SET needs one session"));
     assert_eq!(result(&site.job("plain", "")), json!({"changed": 1}));
@@ -204,8 +302,11 @@ fn a_pooler_refuses_what_needs_a_session_before_the_first_statement() {
 #[test]
 fn on_mariadb() {
     let site = Site::new(MariaDb);
-    site.db.admin("create database other; grant all on other.* to shop; create table other.orders (id int)");
-    site.db.sql("create table plain (a int) engine = MyISAM; create procedure commits() commit");
+    site.db.admin(
+        "create database other; grant all on other.* to shop; create table other.orders (id int)",
+    );
+    site.db
+        .sql("create table plain (a int) engine = MyISAM; create procedure commits() commit");
     for (stem, grant, text) in [
         ("reports", "autocommit", "optimize table nosuch; analyze table orders"),
         ("ignores", "write", "insert ignore into orders (id) values (7); do 1"),
@@ -223,31 +324,73 @@ fn on_mariadb() {
     }
     let _runner = site.here.runner(&[]);
     let reports = site.job("reports", "");
-    assert_eq!((&reports["state"], &reports["warnings"]), (&json!("completed"), &json!(1)));
-    assert!(site.log_of(&reports).contains("WARN shop.nosuch: Error: Table 'shop.nosuch' doesn't exist"));
-    assert!(site.log_of(&site.job("ignores", "")).contains("WARN Duplicate entry for key 'PRIMARY'"));
-    assert_eq!(result(&site.job("counts", "")), json!({"changed": 3, "rows": [{"a": 1, "b": 1}]}));
+    assert_eq!(
+        (&reports["state"], &reports["warnings"]),
+        (&json!("completed"), &json!(1))
+    );
+    assert!(
+        site.log_of(&reports)
+            .contains("WARN shop.nosuch: Error: Table 'shop.nosuch' doesn't exist")
+    );
+    assert!(
+        site.log_of(&site.job("ignores", ""))
+            .contains("WARN Duplicate entry for key 'PRIMARY'")
+    );
+    assert_eq!(
+        result(&site.job("counts", "")),
+        json!({"changed": 3, "rows": [{"a": 1, "b": 1}]})
+    );
     assert_eq!(result(&site.job("uses", "")), json!({"changed": 1}));
     assert_eq!(site.db.number("select count(*) from other.orders"), 1);
-    assert_eq!(result(&site.job("looks", ""))["rows"], json!([{"a": "shop", "b": null}]));
+    assert_eq!(
+        result(&site.job("looks", ""))["rows"],
+        json!([{"a": "shop", "b": null}])
+    );
     result(&site.job("exact", r#"{"more": 0.01}"#));
-    assert_eq!(site.db.sql("select total from orders where id = 7"), "12345678901234567.02");
+    assert_eq!(
+        site.db.sql("select total from orders where id = 7"),
+        "12345678901234567.02"
+    );
 
     site.says(
         "check",
         &[
             ("write", "truncate table orders", "grant \"autocommit\""),
-            ("read", "set session transaction read write; delete from orders", "keeps the session read-only"),
-            ("write", "set @@global.max_connect_errors = 7", "grant \"autocommit\""),
-            ("autocommit", "set autocommit = 0; delete from orders", "remove SET autocommit"),
-            ("autocommit", "create procedure p() begin do 1; end;", "put DELIMITER //"),
+            (
+                "read",
+                "set session transaction read write; delete from orders",
+                "keeps the session read-only",
+            ),
+            (
+                "write",
+                "set @@global.max_connect_errors = 7",
+                "grant \"autocommit\"",
+            ),
+            (
+                "autocommit",
+                "set autocommit = 0; delete from orders",
+                "remove SET autocommit",
+            ),
+            (
+                "autocommit",
+                "create procedure p() begin do 1; end;",
+                "put DELIMITER //",
+            ),
         ],
     );
     site.says(
         "run",
         &[
-            ("autocommit", "delete from orders; optimize table orders", "use `hourhand dev`"),
-            ("autocommit", "delete from orders; call commits()", "use `hourhand dev`"),
+            (
+                "autocommit",
+                "delete from orders; optimize table orders",
+                "use `hourhand dev`",
+            ),
+            (
+                "autocommit",
+                "delete from orders; call commits()",
+                "use `hourhand dev`",
+            ),
             ("write", "insert into plain values (1)", "not rolled back"),
         ],
     );
@@ -268,7 +411,11 @@ fn on_sqlite() {
             "pragma foreign_keys = off; insert into notes values (1); delete from notes; vacuum",
         ),
         ("strict", "autocommit", "insert into notes values (1)"),
-        ("owed", "read", "select id from orders where total - 1 > :least"),
+        (
+            "owed",
+            "read",
+            "select id from orders where total - 1 > :least",
+        ),
         ("next", "write", "insert into ids default values"),
     ] {
         site.put_with(stem, grant, text);
@@ -276,15 +423,37 @@ fn on_sqlite() {
     let _runner = site.here.runner(&[]);
     assert_eq!(result(&site.job("loose", "")), json!({"changed": 2}));
     assert!(failure(&site.job("strict", "")).contains("FOREIGN KEY"));
-    assert_eq!(result(&site.job("owed", r#"{"least": 3.50}"#))["rows"], json!([{"id": 7}]));
+    assert_eq!(
+        result(&site.job("owed", r#"{"least": 3.50}"#))["rows"],
+        json!([{"id": 7}])
+    );
     assert!(failure(&site.job("next", "")).contains("no ids left"));
     site.says(
         "check",
         &[
-            ("autocommit", "vacuum into 'copy.db'", "only this database's file"),
-            ("write", "pragma foreign_keys = off; delete from orders", "grant \"autocommit\""),
-            ("write", "select @a", "expected a key of the payload, such as :id, got @a"),
+            (
+                "autocommit",
+                "vacuum into 'copy.db'",
+                "only this database's file",
+            ),
+            (
+                "write",
+                "pragma foreign_keys = off; delete from orders",
+                "grant \"autocommit\"",
+            ),
+            (
+                "write",
+                "select @a",
+                "expected a key of the payload, such as :id, got @a",
+            ),
         ],
     );
-    site.says("run", &[("write", "insert into notes values (1)", "the commit would fail")]);
+    site.says(
+        "run",
+        &[(
+            "write",
+            "insert into notes values (1)",
+            "the commit would fail",
+        )],
+    );
 }

@@ -30,8 +30,15 @@ pub const ALL: [DatabaseKind; 4] = [Postgres, PgBouncer, MariaDb, Sqlite];
 /// Plays a scenario on these databases, with stores that take turns. At full size, on each database with each store.
 pub fn on_pairs(few: &[DatabaseKind], scenario: impl Fn(DatabaseKind, StoreKind)) {
     let stores = [StoreKind::Sqlite, StoreKind::Redis];
-    let few: Vec<_> = few.iter().copied().zip(stores.into_iter().cycle()).collect();
-    let all = ALL.into_iter().flat_map(|kind| stores.map(|store| (kind, store))).collect();
+    let few: Vec<_> = few
+        .iter()
+        .copied()
+        .zip(stores.into_iter().cycle())
+        .collect();
+    let all = ALL
+        .into_iter()
+        .flat_map(|kind| stores.map(|store| (kind, store)))
+        .collect();
     for (kind, store) in small_or_full(few, all) {
         println!("database {kind:?}, store {store:?}");
         scenario(kind, store);
@@ -54,7 +61,12 @@ impl Shop {
             insert into counters values (1, 0, 0), (2, 0, 0);",
         );
         let store = store.start_lasting();
-        let shop = Self { here: Hourhand::new(&store.url(), &[]), store, db, gates: Gates::new() };
+        let shop = Self {
+            here: Hourhand::new(&store.url(), &[]),
+            store,
+            db,
+            gates: Gates::new(),
+        };
         for access in ["write", "read", "autocommit"] {
             shop.grant(access, "'write'");
             shop.here.install("sql_steps", access);
@@ -86,9 +98,19 @@ impl Shop {
 
     /// The same for a database that is reached by way of this port. Runners that are running keep their way.
     pub fn configure_at(&self, port: u16, keys: &str) {
-        let query = if self.db.kind == Sqlite { "" } else { "?sslmode=disable" };
-        let url = self.db.file(&format!("{port}.url"), self.db.url_at(port) + query);
-        let idle = if keys.contains("idle_timeout") { "" } else { "idle_timeout = '10m'" };
+        let query = if self.db.kind == Sqlite {
+            ""
+        } else {
+            "?sslmode=disable"
+        };
+        let url = self
+            .db
+            .file(&format!("{port}.url"), self.db.url_at(port) + query);
+        let idle = if keys.contains("idle_timeout") {
+            ""
+        } else {
+            "idle_timeout = '10m'"
+        };
         let settings = format!(
             "[ceiling]\nprivate = ['127.0.0.0/8']\n[databases.shop]\nurl = {{ file = '{}' }}\n{idle}\n{keys}\n",
             url.display()
@@ -122,7 +144,10 @@ impl Shop {
     }
 
     pub fn write_as(&self, name: impl Into<Value>) -> Value {
-        self.bound("insert into writes values ($1, $2)", json!([name.into(), {"job": "attempt"}]))
+        self.bound(
+            "insert into writes values ($1, $2)",
+            json!([name.into(), {"job": "attempt"}]),
+        )
     }
 
     /// The step that enqueues a job with a generated id, which writes under this name.
@@ -132,8 +157,12 @@ impl Shop {
 
     /// How often each name is in `writes`.
     pub fn all_writes(&self) -> BTreeMap<String, usize> {
-        let rows = self.db.rows("select job, count(*) from writes group by job");
-        rows.into_iter().map(|row| (row[0].clone(), row[1].parse().unwrap())).collect()
+        let rows = self
+            .db
+            .rows("select job, count(*) from writes group by job");
+        rows.into_iter()
+            .map(|row| (row[0].clone(), row[1].parse().unwrap()))
+            .collect()
     }
 
     pub fn writes(&self, name: &str) -> usize {
@@ -149,13 +178,21 @@ impl Shop {
     /// All jobs of the store, by id.
     pub fn jobs(&self) -> BTreeMap<String, Value> {
         let jobs = self.here.all_jobs(&[]).into_iter();
-        jobs.map(|job| (job["id"].as_str().unwrap().to_owned(), job)).collect()
+        jobs.map(|job| (job["id"].as_str().unwrap().to_owned(), job))
+            .collect()
     }
 
     /// Waits until no job waits or runs. Returns all jobs.
     #[track_caller]
     pub fn ended(&self) -> BTreeMap<String, Value> {
-        let open = ["job", "list", "--state", "scheduled,ready,blocked,running", "--limit", "3"];
+        let open = [
+            "job",
+            "list",
+            "--state",
+            "scheduled,ready,blocked,running",
+            "--limit",
+            "3",
+        ];
         let mut last = Value::Null;
         let jobs = poll(small_or_full(PATIENCE, PATIENCE * 10), || {
             last = self.here.json(&open);
@@ -164,7 +201,9 @@ impl Shop {
             let has_ended = |job: &Value| !job["finished_at"].is_null();
             (jobs.values().all(has_ended) && jobs == self.jobs()).then_some(jobs)
         });
-        let Some(jobs) = jobs else { panic!("jobs have not ended: {last:#}") };
+        let Some(jobs) = jobs else {
+            panic!("jobs have not ended: {last:#}")
+        };
         jobs
     }
 
@@ -181,7 +220,9 @@ impl Shop {
         let before = self.writes(id);
         self.store.take_away();
         self.gates.open(id);
-        eventually("the job commits", PATIENCE, || (self.writes(id) > before).then_some(()));
+        eventually("the job commits", PATIENCE, || {
+            (self.writes(id) > before).then_some(())
+        });
         runner.kill();
         self.store.bring_back();
     }
@@ -216,7 +257,11 @@ impl Gates {
         let web = Web::start(move |seen| {
             let (name, mut passage) = (&seen.target[1..], shared.0.lock().unwrap());
             passage.arrivals.push(name.to_owned());
-            drop(shared.1.wait_while(passage, |passage| !passage.open.contains(name)));
+            drop(
+                shared
+                    .1
+                    .wait_while(passage, |passage| !passage.open.contains(name)),
+            );
             Reply::text("")
         });
         Self { web, state }
@@ -239,13 +284,22 @@ impl Gates {
 
     /// How often a job has come to this gate.
     pub fn arrivals(&self, name: &str) -> usize {
-        self.state.0.lock().unwrap().arrivals.iter().filter(|arrival| *arrival == name).count()
+        self.state
+            .0
+            .lock()
+            .unwrap()
+            .arrivals
+            .iter()
+            .filter(|arrival| *arrival == name)
+            .count()
     }
 
     #[track_caller]
     pub fn wait_for(&self, name: &str, arrivals: usize) {
         let what = format!("{arrivals} arrivals at the gate {name}");
-        eventually(&what, PATIENCE, || (self.arrivals(name) >= arrivals).then_some(()));
+        eventually(&what, PATIENCE, || {
+            (self.arrivals(name) >= arrivals).then_some(())
+        });
     }
 }
 
@@ -293,5 +347,10 @@ pub fn failure(job: &Value) -> &str {
 
 /// The events of this name in a job's history.
 pub fn events<'a>(job: &'a Value, name: &str) -> Vec<&'a Value> {
-    job["history"].as_array().unwrap().iter().filter(|event| event["event"] == name).collect()
+    job["history"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|event| event["event"] == name)
+        .collect()
 }

@@ -12,7 +12,8 @@ use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::database::{Database, DatabaseKind};
 use crate::harness::waiting::eventually;
 
-pub const MANIFEST: &str = "record = 'all'\nretry = { attempts = 1 }\n[allow]\nsql = { shop = 'write' }\n";
+pub const MANIFEST: &str =
+    "record = 'all'\nretry = { attempts = 1 }\n[allow]\nsql = { shop = 'write' }\n";
 
 pub struct Site {
     pub here: Hourhand,
@@ -36,14 +37,23 @@ impl Site {
         let store = StoreKind::Sqlite.start();
         let here = Hourhand::patient(&store.url(), &[]);
         fs::write(here.dir.path().join("hourhand.toml"), db.settings() + keys).unwrap();
-        Self { here, db, _store: store }
+        Self {
+            here,
+            db,
+            _store: store,
+        }
     }
 
     /// Moves a file in. It is old, so a runner reads it at once.
     pub fn file(&self, name: &str, bytes: impl AsRef<[u8]>) {
         let staged = self.here.handlers().join(".staged");
         fs::write(&staged, bytes).unwrap();
-        File::options().write(true).open(&staged).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        File::options()
+            .write(true)
+            .open(&staged)
+            .unwrap()
+            .set_modified(SystemTime::UNIX_EPOCH)
+            .unwrap();
         fs::rename(staged, self.here.handlers().join(name)).unwrap();
     }
 
@@ -56,8 +66,9 @@ impl Site {
 
     /// The same with another grant, and more time.
     pub fn put_with(&self, stem: &str, grant: &str, text: &str) {
-        let manifest =
-            format!("timeout = '10m'\nretry = {{ attempts = 1 }}\n[allow]\nsql = {{ shop = '{grant}' }}\n");
+        let manifest = format!(
+            "timeout = '10m'\nretry = {{ attempts = 1 }}\n[allow]\nsql = {{ shop = '{grant}' }}\n"
+        );
         self.file(&format!("{stem}.toml"), manifest);
         self.file(&format!("{stem}.sql"), text);
     }

@@ -11,11 +11,19 @@ use crate::harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, S
 /// 2026-03-01 18:00:00 in UTC.
 const SLOT: &str = "hourhand.scheduled_for=2026-03-02T02:00:00+08:00";
 /// One second before the slot, the slot, and one second after it.
-const TIMES: [&str; 3] = ["2026-03-01 17:59:59", "2026-03-01 18:00:00", "2026-03-01 18:00:01"];
+const TIMES: [&str; 3] = [
+    "2026-03-01 17:59:59",
+    "2026-03-01 18:00:00",
+    "2026-03-01 18:00:01",
+];
 
 fn site(kind: DatabaseKind, keys: &str) -> Site {
     let mut db = kind.prepare();
-    db.set(if kind == MariaDb { "default-time-zone=-05:00" } else { "timezone=America/Lima" });
+    db.set(if kind == MariaDb {
+        "default-time-zone=-05:00"
+    } else {
+        "timezone=America/Lima"
+    });
     db.start();
     db.create_receipts();
     Site::on(db, keys)
@@ -28,8 +36,12 @@ fn scheduled(site: &Site, kind: &str) -> Value {
 /// `columns` are types, each with the expression by which a framework writes the time `T` there, and the parameter for it.
 fn only_the_earlier_row_is_before_the_slot(site: &Site, columns: &[(&str, &str, &str)]) {
     for (number, (column, written, form)) in columns.iter().enumerate() {
-        let rows = TIMES.map(|time| format!("({})", written.replace('T', time))).join(", ");
-        site.db.sql(&format!("create table t{number} (at {column}); insert into t{number} values {rows}"));
+        let rows = TIMES
+            .map(|time| format!("({})", written.replace('T', time)))
+            .join(", ");
+        site.db.sql(&format!(
+            "create table t{number} (at {column}); insert into t{number} values {rows}"
+        ));
         let parameter = format!(":hourhand.scheduled_{form}");
         let text = format!(
             "delete from t{number} where at < {parameter}; select count(*) n from t{number} where at = {parameter}"
@@ -46,17 +58,27 @@ fn only_the_earlier_row_is_before_the_slot(site: &Site, columns: &[(&str, &str, 
             "{column:?}"
         );
     }
-    assert_eq!(result(&scheduled(site, "day"))["rows"], json!([{"d": "2026-03-02"}]));
+    assert_eq!(
+        result(&scheduled(site, "day"))["rows"],
+        json!([{"d": "2026-03-02"}])
+    );
     assert!(failure(&site.job("day", "")).contains("needs a job of a schedule"));
 }
 
 fn the_released_parameter_warns(site: &Site, trap: &str) {
-    site.put_with("old", "read", "select count(*) from t0 where at < :hourhand.scheduled_for");
+    site.put_with(
+        "old",
+        "read",
+        "select count(*) from t0 where at < :hourhand.scheduled_for",
+    );
     let _runner = site.here.runner(&[]);
     let job = scheduled(site, "old");
     let log = site.here.ok(&["job", "logs", job["id"].as_str().unwrap()]);
     for said in [site.said("check", "old"), site.said("run", "old"), log] {
-        assert!(said.contains(trap) && said.contains("use :hourhand.scheduled_utc"), "{said}");
+        assert!(
+            said.contains(trap) && said.contains("use :hourhand.scheduled_utc"),
+            "{said}"
+        );
     }
     assert_eq!(job["warnings"], 1);
 }
@@ -64,13 +86,23 @@ fn the_released_parameter_warns(site: &Site, trap: &str) {
 #[test]
 fn on_postgres() {
     let site = site(Postgres, "");
-    let columns =
-        [("timestamptz", "'T+00'", "utc"), ("timestamp(6)", "'T'", "utc"), ("timestamp(0)", "'T'", "utc")];
+    let columns = [
+        ("timestamptz", "'T+00'", "utc"),
+        ("timestamp(6)", "'T'", "utc"),
+        ("timestamp(0)", "'T'", "utc"),
+    ];
     only_the_earlier_row_is_before_the_slot(&site, &columns);
     the_released_parameter_warns(&site, "drops its offset");
-    site.put_with("zone", "read", "select timestamptz '2026-01-01 00:00Z'::text as t");
-    for (zone, shown) in [("server", "19:00:00-05"), ("+08:00", "08:00:00+08"), ("Asia/Tokyo", "09:00:00+09")]
-    {
+    site.put_with(
+        "zone",
+        "read",
+        "select timestamptz '2026-01-01 00:00Z'::text as t",
+    );
+    for (zone, shown) in [
+        ("server", "19:00:00-05"),
+        ("+08:00", "08:00:00+08"),
+        ("Asia/Tokyo", "09:00:00+09"),
+    ] {
         fs::write(
             site.here.dir.path().join("hourhand.toml"),
             format!("{}time_zone = '{zone}'", site.db.settings()),
@@ -83,12 +115,23 @@ fn on_postgres() {
 #[test]
 fn on_sqlite() {
     let site = site(Sqlite, "time_zone = 'server'");
-    let columns = [("datetime", "'T'", "utc"), ("datetime", "unixepoch('T') * 1000", "ms")];
+    let columns = [
+        ("datetime", "'T'", "utc"),
+        ("datetime", "unixepoch('T') * 1000", "ms"),
+    ];
     only_the_earlier_row_is_before_the_slot(&site, &columns);
     the_released_parameter_warns(&site, "compares it as text");
-    let wrong = ["t1.at <= T", "T > at", "at between 0 and T", "datetime(T, '-1 day') > at"];
+    let wrong = [
+        "t1.at <= T",
+        "T > at",
+        "at between 0 and T",
+        "datetime(T, '-1 day') > at",
+    ];
     for (number, condition) in wrong.iter().enumerate() {
-        let text = format!("delete from t1 where {}", condition.replace('T', ":hourhand.scheduled_utc"));
+        let text = format!(
+            "delete from t1 where {}",
+            condition.replace('T', ":hourhand.scheduled_utc")
+        );
         site.put_with(&format!("wrong{number}"), "write", &text);
     }
     site.put_with(
@@ -110,29 +153,58 @@ fn on_mariadb() {
     // Laravel writes UTC through a session in the server's zone.
     only_the_earlier_row_is_before_the_slot(
         &site,
-        &[("datetime(6)", "'T'", "utc"), ("timestamp null", "'T'", "utc")],
+        &[
+            ("datetime(6)", "'T'", "utc"),
+            ("timestamp null", "'T'", "utc"),
+        ],
     );
     site.put_with(
         "stamps",
         "autocommit",
         "update t1 set at = :at; select at, cast(at as char) as local from t1 limit 1",
     );
-    site.put_with("zone", "read", "select timestampdiff(hour, utc_timestamp(), now()) as hours");
+    site.put_with(
+        "zone",
+        "read",
+        "select timestampdiff(hour, utc_timestamp(), now()) as hours",
+    );
     let runner = site.here.runner(&[]);
     let rows = result(&site.job("stamps", r#"{"at": "2026-03-02T02:00:00+08:00"}"#))["rows"].take();
-    assert_eq!(rows, json!([{"at": "2026-03-01T18:00:00Z", "local": "2026-03-01 13:00:00"}]));
+    assert_eq!(
+        rows,
+        json!([{"at": "2026-03-01T18:00:00Z", "local": "2026-03-01 13:00:00"}])
+    );
     let all_that_is_said = || {
         let said = |args: &[&str]| format!("{:?}", site.here.run(args));
-        [said(&["doctor"]), said(&["database", "schema", "shop"]), site.said("run", "zone")]
+        [
+            said(&["doctor"]),
+            said(&["database", "schema", "shop"]),
+            site.said("run", "zone"),
+        ]
     };
     let consequence = "can change the wrong rows";
-    assert!(all_that_is_said().iter().all(|said| !said.contains(consequence)));
-    assert_eq!(result(&site.job("zone", ""))["rows"], json!([{"hours": -5}]));
+    assert!(
+        all_that_is_said()
+            .iter()
+            .all(|said| !said.contains(consequence))
+    );
+    assert_eq!(
+        result(&site.job("zone", ""))["rows"],
+        json!([{"hours": -5}])
+    );
     drop(runner);
 
-    fs::write(site.here.dir.path().join("hourhand.toml"), site.db.settings()).unwrap();
+    fs::write(
+        site.here.dir.path().join("hourhand.toml"),
+        site.db.settings(),
+    )
+    .unwrap();
     site.here.runner(&[]).logs(consequence);
     let said = all_that_is_said();
-    assert!(said.iter().all(|said| said.contains(consequence) && said.contains("-05:00")), "{said:#?}");
+    assert!(
+        said.iter()
+            .all(|said| said.contains(consequence) && said.contains("-05:00")),
+        "{said:#?}"
+    );
     assert!(said[2].contains(r#"{"hours":0}"#), "{said:#?}");
 }

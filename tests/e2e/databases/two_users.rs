@@ -14,9 +14,15 @@ const RUNNER: u32 = 65_534;
 fn shared() -> (Hourhand, PathBuf) {
     let here = Hourhand::new("sqlite://store.db", &[]);
     let (dir, file) = (here.dir.path(), here.dir.path().join("shop.db"));
-    rusqlite::Connection::open(&file).unwrap().execute_batch("pragma journal_mode = wal").unwrap();
-    fs::write(dir.join("hourhand.toml"), "[databases.shop]\nurl = 'sqlite:shop.db'\nreceipts = false\n")
+    rusqlite::Connection::open(&file)
+        .unwrap()
+        .execute_batch("pragma journal_mode = wal")
         .unwrap();
+    fs::write(
+        dir.join("hourhand.toml"),
+        "[databases.shop]\nurl = 'sqlite:shop.db'\nreceipts = false\n",
+    )
+    .unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o664)).unwrap();
     (here, file)
 }
@@ -28,7 +34,11 @@ fn the_doctor_asks_for_a_setgid_directory() {
     for (mode, warns) in [(0o755, false), (0o775, true), (0o2775, false)] {
         fs::set_permissions(here.dir.path(), Permissions::from_mode(mode)).unwrap();
         let report = format!("{:?}", here.run(&["doctor"]));
-        assert_eq!(report.contains("can lock other users out"), warns, "{mode:o}: {report}");
+        assert_eq!(
+            report.contains("can lock other users out"),
+            warns,
+            "{mode:o}: {report}"
+        );
     }
 }
 
@@ -47,7 +57,11 @@ fn the_log_and_its_index_get_the_group_of_the_database() {
         // SAFETY: the calls may be made between fork and exec, and the pointer is to one group.
         unsafe {
             command.pre_exec(|| {
-                match (libc::setgroups(1, &GROUP), libc::setgid(RUNNER), libc::setuid(RUNNER)) {
+                match (
+                    libc::setgroups(1, &GROUP),
+                    libc::setgid(RUNNER),
+                    libc::setuid(RUNNER),
+                ) {
                     (0, 0, 0) => Ok(()),
                     _ => Err(std::io::Error::last_os_error()),
                 }
@@ -58,6 +72,10 @@ fn the_log_and_its_index_get_the_group_of_the_database() {
     here.ok(&["enqueue", "look", "--wait"]);
     for name in ["shop.db-wal", "shop.db-shm"] {
         let companion = here.dir.path().join(name).metadata().unwrap();
-        assert_eq!((companion.uid(), companion.gid()), (RUNNER, GROUP), "{name}");
+        assert_eq!(
+            (companion.uid(), companion.gid()),
+            (RUNNER, GROUP),
+            "{name}"
+        );
     }
 }

@@ -74,12 +74,23 @@ fn check(module: &Path) {
     fs::copy(module, here.handlers().join(format!("{KIND}.wasm"))).expect("copy the module");
     here.manifest(KIND, &manifest);
     let runner = here.runner_unready(&[]);
-    eventually("the runner serves", LOADED, || runner.log().contains("the runner serves").then_some(()));
+    eventually("the runner serves", LOADED, || {
+        runner.log().contains("the runner serves").then_some(())
+    });
 
     for (name, db, dialect) in &databases {
         let has_arrays = dialect.table == POSTGRES.table;
-        let asked = json!({"database": name, "has_arrays": has_arrays, "has_booleans": *name != "mariadb"});
-        here.ok(&["enqueue", KIND, &asked.to_string(), "--id", name, "--max-attempts", "1"]);
+        let asked =
+            json!({"database": name, "has_arrays": has_arrays, "has_booleans": *name != "mariadb"});
+        here.ok(&[
+            "enqueue",
+            KIND,
+            &asked.to_string(),
+            "--id",
+            name,
+            "--max-attempts",
+            "1",
+        ]);
         let job = eventually("the job has ended", SOON, || {
             Some(here.job(name)).filter(|job| job["state"] == "completed" || job["state"] == "dead")
         });
@@ -88,9 +99,19 @@ fn check(module: &Path) {
             .unwrap_or_else(|| panic!("{name}: {job:#}\n{}", here.ok(&["job", "logs", name])));
         let result: Value = serde_json::from_str(result).expect("JSON");
 
-        let row = db.rows(&format!("select amount, big, uid, mood, note, {} from things", dialect.judged));
-        let (big, uid) = ("9223372036854775807", "0b0e7c1c-5b1e-4c56-9d3a-7f1e2a3b4c5d");
-        assert_eq!(row, [[AMOUNT, big, uid, "glad", "it's 🍵 $1 ?", "0100FF", "1"]], "{name}");
+        let row = db.rows(&format!(
+            "select amount, big, uid, mood, note, {} from things",
+            dialect.judged
+        ));
+        let (big, uid) = (
+            "9223372036854775807",
+            "0b0e7c1c-5b1e-4c56-9d3a-7f1e2a3b4c5d",
+        );
+        assert_eq!(
+            row,
+            [[AMOUNT, big, uid, "glad", "it's 🍵 $1 ?", "0100FF", "1"]],
+            "{name}"
+        );
         assert_eq!(
             [&result["amount"], &result["big"]].map(|value| value.to_string().replace('"', "")),
             [AMOUNT, big]
@@ -99,7 +120,11 @@ fn check(module: &Path) {
         if *name != "sqlite" {
             assert_eq!(result["seen"], "2026-12-24T18:00:00.123Z", "{name}");
         }
-        assert_eq!(json!([result["sqlstate"], result["code"]]), json!(dialect.taken), "{name}");
+        assert_eq!(
+            json!([result["sqlstate"], result["code"]]),
+            json!(dialect.taken),
+            "{name}"
+        );
         if has_arrays {
             assert_eq!(result["constraint"], "things_pkey", "{name}");
             assert_eq!(

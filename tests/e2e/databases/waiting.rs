@@ -41,7 +41,8 @@ impl Site<'_> {
     /// Each job has a queue of its own, so that each has an alert of its own.
     fn enqueue(&self, kind: &str, id: &str, statement: &str) {
         let payload = json!({"steps": [{"do": "sql", "text": statement}]}).to_string();
-        self.here.ok(&["enqueue", kind, &payload, "--id", id, "--queue", id]);
+        self.here
+            .ok(&["enqueue", kind, &payload, "--id", id, "--queue", id]);
     }
 
     fn printed(&self, args: &[&str]) -> String {
@@ -50,18 +51,37 @@ impl Site<'_> {
 
     /// All places show that the job waits for `shop` in this state, with this cause.
     fn names_the_database(&self, id: &str, state: &str, cause: &str) {
-        let (reason, wait) =
-            (format!("{state}_database"), format!("database shop, which is {state} on one: "));
+        let (reason, wait) = (
+            format!("{state}_database"),
+            format!("database shop, which is {state} on one: "),
+        );
         shows(&[&wait, cause], || self.printed(&["job", "show", id]));
-        shows(&[&reason, &wait], || self.here.job(id)["waits_for"].to_string());
-        shows(&[&reason, &wait], || self.api.get(&format!("/v1/jobs/{id}")).text);
-        shows(&[&format!("waits for {wait}"), cause], || self.printed(&["doctor"]));
+        shows(&[&reason, &wait], || {
+            self.here.job(id)["waits_for"].to_string()
+        });
+        shows(&[&reason, &wait], || {
+            self.api.get(&format!("/v1/jobs/{id}")).text
+        });
+        shows(&[&format!("waits for {wait}"), cause], || {
+            self.printed(&["doctor"])
+        });
         let browser = Browser::sign_in(&self.api);
-        shows(&[&format!("waits for {wait}"), cause], || browser.get("/").text);
+        shows(&[&format!("waits for {wait}"), cause], || {
+            browser.get("/").text
+        });
         let alert = format!("of queue {id}, overdue");
-        let alerts = || self.runner.log().lines().filter(|line| line.contains(&alert)).collect::<String>();
+        let alerts = || {
+            self.runner
+                .log()
+                .lines()
+                .filter(|line| line.contains(&alert))
+                .collect::<String>()
+        };
         shows(&[&reason, &wait, cause], alerts);
-        let up = format!("hourhand_database_up{{database=\"shop\"}} {}\n", u8::from(state == "busy"));
+        let up = format!(
+            "hourhand_database_up{{database=\"shop\"}} {}\n",
+            u8::from(state == "busy")
+        );
         shows(&[&up], || self.api.get("/metrics").text);
         shows(&[], || self.runner.log());
         assert_eq!(self.here.job(id)["attempt"], 0);
@@ -78,13 +98,24 @@ fn jobs_wait_for_their_database_and_every_place_names_it(on: StoreKind) {
     let (store, mut db) = (on.start(), DatabaseKind::Postgres.start());
     db.sql("create table marks (job text); create table gate (is_open boolean)");
     let here = Hourhand::patient(&store.url(), &["echo"]);
-    fs::write(here.dir.path().join("hourhand.toml"), db.settings() + "connections = 1\n").expect("a file");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        db.settings() + "connections = 1\n",
+    )
+    .expect("a file");
     for access in ["write", "read"] {
-        here.manifest(access, &format!("timeout = '10m'\nallow.sql.shop = '{access}'"));
+        here.manifest(
+            access,
+            &format!("timeout = '10m'\nallow.sql.shop = '{access}'"),
+        );
         here.install("sql_steps", access);
     }
     let (runner, api) = runner_with_api(&here, &["--name", "one", "--alert-after", "1s"]);
-    let site = Site { here: &here, runner, api };
+    let site = Site {
+        here: &here,
+        runner,
+        api,
+    };
     let mark = |id: &str| site.enqueue("write", id, &format!("insert into marks values ('{id}')"));
     mark("first");
     site.completes_at_its_first_attempt("first");
@@ -94,41 +125,61 @@ fn jobs_wait_for_their_database_and_every_place_names_it(on: StoreKind) {
     site.names_the_database("stopped", "unavailable", "cannot connect");
     here.ok(&["enqueue", "echo", "1", "--id", "no-database"]);
     site.completes_at_its_first_attempt("no-database");
-    shows(&["database shop is unavailable on one: "], || site.printed(&["stats"]));
+    shows(&["database shop is unavailable on one: "], || {
+        site.printed(&["stats"])
+    });
     let listed = &here.json(&["runner", "list"])["items"][0];
     assert_eq!(
         (&listed["broken"], &listed["database_waits"][0]["kinds"]),
         (&json!([]), &json!(["read", "write"]))
     );
     // A tenant sees the reason, but not the cause, which names a server.
-    let tenant = site.api.with_token(&here, "tenant", &["--role", "read", "--queues", "stopped"]);
+    let tenant = site
+        .api
+        .with_token(&here, "tenant", &["--role", "read", "--queues", "stopped"]);
     let seen = tenant.get("/v1/jobs/stopped").text + &Browser::sign_in(&tenant).get("/").text;
-    assert!(seen.contains("unavailable_database") && seen.contains("a database is unavailable"), "{seen}");
+    assert!(
+        seen.contains("unavailable_database") && seen.contains("a database is unavailable"),
+        "{seen}"
+    );
     assert!(!seen.contains("cannot connect"), "{seen}");
     db.start();
     site.completes_at_its_first_attempt("stopped");
 
     db.sql("drop table hourhand_receipts");
     mark("dropped");
-    site.names_the_database("dropped", "unavailable", "cannot use the table hourhand_receipts");
+    site.names_the_database(
+        "dropped",
+        "unavailable",
+        "cannot use the table hourhand_receipts",
+    );
     site.enqueue("read", "reader", "select 1");
     site.completes_at_its_first_attempt("reader");
     db.sql(&here.ok(&["database", "schema", "shop"]));
     site.completes_at_its_first_attempt("dropped");
 
-    let until_open =
-        "do $$ begin while not exists (select from gate) loop perform pg_sleep(0.1); end loop; end $$";
+    let until_open = "do $$ begin while not exists (select from gate) loop perform pg_sleep(0.1); end loop; end $$";
     site.enqueue("write", "slow", until_open);
     here.job_in("slow", "running", LONG);
     mark("behind");
     site.names_the_database("behind", "busy", "1 of 1 connections are in use");
     let pool = ["max", "open", "busy"]
         .map(|of| format!("hourhand_database_connections_{of}{{database=\"shop\"}} 1\n"));
-    shows(&pool.each_ref().map(String::as_str), || site.api.get("/metrics").text);
+    shows(&pool.each_ref().map(String::as_str), || {
+        site.api.get("/metrics").text
+    });
     db.sql("insert into gate values (true)");
     site.completes_at_its_first_attempt("behind");
 
-    assert_eq!(db.sql("select job from marks order by job"), "behind\ndropped\nfirst\nstopped");
-    let waits = || -> Value { here.json(&["runner", "list"])["items"][0]["database_waits"].clone() };
-    assert!(poll(LONG, || (waits() == json!([])).then_some(())).is_some(), "{}", waits());
+    assert_eq!(
+        db.sql("select job from marks order by job"),
+        "behind\ndropped\nfirst\nstopped"
+    );
+    let waits =
+        || -> Value { here.json(&["runner", "list"])["items"][0]["database_waits"].clone() };
+    assert!(
+        poll(LONG, || (waits() == json!([])).then_some(())).is_some(),
+        "{}",
+        waits()
+    );
 }

@@ -60,7 +60,11 @@ fn every_order_is_shipped_or_closed_once(store: StoreKind) {
                 threads.spawn(move || buys(shop, &format!("{round}-{customer}"), dice));
             }
             // While orders are placed, or while they are paid and closed.
-            let moment = if dice.percent(30) { 0..=120 } else { TIMEOUT_MS..=TIMEOUT_MS + 200 };
+            let moment = if dice.percent(30) {
+                0..=120
+            } else {
+                TIMEOUT_MS..=TIMEOUT_MS + 200
+            };
             sleep(Duration::from_millis(dice.of(moment)));
             let (kills_app, survivors) = [(true, 2), (true, 1), (true, 0), (false, 0)][round % 4];
             runners.rotate_left(dice.below(2) as usize);
@@ -78,19 +82,37 @@ fn every_order_is_shipped_or_closed_once(store: StoreKind) {
 
 fn a_failed_insert_into_the_outbox_changes_nothing(shop: &Shop) {
     assert_eq!(shop.place("early", 1), Some(200));
-    assert_eq!((shop.place("greedy", STOCK + 1), shop.pay("early")), (Some(200), Some(503)));
+    assert_eq!(
+        (shop.place("greedy", STOCK + 1), shop.pay("early")),
+        (Some(200), Some(503))
+    );
     let (mut closing, mut runner) = (shop.gate(2), shop.runner());
     shop.waiting(1, 0);
-    shop.db.sql("alter table hourhand_outbox add constraint broken check (state <> 0) not valid");
-    assert_eq!((shop.place("never", 1), shop.pay("early")), (Some(500), Some(500)));
-    assert_eq!(shop.db.sql("select id, state from orders where id <> 'greedy'"), "early\tunpaid");
-    shop.db.sql("alter table hourhand_outbox drop constraint broken");
+    shop.db
+        .sql("alter table hourhand_outbox add constraint broken check (state <> 0) not valid");
+    assert_eq!(
+        (shop.place("never", 1), shop.pay("early")),
+        (Some(500), Some(500))
+    );
+    assert_eq!(
+        shop.db
+            .sql("select id, state from orders where id <> 'greedy'"),
+        "early\tunpaid"
+    );
+    shop.db
+        .sql("alter table hourhand_outbox drop constraint broken");
 
     // The wait has timed out, but the order is not closed yet. Repeats and rejected payments add no rows.
-    assert_eq!([shop.place("early", 1), shop.pay("early"), shop.pay("early")], [Some(200); 3]);
+    assert_eq!(
+        [shop.place("early", 1), shop.pay("early"), shop.pay("early")],
+        [Some(200); 3]
+    );
     closing.wait().unwrap();
     shop.check();
-    assert_eq!((shop.pay("greedy"), shop.pay("never")), (Some(409), Some(404)));
+    assert_eq!(
+        (shop.pay("greedy"), shop.pay("never")),
+        (Some(409), Some(404))
+    );
     assert_eq!(shop.db.number("select count(*) from hourhand_outbox"), 3);
     assert_eq!(shop.here.job("order-early@paid")["result"], r#""too_late""#);
     runner.stop();
@@ -98,8 +120,14 @@ fn a_failed_insert_into_the_outbox_changes_nothing(shop: &Shop) {
 
 /// One order's timeout comes during the commit of its payment, and another's payment during the commit of its timeout.
 fn the_first_of_payment_and_timeout_wins(shop: &Shop, kills_runner: bool) {
-    let (paid, closed) = (format!("paid-{kills_runner}"), format!("closed-{kills_runner}"));
-    assert_eq!([shop.place(&paid, 2), shop.place(&closed, 3)], [Some(200); 2]);
+    let (paid, closed) = (
+        format!("paid-{kills_runner}"),
+        format!("closed-{kills_runner}"),
+    );
+    assert_eq!(
+        [shop.place(&paid, 2), shop.place(&closed, 3)],
+        [Some(200); 2]
+    );
     scope(|threads| {
         let (mut gate, mut closing, mut runner) = (shop.gate(1), shop.gate(2), shop.runner());
         shop.waiting(2, 0);
@@ -115,7 +143,10 @@ fn the_first_of_payment_and_timeout_wins(shop: &Shop, kills_runner: bool) {
             sleep(Duration::from_millis(1_100));
         }
         gate.wait().unwrap();
-        assert_eq!((in_time.join().unwrap(), late.join().unwrap()), (Some(200), Some(409)));
+        assert_eq!(
+            (in_time.join().unwrap(), late.join().unwrap()),
+            (Some(200), Some(409))
+        );
         if !kills_runner {
             shop.check();
             runner.stop();
@@ -129,11 +160,15 @@ fn buys(shop: &Shop, order: &str, mut dice: Dice) {
     let near = dice.of(TIMEOUT_MS - 150..=TIMEOUT_MS);
     let pays_after = [None, Some(0), Some(near), Some(near)][dice.below(4) as usize];
     sleep(Duration::from_millis(dice.of(0..=80)));
-    let Some(placed) = (0..tries).find_map(|_| shop.place(order, quantity)) else { return };
+    let Some(placed) = (0..tries).find_map(|_| shop.place(order, quantity)) else {
+        return;
+    };
     assert_eq!(placed, 200, "{order}");
     let Some(pause) = pays_after else { return };
     let state = format!("select state from orders where id = '{order}'");
-    eventually("the stock is reserved", PATIENCE, || (shop.db.sql(&state) != "new").then_some(()));
+    eventually("the stock is reserved", PATIENCE, || {
+        (shop.db.sql(&state) != "new").then_some(())
+    });
     sleep(Duration::from_millis(pause));
     let paid = (0..tries).find_map(|_| shop.pay(order));
     assert!(matches!(paid, None | Some(200 | 409)), "{order}: {paid:?}");
@@ -163,29 +198,54 @@ impl Shop {
         let mut db = DatabaseKind::Postgres.prepare();
         db.start();
         db.sql(&fs::read_to_string(example().join("schema.sql")).unwrap());
-        db.sql(&format!("delete from products; insert into products select generate_series(0, 3), {STOCK}"));
+        db.sql(&format!(
+            "delete from products; insert into products select generate_series(0, 3), {STOCK}"
+        ));
         db.sql(SLOW_COMMITS);
-        let tables = here.command(&["database", "schema", "shop"]).env("SHOP_URL", db.url()).output();
+        let tables = here
+            .command(&["database", "schema", "shop"])
+            .env("SHOP_URL", db.url())
+            .output();
         db.sql(&String::from_utf8(tables.unwrap().stdout).unwrap());
-        Self { app: App::start(&here, &db).into(), here, db, answers: Mutex::default() }
+        Self {
+            app: App::start(&here, &db).into(),
+            here,
+            db,
+            answers: Mutex::default(),
+        }
     }
 
     /// If it is killed, the next runner takes its jobs at its start.
     fn runner(&self) -> Runner {
-        self.here.runner_with(&["--lease", "5m"], &[("SHOP_URL", &self.db.url())])
+        self.here
+            .runner_with(&["--lease", "5m"], &[("SHOP_URL", &self.db.url())])
     }
 
     /// Holds an advisory lock until `wait` closes the client's input.
     fn gate(&self, lock: u8) -> Child {
-        let mut gate = self.db.client().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        writeln!(gate.stdin.as_ref().unwrap(), "select pg_advisory_lock({lock});").unwrap();
-        BufReader::new(gate.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+        let mut gate = self
+            .db
+            .client()
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        writeln!(
+            gate.stdin.as_ref().unwrap(),
+            "select pg_advisory_lock({lock});"
+        )
+        .unwrap();
+        BufReader::new(gate.stdout.as_mut().unwrap())
+            .read_line(&mut String::new())
+            .unwrap();
         gate
     }
 
     fn waiting(&self, at_gates: usize, for_rows: usize) {
         eventually("sessions wait", PATIENCE, || {
-            let locks = self.db.sql("select locktype from pg_locks where not granted");
+            let locks = self
+                .db
+                .sql("select locktype from pg_locks where not granted");
             let count = |kind| locks.matches(kind).count();
             (count("advisory") == at_gates && count("transactionid") >= for_rows).then_some(())
         });
@@ -195,14 +255,22 @@ impl Shop {
         let body = json!({"product": (quantity % 4).to_string(), "quantity": quantity}).to_string();
         let status = self.request(&format!("PUT /orders/{order}"), &body);
         if status == Some(200) {
-            self.answers.lock().unwrap().entry(order.to_owned()).or_default();
+            self.answers
+                .lock()
+                .unwrap()
+                .entry(order.to_owned())
+                .or_default();
         }
         status
     }
 
     fn pay(&self, order: &str) -> Option<u16> {
         let status = self.request(&format!("POST /orders/{order}/payment"), "");
-        self.answers.lock().unwrap().entry(order.to_owned()).and_modify(|seen| seen.push(status));
+        self.answers
+            .lock()
+            .unwrap()
+            .entry(order.to_owned())
+            .and_modify(|seen| seen.push(status));
         status
     }
 
@@ -211,7 +279,10 @@ impl Shop {
         // Under the lock: the port of a killed application may belong to another test.
         let mut stream = TcpStream::connect(&self.app.read().unwrap().address).ok()?;
         stream.set_read_timeout(Some(PATIENCE * 3)).unwrap();
-        let request = format!("{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let request = format!(
+            "{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
         stream.write_all(request.as_bytes()).ok()?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;
@@ -222,9 +293,13 @@ impl Shop {
     fn check(&self) {
         // A commit that a killed application has sent can still be on its way.
         let open = "select count(*) from pg_stat_activity where application_name = 'checkout'";
-        eventually("the application is idle", PATIENCE, || (self.db.admin(open) == "0").then_some(()));
+        eventually("the application is idle", PATIENCE, || {
+            (self.db.admin(open) == "0").then_some(())
+        });
         let unsent = "select job, error from hourhand_outbox where state <> 1";
-        eventually("all rows are sent", PATIENCE, || self.db.sql(unsent).is_empty().then_some(()));
+        eventually("all rows are sent", PATIENCE, || {
+            self.db.sql(unsent).is_empty().then_some(())
+        });
         let orders = self.db.sql("select 'order-' || id from orders order by id");
         let ids: Vec<&str> = orders.lines().collect();
         let mut jobs = eventually("all jobs have ended", PATIENCE, || {
@@ -232,7 +307,8 @@ impl Shop {
             // Three crashes in a row make a dead letter.
             for job in jobs.iter().filter(|job| job["state"] == "dead") {
                 assert_eq!(job["error"]["reason"], "lost", "{job:#}");
-                self.here.ok(&["dead", "retry", job["id"].as_str().unwrap()]);
+                self.here
+                    .ok(&["dead", "retry", job["id"].as_str().unwrap()]);
             }
             // A list is no snapshot: a job that changes its state meanwhile can be missing in it.
             let ended = jobs.iter().all(|job| job["state"] == "completed");
@@ -240,13 +316,32 @@ impl Shop {
         });
         jobs.retain(|job| !job["id"].as_str().unwrap().contains('@'));
         jobs.sort_by_key(|job| job["id"].as_str().map(str::to_owned));
-        assert_eq!(jobs.iter().map(|job| job["id"].as_str().unwrap()).collect::<Vec<_>>(), ids);
+        assert_eq!(
+            jobs.iter()
+                .map(|job| job["id"].as_str().unwrap())
+                .collect::<Vec<_>>(),
+            ids
+        );
 
         let mut answers = self.answers.lock().unwrap().clone();
-        let unanswered = answers.values().flatten().filter(|status| status.is_none()).count();
-        let refused = answers.values().filter(|seen| seen.contains(&Some(409))).count();
-        let reclaimed = jobs.iter().filter(|job| job["history"].to_string().contains("reclaimed")).count();
-        println!("{} orders, {} acknowledged; {reclaimed} jobs reclaimed", ids.len(), answers.len());
+        let unanswered = answers
+            .values()
+            .flatten()
+            .filter(|status| status.is_none())
+            .count();
+        let refused = answers
+            .values()
+            .filter(|seen| seen.contains(&Some(409)))
+            .count();
+        let reclaimed = jobs
+            .iter()
+            .filter(|job| job["history"].to_string().contains("reclaimed"))
+            .count();
+        println!(
+            "{} orders, {} acknowledged; {reclaimed} jobs reclaimed",
+            ids.len(),
+            answers.len()
+        );
         println!("payments: {refused} refused, {unanswered} unanswered");
         let stories = self.db.rows(
             "select id, state, (select string_agg(event, ' ' order by event) from events where order_id = id)
@@ -256,15 +351,25 @@ impl Shop {
             let seen = answers.remove(&story[0]).unwrap_or_default();
             let (taken, refused) = (seen.contains(&Some(200)), seen.contains(&Some(409)));
             let is_right = match (story[1].as_str(), story[2].as_str()) {
-                ("shipped", "paid placed reserved shipped") => !refused && (taken || seen.contains(&None)),
+                ("shipped", "paid placed reserved shipped") => {
+                    !refused && (taken || seen.contains(&None))
+                }
                 ("closed", "closed placed reserved") | ("sold out", "placed sold out") => !taken,
                 _ => false,
             };
             assert!(is_right, "{story:?} after the payments {seen:?}");
         }
-        assert!(answers.is_empty(), "acknowledged orders are missing: {answers:?}");
-        let sold = self.db.number("select sum(quantity) from orders where state = 'shipped'");
-        assert_eq!(self.db.number("select sum(stock) from products"), 4 * STOCK - sold);
+        assert!(
+            answers.is_empty(),
+            "acknowledged orders are missing: {answers:?}"
+        );
+        let sold = self
+            .db
+            .number("select sum(quantity) from orders where state = 'shipped'");
+        assert_eq!(
+            self.db.number("select sum(stock) from products"),
+            4 * STOCK - sold
+        );
     }
 }
 
@@ -288,11 +393,21 @@ impl App {
             .env("ORDER_TIMEOUT", format!("{TIMEOUT_MS}ms"))
             .stderr(File::create(&log).unwrap())
             .spawn();
-        let mut app = Self { child: child.unwrap(), address: String::new(), log };
+        let mut app = Self {
+            child: child.unwrap(),
+            address: String::new(),
+            log,
+        };
         app.address = eventually("the application listens", PATIENCE, || {
             assert_eq!(app.child.try_wait().unwrap(), None);
             let log = fs::read_to_string(&app.log).ok()?;
-            Some(log.split_once("listening on ")?.1.split_once('\n')?.0.to_owned())
+            Some(
+                log.split_once("listening on ")?
+                    .1
+                    .split_once('\n')?
+                    .0
+                    .to_owned(),
+            )
         });
         app
     }
@@ -307,7 +422,10 @@ impl Drop for App {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            println!("--- log of the application ---\n{}", fs::read_to_string(&self.log).unwrap_or_default());
+            println!(
+                "--- log of the application ---\n{}",
+                fs::read_to_string(&self.log).unwrap_or_default()
+            );
         }
     }
 }

@@ -17,17 +17,26 @@ use crate::harness::inputs::languages::{language, tools};
 use crate::harness::servers::web::{Reply, Web};
 
 /// Each program with the order that it enqueues here.
-const PROGRAMS: [(&str, u64); 4] =
-    [("enqueue.go", 3), ("enqueue.php", 4), ("enqueue.sh", 5), ("Enqueue.java", 6)];
+const PROGRAMS: [(&str, u64); 4] = [
+    ("enqueue.go", 3),
+    ("enqueue.php", 4),
+    ("enqueue.sh", 5),
+    ("Enqueue.java", 6),
+];
 
 fn source(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/enqueue").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../examples/enqueue")
+        .join(name)
 }
 
 /// The program in Go, compiled by the Go that compiles the handlers in `examples/go`.
 static GO: LazyLock<PathBuf> = LazyLock::new(|| {
     language("go");
-    let (tools, program) = (tools("go"), Path::new(env!("CARGO_TARGET_TMPDIR")).join("enqueue-go"));
+    let (tools, program) = (
+        tools("go"),
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join("enqueue-go"),
+    );
     // One build at a time: the first compiles Go's library, and the others find that in the cache.
     let turn = fs::File::create(program.with_extension("lock")).expect("a lock file");
     turn.lock().expect("the lock");
@@ -35,7 +44,12 @@ static GO: LazyLock<PathBuf> = LazyLock::new(|| {
     let staged = program.with_extension(std::process::id().to_string());
     let output = Command::new(tools.join("venv/bin/go"))
         // Without optimisation and debug information, the library compiles sooner.
-        .args(["build", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w", "-o"])
+        .args([
+            "build",
+            "-gcflags=all=-N -l -dwarf=false",
+            "-ldflags=-s -w",
+            "-o",
+        ])
         .args([&staged, &source("enqueue.go")])
         .env("GOCACHE", tools.join("cache"))
         .env("CGO_ENABLED", "0")
@@ -69,11 +83,19 @@ fn run_all(url: &str, token: &str) -> Vec<(u64, Output)> {
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .env("HOURHAND_URL", url)
             .env("HOURHAND_TOKEN", token);
-        (order, command.output().unwrap_or_else(|error| panic!("{name}: {error}")))
+        (
+            order,
+            command
+                .output()
+                .unwrap_or_else(|error| panic!("{name}: {error}")),
+        )
     };
     thread::scope(|scope| {
         let running = PROGRAMS.map(|(name, order)| scope.spawn(move || run(name, order)));
-        running.into_iter().map(|program| program.join().expect("a program")).collect()
+        running
+            .into_iter()
+            .map(|program| program.join().expect("a program"))
+            .collect()
     })
 }
 
@@ -103,8 +125,7 @@ fn programs_repeat_a_call_with_the_same_job_until_it_is_answered() {
             3 => Reply::Close,
             _ => {
                 let job: Value = serde_json::from_slice(&asked.body).expect("a job");
-                let answer =
-                    json!({"id": job["id"], "created": false, "state": "scheduled", "result": "kept"});
+                let answer = json!({"id": job["id"], "created": false, "state": "scheduled", "result": "kept"});
                 Reply::Plain(200, Vec::new(), answer.to_string().into_bytes())
             }
         }
@@ -113,7 +134,10 @@ fn programs_repeat_a_call_with_the_same_job_until_it_is_answered() {
     let seen = web.seen();
     assert_eq!(seen.len(), 4 * PROGRAMS.len());
     for asked in seen {
-        assert_eq!((asked.method.as_str(), asked.target.as_str()), ("POST", "/v1/jobs"));
+        assert_eq!(
+            (asked.method.as_str(), asked.target.as_str()),
+            ("POST", "/v1/jobs")
+        );
         assert_eq!(asked.header("authorization"), Some("Bearer secret"));
         assert_eq!(asked.header("content-type"), Some("application/json"));
     }
@@ -122,14 +146,19 @@ fn programs_repeat_a_call_with_the_same_job_until_it_is_answered() {
 #[test]
 fn programs_take_no_redirect_for_a_success() {
     let web = Web::start(|asked| match asked.method.as_str() {
-        "POST" => {
-            Reply::Plain(301, vec![("Location", "/v1/jobs/".to_owned())], br#"{"detail":"moved"}"#.to_vec())
-        }
+        "POST" => Reply::Plain(
+            301,
+            vec![("Location", "/v1/jobs/".to_owned())],
+            br#"{"detail":"moved"}"#.to_vec(),
+        ),
         _ => Reply::text(r#"{"items":[]}"#),
     });
     for (order, end) in run_all(&web.url("/"), "secret") {
         let said = text(&end.stderr);
-        assert!(!end.status.success() && said.contains(&format!("job order-{order}: moved")), "{said}");
+        assert!(
+            !end.status.success() && said.contains(&format!("job order-{order}: moved")),
+            "{said}"
+        );
     }
     assert_eq!(web.seen().len(), PROGRAMS.len());
 }
@@ -148,7 +177,9 @@ fn programs_enqueue_once_even_if_they_start_before_the_runner() {
     let url = format!("http://{address}");
     let _runner = thread::scope(|scope| {
         let programs = scope.spawn(|| run_all(&url, token));
-        PROGRAMS.iter().for_each(|_| drop(closed.accept().expect("a connection")));
+        PROGRAMS
+            .iter()
+            .for_each(|_| drop(closed.accept().expect("a connection")));
         drop(closed);
         let runner = here.runner(&["--http", &address]);
         assert_enqueued(&programs.join().expect("programs"), "created");
@@ -157,11 +188,29 @@ fn programs_enqueue_once_even_if_they_start_before_the_runner() {
 
     for (_, order) in PROGRAMS {
         let job = here.job(&format!("order-{order}"));
-        let payload: Value = serde_json::from_str(job["payload"].as_str().expect("a payload")).expect("JSON");
-        assert_eq!(payload, json!({"id": order, "state": "unpaid", "pay_by_ms": 0}));
-        assert_eq!((&job["kind"], &job["state"]), (&json!("order_close"), &json!("scheduled")), "{job:#}");
-        let time = |key: &str| job[key].as_str().expect(key).parse::<jiff::Timestamp>().expect("RFC 3339");
-        assert_eq!(time("due_at").duration_since(time("enqueued_at")).as_secs(), 30 * 60, "{job:#}");
+        let payload: Value =
+            serde_json::from_str(job["payload"].as_str().expect("a payload")).expect("JSON");
+        assert_eq!(
+            payload,
+            json!({"id": order, "state": "unpaid", "pay_by_ms": 0})
+        );
+        assert_eq!(
+            (&job["kind"], &job["state"]),
+            (&json!("order_close"), &json!("scheduled")),
+            "{job:#}"
+        );
+        let time = |key: &str| {
+            job[key]
+                .as_str()
+                .expect(key)
+                .parse::<jiff::Timestamp>()
+                .expect("RFC 3339")
+        };
+        assert_eq!(
+            time("due_at").duration_since(time("enqueued_at")).as_secs(),
+            30 * 60,
+            "{job:#}"
+        );
     }
 
     assert_enqueued(&run_all(&url, token), "kept");
@@ -169,7 +218,10 @@ fn programs_enqueue_once_even_if_they_start_before_the_runner() {
 
     for (order, end) in run_all(&url, "wrong") {
         let said = text(&end.stderr);
-        assert!(!end.status.success() && said.contains(&format!("job order-{order}: ")), "{said}");
+        assert!(
+            !end.status.success() && said.contains(&format!("job order-{order}: ")),
+            "{said}"
+        );
         assert!(said.contains("token"), "{said}");
     }
 }

@@ -24,7 +24,11 @@ fn unpaid_orders_are_closed_once_whatever_is_killed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["order_close"]);
     let orders = Orders::start(UNPAID, PAID, getrandom::u64().expect("random numbers"));
-    std::fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']\n").unwrap();
+    std::fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\nprivate = ['127.0.0.0/8']\n",
+    )
+    .unwrap();
     let manifest = format!(
         "[retry]\nattempts = 100\nbase = '200ms'\nmax = '1s'\n\n[allow]\nhttp = ['{}']\nenqueue = ['order_notify']\n",
         orders.origin()
@@ -49,7 +53,11 @@ fn unpaid_orders_are_closed_once_whatever_is_killed(on: StoreKind) {
     }
     eventually("all jobs end", LONG, || {
         let stats = here.json(&["stats"]);
-        let queue = stats["queues"].as_array()?.iter().find(|q| q["queue"] == "order_close")?.clone();
+        let queue = stats["queues"]
+            .as_array()?
+            .iter()
+            .find(|q| q["queue"] == "order_close")?
+            .clone();
         if queue["dead"] != 0 {
             // Whoever was there at three kills is set aside, for it may be their cause. Somebody knows better, and says so.
             for job in here.all_jobs(&["--state", "dead"]) {
@@ -70,12 +78,20 @@ fn unpaid_orders_are_closed_once_whatever_is_killed(on: StoreKind) {
         let job = here.job(&format!("close-{}", order.id));
         let result: Value = serde_json::from_str(job["result"].as_str().unwrap()).unwrap();
         if order.id < UNPAID && !races {
-            assert_eq!((order.state.as_str(), order.closings), ("closed", 1), "{order:?}");
+            assert_eq!(
+                (order.state.as_str(), order.closings),
+                ("closed", 1),
+                "{order:?}"
+            );
             assert_eq!(order.closed_by, Some(format!("close-{}", order.id)));
             assert_eq!(result["decision"], "close", "{job:#}");
             closed.insert(order.id);
         } else {
-            assert_eq!((order.state.as_str(), order.closings), ("paid", 0), "{order:?}");
+            assert_eq!(
+                (order.state.as_str(), order.closings),
+                ("paid", 0),
+                "{order:?}"
+            );
             assert_eq!(result["decision"], "keep", "{job:#}");
         }
     }

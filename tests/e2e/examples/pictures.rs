@@ -23,7 +23,14 @@ on_both_stores! {
 fn scaled_natively(picture: &Path, to: PathBuf) -> Vec<u8> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["run", "--quiet", "--locked", "--example", "scale", "--manifest-path"])
+        .args([
+            "run",
+            "--quiet",
+            "--locked",
+            "--example",
+            "scale",
+            "--manifest-path",
+        ])
         .arg(root.join("guest-examples/Cargo.toml"))
         .arg("--target-dir")
         .arg(root.join("target/guests-native"))
@@ -31,12 +38,18 @@ fn scaled_natively(picture: &Path, to: PathBuf) -> Vec<u8> {
         .args([picture, &to])
         .output()
         .expect("run cargo");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     fs::read(to).expect("read the thumbnail")
 }
 
 fn decoded(base64: &Value) -> Vec<u8> {
-    STANDARD.decode(base64.as_str().expect("base64")).expect("valid base64")
+    STANDARD
+        .decode(base64.as_str().expect("base64"))
+        .expect("valid base64")
 }
 
 /// Results of this size go the same way on the embedded store as on Redis.
@@ -46,14 +59,38 @@ fn photographs_become_the_same_thumbnails_as_natively() {
     let here = Hourhand::new(&store.url(), &["thumbnail"]);
     let _runner = here.runner(&[]);
     for picture in photographs() {
-        let name = picture.file_name().expect("a name").to_str().expect("UTF-8");
-        here.ok(&["enqueue", "thumbnail", "--payload-file", picture.to_str().unwrap(), "--id", name]);
+        let name = picture
+            .file_name()
+            .expect("a name")
+            .to_str()
+            .expect("UTF-8");
+        here.ok(&[
+            "enqueue",
+            "thumbnail",
+            "--payload-file",
+            picture.to_str().unwrap(),
+            "--id",
+            name,
+        ]);
         let native = scaled_natively(&picture, here.dir.path().join("scaled.png"));
         let job = here.job_in(name, "completed", SOON);
-        assert_eq!(decoded(&job["payload_base64"]), fs::read(&picture).unwrap(), "{name}: payload");
+        assert_eq!(
+            decoded(&job["payload_base64"]),
+            fs::read(&picture).unwrap(),
+            "{name}: payload"
+        );
         let thumbnail = decoded(&job["result_base64"]);
-        assert_eq!(thumbnail, native, "{name}: {} and {} bytes", thumbnail.len(), native.len());
-        assert!(thumbnail.len() > 10_000 && thumbnail.starts_with(b"\x89PNG"), "{name}: a picture came back");
+        assert_eq!(
+            thumbnail,
+            native,
+            "{name}: {} and {} bytes",
+            thumbnail.len(),
+            native.len()
+        );
+        assert!(
+            thumbnail.len() > 10_000 && thumbnail.starts_with(b"\x89PNG"),
+            "{name}: a picture came back"
+        );
         // Width and height, the first two numbers of a PNG's header.
         let side = |at: usize| u32::from_be_bytes(thumbnail[at..at + 4].try_into().unwrap());
         assert_eq!(side(16).max(side(20)), 256, "{name}");
@@ -65,11 +102,25 @@ fn what_is_no_picture_goes_to_the_dead_letters(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["thumbnail"]);
     let _runner = here.runner(&[]);
     let photograph = fs::read(&photographs()[0]).unwrap();
-    for (id, payload) in [("text", &b"no picture"[..]), ("half", &photograph[..photograph.len() / 2])] {
+    for (id, payload) in [
+        ("text", &b"no picture"[..]),
+        ("half", &photograph[..photograph.len() / 2]),
+    ] {
         let file = here.dir.path().join(id);
         fs::write(&file, payload).unwrap();
-        here.ok(&["enqueue", "thumbnail", "--payload-file", file.to_str().unwrap(), "--id", id]);
+        here.ok(&[
+            "enqueue",
+            "thumbnail",
+            "--payload-file",
+            file.to_str().unwrap(),
+            "--id",
+            id,
+        ]);
         let job = here.job_in(id, "dead", SOON);
-        assert_eq!((&job["error"]["reason"], &job["attempt"]), (&"decode".into(), &1.into()), "{job:#}");
+        assert_eq!(
+            (&job["error"]["reason"], &job["attempt"]),
+            (&"decode".into(), &1.into()),
+            "{job:#}"
+        );
     }
 }

@@ -24,9 +24,16 @@ on_both_stores! {
 fn completed(here: &Hourhand, queues: &[&str]) -> u64 {
     let stats = here.json(&["stats"]);
     let all = stats["queues"].as_array().unwrap();
-    let ours = all.iter().filter(|q| queues.iter().any(|name| q["queue"] == *name));
+    let ours = all
+        .iter()
+        .filter(|q| queues.iter().any(|name| q["queue"] == *name));
     ours.map(|queue| {
-        assert_eq!(queue["dead"], 0, "{:#}", Value::Array(here.all_jobs(&["--state", "dead"])));
+        assert_eq!(
+            queue["dead"],
+            0,
+            "{:#}",
+            Value::Array(here.all_jobs(&["--state", "dead"]))
+        );
         queue["completed"].as_u64().unwrap()
     })
     .sum()
@@ -34,12 +41,20 @@ fn completed(here: &Hourhand, queues: &[&str]) -> u64 {
 
 fn is_idle(here: &Hourhand) -> bool {
     let stats = here.json(&["stats"]);
-    stats["queues"].as_array().unwrap().iter().all(|queue| queue["ready"] == 0 && queue["running"] == 0)
+    stats["queues"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .all(|queue| queue["ready"] == 0 && queue["running"] == 0)
 }
 
 fn result(job: &Value) -> Value {
-    serde_json::from_str(job["result"].as_str().unwrap_or_else(|| panic!("no result: {job:#}")))
-        .expect("JSON")
+    serde_json::from_str(
+        job["result"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no result: {job:#}")),
+    )
+    .expect("JSON")
 }
 
 fn the_children_of_a_report_run_once_each_whatever_is_killed(on: StoreKind) {
@@ -49,7 +64,14 @@ fn the_children_of_a_report_run_once_each_whatever_is_killed(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["daily_report"]);
     let manifest = "[allow]\nenqueue = { kinds = ['report_part', 'report_close'], jobs = 1001 }\nstate = 'daily_report'\n";
     here.manifest("daily_report", manifest);
-    let keep = ["--concurrency", "8", "--completed-count", "none", "--completed-bytes", "none"];
+    let keep = [
+        "--concurrency",
+        "8",
+        "--completed-count",
+        "none",
+        "--completed-bytes",
+        "none",
+    ];
     let mut crew = Crew::start(&here, 2, &keep);
     let all = ["daily_report", "report_part", "report_close"];
     let mut before = 0;
@@ -67,28 +89,47 @@ fn the_children_of_a_report_run_once_each_whatever_is_killed(on: StoreKind) {
             (now >= (before + 40).min(end) || is_idle(&here)).then_some(now)
         });
     }
-    here.counts("report_close", "all reports are closed", LONG, |q| q["completed"] == reports);
+    here.counts("report_close", "all reports are closed", LONG, |q| {
+        q["completed"] == reports
+    });
     assert_eq!(completed(&here, &all), reports * (PARTS + 2));
 
     let mut parts: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
     let mut crashes = 0;
     for job in here.all_jobs(&["--queue", "report_part"]) {
-        let parent = job["meta"]["hourhand.parent"].as_str().unwrap_or_default().to_owned();
+        let parent = job["meta"]["hourhand.parent"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         let number = result(&job)["number"].as_u64().unwrap();
-        assert!(parts.entry(parent).or_default().insert(number), "a part twice: {job:#}");
+        assert!(
+            parts.entry(parent).or_default().insert(number),
+            "a part twice: {job:#}"
+        );
         crashes += job["crashes"].as_u64().unwrap();
     }
     println!("{crashes} crashes on the records of parts");
-    assert!(crashes > 0, "not one of {kills} kills has met a job at work");
+    assert!(
+        crashes > 0,
+        "not one of {kills} kills has met a job at work"
+    );
     let wanted: BTreeSet<u64> = (0..PARTS).collect();
     for report in 0..reports {
-        assert_eq!(parts.get(&format!("daily_report/day-{report}")), Some(&wanted), "report {report}");
+        assert_eq!(
+            parts.get(&format!("daily_report/day-{report}")),
+            Some(&wanted),
+            "report {report}"
+        );
     }
     assert_eq!(parts.len() as u64, reports);
     // Each part counted once in what the closing jobs found, however often it was tried.
     let sales: u64 = (0..PARTS).map(|number| number * 3 + 7).sum();
     for job in here.all_jobs(&["--queue", "report_close"]) {
         let found = result(&job);
-        assert_eq!((&found["parts"], &found["sales"]), (&json!(PARTS), &json!(sales)), "{job:#}");
+        assert_eq!(
+            (&found["parts"], &found["sales"]),
+            (&json!(PARTS), &json!(sales)),
+            "{job:#}"
+        );
     }
 }

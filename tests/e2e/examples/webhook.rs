@@ -45,13 +45,21 @@ impl Receiver {
             *taken += 1;
             return Reply::status(200);
         }
-        let n: usize = key.rsplit('-').next().and_then(|n| n.parse().ok()).expect("a number");
+        let n: usize = key
+            .rsplit('-')
+            .next()
+            .and_then(|n| n.parse().ok())
+            .expect("a number");
         if !self.recovered.load(SeqCst) || *times == 1 {
             return match n % 6 {
                 0 => Reply::status(500),
                 1 => Reply::Close,
                 2 => Reply::status(502),
-                3 => Reply::Plain(503, vec![("Retry-After", "1".to_owned())], b"later".to_vec()),
+                3 => Reply::Plain(
+                    503,
+                    vec![("Retry-After", "1".to_owned())],
+                    b"later".to_vec(),
+                ),
                 4 => Reply::redirect(elsewhere),
                 _ => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
             };
@@ -79,20 +87,32 @@ for call in json.load(open("calls.json")):
 /// Fails unless a library of Standard Webhooks accepts all these calls.
 pub(crate) fn assert_verified(here: &Hourhand, calls: &[Seen]) {
     assert!(!calls.is_empty());
-    let calls = calls.iter().map(|seen| json!({"body": text(&seen.body), "headers": seen.headers}));
-    fs::write(here.dir.path().join("calls.json"), Value::from_iter(calls).to_string()).expect("a file");
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/test/standardwebhooks.sh"))
-        .args(["-c", VERIFY])
-        .current_dir(here.dir.path())
-        .output()
-        .expect("run scripts/test/standardwebhooks.sh");
+    let calls = calls
+        .iter()
+        .map(|seen| json!({"body": text(&seen.body), "headers": seen.headers}));
+    fs::write(
+        here.dir.path().join("calls.json"),
+        Value::from_iter(calls).to_string(),
+    )
+    .expect("a file");
+    let output = Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../scripts/test/standardwebhooks.sh"
+    ))
+    .args(["-c", VERIFY])
+    .current_dir(here.dir.path())
+    .output()
+    .expect("run scripts/test/standardwebhooks.sh");
     assert!(output.status.success(), "{}", text(&output.stderr));
 }
 
 /// Lets `webhook` reach this server and sign with this key. `more` is the rest of its manifest.
 fn grant(here: &Hourhand, server: &Web, key: &str, more: &str) {
     let origin = server.url("");
-    here.manifest("webhook", &format!("[allow]\nhttp = ['{origin}']\nsecrets = ['webhook_key']\n\n{more}"));
+    here.manifest(
+        "webhook",
+        &format!("[allow]\nhttp = ['{origin}']\nsecrets = ['webhook_key']\n\n{more}"),
+    );
     let file = here.dir.path().join("key");
     fs::write(&file, format!("{key}\n")).expect("a file");
     let settings = format!(
@@ -103,7 +123,13 @@ fn grant(here: &Hourhand, server: &Web, key: &str, more: &str) {
 }
 
 fn hook(here: &Hourhand, id: &str, url: &str) {
-    here.ok(&["enqueue", "webhook", &json!({"url": url, "event": {"paid": "€7"}}).to_string(), "--id", id]);
+    here.ok(&[
+        "enqueue",
+        "webhook",
+        &json!({"url": url, "event": {"paid": "€7"}}).to_string(),
+        "--id",
+        id,
+    ]);
 }
 
 /// Waits until the first attempt has failed. Returns its message, and the stored delay of the retry in seconds.
@@ -112,22 +138,44 @@ pub(crate) fn first_retry(here: &Hourhand, id: &str) -> (String, i64) {
     let job = eventually("the first attempt has ended", LONG, || {
         Some(here.job(id)).filter(|job| job["error"].is_object())
     });
-    assert_eq!((&job["state"], &job["attempt"]), (&json!("scheduled"), &json!(1)), "{job:#}");
+    assert_eq!(
+        (&job["state"], &job["attempt"]),
+        (&json!("scheduled"), &json!(1)),
+        "{job:#}"
+    );
     let ms = |time: &Value| {
-        time.as_str().expect("a time").parse::<jiff::Timestamp>().expect("RFC 3339").as_millisecond()
+        time.as_str()
+            .expect("a time")
+            .parse::<jiff::Timestamp>()
+            .expect("RFC 3339")
+            .as_millisecond()
     };
     let delay_ms = ms(&job["due_at"]) - ms(&job["error"]["at"]);
-    (job["error"]["message"].as_str().expect("a message").to_owned(), (delay_ms + 500) / 60_000 * 60)
+    (
+        job["error"]["message"]
+            .as_str()
+            .expect("a message")
+            .to_owned(),
+        (delay_ms + 500) / 60_000 * 60,
+    )
 }
 
 fn a_receiver_sets_the_delay_only_within_bounds(on: StoreKind) {
-    const CASES: [(&str, i64); 4] =
-        [("0", 10), ("Sun, 06 Nov 1994 08:00:00 GMT", 10), ("1800", 30), ("1800000000", 130)];
+    const CASES: [(&str, i64); 4] = [
+        ("0", 10),
+        ("Sun, 06 Nov 1994 08:00:00 GMT", 10),
+        ("1800", 30),
+        ("1800000000", 130),
+    ];
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["webhook"]);
     let server = Web::start(|seen| {
         let n: usize = seen.target[1..].parse().expect("a number");
-        Reply::Plain(429, vec![("Retry-After", CASES[n].0.to_owned())], Vec::new())
+        Reply::Plain(
+            429,
+            vec![("Retry-After", CASES[n].0.to_owned())],
+            Vec::new(),
+        )
     });
     grant(&here, &server, KEY, "[retry]\nbase = '10m'\njitter = 0\n");
     let _runner = here.runner(&[]);
@@ -147,7 +195,12 @@ fn a_silent_receiver_fails_the_attempt() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &["webhook"]);
     let server = Web::start(|_| Reply::Stall(Vec::new()));
-    grant(&here, &server, KEY, "[allow.http_limits]\ntimeout = '200ms'\n\n[retry]\nbase = '10m'\n");
+    grant(
+        &here,
+        &server,
+        KEY,
+        "[allow.http_limits]\ntimeout = '200ms'\n\n[retry]\nbase = '10m'\n",
+    );
     let _runner = here.runner(&[]);
     hook(&here, "event", &server.url("/"));
     let (message, _) = first_retry(&here, "event");
@@ -162,7 +215,12 @@ fn only_a_redirect_that_keeps_the_event_delivers_it(on: StoreKind) {
         Err(_) => Reply::status(200),
     });
     // The library also agrees about a secret without its prefix, and about ids with any characters.
-    grant(&here, &server, KEY.trim_start_matches("whsec_"), "[retry]\nbase = '10m'\n");
+    grant(
+        &here,
+        &server,
+        KEY.trim_start_matches("whsec_"),
+        "[retry]\nbase = '10m'\n",
+    );
     let _runner = here.runner(&[]);
     for status in [301, 302, 303, 307, 308] {
         let id = format!("été.{status}");
@@ -177,8 +235,18 @@ fn only_a_redirect_that_keeps_the_event_delivers_it(on: StoreKind) {
             );
         }
     }
-    let arrived: Vec<Seen> = server.seen().into_iter().filter(|seen| seen.target == "/new").collect();
-    assert_eq!(arrived.iter().map(|seen| seen.method.as_str()).collect::<Vec<_>>(), ["POST"; 2]);
+    let arrived: Vec<Seen> = server
+        .seen()
+        .into_iter()
+        .filter(|seen| seen.target == "/new")
+        .collect();
+    assert_eq!(
+        arrived
+            .iter()
+            .map(|seen| seen.method.as_str())
+            .collect::<Vec<_>>(),
+        ["POST"; 2]
+    );
     assert_verified(&here, &arrived);
 }
 
@@ -196,7 +264,15 @@ fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
     let runner = here.runner(&[]);
     for n in 0..EVENTS {
         let payload = json!({"url": format!("{origin}/hooks"), "event": {"n": n}}).to_string();
-        let args = ["enqueue", "webhook", &payload, "--id", &format!("event-{n}"), "--max-attempts", "50"];
+        let args = [
+            "enqueue",
+            "webhook",
+            &payload,
+            "--id",
+            &format!("event-{n}"),
+            "--max-attempts",
+            "50",
+        ];
         here.ok(&args);
     }
     // All have failed at least twice, each in its own way.
@@ -205,21 +281,44 @@ fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
         (asked.len() == EVENTS && asked.values().all(|(times, _)| *times >= 2)).then_some(())
     });
     receiver.recovered.store(true, SeqCst);
-    here.counts("webhook", "all are delivered", LONG, |q| q["completed"] == EVENTS);
+    here.counts("webhook", "all are delivered", LONG, |q| {
+        q["completed"] == EVENTS
+    });
 
-    let asked = receiver.asked.lock().expect("no thread has panicked").clone();
+    let asked = receiver
+        .asked
+        .lock()
+        .expect("no thread has panicked")
+        .clone();
     for n in 0..EVENTS {
         let id = format!("event-{n}");
         assert_eq!(asked[&id].1, 1, "{id} was taken once");
         let job = here.job(&id);
-        assert_eq!(job["attempt"], asked[&id].0, "one request an attempt: {job:#}");
+        assert_eq!(
+            job["attempt"], asked[&id].0,
+            "one request an attempt: {job:#}"
+        );
         let wanted = if n % 6 == 4 { "denied" } else { "error" };
-        let failed: Vec<&Value> =
-            job["history"].as_array().unwrap().iter().filter(|event| event["reason"].is_string()).collect();
-        assert!(!failed.is_empty() && failed.iter().all(|event| event["reason"] == wanted), "{job:#}");
+        let failed: Vec<&Value> = job["history"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|event| event["reason"].is_string())
+            .collect();
+        assert!(
+            !failed.is_empty() && failed.iter().all(|event| event["reason"] == wanted),
+            "{job:#}"
+        );
         if n % 6 == 4 {
-            let line = format!("webhook.toml: [allow] http = [\"{origin}\", \"{}\"]", inside.url(""));
-            assert!(failed[0]["message"].as_str().unwrap().contains(&line), "{line}: {:#}", failed[0]);
+            let line = format!(
+                "webhook.toml: [allow] http = [\"{origin}\", \"{}\"]",
+                inside.url("")
+            );
+            assert!(
+                failed[0]["message"].as_str().unwrap().contains(&line),
+                "{line}: {:#}",
+                failed[0]
+            );
         }
     }
     assert_verified(&here, &server.seen());

@@ -28,19 +28,30 @@ fn under_load(what: &str, steps: &[Step]) -> Balance {
     let mut cluster = Cluster::start();
     let mut site = Site::new(&cluster.url());
     let mut next = steps.iter().copied();
-    let plan = Plan::draw(&mut site.dice, steps.len() as u64 + 1, 300..=sized(900, 4_000), |_| {
-        next.next().unwrap_or(Step::Nothing)
-    });
-    let hands = [(); 2].map(|()| (site.dice.apart(), cluster.url())).to_vec();
+    let plan = Plan::draw(
+        &mut site.dice,
+        steps.len() as u64 + 1,
+        300..=sized(900, 4_000),
+        |_| next.next().unwrap_or(Step::Nothing),
+    );
+    let hands = [(); 2]
+        .map(|()| (site.dice.apart(), cluster.url()))
+        .to_vec();
     let mut fleet = site.fleet(RUNNERS, &["--concurrency", "16"]);
-    site.clerks(Work { pause_ms: sized(200..=600, 30..=200), ..Work::default() }).during(hands, || {
+    site.clerks(Work {
+        pause_ms: sized(200..=600, 30..=200),
+        ..Work::default()
+    })
+    .during(hands, || {
         plan.run(|step| match step {
             Step::MoveSlot(to) => cluster.move_slot(to),
             Step::ReplaceRunner(number) => fleet.replace(number),
             Step::KillRunner(number) => fleet.kill(number),
             Step::Spread(number) => {
                 site.here.ok(&["shards", "set", number]);
-                QUEUES[1..].iter().for_each(|queue| _ = site.here.ok(&["shards", "buckets", queue, number]));
+                QUEUES[1..]
+                    .iter()
+                    .for_each(|queue| _ = site.here.ok(&["shards", "buckets", queue, number]));
             }
             Step::KillPrimary => {
                 site.note_ended();
@@ -61,28 +72,57 @@ fn under_load(what: &str, steps: &[Step]) -> Balance {
 
 #[test]
 fn a_slot_that_moves_and_a_primary_that_dies_lose_nothing_that_was_replicated() {
-    under_load("cluster", &[Step::MoveSlot(0), Step::MoveSlot(2), Step::KillPrimary, Step::MoveSlot(1)]);
+    under_load(
+        "cluster",
+        &[
+            Step::MoveSlot(0),
+            Step::MoveSlot(2),
+            Step::KillPrimary,
+            Step::MoveSlot(1),
+        ],
+    );
 }
 
 #[test]
 fn runners_that_are_replaced_one_after_the_other_lose_and_double_nothing() {
-    let steps: Vec<Step> = (0..sized(1, 4) * RUNNERS).map(|n| Step::ReplaceRunner(n % RUNNERS)).collect();
+    let steps: Vec<Step> = (0..sized(1, 4) * RUNNERS)
+        .map(|n| Step::ReplaceRunner(n % RUNNERS))
+        .collect();
     let balance = under_load("upgrade on a cluster", &steps);
-    assert_eq!((balance.again, balance.forgotten, balance.lost), (0, 0, 0), "{balance}");
+    assert_eq!(
+        (balance.again, balance.forgotten, balance.lost),
+        (0, 0, 0),
+        "{balance}"
+    );
 }
 
 #[test]
 fn shards_that_change_while_runners_are_replaced_lose_and_double_nothing() {
     let rounds = ["2", "4", "1", "3"].into_iter().enumerate();
-    let steps: Vec<Step> =
-        rounds.flat_map(|(n, shards)| [Step::Spread(shards), Step::ReplaceRunner(n % RUNNERS)]).collect();
+    let steps: Vec<Step> = rounds
+        .flat_map(|(n, shards)| [Step::Spread(shards), Step::ReplaceRunner(n % RUNNERS)])
+        .collect();
     let balance = under_load("changes of shards", &steps);
-    assert_eq!((balance.again, balance.forgotten, balance.lost), (0, 0, 0), "{balance}");
+    assert_eq!(
+        (balance.again, balance.forgotten, balance.lost),
+        (0, 0, 0),
+        "{balance}"
+    );
 }
 
 /// Shards 0 and 4 are on the node that dies.
 #[test]
 fn shards_lose_nothing_that_was_replicated_when_a_runner_and_a_primary_die() {
     use Step::{KillPrimary, KillRunner, MoveSlot, Spread};
-    under_load("shards", &[Spread("5"), MoveSlot(0), KillRunner(0), MoveSlot(2), KillPrimary, Spread("3")]);
+    under_load(
+        "shards",
+        &[
+            Spread("5"),
+            MoveSlot(0),
+            KillRunner(0),
+            MoveSlot(2),
+            KillPrimary,
+            Spread("3"),
+        ],
+    );
 }

@@ -20,8 +20,12 @@ fn runners_and_command_lines_that_are_killed_all_the_time_lose_nothing(on: Store
     store.make();
     let mut site = Site::new(&store.url());
     let (dice, kills) = (&mut site.dice, sized(8, 200));
-    let victims = Plan::draw(dice, kills, 50..=500, |dice| dice.below(RUNNERS as u64) as usize);
-    let hands = [(); 2].map(|()| (dice.apart(), site.here.store.clone())).to_vec();
+    let victims = Plan::draw(dice, kills, 50..=500, |dice| {
+        dice.below(RUNNERS as u64) as usize
+    });
+    let hands = [(); 2]
+        .map(|()| (dice.apart(), site.here.store.clone()))
+        .to_vec();
     let mut fleet = site.fleet(RUNNERS, &["--concurrency", "16"]);
     // So many that there is work for as long as somebody is killed.
     let work = Work {
@@ -33,7 +37,11 @@ fn runners_and_command_lines_that_are_killed_all_the_time_lose_nothing(on: Store
     };
     let clerks = site.clerks(work);
     clerks.during(hands, || victims.run(|number| fleet.kill(number)));
-    println!("{} runners and {} command lines killed", fleet.kills(), clerks.killed());
+    println!(
+        "{} runners and {} command lines killed",
+        fleet.kills(),
+        clerks.killed()
+    );
     fleet.assert_alive();
     let balance = site.close("kills", Duration::from_secs(sized(180, 600)));
     assert!(balance.completed > sized(0, balance.taken / 2), "{balance}");
@@ -49,12 +57,19 @@ fn runners_that_stop_and_go_on_lose_nothing_and_their_late_outcomes_are_refused(
     let stops = Plan::draw(dice, sized(4, 30), 0..=sized(300, 1_000), |dice| {
         (
             dice.below(3) as usize,
-            Duration::from_millis(first.take().unwrap_or_else(|| dice.of(100..=sized(1_500, 8_000)))),
+            Duration::from_millis(
+                first
+                    .take()
+                    .unwrap_or_else(|| dice.of(100..=sized(1_500, 8_000))),
+            ),
         )
     });
     let clerk = dice.apart();
     let mut fleet = site.fleet(3, &[&["--concurrency", "16"], USUAL_LEASE].concat());
-    let mut work = Work { pause_ms: sized(300..=900, 100..=400), ..Work::default() };
+    let mut work = Work {
+        pause_ms: sized(300..=900, 100..=400),
+        ..Work::default()
+    };
     work.mix.ms_max = 1_500;
     let clerks = site.clerks(work);
     clerks.during(vec![(clerk, site.here.store.clone())], || {
@@ -62,8 +77,15 @@ fn runners_that_stop_and_go_on_lose_nothing_and_their_late_outcomes_are_refused(
     });
     fleet.assert_alive();
     let balance = site.close("stops", PATIENCE);
-    let refused: usize =
-        (0..fleet.len()).map(|number| fleet.runner(number).log().matches("outcomes rejected").count()).sum();
+    let refused: usize = (0..fleet.len())
+        .map(|number| {
+            fleet
+                .runner(number)
+                .log()
+                .matches("outcomes rejected")
+                .count()
+        })
+        .sum();
     println!("{refused} times late outcomes were refused");
     assert!(balance.completed > 0, "{balance}");
 }

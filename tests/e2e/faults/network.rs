@@ -16,12 +16,18 @@ fn scene() -> Scene {
 
 /// As many jobs as are asked for while the faults go on.
 fn work() -> Work {
-    Work { pause_ms: sized(200..=600, 50..=300), ..Work::default() }
+    Work {
+        pause_ms: sized(200..=600, 50..=300),
+        ..Work::default()
+    }
 }
 
 /// For faults that need much traffic.
 fn much_work() -> Work {
-    Work { file_max: 40, ..work() }
+    Work {
+        file_max: 40,
+        ..work()
+    }
 }
 
 fn seconds(small: u64, large: u64) -> Duration {
@@ -32,7 +38,13 @@ fn seconds(small: u64, large: u64) -> Duration {
 fn connections_that_are_reset_every_second_cost_nothing() {
     let balance = scene().under_load("resets", work(), |_, links, _, dice| {
         // Now and then nobody takes new ones for a while.
-        let refused = |dice: &mut Dice| if dice.percent(20) { dice.of(100..=700) } else { 0 };
+        let refused = |dice: &mut Dice| {
+            if dice.percent(20) {
+                dice.of(100..=700)
+            } else {
+                0
+            }
+        };
         Plan::draw(dice, sized(8, 60), sized(500..=500, 1_000..=1_000), refused).run(|ms| {
             links.each(|link| link.refuse(ms > 0));
             links.each(Proxy::reset_all);
@@ -48,8 +60,14 @@ fn every_tenth_reply_that_is_lost_costs_nothing() {
     let balance = scene().under_load("lost replies", much_work(), |_, links, _, _| {
         links.each(|link| link.lose_every(10));
         std::thread::sleep(seconds(2, 40));
-        let lost = || (0..4).map(|number| links.link(number).lost()).sum::<usize>();
-        let lost = eventually("more than 20 replies are lost", PATIENCE, || Some(lost()).filter(|n| *n > 20));
+        let lost = || {
+            (0..4)
+                .map(|number| links.link(number).lost())
+                .sum::<usize>()
+        };
+        let lost = eventually("more than 20 replies are lost", PATIENCE, || {
+            Some(lost()).filter(|n| *n > 20)
+        });
         links.each(|link| link.lose_every(0));
         println!("{lost} replies lost");
     });
@@ -116,20 +134,24 @@ fn a_runner_behind_a_frozen_link_loses_its_jobs_to_the_other_and_comes_back() {
         links.link(0).thaw_for_new_connections();
         fleet.runner(0).logs("store available again");
         // What it had in hand at that time may have been run by the other.
-        scene.site.ledger.excuse(fleet.name(0), before, hourhand::clock::wall_us());
+        scene
+            .site
+            .ledger
+            .excuse(fleet.name(0), before, hourhand::clock::wall_us());
     });
 }
 
 #[test]
 fn a_network_that_passes_one_way_only_costs_nothing() {
     let balance = scene().under_load("one way only", work(), |_, links, _, dice| {
-        Plan::draw(dice, sized(4, 30), 300..=900, |dice| (dice.percent(50), dice.of(200..=2_000))).run(
-            |(to_server, ms)| {
-                links.each(|link| link.hold(to_server, !to_server));
-                std::thread::sleep(Duration::from_millis(ms));
-                links.each(|link| link.hold(false, false));
-            },
-        );
+        Plan::draw(dice, sized(4, 30), 300..=900, |dice| {
+            (dice.percent(50), dice.of(200..=2_000))
+        })
+        .run(|(to_server, ms)| {
+            links.each(|link| link.hold(to_server, !to_server));
+            std::thread::sleep(Duration::from_millis(ms));
+            links.each(|link| link.hold(false, false));
+        });
     });
     assert_eq!(balance.again, 0);
 }

@@ -33,10 +33,16 @@ impl Lengths {
         if !info.lines().any(|line| line == "aof_buffer_length:0") {
             return;
         }
-        let files = fs::read_dir(dir.join("appendonlydir")).into_iter().flatten().flatten();
+        let files = fs::read_dir(dir.join("appendonlydir"))
+            .into_iter()
+            .flatten()
+            .flatten();
         for file in files.filter(|file| file.file_name().to_string_lossy().ends_with(".incr.aof")) {
             if let Ok(metadata) = file.metadata() {
-                self.0.lock().expect("no panic").push((now, file.path(), metadata.len()));
+                self.0
+                    .lock()
+                    .expect("no panic")
+                    .push((now, file.path(), metadata.len()));
             }
         }
     }
@@ -59,36 +65,61 @@ impl Lengths {
     /// Cuts the file back to what it was at the last look before `moment_us`, or else at the first one. When that was.
     fn cut_to(&self, moment_us: u64) -> u64 {
         let looks = self.0.lock().expect("no panic");
-        let (at, path, length) = looks.iter().rev().find(|look| look.0 <= moment_us).unwrap_or(&looks[0]);
-        let file = fs::OpenOptions::new().write(true).open(path).expect("the append-only file");
+        let (at, path, length) = looks
+            .iter()
+            .rev()
+            .find(|look| look.0 <= moment_us)
+            .unwrap_or(&looks[0]);
+        let file = fs::OpenOptions::new()
+            .write(true)
+            .open(path)
+            .expect("the append-only file");
         file.set_len(*length).expect("cut");
         *at
     }
 }
 
 fn work() -> Work {
-    Work { file_max: 40, pause_ms: 30..=200, killed_percent: 5, ..Work::default() }
+    Work {
+        file_max: 40,
+        pause_ms: 30..=200,
+        killed_percent: 5,
+        ..Work::default()
+    }
 }
 
 /// Kills Redis again and again under load; with `cut`, the first time and half of the others its last moments are gone.
 fn restarts(what: &str, fsync: &str, cut: bool) {
-    let options = ["--appendonly", "yes", "--appendfsync", fsync, "--auto-aof-rewrite-percentage", "0"];
+    let options = [
+        "--appendonly",
+        "yes",
+        "--appendfsync",
+        fsync,
+        "--auto-aof-rewrite-percentage",
+        "0",
+    ];
     let mut redis = RedisServer::start_with(&options);
     let (dir, lengths, over) = (redis.dir(), Lengths::default(), AtomicBool::new(false));
     let site_url = redis.url();
     let mut site = Site::new(&site_url);
     let mut is_first = true;
     let plan = Plan::draw(&mut site.dice, sized(2, 10), 2_200..=3_500, |dice| {
-        let cut_ms =
-            if cut && (dice.percent(50) | std::mem::take(&mut is_first)) { dice.of(200..=2_000) } else { 0 };
+        let cut_ms = if cut && (dice.percent(50) | std::mem::take(&mut is_first)) {
+            dice.of(200..=2_000)
+        } else {
+            0
+        };
         (cut_ms, dice.of(0..=1_500))
     });
-    let hands = [(); 2].map(|()| (site.dice.apart(), site.here.store.clone())).to_vec();
+    let hands = [(); 2]
+        .map(|()| (site.dice.apart(), site.here.store.clone()))
+        .to_vec();
     let clerks = site.clerks(work());
     let mut fleet = site.fleet(2, &["--concurrency", "16"]);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let (client, mut server) = (redis::Client::open(site_url.as_str()).expect("a URL"), None);
+            let (client, mut server) =
+                (redis::Client::open(site_url.as_str()).expect("a URL"), None);
             while !over.load(Ordering::SeqCst) {
                 server = server.or_else(|| client.get_connection().ok());
                 lengths.look(&dir, &mut server);
@@ -118,7 +149,9 @@ fn restarts(what: &str, fsync: &str, cut: bool) {
                 checkpoint();
             })
         };
-        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| clerks.during(hands, faults)));
+        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            clerks.during(hands, faults)
+        }));
         over.store(true, Ordering::SeqCst);
         done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });

@@ -28,7 +28,11 @@ pub struct Scene {
 impl Scene {
     /// On a server of its own.
     pub fn on(redis: RedisServer) -> Self {
-        Self { site: Site::new(&redis.url()), redis, arguments: &[] }
+        Self {
+            site: Site::new(&redis.url()),
+            redis,
+            arguments: &[],
+        }
     }
 
     /// Lets two runners and two clerks work through links of their own (0 and 1, 2 and 3) while `faults` does what it does, and
@@ -42,12 +46,20 @@ impl Scene {
     ) -> Balance {
         let mut dice = self.site.dice.apart();
         let links = Links::to(self.redis.port(), RUNNERS + CLERKS);
-        let hands = (RUNNERS..RUNNERS + CLERKS).map(|number| (dice.apart(), links.url(number))).collect();
+        let hands = (RUNNERS..RUNNERS + CLERKS)
+            .map(|number| (dice.apart(), links.url(number)))
+            .collect();
         let site = &self.site;
         let arguments = [&["--concurrency", "64"], self.arguments].concat();
-        let mut fleet = Fleet::start(&site.here, &site.ledger, RUNNERS, &arguments, |number, command| {
-            command.env("HOURHAND_STORE", links.url(number));
-        });
+        let mut fleet = Fleet::start(
+            &site.here,
+            &site.ledger,
+            RUNNERS,
+            &arguments,
+            |number, command| {
+                command.env("HOURHAND_STORE", links.url(number));
+            },
+        );
         let clerks = site.clerks(work);
         clerks.during(hands, || faults(self, &links, &mut fleet, &mut dice));
         fleet.assert_alive();

@@ -16,7 +16,10 @@ fn scene() -> Scene {
 }
 
 fn work() -> Work {
-    Work { pause_ms: sized(200..=600, 50..=300), ..Work::default() }
+    Work {
+        pause_ms: sized(200..=600, 50..=300),
+        ..Work::default()
+    }
 }
 
 #[test]
@@ -26,7 +29,11 @@ fn scripts_that_are_flushed_ten_times_a_second_fail_no_command() {
             scene.command(&["SCRIPT", "FLUSH"]);
         });
     });
-    assert_eq!((balance.again, balance.refused, balance.unsure), (0, 0, 0), "{balance}");
+    assert_eq!(
+        (balance.again, balance.refused, balance.unsure),
+        (0, 0, 0),
+        "{balance}"
+    );
 }
 
 #[test]
@@ -50,7 +57,13 @@ fn a_script_that_keeps_the_server_busy_takes_nobody_s_jobs_away() {
     // It is busy for longer than a lease.
     scene.arguments = USUAL_LEASE;
     let balance = scene.under_load("busy", work, |scene, _, _, dice| {
-        Plan::draw(dice, sized(1, 3), sized(1_000..=2_000, 3_500..=5_000), |_| ()).run(|()| {
+        Plan::draw(
+            dice,
+            sized(1, 3),
+            sized(1_000..=2_000, 3_500..=5_000),
+            |_| (),
+        )
+        .run(|()| {
             at_redis::block(&scene.redis, Duration::from_secs(8));
         });
     });
@@ -59,15 +72,23 @@ fn a_script_that_keeps_the_server_busy_takes_nobody_s_jobs_away() {
 
 #[test]
 fn a_server_without_memory_refuses_enqueues_and_loses_nothing() {
-    let mut work = Work { file_max: 40, ..work() };
+    let mut work = Work {
+        file_max: 40,
+        ..work()
+    };
     (work.mix.pad, work.mix.ms_max, work.pause_ms) = (400, 500, sized(50..=200, 0..=50));
     let balance = scene().under_load("no memory", work, |scene, _, _, _| {
         std::thread::sleep(Duration::from_millis(500));
         let info = at_redis::command(&scene.redis, &["INFO", "memory"]);
         let info: String = redis::from_redis_value(info).expect("a text");
-        let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).expect("used memory");
+        let used = info
+            .lines()
+            .find_map(|line| line.strip_prefix("used_memory:"))
+            .expect("used memory");
         let limit = used.trim().parse::<u64>().expect("a number") + (256 << 10);
-        scene.site.until_refused(|| _ = scene.command(&["CONFIG", "SET", "maxmemory", &limit.to_string()]));
+        scene.site.until_refused(|| {
+            _ = scene.command(&["CONFIG", "SET", "maxmemory", &limit.to_string()])
+        });
         std::thread::sleep(Duration::from_secs(sized(2, 20)));
         scene.command(&["CONFIG", "SET", "maxmemory", "0"]);
         std::thread::sleep(Duration::from_millis(500));
@@ -79,11 +100,14 @@ fn a_server_without_memory_refuses_enqueues_and_loses_nothing() {
 #[test]
 fn a_primary_that_is_a_read_only_replica_for_a_while_is_waited_for() {
     let balance = scene().under_load("read-only", work(), |scene, _, _, dice| {
-        Plan::draw(dice, sized(1, 5), 500..=1_500, |dice| dice.of(2_000..=sized(2_500, 6_000))).run(|ms| {
+        Plan::draw(dice, sized(1, 5), 500..=1_500, |dice| {
+            dice.of(2_000..=sized(2_500, 6_000))
+        })
+        .run(|ms| {
             // Of a primary that is not there, so that it keeps what it has.
-            scene
-                .site
-                .until_refused(|| _ = scene.command(&["REPLICAOF", "127.0.0.1", &free_port().to_string()]));
+            scene.site.until_refused(|| {
+                _ = scene.command(&["REPLICAOF", "127.0.0.1", &free_port().to_string()])
+            });
             std::thread::sleep(Duration::from_millis(ms));
             scene.command(&["REPLICAOF", "NO", "ONE"]);
         });
@@ -95,11 +119,17 @@ fn a_primary_that_is_a_read_only_replica_for_a_while_is_waited_for() {
 
 #[test]
 fn a_server_that_cannot_save_and_takes_no_writes_is_waited_for() {
-    let mut scene = Scene::on(RedisServer::start_with(&["--enable-protected-configs", "yes"]));
+    let mut scene = Scene::on(RedisServer::start_with(&[
+        "--enable-protected-configs",
+        "yes",
+    ]));
     let lost = scene.redis.dir().join("lost");
     let balance = scene.under_load("misconf", work(), |scene, _, _, dice| {
         let kept = scene.redis.dir().display().to_string();
-        Plan::draw(dice, sized(1, 5), 500..=1_500, |dice| dice.of(2_000..=sized(2_500, 6_000))).run(|ms| {
+        Plan::draw(dice, sized(1, 5), 500..=1_500, |dice| {
+            dice.of(2_000..=sized(2_500, 6_000))
+        })
+        .run(|ms| {
             // It saves into a directory that goes away, and then may not be written to.
             std::fs::create_dir(&lost).expect("a folder");
             scene.command(&["CONFIG", "SET", "dir", &lost.display().to_string()]);
@@ -130,19 +160,28 @@ const FOREIGN: &str = "
 #[test]
 fn foreign_data_under_our_names_is_said_clearly_and_once_it_is_gone_nothing_is_lost() {
     // A wrong type is no passing trouble: the command line says so at once.
-    let work = Work { file_max: 40, codes: &[1], ..work() };
+    let work = Work {
+        file_max: 40,
+        codes: &[1],
+        ..work()
+    };
     let mut logs = Vec::new();
     let mut scene = scene();
     let balance = scene.under_load("foreign data", work, |scene, _, fleet, dice| {
         std::thread::sleep(Duration::from_millis(500));
-        let keys: Vec<String> =
-            redis::from_redis_value(scene.command(&["KEYS", "hourhand:*"])).expect("a list of keys");
-        let mut keys: Vec<String> = keys.into_iter().filter(|key| !key.contains("wake")).collect();
+        let keys: Vec<String> = redis::from_redis_value(scene.command(&["KEYS", "hourhand:*"]))
+            .expect("a list of keys");
+        let mut keys: Vec<String> = keys
+            .into_iter()
+            .filter(|key| !key.contains("wake"))
+            .collect();
         keys.sort();
         println!("{} keys: {}", keys.len(), keys.join(" "));
         // Every enqueue needs this key.
         scene.command(&["EVAL", FOREIGN, "1", "hourhand:{0}:meta", "there"]);
-        eventually("a command meets it", PATIENCE, || scene.site.ledger.words().first().map(drop));
+        eventually("a command meets it", PATIENCE, || {
+            scene.site.ledger.words().first().map(drop)
+        });
         scene.command(&["EVAL", FOREIGN, "1", "hourhand:{0}:meta", "back"]);
         let count = sized(4, 60);
         Plan::draw(dice, count, 50..=300, |dice| {
@@ -154,10 +193,16 @@ fn foreign_data_under_our_names_is_said_clearly_and_once_it_is_gone_nothing_is_l
             let started = monotonic();
             std::thread::sleep(Duration::from_millis(ms));
             swap("back");
-            println!("{} was foreign for {} ms", keys[key], started.elapsed().as_millis());
+            println!(
+                "{} was foreign for {} ms",
+                keys[key],
+                started.elapsed().as_millis()
+            );
         });
         std::thread::sleep(Duration::from_millis(500));
-        logs = (0..fleet.len()).map(|number| fleet.runner(number).log()).collect();
+        logs = (0..fleet.len())
+            .map(|number| fleet.runner(number).log())
+            .collect();
     });
     assert_eq!(balance.again, 0);
     let words = scene.site.ledger.words();
@@ -166,7 +211,10 @@ fn foreign_data_under_our_names_is_said_clearly_and_once_it_is_gone_nothing_is_l
     assert!(!words.is_empty() && words.iter().all(clear), "{words:?}");
     // Lines are limited by time, so their number counts only on a quiet machine.
     for log in logs.iter().filter(|_| full()) {
-        let lines = log.lines().filter(|line| line.contains("WARN") || line.contains("ERROR")).count();
+        let lines = log
+            .lines()
+            .filter(|line| line.contains("WARN") || line.contains("ERROR"))
+            .count();
         assert!(lines < 130, "{lines} lines:\n{log}");
     }
 }

@@ -18,11 +18,17 @@ on_one_store! {
 fn wake_ups_and_retries_count_neither_as_runs_nor_as_unfinished(on: StoreKind) {
     let store = on.start();
     // At 100 % nothing is aborted, and the side of each job is known.
-    let ramp = format!("{}[canary]\nramp = [100]\ndwell = \"1s\"\n", does("snoozes"));
+    let ramp = format!(
+        "{}[canary]\nramp = [100]\ndwell = \"1s\"\n",
+        does("snoozes")
+    );
     let here = deployment(&store.url(), &does(""), &ramp);
     let runner = here.runner(&[]);
     eventually("the ramp says why it waits", LONG, || {
-        runner.log().contains("nothing to compare with").then_some(())
+        runner
+            .log()
+            .contains("nothing to compare with")
+            .then_some(())
     });
     enqueue(&here, "job", 4, &json!({}));
     eventually("snoozed jobs have run again", LONG, || {
@@ -33,10 +39,18 @@ fn wake_ups_and_retries_count_neither_as_runs_nor_as_unfinished(on: StoreKind) {
     let counts = eventually("all runs are counted", LONG, || {
         let counts = here.json(&["handler", "canary", "versioned"])["runs"][0].clone();
         let number = |key: &str| counts[key].as_u64().unwrap();
-        (number("runs") >= 3 && number("snoozed") >= 2 && number("unfinished") == 0).then_some(counts)
+        (number("runs") >= 3 && number("snoozed") >= 2 && number("unfinished") == 0)
+            .then_some(counts)
     });
-    assert_eq!([&counts["runs"], &counts["failed"], &counts["snoozed"]], [3, 1, 2], "{counts}");
-    assert_eq!(here.json(&["handler", "canary", "versioned", "promote"])["state"], "promoted");
+    assert_eq!(
+        [&counts["runs"], &counts["failed"], &counts["snoozed"]],
+        [3, 1, 2],
+        "{counts}"
+    );
+    assert_eq!(
+        here.json(&["handler", "canary", "versioned", "promote"])["state"],
+        "promoted"
+    );
 }
 
 #[test]
@@ -48,10 +62,14 @@ fn runs_that_conflict_are_not_unfinished() {
     here.ok(&["handler", "canary", "versioned", "--percent", "50"]);
     enqueue(&here, "job", 12, &json!({"key": "total"}));
     let sum = |canary: &Value, key: &str| {
-        [0, 1].map(|side| canary["runs"][side][key].as_u64().unwrap()).iter().sum::<u64>()
+        [0, 1]
+            .map(|side| canary["runs"][side][key].as_u64().unwrap())
+            .iter()
+            .sum::<u64>()
     };
     let canary = eventually("all jobs are counted", LONG, || {
-        Some(here.json(&["handler", "canary", "versioned"])).filter(|canary| sum(canary, "runs") == 12)
+        Some(here.json(&["handler", "canary", "versioned"]))
+            .filter(|canary| sum(canary, "runs") == 12)
     });
     assert_eq!(sum(&canary, "unfinished"), 0, "{canary}");
 }

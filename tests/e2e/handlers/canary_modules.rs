@@ -22,19 +22,29 @@ fn canary(here: &Hourhand, words: &str) -> Value {
 /// Waits until the canary of a kind has these events.
 #[track_caller]
 fn with_events(here: &Hourhand, kind: &str, events: &[&str]) -> Value {
-    eventually(&format!("the canary of {kind} has the events {events:?}"), LONG, || {
-        let shown = here.run(&["handler", "canary", kind, "--json"]);
-        let canary: Value = serde_json::from_slice(&shown.stdout).ok()?;
-        canary["events"].as_array()?.iter().map(|event| &event["event"]).eq(events).then_some(canary)
-    })
+    eventually(
+        &format!("the canary of {kind} has the events {events:?}"),
+        LONG,
+        || {
+            let shown = here.run(&["handler", "canary", kind, "--json"]);
+            let canary: Value = serde_json::from_slice(&shown.stdout).ok()?;
+            canary["events"]
+                .as_array()?
+                .iter()
+                .map(|event| &event["event"])
+                .eq(events)
+                .then_some(canary)
+        },
+    )
 }
 
 #[test]
 fn one_decision_holds_for_all_kinds_of_a_module_also_if_only_its_manifest_is_new() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let manifest =
-        |kinds: &str, edition: &str| format!("kinds = [{kinds}]\n[allow.env]\nEDITION = '{edition}'\n");
+    let manifest = |kinds: &str, edition: &str| {
+        format!("kinds = [{kinds}]\n[allow.env]\nEDITION = '{edition}'\n")
+    };
     here.install("command", "shop");
     here.install("command", "shop.next");
     here.manifest("shop", &manifest("'buy', 'sell'", "first"));
@@ -44,18 +54,33 @@ fn one_decision_holds_for_all_kinds_of_a_module_also_if_only_its_manifest_is_new
         for kind in kinds {
             let id = here.json(&["enqueue", kind, "do variables"])["id"].clone();
             let result = here.job_in(id.as_str().unwrap(), "completed", LONG)["result"].to_string();
-            assert!(result.contains(edition), "{kind} does not run on the {edition} manifest: {result}");
+            assert!(
+                result.contains(edition),
+                "{kind} does not run on the {edition} manifest: {result}"
+            );
         }
     };
 
     let shadow = canary(&here, "sell --shadow");
-    assert_eq!((&shadow["module"], &shadow["kinds"]), (&json!("shop"), &json!(["buy", "sell"])));
+    assert_eq!(
+        (&shadow["module"], &shadow["kinds"]),
+        (&json!("shop"), &json!(["buy", "sell"]))
+    );
     assert_eq!(shadow["candidate"], shadow["stable"]);
     let text = |key: &str| shadow[key].as_str().unwrap();
-    let (module, new, old) = (text("stable"), text("candidate_manifest"), text("stable_manifest"));
+    let (module, new, old) = (
+        text("stable"),
+        text("candidate_manifest"),
+        text("stable_manifest"),
+    );
     let shown = here.ok(&["handler", "canary", "shop"]);
     assert!(shown.starts_with("shop (buy, sell): shadow"), "{shown}");
-    assert!(shown.contains(&format!("candidate {module}+{new} beside {module}+{old}, on 1 of 1")), "{shown}");
+    assert!(
+        shown.contains(&format!(
+            "candidate {module}+{new} beside {module}+{old}, on 1 of 1"
+        )),
+        "{shown}"
+    );
     assert_runs(&["buy", "sell"], "first");
     eventually("the shadows of both kinds differ", LONG, || {
         (canary(&here, "buy")["shadow"]["different"] == 2).then_some(())
@@ -75,8 +100,15 @@ fn one_decision_holds_for_all_kinds_of_a_module_also_if_only_its_manifest_is_new
 
     // Another manifest is another candidate, which needs no restart.
     here.manifest("shop.next", &(manifest("'buy', 'sell'", "third") + RAMP));
-    let third = with_events(&here, "sell", &["shadowed", "started", "promoted", "aborted", "started"]);
-    assert!(third["state"] == "running" && third["candidate_manifest"] != new, "{third}");
+    let third = with_events(
+        &here,
+        "sell",
+        &["shadowed", "started", "promoted", "aborted", "started"],
+    );
+    assert!(
+        third["state"] == "running" && third["candidate_manifest"] != new,
+        "{third}"
+    );
 }
 
 #[test]
@@ -97,33 +129,61 @@ fn a_canary_begins_again_beside_a_hotfix_and_ends_without_its_candidate() {
     }
     put_candidate(&other, "kept");
     let (runner, mut other_runner) = (one.runner(&[]), other.runner(&[]));
-    let [first, ..] = ["versioned", "gone", "kept"].map(|kind| with_events(&one, kind, &["started"]));
+    let [first, ..] =
+        ["versioned", "gone", "kept"].map(|kind| with_events(&one, kind, &["started"]));
 
     // Neither an edit of the shared manifest nor a hotfix on one machine restarts the canary.
     other.manifest("versioned", &format!("timeout = '9s'\n{ramp}"));
     let hotfix = put_stable(&one, &marked("versioned", "hotfix", 0));
     eventually("the hotfix serves", LONG, || {
-        runner.log().contains(&format!("hash=\"{hotfix}\" was=")).then_some(())
+        runner
+            .log()
+            .contains(&format!("hash=\"{hotfix}\" was="))
+            .then_some(())
     });
     for here in [&one, &other] {
         fs::remove_file(file(here, "gone.next.wasm")).unwrap();
         fs::remove_file(file(here, "gone.next.toml")).unwrap();
     }
     let ended = with_events(&one, "gone", &["started", "ended"]);
-    assert_eq!((&ended["state"], &ended["percent"]), (&json!("aborted"), &json!(0)));
+    assert_eq!(
+        (&ended["state"], &ended["percent"]),
+        (&json!("aborted"), &json!(0))
+    );
     let same = canary(&one, "versioned");
-    assert_eq!((&same["events"], &same["runners_with_it"]), (&first["events"], &json!(1)), "{same}");
+    assert_eq!(
+        (&same["events"], &same["runners_with_it"]),
+        (&first["events"], &json!(1)),
+        "{same}"
+    );
 
     // Now all live runners have the hotfix, and none has the candidate of `kept`.
     assert!(other_runner.stop().success());
     put_candidate(&one, "gone");
     let again = with_events(&one, "versioned", &["started", "started"]);
-    assert_eq!((&again["stable"], &again["candidate"]), (&json!(hotfix), &first["candidate"]));
-    assert_eq!([&again["percent"], &again["steps"], &again["runners_with_it"]], [50, 2, 1]);
+    assert_eq!(
+        (&again["stable"], &again["candidate"]),
+        (&json!(hotfix), &first["candidate"])
+    );
+    assert_eq!(
+        [
+            &again["percent"],
+            &again["steps"],
+            &again["runners_with_it"]
+        ],
+        [50, 2, 1]
+    );
     assert!(
-        again["events"][1]["why"].as_str().unwrap().contains("has replaced the stable version"),
+        again["events"][1]["why"]
+            .as_str()
+            .unwrap()
+            .contains("has replaced the stable version"),
         "{again}"
     );
-    assert_eq!(canary(&one, "kept")["state"], "running", "its runner may come back");
+    assert_eq!(
+        canary(&one, "kept")["state"],
+        "running",
+        "its runner may come back"
+    );
     with_events(&one, "gone", &["started", "ended", "started"]);
 }

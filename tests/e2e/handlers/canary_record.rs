@@ -5,7 +5,10 @@ use hourhand_handlers::canary::{Canaries, Canary, Promotion, Ramp, State, Versio
 use serde_json::{Value, json};
 
 fn kinds(names: &str) -> Vec<Name> {
-    names.split(' ').map(|name| Name::new(name).unwrap()).collect()
+    names
+        .split(' ')
+        .map(|name| Name::new(name).unwrap())
+        .collect()
 }
 
 /// `v1 v2` shares its manifest, `v1 v2+m` has its own, and `v1+m v1+n` differs only in the manifests.
@@ -16,7 +19,12 @@ fn trial(text: &str) -> Versions {
     };
     let (stable, candidate) = text.split_once(' ').unwrap();
     let ((stable, stable_manifest), (candidate, own)) = (part(stable), part(candidate));
-    Versions { stable, candidate, stable_manifest, candidate_manifest: own.or(Some("shared".to_owned())) }
+    Versions {
+        stable,
+        candidate,
+        stable_manifest,
+        candidate_manifest: own.or(Some("shared".to_owned())),
+    }
 }
 
 fn begin(all: &mut Canaries, versions: &str, state: State) {
@@ -42,69 +50,137 @@ fn promotions_form_chains_until_they_are_withdrawn() {
     assert_says(&all, &[("v1 v2", Unknown)]);
     begin(&mut all, "v1 v2", State::Promoted);
     begin(&mut all, "v2 v3", State::Running);
-    assert_says(&all, &[("v1 v2", Stands), ("v2 v3", Withdrawn), ("v1 v3", Withdrawn), ("v0 v2", Unknown)]);
+    assert_says(
+        &all,
+        &[
+            ("v1 v2", Stands),
+            ("v2 v3", Withdrawn),
+            ("v1 v3", Withdrawn),
+            ("v0 v2", Unknown),
+        ],
+    );
     assert!(all.has_successor(&both, "v1") && !all.has_successor(&both, "v2"));
-    assert_eq!(all.promotion(&kinds("c"), &trial("v1 v2")), Unknown, "another module with the same files");
+    assert_eq!(
+        all.promotion(&kinds("c"), &trial("v1 v2")),
+        Unknown,
+        "another module with the same files"
+    );
 
     assert!(all.decide(&both, &trial("v2 v3"), State::Promoted, 2_000, "test"));
-    assert_says(&all, &[("v1 v2", Stands), ("v2 v3", Stands), ("v1 v3", Stands), ("v2 v3+m", Unknown)]);
+    assert_says(
+        &all,
+        &[
+            ("v1 v2", Stands),
+            ("v2 v3", Stands),
+            ("v1 v3", Stands),
+            ("v2 v3+m", Unknown),
+        ],
+    );
     let mut forgotten = all.clone();
     forgotten.forget(&both, &trial("v2 v3"));
     assert_eq!(forgotten.promotion(&both, &trial("v2 v3")), Withdrawn);
     assert_eq!(forgotten.promotion(&both, &trial("v1 v2")), Stands);
-    assert!(!forgotten.has_tried(&both, &trial("v2 v3")) && forgotten.has_tried(&both, &trial("v0 v2")));
+    assert!(
+        !forgotten.has_tried(&both, &trial("v2 v3")) && forgotten.has_tried(&both, &trial("v0 v2"))
+    );
 
     begin(&mut all, "v3 v1", State::Promoted);
-    assert_says(&all, &[("v3 v1", Stands), ("v1 v2", Withdrawn), ("v1 v3", Withdrawn)]);
+    assert_says(
+        &all,
+        &[
+            ("v3 v1", Stands),
+            ("v1 v2", Withdrawn),
+            ("v1 v3", Withdrawn),
+        ],
+    );
 
     // The directory may keep its first version for longer than the record keeps promotions.
     let mut all = Canaries::default();
     (0..60).for_each(|n| begin(&mut all, &format!("v{n} v{}", n + 1), State::Promoted));
-    assert_says(&all, &[("v0 v60", Stands), ("v59 v60", Stands), ("v5 v60", Unknown)]);
+    assert_says(
+        &all,
+        &[("v0 v60", Stands), ("v59 v60", Stands), ("v5 v60", Unknown)],
+    );
     assert!(all.record().len() < 10_000, "{}", all.record());
 }
 
 #[test]
 fn a_candidate_is_its_module_and_its_own_manifest() {
     let (mut all, both) = (Canaries::default(), kinds("a b"));
-    let tried =
-        |all: &Canaries, all_versions: [&str; 3]| all_versions.map(|it| all.has_tried(&both, &trial(it)));
+    let tried = |all: &Canaries, all_versions: [&str; 3]| {
+        all_versions.map(|it| all.has_tried(&both, &trial(it)))
+    };
     begin(&mut all, "v1 v2", State::Aborted);
-    assert_eq!(tried(&all, ["v1 v2", "v0 v2", "v1 v2+m"]), [true, true, false]);
+    assert_eq!(
+        tried(&all, ["v1 v2", "v0 v2", "v1 v2+m"]),
+        [true, true, false]
+    );
     begin(&mut all, "v1 v2+m", State::Promoted);
-    assert_eq!(tried(&all, ["v1 v2+m", "v1 v2+n", "v2+m v2+n"]), [true, false, false]);
+    assert_eq!(
+        tried(&all, ["v1 v2+m", "v1 v2+n", "v2+m v2+n"]),
+        [true, false, false]
+    );
     // The manifest was moved before the module.
     assert_says(&all, &[("v1 v2", Promotion::Stands)]);
     begin(&mut all, "v2+m v2+n", State::Promoted);
-    assert_says(&all, &[("v2+m v2+n", Promotion::Stands), ("v1 v2+n", Promotion::Stands)]);
-    assert_says(&all, &[("v2+x v2+n", Promotion::Unknown), ("v2+n v2+m", Promotion::Unknown)]);
+    assert_says(
+        &all,
+        &[
+            ("v2+m v2+n", Promotion::Stands),
+            ("v1 v2+n", Promotion::Stands),
+        ],
+    );
+    assert_says(
+        &all,
+        &[
+            ("v2+x v2+n", Promotion::Unknown),
+            ("v2+n v2+m", Promotion::Unknown),
+        ],
+    );
 }
 
 #[test]
 fn of_several_entries_of_the_second_release_the_most_careful_counts() {
     let both = kinds("a b");
     let entry = |state: State| {
-        let canary = Canary::new(Versions::of_modules("v1".into(), "v2".into()), Ramp::fixed(10), 1_000, 1);
+        let canary = Canary::new(
+            Versions::of_modules("v1".into(), "v2".into()),
+            Ramp::fixed(10),
+            1_000,
+            1,
+        );
         let mut entry = json!(canary.in_state(state));
-        entry.as_object_mut().unwrap().retain(|key, _| !["kinds", "is_gone"].contains(&key.as_str()));
+        entry
+            .as_object_mut()
+            .unwrap()
+            .retain(|key, _| !["kinds", "is_gone"].contains(&key.as_str()));
         entry
     };
-    for (careful, other) in
-        [(State::Aborted, State::Shadow), (State::Shadow, State::Running), (State::Running, State::Promoted)]
-    {
+    for (careful, other) in [
+        (State::Aborted, State::Shadow),
+        (State::Shadow, State::Running),
+        (State::Running, State::Promoted),
+    ] {
         for [a, b] in [[careful, other], [other, careful]] {
             let record = json!({"kinds": {"a": entry(a), "b": entry(b)}, "tried": {"b": ["v0"]}});
             let mut all = Canaries::read(&record.to_string()).unwrap();
             assert_eq!(all.of(&both, &trial("v1 v2+m")).unwrap().state, careful);
             assert_eq!(all.promotion(&both, &trial("v1 v2")), Promotion::Withdrawn);
-            assert!(all.has_tried(&both, &trial("v1 v0+m")) && !all.has_tried(&both, &trial("v0+m v0+n")));
+            assert!(
+                all.has_tried(&both, &trial("v1 v0+m"))
+                    && !all.has_tried(&both, &trial("v0+m v0+n"))
+            );
             all.decide(&both, &trial("v1 v2"), State::Promoted, 2_000, "test");
             assert_eq!(all.promotion(&both, &trial("v1 v2")), Promotion::Stands);
 
             begin(&mut all, "v2 v3+m", State::Running);
             let written: Value = serde_json::from_str(&all.record()).unwrap();
             assert_eq!(written["kinds"].as_object().unwrap().len(), 1);
-            assert_eq!(written["tried"]["b"], json!(["v0", "v3"]), "0.2 begins no second ramp");
+            assert_eq!(
+                written["tried"]["b"],
+                json!(["v0", "v3"]),
+                "0.2 begins no second ramp"
+            );
             assert_says(&all, &[("v1 v2", Promotion::Stands)]);
         }
     }

@@ -8,7 +8,8 @@ use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use super::deploy_fleet::{
-    LONG, behind_proxy, ends, held_upload, module, over_http, prints, store_runner, unloadable, write_set,
+    LONG, behind_proxy, ends, held_upload, module, over_http, prints, store_runner, unloadable,
+    write_set,
 };
 use crate::commands::cli::text;
 use crate::guests;
@@ -26,79 +27,202 @@ fn without_a_runner_it_checks_the_set_itself_and_says_what_changes() {
     let file = SqliteFile::new();
     let here = Hourhand::new(&file.url(), &[]);
     let run = |line: &str, code: i32, words: &[&str]| {
-        ends(here.spawned(here.command(&Vec::from_iter(line.split(' '))), |_| ()), code, words)
+        ends(
+            here.spawned(here.command(&Vec::from_iter(line.split(' '))), |_| ()),
+            code,
+            words,
+        )
     };
-    write_set(&here, "one", &[("kept.wasm", &version("1")), ("old.wasm", &version("1"))]);
-    write_set(&here, "two", &[("kept.wasm", &version("2")), ("new.wasm", &version("1"))]);
-    write_set(&here, "manifest", &[("kept.wasm", &version("1")), ("kept.toml", b"timeot = '1s'")]);
+    write_set(
+        &here,
+        "one",
+        &[("kept.wasm", &version("1")), ("old.wasm", &version("1"))],
+    );
+    write_set(
+        &here,
+        "two",
+        &[("kept.wasm", &version("2")), ("new.wasm", &version("1"))],
+    );
+    write_set(
+        &here,
+        "manifest",
+        &[
+            ("kept.wasm", &version("1")),
+            ("kept.toml", b"timeot = '1s'"),
+        ],
+    );
     write_set(&here, "module", &[("kept.wasm", &unloadable())]);
     write_set(&here, "lone", &[("kept.toml", b"timeout = '1s'")]);
-    write_set(&here, "upper", &[("kept.wasm", &version("1")), ("kept.TOML", b"timeout = '1s'")]);
+    write_set(
+        &here,
+        "upper",
+        &[
+            ("kept.wasm", &version("1")),
+            ("kept.TOML", b"timeout = '1s'"),
+        ],
+    );
     write_set(&here, "script", &[("close.sql", b"select 2;")]);
     for (line, words) in [
-        ("deploy lone --candidate", "put the module that serves beside it"),
-        ("deploy upper", "kept.TOML: expected the extension in lower case"),
+        (
+            "deploy lone --candidate",
+            "put the module that serves beside it",
+        ),
+        (
+            "deploy upper",
+            "kept.TOML: expected the extension in lower case",
+        ),
         ("deploy script", "needs a database"),
-        ("handler list --handlers nowhere", "HOURHAND_HANDLERS_FROM=store"),
+        (
+            "handler list --handlers nowhere",
+            "HOURHAND_HANDLERS_FROM=store",
+        ),
         ("deploy nowhere", "nowhere: cannot read it"),
         ("deploy handlers", "expected 1 to"),
         ("deploy manifest", "timeot"),
         ("deploy one --within 0", "above 0"),
-        ("deploy one --sign one/kept.wasm", "--sign: expected an Ed25519"),
+        (
+            "deploy one --sign one/kept.wasm",
+            "--sign: expected an Ed25519",
+        ),
         ("deploy --candidate list", "before its options"),
         ("deploy one --url http://127.0.0.1:1", "HOURHAND_TOKEN"),
-        ("deploy one --url http://127.0.0.1:1 --namespace other", "--namespace: "),
-        ("deploy one --url http://ada:hush@127.0.0.1:1", "http://***@127.0.0.1:1"),
-        ("token add ci --role deploy --queues a", "leave out --kinds and --queues"),
-        ("token add ci --role read,deploy --kinds a", "leave out --kinds and --queues"),
+        (
+            "deploy one --url http://127.0.0.1:1 --namespace other",
+            "--namespace: ",
+        ),
+        (
+            "deploy one --url http://ada:hush@127.0.0.1:1",
+            "http://***@127.0.0.1:1",
+        ),
+        (
+            "token add ci --role deploy --queues a",
+            "leave out --kinds and --queues",
+        ),
+        (
+            "token add ci --role read,deploy --kinds a",
+            "leave out --kinds and --queues",
+        ),
     ] {
         run(line, 2, &[words]);
     }
     let mut forgotten = here.command(&["deploy", "one"]);
-    forgotten.env_remove("HOURHAND_STORE").env("HOURHAND_TOKEN", "unused");
-    ends(here.spawned(forgotten, |_| ()), 5, &["no such file", "only with --url"]);
+    forgotten
+        .env_remove("HOURHAND_STORE")
+        .env("HOURHAND_TOKEN", "unused");
+    ends(
+        here.spawned(forgotten, |_| ()),
+        5,
+        &["no such file", "only with --url"],
+    );
     assert!(!file.path().exists());
 
-    run("deploy module", 2, &["compiling here", "kept.wasm: ", "nowhere", "no switch was made"]);
+    run(
+        "deploy module",
+        2,
+        &[
+            "compiling here",
+            "kept.wasm: ",
+            "nowhere",
+            "no switch was made",
+        ],
+    );
     run("deploy rollback", 3, &["there is no release yet"]);
     run("doctor", 0, &["files of a deploy, but no release"]);
-    run("deploy one", 0, &["added: kept, old\nrelease 1 is current\n", "warning: no live runner"]);
-    assert!(!run("deploy one", 0, &["nothing has changed\nrelease 1 is current\n"]).contains("uploading"));
-    run("deploy two", 0, &["added: new\nchanged: kept\nREMOVED: old\nrelease 2 is current\n"]);
-    run("deploy rollback --to 7", 3, &["expected one of 1, 2"]);
-    run("deploy rollback", 0, &["added: old\nchanged: kept\nREMOVED: new\nrelease 3 is current\n"]);
-    run("deploy list", 0, &["3        current", "rollback to release 1", "2        rolled back", "old "]);
-    write_set(&here, "next", &[("kept.wasm", &version("2"))]);
-    run("deploy next --candidate", 0, &["candidates: kept\nrelease 4 is current\n"]);
+    run(
+        "deploy one",
+        0,
+        &[
+            "added: kept, old\nrelease 1 is current\n",
+            "warning: no live runner",
+        ],
+    );
     assert!(
-        !run("deploy rollback", 0, &["candidates ended: kept\nrelease 5 is current\n"]).contains("changed")
+        !run(
+            "deploy one",
+            0,
+            &["nothing has changed\nrelease 1 is current\n"]
+        )
+        .contains("uploading")
+    );
+    run(
+        "deploy two",
+        0,
+        &["added: new\nchanged: kept\nREMOVED: old\nrelease 2 is current\n"],
+    );
+    run("deploy rollback --to 7", 3, &["expected one of 1, 2"]);
+    run(
+        "deploy rollback",
+        0,
+        &["added: old\nchanged: kept\nREMOVED: new\nrelease 3 is current\n"],
+    );
+    run(
+        "deploy list",
+        0,
+        &[
+            "3        current",
+            "rollback to release 1",
+            "2        rolled back",
+            "old ",
+        ],
+    );
+    write_set(&here, "next", &[("kept.wasm", &version("2"))]);
+    run(
+        "deploy next --candidate",
+        0,
+        &["candidates: kept\nrelease 4 is current\n"],
+    );
+    assert!(
+        !run(
+            "deploy rollback",
+            0,
+            &["candidates ended: kept\nrelease 5 is current\n"]
+        )
+        .contains("changed")
     );
     run("handler pin kept --handlers-from store", 0, &[]);
     run(
         "deploy two",
         0,
-        &["REMOVED: old\nheld by a pin: kept\n", "warning: a pin holds back this version of kept"],
+        &[
+            "REMOVED: old\nheld by a pin: kept\n",
+            "warning: a pin holds back this version of kept",
+        ],
     );
 
     let key = here.dir.path().join("key.pem");
     let public = here.ok(&["deploy", "key", "key.pem"]);
     let private = fs::read_to_string(&key).expect("a key");
-    assert_eq!(fs::metadata(&key).expect("a file").permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&key).expect("a file").permissions().mode() & 0o777,
+        0o600
+    );
     run("deploy key key.pem", 4, &["key.pem exists"]);
     assert_eq!(fs::read_to_string(&key).expect("a key"), private);
     let mistaken = here.run(&["deploy", "one", "--sign", &private]);
     let secret = private.lines().nth(1).expect("a line of base64");
-    assert!(mistaken.status.code() == Some(2) && !text(&mistaken.stderr).contains(secret), "{mistaken:?}");
-    fs::write(here.dir.path().join("hourhand.toml"), format!("deploy_keys = ['{}']", public.trim()))
-        .expect("a file");
+    assert!(
+        mistaken.status.code() == Some(2) && !text(&mistaken.stderr).contains(secret),
+        "{mistaken:?}"
+    );
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        format!("deploy_keys = ['{}']", public.trim()),
+    )
+    .expect("a file");
     run("deploy one", 2, &["has no signature"]);
     let shown = here.on_terminal(&["deploy", "one", "--yes", "--sign", "key.pem"]);
-    assert!(shown.contains("release 8 is current") && !shown.contains(" in all\r\n"), "{shown}");
+    assert!(
+        shown.contains("release 8 is current") && !shown.contains(" in all\r\n"),
+        "{shown}"
+    );
 
     fs::write(here.dir.path().join("hourhand.toml"), "").expect("a file");
-    let (manifest, hook) =
-        (b"[allow]\nsql = { shop = 'read' }", b"[webhook]\nurl = 'http://127.0.0.1:1/'\nsecret = 'key'");
-    let schedule = |name: &str| format!("[{name}]\ncron = '0 1 29 2 *'\nkind = 'close'\n").into_bytes();
+    let (manifest, hook) = (
+        b"[allow]\nsql = { shop = 'read' }",
+        b"[webhook]\nurl = 'http://127.0.0.1:1/'\nsecret = 'key'",
+    );
+    let schedule =
+        |name: &str| format!("[{name}]\ncron = '0 1 29 2 *'\nkind = 'close'\n").into_bytes();
     let both: [(&str, &[u8]); 4] = [
         ("close.sql", b"select 1;"),
         ("close.toml", manifest),
@@ -109,14 +233,29 @@ fn without_a_runner_it_checks_the_set_itself_and_says_what_changes() {
     write_set(
         &here,
         "one",
-        &[&both[..], &[("old.toml", b"timeout = '1s'"), ("schedules.toml", &first)]].concat(),
+        &[
+            &both[..],
+            &[("old.toml", b"timeout = '1s'"), ("schedules.toml", &first)],
+        ]
+        .concat(),
     );
-    write_set(&here, "two", &[&both[..], &[("schedules.toml", &second)]].concat());
-    run("deploy one", 0, &["this machine: hook.toml: webhook.url: 127.0.0.1 is not public"]);
+    write_set(
+        &here,
+        "two",
+        &[&both[..], &[("schedules.toml", &second)]].concat(),
+    );
+    run(
+        "deploy one",
+        0,
+        &["this machine: hook.toml: webhook.url: 127.0.0.1 is not public"],
+    );
     run(
         "deploy two",
         0,
-        &["manifests REMOVED: old\n", "schedules added: second\nschedules REMOVED: first\n"],
+        &[
+            "manifests REMOVED: old\n",
+            "schedules added: second\nschedules REMOVED: first\n",
+        ],
     );
     run("deploy script --candidate", 0, &["candidates: close\n"]);
 }
@@ -132,11 +271,18 @@ fn a_rollback_from_a_release_is_safe_to_repeat() {
     let roll_back = || here.spawned(here.command(&["deploy", "rollback", "--from", "3"]), |_| ());
     ends(roll_back(), 0, &["release 4 is current"]);
     let listed = here.json(&["deploy", "list"]);
-    ends(roll_back(), 4, &["the current release is 4 (rollback to release 2), not 3"]);
+    ends(
+        roll_back(),
+        4,
+        &["the current release is 4 (rollback to release 2), not 3"],
+    );
     assert_eq!(here.json(&["deploy", "list"]), listed);
 
     here.ok(&["deploy", "rollback"]);
-    assert_eq!(here.json(&["deploy", "list"])["items"][0]["what"], "rollback to release 1");
+    assert_eq!(
+        here.json(&["deploy", "list"])["items"][0]["what"],
+        "rollback to release 1"
+    );
 }
 
 #[test]
@@ -147,30 +293,65 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
     let api = local.with_token(&here, "ci", &["--role", "deploy"]);
     let start = |command: Command| here.spawned(command, |_| ());
     let json = |api: &Api, args: &[&str]| -> Value {
-        let output = over_http(&here, api, &[args, &["--json"]].concat()).output().expect("run the binary");
+        let output = over_http(&here, api, &[args, &["--json"]].concat())
+            .output()
+            .expect("run the binary");
         serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
     };
 
     // The right is checked before the body is read: this one never comes.
-    let others = local.with_token(&here, "others", &["--role", "admin,enqueue,cancel,result,read"]);
-    let head = [("Content-Type", "application/json"), ("Content-Length", "100000000")];
-    assert_eq!(others.send("POST", "/v1/deploys/1/parts", &head, None).status, 403);
-    for (path, operations) in local.get("/openapi.json").json()["paths"].as_object().expect("paths") {
+    let others = local.with_token(
+        &here,
+        "others",
+        &["--role", "admin,enqueue,cancel,result,read"],
+    );
+    let head = [
+        ("Content-Type", "application/json"),
+        ("Content-Length", "100000000"),
+    ];
+    assert_eq!(
+        others
+            .send("POST", "/v1/deploys/1/parts", &head, None)
+            .status,
+        403
+    );
+    for (path, operations) in local.get("/openapi.json").json()["paths"]
+        .as_object()
+        .expect("paths")
+    {
         for (method, operation) in operations.as_object().expect("operations") {
             let is_refused = |api: &Api| {
-                api.send(&method.to_uppercase(), &path.replace(['{', '}'], ""), &[], None).status == 403
+                api.send(
+                    &method.to_uppercase(),
+                    &path.replace(['{', '}'], ""),
+                    &[],
+                    None,
+                )
+                .status
+                    == 403
             };
             let is_of_deploy = operation["x-role"] == "deploy";
             let is_open = is_of_deploy
-                || ["/v1/releases", "/v1/canaries", "/v1/canaries/{kind}/abort", "/openapi.json"]
-                    .contains(&path.as_str())
+                || [
+                    "/v1/releases",
+                    "/v1/canaries",
+                    "/v1/canaries/{kind}/abort",
+                    "/openapi.json",
+                ]
+                .contains(&path.as_str())
                 || operation.get("security").is_none();
             assert_eq!(is_refused(&api), !is_open, "{method} {path}");
-            assert!(!is_of_deploy || (is_refused(&local) && is_refused(&others)), "{method} {path}");
+            assert!(
+                !is_of_deploy || (is_refused(&local) && is_refused(&others)),
+                "{method} {path}"
+            );
         }
     }
     let bound = local.with_token(&here, "bound", &["--role", "admin", "--queues", "a"]);
-    assert_eq!([&local, &bound].map(|api| api.get("/v1/releases").status), [200, 403]);
+    assert_eq!(
+        [&local, &bound].map(|api| api.get("/v1/releases").status),
+        [200, 403]
+    );
 
     // Redis is killed during an upload.
     let (links, proxied) = behind_proxy(&api);
@@ -187,11 +368,20 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
     links.link(0).lose_every(2);
     write_set(&here, "two", &[("shop.wasm", &version("2"))]);
     let made = json(&proxied, &["two", "--candidate"]);
-    assert_eq!((&made["release"], &made["changes"]["candidates"]), (&json!(2), &json!(["shop"])), "{made}");
+    assert_eq!(
+        (&made["release"], &made["changes"]["candidates"]),
+        (&json!(2), &json!(["shop"])),
+        "{made}"
+    );
     let listed = json(&api, &["list"]);
     assert_eq!(listed, here.json(&["deploy", "list"]));
-    let candidate = listed["items"][0]["modules"][0]["candidate"].as_str().expect("a candidate");
-    assert!(candidate.starts_with(&sha256_of(&version("2"))[..12]) && listed["items"][0]["by"] == "http:ci");
+    let candidate = listed["items"][0]["modules"][0]["candidate"]
+        .as_str()
+        .expect("a candidate");
+    assert!(
+        candidate.starts_with(&sha256_of(&version("2"))[..12])
+            && listed["items"][0]["by"] == "http:ci"
+    );
     let changes = json(&api, &["two"])["changes"].take();
     assert_eq!(
         [&changes["changed"], &changes["candidates_ended"]],
@@ -201,10 +391,18 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
 
     // A rollback gets no answer to its steps, and is interrupted after they have made the switch.
     links.link(0).lose_every(0);
-    links
-        .link(0)
-        .decide(|piece| if text(piece).contains("/advance") { Fate::LosesReply } else { Fate::Passes });
-    let rollback = start(over_http(&here, &proxied, &["rollback", "--from", "3", "--to", "1"]));
+    links.link(0).decide(|piece| {
+        if text(piece).contains("/advance") {
+            Fate::LosesReply
+        } else {
+            Fate::Passes
+        }
+    });
+    let rollback = start(over_http(
+        &here,
+        &proxied,
+        &["rollback", "--from", "3", "--to", "1"],
+    ));
     prints(&runner, "release serves release=4");
     rollback.signal(libc::SIGINT);
     ends(
@@ -217,10 +415,17 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
         ],
     );
     here.ok(&["enqueue", "shop", "--id", "back"]);
-    assert_eq!(here.job_in("back", "completed", LONG)["handler"], sha256_of(&stable)[..12]);
+    assert_eq!(
+        here.job_in("back", "completed", LONG)["handler"],
+        sha256_of(&stable)[..12]
+    );
 
     runner.signal(libc::SIGSTOP);
     let late = start(here.command(&["deploy", "two", "--within", "1s"]));
-    ends(late, 1, &["not done within 1s: still ", "no switch was made"]);
+    ends(
+        late,
+        1,
+        &["not done within 1s: still ", "no switch was made"],
+    );
     assert_eq!(here.json(&["deploy", "list"])["pending"], Value::Null);
 }

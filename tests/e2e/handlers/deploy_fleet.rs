@@ -35,7 +35,11 @@ pub(super) fn module(guest: &Guest, mark: &str, padding: usize) -> Vec<u8> {
     // A period that divides no size of a piece, so that pieces in the wrong place show.
     let mut data = Vec::from_iter(0..=250).repeat(padding / 251);
     data.extend(mark.as_bytes());
-    CustomSection { name: "mark".into(), data: data.into() }.append_to(&mut bytes);
+    CustomSection {
+        name: "mark".into(),
+        data: data.into(),
+    }
+    .append_to(&mut bytes);
     bytes
 }
 
@@ -56,8 +60,12 @@ pub(super) fn write_set(here: &Hourhand, dir: &str, files: &[(&str, &[u8])]) {
 
 /// Starts a runner that takes its handlers from the store, and has a cache of its own.
 pub(super) fn store_runner(here: &Hourhand, name: &str) -> (Runner, Api) {
-    let flags = "run --handlers-from store --cache-dir cache --concurrency 1 --http 127.0.0.1:0 --name";
-    let runner = here.spawned(here.command(&Vec::from_iter(flags.split(' ').chain([name]))), |_| ());
+    let flags =
+        "run --handlers-from store --cache-dir cache --concurrency 1 --http 127.0.0.1:0 --name";
+    let runner = here.spawned(
+        here.command(&Vec::from_iter(flags.split(' ').chain([name]))),
+        |_| (),
+    );
     prints(&runner, "the runner serves");
     let api = api_of(&runner, here);
     (runner, api)
@@ -65,30 +73,57 @@ pub(super) fn store_runner(here: &Hourhand, name: &str) -> (Runner, Api) {
 
 /// `hourhand deploy` over HTTP, on a machine that can't reach the store.
 pub(super) fn over_http(here: &Hourhand, api: &Api, args: &[&str]) -> Command {
-    let mut command =
-        here.command(&[&["deploy"], args, &["--url", &format!("http://{}", api.address)]].concat());
-    command.env_remove("HOURHAND_STORE").envs(api.token.as_ref().map(|token| ("HOURHAND_TOKEN", token)));
+    let mut command = here.command(
+        &[
+            &["deploy"],
+            args,
+            &["--url", &format!("http://{}", api.address)],
+        ]
+        .concat(),
+    );
+    command
+        .env_remove("HOURHAND_STORE")
+        .envs(api.token.as_ref().map(|token| ("HOURHAND_TOKEN", token)));
     command
 }
 
 /// A proxy before an API, and the API behind it.
 pub(super) fn behind_proxy(api: &Api) -> (Links, Api) {
-    let links =
-        Links::to(api.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port"), 1);
+    let links = Links::to(
+        api.address
+            .rsplit(':')
+            .next()
+            .and_then(|port| port.parse().ok())
+            .expect("a port"),
+        1,
+    );
     let address = format!("127.0.0.1:{}", links.link(0).port());
-    (links, Api { address, ..api.clone() })
+    (
+        links,
+        Api {
+            address,
+            ..api.clone()
+        },
+    )
 }
 
 /// Starts a deploy, and returns when the proxy holds back the third part of its upload.
 pub(super) fn held_upload(here: &Hourhand, proxy: &Proxy, command: Command) -> Runner {
     let mut parts = 0;
     proxy.decide(move |piece| {
-        let is_part = piece.starts_with(b"POST") && text(&piece[..piece.len().min(60)]).contains("/parts");
+        let is_part =
+            piece.starts_with(b"POST") && text(&piece[..piece.len().min(60)]).contains("/parts");
         parts += usize::from(is_part);
-        if is_part && parts == 3 { Fate::IsHeld } else { Fate::Passes }
+        if is_part && parts == 3 {
+            Fate::IsHeld
+        } else {
+            Fate::Passes
+        }
     });
     let deploy = here.spawned(command, |_| ());
-    eventually("the upload is held back", LONG, || proxy.holds().then_some(()));
+    eventually("the upload is held back", LONG, || {
+        proxy.holds().then_some(())
+    });
     deploy
 }
 
@@ -114,10 +149,15 @@ fn no_job_sees_half_a_set_whatever_happens_to_a_deploy(on: StoreKind) {
     let ci = Hourhand::patient(&store.url(), &[]);
     let machines = ["a", "b", "c"].map(|name| (name, Hourhand::patient(&store.url(), &[])));
     for (_, here) in &machines[..2] {
-        fs::write(here.dir.path().join("hourhand.toml"), "[secrets]\nkey = { env = 'PATH' }\n")
-            .expect("a file");
+        fs::write(
+            here.dir.path().join("hourhand.toml"),
+            "[secrets]\nkey = { env = 'PATH' }\n",
+        )
+        .expect("a file");
     }
-    let runners = machines.each_ref().map(|(name, here)| store_runner(here, name));
+    let runners = machines
+        .each_ref()
+        .map(|(name, here)| store_runner(here, name));
     let local = &runners[0].1;
     let api = local.with_token(&ci, "ci", &["--role", "deploy"]);
     let (links, proxied) = behind_proxy(&api);
@@ -126,15 +166,31 @@ fn no_job_sees_half_a_set_whatever_happens_to_a_deploy(on: StoreKind) {
     // Each set is a directory, in which both modules differ from those of all other sets.
     let mut set_of: BTreeMap<String, &str> = BTreeMap::new();
     let large = small_or_full(800_000, 19_000_000);
-    for (set, padding) in
-        [("first", 0), ("cut", large), ("won", large), ("lost", 0), ("broken", 0), ("secret", 0)]
-    {
-        let modules = [module(&guests::echo(), set, padding), module(&guests::echo(), &format!("{set}!"), 0)];
-        write_set(&ci, set, &[("large.wasm", &modules[0]), ("small.wasm", &modules[1])]);
+    for (set, padding) in [
+        ("first", 0),
+        ("cut", large),
+        ("won", large),
+        ("lost", 0),
+        ("broken", 0),
+        ("secret", 0),
+    ] {
+        let modules = [
+            module(&guests::echo(), set, padding),
+            module(&guests::echo(), &format!("{set}!"), 0),
+        ];
+        write_set(
+            &ci,
+            set,
+            &[("large.wasm", &modules[0]), ("small.wasm", &modules[1])],
+        );
         set_of.extend(modules.map(|module| (sha256_of(&module)[..12].to_owned(), set)));
     }
     fs::write(ci.dir.path().join("broken/third.wasm"), unloadable()).expect("a file");
-    fs::write(ci.dir.path().join("secret/large.toml"), "[allow]\nsecrets = ['key']\n").expect("a file");
+    fs::write(
+        ci.dir.path().join("secret/large.toml"),
+        "[allow]\nsecrets = ['key']\n",
+    )
+    .expect("a file");
     let start = |command: Command| ci.spawned(command, |_| ());
     let direct = |args: &[&str]| start(ci.command(&[&["deploy"], args].concat()));
     let pending = || api.get("/v1/releases").json()["pending"]["id"].as_u64();
@@ -143,25 +199,41 @@ fn no_job_sees_half_a_set_whatever_happens_to_a_deploy(on: StoreKind) {
             let id = format!("{check}-{kind}");
             ci.ok(&["enqueue", kind, "--id", &id]);
             let job = ci.job_in(&id, "completed", LONG);
-            assert_eq!(set_of[job["handler"].as_str().expect("a hash")], set, "{job}");
+            assert_eq!(
+                set_of[job["handler"].as_str().expect("a hash")],
+                set,
+                "{job}"
+            );
         }
     };
-    assert_eq!(ci.json(&["deploy", "first"])["runners"], json!(["a", "b", "c"]));
+    assert_eq!(
+        ci.json(&["deploy", "first"])["runners"],
+        json!(["a", "b", "c"])
+    );
 
     let (stop, stopped) = channel::<()>();
     let opened = store.open();
     let load = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("a runtime");
         let jobs = KINDS.map(|kind| NewJob::new(kind.parse().expect("a name")));
         while stopped.recv_timeout(Duration::from_millis(small_or_full(200, 25)))
             == Err(RecvTimeoutError::Timeout)
         {
-            runtime.block_on(opened.enqueue(&jobs)).expect("the store takes jobs");
+            runtime
+                .block_on(opened.enqueue(&jobs))
+                .expect("the store takes jobs");
         }
     });
 
     let enqueue = local.with_token(&ci, "shop", &["--role", "enqueue"]);
-    ends(start(over_http(&ci, &enqueue, &["lost"])), 2, &["403", "it needs the role deploy"]);
+    ends(
+        start(over_http(&ci, &enqueue, &["lost"])),
+        2,
+        &["403", "it needs the role deploy"],
+    );
 
     // An upload is cut by SIGTERM, which frees the slot, and by SIGKILL, which can't.
     let cut = held_upload(&ci, proxy, over_http(&ci, &proxied, &["cut"]));
@@ -176,12 +248,31 @@ fn no_job_sees_half_a_set_whatever_happens_to_a_deploy(on: StoreKind) {
     prints(&broken, "waiting for the deploy by http:ci");
     // At full size, the lease ends by itself.
     if let Some(id) = pending().filter(|_| small_or_full(true, false)) {
-        assert_eq!(api.send("DELETE", &format!("/v1/deploys/{id}"), &[], None).status, 200);
+        assert_eq!(
+            api.send("DELETE", &format!("/v1/deploys/{id}"), &[], None)
+                .status,
+            200
+        );
     }
 
     // No runner loads the first of these two sets, and only one runner lacks the secret of the second.
-    ends(broken, 1, &["cannot load the release: third.wasm: ", "nowhere", "no switch was made"]);
-    ends(direct(&["secret"]), 1, &["runner c cannot load the release: large.wasm: ", "no switch was made"]);
+    ends(
+        broken,
+        1,
+        &[
+            "cannot load the release: third.wasm: ",
+            "nowhere",
+            "no switch was made",
+        ],
+    );
+    ends(
+        direct(&["secret"]),
+        1,
+        &[
+            "runner c cannot load the release: large.wasm: ",
+            "no switch was made",
+        ],
+    );
     serves("first", "after-failures");
 
     // Of two deploys at once, the one with the slot wins, although its connection breaks.
@@ -191,21 +282,31 @@ fn no_job_sees_half_a_set_whatever_happens_to_a_deploy(on: StoreKind) {
     proxy.reset_all();
     proxy.hold(false, false);
     ends(lost, 4, &["error: the deploy by http:ci "]);
-    ends(won, 0, &["changed: large, small", "release 2 serves on 3 runners"]);
+    ends(
+        won,
+        0,
+        &["changed: large, small", "release 2 serves on 3 runners"],
+    );
     serves("won", "after-two");
 
     drop(stop);
     load.join().expect("the load");
     let waiting = || ci.all_jobs(&["--state", "scheduled,ready,running"]);
-    eventually("all jobs have ended", LONG, || waiting().is_empty().then_some(()));
+    eventually("all jobs have ended", LONG, || {
+        waiting().is_empty().then_some(())
+    });
     // Each runner runs one job at a time. With half a set, it would go back from the new set to the old one.
     let mut runs = BTreeMap::<String, Vec<(String, usize)>>::new();
     for job in ci.all_jobs(&[]) {
         let field = |key: &str| job[key].as_str().unwrap_or_default().to_owned();
         assert_eq!(job["state"], "completed", "{job}");
-        let set = ["first", "won"].iter().position(|set| *set == set_of[&field("handler")]);
+        let set = ["first", "won"]
+            .iter()
+            .position(|set| *set == set_of[&field("handler")]);
         let set = set.unwrap_or_else(|| panic!("a set that was never switched to has run {job}"));
-        runs.entry(field("runner")).or_default().push((field("started_at"), set));
+        runs.entry(field("runner"))
+            .or_default()
+            .push((field("started_at"), set));
     }
     for (runner, mut runs) in runs {
         runs.sort();

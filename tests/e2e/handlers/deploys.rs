@@ -24,7 +24,11 @@ const ATTEMPTS: u32 = 100;
 
 /// Version `n` of a module. No other process has compiled it.
 fn module(n: u32) -> Vec<u8> {
-    deploy_fleet::module(&guests::echo(), &format!("version {n} of {}", std::process::id()), 0)
+    deploy_fleet::module(
+        &guests::echo(),
+        &format!("version {n} of {}", std::process::id()),
+        0,
+    )
 }
 
 fn sha12(bytes: &[u8]) -> String {
@@ -46,7 +50,10 @@ fn put(dir: &Path, name: &str, bytes: &[u8]) {
 }
 
 fn manifest(mark: u32, kinds: &str) -> String {
-    format!("kinds = [{kinds}]\n[retry]\nattempts = {}\n", ATTEMPTS + mark)
+    format!(
+        "kinds = [{kinds}]\n[retry]\nattempts = {}\n",
+        ATTEMPTS + mark
+    )
 }
 
 /// The hash and the mark of the manifest that a job of the kind ran with, on the runner of this queue.
@@ -96,7 +103,10 @@ fn a_folder_that_is_flipped_serves_old_code_with_the_old_manifest_until_the_new_
 
 fn stop(pid: u32, signal: i32) {
     // SAFETY: kill() has no memory effects; the process is the child of our own runner.
-    #[allow(unsafe_code, reason = "the standard library sends no signals to others")]
+    #[allow(
+        unsafe_code,
+        reason = "the standard library sends no signals to others"
+    )]
     let sent = unsafe { libc::kill(pid as i32, signal) };
     // It may just have ended.
     assert!(
@@ -115,9 +125,14 @@ fn a_compilation_that_was_killed_is_begun_again() {
     let first = eventually("it is compiled", SOON, compiling);
     stop(first, libc::SIGKILL);
     eventually("that is said", SOON, || {
-        runner.log().contains("the compile process was killed").then_some(())
+        runner
+            .log()
+            .contains("the compile process was killed")
+            .then_some(())
     });
-    let second = eventually("it is compiled again", SOON, || compiling().filter(|pid| *pid != first));
+    let second = eventually("it is compiled again", SOON, || {
+        compiling().filter(|pid| *pid != first)
+    });
     let one = module(1);
     put(&here.handlers(), "charge.wasm", &one);
     stop(second, libc::SIGKILL);
@@ -134,13 +149,19 @@ fn a_manifest_behind_a_link_that_leads_nowhere_is_said_and_not_taken_for_none() 
     let runner = here.runner(&["--queues", "a"]);
     eventually("both are said", SOON, || {
         let log = runner.log();
-        let said =
-            |file: &str| log.contains(&format!("{file}: cannot be accessed: it is a link to a missing file"));
+        let said = |file: &str| {
+            log.contains(&format!(
+                "{file}: cannot be accessed: it is a link to a missing file"
+            ))
+        };
         (said("charge.toml") && said("refund.wasm")).then_some(())
     });
     let list = here.json(&["handler", "list"]);
     let broken: Vec<&Value> = list["items"].as_array().unwrap().iter().collect();
-    assert!(broken.len() == 2 && broken.iter().all(|item| item["status"] == "broken"), "{list:#}");
+    assert!(
+        broken.len() == 2 && broken.iter().all(|item| item["status"] == "broken"),
+        "{list:#}"
+    );
     fs::remove_file(here.handlers().join("charge.toml")).unwrap();
     runs_on(&here, "charge", &sha12(&one), None);
 }
@@ -155,7 +176,16 @@ struct Pair {
 
 impl Pair {
     fn text(&self) -> Option<String> {
-        self.manifest.map(|mark| manifest(mark, if self.refund { "'charge', 'refund'" } else { "'charge'" }))
+        self.manifest.map(|mark| {
+            manifest(
+                mark,
+                if self.refund {
+                    "'charge', 'refund'"
+                } else {
+                    "'charge'"
+                },
+            )
+        })
     }
 
     fn told(&self) -> (String, Option<u32>) {
@@ -206,7 +236,11 @@ impl Expected {
     /// What going back leads to.
     fn before(&self) -> Option<Pair> {
         let newest_left = self.pin.is_some() || !self.gone && self.folder.is_some();
-        self.served.iter().rev().nth(usize::from(newest_left)).copied()
+        self.served
+            .iter()
+            .rev()
+            .nth(usize::from(newest_left))
+            .copied()
     }
 }
 
@@ -235,7 +269,11 @@ impl Scene {
 
     fn new_pair(&mut self) -> Pair {
         let manifest = self.dice.percent(70).then(|| self.number());
-        Pair { module: self.number(), manifest, refund: manifest.is_some() && self.dice.percent(40) }
+        Pair {
+            module: self.number(),
+            manifest,
+            refund: manifest.is_some() && self.dice.percent(40),
+        }
     }
 
     /// Puts a pair into the directory, in one of the ways of the world.
@@ -244,7 +282,10 @@ impl Scene {
         let code = module(pair.module);
         let (wasm, toml) = (dir.join("charge.wasm"), dir.join("charge.toml"));
         // Where there was no manifest, a module waits for none: then it has to come first.
-        let had_one = self.expected.folder.is_some_and(|before| before.manifest.is_some());
+        let had_one = self
+            .expected
+            .folder
+            .is_some_and(|before| before.manifest.is_some());
         let way = match self.dice.below(5) {
             1 if !had_one => 0,
             way => way,
@@ -280,7 +321,11 @@ impl Scene {
                 "by a slow copy"
             }
             3 => {
-                let release = self.here.dir.path().join(format!("release-{}", pair.module));
+                let release = self
+                    .here
+                    .dir
+                    .path()
+                    .join(format!("release-{}", pair.module));
                 fs::create_dir(&release).expect("a folder");
                 fs::write(release.join("charge.wasm"), &code).expect("written");
                 let link = |name: &str| {
@@ -298,7 +343,9 @@ impl Scene {
                 write_manifest(&|text| put(&dir, "charge.toml", text.as_bytes()));
                 fs::write(dir.join(".old"), &code).expect("written");
                 fs::File::open(dir.join(".old"))
-                    .and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1_000)))
+                    .and_then(|file| {
+                        file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1_000))
+                    })
                     .expect("an old date");
                 fs::rename(dir.join(".old"), &wasm).expect("renamed");
                 "with an old date"
@@ -317,9 +364,18 @@ impl Scene {
                 format!("{pair:?} is deployed {}", self.deploy(pair))
             }
             4 => {
-                let Some(before) = self.expected.folder else { return "nothing".to_owned() };
-                let pair = Pair { manifest: Some(self.number()), ..before };
-                put(&dir, "charge.toml", pair.text().expect("a manifest").as_bytes());
+                let Some(before) = self.expected.folder else {
+                    return "nothing".to_owned();
+                };
+                let pair = Pair {
+                    manifest: Some(self.number()),
+                    ..before
+                };
+                put(
+                    &dir,
+                    "charge.toml",
+                    pair.text().expect("a manifest").as_bytes(),
+                );
                 self.expected.folder = Some(pair);
                 format!("another manifest: {pair:?}")
             }
@@ -335,7 +391,11 @@ impl Scene {
                 if !self.expected.lies {
                     return "nothing".to_owned();
                 }
-                put(&dir, "charge.toml", format!("timeout = {}", self.number()).as_bytes());
+                put(
+                    &dir,
+                    "charge.toml",
+                    format!("timeout = {}", self.number()).as_bytes(),
+                );
                 self.expected.folder = None;
                 "a broken manifest".to_owned()
             }
@@ -366,8 +426,12 @@ impl Scene {
             13 => {
                 let pair = self.new_pair();
                 let way = self.deploy(pair);
-                let runners: Vec<u32> =
-                    self.runners.iter().flatten().map(|runner| runner.child.id()).collect();
+                let runners: Vec<u32> = self
+                    .runners
+                    .iter()
+                    .flatten()
+                    .map(|runner| runner.child.id())
+                    .collect();
                 let until = jiff::Timestamp::now() + Duration::from_millis(500);
                 let mut killed = 0;
                 while jiff::Timestamp::now() < until && killed < 2 {
@@ -391,7 +455,12 @@ impl Scene {
         let now = self.expected.serving();
         let Some(to) = self.expected.before() else {
             let refused = self.here.run(&["handler", "rollback", "charge"]);
-            assert_eq!(refused.status.code(), Some(3), "{}", String::from_utf8_lossy(&refused.stderr));
+            assert_eq!(
+                refused.status.code(),
+                Some(3),
+                "{}",
+                String::from_utf8_lossy(&refused.stderr)
+            );
             return "there is nothing to go back to".to_owned();
         };
         let output = self.here.run(&["handler", "rollback", "charge"]);
@@ -417,20 +486,35 @@ impl Scene {
                 let Some(pair) = serving else {
                     let runners = self.here.json(&["runner", "list"]);
                     let serves = runners["items"].as_array()?.iter().any(|runner| {
-                        runner["kinds"].as_array().is_some_and(|kinds| kinds.contains(&"charge".into()))
+                        runner["kinds"]
+                            .as_array()
+                            .is_some_and(|kinds| kinds.contains(&"charge".into()))
                     });
                     return (!serves).then_some(());
                 };
-                let refund = if pair.refund { pair.told() } else { (store.clone(), Some(0)) };
-                let both = (ran_on(&self.here, "charge", queue), ran_on(&self.here, "refund", queue));
+                let refund = if pair.refund {
+                    pair.told()
+                } else {
+                    (store.clone(), Some(0))
+                };
+                let both = (
+                    ran_on(&self.here, "charge", queue),
+                    ran_on(&self.here, "refund", queue),
+                );
                 (both == (pair.told(), refund)).then_some(())
             });
         }
         if let Some(pair) = serving {
             let versions = self.here.json(&["handler", "versions", "charge"]);
-            let first = versions["items"].as_array().expect("items").iter().any(|version| {
-                version["sha256"].as_str().is_some_and(|sha256| sha256.starts_with(&pair.told().0))
-            });
+            let first = versions["items"]
+                .as_array()
+                .expect("items")
+                .iter()
+                .any(|version| {
+                    version["sha256"]
+                        .as_str()
+                        .is_some_and(|sha256| sha256.starts_with(&pair.told().0))
+                });
             assert!(first, "{pair:?} is in no list: {versions:#}");
         }
     }
@@ -438,7 +522,11 @@ impl Scene {
 
 fn happens(seed: u64, steps: usize) {
     let (_store, here) = world();
-    put(&here.handlers(), "store.toml", manifest(0, "'refund'").as_bytes());
+    put(
+        &here.handlers(),
+        "store.toml",
+        manifest(0, "'refund'").as_bytes(),
+    );
     put(&here.handlers(), "store.wasm", &module(0));
     let mut scene = Scene {
         here,

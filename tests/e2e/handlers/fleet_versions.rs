@@ -26,22 +26,34 @@ on_one_store! {
 /// Waits until the list of runners is as expected, and returns it.
 #[track_caller]
 fn listed(here: &Hourhand, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
-    eventually(what, LONG, || Some(here.json(&["runner", "list"])).filter(&fits))
+    eventually(what, LONG, || {
+        Some(here.json(&["runner", "list"])).filter(&fits)
+    })
 }
 
 fn sorts(list: &Value) -> Vec<&str> {
     let differences = list["differences"].as_array().expect("a list");
-    differences.iter().map(|one| one["what"].as_str().expect("a sort")).collect()
+    differences
+        .iter()
+        .map(|one| one["what"].as_str().expect("a sort"))
+        .collect()
 }
 
 /// The version of `charge` on the runner at this place in the list.
 fn version(list: &Value, runner: usize) -> &str {
-    list["items"][runner]["versions"]["charge"]["version"].as_str().unwrap_or_default()
+    list["items"][runner]["versions"]["charge"]["version"]
+        .as_str()
+        .unwrap_or_default()
 }
 
 fn findings(here: &Hourhand) -> Vec<Value> {
-    let all = here.json(&["doctor"])["problems"].as_array().expect("a list").clone();
-    all.into_iter().filter(|finding| finding["cause"] == "versions").collect()
+    let all = here.json(&["doctor"])["problems"]
+        .as_array()
+        .expect("a list")
+        .clone();
+    all.into_iter()
+        .filter(|finding| finding["cause"] == "versions")
+        .collect()
 }
 
 /// Sends a heartbeat as a runner of 0.2 does.
@@ -49,8 +61,16 @@ fn beat_without_report(store: &Backing) {
     let info = json!({"name": "old", "host": "h", "pid": 1, "version": "0.2.0", "started_ms": 1, "concurrency": 1,
         "running": 0, "held": 0, "kinds": ["charge"], "stopping": false});
     let info: RunnerInfo = serde_json::from_value(info).expect("a runner");
-    let beat = async { store.open().heartbeat(&SessionId("old".into()), &info, 0, &[]).await };
-    tokio::runtime::Runtime::new().expect("a runtime").block_on(beat).expect("a pulse");
+    let beat = async {
+        store
+            .open()
+            .heartbeat(&SessionId("old".into()), &info, 0, &[])
+            .await
+    };
+    tokio::runtime::Runtime::new()
+        .expect("a runtime")
+        .block_on(beat)
+        .expect("a pulse");
 }
 
 fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
@@ -62,28 +82,50 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
     );
     let put = |here: &Hourhand, bytes: &[u8]| {
         fs::write(here.dir.path().join("staged"), bytes).expect("written");
-        fs::rename(here.dir.path().join("staged"), here.handlers().join("shop.wasm")).expect("renamed");
+        fs::rename(
+            here.dir.path().join("staged"),
+            here.handlers().join("shop.wasm"),
+        )
+        .expect("renamed");
     };
     // With a new manifest, so that no runner waits for one to follow.
     let deploy = |here: &Hourhand, bytes: &[u8]| {
         put(here, bytes);
-        here.manifest("shop", &format!("kinds = ['charge', 'refund'] # {}\n", bytes.len()));
+        here.manifest(
+            "shop",
+            &format!("kinds = ['charge', 'refund'] # {}\n", bytes.len()),
+        );
     };
     let start = |here: &Hourhand, bytes: &[u8], args: &[&str]| {
         deploy(here, bytes);
         here.runner(&[args, &["--alert-after", "off"]].concat())
     };
-    let _runners = [start(&a, &first, &["--name", "a"]), start(&b, &first, &["--name", "b"])];
-    let list = listed(&a, "both serve", |list| (0..2).all(|runner| !version(list, runner).is_empty()));
+    let _runners = [
+        start(&a, &first, &["--name", "a"]),
+        start(&b, &first, &["--name", "b"]),
+    ];
+    let list = listed(&a, "both serve", |list| {
+        (0..2).all(|runner| !version(list, runner).is_empty())
+    });
     assert_eq!(list["differences"], json!([]));
     let old = version(&list, 0);
     a.ok(&["enqueue", "charge", "--id", "x"]);
-    assert!(old.starts_with(a.job_in("x", "completed", LONG)["handler"].as_str().expect("a hash")));
+    assert!(
+        old.starts_with(
+            a.job_in("x", "completed", LONG)["handler"]
+                .as_str()
+                .expect("a hash")
+        )
+    );
     let web = Web::start(|_| Reply::status(200));
     let _watch = a.watch(&["--alert-after", "1s", "--alert-webhook", &web.url("/")]);
     let alerts = || -> Vec<Value> {
-        let all = web.seen().into_iter().map(|seen| serde_json::from_slice(&seen.body).expect("JSON"));
-        all.filter(|alert: &Value| alert["alert"] == "versions").collect()
+        let all = web
+            .seen()
+            .into_iter()
+            .map(|seen| serde_json::from_slice(&seen.body).expect("JSON"));
+        all.filter(|alert: &Value| alert["alert"] == "versions")
+            .collect()
     };
 
     // A runner with a share may try a version.
@@ -97,11 +139,18 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
     let list = listed(&a, "b alone refuses it", |list| {
         version(list, 0) == new && list["items"][1]["refused"][0]["file"] == "shop.wasm"
     });
-    assert_eq!((sorts(&list), &list["items"][1]["broken"]), (vec!["versions"], &json!([])), "{list:#}");
+    assert_eq!(
+        (sorts(&list), &list["items"][1]["broken"]),
+        (vec!["versions"], &json!([])),
+        "{list:#}"
+    );
     let difference = &list["differences"][0];
     assert_eq!(difference["kinds"], json!(["charge", "refund"]));
     assert_eq!(difference["runners"], json!({old: ["b"], new: ["a", "c"]}));
-    assert_eq!(list["items"][1]["versions"]["refund"], json!({"version": old, "source": "last"}));
+    assert_eq!(
+        list["items"][1]["versions"]["refund"],
+        json!({"version": old, "source": "last"})
+    );
     let parts = [
         "charge, refund are on different versions".to_owned(),
         format!("{old} (runner b)"),
@@ -119,30 +168,61 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
     let api = api_of(&dashboard, &a);
     let browser = Browser::sign_in(&api);
     for path in ["/", "/handlers"] {
-        eventually(path, LONG, || names_it(&browser.get(path).text).then_some(()));
+        eventually(path, LONG, || {
+            names_it(&browser.get(path).text).then_some(())
+        });
     }
-    assert!(browser.get("/handlers").text.contains(&format!("<code>{old}</code> on b")));
-    assert_eq!(api.get("/v1/runners").json()["differences"][0]["runners"], difference["runners"]);
+    assert!(
+        browser
+            .get("/handlers")
+            .text
+            .contains(&format!("<code>{old}</code> on b"))
+    );
+    assert_eq!(
+        api.get("/v1/runners").json()["differences"][0]["runners"],
+        difference["runners"]
+    );
     let metric = "hourhand_version_differences{what=\"versions\"} 1";
-    eventually(metric, LONG, || api.get("/metrics").text.contains(metric).then_some(()));
-    let bound = Browser::sign_in(&api.with_token(&a, "team", &["--role", "read", "--queues", "own"]));
-    assert!(!bound.get("/").text.contains("shop.wasm"), "a token for some queues sees no runner's name");
+    eventually(metric, LONG, || {
+        api.get("/metrics").text.contains(metric).then_some(())
+    });
+    let bound =
+        Browser::sign_in(&api.with_token(&a, "team", &["--role", "read", "--queues", "own"]));
+    assert!(
+        !bound.get("/").text.contains("shop.wasm"),
+        "a token for some queues sees no runner's name"
+    );
 
     let firing = eventually("an alert", LONG, || {
-        alerts().into_iter().find(|alert| names_it(alert["text"].as_str().expect("a text")))
+        alerts()
+            .into_iter()
+            .find(|alert| names_it(alert["text"].as_str().expect("a text")))
     });
-    assert_eq!((&firing["status"], &firing["kind"]), (&json!("firing"), &json!("charge")));
+    assert_eq!(
+        (&firing["status"], &firing["kind"]),
+        (&json!("firing"), &json!("charge"))
+    );
     deploy(&b, &module);
-    listed(&a, "all agree", |list| version(list, 1) == new && sorts(list).is_empty());
-    let end =
-        eventually("its end", LONG, || alerts().into_iter().find(|alert| alert["status"] == "resolved"));
+    listed(&a, "all agree", |list| {
+        version(list, 1) == new && sorts(list).is_empty()
+    });
+    let end = eventually("its end", LONG, || {
+        alerts()
+            .into_iter()
+            .find(|alert| alert["status"] == "resolved")
+    });
     assert_eq!(end["key"], firing["key"]);
 
     // A rollback changes one machine, and names the others.
     let output = a.run(&["handler", "rollback", "charge"]);
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains(&format!("on {new} on runners b, c")), "{said}");
-    listed(&a, "a is back", |list| version(list, 0) == old && sorts(list) == ["versions"]);
+    assert!(
+        said.contains(&format!("on {new} on runners b, c")),
+        "{said}"
+    );
+    listed(&a, "a is back", |list| {
+        version(list, 0) == old && sorts(list) == ["versions"]
+    });
 
     eventually("a runner of 0.2 is not taken for the same", LONG, || {
         beat_without_report(&store);

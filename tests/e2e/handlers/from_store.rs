@@ -35,7 +35,11 @@ fn machine(store: &Backing, settings: &str) -> Hourhand {
 }
 
 fn configure(here: &Hourhand, settings: &str) {
-    fs::write(here.dir.path().join("hourhand.toml"), format!("handlers_from = 'store'\n{settings}")).unwrap();
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        format!("handlers_from = 'store'\n{settings}"),
+    )
+    .unwrap();
 }
 
 /// Makes these files the directory `set`.
@@ -56,7 +60,9 @@ fn runner(here: &Hourhand, args: &[&str]) -> Runner {
 
 #[track_caller]
 fn logs(runner: &Runner, line: &str, times: usize) {
-    eventually(line, LONG, || (runner.log().matches(line).count() >= times).then_some(()));
+    eventually(line, LONG, || {
+        (runner.log().matches(line).count() >= times).then_some(())
+    });
 }
 
 #[track_caller]
@@ -74,30 +80,45 @@ fn fails(here: &Hourhand, args: &[&str], code: i32, words: &str) {
 #[track_caller]
 fn runs_on(here: &Hourhand, kind: &str, id: &str) -> String {
     here.ok(&["enqueue", kind, PAYLOAD, "--id", id]);
-    here.job_in(id, "completed", LONG)["handler"].as_str().unwrap().to_owned()
+    here.job_in(id, "completed", LONG)["handler"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 /// These keys of each item of a list.
 #[track_caller]
 fn rows(here: &Hourhand, args: &[&str], keys: &[&str]) -> Value {
     let row = |item: &Value| Value::from_iter(keys.iter().map(|key| item.pointer(key).cloned()));
-    here.json(args)["items"].as_array().unwrap().iter().map(row).collect()
+    here.json(args)["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(row)
+        .collect()
 }
 
 #[track_caller]
 fn schedules_become(here: &Hourhand, expected: &Value) {
     let is_so = || rows(here, &["cron", "list"], &["/name", "/cron"]) == *expected;
-    eventually(&format!("the schedules are {expected}"), LONG, || is_so().then_some(()));
+    eventually(&format!("the schedules are {expected}"), LONG, || {
+        is_so().then_some(())
+    });
 }
 
 fn schedules(all: &[(&str, &str)]) -> Vec<u8> {
-    let table = |(name, cron): &(&str, &str)| format!("[{name}]\nkind = 'versioned'\ncron = '{cron}'\n");
+    let table =
+        |(name, cron): &(&str, &str)| format!("[{name}]\nkind = 'versioned'\ncron = '{cron}'\n");
     all.iter().map(table).collect::<String>().into()
 }
 
 fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
     let store = on.start();
-    let (ci, one, two) = (machine(&store, ""), machine(&store, ""), machine(&store, ""));
+    let (ci, one, two) = (
+        machine(&store, ""),
+        machine(&store, ""),
+        machine(&store, ""),
+    );
     let modules = [
         fs::read(guest("versioned")).unwrap(),
         marked("versioned", "next", 0),
@@ -108,11 +129,21 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
     let new = [("both", "0 3 29 2 *"), ("new", "0 4 29 2 *")];
     // The result of a job shows whether its replay has this manifest.
     let tells = b"record = 'all'\n[retry]\nattempts = 1\n[allow.env]\nDOES = 'tells'\n";
-    set(&ci, &[("versioned.wasm", &modules[0]), ("schedules.toml", &schedules(&old))]);
+    set(
+        &ci,
+        &[
+            ("versioned.wasm", &modules[0]),
+            ("schedules.toml", &schedules(&old)),
+        ],
+    );
     ci.ok(&["deploy", "set"]);
     set(
         &ci,
-        &[("versioned.wasm", &modules[1]), ("versioned.toml", tells), ("schedules.toml", &schedules(&new))],
+        &[
+            ("versioned.wasm", &modules[1]),
+            ("versioned.toml", tells),
+            ("schedules.toml", &schedules(&new)),
+        ],
     );
     ci.ok(&["deploy", "set"]);
 
@@ -120,19 +151,48 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
         let keys = ["/sha256", "/serves", "/pinned", "/in_folder", "/before"];
         rows(&one, &["handler", "versions", "versioned"], &keys)
     };
-    let listed =
-        || rows(&one, &["handler", "list"], &["/status", "/sha256", "/pin/sha256", "/pin/folder_sha256"]);
-    assert_eq!(versions(), json!([[v2, true, false, true, false], [v1, false, false, false, true]]));
+    let listed = || {
+        rows(
+            &one,
+            &["handler", "list"],
+            &["/status", "/sha256", "/pin/sha256", "/pin/folder_sha256"],
+        )
+    };
+    assert_eq!(
+        versions(),
+        json!([
+            [v2, true, false, true, false],
+            [v1, false, false, false, true]
+        ])
+    );
     let pinned = one.json(&["handler", "rollback", "versioned"]);
     assert_eq!(
         [&pinned["pin"], &pinned["was"], &pinned["folder_sha256"]],
         [&json!(v1), &json!(null), &json!(v2)]
     );
     assert_eq!(listed(), json!([["active", v1, v1, v2]]));
-    fails(&one, &["handler", "rollback", "versioned"], 3, "no earlier release");
-    fails(&one, &["handler", "pin", "versioned", &v3], 3, "no release has a version");
-    fails(&one, &["handler", "versions", "other"], 3, "served kinds: versioned");
-    assert_eq!(one.json(&["handler", "rollback", "versioned", "--to", &v2[..12]])["pin"], v2);
+    fails(
+        &one,
+        &["handler", "rollback", "versioned"],
+        3,
+        "no earlier release",
+    );
+    fails(
+        &one,
+        &["handler", "pin", "versioned", &v3],
+        3,
+        "no release has a version",
+    );
+    fails(
+        &one,
+        &["handler", "versions", "other"],
+        3,
+        "served kinds: versioned",
+    );
+    assert_eq!(
+        one.json(&["handler", "rollback", "versioned", "--to", &v2[..12]])["pin"],
+        v2
+    );
     assert_eq!(one.json(&["handler", "unpin", "versioned"])["was"], v2);
     assert_eq!(listed(), json!([["active", v2, null, null]]));
 
@@ -146,23 +206,45 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
 
     set(&ci, &[("versioned.wasm", &modules[2])]);
     ci.ok(&["deploy", "set", "--candidate"]);
-    assert_eq!(listed(), json!([["candidate", v3, null, null], ["active", v1, null, null]]));
+    assert_eq!(
+        listed(),
+        json!([["candidate", v3, null, null], ["active", v1, null, null]])
+    );
     assert_eq!(runs_on(&one, "versioned", "beside-a-candidate"), v1[..12]);
     ci.ok(&["handler", "canary", "versioned", "promote"]);
     assert_eq!(runs_on(&one, "versioned", "promoted"), v3[..12]);
     assert_eq!(versions()[0], json!([v3, true, false, false, false]));
-    assert_eq!(one.json(&["handler", "rollback", "versioned"])["folder_sha256"], v3);
-    assert!(one.ok(&["handler", "unpin", "versioned"]).contains(&format!("without a pin, {}", &v3[..12])));
-    fails(&one, &["handler", "canary", "versioned", "restart"], 0, "the canary is forgotten\n");
+    assert_eq!(
+        one.json(&["handler", "rollback", "versioned"])["folder_sha256"],
+        v3
+    );
+    assert!(
+        one.ok(&["handler", "unpin", "versioned"])
+            .contains(&format!("without a pin, {}", &v3[..12]))
+    );
+    fails(
+        &one,
+        &["handler", "canary", "versioned", "restart"],
+        0,
+        "the canary is forgotten\n",
+    );
     for runner in &mut both {
         assert!(runner.stop().success());
-        assert!(!runner.log().contains("WARN hourhand_engine::schedules"), "{}", runner.log());
+        assert!(
+            !runner.log().contains("WARN hourhand_engine::schedules"),
+            "{}",
+            runner.log()
+        );
     }
     schedules_become(&one, &json!(old));
 
     let late = machine(&store, "");
     let replayed = late.json(&["job", "replay", "recorded"]);
-    assert_eq!((&replayed["replayed_on"], &replayed["same"]), (&json!(v2), &json!(true)), "{replayed}");
+    assert_eq!(
+        (&replayed["replayed_on"], &replayed["same"]),
+        (&json!(v2), &json!(true)),
+        "{replayed}"
+    );
     let observer = late.spawned(late.command(&["run", "--observe"]), |_| ());
     logs(&observer, "claims no jobs kinds=\"versioned\"", 1);
     // A runner with a directory runs nothing from the store.
@@ -170,7 +252,12 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
     plain.ok(&["enqueue", "versioned", PAYLOAD, "--id", "last"]);
     plain.ok(&["run", "--until-idle"]);
     assert_eq!(plain.job("last")["state"], "ready");
-    fails(&plain, &["job", "replay", "recorded"], 3, "HOURHAND_HANDLERS_FROM=store");
+    fails(
+        &plain,
+        &["job", "replay", "recorded"],
+        3,
+        "HOURHAND_HANDLERS_FROM=store",
+    );
     late.ok(&["run", "--until-idle"]);
     assert_eq!(late.job("last")["handler"], v3[..12]);
 }
@@ -182,10 +269,22 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
     let module = fs::read(guest("noop")).unwrap();
     let hash = sha256_of(&module);
     let deploy = |timeout: &str| {
-        set(&on_disk, &[("noop.wasm", &module), ("noop.toml", format!("timeout = '{timeout}'").as_bytes())]);
+        set(
+            &on_disk,
+            &[
+                ("noop.wasm", &module),
+                ("noop.toml", format!("timeout = '{timeout}'").as_bytes()),
+            ],
+        );
         on_disk.ok(&["deploy", "set"]);
     };
-    let listed = || rows(&in_memory, &["handler", "list"], &["/status", "/limits/timeout_ms"]);
+    let listed = || {
+        rows(
+            &in_memory,
+            &["handler", "list"],
+            &["/status", "/limits/timeout_ms"],
+        )
+    };
     deploy("1m");
     let mut first = runner(&in_memory, &["--cache-dir", "off"]);
     store.empty();
@@ -197,9 +296,17 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     // The old one may still be checking all files, and would repair this one first.
     in_memory.freeze(&first);
-    assert!(runtime.block_on(async { store.open().delete_state(&bucket, &piece).await }).unwrap());
+    assert!(
+        runtime
+            .block_on(async { store.open().delete_state(&bucket, &piece).await })
+            .unwrap()
+    );
     let mut second = runner(&on_disk, &["--cache-dir", "cache"]);
-    assert!(second.log().contains("noop.wasm is missing or damaged"), "{}", second.log());
+    assert!(
+        second.log().contains("noop.wasm is missing or damaged"),
+        "{}",
+        second.log()
+    );
     first.signal(libc::SIGCONT);
     logs(&first, RESTORED, 2);
     second.signal(libc::SIGHUP);
@@ -217,17 +324,30 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
     store.empty();
     deploy("2m");
     let mut fourth = runner(&on_disk, &["--cache-dir", "cache"]);
-    assert!(fourth.stop().success() && !fourth.log().contains(RESTORED), "{}", fourth.log());
+    assert!(
+        fourth.stop().success() && !fourth.log().contains(RESTORED),
+        "{}",
+        fourth.log()
+    );
     assert_eq!(listed(), json!([["active", 120_000]]));
     // The copy has dropped the files of the release that was lost: the list, an index, a module and a manifest are left.
-    let copy = fs::read_dir(on_disk.dir.path().join("cache/releases")).unwrap().next().unwrap().unwrap();
+    let copy = fs::read_dir(on_disk.dir.path().join("cache/releases"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap();
     assert_eq!(fs::read_dir(copy.path()).unwrap().count(), 4);
 }
 
 fn signatures_and_the_ceiling_bind_whoever_writes_the_store(on: StoreKind) {
     let (store, web) = (on.start(), Web::start(|_| Reply::status(200)));
     let (writer, guarded) = (machine(&store, ""), machine(&store, ""));
-    let key = |file| writer.json(&["deploy", "key", file])["public_key"].as_str().unwrap().to_owned();
+    let key = |file| {
+        writer.json(&["deploy", "key", file])["public_key"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     let (trusted, _) = (key("trusted.pem"), key("other.pem"));
     let secret = guarded.dir.path().join("secret");
     fs::write(&secret, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").unwrap();
@@ -240,13 +360,27 @@ fn signatures_and_the_ceiling_bind_whoever_writes_the_store(on: StoreKind) {
         "record = 'all'\n[allow]\nenv = ['HOME']\nstate = 'hourhand.releases'\ndirs = [{{ host = '{}', guest = '/data' }}]\n",
         guarded.dir.path().display()
     );
-    let hook = format!("[retry]\nattempts = 1\n[webhook]\nurl = '{}'\nsecret = 'key'\n", web.url("/hook"));
+    let hook = format!(
+        "[retry]\nattempts = 1\n[webhook]\nurl = '{}'\nsecret = 'key'\n",
+        web.url("/hook")
+    );
     // The address of a name is known only at each request.
     let (by_address, hook) = (hook.clone(), hook.replace("127.0.0.1", "localhost"));
     let module = fs::read(guest("noop")).unwrap();
-    set(&writer, &[("noop.wasm", &module), ("noop.toml", greedy.as_bytes()), ("hook.toml", hook.as_bytes())]);
+    set(
+        &writer,
+        &[
+            ("noop.wasm", &module),
+            ("noop.toml", greedy.as_bytes()),
+            ("hook.toml", hook.as_bytes()),
+        ],
+    );
     let yearly = [("yearly", "0 1 29 2 *")];
-    fs::write(writer.dir.path().join("set/schedules.toml"), schedules(&yearly)).unwrap();
+    fs::write(
+        writer.dir.path().join("set/schedules.toml"),
+        schedules(&yearly),
+    )
+    .unwrap();
     writer.ok(&["deploy", "set"]);
     let mut lax = runner(&writer, &[]);
     runs_on(&writer, "noop", "unsigned");
@@ -259,15 +393,38 @@ fn signatures_and_the_ceiling_bind_whoever_writes_the_store(on: StoreKind) {
         strict.log()
     );
     fails(&guarded, &["handler", "list"], 1, "has no signature");
-    fails(&guarded, &["job", "replay", "unsigned"], 1, "has no signature");
-    fails(&writer, &["deploy", "set", "--sign", "other.pem"], 1, "is signed by another key");
+    fails(
+        &guarded,
+        &["job", "replay", "unsigned"],
+        1,
+        "has no signature",
+    );
+    fails(
+        &writer,
+        &["deploy", "set", "--sign", "other.pem"],
+        1,
+        "is signed by another key",
+    );
     // A runner that lacks the current release leaves its schedules alone.
-    assert_eq!(rows(&writer, &["cron", "list"], &["/name", "/cron"]), json!(yearly));
+    assert_eq!(
+        rows(&writer, &["cron", "list"], &["/name", "/cron"]),
+        json!(yearly)
+    );
 
     let signed = ["deploy", "set", "--sign", "trusted.pem"];
     fs::write(writer.dir.path().join("set/hook.toml"), by_address).unwrap();
-    fails(&writer, &["handler", "check", "set/hook.toml"], 2, "127.0.0.1 is not public");
-    fails(&writer, &signed, 1, "strict cannot load the release: hook.toml: webhook.url");
+    fails(
+        &writer,
+        &["handler", "check", "set/hook.toml"],
+        2,
+        "127.0.0.1 is not public",
+    );
+    fails(
+        &writer,
+        &signed,
+        1,
+        "strict cannot load the release: hook.toml: webhook.url",
+    );
     fs::write(writer.dir.path().join("set/hook.toml"), hook).unwrap();
     fails(
         &writer,
@@ -275,16 +432,34 @@ fn signatures_and_the_ceiling_bind_whoever_writes_the_store(on: StoreKind) {
         0,
         "warning: runner strict: hook.toml: webhook.url: unless localhost has a public",
     );
-    fails(&writer, &signed, 0, "warning: runner strict: noop.toml: allow.dirs: ");
+    fails(
+        &writer,
+        &signed,
+        0,
+        "warning: runner strict: noop.toml: allow.dirs: ",
+    );
     runs_on(&guarded, "noop", "signed");
     guarded.ok(&["job", "replay", "signed"]);
-    let grants =
-        |here| rows(here, &["handler", "list"], &["/kind", "/grants/env", "/grants/dirs", "/grants/state"]);
+    let grants = |here| {
+        rows(
+            here,
+            &["handler", "list"],
+            &["/kind", "/grants/env", "/grants/dirs", "/grants/state"],
+        )
+    };
     assert_eq!(grants(&guarded)[1], json!(["noop", [], [], null]));
     guarded.ok(&["enqueue", "hook", PAYLOAD, "--id", "denied"]);
-    assert!(guarded.job_in("denied", "dead", LONG).to_string().contains("denied"));
+    assert!(
+        guarded
+            .job_in("denied", "dead", LONG)
+            .to_string()
+            .contains("denied")
+    );
     assert!(web.seen().is_empty() && strict.stop().success());
-    configure(&guarded, &format!("{keys}[ceiling]\nprivate = ['127.0.0.0/8']\n"));
+    configure(
+        &guarded,
+        &format!("{keys}[ceiling]\nprivate = ['127.0.0.0/8']\n"),
+    );
     guarded.ok(&["enqueue", "hook", PAYLOAD, "--id", "allowed"]);
     guarded.ok(&["run", "--until-idle"]);
     assert_eq!(guarded.job("allowed")["state"], "completed");
@@ -296,18 +471,39 @@ fn no_setting_of_the_other_source_is_ignored_and_the_doctor_reads_the_release() 
     let database = |name: &str| format!("[databases.{name}]\nurl = 'sqlite:shop.db'\n");
     let here = machine(&store, &database("shop"));
     fs::write(here.dir.path().join("shop.db"), "").unwrap();
-    set(&here, &[("close.sql", b"select 1;"), ("close.toml", b"[allow]\nsql = { shop = 'read' }")]);
+    set(
+        &here,
+        &[
+            ("close.sql", b"select 1;"),
+            ("close.toml", b"[allow]\nsql = { shop = 'read' }"),
+        ],
+    );
     here.ok(&["deploy", "set"]);
-    fails(&here, &["run", "--until-idle", "--handlers", "set"], 2, "--handlers: expected no setting");
-    fails(&here, &["handler", "list", "--handlers", "set"], 2, "--handlers: expected no setting");
-    let packaged =
-        here.command(&["run", "--until-idle"]).env("HOURHAND_DEFAULT_HANDLERS", "missing").output();
+    fails(
+        &here,
+        &["run", "--until-idle", "--handlers", "set"],
+        2,
+        "--handlers: expected no setting",
+    );
+    fails(
+        &here,
+        &["handler", "list", "--handlers", "set"],
+        2,
+        "--handlers: expected no setting",
+    );
+    let packaged = here
+        .command(&["run", "--until-idle"])
+        .env("HOURHAND_DEFAULT_HANDLERS", "missing")
+        .output();
     assert!(text(&packaged.unwrap().stderr).contains("kinds=\"close\""));
     here.ok(&["doctor", "--smoke"]);
 
     configure(&here, &database("other"));
     let found = here.run(&["doctor"]);
-    assert!(text(&found.stdout).contains("close.toml of release 1 names this database"), "{found:?}");
+    assert!(
+        text(&found.stdout).contains("close.toml of release 1 names this database"),
+        "{found:?}"
+    );
 
     let key = here.ok(&["deploy", "key", "key.pem"]);
     let plain = Hourhand::new(&store.url(), &[]);

@@ -32,15 +32,27 @@ pub(crate) fn fetching(store: &str, origins: &[&str], more: &str) -> Hourhand {
             json!(origins)
         ),
     );
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8', '::1/128']\n")
-        .unwrap();
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\nprivate = ['127.0.0.0/8', '::1/128']\n",
+    )
+    .unwrap();
     here
 }
 
 /// What became of one request.
 #[track_caller]
 fn fetched(here: &Hourhand, id: &str, asks: &Value) -> Value {
-    here.ok(&["enqueue", "fetch", &asks.to_string(), "--id", id, "--max-attempts", "100", "--wait"]);
+    here.ok(&[
+        "enqueue",
+        "fetch",
+        &asks.to_string(),
+        "--id",
+        id,
+        "--max-attempts",
+        "100",
+        "--wait",
+    ]);
     let job = here.job(id);
     serde_json::from_str(job["result"].as_str().unwrap()).unwrap()
 }
@@ -51,21 +63,30 @@ pub(crate) fn openssl(dir: &Path, args: &str) {
         .current_dir(dir)
         .output()
         .expect("openssl is installed");
-    assert!(output.status.success(), "openssl {args}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "openssl {args}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 /// An authority, and certificates of it for localhost and for another name.
 fn certificates(dir: &Path) {
     openssl(
         dir,
-        &format!("req -x509 {QUICK_KEY} -nodes -keyout ca.key -out ca.pem -days 2 -subj /CN=authority"),
+        &format!(
+            "req -x509 {QUICK_KEY} -nodes -keyout ca.key -out ca.pem -days 2 -subj /CN=authority"
+        ),
     );
     for (name, key, subject) in [
         ("right", "-newkey rsa:2048", "DNS:localhost,IP:127.0.0.1"),
         ("wrong", QUICK_KEY, "DNS:other.example,IP:127.0.0.2"),
     ] {
         fs::write(dir.join("names"), format!("subjectAltName={subject}\n")).expect("a file");
-        openssl(dir, &format!("req {key} -nodes -keyout {name}.key -out {name}.csr -subj /CN=localhost"));
+        openssl(
+            dir,
+            &format!("req {key} -nodes -keyout {name}.key -out {name}.csr -subj /CN=localhost"),
+        );
         openssl(
             dir,
             &format!(
@@ -81,9 +102,15 @@ fn a_server_must_prove_its_name_to_an_authority_of_this_machine() {
     certificates(dir.path());
     let at = |name: &str| dir.path().join(name);
     let right = Web::start_tls(&at("right.pem"), &at("right.key"), |seen| {
-        Reply::text(format!("{} {}", seen.target, seen.header("host").unwrap_or_default()))
+        Reply::text(format!(
+            "{} {}",
+            seen.target,
+            seen.header("host").unwrap_or_default()
+        ))
     });
-    let wrong = Web::start_tls(&at("wrong.pem"), &at("wrong.key"), |_| Reply::text("trusted"));
+    let wrong = Web::start_tls(&at("wrong.pem"), &at("wrong.key"), |_| {
+        Reply::text("trusted")
+    });
     let plain = Web::start(|_| Reply::text("not TLS at all"));
     let origins: Vec<String> = [
         format!("https://localhost:{}", right.port()),
@@ -96,30 +123,50 @@ fn a_server_must_prove_its_name_to_an_authority_of_this_machine() {
     let allowed: Vec<&str> = origins.iter().map(String::as_str).collect();
     let store = StoreKind::Sqlite.start();
     let here = fetching(&store.url(), &allowed, "");
-    let asks: Vec<Value> = origins.iter().map(|origin| json!({"url": format!("{origin}/x")})).collect();
+    let asks: Vec<Value> = origins
+        .iter()
+        .map(|origin| json!({"url": format!("{origin}/x")}))
+        .collect();
 
-    let runner = here.runner_with(&[], &[("SSL_CERT_FILE", &at("ca.pem").display().to_string())]);
+    let runner = here.runner_with(
+        &[],
+        &[("SSL_CERT_FILE", &at("ca.pem").display().to_string())],
+    );
     let got = fetched(&here, "trusting", &json!(asks));
     assert_eq!(got[0]["body"], format!("/x localhost:{}", right.port()));
     assert_eq!(got[1]["body"], format!("/x 127.0.0.1:{}", right.port()));
     for n in [2, 3, 4] {
         assert_eq!(got[n]["error"], "Connection", "{n}: {got:#}");
     }
-    assert!(got[2]["text"].as_str().unwrap().contains("certificate"), "{got:#}");
+    assert!(
+        got[2]["text"].as_str().unwrap().contains("certificate"),
+        "{got:#}"
+    );
     let log = here.ok(&["job", "logs", "trusting"]);
-    assert!(log.contains("TLS: ") && log.contains("not valid for name"), "{log}");
+    assert!(
+        log.contains("TLS: ") && log.contains("not valid for name"),
+        "{log}"
+    );
     drop(runner);
 
     // An authority that nobody here trusts.
     openssl(
         dir.path(),
-        &format!("req -x509 {QUICK_KEY} -nodes -keyout x.key -out other.pem -days 2 -subj /CN=stranger"),
+        &format!(
+            "req -x509 {QUICK_KEY} -nodes -keyout x.key -out other.pem -days 2 -subj /CN=stranger"
+        ),
     );
-    let runner = here.runner_with(&[], &[("SSL_CERT_FILE", &at("other.pem").display().to_string())]);
+    let runner = here.runner_with(
+        &[],
+        &[("SSL_CERT_FILE", &at("other.pem").display().to_string())],
+    );
     let got = fetched(&here, "wary", &json!([asks[0]]));
     assert_eq!(got[0]["error"], "Connection");
     drop(runner);
-    assert!(wrong.seen().is_empty(), "no request was sent to whom nobody trusts");
+    assert!(
+        wrong.seen().is_empty(),
+        "no request was sent to whom nobody trusts"
+    );
 }
 
 #[test]
@@ -129,10 +176,16 @@ fn proxies_of_the_environment_are_not_asked() {
     let store = StoreKind::Sqlite.start();
     let here = fetching(&store.url(), &[&server.url("")], "");
     let through = proxy.url("");
-    let variables: Vec<(&str, &str)> =
-        ["HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]
-            .map(|name| (name, through.as_str()))
-            .to_vec();
+    let variables: Vec<(&str, &str)> = [
+        "HTTP_PROXY",
+        "http_proxy",
+        "HTTPS_PROXY",
+        "https_proxy",
+        "ALL_PROXY",
+        "all_proxy",
+    ]
+    .map(|name| (name, through.as_str()))
+    .to_vec();
     let _runner = here.runner_with(&[], &variables);
     let got = fetched(&here, "direct", &json!([{"url": server.url("/")}]));
     assert_eq!(got[0]["body"], "the server");
@@ -152,7 +205,11 @@ fn a_job_goes_on_calling_while_its_runners_own_lease_lasts() {
         let _ = held.lock().unwrap().recv();
         Reply::text("ok")
     });
-    let here = fetching(&redis.url(), &[&server.url("")], "[allow.http_limits]\ntimeout = '10m'\n");
+    let here = fetching(
+        &redis.url(),
+        &[&server.url("")],
+        "[allow.http_limits]\ntimeout = '10m'\n",
+    );
     let cut_off = here.runner(&["--lease", "10m", "--store", &proxy.url()]);
     let asks = json!([{"url": server.url("/slow")}, {"url": server.url("/next")}]).to_string();
     here.ok(&["enqueue", "fetch", &asks, "--id", "x"]);
@@ -166,7 +223,12 @@ fn a_job_goes_on_calling_while_its_runners_own_lease_lasts() {
     assert_eq!(here.job("x")["state"], "running", "nobody has taken it");
     proxy.thaw_for_new_connections();
     let job = here.job_in("x", "completed", SOON);
-    assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}\n{}", cut_off.log());
+    assert_eq!(
+        (&job["attempt"], &job["crashes"]),
+        (&1.into(), &0.into()),
+        "{job:#}\n{}",
+        cut_off.log()
+    );
     let targets: Vec<String> = server.seen().into_iter().map(|seen| seen.target).collect();
     assert_eq!(targets, ["/slow", "/next"], "each call is made once");
 }
@@ -177,21 +239,45 @@ fn a_runner_that_is_out_of_touch_stops_its_jobs_calls(on: StoreKind) {
         "/wait" => Reply::Stall(Vec::new()),
         _ => Reply::text("ok"),
     });
-    let here = fetching(&store.url(), &[&server.url("")], "[allow.http_limits]\ntimeout = '10m'\n");
+    let here = fetching(
+        &store.url(),
+        &[&server.url("")],
+        "[allow.http_limits]\ntimeout = '10m'\n",
+    );
     // Long enough that only the outage ends it.
     let runner = here.runner(&["--lease", "15s"]);
     // The first request waits until it is cut off; the attempt then ends, and the next one finds a store again.
     let asks = json!([{"url": server.url("/wait"), "must": true}]).to_string();
-    here.ok(&["enqueue", "fetch", &asks, "--id", "cut", "--max-attempts", "1"]);
+    here.ok(&[
+        "enqueue",
+        "fetch",
+        &asks,
+        "--id",
+        "cut",
+        "--max-attempts",
+        "1",
+    ]);
     server.wait_for_requests(1);
     store.take_away();
     server.wait_until_left();
-    eventually("the runner says why", SOON, || runner.log().contains("out of touch").then_some(()));
+    eventually("the runner says why", SOON, || {
+        runner.log().contains("out of touch").then_some(())
+    });
     store.bring_back();
     let job = here.job_in("cut", "dead", SOON);
     assert_eq!(job["error"]["reason"], "error", "{job:#}");
-    assert!(job["error"]["message"].as_str().unwrap().contains("out of reach"), "{job:#}");
+    assert!(
+        job["error"]["message"]
+            .as_str()
+            .unwrap()
+            .contains("out of reach"),
+        "{job:#}"
+    );
     // And once it is back, calls are made again, be it at a later attempt.
-    let got = fetched(&here, "again", &json!([{"url": server.url("/"), "must": true}]));
+    let got = fetched(
+        &here,
+        "again",
+        &json!([{"url": server.url("/"), "must": true}]),
+    );
     assert_eq!(got[0]["body"], "ok");
 }

@@ -39,7 +39,11 @@ fn completed(here: &Hourhand, kind: &str) -> Vec<Value> {
 fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nap", "grow", "echo", "shout"]);
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nmemory = '48MiB'\nattempts = 2\n").unwrap();
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\nmemory = '48MiB'\nattempts = 2\n",
+    )
+    .unwrap();
     let once = "[retry]\nattempts = 1\nbase = '1h'\nmax = '1h'\n";
     write_manifest(&here, "nap", &format!("timeout = '300ms'\n{once}"));
     write_manifest(&here, "grow", &format!("memory = '1GiB'\n{once}"));
@@ -53,7 +57,11 @@ fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
     ] {
         here.ok(&["enqueue", kind, payload, "--id", kind]);
         let job = here.job_in(kind, "dead", SOON);
-        assert_eq!((&job["error"]["reason"], &job["max_attempts"]), (&reason.into(), &1.into()), "{job:#}");
+        assert_eq!(
+            (&job["error"]["reason"], &job["max_attempts"]),
+            (&reason.into(), &1.into()),
+            "{job:#}"
+        );
     }
     // What is within the limits goes on as before.
     for (kind, payload) in [("grow", r#"{"mib":8}"#), ("echo", "\"short\"")] {
@@ -62,24 +70,50 @@ fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
     here.ok(&["enqueue", "shout", r#"{"bytes":1000000}"#, "--id", "loud"]);
     here.job_in("loud", "completed", SOON);
     let log = here.ok(&["job", "logs", "loud"]);
-    assert!((1_000..4_000).contains(&log.len()), "{} bytes of log", log.len());
+    assert!(
+        (1_000..4_000).contains(&log.len()),
+        "{} bytes of log",
+        log.len()
+    );
     // The job's own attempts go before the manifest's, and the ceiling before all.
-    here.ok(&["enqueue", "grow", r#"{"mib":64}"#, "--id", "stubborn", "--max-attempts", "900"]);
+    here.ok(&[
+        "enqueue",
+        "grow",
+        r#"{"mib":64}"#,
+        "--id",
+        "stubborn",
+        "--max-attempts",
+        "900",
+    ]);
     let capped = eventually("it has failed once", SOON, || {
         let job = here.job("stubborn");
         (job["attempt"] == 1 && job["state"] != "running").then_some(job)
     });
-    assert_eq!(capped["history"].as_array().unwrap().last().unwrap()["event"], "retry", "{capped:#}");
+    assert_eq!(
+        capped["history"].as_array().unwrap().last().unwrap()["event"],
+        "retry",
+        "{capped:#}"
+    );
     here.ok(&["job", "reschedule", "stubborn", "--delay", "0"]);
     assert_eq!(here.job_in("stubborn", "dead", SOON)["attempt"], 2);
 
     let note = "grow.toml: memory: 1GiB is more than the operator's limit of 48MiB";
     assert_eq!(runner.log().matches(note).count(), 1, "{}", runner.log());
     let list = here.json(&["handler", "list"]);
-    let of =
-        |kind: &str| list["items"].as_array().unwrap().iter().find(|h| h["kind"] == kind).unwrap().clone();
+    let of = |kind: &str| {
+        list["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|h| h["kind"] == kind)
+            .unwrap()
+            .clone()
+    };
     assert_eq!(of("grow")["limits"]["memory_bytes"], 48 << 20);
-    assert!(of("grow")["notes"][0].as_str().unwrap().starts_with(note), "{list:#}");
+    assert!(
+        of("grow")["notes"][0].as_str().unwrap().starts_with(note),
+        "{list:#}"
+    );
     assert_eq!(of("nap")["limits"]["timeout_ms"], 300);
     assert_eq!(of("echo")["limits"]["output_bytes"], 10);
     assert_eq!(of("shout")["limits"]["log_bytes"], 2048);
@@ -92,14 +126,19 @@ fn naps(here: &Hourhand) -> Vec<(u64, u64)> {
         .map(|job| {
             let result: Value =
                 serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
-            (result["began_us"].as_u64().unwrap(), result["ended_us"].as_u64().unwrap())
+            (
+                result["began_us"].as_u64().unwrap(),
+                result["ended_us"].as_u64().unwrap(),
+            )
         })
         .collect();
     naps.sort_unstable();
     naps
 }
 
-fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_waiting(on: StoreKind) {
+fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_waiting(
+    on: StoreKind,
+) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nap", "echo"]);
     write_manifest(&here, "nap", "concurrency = 2\n");
@@ -114,13 +153,21 @@ fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_wa
     let naps = naps(&here);
     assert_eq!(naps.len(), 400);
     for (began, _) in &naps {
-        let together = naps.iter().filter(|(other, ended)| other <= began && began < ended).count();
+        let together = naps
+            .iter()
+            .filter(|(other, ended)| other <= began && began < ended)
+            .count();
         assert!(together <= 2, "{together} at once: {naps:?}");
     }
 
-    enqueue_many(&here, &"{\"kind\":\"nap\",\"payload\":{\"ms\":3000000}}\n".repeat(3));
+    enqueue_many(
+        &here,
+        &"{\"kind\":\"nap\",\"payload\":{\"ms\":3000000}}\n".repeat(3),
+    );
     let has_running = |wanted: u64| {
-        here.counts("nap", "naps run", SOON, |q| q["running"] == wanted && q["ready"] == 3 - wanted);
+        here.counts("nap", "naps run", SOON, |q| {
+            q["running"] == wanted && q["ready"] == 3 - wanted
+        });
     };
     has_running(2);
     enqueue_many(&here, &"{\"kind\":\"echo\",\"payload\":1}\n".repeat(20));
@@ -145,33 +192,75 @@ fn a_kind_has_turns_by_its_weight(on: StoreKind) {
     here.ok(&["queue", "resume", "both"]);
     here.counts("both", "all are done", SOON, |q| q["completed"] == 120);
     let jobs = completed(&here, "both");
-    let mut started =
-        Vec::from_iter(jobs.iter().map(|job| (job["started_at"].as_str(), job["kind"].as_str().unwrap())));
+    let mut started = Vec::from_iter(
+        jobs.iter()
+            .map(|job| (job["started_at"].as_str(), job["kind"].as_str().unwrap())),
+    );
     started.sort_unstable();
-    let echoes = started[..60].iter().filter(|(_, kind)| *kind == "echo").count();
-    assert!((41..=49).contains(&echoes), "three of four should be: {echoes} of the first 60");
+    let echoes = started[..60]
+        .iter()
+        .filter(|(_, kind)| *kind == "echo")
+        .count();
+    assert!(
+        (41..=49).contains(&echoes),
+        "three of four should be: {echoes} of the first 60"
+    );
 }
 
 fn retries_and_retention_are_the_manifest_s(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["boom", "echo", "nap", "files"]);
-    write_manifest(&here, "boom", "[retry]\nattempts = 3\nbase = '20ms'\nmax = '40ms'\njitter = 0.0\n");
-    write_manifest(&here, "echo", "[retention]\ncompleted_count = 2\nresults = false\n");
-    write_manifest(&here, "nap", "[retention]\ncompleted_age = '0'\n[retry]\nattempts = 1\n");
+    write_manifest(
+        &here,
+        "boom",
+        "[retry]\nattempts = 3\nbase = '20ms'\nmax = '40ms'\njitter = 0.0\n",
+    );
+    write_manifest(
+        &here,
+        "echo",
+        "[retention]\ncompleted_count = 2\nresults = false\n",
+    );
+    write_manifest(
+        &here,
+        "nap",
+        "[retention]\ncompleted_age = '0'\n[retry]\nattempts = 1\n",
+    );
     write_manifest(
         &here,
         "files",
-        "[retention]\nresults = true\n[allow.env]\nLARGE = '%'\n".replace('%', &"x".repeat(6_000)).as_str(),
+        "[retention]\nresults = true\n[allow.env]\nLARGE = '%'\n"
+            .replace('%', &"x".repeat(6_000))
+            .as_str(),
     );
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "boom", r#"{"msg":"no"}"#, "--id", "b"]);
     let dead = here.job_in("b", "dead", SOON);
-    assert_eq!((&dead["attempt"], &dead["max_attempts"]), (&3.into(), &3.into()), "{dead:#}");
-    let waits: Vec<&Value> =
-        dead["history"].as_array().unwrap().iter().filter(|event| event["event"] == "retry").collect();
+    assert_eq!(
+        (&dead["attempt"], &dead["max_attempts"]),
+        (&3.into(), &3.into()),
+        "{dead:#}"
+    );
+    let waits: Vec<&Value> = dead["history"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|event| event["event"] == "retry")
+        .collect();
     assert_eq!(waits.len(), 2, "{dead:#}");
-    here.ok(&["enqueue", "boom", r#"{"msg":"no"}"#, "--id", "own", "--max-attempts", "1"]);
-    assert_eq!(here.job_in("own", "dead", SOON)["attempt"], 1, "the job's own word comes first");
+    here.ok(&[
+        "enqueue",
+        "boom",
+        r#"{"msg":"no"}"#,
+        "--id",
+        "own",
+        "--max-attempts",
+        "1",
+    ]);
+    assert_eq!(
+        here.job_in("own", "dead", SOON)["attempt"],
+        1,
+        "the job's own word comes first"
+    );
 
     let large = format!("\"{}\"", "x".repeat(5_000));
     here.ok(&["enqueue", "echo", &large, "--id", "large"]);
@@ -182,12 +271,19 @@ fn retries_and_retention_are_the_manifest_s(on: StoreKind) {
     );
     here.ok(&["enqueue", "files", r#"[{"env":"LARGE"}]"#, "--id", "kept"]);
     let kept = here.job_in("kept", "completed", SOON);
-    assert!(kept["result"].as_str().is_some_and(|result| result.len() > 6_000), "{kept:#}");
+    assert!(
+        kept["result"]
+            .as_str()
+            .is_some_and(|result| result.len() > 6_000),
+        "{kept:#}"
+    );
 
     for n in 0..6 {
         here.ok(&["enqueue", "echo", "1", "--id", &format!("e{n}"), "--wait"]);
     }
-    eventually("only the last two are kept", SOON, || (completed(&here, "echo").len() == 2).then_some(()));
+    eventually("only the last two are kept", SOON, || {
+        (completed(&here, "echo").len() == 2).then_some(())
+    });
     here.ok(&["enqueue", "nap", r#"{"ms":1}"#, "--id", "fleeting"]);
     eventually("nothing is kept of it", SOON, || {
         (here.run(&["job", "show", "fleeting"]).status.code() == Some(3)).then_some(())

@@ -22,7 +22,10 @@ on_one_store! {
 /// What came of steps of the example `files`.
 #[track_caller]
 fn files(here: &Hourhand, steps: &Value) -> Vec<String> {
-    let id = here.json(&["enqueue", "files", &steps.to_string()])["id"].as_str().unwrap().to_owned();
+    let id = here.json(&["enqueue", "files", &steps.to_string()])["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let job = here.job_in(&id, "completed", SOON);
     serde_json::from_str(job["result"].as_str().expect("a result")).expect("a list of texts")
 }
@@ -47,21 +50,40 @@ fn a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_o
     let manifest = here.handlers().join("files.toml");
     fs::write(&manifest, "\ntimeot = '3s'\n[allow]\nhttp = ['a.b']\n").unwrap();
     let said = "files.toml:2: timeot: unknown key: expected one of";
-    eventually("the mistake is said", SOON, || runner.log().contains(said).then_some(()));
+    eventually("the mistake is said", SOON, || {
+        runner.log().contains(said).then_some(())
+    });
     assert!(
-        runner.log().contains("files.toml:4: allow.http: expected scheme, host and port"),
+        runner
+            .log()
+            .contains("files.toml:4: allow.http: expected scheme, host and port"),
         "all of it at once"
     );
     for _ in 0..3 {
         assert_eq!(mode(&here), "second", "the last good one counts");
     }
-    assert_eq!(runner.log().matches("files.toml:2").count(), 1, "{}", runner.log());
+    assert_eq!(
+        runner.log().matches("files.toml:2").count(),
+        1,
+        "{}",
+        runner.log()
+    );
     let list = here.json(&["handler", "list"]);
-    let broken =
-        list["items"].as_array().unwrap().iter().find(|h| h["status"] == "broken").expect("a broken one");
+    let broken = list["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|h| h["status"] == "broken")
+        .expect("a broken one");
     assert_eq!(broken["kind"], "files");
-    assert!(broken["error"].as_str().unwrap().starts_with(said), "{broken:#}");
-    assert!(broken["file"].as_str().unwrap().ends_with("files.toml"), "{broken:#}");
+    assert!(
+        broken["error"].as_str().unwrap().starts_with(said),
+        "{broken:#}"
+    );
+    assert!(
+        broken["file"].as_str().unwrap().ends_with("files.toml"),
+        "{broken:#}"
+    );
 
     fs::write(&manifest, "[allow.env]\nMODE = 'third'\n").unwrap();
     becomes("third");
@@ -69,7 +91,11 @@ fn a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_o
     let (a, b) = (here.dir.path().join("a"), here.dir.path().join("b"));
     for (dir, mode) in [(&a, "fourth"), (&b, "fifth")] {
         fs::create_dir(dir).unwrap();
-        fs::write(dir.join("files.toml"), format!("[allow.env]\nMODE = '{mode}'\n")).unwrap();
+        fs::write(
+            dir.join("files.toml"),
+            format!("[allow.env]\nMODE = '{mode}'\n"),
+        )
+        .unwrap();
     }
     let data = here.handlers().join("..data");
     symlink(&a, &data).unwrap();
@@ -82,7 +108,9 @@ fn a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_o
     becomes("fifth");
 
     fs::remove_file(&manifest).unwrap();
-    eventually("its grants are gone", SOON, || mode(&here).starts_with("error: ").then_some(()));
+    eventually("its grants are gone", SOON, || {
+        mode(&here).starts_with("error: ").then_some(())
+    });
     assert_eq!(
         runner.log().matches("handler loaded").count(),
         1,
@@ -93,7 +121,11 @@ fn a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_o
 
 fn folders(here: &Hourhand) -> (std::path::PathBuf, std::path::PathBuf, std::path::PathBuf) {
     let real = here.dir.path().canonicalize().unwrap();
-    let (open, read, outside) = (real.join("shared/open"), real.join("shared/read"), real.join("outside"));
+    let (open, read, outside) = (
+        real.join("shared/open"),
+        real.join("shared/read"),
+        real.join("outside"),
+    );
     for dir in [&open, &read, &outside] {
         fs::create_dir_all(dir).unwrap();
         fs::write(dir.join("there"), "it is there").unwrap();
@@ -103,7 +135,10 @@ fn folders(here: &Hourhand) -> (std::path::PathBuf, std::path::PathBuf, std::pat
 
 fn dirs(granted: &[(&Path, &str, bool)]) -> String {
     let one = |(host, guest, writable): &(&Path, &str, bool)| {
-        format!("{{ host = '{}', guest = '{guest}', writable = {writable} }}", host.display())
+        format!(
+            "{{ host = '{}', guest = '{guest}', writable = {writable} }}",
+            host.display()
+        )
     };
     let all: Vec<String> = granted.iter().map(one).collect();
     format!("[allow]\ndirs = [{}]\n", all.join(", "))
@@ -115,12 +150,19 @@ fn a_guest_sees_the_folders_that_it_was_given_and_gets_out_of_none() {
     let here = Hourhand::patient(&store.url(), &["files"]);
     let (open, read, outside) = folders(&here);
     let shared = open.parent().unwrap();
-    fs::write(here.dir.path().join("hourhand.toml"), format!("[ceiling]\ndirs = ['{}']\n", shared.display()))
-        .unwrap();
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        format!("[ceiling]\ndirs = ['{}']\n", shared.display()),
+    )
+    .unwrap();
     write_manifest(
         &here,
         "files",
-        &dirs(&[(&open, "/open", true), (&read, "/read", false), (&outside, "/outside", true)]),
+        &dirs(&[
+            (&open, "/open", true),
+            (&read, "/read", false),
+            (&outside, "/outside", true),
+        ]),
     );
     // Links that were there before, by name and by path.
     symlink(outside.join("there"), open.join("absolute")).unwrap();
@@ -142,7 +184,19 @@ fn a_guest_sees_the_folders_that_it_was_given_and_gets_out_of_none() {
             { "read": "/read/there" },
         ]),
     );
-    assert_eq!(fine, ["it is there", "it is there", "", "", "", "written", "there", "it is there"]);
+    assert_eq!(
+        fine,
+        [
+            "it is there",
+            "it is there",
+            "",
+            "",
+            "",
+            "written",
+            "there",
+            "it is there"
+        ]
+    );
     assert_eq!(fs::read_to_string(open.join("newer")).unwrap(), "written");
 
     let steps = serde_json::json!([
@@ -176,11 +230,24 @@ fn a_guest_sees_the_folders_that_it_was_given_and_gets_out_of_none() {
     for (step, came) in steps.as_array().unwrap().iter().zip(&refused) {
         // A link may be made, and leads nowhere; a hard link to a link is one.
         let may_be_made = step.get("symlink").is_some() || step.get("hard_link").is_some();
-        assert!(came.starts_with("error: ") || (may_be_made && came.is_empty()), "{step}: {came}");
+        assert!(
+            came.starts_with("error: ") || (may_be_made && came.is_empty()),
+            "{step}: {came}"
+        );
     }
-    assert_eq!(fs::read_to_string(outside.join("there")).unwrap(), "it is there");
-    assert_eq!(fs::read_to_string(read.join("there")).unwrap(), "it is there");
-    assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "nothing was put there");
+    assert_eq!(
+        fs::read_to_string(outside.join("there")).unwrap(),
+        "it is there"
+    );
+    assert_eq!(
+        fs::read_to_string(read.join("there")).unwrap(),
+        "it is there"
+    );
+    assert_eq!(
+        fs::read_dir(&outside).unwrap().count(),
+        1,
+        "nothing was put there"
+    );
     assert_eq!(fs::read_dir(&read).unwrap().count(), 1);
     let note = format!("allow.dirs: {} is not granted", outside.display());
     assert_eq!(runner.log().matches(&note).count(), 1, "{}", runner.log());
@@ -188,10 +255,24 @@ fn a_guest_sees_the_folders_that_it_was_given_and_gets_out_of_none() {
     // Somebody puts a link in the place of a folder that was granted: it is not followed.
     fs::rename(&read, shared.join("away")).unwrap();
     symlink(&outside, &read).unwrap();
-    here.ok(&["enqueue", "files", "[]", "--id", "swapped", "--max-attempts", "1"]);
+    here.ok(&[
+        "enqueue",
+        "files",
+        "[]",
+        "--id",
+        "swapped",
+        "--max-attempts",
+        "1",
+    ]);
     let job = here.job_in("swapped", "dead", SOON);
     assert_eq!(job["error"]["reason"], "denied", "{job:#}");
-    assert!(job["error"]["message"].as_str().unwrap().contains("it is a link to"), "{job:#}");
+    assert!(
+        job["error"]["message"]
+            .as_str()
+            .unwrap()
+            .contains("it is a link to"),
+        "{job:#}"
+    );
 }
 
 #[test]
@@ -203,7 +284,10 @@ fn variables_of_the_runner_pass_only_where_the_ceiling_lets_them_and_secrets_are
     let file = here.dir.path().join("secret");
     let settings = |name: &str| {
         let ceiling = "[ceiling]\nenv = ['HOME', 'UNSET']\n";
-        let text = format!("{ceiling}[secrets]\n{name} = {{ file = '{}' }}\n", file.display());
+        let text = format!(
+            "{ceiling}[secrets]\n{name} = {{ file = '{}' }}\n",
+            file.display()
+        );
         fs::write(here.dir.path().join("hourhand.toml"), text).unwrap();
     };
     settings("signing");
@@ -216,16 +300,29 @@ fn variables_of_the_runner_pass_only_where_the_ceiling_lets_them_and_secrets_are
         &serde_json::json!([{ "env": "PLACE" }, { "env": "PATH" }, { "env": "HOURHAND_STORE" }]),
     );
     assert_eq!(seen[0], here.dir.path().to_str().unwrap());
-    assert!(seen[1..].iter().all(|seen| seen.starts_with("error: ")), "{seen:?}");
-    assert!(runner.log().contains("PATH is not passed through: [ceiling] env does not list it"));
+    assert!(
+        seen[1..].iter().all(|seen| seen.starts_with("error: ")),
+        "{seen:?}"
+    );
+    assert!(
+        runner
+            .log()
+            .contains("PATH is not passed through: [ceiling] env does not list it")
+    );
     let list = here.json(&["handler", "list"]);
     let grants = &list["items"][0]["grants"];
-    assert_eq!(grants["secrets"][0]["injected"][0]["header"], "x-key", "{list:#}");
+    assert_eq!(
+        grants["secrets"][0]["injected"][0]["header"], "x-key",
+        "{list:#}"
+    );
     assert_eq!(grants["http"]["allow"][0], "https://api.example.com");
     assert_eq!(grants["env"], serde_json::json!(["PLACE"]));
     // The module wants less than it might have: by its own word.
     assert_eq!(
-        (&grants["state"], &list["items"][0]["limits"]["memory_bytes"]),
+        (
+            &grants["state"],
+            &list["items"][0]["limits"]["memory_bytes"]
+        ),
         (&Value::Null, &(64 << 20).into())
     );
     let check = here.json(&["handler", "check", "handlers/files.wasm"]);
@@ -235,7 +332,11 @@ fn variables_of_the_runner_pass_only_where_the_ceiling_lets_them_and_secrets_are
         (&false.into(), &(64 << 20).into(), &Value::Null)
     );
     assert_eq!(&check["gets"][0]["grants"], grants, "{check:#}");
-    for shown in [list.to_string(), here.ok(&["handler", "list"]), runner.log()] {
+    for shown in [
+        list.to_string(),
+        here.ok(&["handler", "list"]),
+        runner.log(),
+    ] {
         assert!(!shown.contains(VALUE), "{shown}");
     }
     assert_eq!(runner.stop().code(), Some(0));
@@ -244,15 +345,23 @@ fn variables_of_the_runner_pass_only_where_the_ceiling_lets_them_and_secrets_are
     settings("other");
     let runner = here.runner(&[]);
     let said = "files.toml:8: allow.secrets.signing: expected one of the operator's secrets";
-    eventually("it is said", SOON, || runner.log().contains(said).then_some(()));
+    eventually("it is said", SOON, || {
+        runner.log().contains(said).then_some(())
+    });
     drop(runner);
     let check = here.run(&["handler", "check", "handlers/files.wasm"]);
     assert_eq!(check.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&check.stderr).contains(said), "{check:?}");
+    assert!(
+        String::from_utf8_lossy(&check.stderr).contains(said),
+        "{check:?}"
+    );
     // One that is not where the settings say: nothing starts.
     fs::remove_file(&file).unwrap();
     let output = here.run(&["run", "--handlers", "handlers"]);
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{text}");
-    assert!(text.contains("hourhand.toml:4: secrets.other: cannot read"), "{text}");
+    assert!(
+        text.contains("hourhand.toml:4: secrets.other: cannot read"),
+        "{text}"
+    );
 }

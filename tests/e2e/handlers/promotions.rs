@@ -46,7 +46,9 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
     fs::write(here.dir.path().join("jobs.ndjson"), lines.join("\n")).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     here.manifest("versioned", "this is no manifest");
-    eventually("it is rejected", LONG, || runner.log().contains("manifest rejected").then_some(()));
+    eventually("it is rejected", LONG, || {
+        runner.log().contains("manifest rejected").then_some(())
+    });
     here.manifest("versioned", &format!("timeout = \"9s\"\n{}", does("")));
     // Some jobs run while the new manifest waits for a module to follow.
     runs_on(&here, "between");
@@ -58,8 +60,16 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
     here.counts("versioned", "all complete", LONG, |q| q["completed"] == 101);
     let candidate = canary["candidate"].as_str().unwrap();
     let jobs = here.all_jobs(&["--queue", "versioned"]);
-    let elsewhere: Vec<_> = jobs.iter().filter(|job| job["handler"] != candidate).collect();
-    assert!(elsewhere.is_empty(), "{} jobs, as {}", elsewhere.len(), elsewhere[0]);
+    let elsewhere: Vec<_> = jobs
+        .iter()
+        .filter(|job| job["handler"] != candidate)
+        .collect();
+    assert!(
+        elsewhere.is_empty(),
+        "{} jobs, as {}",
+        elsewhere.len(),
+        elsewhere[0]
+    );
 
     fs::remove_file(module("versioned.next.wasm")).unwrap();
     // While the runner reports the next candidate, an abort would be about that one.
@@ -67,7 +77,10 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
     let _runner = here.runner(&[]);
     let said = here.run(&["handler", "canary", "versioned", "abort"]);
     let text = String::from_utf8_lossy(&said.stderr).into_owned();
-    assert!(said.status.code() == Some(4) && text.contains("hourhand handler rollback versioned"), "{text}");
+    assert!(
+        said.status.code() == Some(4) && text.contains("hourhand handler rollback versioned"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -83,7 +96,14 @@ fn a_machine_that_has_not_moved_the_promoted_version_runs_it_beside_the_next_can
     fs::rename(module("versioned.next.wasm"), module("versioned.wasm")).unwrap();
     put_next(&one, "third");
     eventually("the next canary begins", LONG, || {
-        let out = one.run(&["handler", "canary", "versioned", "--percent", "10", "--json"]);
+        let out = one.run(&[
+            "handler",
+            "canary",
+            "versioned",
+            "--percent",
+            "10",
+            "--json",
+        ]);
         let canary: serde_json::Value = serde_json::from_slice(&out.stdout).ok()?;
         (canary["stable"] == promoted).then_some(())
     });
@@ -104,7 +124,10 @@ fn a_candidate_that_was_decided_about_does_not_begin_again_beside_a_hotfix() {
     here.ok(&["handler", "canary", "versioned", "abort"]);
     let hotfix = put_stable(&here, &marked("versioned", "hotfix", 0));
     eventually("the hotfix serves", LONG, || {
-        runner.log().contains(&format!("hash=\"{hotfix}\" was=")).then_some(())
+        runner
+            .log()
+            .contains(&format!("hash=\"{hotfix}\" was="))
+            .then_some(())
     });
     eventually("the runner reports it", LONG, || {
         (canary_in(&here, "aborted")["runners_with_it"] == 0).then_some(())
@@ -116,7 +139,9 @@ fn a_candidate_that_was_decided_about_does_not_begin_again_beside_a_hotfix() {
     here.ok(&["handler", "canary", "versioned", "promote"]);
     assert_ne!(runs_on(&here, "promoted"), hotfix);
     here.ok(&["handler", "rollback", "versioned"]);
-    eventually("the pin holds", LONG, || runner.log().contains("from=\"pin\"").then_some(()));
+    eventually("the pin holds", LONG, || {
+        runner.log().contains("from=\"pin\"").then_some(())
+    });
     assert_eq!(runs_on(&here, "pinned"), hotfix);
 }
 
@@ -125,11 +150,16 @@ fn the_next_candidate_is_tried_beside_the_promoted_version_without_a_move() {
     let store = StoreKind::Sqlite.start();
     let [here, other] = [(); 2].map(|()| deployment(&store.url(), &does(""), &does("")));
     fs::remove_file(other.handlers().join("versioned.next.wasm")).unwrap();
-    let (_runner, mut without) =
-        (with_candidates(&here, here.runner(&[])), other.runner(&["--name", "bare"]));
+    let (_runner, mut without) = (
+        with_candidates(&here, here.runner(&[])),
+        other.runner(&["--name", "bare"]),
+    );
     let said = here.run(&["handler", "canary", "versioned", "promote"]);
     let text = String::from_utf8_lossy(&said.stderr);
-    assert!(said.status.success() && text.contains("has no effect on") && text.contains(": bare"), "{text}");
+    assert!(
+        said.status.success() && text.contains("has no effect on") && text.contains(": bare"),
+        "{text}"
+    );
     let second = canary_in(&here, "promoted")["candidate"].clone();
 
     // The candidate of a machine that lacks the promoted version is not the next one.
@@ -145,12 +175,19 @@ fn the_next_candidate_is_tried_beside_the_promoted_version_without_a_move() {
     // The command waits for the next candidate, and doesn't take the promoted one for it.
     let third = put_next(&here, "third");
     let canary = here.json(&["handler", "canary", "versioned", "promote"]);
-    assert_eq!((&canary["stable"], &canary["candidate"]), (&second, &json!(third)));
+    assert_eq!(
+        (&canary["stable"], &canary["candidate"]),
+        (&second, &json!(third))
+    );
     assert_eq!(runs_on(&here, "third"), third);
     here.ok(&["handler", "canary", "versioned", "abort"]);
     assert_eq!(second, runs_on(&here, "back"));
     here.ok(&["handler", "canary", "versioned", "abort"]);
-    assert_eq!(second, runs_on(&here, "still"), "a repeated abort goes no further back");
+    assert_eq!(
+        second,
+        runs_on(&here, "still"),
+        "a repeated abort goes no further back"
+    );
 
     // Going back by file ends the promotion, although the store still has it. It can be made again.
     let first = fs::read(here.handlers().join("versioned.wasm")).unwrap();
@@ -181,13 +218,20 @@ fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its
 
     // Another machine has compiled only the stable module, and that of a second kind.
     let other = Hourhand::patient(&store.url(), &["versioned"]);
-    fs::write(other.handlers().join("beside.wasm"), module(&guests::echo(), "beside", 0)).unwrap();
+    fs::write(
+        other.handlers().join("beside.wasm"),
+        module(&guests::echo(), "beside", 0),
+    )
+    .unwrap();
     let own_cache = ["--cache-dir", "cache"];
     assert!(other.runner(&own_cache).stop().success());
     other.manifest("versioned.next", &does(""));
     put_next(&other, "next");
     enqueue(&other, "waits", 1, &json!({}));
-    let compilation = HeldCompilation::of(&marked("versioned", "next", 0), &other.dir.path().join("cache"));
+    let compilation = HeldCompilation::of(
+        &marked("versioned", "next", 0),
+        &other.dir.path().join("cache"),
+    );
     let mut runner = other.runner_unready(&own_cache);
     let hold = compilation.reached();
     other.ok(&["enqueue", "beside", "--id", "beside"]);
@@ -196,8 +240,15 @@ fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its
     other.job_in("waits-0", "completed", LONG);
     assert_eq!(promoted, versions_of(&other, "waits-0")[0]);
 
-    let without_store =
-        ["handler", "versions", "versioned", "--store", "sqlite://none.db", "--cache-dir", "cache"];
+    let without_store = [
+        "handler",
+        "versions",
+        "versioned",
+        "--store",
+        "sqlite://none.db",
+        "--cache-dir",
+        "cache",
+    ];
     eventually("the machine remembers it", LONG, || {
         (other.json(&without_store)["items"][0]["promoted"] == true).then_some(())
     });
@@ -207,11 +258,17 @@ fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its
     assert_eq!(promoted, runs_on(&other, "restarted"));
 
     let without_cache = other.run(&["handler", "pin", "versioned", "--cache-dir", "off"]);
-    assert_eq!(without_cache.status.code(), Some(4), "the directory's version is not what serves");
+    assert_eq!(
+        without_cache.status.code(),
+        Some(4),
+        "the directory's version is not what serves"
+    );
 
     // A deploy that deletes the files before it copies them.
     fs::remove_file(other.handlers().join("versioned.wasm")).unwrap();
-    eventually("it is gone", LONG, || runner.log().contains("handler removed").then_some(()));
+    eventually("it is gone", LONG, || {
+        runner.log().contains("handler removed").then_some(())
+    });
     other.install("versioned", "versioned");
     assert_eq!(promoted, runs_on(&other, "copied"));
 }
@@ -220,10 +277,16 @@ fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its
 fn a_candidate_for_another_kind_is_logged_and_listed_as_broken() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo", "nap"]);
-    fs::rename(here.handlers().join("nap.wasm"), here.handlers().join("echo.next.wasm")).unwrap();
+    fs::rename(
+        here.handlers().join("nap.wasm"),
+        here.handlers().join("echo.next.wasm"),
+    )
+    .unwrap();
     let runner = here.runner(&[]);
     let error = "it is a candidate for echo.wasm, which does not serve nap";
-    eventually("the runner logs it", LONG, || runner.log().contains(error).then_some(()));
+    eventually("the runner logs it", LONG, || {
+        runner.log().contains(error).then_some(())
+    });
     let list = here.run(&["handler", "list"]);
     let list = String::from_utf8_lossy(&[list.stdout, list.stderr].concat()).into_owned();
     assert!(list.contains(error), "{list}");

@@ -53,12 +53,17 @@ fn scripts(here: &Hourhand, texts: &[&str]) {
     write_set(here, "handlers", &[]);
     for (index, text) in texts.iter().enumerate() {
         fs::write(here.handlers().join(format!("h{index}.sql")), text).unwrap();
-        here.manifest(&format!("h{index}"), "timeout = '10m'\nallow.sql = { shop = 'autocommit' }");
+        here.manifest(
+            &format!("h{index}"),
+            "timeout = '10m'\nallow.sql = { shop = 'autocommit' }",
+        );
     }
 }
 
 fn start(here: &Hourhand, line: &str) -> Runner {
-    here.spawned(here.command(&Vec::from_iter(line.split(' '))), |command| _ = command.env("MODE", "live"))
+    here.spawned(here.command(&Vec::from_iter(line.split(' '))), |command| {
+        _ = command.env("MODE", "live")
+    })
 }
 
 #[track_caller]
@@ -86,9 +91,10 @@ fn valid(dialect: Dialect) -> (&'static str, Vec<&'static str>) {
                 "set sql_mode = 'ANSI_QUOTES'; delete from \"orders\"",
             ],
         ),
-        Dialect::Sqlite => {
-            ("select 1;", &["pragma foreign_keys = off; pragma wal_checkpoint(truncate); vacuum"])
-        }
+        Dialect::Sqlite => (
+            "select 1;",
+            &["pragma foreign_keys = off; pragma wal_checkpoint(truncate); vacuum"],
+        ),
     };
     let common = [
         GOOD,
@@ -99,12 +105,24 @@ fn valid(dialect: Dialect) -> (&'static str, Vec<&'static str>) {
 }
 
 fn a_syntax_error_stops_a_deploy_and_nothing_is_run(kind: DatabaseKind) {
-    let (store, db, (setup, mut texts)) = (StoreKind::Sqlite.start(), shop(kind), valid(kind.dialect()));
+    let (store, db, (setup, mut texts)) =
+        (StoreKind::Sqlite.start(), shop(kind), valid(kind.dialect()));
     db.sql(setup);
     let (here, before) = (machine(&store, &db.settings()), db.dump());
     let _runner = store_runner(&here, "a");
-    scripts(&here, &[BAD, "create table t (a int);\nselect a from t where :id :id"]);
-    run(&here, "deploy handlers", 1, &["h0.sql:2: ", "h1.sql:2: ", "syntax", "no switch was made"]);
+    scripts(
+        &here,
+        &[
+            BAD,
+            "create table t (a int);\nselect a from t where :id :id",
+        ],
+    );
+    run(
+        &here,
+        "deploy handlers",
+        1,
+        &["h0.sql:2: ", "h1.sql:2: ", "syntax", "no switch was made"],
+    );
 
     scripts(
         &here,
@@ -118,7 +136,14 @@ fn a_syntax_error_stops_a_deploy_and_nothing_is_run(kind: DatabaseKind) {
         &here,
         "deploy handlers",
         0,
-        &["h0.sql:1: ", "later", "h1.sql:2: ", "colour", "h2.sql:1: ", "release 1 serves"],
+        &[
+            "h0.sql:1: ",
+            "later",
+            "h1.sql:2: ",
+            "colour",
+            "h2.sql:1: ",
+            "release 1 serves",
+        ],
     );
 
     if kind != DatabaseKind::PgBouncer {
@@ -136,7 +161,12 @@ fn a_syntax_error_stops_a_deploy_and_nothing_is_run(kind: DatabaseKind) {
     here.manifest("h0", "allow.sql = { shop = 'write' }");
     run(&here, "deploy handlers --strict --yes --dry-run", 0, &[]);
     db.sql("drop table hourhand_receipts;");
-    run(&here, "deploy handlers --strict --yes", 1, &["cannot use the table hourhand_receipts"]);
+    run(
+        &here,
+        "deploy handlers --strict --yes",
+        1,
+        &["cannot use the table hourhand_receipts"],
+    );
 }
 
 #[test]
@@ -146,17 +176,40 @@ fn a_locked_table_a_silent_database_and_a_ceiling_are_warnings() {
     let url = db.url_at(silent.local_addr().unwrap().port()) + "?connect_timeout=1";
     let here = machine(
         &store,
-        &format!("ceiling.timeout = '5m'\n{}{}", db.settings(), db.settings_with("away", &url)),
+        &format!(
+            "ceiling.timeout = '5m'\n{}{}",
+            db.settings(),
+            db.settings_with("away", &url)
+        ),
     );
     let _runner = store_runner(&here, "a");
-    let mut migration = db.client().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    writeln!(migration.stdin.as_mut().unwrap(), "begin; lock table orders; select 'locked';").unwrap();
-    assert!(BufReader::new(migration.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "locked"));
+    let mut migration = db
+        .client()
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    writeln!(
+        migration.stdin.as_mut().unwrap(),
+        "begin; lock table orders; select 'locked';"
+    )
+    .unwrap();
+    assert!(
+        BufReader::new(migration.stdout.as_mut().unwrap())
+            .lines()
+            .any(|line| line.unwrap() == "locked")
+    );
 
     scripts(&here, &[GOOD, BAD]);
     run(&here, "deploy handlers", 1, &["h1.sql:2: syntax error"]);
     here.manifest("h1", "allow.sql = { away = 'read' }");
-    let warnings = ["h0.sql:1: ", "55P03", "database away has not checked", "h0.toml", "no switch was made"];
+    let warnings = [
+        "h0.sql:1: ",
+        "55P03",
+        "database away has not checked",
+        "h0.toml",
+        "no switch was made",
+    ];
     run(&here, "deploy handlers --strict", 1, &warnings);
     run(&here, "deploy handlers", 0, &["release 1 serves"]);
     migration.wait().unwrap();
@@ -164,13 +217,17 @@ fn a_locked_table_a_silent_database_and_a_ceiling_are_warnings() {
 
 /// A module whose build has assumed that `MODE` is `test`.
 fn early_reader() -> Vec<u8> {
-    let line = r#"{"kind":"early","early_env":[{"name":"MODE","place":"a.py:1","assumed":["test"]}]}"#;
+    let line =
+        r#"{"kind":"early","early_env":[{"name":"MODE","place":"a.py:1","assumed":["test"]}]}"#;
     guests::echo().handlers(line).build()
 }
 
 fn no_check_stops_a_start_a_rollback_or_a_fix(on: StoreKind) {
     let (store, db) = (on.start(), shop(DatabaseKind::Sqlite));
-    let here = machine(&store, &format!("ceiling.env = ['MODE']\n{}", db.settings()));
+    let here = machine(
+        &store,
+        &format!("ceiling.env = ['MODE']\n{}", db.settings()),
+    );
     scripts(&here, &[BAD]);
     fs::write(here.handlers().join("early.wasm"), early_reader()).unwrap();
     here.manifest("early", "allow.env = ['MODE']");
@@ -179,13 +236,23 @@ fn no_check_stops_a_start_a_rollback_or_a_fix(on: StoreKind) {
     prints(&runner, "the runner serves");
     prints(&runner, "release serves");
     here.manifest("early", "allow.env = ['MODE']\nweight = 2");
-    run(&here, "deploy handlers", 1, &["read this variable during the build"]);
+    run(
+        &here,
+        "deploy handlers",
+        1,
+        &["read this variable during the build"],
+    );
 
     scripts(&here, &["selec 1"]);
     run(&here, "deploy handlers --candidate", 1, &["h0.sql:1: "]);
     scripts(&here, &[GOOD]);
     run(&here, "deploy handlers --candidate", 0, &[]);
-    run(&here, "handler canary h0 --shadow", 0, &["every job with a changed statement"]);
+    run(
+        &here,
+        "handler canary h0 --shadow",
+        0,
+        &["every job with a changed statement"],
+    );
     run(&here, "deploy handlers", 0, &[]);
     run(&here, "deploy rollback --to 1", 0, &["release 4 serves"]);
     run(&here, "handler pin h0", 0, &[]);
@@ -199,9 +266,17 @@ fn only_a_new_module_is_refused_for_an_early_read() {
     write_set(
         &here,
         "handlers",
-        &[("early.wasm", &early_reader()), ("early.toml", b"allow.env.MODE = 'live'")],
+        &[
+            ("early.wasm", &early_reader()),
+            ("early.toml", b"allow.env.MODE = 'live'"),
+        ],
     );
-    let error = run(&here, "handler run handlers/early.wasm", 2, &["error: early.toml: allow.env.MODE"]);
+    let error = run(
+        &here,
+        "handler run handlers/early.wasm",
+        2,
+        &["error: early.toml: allow.env.MODE"],
+    );
     assert!(!error.contains("early.toml: early.toml"), "{error}");
     let mut contents = Upload::read(&here.handlers()).unwrap().contents();
     assert_eq!(release::check(&contents).len(), 1);
@@ -212,7 +287,10 @@ fn only_a_new_module_is_refused_for_an_early_read() {
 #[test]
 fn a_module_of_other_kinds_stops_a_deploy_only_if_no_runner_could_run_it() {
     let (store, db) = (StoreKind::Sqlite.start(), shop(DatabaseKind::Sqlite));
-    let here = machine(&store, &format!("ceiling.memory = '16MiB'\n{}", db.settings()));
+    let here = machine(
+        &store,
+        &format!("ceiling.memory = '16MiB'\n{}", db.settings()),
+    );
     let runner = start(&here, "run --handlers-from store --kinds h0");
     prints(&runner, "the runner serves");
     scripts(&here, &[GOOD, BAD]);
@@ -221,7 +299,11 @@ fn a_module_of_other_kinds_stops_a_deploy_only_if_no_runner_could_run_it() {
     here.manifest("h2", "allow.sql = { elsewhere = 'write' }");
     fs::write(here.handlers().join("other.wasm"), unloadable()).unwrap();
     run(&here, "deploy handlers", 1, &["other.wasm: ", "nowhere"]);
-    fs::write(here.handlers().join("other.wasm"), guests::echo().pages(512).build()).unwrap();
+    fs::write(
+        here.handlers().join("other.wasm"),
+        guests::echo().pages(512).build(),
+    )
+    .unwrap();
     assert!(!run(&here, "deploy handlers", 0, &[]).contains("h1.sql"));
 }
 
@@ -232,19 +314,61 @@ async fn no_pattern_gets_the_kinds_of_a_manifest_that_is_lost() {
     let [all, own] = ["shop.*", "shop.pay"].map(|kind| {
         format!("kinds = ['{kind}']\nwebhook.url = 'https://example.com/'\nwebhook.secret = 'key'")
     });
-    write_set(&here, "handlers", &[("all.toml", all.as_bytes()), ("own.toml", own.as_bytes())]);
-    let Upload { id, index, set, mut files } = Upload::read(&here.handlers()).unwrap();
+    write_set(
+        &here,
+        "handlers",
+        &[("all.toml", all.as_bytes()), ("own.toml", own.as_bytes())],
+    );
+    let Upload {
+        id,
+        index,
+        set,
+        mut files,
+    } = Upload::read(&here.handlers()).unwrap();
     files.remove(&FileHash::of(own.as_bytes()));
-    let change = Change::Deploy { index, signature: None };
-    let release = Releases::default().plan(&change, 1, "test", &Sets::from([(id, set)])).unwrap();
-    let (opened, at_hand) = (store.open(), Arc::new(move |hash: &FileHash| files.get(hash).cloned()));
-    let fetcher = Fetcher { store: &*opened, at_hand: Some(at_hand), keys: &[], bytes_max: 1 << 20 };
-    let operator = Arc::new(Operator { stands_in: true, ..Operator::default() });
-    let config = RegistryConfig { operator, ..RegistryConfig::new(here.handlers()) };
+    let change = Change::Deploy {
+        index,
+        signature: None,
+    };
+    let release = Releases::default()
+        .plan(&change, 1, "test", &Sets::from([(id, set)]))
+        .unwrap();
+    let (opened, at_hand) = (
+        store.open(),
+        Arc::new(move |hash: &FileHash| files.get(hash).cloned()),
+    );
+    let fetcher = Fetcher {
+        store: &*opened,
+        at_hand: Some(at_hand),
+        keys: &[],
+        bytes_max: 1 << 20,
+    };
+    let operator = Arc::new(Operator {
+        stands_in: true,
+        ..Operator::default()
+    });
+    let config = RegistryConfig {
+        operator,
+        ..RegistryConfig::new(here.handlers())
+    };
     let registry = Registry::of_releases(config, guests::sandbox());
-    registry.serve(&registry.prepare(&fetcher.release(&release).await.unwrap().contents, &|_| true));
-    let is_covered = |kind: &str| registry.snapshot().by_pattern(&kind.parse().unwrap()).is_some();
-    assert_eq!(["shop.mail", "shop.pay"].map(is_covered), [true, false], "{:?}", registry.snapshot().files);
+    registry.serve(
+        &registry.prepare(&fetcher.release(&release).await.unwrap().contents, &|_| {
+            true
+        }),
+    );
+    let is_covered = |kind: &str| {
+        registry
+            .snapshot()
+            .by_pattern(&kind.parse().unwrap())
+            .is_some()
+    };
+    assert_eq!(
+        ["shop.mail", "shop.pay"].map(is_covered),
+        [true, false],
+        "{:?}",
+        registry.snapshot().files
+    );
 }
 
 fn commands_on_versions_follow_the_fleet(on: StoreKind) {
@@ -254,13 +378,26 @@ fn commands_on_versions_follow_the_fleet(on: StoreKind) {
         scripts(&checkout, &[text]);
         checkout.ok(&["deploy", "handlers"]);
     }
-    run(&checkout, "handler pin h0", 4, &["no runner is live", "--handlers-from store"]);
+    run(
+        &checkout,
+        "handler pin h0",
+        4,
+        &["no runner is live", "--handlers-from store"],
+    );
     let _runner = store_runner(&server, "a");
-    assert_eq!(checkout.json(&["handler", "list"])["items"][0]["status"], "active");
+    assert_eq!(
+        checkout.json(&["handler", "list"])["items"][0]["status"],
+        "active"
+    );
     run(&checkout, "handler versions h0", 0, &["rollback goes here"]);
     run(&checkout, "handler rollback h0", 0, &["release 3 serves"]);
     run(&checkout, "handler unpin h0", 0, &["release 4 serves"]);
-    run(&checkout, "handler pin h0 --handlers handlers", 4, &["--handlers names a directory"]);
+    run(
+        &checkout,
+        "handler pin h0 --handlers handlers",
+        4,
+        &["--handlers names a directory"],
+    );
     scripts(&server, &[GOOD]);
     let _of_directory = server.runner(&[]);
     eventually("the runner keeps its version", LONG, || {
@@ -268,9 +405,24 @@ fn commands_on_versions_follow_the_fleet(on: StoreKind) {
     });
     run(&server, "handler pin h0", 0, &["h0 is pinned"]);
     run(&checkout, "handler pin h0", 4, &["and others a directory"]);
-    run(&checkout, "handler versions h0", 0, &["warning: this uses the directory"]);
+    run(
+        &checkout,
+        "handler versions h0",
+        0,
+        &["warning: this uses the directory"],
+    );
     assert!(!checkout.handlers().join("h0.pin").exists());
-    run(&checkout, "handler pin h0 --handlers-from directory", 0, &[]);
+    run(
+        &checkout,
+        "handler pin h0 --handlers-from directory",
+        0,
+        &[],
+    );
     assert!(checkout.handlers().join("h0.pin").exists());
-    run(&checkout, "handler unpin h0 --handlers handlers", 0, &["warning: this uses the directory"]);
+    run(
+        &checkout,
+        "handler unpin h0 --handlers handlers",
+        0,
+        &["warning: this uses the directory"],
+    );
 }

@@ -62,11 +62,20 @@ fn stored(store: &Backing) -> Vec<u32> {
         }
         let with_pieces = BTreeSet::from_iter(keys.iter().map(|key| &key[..64]));
         let catalog = files::catalog(store).await.expect("the catalog");
-        assert!(catalog.keys().map(FileHash::as_str).eq(with_pieces), "the catalog has exactly these files");
+        assert!(
+            catalog.keys().map(FileHash::as_str).eq(with_pieces),
+            "the catalog has exactly these files"
+        );
         let pieces = |version: &u32| {
             let hash = hash(*version);
-            let count = keys.iter().filter(|key| key.starts_with(hash.as_str())).count();
-            assert!(count == 0 || count == 3, "{count} pieces of version {version}");
+            let count = keys
+                .iter()
+                .filter(|key| key.starts_with(hash.as_str()))
+                .count();
+            assert!(
+                count == 0 || count == 3,
+                "{count} pieces of version {version}"
+            );
             count > 0
         };
         (1..=5).filter(pieces).collect()
@@ -95,10 +104,22 @@ fn numbers(here: &Hourhand) -> Value {
 fn findings(here: &Hourhand) -> (Option<i32>, Value) {
     let output = here.run(&["doctor", "--json"]);
     let said: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let found = said["items"].as_array().expect("a list").iter().filter(|item| item["check"] == "release");
-    let names_the_file =
-        |item: &Value| item["message"].as_str().is_some_and(|text| text.ends_with(": hook.toml"));
-    (output.status.code(), found.map(|it| json!([it["severity"], it["place"], names_the_file(it)])).collect())
+    let found = said["items"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter(|item| item["check"] == "release");
+    let names_the_file = |item: &Value| {
+        item["message"]
+            .as_str()
+            .is_some_and(|text| text.ends_with(": hook.toml"))
+    };
+    (
+        output.status.code(),
+        found
+            .map(|it| json!([it["severity"], it["place"], names_the_file(it)]))
+            .collect(),
+    )
 }
 
 fn old_files_go_within_the_limit_and_damaged_ones_are_found_and_uploaded_again(on: StoreKind) {
@@ -110,23 +131,44 @@ fn old_files_go_within_the_limit_and_damaged_ones_are_found_and_uploaded_again(o
     for version in [1, 2, 1, 3, 4] {
         check(&deploy(&here, version, "500KiB"), 0, "");
     }
-    assert_eq!((stored(&store), numbers(&here)), (vec![1, 3, 4], json!([5, 4, 3])));
-    check(&deploy(&here, 5, "400KiB"), 2, "together with release 4 and release 5");
-    assert_eq!((stored(&store), numbers(&here)), (vec![1, 3, 4], json!([5, 4, 3])));
-    let used = here.json(&["doctor"])["server"]["releases_bytes"].as_u64().expect("a size");
+    assert_eq!(
+        (stored(&store), numbers(&here)),
+        (vec![1, 3, 4], json!([5, 4, 3]))
+    );
+    check(
+        &deploy(&here, 5, "400KiB"),
+        2,
+        "together with release 4 and release 5",
+    );
+    assert_eq!(
+        (stored(&store), numbers(&here)),
+        (vec![1, 3, 4], json!([5, 4, 3]))
+    );
+    let used = here.json(&["doctor"])["server"]["releases_bytes"]
+        .as_u64()
+        .expect("a size");
     assert!((450_000..500 << 10).contains(&used), "{used}");
 
     damage(&store, 3, None);
     damage(&store, 4, Some(&[b'#'; 64 << 10]));
     assert_eq!(
         findings(&here),
-        (Some(1), json!([["error", "release 5", true], ["warning", "release 4", true]]))
+        (
+            Some(1),
+            json!([["error", "release 5", true], ["warning", "release 4", true]])
+        )
     );
     check(&here.run(&["deploy", "rollback"]), 3, "hook.toml");
     check(&deploy(&here, 4, "1MiB"), 0, "");
-    assert_eq!(findings(&here), (Some(0), json!([["warning", "release 4", true]])));
+    assert_eq!(
+        findings(&here),
+        (Some(0), json!([["warning", "release 4", true]]))
+    );
     check(&deploy(&here, 3, "1MiB"), 0, "");
-    assert_eq!((findings(&here), numbers(&here)), ((Some(0), json!([])), json!([6, 5, 4, 3])));
+    assert_eq!(
+        (findings(&here), numbers(&here)),
+        ((Some(0), json!([])), json!([6, 5, 4, 3]))
+    );
 
     let piece = format!("{}/0", hash(3));
     for args in [
@@ -136,36 +178,73 @@ fn old_files_go_within_the_limit_and_damaged_ones_are_found_and_uploaded_again(o
         &["delete", BUCKET, &piece],
         &["delete", "hourhand.releases.catalog", "--yes"],
     ] {
-        check(&here.run(&[&["state"], args].concat()), 2, "reserved for releases");
+        check(
+            &here.run(&[&["state"], args].concat()),
+            2,
+            "reserved for releases",
+        );
     }
     assert_eq!(here.json(&["state", "list"])["items"], json!([]));
 
     // A part of a file that is whole, or that no deploy has asked for, is not written.
     let newer = on_store(&store, async |store, _| {
-        assert_eq!(files::put(store, &hash(3), 0, text(5).as_bytes()).await, Ok(()));
+        assert_eq!(
+            files::put(store, &hash(3), 0, text(5).as_bytes()).await,
+            Ok(())
+        );
         assert!(files::put(store, &hash(3), 1 << 18, b"x").await.is_err());
-        assert!(files::put(store, &hash(5), 0, text(5).as_bytes()).await.is_err());
+        assert!(
+            files::put(store, &hash(5), 0, text(5).as_bytes())
+                .await
+                .is_err()
+        );
         let stored = store.canaries().await.expect("the record");
-        let newer = stored.record.replace("\"deploy\"", "\"of a newer version\"");
-        store.change_canaries(stored.version, &newer).await.expect("written").expect("no other writer");
+        let newer = stored
+            .record
+            .replace("\"deploy\"", "\"of a newer version\"");
+        store
+            .change_canaries(stored.version, &newer)
+            .await
+            .expect("written")
+            .expect("no other writer");
         newer
     });
-    check(&deploy(&here, 5, "1MiB"), 1, "cannot be read by this version");
-    assert_eq!(findings(&here), (Some(0), json!([["warning", "releases", false]])));
+    check(
+        &deploy(&here, 5, "1MiB"),
+        1,
+        "cannot be read by this version",
+    );
+    assert_eq!(
+        findings(&here),
+        (Some(0), json!([["warning", "releases", false]]))
+    );
     on_store(&store, async |store, _| {
         let stored = store.canaries().await.expect("the record");
         assert_eq!(stored.record, newer);
         let readable = newer.replace("\"of a newer version\"", "\"deploy\"");
-        store.change_canaries(stored.version, &readable).await.expect("written");
+        store
+            .change_canaries(stored.version, &readable)
+            .await
+            .expect("written");
     });
-    assert_eq!((stored(&store), findings(&here).1), (vec![1, 3, 4], json!([])));
+    assert_eq!(
+        (stored(&store), findings(&here).1),
+        (vec![1, 3, 4], json!([]))
+    );
 }
 
 fn a_copy_brings_the_releases_with_their_files(on: StoreKind) {
     let [from, to] = stores(on);
     let [a, b] = [&from, &to].map(|store| Hourhand::new(&store.url(), &[]));
-    let copy_with =
-        |flags: &[&str]| a.run(&[&["store", "copy", "--from", &a.store, "--to", &b.store], flags].concat());
+    let copy_with = |flags: &[&str]| {
+        a.run(
+            &[
+                &["store", "copy", "--from", &a.store, "--to", &b.store],
+                flags,
+            ]
+            .concat(),
+        )
+    };
     let set = |here: &Hourhand| here.json(&["deploy", "list"])["items"][0]["set"].clone();
     for version in [1, 2] {
         check(&deploy(&a, version, "1MiB"), 0, "");
@@ -174,20 +253,33 @@ fn a_copy_brings_the_releases_with_their_files(on: StoreKind) {
     check(&copy_with(&["--dry-run"]), 0, "");
     // The list follows its files, or stays behind.
     damage(&from, 2, None);
-    check(&copy_with(&[]), 1, "release list: the source lacks files of its current release");
+    check(
+        &copy_with(&[]),
+        1,
+        "release list: the source lacks files of its current release",
+    );
     assert_eq!(numbers(&b), json!([]));
     check(&deploy(&a, 2, "1MiB"), 0, "");
     for is_new in [true, false] {
         let done: Value = serde_json::from_slice(&copy_with(&["--json"]).stdout).expect("JSON");
-        assert_eq!(json!([done["releases"], done["state"], done["left_out"]]), json!([is_new, 0, []]));
-        assert_eq!((b.json(&["deploy", "list"]), stored(&to)), (a.json(&["deploy", "list"]), vec![1, 2]));
+        assert_eq!(
+            json!([done["releases"], done["state"], done["left_out"]]),
+            json!([is_new, 0, []])
+        );
+        assert_eq!(
+            (b.json(&["deploy", "list"]), stored(&to)),
+            (a.json(&["deploy", "list"]), vec![1, 2])
+        );
     }
 
     // A change in the target alone stays, and goes back with a copy in the other direction.
     b.ok(&["deploy", "rollback"]);
     copy(&a, &b);
     copy(&b, &a);
-    assert_eq!((numbers(&a), numbers(&b)), (json!([3, 2, 1]), json!([3, 2, 1])));
+    assert_eq!(
+        (numbers(&a), numbers(&b)),
+        (json!([3, 2, 1]), json!([3, 2, 1]))
+    );
 
     check(&deploy(&a, 3, "1MiB"), 0, "");
     check(&deploy(&b, 4, "1MiB"), 0, "");
@@ -197,7 +289,10 @@ fn a_copy_brings_the_releases_with_their_files(on: StoreKind) {
     let before = switched(&b);
     check(&copy_with(&["--prefer", "source"]), 1, "release list:");
     assert_eq!(set(&b), set(&a));
-    assert!(switched(&b) > before, "or the runners of the target would write their releases back");
+    assert!(
+        switched(&b) > before,
+        "or the runners of the target would write their releases back"
+    );
 
     // A backup brings lost files, and leaves the list alone. The next change removes the files of the replaced list.
     let backup = to.opened_backup();
@@ -212,7 +307,11 @@ fn a_copy_brings_the_releases_with_their_files(on: StoreKind) {
     from.empty();
     a.ok(&["enqueue", "k", "--delay", "1h"]);
     copy(&a, &b);
-    assert_eq!(numbers(&b), json!([5, 4, 3, 2, 1]), "a source without releases removes none");
+    assert_eq!(
+        numbers(&b),
+        json!([5, 4, 3, 2, 1]),
+        "a source without releases removes none"
+    );
 }
 
 #[test]
@@ -241,17 +340,32 @@ fn a_restricted_user_deploys_to_shards_and_copies_from_them() {
     a.ok(&["deploy", "rollback"]);
     assert_eq!(findings(&a), (Some(0), json!([])));
     copy(&a, &b);
-    assert_eq!((numbers(&b), stored(&target)), (json!([5, 4, 3, 2]), vec![2, 3, 4]));
+    assert_eq!(
+        (numbers(&b), stored(&target)),
+        (json!([5, 4, 3, 2]), vec![2, 3, 4])
+    );
 }
 
 #[test]
 fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
     let store = StoreKind::Redis.start();
-    let (here, Backing::Redis(redis)) = (Hourhand::new(&store.url(), &[]), &store) else { unreachable!() };
+    let (here, Backing::Redis(redis)) = (Hourhand::new(&store.url(), &[]), &store) else {
+        unreachable!()
+    };
     check(&deploy(&here, 1, "1MiB"), 0, "");
-    let info: String = redis::cmd("INFO").arg("memory").query(&mut redis.client()).expect("its memory");
-    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse::<u64>().ok());
-    redis.ask(&["CONFIG", "SET", "maxmemory", &(used.expect("a size") + (1 << 20)).to_string()]);
+    let info: String = redis::cmd("INFO")
+        .arg("memory")
+        .query(&mut redis.client())
+        .expect("its memory");
+    let used = info
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory:")?.parse::<u64>().ok());
+    redis.ask(&[
+        "CONFIG",
+        "SET",
+        "maxmemory",
+        &(used.expect("a size") + (1 << 20)).to_string(),
+    ]);
     (2..20).for_each(|version| here.manifest(&format!("hook{version}"), &text(version)));
     check(&deploy(&here, 1, "16MiB"), 1, "make room in the store");
     assert_eq!((stored(&store), numbers(&here)), (vec![1], json!([1])));
@@ -260,9 +374,16 @@ fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
     // A rollback removes a schedule although the store refuses the jobs of another one.
     let table = |name: &str, cron: &str| format!("[{name}]\nkind = 'k'\ncron = '{cron}'\n");
     redis.ask(&["CONFIG", "SET", "maxmemory", "0"]);
-    for text in [table("kept", "0 3 * * *"), table("kept", "0 4 * * *") + &table("flood", "@every 1s")] {
+    for text in [
+        table("kept", "0 3 * * *"),
+        table("kept", "0 4 * * *") + &table("flood", "@every 1s"),
+    ] {
         let echo = module(&guests::echo(), "v1", 0);
-        write_set(&here, "timed", &[("a.wasm", &echo), ("schedules.toml", text.as_bytes())]);
+        write_set(
+            &here,
+            "timed",
+            &[("a.wasm", &echo), ("schedules.toml", text.as_bytes())],
+        );
         here.ok(&["deploy", "timed"]);
     }
     let _runner = store_runner(&here, "full");
@@ -270,22 +391,32 @@ fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
     eventually("the schedule is added", LONG, || has("flood").then_some(()));
     redis.ask(&["CONFIG", "SET", "maxmemory", "1"]);
     here.ok(&["deploy", "rollback"]);
-    eventually("the schedule is removed", LONG, || (!has("flood")).then_some(()));
+    eventually("the schedule is removed", LONG, || {
+        (!has("flood")).then_some(())
+    });
     redis.ask(&["CONFIG", "SET", "maxmemory", "0"]);
-    eventually("the other one is changed", LONG, || has("0 3 * * *").then_some(()));
+    eventually("the other one is changed", LONG, || {
+        has("0 3 * * *").then_some(())
+    });
 }
 
 #[test]
 fn no_handler_gets_a_reserved_bucket() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &["nonce"]);
-    for (bucket, is_granted) in
-        [("hourhand_own", true), (BUCKET, false), ("hourhand.outbox", false), ("hourhand.own", false)]
-    {
+    for (bucket, is_granted) in [
+        ("hourhand_own", true),
+        (BUCKET, false),
+        ("hourhand.outbox", false),
+        ("hourhand.own", false),
+    ] {
         here.manifest("nonce", &format!("[allow]\nstate = '{bucket}'\n"));
-        let listed = here.json(&["handler", "list", "--handlers", "handlers"])["items"][0].to_string();
-        let found =
-            (listed.contains(&format!("\"bucket\":\"{bucket}\"")), listed.contains("is reserved, like all"));
+        let listed =
+            here.json(&["handler", "list", "--handlers", "handlers"])["items"][0].to_string();
+        let found = (
+            listed.contains(&format!("\"bucket\":\"{bucket}\"")),
+            listed.contains("is reserved, like all"),
+        );
         assert_eq!(found, (is_granted, !is_granted), "{listed}");
     }
 }

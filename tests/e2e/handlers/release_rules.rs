@@ -7,8 +7,8 @@ use std::os::unix::fs::symlink;
 use hourhand::names::Name;
 use hourhand_handlers::canary::{Canaries, Canary, Ramp, State};
 use hourhand_handlers::release::{
-    Change, File, FileHash, MODULES_MAX, Module, Pending, PrivateKey, PublicKey, RELEASES_KEPT, Refused, Set,
-    Sets, Upload, What, check_signature,
+    Change, File, FileHash, MODULES_MAX, Module, Pending, PrivateKey, PublicKey, RELEASES_KEPT,
+    Refused, Set, Sets, Upload, What, check_signature,
 };
 use hourhand_sandbox::Format;
 use serde_json::{Value, json};
@@ -31,7 +31,11 @@ struct Expected {
 
 impl Expected {
     fn serves(&self) -> Versions {
-        self.deployed.iter().chain(&self.pins).map(|(name, version)| (*name, *version)).collect()
+        self.deployed
+            .iter()
+            .chain(&self.pins)
+            .map(|(name, version)| (*name, *version))
+            .collect()
     }
 }
 
@@ -51,12 +55,19 @@ impl World {
             let kinds = vec![Name::new(name).expect("a name")];
             (
                 name.to_string(),
-                Module { format: Format::Wasm, file, manifest: None, kinds, steps: Vec::new() },
+                Module {
+                    format: Format::Wasm,
+                    file,
+                    manifest: None,
+                    kinds,
+                    steps: Vec::new(),
+                },
             )
         };
         let index = Set::index(versions.iter().map(module).collect(), None);
         let id = FileHash::of(index.as_bytes());
-        self.sets.insert(id.clone(), Set::parse(index.as_bytes()).expect("an index"));
+        self.sets
+            .insert(id.clone(), Set::parse(index.as_bytes()).expect("an index"));
         let signature = Some(self.key.sign(&id));
         if is_candidate {
             Change::Candidate { index, signature }
@@ -90,26 +101,43 @@ impl World {
     pub(super) fn promote(&mut self, name: &str) -> bool {
         self.now_ms += 1_000;
         let current = self.record.releases.current().expect("a release");
-        let Some(candidate) = current.candidates.get(name).cloned() else { return false };
+        let Some(candidate) = current.candidates.get(name).cloned() else {
+            return false;
+        };
         let canary = Canary::new(candidate.versions, Ramp::fixed(0), self.now_ms, 1);
-        self.record.begin(&candidate.kinds, canary.in_state(State::Promoted), "test");
+        self.record
+            .begin(&candidate.kinds, canary.in_state(State::Promoted), "test");
         self.record.release_promoted(self.now_ms)
     }
 
     /// The kept release that a rollback goes to, judged by what `serves` sees of each.
     fn way_back<T: PartialEq>(&self, serves: impl Fn(&Expected) -> Option<T>) -> Option<Expected> {
-        let kept = self.record.releases.list.iter().map(|release| &self.history[release.number as usize - 1]);
+        let kept = self
+            .record
+            .releases
+            .list
+            .iter()
+            .map(|release| &self.history[release.number as usize - 1]);
         let kept = Vec::from_iter(kept);
-        let is_last_of_its_like =
-            |at: usize| kept[at + 1..].iter().all(|it| serves(&it.0) != serves(&kept[at].0));
-        let fits = |at: &usize| !kept[*at].1 && serves(&kept[*at].0).is_some() && is_last_of_its_like(*at);
-        (0..kept.len() - 1).rev().find(fits).map(|at| kept[at].0.clone())
+        let is_last_of_its_like = |at: usize| {
+            kept[at + 1..]
+                .iter()
+                .all(|it| serves(&it.0) != serves(&kept[at].0))
+        };
+        let fits =
+            |at: &usize| !kept[*at].1 && serves(&kept[*at].0).is_some() && is_last_of_its_like(*at);
+        (0..kept.len() - 1)
+            .rev()
+            .find(fits)
+            .map(|at| kept[at].0.clone())
     }
 
     /// Makes a random change. Returns what it must lead to, and whether it is a rollback; `None` if it must be refused.
     fn step(&mut self, dice: &mut Dice) -> Option<(Expected, bool)> {
-        let (mut next, name) =
-            (self.history.last().expect("a release").0.clone(), NAMES[dice.below(3) as usize]);
+        let (mut next, name) = (
+            self.history.last().expect("a release").0.clone(),
+            NAMES[dice.below(3) as usize],
+        );
         let (module, serves) = (name.to_owned(), next.serves());
         let list = &self.record.releases.list;
         let number = list[dice.below(list.len() as u64) as usize].number;
@@ -123,26 +151,43 @@ impl World {
         // Pins stay as they are. What an ended pin held serves as if it were deployed.
         let pins = next.pins.clone();
         let back = |mut to: Expected| {
-            to.deployed.extend(to.pins.into_iter().filter(|(name, _)| !pins.contains_key(name)));
-            Expected { deployed: to.deployed, pins: pins.clone(), candidates: Versions::new() }
+            to.deployed.extend(
+                to.pins
+                    .into_iter()
+                    .filter(|(name, _)| !pins.contains_key(name)),
+            );
+            Expected {
+                deployed: to.deployed,
+                pins: pins.clone(),
+                candidates: Versions::new(),
+            }
         };
         let (change, expected) = match dice.below(10) {
             0 | 1 => {
                 let all = NAMES.map(|name| (name, dice.of(1..=3)));
-                let deployed: Versions =
-                    all.into_iter().filter(|it| it.0 == name || dice.percent(80)).collect();
-                (self.change_of(&deployed, false), Some(back(Expected { deployed, ..next })))
+                let deployed: Versions = all
+                    .into_iter()
+                    .filter(|it| it.0 == name || dice.percent(80))
+                    .collect();
+                (
+                    self.change_of(&deployed, false),
+                    Some(back(Expected { deployed, ..next })),
+                )
             }
             2 | 3 => {
                 let (version, had) = (dice.of(1..=3), next.candidates.remove(name).is_some());
                 let is_valid = match serves.get(name) {
                     Some(stable) if *stable == version => had,
                     Some(_) => {
-                        next.candidates.insert(name, version).is_none() && !next.pins.contains_key(name)
+                        next.candidates.insert(name, version).is_none()
+                            && !next.pins.contains_key(name)
                     }
                     None => false,
                 };
-                (self.change_of(&[(name, version)].into(), true), is_valid.then_some(next))
+                (
+                    self.change_of(&[(name, version)].into(), true),
+                    is_valid.then_some(next),
+                )
             }
             4 => {
                 assert_eq!(self.promote(name), next.candidates.contains_key(name));
@@ -150,27 +195,61 @@ impl World {
                 return Some((next, false));
             }
             5 if !next.candidates.is_empty() => (Change::Rollback { to: None }, Some(back(next))),
-            5 => {
-                (Change::Rollback { to: None }, self.way_back(|it| Some(back(it.clone()).serves())).map(back))
-            }
+            5 => (
+                Change::Rollback { to: None },
+                self.way_back(|it| Some(back(it.clone()).serves()))
+                    .map(back),
+            ),
             6 => (Change::Rollback { to: Some(number) }, Some(back(numbered))),
-            7 => (Change::ModuleRollback { module }, pin(self.way_back(|it| it.serves().get(name).copied()))),
-            8 => (Change::Pin { module, release: number }, pin(Some(numbered))),
-            _ => (Change::Unpin { module }, next.pins.remove(name).map(|_| next)),
+            7 => (
+                Change::ModuleRollback { module },
+                pin(self.way_back(|it| it.serves().get(name).copied())),
+            ),
+            8 => (
+                Change::Pin {
+                    module,
+                    release: number,
+                },
+                pin(Some(numbered)),
+            ),
+            _ => (
+                Change::Unpin { module },
+                next.pins.remove(name).map(|_| next),
+            ),
         };
         assert_eq!(self.make(&change).is_ok(), expected.is_some(), "{change:?}");
-        Some((expected?, matches!(change, Change::Rollback { .. } | Change::ModuleRollback { .. })))
+        Some((
+            expected?,
+            matches!(
+                change,
+                Change::Rollback { .. } | Change::ModuleRollback { .. }
+            ),
+        ))
     }
 
     pub(super) fn new() -> Self {
         let key = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
-        let mut world =
-            Self { record: Canaries::default(), sets: Sets::new(), key, history: Vec::new(), now_ms: 0 };
+        let mut world = Self {
+            record: Canaries::default(),
+            sets: Sets::new(),
+            key,
+            history: Vec::new(),
+            now_ms: 0,
+        };
         let deployed = Versions::from(NAMES.map(|name| (name, 1)));
-        assert!(matches!(world.make(&Change::Rollback { to: None }), Err(Refused::NotFound(_))));
+        assert!(matches!(
+            world.make(&Change::Rollback { to: None }),
+            Err(Refused::NotFound(_))
+        ));
         let change = world.change_of(&deployed, false);
         world.make(&change).expect("the first release");
-        world.history.push((Expected { deployed, ..Expected::default() }, false));
+        world.history.push((
+            Expected {
+                deployed,
+                ..Expected::default()
+            },
+            false,
+        ));
         world
     }
 }
@@ -181,26 +260,49 @@ fn random_changes_serve_what_the_rules_say() {
     for step in 0..small_or_full(400, 50_000) {
         let before = world.record.releases.list.clone();
         let Some((expected, is_rollback)) = world.step(&mut dice) else {
-            assert_eq!(world.record.releases.list, before, "a refused change changes nothing");
+            assert_eq!(
+                world.record.releases.list, before,
+                "a refused change changes nothing"
+            );
             continue;
         };
         let (releases, sets) = (&world.record.releases, &world.sets);
         let current = releases.current().expect("a release");
         if current.number as usize == world.history.len() {
-            assert_eq!(world.history.last().expect("a release").0, expected, "no new release");
+            assert_eq!(
+                world.history.last().expect("a release").0,
+                expected,
+                "no new release"
+            );
         } else {
             world.history.last_mut().expect("a release").1 = is_rollback;
             if let What::Rollback(target) = current.what {
-                world.history[target as usize..].iter_mut().for_each(|(_, left)| *left = true);
+                world.history[target as usize..]
+                    .iter_mut()
+                    .for_each(|(_, left)| *left = true);
             }
             world.history.push((expected.clone(), false));
         }
-        let serves =
-            current.modules(sets).expect("its sets").into_iter().map(|(name, it)| (name, it.file.bytes));
-        assert_eq!(json!(BTreeMap::from_iter(serves)), json!(expected.serves()), "step {step}");
-        let size =
-            |name: &str| current.candidates[name].place.module(name, sets).expect("a module").file.bytes;
-        let candidates = BTreeMap::from_iter(current.candidates.keys().map(|name| (name, size(name))));
+        let serves = current
+            .modules(sets)
+            .expect("its sets")
+            .into_iter()
+            .map(|(name, it)| (name, it.file.bytes));
+        assert_eq!(
+            json!(BTreeMap::from_iter(serves)),
+            json!(expected.serves()),
+            "step {step}"
+        );
+        let size = |name: &str| {
+            current.candidates[name]
+                .place
+                .module(name, sets)
+                .expect("a module")
+                .file
+                .bytes
+        };
+        let candidates =
+            BTreeMap::from_iter(current.candidates.keys().map(|name| (name, size(name))));
         assert_eq!(json!(candidates), json!(expected.candidates), "step {step}");
         assert_eq!(current.number as usize, world.history.len());
         assert_eq!(releases.list.len(), world.history.len().min(RELEASES_KEPT));
@@ -209,7 +311,10 @@ fn random_changes_serve_what_the_rules_say() {
             current.signatures.keys().eq(current.sets()),
             "each set has its signature, and no other is kept"
         );
-        assert!(!world.record.clone().release_promoted(world.now_ms), "step {step}: no old promotion counts");
+        assert!(
+            !world.record.clone().release_promoted(world.now_ms),
+            "step {step}: no old promotion counts"
+        );
     }
     assert_eq!(Canaries::read(&world.record.record()), Ok(world.record));
 }
@@ -224,21 +329,37 @@ fn the_way_back_outlasts_many_releases_and_a_promotion_meanwhile_stops_all_but_a
         world.make(&candidate).expect("a candidate");
     }
     let older = world.record.releases.clone();
-    assert_eq!(older.rollback_target(&world.sets).map(|release| release.number), Some(1));
+    assert_eq!(
+        older
+            .rollback_target(&world.sets)
+            .map(|release| release.number),
+        Some(1)
+    );
 
-    world.begin(&Change::Rollback { to: None }).expect("a rollback");
+    world
+        .begin(&Change::Rollback { to: None })
+        .expect("a rollback");
     assert!(world.promote("a"));
     let refused = world.record.switch(&world.sets, world.now_ms, 0);
-    assert!(matches!(&refused, Err(Refused::Conflict(why)) if why.contains("promotion of a")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(Refused::Conflict(why)) if why.contains("promotion of a")),
+        "{refused:?}"
+    );
     let candidate = world.change_of(&[("a", 3)].into(), true);
     world.make(&candidate).expect("a candidate");
     world.begin(&second).expect("a deploy");
     assert!(world.promote("a"));
-    world.record.switch(&world.sets, 0, 99).expect("a switch, with a clock that has jumped back");
+    world
+        .record
+        .switch(&world.sets, 0, 99)
+        .expect("a switch, with a clock that has jumped back");
 
     let (mut known, mut lost) = (world.record.releases, older.clone());
     assert_eq!(known.current().map(|release| release.number), Some(100));
-    assert!(!known.restore(&older) && lost.restore(&known), "the later switch wins");
+    assert!(
+        !known.restore(&older) && lost.restore(&known),
+        "the later switch wins"
+    );
     assert_eq!(lost, known);
 }
 
@@ -247,10 +368,24 @@ fn a_candidate_without_a_manifest_keeps_that_of_the_stable_version() {
     let mut world = World::new();
     let (file, manifest) = (File::of(b"stable"), Some(File::of(b"manifest")));
     let kinds = vec![Name::new("of_the_manifest").expect("a name")];
-    let stable = Module { format: Format::Wasm, file, manifest, kinds, steps: Vec::new() };
+    let stable = Module {
+        format: Format::Wasm,
+        file,
+        manifest,
+        kinds,
+        steps: Vec::new(),
+    };
     let index = Set::index([("a".to_owned(), stable.clone())].into(), None);
-    world.sets.insert(FileHash::of(index.as_bytes()), Set::parse(index.as_bytes()).expect("an index"));
-    world.make(&Change::Deploy { index, signature: None }).expect("a deploy");
+    world.sets.insert(
+        FileHash::of(index.as_bytes()),
+        Set::parse(index.as_bytes()).expect("an index"),
+    );
+    world
+        .make(&Change::Deploy {
+            index,
+            signature: None,
+        })
+        .expect("a deploy");
     let serving = |world: &World| {
         let current = world.record.releases.current().expect("a release");
         current.modules(&world.sets).expect("its sets")["a"].clone()
@@ -260,7 +395,13 @@ fn a_candidate_without_a_manifest_keeps_that_of_the_stable_version() {
         world.make(&candidate).expect("a candidate");
         assert!(world.promote("a"));
         let file = File::of("a".repeat(version as usize).as_bytes());
-        assert_eq!(serving(&world), Module { file, ..stable.clone() });
+        assert_eq!(
+            serving(&world),
+            Module {
+                file,
+                ..stable.clone()
+            }
+        );
     }
 }
 
@@ -269,7 +410,9 @@ fn a_directory_gives_the_files_that_a_runner_would_load_or_says_what_to_do() {
     const WEBHOOK: &str = "[webhook]\nurl = 'https://example.com/'\nsecret = 's'\n";
     let dir_with = |files: &[(&str, &str)]| {
         let dir = tempfile::tempdir().expect("a directory");
-        files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).expect("a file"));
+        files
+            .iter()
+            .for_each(|(name, text)| fs::write(dir.path().join(name), text).expect("a file"));
         dir
     };
     let dir = dir_with(&[
@@ -282,34 +425,80 @@ fn a_directory_gives_the_files_that_a_runner_would_load_or_says_what_to_do() {
     ]);
     let plain = Upload::read(dir.path()).expect("a set");
     let contents = plain.contents();
-    let modules = Vec::from_iter(contents.modules.iter().map(|it| (it.file(), it.manifest.as_deref())));
-    let expected = [("a.wasm", Some("timeout = '1s'\n")), ("b.sql", None), ("hook.toml", Some(WEBHOOK))];
-    assert_eq!(modules, expected.map(|(file, manifest)| (file.to_owned(), manifest)));
-    assert_eq!((contents.schedules.as_deref(), plain.files.len()), (Some("# none\n"), 6));
+    let modules = Vec::from_iter(
+        contents
+            .modules
+            .iter()
+            .map(|it| (it.file(), it.manifest.as_deref())),
+    );
+    let expected = [
+        ("a.wasm", Some("timeout = '1s'\n")),
+        ("b.sql", None),
+        ("hook.toml", Some(WEBHOOK)),
+    ];
+    assert_eq!(
+        modules,
+        expected.map(|(file, manifest)| (file.to_owned(), manifest))
+    );
+    assert_eq!(
+        (contents.schedules.as_deref(), plain.files.len()),
+        (Some("# none\n"), 6)
+    );
     fs::rename(dir.path().join("a.wasm"), dir.path().join(".a.wasm")).expect("a dot file");
     symlink(".a.wasm", dir.path().join("a.wasm")).expect("a link");
     fs::write(dir.path().join("README.md"), "text").expect("another file");
     fs::create_dir(dir.path().join("old.wasm")).expect("a directory");
     assert_eq!(Upload::read(dir.path()).expect("a set").id, plain.id);
     fs::remove_file(dir.path().join(".a.wasm")).expect("the link's target");
-    let refused = Upload::read(dir.path()).expect_err("a broken link").to_string();
-    assert!(refused.contains("a.wasm: cannot read it: it is a link to a missing file"), "{refused}");
+    let refused = Upload::read(dir.path())
+        .expect_err("a broken link")
+        .to_string();
+    assert!(
+        refused.contains("a.wasm: cannot read it: it is a link to a missing file"),
+        "{refused}"
+    );
 
     let large = "#".repeat(300_000);
     for (files, part) in [
         (&[][..], "expected 1 to 500 handlers"),
-        (&[("schedules.toml", "# none")], "expected 1 to 500 handlers"),
-        (&[("a.wasm", "1"), ("a.next.wasm", "2")], "a.next.wasm: a set has no candidates: name it a.wasm"),
-        (&[("a.wasm", "1"), ("a.next.toml", "")], "a.next.toml: a set has no candidates"),
-        (&[("a.wasm", "1"), ("a.pin", "")], "a.pin: a set has no pins"),
-        (&[("a.wasm", "1"), ("b.toml", "timeout = '1s'")], "b.toml: expected a .wasm or .sql file"),
-        (&[("a.wasm", "1"), ("a.sql", "SELECT 1")], "a.sql: it is ignored, because a.wasm has the same name"),
+        (
+            &[("schedules.toml", "# none")],
+            "expected 1 to 500 handlers",
+        ),
+        (
+            &[("a.wasm", "1"), ("a.next.wasm", "2")],
+            "a.next.wasm: a set has no candidates: name it a.wasm",
+        ),
+        (
+            &[("a.wasm", "1"), ("a.next.toml", "")],
+            "a.next.toml: a set has no candidates",
+        ),
+        (
+            &[("a.wasm", "1"), ("a.pin", "")],
+            "a.pin: a set has no pins",
+        ),
+        (
+            &[("a.wasm", "1"), ("b.toml", "timeout = '1s'")],
+            "b.toml: expected a .wasm or .sql file",
+        ),
+        (
+            &[("a.wasm", "1"), ("a.sql", "SELECT 1")],
+            "a.sql: it is ignored, because a.wasm has the same name",
+        ),
         (&[("a b.wasm", "1")], "rename the file"),
         (&[("schedules.wasm", "1")], "is reserved"),
-        (&[("a.wasm", "1"), ("a.toml", &large)], "a.toml: expected at most 262144 bytes, got 300000"),
+        (
+            &[("a.wasm", "1"), ("a.toml", &large)],
+            "a.toml: expected at most 262144 bytes, got 300000",
+        ),
     ] {
-        let refused = Upload::read(dir_with(files).path()).expect_err(part).to_string();
-        assert!(refused.contains(part) && refused.lines().count() == 1, "{part:?} is missing in: {refused}");
+        let refused = Upload::read(dir_with(files).path())
+            .expect_err(part)
+            .to_string();
+        assert!(
+            refused.contains(part) && refused.lines().count() == 1,
+            "{part:?} is missing in: {refused}"
+        );
     }
 }
 
@@ -318,8 +507,9 @@ fn an_index_with_a_wrong_name_count_or_size_is_refused() {
     let file = |hash: &str, bytes: u64| json!({"hash": hash.repeat(64), "bytes": bytes});
     let module = |format: &str, file: Value| json!({"format": format, "file": file, "kinds": []});
     let index = |modules: Value| json!({"format": 1, "modules": modules});
-    let (good, parse) =
-        (module("wasm", file("a", 1)), |index: &Value| Set::parse(index.to_string().as_bytes()));
+    let (good, parse) = (module("wasm", file("a", 1)), |index: &Value| {
+        Set::parse(index.to_string().as_bytes())
+    });
     assert!(parse(&index(json!({"a": good}))).is_ok());
     let many = Value::from_iter((0..=MODULES_MAX).map(|n| (format!("m{n}"), good.clone())));
     for (index, part) in [
@@ -327,17 +517,38 @@ fn an_index_with_a_wrong_name_count_or_size_is_refused() {
         (index(json!({"a.next": good})), "no candidates"),
         (index(json!({})), "got 0"),
         (index(many), "got 501"),
-        (index(json!({"a": module("wasm", file("/", 1))})), "expected a hash"),
-        (index(json!({"a": module("wasm", file("a", u64::MAX))})), "over the module limit"),
-        (index(json!({"a": module("sql", file("a", 1 << 20))})), "over the limit"),
-        (index(json!({"a": module("webhook", file("a", 1 << 20))})), "a.toml: expected at most"),
-        (index(json!({"a": module("native", file("a", 1))})), "cannot read the index"),
-        (index(json!({"a": good, "b": module("wasm", file("a", 2))})), "two sizes"),
+        (
+            index(json!({"a": module("wasm", file("/", 1))})),
+            "expected a hash",
+        ),
+        (
+            index(json!({"a": module("wasm", file("a", u64::MAX))})),
+            "over the module limit",
+        ),
+        (
+            index(json!({"a": module("sql", file("a", 1 << 20))})),
+            "over the limit",
+        ),
+        (
+            index(json!({"a": module("webhook", file("a", 1 << 20))})),
+            "a.toml: expected at most",
+        ),
+        (
+            index(json!({"a": module("native", file("a", 1))})),
+            "cannot read the index",
+        ),
+        (
+            index(json!({"a": good, "b": module("wasm", file("a", 2))})),
+            "two sizes",
+        ),
         (
             json!({"format": 1, "modules": {"a": good}, "schedules": file("b", 1 << 20)}),
             "schedules.toml: expected",
         ),
-        (json!({"format": 2, "modules": {"a": good}}), "upgrade Hourhand"),
+        (
+            json!({"format": 2, "modules": {"a": good}}),
+            "upgrade Hourhand",
+        ),
         (
             json!({"format": 1, "modules": {"a": good}, "more": " ".repeat(1 << 20)}),
             "expected an index of at most",
@@ -352,17 +563,29 @@ fn an_index_with_a_wrong_name_count_or_size_is_refused() {
 fn keys_are_those_of_openssl_and_a_signature_fits_one_set() {
     // The example of RFC 8410, section 10.
     let secret = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
-    let pem = |label: &str| format!("-----BEGIN {label}-----\r\n{secret}\r\n-----END {label}-----\r\n");
+    let pem =
+        |label: &str| format!("-----BEGIN {label}-----\r\n{secret}\r\n-----END {label}-----\r\n");
     let key = PrivateKey::from_pem(&pem("PRIVATE KEY")).expect("a key");
-    let public: PublicKey =
-        "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=".parse().expect("a key");
+    let public: PublicKey = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
+        .parse()
+        .expect("a key");
     assert_eq!(key.public(), public);
     assert_eq!(public.to_string().parse(), Ok(public.clone()));
-    assert!(PrivateKey::from_pem(&pem("ENCRYPTED PRIVATE KEY")).is_err_and(|why| !why.contains(secret)));
-    assert!(secret.parse::<PublicKey>().is_err_and(|why| why.ends_with("got a private key")));
+    assert!(
+        PrivateKey::from_pem(&pem("ENCRYPTED PRIVATE KEY")).is_err_and(|why| !why.contains(secret))
+    );
+    assert!(
+        secret
+            .parse::<PublicKey>()
+            .is_err_and(|why| why.ends_with("got a private key"))
+    );
 
     let other = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
-    let (set, other_set, keys) = (FileHash::of(b"1"), FileHash::of(b"2"), [other.public(), public]);
+    let (set, other_set, keys) = (
+        FileHash::of(b"1"),
+        FileHash::of(b"2"),
+        [other.public(), public],
+    );
     assert_eq!(check_signature(&keys, &set, Some(&key.sign(&set))), Ok(()));
     assert_eq!(check_signature(&[], &set, None), Ok(()));
     assert!(check_signature(&keys, &set, None).is_err_and(|why| why.contains("has no signature")));

@@ -25,11 +25,22 @@ impl World {
     fn offer(&mut self, a: u64) -> Result<Candidate, Refused> {
         let change = self.change_of(&[("a", a)].into(), true);
         self.make(&change)?;
-        Ok(self.record.releases.current().expect("a release").candidates["a"].clone())
+        Ok(self
+            .record
+            .releases
+            .current()
+            .expect("a release")
+            .candidates["a"]
+            .clone())
     }
 
     fn serves(&self) -> [u64; 2] {
-        let modules = self.record.releases.current().and_then(|it| it.modules(&self.sets)).expect("modules");
+        let modules = self
+            .record
+            .releases
+            .current()
+            .and_then(|it| it.modules(&self.sets))
+            .expect("modules");
         ["a", "b"].map(|name| modules[name].file.bytes)
     }
 }
@@ -49,18 +60,37 @@ fn a_candidate_that_comes_back_begins_anew() {
     }
     (0..2).for_each(|_| world.make(&ROLLBACK).expect("a rollback"));
     assert_eq!(world.serves(), [1, 1]);
-    let Candidate { kinds, versions, .. } = world.offer(3).expect("a candidate");
-    assert_eq!(world.record.promotion(&kinds, &versions), Promotion::Withdrawn);
-    assert!(!world.record.release_promoted(0), "the chain from 1 to 3 doesn't count");
+    let Candidate {
+        kinds, versions, ..
+    } = world.offer(3).expect("a candidate");
+    assert_eq!(
+        world.record.promotion(&kinds, &versions),
+        Promotion::Withdrawn
+    );
+    assert!(
+        !world.record.release_promoted(0),
+        "the chain from 1 to 3 doesn't count"
+    );
 
-    let state = |world: &World| world.record.of(&kinds, &versions).map(|canary| canary.state);
+    let state = |world: &World| {
+        world
+            .record
+            .of(&kinds, &versions)
+            .map(|canary| canary.state)
+    };
     for is_aborted in [false, true] {
         assert!(state(&world).is_none() && !world.record.has_tried(&kinds, &versions));
-        world.record.begin(&kinds, Canary::new(versions.clone(), Ramp::fixed(50), 1, 1), "test");
+        world.record.begin(
+            &kinds,
+            Canary::new(versions.clone(), Ramp::fixed(50), 1, 1),
+            "test",
+        );
         world.offer(3).expect("the same candidate");
         assert_eq!(state(&world), Some(State::Running));
         if is_aborted {
-            world.record.decide(&kinds, &versions, State::Aborted, 2, "test");
+            world
+                .record
+                .decide(&kinds, &versions, State::Aborted, 2, "test");
             is_refused(world.offer(3), "was aborted");
         }
         world.make(&ROLLBACK).expect("the end of the candidate");
@@ -71,8 +101,14 @@ fn a_candidate_that_comes_back_begins_anew() {
 
     let mut lost = Canaries::default();
     assert!(lost.releases.restore(&world.record.releases));
-    assert!(!lost.releases.has_candidate(&kinds, &versions), "its abort may be lost too");
-    assert!(!lost.releases.restore(&world.record.releases), "another runner doesn't bring it back");
+    assert!(
+        !lost.releases.has_candidate(&kinds, &versions),
+        "its abort may be lost too"
+    );
+    assert!(
+        !lost.releases.restore(&world.record.releases),
+        "another runner doesn't bring it back"
+    );
 }
 
 #[test]
@@ -82,28 +118,56 @@ fn pins_hold_until_unpin_and_rollbacks_never_go_forward() {
     for (a, b) in [(1, 1), (1, 2), (2, 2)] {
         world.deploy(a, b).expect("a deploy");
     }
-    world.make(&Change::ModuleRollback { module: b() }).expect("a pin");
+    world
+        .make(&Change::ModuleRollback { module: b() })
+        .expect("a pin");
     assert_eq!(world.serves(), [2, 1]);
     world.make(&ROLLBACK).expect("a rollback");
     assert_eq!(world.serves(), [1, 1]);
-    world.make(&Change::Rollback { to: Some(1) }).expect("a rollback");
+    world
+        .make(&Change::Rollback { to: Some(1) })
+        .expect("a rollback");
     is_refused(world.make(&ROLLBACK), "held by a pin: b");
 
     // A new key must cover the pin.
     world.key = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
     is_refused(world.deploy(3, 3), "handler unpin b");
-    assert!(world.record.releases.current().expect("a release").is_signed());
+    assert!(
+        world
+            .record
+            .releases
+            .current()
+            .expect("a release")
+            .is_signed()
+    );
     world.offer(3).expect("a candidate");
-    assert!(!world.record.releases.current().expect("a release").is_signed());
+    assert!(
+        !world
+            .record
+            .releases
+            .current()
+            .expect("a release")
+            .is_signed()
+    );
 
     // After the loss of all sets, each pin ends only by its own unpin.
-    world.make(&Change::Pin { module: a(), release: 1 }).expect("a pin");
+    world
+        .make(&Change::Pin {
+            module: a(),
+            release: 1,
+        })
+        .expect("a pin");
     world.key = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
     world.sets.clear();
     for module in [a(), b()] {
-        let Change::Deploy { index, .. } = world.change_of(&[("a", 4)].into(), false) else { unreachable!() };
+        let Change::Deploy { index, .. } = world.change_of(&[("a", 4)].into(), false) else {
+            unreachable!()
+        };
         is_refused(
-            world.make(&Change::Deploy { index, signature: None }),
+            world.make(&Change::Deploy {
+                index,
+                signature: None,
+            }),
             &format!("handler unpin {module}"),
         );
         world.make(&Change::Unpin { module }).expect("an unpin");
@@ -113,32 +177,53 @@ fn pins_hold_until_unpin_and_rollbacks_never_go_forward() {
 
 /// Overwrites the first piece of a file.
 fn damage(store: &Backing, hash: &FileHash) {
-    let (bucket, key) = (Name::new("hourhand.releases").expect("a name"), format!("{hash}/0"));
+    let (bucket, key) = (
+        Name::new("hourhand.releases").expect("a name"),
+        format!("{hash}/0"),
+    );
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    runtime.block_on(async { store.open().set_state(&bucket, &key, b"damaged").await }).expect("written");
+    runtime
+        .block_on(async { store.open().set_state(&bucket, &key, b"damaged").await })
+        .expect("written");
 }
 
 fn pinned_set(store: &Backing, name: &str) -> FileHash {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let stored = runtime.block_on(async { store.open().canaries().await }).expect("the record");
+    let stored = runtime
+        .block_on(async { store.open().canaries().await })
+        .expect("the record");
     let canaries = Canaries::read(&stored.record).expect("a record");
-    canaries.releases.current().expect("a release").pins[name].set.clone()
+    canaries.releases.current().expect("a release").pins[name]
+        .set
+        .clone()
 }
 
 /// A machine with the directories `v1` to `v3`, in each of which all three modules differ.
 fn machine(store: &Backing) -> Hourhand {
     let here = Hourhand::patient(&store.url(), &[]);
-    fs::write(here.dir.path().join("hourhand.toml"), "handlers_from = 'store'\n").expect("a file");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "handlers_from = 'store'\n",
+    )
+    .expect("a file");
     for dir in ["v1", "v2", "v3"] {
         let bytes = module(&guests::echo(), dir, 0);
-        write_set(&here, dir, &[("a.wasm", &bytes), ("b.wasm", &bytes), ("c.wasm", &bytes)]);
+        write_set(
+            &here,
+            dir,
+            &[("a.wasm", &bytes), ("b.wasm", &bytes), ("c.wasm", &bytes)],
+        );
     }
     here
 }
 
 #[track_caller]
 fn run(here: &Hourhand, line: &str, code: i32, words: &[&str]) {
-    ends(here.spawned(here.command(&Vec::from_iter(line.split(' '))), |_| ()), code, words);
+    ends(
+        here.spawned(here.command(&Vec::from_iter(line.split(' '))), |_| ()),
+        code,
+        words,
+    );
 }
 
 #[test]
@@ -149,25 +234,47 @@ fn runners_restore_what_a_change_lacks_and_an_unsigned_pin_costs_only_its_module
     run(&here, "deploy v1", 0, &[]);
     run(&here, "deploy v2", 0, &[]);
     damage(&store, &FileHash::of(&module(&guests::echo(), "v1", 0)));
-    run(&here, "deploy rollback", 0, &["a runner to restore", "release 3 serves on 1 runner"]);
+    run(
+        &here,
+        "deploy rollback",
+        0,
+        &["a runner to restore", "release 3 serves on 1 runner"],
+    );
     run(&here, "handler pin a", 0, &[]);
     damage(&store, &pinned_set(&store, "a"));
     run(&here, "deploy v2", 0, &["held by a pin: a"]);
     assert!(runner.stop().success());
 
     let key = here.ok(&["deploy", "key", "key.pem"]);
-    run(&here, "deploy v3 --sign key.pem", 4, &["a is pinned to a version that this key has not signed"]);
+    run(
+        &here,
+        "deploy v3 --sign key.pem",
+        4,
+        &["a is pinned to a version that this key has not signed"],
+    );
     damage(&store, &pinned_set(&store, "a"));
-    run(&here, "deploy v3", 4, &["the store has lost", "handler unpin a"]);
+    run(
+        &here,
+        "deploy v3",
+        4,
+        &["the store has lost", "handler unpin a"],
+    );
     run(&here, "handler unpin a", 0, &["a is not pinned"]);
     run(&here, "deploy v3 --sign key.pem", 0, &["changed: a, b, c"]);
 
     // Two modules go back to unsigned versions, before any runner has the key.
     run(&here, "handler rollback a", 0, &[]);
     run(&here, "handler rollback b", 0, &[]);
-    write_set(&here, "tried", &[("c.wasm", &module(&guests::echo(), "tried", 0))]);
+    write_set(
+        &here,
+        "tried",
+        &[("c.wasm", &module(&guests::echo(), "tried", 0))],
+    );
     run(&here, "deploy tried --candidate --sign key.pem", 0, &[]);
-    let settings = format!("handlers_from = 'store'\ndeploy_keys = ['{}']\n", key.trim());
+    let settings = format!(
+        "handlers_from = 'store'\ndeploy_keys = ['{}']\n",
+        key.trim()
+    );
     fs::write(here.dir.path().join("hourhand.toml"), settings).expect("a file");
     let (strict, _) = store_runner(&here, "strict");
     assert!(
@@ -175,24 +282,56 @@ fn runners_restore_what_a_change_lacks_and_an_unsigned_pin_costs_only_its_module
         "{}",
         strict.log()
     );
-    let is_named =
-        || here.run(&["doctor"]).stdout.windows(15).any(|it| it == b"handler unpin a").then_some(());
+    let is_named = || {
+        here.run(&["doctor"])
+            .stdout
+            .windows(15)
+            .any(|it| it == b"handler unpin a")
+            .then_some(())
+    };
     eventually("the doctor names the pin", LONG, is_named);
     let listed = here.json(&["handler", "list"])["items"].take();
     for (kind, status) in [("a", "broken"), ("b", "broken"), ("c", "active")] {
         let is_it = |item: &Value| item["kind"] == kind && item["status"] == status;
-        assert!(listed.as_array().expect("a list").iter().any(is_it), "{listed}");
+        assert!(
+            listed.as_array().expect("a list").iter().any(is_it),
+            "{listed}"
+        );
     }
 
     // The runner follows each release that costs it no module, and stops only deploys.
     let part = "warning: runner strict: it serves only a part of the release: ";
-    run(&here, "deploy rollback", 0, &["candidates ended: c", "fully serves on 0 of 1 runners", part]);
-    run(&here, "handler rollback c", 1, &["strict cannot load the release: ", "no switch was made"]);
-    run(&here, "deploy tried --candidate --sign key.pem", 1, &["strict cannot load the release: "]);
+    run(
+        &here,
+        "deploy rollback",
+        0,
+        &[
+            "candidates ended: c",
+            "fully serves on 0 of 1 runners",
+            part,
+        ],
+    );
+    run(
+        &here,
+        "handler rollback c",
+        1,
+        &["strict cannot load the release: ", "no switch was made"],
+    );
+    run(
+        &here,
+        "deploy tried --candidate --sign key.pem",
+        1,
+        &["strict cannot load the release: "],
+    );
     run(&here, "handler unpin b", 0, &[part, "handler unpin a"]);
     let fleet = here.json(&["runner", "list"]);
     assert_eq!(fleet["items"][0]["kinds"], json!(["b", "c"]), "{fleet}");
-    assert!(fleet["differences"].to_string().contains("a part of release "), "{fleet}");
+    assert!(
+        fleet["differences"]
+            .to_string()
+            .contains("a part of release "),
+        "{fleet}"
+    );
     run(&here, "handler unpin a", 0, &["serves on 1 runner"]);
 }
 
@@ -202,10 +341,15 @@ fn the_oldest_kept_release_has_no_known_changes() {
     let here = machine(&store);
     here.ok(&["deploy", "v1"]);
     for _ in 0..RELEASES_KEPT / 2 {
-        ["pin", "unpin"].iter().for_each(|verb| _ = here.ok(&["handler", verb, "a"]));
+        ["pin", "unpin"]
+            .iter()
+            .for_each(|verb| _ = here.ok(&["handler", verb, "a"]));
     }
     let oldest = here.json(&["deploy", "list"])["items"][RELEASES_KEPT - 1].take();
-    assert_eq!([&oldest["number"], &oldest["changes"]["added"]], [&json!(2), &json!([])]);
+    assert_eq!(
+        [&oldest["number"], &oldest["changes"]["added"]],
+        [&json!(2), &json!([])]
+    );
 }
 
 #[test]

@@ -52,7 +52,9 @@ fn ran_on(here: &Hourhand, kind: &str) -> String {
 
 #[track_caller]
 fn runs_on(here: &Hourhand, kind: &str, hash: &str) {
-    eventually("jobs run on the version", LONG, || (ran_on(here, kind) == hash).then_some(()));
+    eventually("jobs run on the version", LONG, || {
+        (ran_on(here, kind) == hash).then_some(())
+    });
 }
 
 fn log_has(runner: &Runner, text: &str) {
@@ -66,7 +68,10 @@ fn eight_megabytes_are_copied_slowly_over_a_handler_under_load_and_no_job_notice
     let runner = here.runner(&[]);
     let mut lines = String::new();
     for n in 0..120 {
-        lines.push_str(&format!("{{\"kind\":\"echo\",\"delay\":\"{}ms\",\"payload\":{n}}}\n", n * 60));
+        lines.push_str(&format!(
+            "{{\"kind\":\"echo\",\"delay\":\"{}ms\",\"payload\":{n}}}\n",
+            n * 60
+        ));
     }
     fs::write(here.dir.path().join("load.ndjson"), lines).unwrap();
     here.ok(&["enqueue", "--ndjson", "load.ndjson"]);
@@ -78,15 +83,27 @@ fn eight_megabytes_are_copied_slowly_over_a_handler_under_load_and_no_job_notice
     for (n, piece) in pieces.iter().enumerate() {
         let began = monotonic();
         file.write_all(piece).unwrap();
-        std::thread::sleep(Duration::from_millis(if n == pieces.len() / 2 { 2_000 } else { 25 }));
+        std::thread::sleep(Duration::from_millis(if n == pieces.len() / 2 {
+            2_000
+        } else {
+            25
+        }));
         longest_pause = longest_pause.max(began.elapsed());
     }
     drop(file);
     here.counts("echo", "all end", LONG, |q| q["completed"] == 120);
     let jobs = here.all_jobs(&["--queue", "echo", "--state", "completed"]);
-    let hashes: BTreeSet<&str> = jobs.iter().map(|job| job["handler"].as_str().unwrap()).collect();
+    let hashes: BTreeSet<&str> = jobs
+        .iter()
+        .map(|job| job["handler"].as_str().unwrap())
+        .collect();
     let new = sha12(&new);
-    assert!(hashes.iter().all(|hash| [&old, &new].contains(&&(*hash).to_owned())), "{hashes:?}");
+    assert!(
+        hashes
+            .iter()
+            .all(|hash| [&old, &new].contains(&&(*hash).to_owned())),
+        "{hashes:?}"
+    );
     assert!(jobs.iter().all(|job| job["attempt"] == 1));
     runs_on(&here, "echo", &new);
     let may_be_reported = longest_pause >= Duration::from_secs(9);
@@ -118,11 +135,28 @@ fn without_inotify(command: &mut std::process::Command) {
     #[allow(unsafe_code, reason = "the standard library sets no filters")]
     unsafe {
         command.pre_exec(move || {
-            let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+            let program = libc::sock_fprog {
+                len: filter.len() as u16,
+                filter: filter.as_mut_ptr(),
+            };
             let none = 0 as libc::c_ulong;
-            let filtered = libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1 as libc::c_ulong, none, none, none) == 0
-                && libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) == 0;
-            if filtered { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+            let filtered = libc::prctl(
+                libc::PR_SET_NO_NEW_PRIVS,
+                1 as libc::c_ulong,
+                none,
+                none,
+                none,
+            ) == 0
+                && libc::prctl(
+                    libc::PR_SET_SECCOMP,
+                    libc::SECCOMP_MODE_FILTER,
+                    &raw const program,
+                ) == 0;
+            if filtered {
+                Ok(())
+            } else {
+                Err(std::io::Error::last_os_error())
+            }
         });
     }
 }
@@ -132,14 +166,20 @@ fn without_events_the_start_says_so_and_changes_are_found_by_scanning() {
     let (_store, here) = on_sqlite(&["echo"]);
     let blind = here.runner_made(&[], without_inotify);
     log_has(&blind, "the runner serves");
-    log_has(&blind, "no file system events for the handlers directory: scanning it for changes");
+    log_has(
+        &blind,
+        "no file system events for the handlers directory: scanning it for changes",
+    );
     assert!(blind.log().contains("every_ms=2000"), "{}", blind.log());
     let next = marked("polled", 0);
     put(&here, "echo.wasm", &next);
     runs_on(&here, "echo", &sha12(&next));
     drop(blind);
     let told = here.runner(&["--handlers-events", "off", "--handlers-scan", "1s"]);
-    log_has(&told, "file system events are off: scanning the handlers directory for changes");
+    log_has(
+        &told,
+        "file system events are off: scanning the handlers directory for changes",
+    );
     assert!(told.log().contains("every_ms=1000"), "{}", told.log());
     let next = marked("polled again", 0);
     put(&here, "echo.wasm", &next);
@@ -168,8 +208,11 @@ fn events_alone_bring_a_change_also_after_their_queue_has_overflowed_and_sighup_
     put(&here, "echo.wasm", &next);
     runs_on(&here, "echo", &sha12(&next));
     // More than the kernel queues: the change itself is told by no event, only that some were lost.
-    let most: usize =
-        fs::read_to_string("/proc/sys/fs/inotify/max_queued_events").unwrap().trim().parse().unwrap();
+    let most: usize = fs::read_to_string("/proc/sys/fs/inotify/max_queued_events")
+        .unwrap()
+        .trim()
+        .parse()
+        .unwrap();
     runner.signal(libc::SIGSTOP);
     let noise = here.handlers().join("noise");
     for _ in 0..most / 2 + 1 {
@@ -182,7 +225,10 @@ fn events_alone_bring_a_change_also_after_their_queue_has_overflowed_and_sighup_
     runs_on(&here, "echo", &sha12(&next));
     drop(runner);
     // Without events, nothing but the signal tells of this one.
-    let runner = here.runner_made(&["--handlers-scan", "1h", "--handlers-events", "off"], without_terminal);
+    let runner = here.runner_made(
+        &["--handlers-scan", "1h", "--handlers-events", "off"],
+        without_terminal,
+    );
     log_has(&runner, "the runner serves");
     let next = marked("by signal", 0);
     put(&here, "echo.wasm", &next);
@@ -199,7 +245,10 @@ fn many_strangers_a_restless_file_and_two_gigabytes_stop_no_job_and_take_no_memo
     for n in 0..small_or_full(500, 10_000) {
         fs::write(here.handlers().join(format!("unrelated-{n}")), "").unwrap();
     }
-    fs::File::create(here.handlers().join("big.wasm")).unwrap().set_len(2 << 30).unwrap();
+    fs::File::create(here.handlers().join("big.wasm"))
+        .unwrap()
+        .set_len(2 << 30)
+        .unwrap();
     log_has(&runner, "it is over the module limit");
     put(&here, "busy.wasm", &marked("busy", 0));
     let span = Duration::from_secs(small_or_full(1, 10));
@@ -207,7 +256,8 @@ fn many_strangers_a_restless_file_and_two_gigabytes_stop_no_job_and_take_no_memo
     let cpu = runner.cpu();
     while jiff::Timestamp::now() < until {
         let busy = fs::File::open(here.handlers().join("busy.wasm")).unwrap();
-        busy.set_modified(UNIX_EPOCH + Duration::from_millis(hourhand::clock::wall_ms())).unwrap();
+        busy.set_modified(UNIX_EPOCH + Duration::from_millis(hourhand::clock::wall_ms()))
+            .unwrap();
         std::thread::sleep(Duration::from_millis(100));
     }
     let used = runner.cpu() - cpu;
@@ -218,7 +268,10 @@ fn many_strangers_a_restless_file_and_two_gigabytes_stop_no_job_and_take_no_memo
     assert!(small_or_full(true, used < span * 4 / 5), "{used:?}");
     runs_on(&here, "echo", &sha12(&fs::read(guest("echo")).unwrap()));
     let status = fs::read_to_string(format!("/proc/{}/status", runner.child.id())).unwrap();
-    let peak = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
+    let peak = status
+        .lines()
+        .find(|line| line.starts_with("VmHWM"))
+        .unwrap();
     let peak: u64 = peak.split_whitespace().nth(1).unwrap().parse().unwrap();
     assert!(peak < 1 << 20, "two gigabytes were read: {peak} KiB");
     assert_eq!(runner.log().matches("over the module limit").count(), 1);
@@ -247,20 +300,40 @@ fn an_operator_goes_back_to_an_old_version_forward_and_off_the_pin() {
         hashes.push(sha12(&bytes));
         runs_on(&here, "echo", hashes.last().unwrap());
     }
-    let listed: Vec<String> = versions(&here).into_iter().map(|(hash, _, _)| hash).collect();
+    let listed: Vec<String> = versions(&here)
+        .into_iter()
+        .map(|(hash, _, _)| hash)
+        .collect();
     assert_eq!(listed, hashes.iter().rev().cloned().collect::<Vec<_>>());
 
     let said = here.ok(&["handler", "rollback", "echo"]);
-    assert!(said.contains(&hashes[1]) && said.contains(&hashes[2]), "{said}");
+    assert!(
+        said.contains(&hashes[1]) && said.contains(&hashes[2]),
+        "{said}"
+    );
     runs_on(&here, "echo", &hashes[1]);
     here.ok(&["handler", "rollback", "echo"]);
     runs_on(&here, "echo", &hashes[0]);
     let nothing = here.run(&["handler", "rollback", "echo"]);
     assert_eq!(nothing.status.code(), Some(3));
     let list = here.json(&["handler", "list"]);
-    let item = list["items"].as_array().unwrap().iter().find(|item| item["status"] == "active").unwrap();
-    assert!(item["sha256"].as_str().unwrap().starts_with(&hashes[0]), "{item:#}");
-    assert!(item["pin"]["folder_sha256"].as_str().unwrap().starts_with(&hashes[2]), "{item:#}");
+    let item = list["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|item| item["status"] == "active")
+        .unwrap();
+    assert!(
+        item["sha256"].as_str().unwrap().starts_with(&hashes[0]),
+        "{item:#}"
+    );
+    assert!(
+        item["pin"]["folder_sha256"]
+            .as_str()
+            .unwrap()
+            .starts_with(&hashes[2]),
+        "{item:#}"
+    );
 
     here.ok(&["handler", "rollback", "echo", "--to", &hashes[2]]);
     runs_on(&here, "echo", &hashes[2]);
@@ -274,9 +347,15 @@ fn an_operator_goes_back_to_an_old_version_forward_and_off_the_pin() {
     assert_eq!(ran_on(&here, "echo"), hashes[1]);
     here.ok(&["handler", "unpin", "echo"]);
     runs_on(&here, "echo", &sha12(&four));
-    let dir: Vec<PathBuf> =
-        fs::read_dir(here.handlers()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert_eq!(dir, [here.handlers().join("echo.wasm")], "a pin leaves nothing");
+    let dir: Vec<PathBuf> = fs::read_dir(here.handlers())
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
+    assert_eq!(
+        dir,
+        [here.handlers().join("echo.wasm")],
+        "a pin leaves nothing"
+    );
 }
 
 #[track_caller]
@@ -291,20 +370,45 @@ fn refused(here: &Hourhand, args: &[&str], code: i32, said: &str) {
 fn what_cannot_be_pinned_is_said_with_what_there_is() {
     let (_store, here) = on_sqlite(&["echo"]);
     let hash = sha12(&fs::read(guest("echo")).unwrap());
-    refused(&here, &["handler", "versions", "nobody"], 3, "served kinds: echo");
-    refused(&here, &["handler", "pin", "echo", "0123456789ab"], 3, &format!("there are: {hash}"));
+    refused(
+        &here,
+        &["handler", "versions", "nobody"],
+        3,
+        "served kinds: echo",
+    );
+    refused(
+        &here,
+        &["handler", "pin", "echo", "0123456789ab"],
+        3,
+        &format!("there are: {hash}"),
+    );
     refused(
         &here,
         &["handler", "rollback", "echo", "--to", "0123456789ab"],
         3,
         &format!("there are: {hash}"),
     );
-    refused(&here, &["handler", "pin", "echo", "latest"], 2, "expected 12 to 64 hex digits");
-    refused(&here, &["handler", "rollback", "echo"], 3, "no earlier version of echo");
+    refused(
+        &here,
+        &["handler", "pin", "echo", "latest"],
+        2,
+        "expected 12 to 64 hex digits",
+    );
+    refused(
+        &here,
+        &["handler", "rollback", "echo"],
+        3,
+        "no earlier version of echo",
+    );
     refused(&here, &["handler", "versions", "a b"], 2, "invalid");
     // What would not load is not pinned.
     put(&here, "broken.wasm", b"(module)");
-    refused(&here, &["handler", "pin", "broken"], 3, "served kinds: echo");
+    refused(
+        &here,
+        &["handler", "pin", "broken"],
+        3,
+        "served kinds: echo",
+    );
     let mut half = fs::read(guest("echo")).unwrap();
     half.extend_from_slice(&[0, 200, 1]);
     put(&here, "echo.wasm", &half);
@@ -313,8 +417,19 @@ fn what_cannot_be_pinned_is_said_with_what_there_is() {
     // A directory that cannot be written.
     put(&here, "echo.wasm", &fs::read(guest("echo")).unwrap());
     let read_only = Path::new("/proc/self");
-    let output = here.run(&["handler", "unpin", "echo", "--handlers", read_only.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(3), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = here.run(&[
+        "handler",
+        "unpin",
+        "echo",
+        "--handlers",
+        read_only.to_str().unwrap(),
+    ]);
+    assert_eq!(
+        output.status.code(),
+        Some(3),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     here.ok(&["handler", "unpin", "echo"]);
 }
 
@@ -327,7 +442,9 @@ fn a_compilation_ends_with_its_runner() {
     let pid = runner.child.id();
     let compiling = eventually("a process compiles", LONG, || child_of(pid));
     runner.kill();
-    eventually("it has ended", LONG, || (!Path::new(&format!("/proc/{compiling}")).exists()).then_some(()));
+    eventually("it has ended", LONG, || {
+        (!Path::new(&format!("/proc/{compiling}")).exists()).then_some(())
+    });
 }
 
 /// Holds the compilation of a module until the test lets it go. Its file in the cache is a pipe, which the runner reads
@@ -337,17 +454,32 @@ pub(super) struct HeldCompilation(PathBuf);
 impl HeldCompilation {
     /// The cache must have the code of another module, whose name shows the engine.
     pub(super) fn of(module: &[u8], cache: &Path) -> Self {
-        let mut names =
-            fs::read_dir(cache).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let other = names.find(|name| name.ends_with(".code")).expect("compiled code");
+        let mut names = fs::read_dir(cache)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let other = names
+            .find(|name| name.ends_with(".code"))
+            .expect("compiled code");
         let pipe = cache.join(hourhand_handlers::sha256_of(module) + &other[64..]);
-        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        assert!(
+            std::process::Command::new("mkfifo")
+                .arg(&pipe)
+                .status()
+                .unwrap()
+                .success()
+        );
         Self(pipe)
     }
 
     /// Waits until the runner has come to the module. It goes on when the returned file is closed.
     pub(super) fn reached(self) -> fs::File {
-        let open = || fs::File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&self.0).ok();
+        let open = || {
+            fs::File::options()
+                .write(true)
+                .custom_flags(libc::O_NONBLOCK)
+                .open(&self.0)
+                .ok()
+        };
         let hold = eventually("the runner begins to compile", LONG, open);
         fs::remove_file(&self.0).unwrap();
         hold
@@ -357,5 +489,7 @@ impl HeldCompilation {
 pub fn child_of(pid: u32) -> Option<u32> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
     let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
-    lists.filter_map(|list| list.split_whitespace().next()?.parse().ok()).next()
+    lists
+        .filter_map(|list| list.split_whitespace().next()?.parse().ok())
+        .next()
 }

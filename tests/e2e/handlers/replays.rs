@@ -27,7 +27,11 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
     let web = Web::start(|seen| {
         let secret = seen.header("x-key").unwrap_or_default().to_owned();
         let fields = vec![("Set-Cookie", "session=s3cret-cookie".to_owned())];
-        Reply::Plain(200, fields, format!("{} has {secret}", seen.target).into_bytes())
+        Reply::Plain(
+            200,
+            fields,
+            format!("{} has {secret}", seen.target).into_bytes(),
+        )
     });
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["versioned"]);
@@ -44,7 +48,13 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
     let runner = here.runner_with(&[], &[("KEY", SECRET)]);
     for n in 0..jobs {
         let payload = json!({"url": web.url(&format!("/{n}")), "key": format!("k{n}"), "card": {"number": "s3cret-card"}});
-        here.ok(&["enqueue", "versioned", &payload.to_string(), "--id", &format!("j{n}")]);
+        here.ok(&[
+            "enqueue",
+            "versioned",
+            &payload.to_string(),
+            "--id",
+            &format!("j{n}"),
+        ]);
     }
     here.counts("versioned", "all fail", LONG, |q| q["dead"] == jobs);
     let requests = web.seen().len();
@@ -68,29 +78,54 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
         assert_eq!(here.job(&id)["error"]["message"], recorded);
         assert!(recorded.contains("has (secret key)"), "{recorded}");
         let left_out = answer["left_out"].to_string();
-        for what in ["header authorization", "header set-cookie", "/card/number of the payload"] {
+        for what in [
+            "header authorization",
+            "header set-cookie",
+            "/card/number of the payload",
+        ] {
             assert!(left_out.contains(what), "{left_out}");
         }
     }
     assert_eq!(replay(&["j0", "--attempt", "1"]).1["same"], true);
     // Would a fix have worked?
-    fs::write(here.dir.path().join("fixed.wasm"), marked("versioned", "fixed", 0)).unwrap();
+    fs::write(
+        here.dir.path().join("fixed.wasm"),
+        marked("versioned", "fixed", 0),
+    )
+    .unwrap();
     fs::write(here.dir.path().join("fixed.toml"), manifest("ms 1")).unwrap();
     let (code, fixed) = replay(&["j0", "--handler", "fixed.wasm"]);
     assert_eq!(
         (code, &fixed["replayed"]["outcome"], &fixed["same"]),
         (Some(0), &json!("completed"), &json!(false))
     );
-    assert!(fixed["difference"].as_str().unwrap().starts_with("outcome: failed: error: "), "{fixed}");
+    assert!(
+        fixed["difference"]
+            .as_str()
+            .unwrap()
+            .starts_with("outcome: failed: error: "),
+        "{fixed}"
+    );
 
     assert_eq!(web.seen().len(), requests, "no request leaves a replay");
-    assert!(here.all_jobs(&["--queue", "after"]).is_empty(), "no job comes of it");
-    assert_eq!(here.run(&["state", "list", "versioned"]).status.code(), Some(3), "nor state");
+    assert!(
+        here.all_jobs(&["--queue", "after"]).is_empty(),
+        "no job comes of it"
+    );
+    assert_eq!(
+        here.run(&["state", "list", "versioned"]).status.code(),
+        Some(3),
+        "nor state"
+    );
     drop(runner);
     nothing_has_it(&store, &here, &["s3cret-cookie", "of-the-handler", SECRET]);
 
     here.ok(&["job", "delete", "j0"]);
-    assert_eq!(here.run(&["job", "replay", "j0"]).status.code(), Some(3), "it goes with its job");
+    assert_eq!(
+        here.run(&["job", "replay", "j0"]).status.code(),
+        Some(3),
+        "it goes with its job"
+    );
     // A machine that knows neither the secrets nor the limits of the operator.
     let other = Hourhand::patient(&store.url(), &[]);
     for file in ["fixed.wasm", "fixed.toml"] {
@@ -111,16 +146,29 @@ fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
     });
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["versioned"]);
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n").unwrap();
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n",
+    )
+    .unwrap();
     let manifest = |timeout: &str| {
-        let reach = format!("[allow]\nhttp = [\"{}\"]\nenv.DOES = \"ms 200\"\n", web.url(""));
+        let reach = format!(
+            "[allow]\nhttp = [\"{}\"]\nenv.DOES = \"ms 200\"\n",
+            web.url("")
+        );
         format!("record = \"failures\"\ntimeout = \"{timeout}\"\n[retry]\nattempts = 1\n{reach}")
     };
     // Long enough that the timeout comes during the request.
     here.manifest("versioned", &manifest("10s"));
     let mut runner = here.runner(&[]);
     for id in ["/silent", "/half"] {
-        here.ok(&["enqueue", "versioned", &json!({"url": web.url(id)}).to_string(), "--id", id]);
+        here.ok(&[
+            "enqueue",
+            "versioned",
+            &json!({"url": web.url(id)}).to_string(),
+            "--id",
+            id,
+        ]);
     }
     for id in ["/silent", "/half"] {
         here.job_in(id, "dead", LONG);
@@ -136,11 +184,20 @@ fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "versioned", "{}", "--id", "slow"]);
     here.job_in("slow", "dead", LONG);
-    fs::copy(here.handlers().join("versioned.wasm"), here.dir.path().join("versioned.wasm")).unwrap();
+    fs::copy(
+        here.handlers().join("versioned.wasm"),
+        here.dir.path().join("versioned.wasm"),
+    )
+    .unwrap();
     for (timeout, code) in [("100ms", 1), ("10s", 0)] {
         fs::write(here.dir.path().join("versioned.toml"), manifest(timeout)).unwrap();
         let out = here.run(&["job", "replay", "slow", "--handler", "versioned.wasm"]);
-        assert_eq!(out.status.code(), Some(code), "{}", String::from_utf8_lossy(&out.stdout));
+        assert_eq!(
+            out.status.code(),
+            Some(code),
+            "{}",
+            String::from_utf8_lossy(&out.stdout)
+        );
     }
 }
 
@@ -150,47 +207,92 @@ fn a_replay_has_typed_values_for_hidden_ones_and_finds_the_manifest_of_a_fix() {
     let web = Web::start(|_| Reply::Plain(200, Vec::new(), CUSTOMER.into()));
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["versioned", "nap"]);
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n").unwrap();
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n",
+    )
+    .unwrap();
     let record = "record = \"all\"\nrecord_without = [\"/ms\", \"/url\", \"/email\", \"/id\"]\n";
     let allow = format!("[allow]\nhttp = [\"{}\"]\n", web.url(""));
     here.manifest("nap", record);
-    here.manifest("versioned", &format!("{record}[retry]\nattempts = 1\n{allow}env.DOES = \"fails 100\"\n"));
+    here.manifest(
+        "versioned",
+        &format!("{record}[retry]\nattempts = 1\n{allow}env.DOES = \"fails 100\"\n"),
+    );
     let mut runner = here.runner(&[]);
     here.ok(&["enqueue", "nap", r#"{"ms": 2}"#, "--id", "nap", "--wait"]);
-    here.ok(&["enqueue", "versioned", &json!({"url": web.url("/private")}).to_string(), "--id", "asks"]);
+    here.ok(&[
+        "enqueue",
+        "versioned",
+        &json!({"url": web.url("/private")}).to_string(),
+        "--id",
+        "asks",
+    ]);
     here.job_in("asks", "dead", LONG);
     assert!(runner.stop().success());
     // The real number of the payload, and its real URL.
     assert!(here.ok(&["job", "replay", "nap"]).contains("naps 2 ms"));
-    assert!(here.ok(&["job", "replay", "asks"]).contains("both did the same"));
+    assert!(
+        here.ok(&["job", "replay", "asks"])
+            .contains("both did the same")
+    );
 
-    let (project, fix) = (here.dir.path().join("shop"), "shop/target/wasm32-wasip1/release/versioned.wasm");
+    let (project, fix) = (
+        here.dir.path().join("shop"),
+        "shop/target/wasm32-wasip1/release/versioned.wasm",
+    );
     fs::create_dir_all(project.join("target/wasm32-wasip1/release")).unwrap();
-    fs::copy(here.handlers().join("versioned.wasm"), here.dir.path().join(fix)).unwrap();
+    fs::copy(
+        here.handlers().join("versioned.wasm"),
+        here.dir.path().join(fix),
+    )
+    .unwrap();
     fs::write(project.join("Cargo.toml"), "").unwrap();
     let try_fix = |fix: &str, manifest: &str, outcome: &str| {
         let out = here.run(&["job", "replay", "asks", "--handler", fix]);
         let all = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
-        assert!(all.contains(manifest) && all.contains(&format!("replayed  {outcome}")), "{all}");
+        assert!(
+            all.contains(manifest) && all.contains(&format!("replayed  {outcome}")),
+            "{all}"
+        );
         assert!(!all.contains("/private"), "{all}");
         all
     };
     let still_fails = "failed: error: as its manifest says";
     try_fix(fix, "handlers/versioned.toml", still_fails);
     fs::copy(here.dir.path().join(fix), project.join("other.wasm")).unwrap();
-    try_fix("shop/other.wasm", "manifest of the version that ran", still_fails);
+    try_fix(
+        "shop/other.wasm",
+        "manifest of the version that ran",
+        still_fails,
+    );
     // This manifest hides nothing, and the replay still does.
     fs::write(project.join("versioned.toml"), &allow).unwrap();
     try_fix(fix, "shop/versioned.toml", "completed");
-    fs::write(project.join("versioned.toml"), format!("{allow}env.DOES = \"tells\"\n")).unwrap();
+    fs::write(
+        project.join("versioned.toml"),
+        format!("{allow}env.DOES = \"tells\"\n"),
+    )
+    .unwrap();
     let told = try_fix(fix, "shop/versioned.toml", "failed").replace('\\', "");
-    assert!(told.contains(r#"{"a":null,"email":"(hidden)","id":(hidden),"other":(hidden)}"#), "{told}");
+    assert!(
+        told.contains(r#"{"a":null,"email":"(hidden)","id":(hidden),"other":(hidden)}"#),
+        "{told}"
+    );
 
     // An edited payload is not the attempt's.
-    here.ok(&["job", "edit", "asks", r#"{"url": "http://edited.test/", "key": "k"}"#]);
+    here.ok(&[
+        "job",
+        "edit",
+        "asks",
+        r#"{"url": "http://edited.test/", "key": "k"}"#,
+    ]);
     let answer = here.run(&["--json", "job", "replay", "asks"]).stdout;
     let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap();
-    assert_eq!(answer["difference"], "request 1: GET (hidden), then none", "the stand-in is no URL");
+    assert_eq!(
+        answer["difference"], "request 1: GET (hidden), then none",
+        "the stand-in is no URL"
+    );
     assert_eq!(answer["replayed"]["reason"], "error", "{answer}");
 }
 
@@ -203,24 +305,44 @@ fn a_replay_finds_state_under_a_hidden_key_and_takes_no_hidden_value_from_an_edi
     here.manifest("versioned", &format!("{record}{allow}"));
     let runner = here.runner(&[]);
     let enqueue = |id: &str| {
-        here.run(&["enqueue", "versioned", r#"{"key": "ada@example.test"}"#, "--id", id, "--wait"]);
+        here.run(&[
+            "enqueue",
+            "versioned",
+            r#"{"key": "ada@example.test"}"#,
+            "--id",
+            id,
+            "--wait",
+        ]);
     };
     enqueue("first");
     enqueue("second");
     for id in ["first", "second"] {
         let answer = here.json(&["job", "replay", id]);
-        assert_eq!((&answer["same"], &answer["missing"]), (&json!(true), &json!([])), "{answer}");
+        assert_eq!(
+            (&answer["same"], &answer["missing"]),
+            (&json!(true), &json!([])),
+            "{answer}"
+        );
     }
 
     drop(runner);
-    here.manifest("versioned", &format!("{record}[retry]\nattempts = 1\n{allow}env.DOES = \"tells\"\n"));
+    here.manifest(
+        "versioned",
+        &format!("{record}[retry]\nattempts = 1\n{allow}env.DOES = \"tells\"\n"),
+    );
     let _runner = here.runner(&[]);
     enqueue("dead");
     // The handler would refuse this key.
     here.ok(&["job", "edit", "dead", r#"{"key": ""}"#]);
     let answer = here.json(&["job", "replay", "dead"]);
     assert_eq!(answer["same"], true, "{answer}");
-    assert!(answer["missing"][0].as_str().unwrap().contains("edited since"), "{answer}");
+    assert!(
+        answer["missing"][0]
+            .as_str()
+            .unwrap()
+            .contains("edited since"),
+        "{answer}"
+    );
 }
 
 #[test]
@@ -230,7 +352,11 @@ fn a_candidate_has_the_name_of_its_stable_version_and_denials_name_its_manifest(
     let manifest = "[retry]\nattempts = 1\n";
     for name in ["command", "versioned"] {
         here.manifest(name, manifest);
-        fs::write(here.handlers().join(format!("{name}.next.wasm")), marked(name, "next", 0)).unwrap();
+        fs::write(
+            here.handlers().join(format!("{name}.next.wasm")),
+            marked(name, "next", 0),
+        )
+        .unwrap();
     }
     let _runner = with_candidates(&here, here.runner(&[]));
     let compare = |kind: &str, payload: &str| {
@@ -253,17 +379,21 @@ fn a_candidate_has_the_name_of_its_stable_version_and_denials_name_its_manifest(
             Some(here.job(&id.to_string())).filter(|job| job["error"].is_object())
         });
         let next = hourhand_handlers::sha256_of(&marked("versioned", "next", 0));
-        next.starts_with(job["handler"].as_str()?).then(|| job["error"]["message"].to_string())
+        next.starts_with(job["handler"].as_str()?)
+            .then(|| job["error"]["message"].to_string())
     };
     let mut id = 0;
     here.ok(&["handler", "canary", "versioned", "--percent", "99"]);
-    let message = eventually("the candidate runs a job", LONG, || message_of_candidate(&mut id));
+    let message = eventually("the candidate runs a job", LONG, || {
+        message_of_candidate(&mut id)
+    });
     assert!(message.contains("state needs versioned.toml"), "{message}");
 
     here.manifest("versioned.next", manifest);
     eventually("the candidate has its own manifest", LONG, || {
         here.ok(&["handler", "canary", "versioned", "--percent", "99"]);
-        message_of_candidate(&mut id).filter(|message| message.contains("state needs versioned.next.toml"))
+        message_of_candidate(&mut id)
+            .filter(|message| message.contains("state needs versioned.next.toml"))
     });
     compare("versioned", denied);
 }
@@ -284,15 +414,26 @@ fn a_shadow_shows_differences_without_secrets() {
         let secret = format!("secrets.key = {{ to = \"{to}\", header = \"x-key\" }}\n");
         here.manifest(name, &format!("[allow]\n{reach}{secret}"));
     }
-    fs::write(here.handlers().join("versioned.next.wasm"), marked("versioned", "next", 0)).unwrap();
+    fs::write(
+        here.handlers().join("versioned.next.wasm"),
+        marked("versioned", "next", 0),
+    )
+    .unwrap();
     let _runner = with_candidates(&here, here.runner_with(&[], &[("KEY", SECRET)]));
     here.ok(&["handler", "canary", "versioned", "--shadow"]);
     let shown = eventually("a shadow did something else", LONG, || {
-        here.ok(&["enqueue", "versioned", &json!({"url": web.url("/x")}).to_string()]);
+        here.ok(&[
+            "enqueue",
+            "versioned",
+            &json!({"url": web.url("/x")}).to_string(),
+        ]);
         let canary = here.ok(&["handler", "canary", "versioned", "--json"]);
         canary.contains("then failed").then_some(canary)
     });
-    assert!(shown.contains("it has (secret key)") && !shown.contains("s3cret"), "{shown}");
+    assert!(
+        shown.contains("it has (secret key)") && !shown.contains("s3cret"),
+        "{shown}"
+    );
 }
 
 /// The store has none of these texts.
@@ -302,7 +443,9 @@ fn nothing_has_it(store: &crate::harness::backing::Backing, here: &Hourhand, tex
             let bytes = fs::read(format!("{path}{end}")).unwrap_or_default();
             for text in texts {
                 assert!(
-                    !bytes.windows(text.len()).any(|part| part == text.as_bytes()),
+                    !bytes
+                        .windows(text.len())
+                        .any(|part| part == text.as_bytes()),
                     "{text} is in {path}{end}"
                 );
             }

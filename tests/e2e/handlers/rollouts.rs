@@ -48,16 +48,21 @@ impl Version {
 
     fn put(self, dir: &Path, stem: &str) {
         let n = self.number;
-        let manifest = format!("concurrency = {n}\n[retry]\nattempts = {n}\n[allow.env]\nMARK = \"m{n}\"\n");
+        let manifest =
+            format!("concurrency = {n}\n[retry]\nattempts = {n}\n[allow.env]\nMARK = \"m{n}\"\n");
         for (extension, bytes) in [("toml", manifest.into_bytes()), ("wasm", self.bytes())] {
             fs::write(dir.join(".staged"), bytes).expect("written");
-            fs::rename(dir.join(".staged"), dir.join(format!("{stem}.{extension}"))).expect("renamed");
+            fs::rename(dir.join(".staged"), dir.join(format!("{stem}.{extension}")))
+                .expect("renamed");
         }
     }
 
     /// Its hash, and the number in its limits and in its variable.
     fn told(self) -> (String, u64) {
-        (hourhand_handlers::sha256_of(&self.bytes())[..12].to_owned(), self.number)
+        (
+            hourhand_handlers::sha256_of(&self.bytes())[..12].to_owned(),
+            self.number,
+        )
     }
 }
 
@@ -91,22 +96,41 @@ impl Fleet {
 
     /// The machines on which a command has to be given.
     fn each(&self) -> impl Iterator<Item = &Hourhand> {
-        self.machines.iter().take(if self.from_store { 1 } else { 2 }).map(|machine| &machine.here)
+        self.machines
+            .iter()
+            .take(if self.from_store { 1 } else { 2 })
+            .map(|machine| &machine.here)
     }
 
     fn start(&mut self, place: usize) {
         let (machine, name) = (&mut self.machines[place], NAMES[place]);
-        let runner =
-            machine.here.spawned(machine.here.command(&["run", "--queues", name, "--name", name]), |_| ());
-        eventually("the runner serves", SOON, || runner.log().contains("the runner serves").then_some(()));
+        let runner = machine.here.spawned(
+            machine
+                .here
+                .command(&["run", "--queues", name, "--name", name]),
+            |_| (),
+        );
+        eventually("the runner serves", SOON, || {
+            runner.log().contains("the runner serves").then_some(())
+        });
         machine.runner = Some(runner);
     }
 
     fn new_version(&mut self, not: &[u64]) -> Version {
-        let taken = [self.stable.module, self.machines[0].file, self.machines[1].file];
-        let free: Vec<u64> = (0..).filter(|it| !taken.contains(it) && !not.contains(it)).take(2).collect();
+        let taken = [
+            self.stable.module,
+            self.machines[0].file,
+            self.machines[1].file,
+        ];
+        let free: Vec<u64> = (0..)
+            .filter(|it| !taken.contains(it) && !not.contains(it))
+            .take(2)
+            .collect();
         self.numbers += 1;
-        Version { module: free[self.dice.below(free.len() as u64) as usize], number: self.numbers }
+        Version {
+            module: free[self.dice.below(free.len() as u64) as usize],
+            number: self.numbers,
+        }
     }
 
     fn becomes_stable(&mut self, version: Version) {
@@ -122,7 +146,8 @@ impl Fleet {
     fn release(&self, version: Version, flags: &[&str]) {
         let dir = tempfile::tempdir().expect("a directory");
         version.put(dir.path(), "charge");
-        self.first().ok(&[&["deploy", dir.path().to_str().expect("a path")], flags].concat());
+        self.first()
+            .ok(&[&["deploy", dir.path().to_str().expect("a path")], flags].concat());
     }
 
     fn deploy(&mut self, version: Version) {
@@ -147,21 +172,30 @@ impl Fleet {
         }
         match self.from_store {
             true => self.release(version, &["--candidate"]),
-            false => self.each().for_each(|here| version.put(&here.handlers(), "charge.next")),
+            false => self
+                .each()
+                .for_each(|here| version.put(&here.handlers(), "charge.next")),
         }
         let (hash, number) = version.told();
         // Only a job shows that a runner has this candidate, and no earlier one.
-        eventually(&format!("{version:?} runs jobs as a candidate"), SOON, || {
-            self.first().run(&["handler", "canary", "charge", "--percent", "100"]);
-            let runs = |place| matches!(self.ran_on(place), (on, mark, _) if on == hash && mark == number);
-            (runs(0) && runs(1)).then_some(())
-        });
+        eventually(
+            &format!("{version:?} runs jobs as a candidate"),
+            SOON,
+            || {
+                self.first()
+                    .run(&["handler", "canary", "charge", "--percent", "100"]);
+                let runs = |place| matches!(self.ran_on(place), (on, mark, _) if on == hash && mark == number);
+                (runs(0) && runs(1)).then_some(())
+            },
+        );
         version
     }
 
     /// The answers of a command about the handler, on each machine that needs it.
     fn on_each(&self, verb: &str) -> Vec<Value> {
-        self.each().map(|here| here.json(&["handler", verb, "charge"])).collect()
+        self.each()
+            .map(|here| here.json(&["handler", verb, "charge"]))
+            .collect()
     }
 
     fn decide(&self, what: &str) {
@@ -218,7 +252,10 @@ impl Fleet {
             return format!("{version:?} is promoted");
         }
         for extension in ["toml", "wasm"] {
-            let (next, stable) = (format!("charge.next.{extension}"), format!("charge.{extension}"));
+            let (next, stable) = (
+                format!("charge.next.{extension}"),
+                format!("charge.{extension}"),
+            );
             match way {
                 1 => fs::rename(file(&next), file(&stable)).expect("moved"),
                 _ => fs::remove_file(file(&next)).expect("removed"),
@@ -227,7 +264,11 @@ impl Fleet {
         if way == 1 {
             machine.file = version.module;
         }
-        format!("{version:?} is promoted, and {} on {}", ["moved", "removed"][way as usize - 1], NAMES[place])
+        format!(
+            "{version:?} is promoted, and {} on {}",
+            ["moved", "removed"][way as usize - 1],
+            NAMES[place]
+        )
     }
 
     fn roll_back(&mut self) -> (String, bool) {
@@ -244,7 +285,10 @@ impl Fleet {
         let answers = self.on_each("rollback");
         if !self.from_store {
             let told = answers[0]["not_reached"].to_string();
-            assert!(told.contains("on runner b"), "the other machine is named: {told}");
+            assert!(
+                told.contains("on runner b"),
+                "the other machine is named: {told}"
+            );
         }
         self.is_pinned = true;
         (format!("back to {to:?}"), has_not_reached_all(&answers))
@@ -252,9 +296,15 @@ impl Fleet {
 
     /// The hash, the variable and the attempts of a new job on a machine.
     fn ran_on(&self, place: usize) -> (String, u64, u64) {
-        let id = self.first().ok(&["enqueue", "charge", "do variables", "--queue", NAMES[place]]);
+        let id = self
+            .first()
+            .ok(&["enqueue", "charge", "do variables", "--queue", NAMES[place]]);
         let job = self.first().job_in(id.trim(), "completed", SOON);
-        let mark = job["result"].as_str().expect("a result").lines().find_map(|it| it.strip_prefix("MARK=m"));
+        let mark = job["result"]
+            .as_str()
+            .expect("a result")
+            .lines()
+            .find_map(|it| it.strip_prefix("MARK=m"));
         let mark = mark.and_then(|mark| mark.parse().ok()).expect("a mark");
         (
             job["handler"].as_str().expect("a hash").to_owned(),
@@ -269,21 +319,34 @@ impl Fleet {
         for (place, Machine { here, .. }) in self.machines.iter().enumerate() {
             let told = format!("{expected:?} on {} after {steps:#?}", NAMES[place]);
             if takes_time {
-                eventually(&told, SOON, || (self.ran_on(place) == expected).then_some(()));
+                eventually(&told, SOON, || {
+                    (self.ran_on(place) == expected).then_some(())
+                });
             }
             let list = here.json(&["handler", "list"]);
             let rows = list["items"].as_array().expect("items");
-            let active: Vec<&Value> = rows.iter().filter(|row| row["status"] == "active").collect();
-            let is_it = |row: &Value| row["sha256"].as_str().is_some_and(|it| it.starts_with(&hash));
+            let active: Vec<&Value> = rows
+                .iter()
+                .filter(|row| row["status"] == "active")
+                .collect();
+            let is_it = |row: &Value| {
+                row["sha256"]
+                    .as_str()
+                    .is_some_and(|it| it.starts_with(&hash))
+            };
             assert!(
                 matches!(active[..], [row] if is_it(row) && row["limits"]["concurrency"] == number),
                 "{told}: {list:#}"
             );
             assert_eq!(self.ran_on(place), expected, "{told}");
             let versions = here.json(&["handler", "versions", "charge"]);
-            let serves =
-                versions["items"].as_array().expect("items").iter().find(|row| row["serves"] == true);
-            let manifests = serves.map(|row| [&row["manifest_sha256"], &active[0]["manifest_sha256"]]);
+            let serves = versions["items"]
+                .as_array()
+                .expect("items")
+                .iter()
+                .find(|row| row["serves"] == true);
+            let manifests =
+                serves.map(|row| [&row["manifest_sha256"], &active[0]["manifest_sha256"]]);
             assert!(
                 serves.is_some_and(is_it) && manifests.is_some_and(|[a, b]| a == b),
                 "{told}: {versions:#}"
@@ -294,18 +357,33 @@ impl Fleet {
 
 /// Whether the last command has given up waiting for a runner, and says so.
 fn has_not_reached_all(answers: &[Value]) -> bool {
-    answers[answers.len() - 1]["not_reached"].as_array().is_some_and(|lines| !lines.is_empty())
+    answers[answers.len() - 1]["not_reached"]
+        .as_array()
+        .is_some_and(|lines| !lines.is_empty())
 }
 
 fn happens(on: StoreKind, from_store: bool, seed: u64, is_soak: bool) {
     let store = on.start();
     let machine = |_| {
         let here = Hourhand::patient(&store.url(), &[]);
-        let settings = format!("handlers_from = \"{}\"\n", if from_store { "store" } else { "directory" });
+        let settings = format!(
+            "handlers_from = \"{}\"\n",
+            if from_store { "store" } else { "directory" }
+        );
         fs::write(here.dir.path().join("hourhand.toml"), settings).expect("settings");
-        Machine { runner: None, here, file: 0 }
+        Machine {
+            runner: None,
+            here,
+            file: 0,
+        }
     };
-    let (stable, machines) = (Version { module: 0, number: 1 }, NAMES.map(machine).into());
+    let (stable, machines) = (
+        Version {
+            module: 0,
+            number: 1,
+        },
+        NAMES.map(machine).into(),
+    );
     let dice = Dice::new(seed);
     let mut fleet = Fleet {
         machines,

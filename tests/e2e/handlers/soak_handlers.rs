@@ -52,17 +52,31 @@ impl Held {
         let of = |what: &str| format!("/proc/{}/{what}", runner.child.id());
         let status = fs::read_to_string(of("status")).expect("a live runner");
         let number = |key: &str| -> u64 {
-            let line = status.lines().find(|line| line.starts_with(key)).expect("a line of the status");
-            line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("a number")
+            let line = status
+                .lines()
+                .find(|line| line.starts_with(key))
+                .expect("a line of the status");
+            line.split_whitespace()
+                .nth(1)
+                .and_then(|n| n.parse().ok())
+                .expect("a number")
         };
         let maps = fs::read_to_string(of("maps")).expect("a live runner");
-        let entries =
-            |dir: &str| fs::read_dir(of(dir)).expect("a live runner").flatten().map(|entry| entry.path());
-        let threads =
-            Vec::from_iter(entries("task").filter_map(|task| fs::read_to_string(task.join("comm")).ok()));
+        let entries = |dir: &str| {
+            fs::read_dir(of(dir))
+                .expect("a live runner")
+                .flatten()
+                .map(|entry| entry.path())
+        };
+        let threads = Vec::from_iter(
+            entries("task").filter_map(|task| fs::read_to_string(task.join("comm")).ok()),
+        );
         let files = Vec::from_iter(entries("fd").filter_map(|fd| fs::read_link(fd).ok()));
-        let is_pooled =
-            |name: &str| ["io", "guest", "file-calls", "tokio-"].iter().any(|pool| name.starts_with(pool));
+        let is_pooled = |name: &str| {
+            ["io", "guest", "file-calls", "tokio-"]
+                .iter()
+                .any(|pool| name.starts_with(pool))
+        };
         Self {
             resident_kib: number("VmRSS:"),
             anonymous_kib: number("RssAnon:"),
@@ -71,7 +85,10 @@ impl Held {
             threads: threads.len(),
             files: files.len(),
             own_threads: threads.iter().filter(|name| !is_pooled(name)).count(),
-            own_files: files.iter().filter(|file| !file.to_string_lossy().contains("/hourhand.db")).count(),
+            own_files: files
+                .iter()
+                .filter(|file| !file.to_string_lossy().contains("/hourhand.db"))
+                .count(),
         }
     }
 
@@ -85,7 +102,15 @@ impl Held {
 
 impl fmt::Display for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { resident_kib, anonymous_kib, code_mappings, mappings, threads, files, .. } = self;
+        let Self {
+            resident_kib,
+            anonymous_kib,
+            code_mappings,
+            mappings,
+            threads,
+            files,
+            ..
+        } = self;
         let mib = |kib: &u64| *kib as f64 / 1_024.0;
         let (resident, anonymous) = (mib(resident_kib), mib(anonymous_kib));
         write!(
@@ -116,14 +141,22 @@ fn round(number: usize, jobs: usize) -> String {
 /// Puts another version of a handler into the directory, and waits until it is loaded.
 fn replace(here: &Hourhand, runner: &Runner, name: &str, number: usize) {
     let mark = number.to_string();
-    let module = if name == "echo" { module(&guests::echo(), &mark, 0) } else { marked(name, &mark, 0) };
+    let module = if name == "echo" {
+        module(&guests::echo(), &mark, 0)
+    } else {
+        marked(name, &mark, 0)
+    };
     let staged = here.handlers().join(".staged");
     fs::write(&staged, &module).expect("write a version");
     // Old contents under a new name were moved in as a whole.
-    fs::File::open(&staged).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH)).expect("its time");
+    fs::File::open(&staged)
+        .and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH))
+        .expect("its time");
     fs::rename(&staged, here.handlers().join(format!("{name}.wasm"))).expect("rename a version");
     let hash = &hourhand_handlers::sha256_of(&module)[..12];
-    eventually("the version is loaded", PATIENCE, || runner.log().contains(hash).then_some(()));
+    eventually("the version is loaded", PATIENCE, || {
+        runner.log().contains(hash).then_some(())
+    });
 }
 
 /// The measurements, by how many jobs had run. The last look waits until `is_settled` accepts it beside the first.
@@ -136,7 +169,12 @@ fn soak(
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo", "faults", "spin"]);
     let cache = here.dir.path().join("cache");
-    let runner = here.runner(&["--cache-dir", cache.to_str().expect("UTF-8"), "--dead-count", "1000"]);
+    let runner = here.runner(&[
+        "--cache-dir",
+        cache.to_str().expect("UTF-8"),
+        "--dead-count",
+        "1000",
+    ]);
     let file = here.dir.path().join("round.ndjson");
     let mut held = BTreeMap::<usize, Held>::new();
     let mut replaced = 0;
@@ -144,20 +182,28 @@ fn soak(
         fs::write(&file, round(number, jobs_a_round)).expect("a round");
         here.ok(&["enqueue", "--ndjson", "round.ndjson"]);
         while replaced < reloads * (number + 1) / rounds {
-            replace(&here, &runner, if replaced % 2 == 1 { "faults" } else { "echo" }, replaced);
+            replace(
+                &here,
+                &runner,
+                if replaced % 2 == 1 { "faults" } else { "echo" },
+                replaced,
+            );
             replaced += 1;
         }
         // Ten looks at it, each when nothing runs.
         if (number + 1) % rounds.div_ceil(10) == 0 || number + 1 == rounds {
             let ran = (number + 1) * jobs_a_round;
             here.counts("soak", "all have ended", PATIENCE, |q| {
-                q["completed_total"].as_u64().unwrap() + q["failed_total"].as_u64().unwrap() == ran as u64
+                q["completed_total"].as_u64().unwrap() + q["failed_total"].as_u64().unwrap()
+                    == ran as u64
             });
             let first = held.values().next().filter(|_| number + 1 == rounds);
             let mut now = Held::by(&runner);
             let settled = poll(PATIENCE, || {
                 now = Held::at_rest(&runner);
-                first.is_none_or(|first| is_settled(&now, first)).then_some(())
+                first
+                    .is_none_or(|first| is_settled(&now, first))
+                    .then_some(())
             });
             assert!(settled.is_some(), "at first {first:?}, and now {now:?}");
             println!("after {ran} jobs and {replaced} replacements: {now}");
@@ -168,32 +214,58 @@ fn soak(
     let ran = rounds * jobs_a_round;
     assert_eq!(counts["completed_total"], ran * 7 / 10, "{counts:#}");
     assert_eq!(counts["failed_total"], ran * 3 / 10, "{counts:#}");
-    assert!(!runner.log().contains(" ERROR "), "something went wrong in the runner");
+    assert!(
+        !runner.log().contains(" ERROR "),
+        "something went wrong in the runner"
+    );
     held
 }
 
 #[test]
 fn replaced_handlers_and_failed_jobs_leave_nothing_behind() {
     // Each handler is replaced six times after the first look: more often than the bounds allow a leak.
-    soak(StoreKind::Sqlite, (ROUNDS, 100), 2 * ROUNDS, Held::has_let_go);
+    soak(
+        StoreKind::Sqlite,
+        (ROUNDS, 100),
+        2 * ROUNDS,
+        Held::has_let_go,
+    );
 }
 
 #[test]
 #[ignore = "takes minutes: make soak-handlers"]
 fn two_hundred_thousand_jobs_and_five_hundred_replacements_leave_nothing_behind() {
-    let number = |name: &str, or: usize| std::env::var(name).map_or(or, |n| n.parse().expect("a number"));
+    let number =
+        |name: &str, or: usize| std::env::var(name).map_or(or, |n| n.parse().expect("a number"));
     let jobs = number("HOURHAND_SOAK_JOBS", 200_000);
     let reloads = number("HOURHAND_SOAK_RELOADS", 500);
-    let on =
-        if std::env::var_os("HOURHAND_SOAK_REDIS").is_some() { StoreKind::Redis } else { StoreKind::Sqlite };
+    let on = if std::env::var_os("HOURHAND_SOAK_REDIS").is_some() {
+        StoreKind::Redis
+    } else {
+        StoreKind::Sqlite
+    };
     // Tokio ends a thread of its pools after ten idle seconds. A leaked thread stays.
-    let held = soak(on, (jobs.div_ceil(JOBS_A_ROUND), JOBS_A_ROUND), reloads, |now, first| {
-        now.has_let_go(first) && now.threads <= first.threads + MORE && now.files <= first.files + MORE
-    });
-    let warm = held.range(jobs / 4..).next().expect("a look after a quarter").1;
+    let held = soak(
+        on,
+        (jobs.div_ceil(JOBS_A_ROUND), JOBS_A_ROUND),
+        reloads,
+        |now, first| {
+            now.has_let_go(first)
+                && now.threads <= first.threads + MORE
+                && now.files <= first.files + MORE
+        },
+    );
+    let warm = held
+        .range(jobs / 4..)
+        .next()
+        .expect("a look after a quarter")
+        .1;
     let last = held.values().last().expect("a look");
     let grown = last.resident_kib as f64 / warm.resident_kib as f64 - 1.0;
-    println!("from a quarter of the jobs to the end, resident memory has changed by {:+.1} %", grown * 100.0);
+    println!(
+        "from a quarter of the jobs to the end, resident memory has changed by {:+.1} %",
+        grown * 100.0
+    );
     assert!(grown < 0.05, "{warm}; {last}");
 }
 
@@ -204,21 +276,34 @@ fn a_thousand_slots_in_eight_gibibytes_of_address_space_are_said_and_no_job_fail
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let runner = here.runner_made(&["--concurrency", "1000"], |command| {
-        let limit = libc::rlimit { rlim_cur: 8 << 30, rlim_max: 8 << 30 };
+        let limit = libc::rlimit {
+            rlim_cur: 8 << 30,
+            rlim_max: 8 << 30,
+        };
         // SAFETY: setrlimit may be called between fork and exec, and reads `limit` only.
         #[allow(unsafe_code, reason = "the standard library sets no limits")]
         unsafe {
-            command.pre_exec(move || match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
-                0 => Ok(()),
-                _ => Err(std::io::Error::last_os_error()),
-            });
+            command.pre_exec(
+                move || match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
+                    0 => Ok(()),
+                    _ => Err(std::io::Error::last_os_error()),
+                },
+            );
         }
     });
-    eventually("the runner serves", PATIENCE, || runner.log().contains("the runner serves").then_some(()));
-    assert!(runner.log().contains("not enough address space"), "{}", runner.log());
+    eventually("the runner serves", PATIENCE, || {
+        runner.log().contains("the runner serves").then_some(())
+    });
+    assert!(
+        runner.log().contains("not enough address space"),
+        "{}",
+        runner.log()
+    );
     let mut lines = String::new();
     for n in 0..1_200 {
-        lines.push_str(&format!("{{\"kind\":\"echo\",\"payload\":{n},\"max_attempts\":1}}\n"));
+        lines.push_str(&format!(
+            "{{\"kind\":\"echo\",\"payload\":{n},\"max_attempts\":1}}\n"
+        ));
     }
     fs::write(here.dir.path().join("load.ndjson"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "load.ndjson"]);

@@ -53,7 +53,12 @@ fn settings(here: &Hourhand, more: &str) {
 fn put(here: &Hourhand, name: &str, bytes: impl AsRef<[u8]>) -> String {
     let staged = here.handlers().join(".staged");
     fs::write(&staged, &bytes).unwrap();
-    File::options().write(true).open(&staged).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    File::options()
+        .write(true)
+        .open(&staged)
+        .unwrap()
+        .set_modified(SystemTime::UNIX_EPOCH)
+        .unwrap();
     fs::rename(staged, here.handlers().join(name)).unwrap();
     sha256_of(bytes.as_ref())
 }
@@ -72,7 +77,11 @@ fn the_request_is_signed_and_the_response_decides() {
     let here = Hourhand::patient(&store.url(), &[]);
     let wait = |status, value: &str| {
         let date = ("Date", "Sun, 06 Nov 1994 08:00:00 GMT".to_owned());
-        Reply::Plain(status, vec![("Retry-After", value.to_owned()), date], Vec::new())
+        Reply::Plain(
+            status,
+            vec![("Retry-After", value.to_owned()), date],
+            Vec::new(),
+        )
     };
     // More requests than guest threads must wait at once, or none gets its response.
     let slow = (hourhand_sandbox::guest_threads() + 1).min(64);
@@ -97,7 +106,11 @@ fn the_request_is_signed_and_the_response_decides() {
         id => match id.parse() {
             Ok(status) => {
                 let body = format!("no\n  {} {} {}", SECRETS[2].1, seen.target, "y".repeat(900));
-                Reply::Plain(status, vec![("Location", "/moved".to_owned())], body.into_bytes())
+                Reply::Plain(
+                    status,
+                    vec![("Location", "/moved".to_owned())],
+                    body.into_bytes(),
+                )
             }
             Err(_) => Reply::text(r#"{"closed": true}"#),
         },
@@ -113,8 +126,8 @@ fn the_request_is_signed_and_the_response_decides() {
     put(&here, "hook.toml", manifest);
     let _runner = here.runner(&[]);
 
-    let retried =
-        [301, 302, 307, 308, 401, 403, 404, 408, 425, 429, 500, 503].map(|status| status.to_string());
+    let retried = [301, 302, 307, 308, 401, 403, 404, 408, 425, 429, 500, 503]
+        .map(|status| status.to_string());
     let dead = ["400", "409", "410", "422"];
     let minutes = [
         ("soon", 10),
@@ -126,14 +139,23 @@ fn the_request_is_signed_and_the_response_decides() {
         ("nonsense", 10),
         ("closes", 10),
     ];
-    let ids = retried.iter().map(String::as_str).chain(dead).chain(minutes.map(|(id, _)| id));
-    let mut jobs: Vec<Value> =
-        ids.chain(["large", "cut"]).map(|id| json!({"kind": "hook", "id": id})).collect();
+    let ids = retried
+        .iter()
+        .map(String::as_str)
+        .chain(dead)
+        .chain(minutes.map(|(id, _)| id));
+    let mut jobs: Vec<Value> = ids
+        .chain(["large", "cut"])
+        .map(|id| json!({"kind": "hook", "id": id}))
+        .collect();
     // Long enough that the server has done its part before the timeout.
     jobs.extend(["silent", "stalls"].map(|id| json!({"kind": "hook", "id": id, "timeout": "15s"})));
     jobs.extend((0..slow).map(|n| json!({"kind": "hook", "id": format!("slow{n}")})));
     jobs.push(json!({"kind": "hook", "id": "bytes", "payload_base64": "/wA="}));
-    let (id, payload) = ("é. \"7\"", " {\"n\": 1.10,  \"big\": 12345678901234567890123, \"pin\": 987}\n");
+    let (id, payload) = (
+        "é. \"7\"",
+        " {\"n\": 1.10,  \"big\": 12345678901234567890123, \"pin\": 987}\n",
+    );
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     jobs.push(json!({
         "kind": "hook", "id": id, "queue": "q", "meta": {"a": "b"}, "traceparent": trace,
@@ -142,27 +164,52 @@ fn the_request_is_signed_and_the_response_decides() {
     fs::write(here.dir.path().join("jobs.json"), json!(jobs).to_string()).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.json"]);
 
-    assert_eq!(here.job_in(id, "completed", LONG)["result"], r#"{"closed": true}"#);
-    let sent = |id: &str| web.seen().into_iter().find(|seen| job_of(seen)["id"] == id).unwrap();
+    assert_eq!(
+        here.job_in(id, "completed", LONG)["result"],
+        r#"{"closed": true}"#
+    );
+    let sent = |id: &str| {
+        web.seen()
+            .into_iter()
+            .find(|seen| job_of(seen)["id"] == id)
+            .unwrap()
+    };
     let (seen, job) = (sent(id), job_of(&sent(id)));
-    assert!(text(&seen.body).ends_with(&format!(",\"payload\":{payload}}}")), "{job}");
+    assert!(
+        text(&seen.body).ends_with(&format!(",\"payload\":{payload}}}")),
+        "{job}"
+    );
     let fields = ["kind", "queue", "attempt", "max_attempts", "meta"].map(|key| job[key].clone());
     assert_eq!(json!(fields), json!(["hook", "q", 1, 5, {"a": "b"}]));
     assert_eq!(job["enqueued_at"], here.job(id)["enqueued_at"]);
-    let headers = ["content-type", "traceparent", "x-tenant", "authorization"].map(|name| seen.header(name));
-    assert_eq!(headers, ["application/json", trace, "shop", "Bearer the-token-of-a-gateway"].map(Some));
+    let headers =
+        ["content-type", "traceparent", "x-tenant", "authorization"].map(|name| seen.header(name));
+    assert_eq!(
+        headers,
+        [
+            "application/json",
+            trace,
+            "shop",
+            "Bearer the-token-of-a-gateway"
+        ]
+        .map(Some)
+    );
 
     for status in &retried {
         let (message, seconds) = first_retry(&here, status);
-        assert!(message.starts_with(&format!("POST {}: status {status}", web.url("/jobs"))), "{message}");
+        assert!(
+            message.starts_with(&format!("POST {}: status {status}", web.url("/jobs"))),
+            "{message}"
+        );
         assert_eq!(seconds, 600);
     }
     for status in dead {
         let job = here.job_in(status, "dead", LONG);
         let message = job["error"]["message"].as_str().unwrap();
         assert!(
-            message.contains(&format!("{status}: no (secret token) /jobs?v=2&code=(secret webhook.url) yyy"))
-                && message.len() < 700,
+            message.contains(&format!(
+                "{status}: no (secret token) /jobs?v=2&code=(secret webhook.url) yyy"
+            )) && message.len() < 700,
             "{message}"
         );
     }
@@ -172,36 +219,68 @@ fn the_request_is_signed_and_the_response_decides() {
     assert_eq!(here.job("silent")["error"]["reason"], "timeout");
     for id in ["large", "cut", "stalls"] {
         assert_eq!(here.job_in(id, "completed", LONG)["result"], Value::Null);
-        assert!(here.job(id)["result_not_kept"].to_string().contains("is not kept as the result"), "{id}");
-        assert!(here.ok(&["job", "logs", id]).contains("is not kept as the result"), "{id}");
+        assert!(
+            here.job(id)["result_not_kept"]
+                .to_string()
+                .contains("is not kept as the result"),
+            "{id}"
+        );
+        assert!(
+            here.ok(&["job", "logs", id])
+                .contains("is not kept as the result"),
+            "{id}"
+        );
     }
     here.job_in("slow0", "completed", LONG);
     here.job_in("bytes", "completed", LONG);
     let (bytes, empty) = (job_of(&sent("bytes")), job_of(&sent("cut")));
-    assert_eq!((&bytes["payload_base64"], bytes.get("payload")), (&json!("/wA="), None));
+    assert_eq!(
+        (&bytes["payload_base64"], bytes.get("payload")),
+        (&json!("/wA="), None)
+    );
     assert_eq!(empty.get("payload"), Some(&Value::Null));
 
     let all = web.seen();
     assert!(
-        all.iter().all(|seen| seen.method == "POST" && seen.target == "/jobs?v=2&code=hush-hush-hush-hush")
+        all.iter().all(
+            |seen| seen.method == "POST" && seen.target == "/jobs?v=2&code=hush-hush-hush-hush"
+        )
     );
     // The library reads the file `key`. Either secret verifies each request.
     assert_verified(&here, &all);
     for id in [id, "date", "large", "422", "silent"] {
         let replay = here.json(&["job", "replay", id]);
-        assert!(replay["same"] == true && !replay.to_string().contains("hush"), "{id}: {replay}");
+        assert!(
+            replay["same"] == true && !replay.to_string().contains("hush"),
+            "{id}: {replay}"
+        );
     }
     fs::write(here.dir.path().join("key"), SECRETS[1].1).unwrap();
     assert_verified(&here, &all);
     let journal = Stored::open(&store).journal("q", id);
-    assert!(journal.contains("webhook-id") && !journal.contains("webhook-signature"), "{journal}");
-    assert!(!journal.contains(" 987}") && !journal.contains(":987"), "{journal}");
+    assert!(
+        journal.contains("webhook-id") && !journal.contains("webhook-signature"),
+        "{journal}"
+    );
+    assert!(
+        !journal.contains(" 987}") && !journal.contains(":987"),
+        "{journal}"
+    );
     assert!(
         journal.contains("/jobs?v=2&code=(secret webhook.url)") && !journal.contains("hush"),
         "{journal}"
     );
-    let sent_once = |id: &str| web.seen().iter().filter(|seen| job_of(seen)["id"] == id).count() == 1;
-    assert!([id, "date", "large", "422"].into_iter().all(sent_once), "a replay sends nothing");
+    let sent_once = |id: &str| {
+        web.seen()
+            .iter()
+            .filter(|seen| job_of(seen)["id"] == id)
+            .count()
+            == 1
+    };
+    assert!(
+        [id, "date", "large", "422"].into_iter().all(sent_once),
+        "a replay sends nothing"
+    );
 }
 
 fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
@@ -225,14 +304,19 @@ fn check_webhook_ids(here: Hourhand) {
     let web = Web::start(move |seen| match job_of(seen) {
         _ if down.load(Ordering::SeqCst) => Reply::status(503),
         job if job["payload"] == "bad" => Reply::status(422),
-        job if job["payload"] == "long" => Reply::status(if job["attempt"] == 30 { 204 } else { 503 }),
+        job if job["payload"] == "long" => {
+            Reply::status(if job["attempt"] == 30 { 204 } else { 503 })
+        }
         job => Reply::status(if job["attempt"] == 1 { 503 } else { 204 }),
     });
     settings(&here, "");
     put(
         &here,
         "hook.toml",
-        format!("retry = {{ base = '1ms', max = '1ms', attempts = 30 }}\n{}", table(&web.url("/"))),
+        format!(
+            "retry = {{ base = '1ms', max = '1ms', attempts = 30 }}\n{}",
+            table(&web.url("/"))
+        ),
     );
     let _runner = here.runner(&[]);
     // The one id of all requests that this command leads to.
@@ -244,19 +328,37 @@ fn check_webhook_ids(here: Hourhand) {
         });
         let seen = web.seen().split_off(before);
         let id = seen[0].header("webhook-id").unwrap().to_owned();
-        assert!(seen.iter().all(|seen| seen.header("webhook-id") == Some(&id)), "{seen:?}");
+        assert!(
+            seen.iter()
+                .all(|seen| seen.header("webhook-id") == Some(&id)),
+            "{seen:?}"
+        );
         assert_eq!(seen.len(), if state == "dead" { 1 } else { 2 });
         id
     };
     let retry = ["job", "retry", "j", "--queue", "hook"];
-    let again = |payload| ["enqueue", "hook", payload, "--id", "j", "--on-conflict", "replace"];
+    let again = |payload| {
+        [
+            "enqueue",
+            "hook",
+            payload,
+            "--id",
+            "j",
+            "--on-conflict",
+            "replace",
+        ]
+    };
     let mut ids = vec![
         id_after(&again("1"), "hook", "completed"),
         id_after(&retry, "hook", "completed"),
         id_after(&retry, "hook", "completed"),
         id_after(&again("1"), "hook", "completed"),
         id_after(&["job", "edit", "j", "2", "--retry"], "hook", "completed"),
-        id_after(&["enqueue", "hook", "1", "--id", "j", "--queue", "other"], "other", "completed"),
+        id_after(
+            &["enqueue", "hook", "1", "--id", "j", "--queue", "other"],
+            "other",
+            "completed",
+        ),
         id_after(&again("\"bad\""), "hook", "dead"),
     ];
     assert_eq!(ids[6], id_after(&retry, "hook", "dead"));
@@ -273,8 +375,14 @@ fn check_webhook_ids(here: Hourhand) {
             (here.json(&["job", "show", "j", "--queue", "hook"])["state"] == state).then_some(())
         });
         let seen = web.seen().split_off(before);
-        assert!(seen.iter().all(|seen| job_of(seen)["meta"] == json!({})), "the handler sees no facts");
-        let ids = Vec::from_iter(seen.iter().map(|seen| seen.header("webhook-id").unwrap().to_owned()));
+        assert!(
+            seen.iter().all(|seen| job_of(seen)["meta"] == json!({})),
+            "the handler sees no facts"
+        );
+        let ids = Vec::from_iter(
+            seen.iter()
+                .map(|seen| seen.header("webhook-id").unwrap().to_owned()),
+        );
         assert_eq!(ids, vec![ids[0].clone(); 30]);
         ids[0].clone()
     };
@@ -282,11 +390,21 @@ fn check_webhook_ids(here: Hourhand) {
     let second = id_of_30(&retry, "completed");
     is_down.store(true, Ordering::SeqCst);
     let third = id_of_30(&retry, "dead");
-    assert!(first != second && first != third && second != third, "{first} {second} {third}");
-    assert_eq!(id_of_30(&retry, "dead"), third, "a dead letter keeps the id of its last life");
+    assert!(
+        first != second && first != third && second != third,
+        "{first} {second} {third}"
+    );
+    assert_eq!(
+        id_of_30(&retry, "dead"),
+        third,
+        "a dead letter keeps the id of its last life"
+    );
     let never_completed = id_of_30(&again("\"long\""), "dead");
     assert_eq!(id_of_30(&retry, "dead"), never_completed);
-    assert_eq!(here.json(&["job", "show", "j", "--queue", "hook"])["meta"], json!({}));
+    assert_eq!(
+        here.json(&["job", "show", "j", "--queue", "hook"])["meta"],
+        json!({})
+    );
 }
 
 #[test]
@@ -294,20 +412,36 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let web = Web::start(|seen| Reply::text(&seen.target[1..]));
-    let deploy = |name: &str, version: &str| put(&here, name, table(&web.url(&format!("/{version}"))));
+    let deploy =
+        |name: &str, version: &str| put(&here, name, table(&web.url(&format!("/{version}"))));
     settings(&here, "");
-    put(&here, "echo.toml", table(&web.url("/0")).replace("'key'", "'lost'"));
+    put(
+        &here,
+        "echo.toml",
+        table(&web.url("/0")).replace("'key'", "'lost'"),
+    );
     put(&here, "stray.toml", "[allow.secrets]\nwebhook = 'read'");
-    put(&here, "stray_key.toml", "webhook = 'https://chat.example'\ntext = '''\n[webhook]\n'''");
-    put(&here, "schedules.toml", "[webhook]\nkind = 'echo'\ncron = '0 0 1 1 *'\n");
+    put(
+        &here,
+        "stray_key.toml",
+        "webhook = 'https://chat.example'\ntext = '''\n[webhook]\n'''",
+    );
+    put(
+        &here,
+        "schedules.toml",
+        "[webhook]\nkind = 'echo'\ncron = '0 0 1 1 *'\n",
+    );
     here.ok(&["enqueue", "echo", "--id", "early"]);
     let runner = here.runner(&[]);
     let logs = |text: &str| eventually(text, LONG, || runner.log().contains(text).then_some(()));
     // The module `echo` returns this payload.
     let version = || here.json(&["enqueue", "echo", "module", "--wait"])["result"].clone();
     let serves = |wanted: &str| eventually(wanted, LONG, || (version() == wanted).then_some(()));
-    let succeeds =
-        |args: &[&str]| eventually(args[1], LONG, || here.run(args).status.success().then_some(()));
+    let succeeds = |args: &[&str]| {
+        eventually(args[1], LONG, || {
+            here.run(args).status.success().then_some(())
+        })
+    };
 
     logs("got lost");
     let listed = text(&here.run(&["handler", "list"]).stdout);
@@ -334,7 +468,10 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
             ["active", "broken"],
             "{listed:?}"
         );
-        assert!(listed[1]["error"].as_str().unwrap().contains(error), "{listed:?}");
+        assert!(
+            listed[1]["error"].as_str().unwrap().contains(error),
+            "{listed:?}"
+        );
         assert_eq!(version(), "2");
     };
     for (typo, error) in [
@@ -354,7 +491,10 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     let logs = |text: &str| eventually(text, LONG, || runner.log().contains(text).then_some(()));
     keeps_serving("it is a link to a missing file");
     put(&here, "echo.toml", "[webhok]");
-    assert!(here.ok(&["handler", "versions", "echo"]).contains(&one[..12]));
+    assert!(
+        here.ok(&["handler", "versions", "echo"])
+            .contains(&one[..12])
+    );
     // A pin without copies, as if written by hand.
     put(&here, "echo.pin", &one);
     serves("1");
@@ -372,19 +512,29 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     fs::remove_file(here.handlers().join("echo.wasm")).unwrap();
     serves("4");
 
-    assert!(text(&here.run(&["handler", "canary", "echo", "--shadow"]).stderr).contains("echo.next.toml"));
+    assert!(
+        text(&here.run(&["handler", "canary", "echo", "--shadow"]).stderr)
+            .contains("echo.next.toml")
+    );
     put(&here, "echo.next.toml", "timeout = '9s'");
     logs("echo.next.toml has no table [webhook]");
     deploy("echo.next.toml", "5");
     succeeds(&["handler", "canary", "echo", "--shadow"]);
     eventually("the shadow differs", LONG, || {
         assert_eq!(version(), "4");
-        (here.json(&["handler", "canary", "echo"])["shadow"]["different"].as_u64()? > 0).then_some(())
+        (here.json(&["handler", "canary", "echo"])["shadow"]["different"].as_u64()? > 0)
+            .then_some(())
     });
-    assert!(web.seen().iter().all(|seen| seen.target != "/5"), "a shadow sends nothing");
+    assert!(
+        web.seen().iter().all(|seen| seen.target != "/5"),
+        "a shadow sends nothing"
+    );
     here.ok(&["handler", "canary", "echo", "--percent", "100"]);
     serves("5");
-    assert_eq!(here.json(&["handler", "run", "handlers/echo.next.toml"])["result"], "5");
+    assert_eq!(
+        here.json(&["handler", "run", "handlers/echo.next.toml"])["result"],
+        "5"
+    );
 }
 
 #[test]
@@ -395,19 +545,42 @@ fn check_names_what_is_wrong_and_the_ceiling_rules() {
     let good = table(&web.url("/"));
     let said = |args: &[&str]| {
         let output = here.run(args);
-        (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
+        (
+            output.status.code().unwrap(),
+            text(&output.stdout) + &text(&output.stderr),
+        )
     };
     let with_secret = |secret| good.replace("'key'", secret);
     for (ceiling, manifest, expected) in [
         ("", "timeout = '1s'".to_owned(), "it has no table [webhook]"),
-        ("", "webhook = {}".to_owned(), "got no url and no secret. If the file is no handler"),
+        (
+            "",
+            "webhook = {}".to_owned(),
+            "got no url and no secret. If the file is no handler",
+        ),
         ("", table("shop/jobs"), "webhook.url: expected a URL"),
-        ("", table("http://ada:hunter2@localhost/"), "put credentials into a header"),
+        (
+            "",
+            table("http://ada:hunter2@localhost/"),
+            "put credentials into a header",
+        ),
         ("", table("https://*.localhost/"), "its host is one name"),
-        ("", with_secret("{ env = 'KEY' }"), "the name of a secret that hourhand.toml defines"),
+        (
+            "",
+            with_secret("{ env = 'KEY' }"),
+            "the name of a secret that hourhand.toml defines",
+        ),
         ("", with_secret("'whsec_hunter2'"), "got a secret itself"),
-        ("", format!("kinds = ['*']\n{good}"), "a pattern that ends with .*"),
-        ("", format!("{good}parallel = 0"), "webhook.parallel: expected"),
+        (
+            "",
+            format!("kinds = ['*']\n{good}"),
+            "a pattern that ends with .*",
+        ),
+        (
+            "",
+            format!("{good}parallel = 0"),
+            "webhook.parallel: expected",
+        ),
         (
             "",
             "[webhook]\nurl = { env = 'APP' }\nsecret = 'key'".to_owned(),
@@ -416,27 +589,60 @@ fn check_names_what_is_wrong_and_the_ceiling_rules() {
         ("", with_secret("[]"), "expected 1 to 4 secrets"),
         ("", with_secret("'token'"), "got a secret without whsec_"),
         ("", with_secret("'short'"), "got a shorter key"),
-        ("", format!("{good}headers = {{ Webhook-Id = 'a' }}"), "which the runner sets"),
-        ("", format!("{good}headers = {{ a = \"b\\nc\" }}"), "expected printable ASCII"),
-        ("", format!("{good}[allow]\nstate = true"), "allow.state: remove it"),
-        ("", format!("{good}[allow]\nsecrets = ['token']"), "no code that reads a secret"),
-        ("ceiling.allow.http = []", good.clone(), "is not allowed by [ceiling.allow] http"),
-        ("ceiling.allow.secrets = ['old']", good.clone(), "key is not allowed by [ceiling.allow] secrets"),
+        (
+            "",
+            format!("{good}headers = {{ Webhook-Id = 'a' }}"),
+            "which the runner sets",
+        ),
+        (
+            "",
+            format!("{good}headers = {{ a = \"b\\nc\" }}"),
+            "expected printable ASCII",
+        ),
+        (
+            "",
+            format!("{good}[allow]\nstate = true"),
+            "allow.state: remove it",
+        ),
+        (
+            "",
+            format!("{good}[allow]\nsecrets = ['token']"),
+            "no code that reads a secret",
+        ),
+        (
+            "ceiling.allow.http = []",
+            good.clone(),
+            "is not allowed by [ceiling.allow] http",
+        ),
+        (
+            "ceiling.allow.secrets = ['old']",
+            good.clone(),
+            "key is not allowed by [ceiling.allow] secrets",
+        ),
     ] {
         settings(&here, ceiling);
         here.manifest("hook", &manifest);
         let (code, said) = said(&["handler", "check", "handlers/hook.toml"]);
-        assert!(code == 2 && said.contains(expected) && !said.contains("hunter2"), "{manifest}: {said}");
+        assert!(
+            code == 2 && said.contains(expected) && !said.contains("hunter2"),
+            "{manifest}: {said}"
+        );
     }
     settings(&here, "");
     here.manifest("hook", &with_secret("'short'"));
     assert!(said(&["handler", "list"]).1.contains("got a shorter key"));
     here.manifest("hook", &good);
     let run = ["handler", "run", "handlers/hook.toml"];
-    for ceiling in ["ceiling.private = []", "ceiling.allow.http = ['http://*:*']"] {
+    for ceiling in [
+        "ceiling.private = []",
+        "ceiling.allow.http = ['http://*:*']",
+    ] {
         settings(&here, ceiling);
         for args in [run, ["handler", "check", run[2]]] {
-            assert!(said(&args).1.contains("127.0.0.1 is not public"), "{ceiling}");
+            assert!(
+                said(&args).1.contains("127.0.0.1 is not public"),
+                "{ceiling}"
+            );
         }
     }
     assert_eq!(web.connections(), 0);
@@ -444,13 +650,23 @@ fn check_names_what_is_wrong_and_the_ceiling_rules() {
     assert!(here.ok(&run).contains("done"));
     fs::remove_file(here.dir.path().join("key")).unwrap();
     let checked = here.json(&["handler", "check", "handlers/hook.toml"]);
-    assert_eq!((&checked["form"], &checked["kinds"]), (&json!("webhook"), &json!(["hook"])));
-    assert!(checked["notes"][0].as_str().unwrap().contains("without the secret key"), "{checked}");
+    assert_eq!(
+        (&checked["form"], &checked["kinds"]),
+        (&json!("webhook"), &json!(["hook"]))
+    );
+    assert!(
+        checked["notes"][0]
+            .as_str()
+            .unwrap()
+            .contains("without the secret key"),
+        "{checked}"
+    );
 
     here.ok(&["handler", "new", "order.close", "--lang", "webhook"]);
     let mut test = here.command(&["handler", "test"]);
-    let tested =
-        test.current_dir(here.dir.path().join("order.close")).env("HOURHAND_WEBHOOK_SECRET", SECRETS[0].1);
+    let tested = test
+        .current_dir(here.dir.path().join("order.close"))
+        .env("HOURHAND_WEBHOOK_SECRET", SECRETS[0].1);
     let tested = tested.output().unwrap();
     assert!(tested.status.success(), "{tested:?}");
 }

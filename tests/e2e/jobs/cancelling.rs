@@ -18,17 +18,30 @@ fn a_cancel_stops_a_running_guest_wherever_it_is(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["reach"]);
     // Four jobs fill both runners.
-    let _runners: Vec<_> =
-        (0..2).map(|n| here.runner(&["--concurrency", "2", "--name", &format!("runner-{n}")])).collect();
+    let _runners: Vec<_> = (0..2)
+        .map(|n| here.runner(&["--concurrency", "2", "--name", &format!("runner-{n}")]))
+        .collect();
     let guests = [
         ("spins", json!([{"do": "spin"}])),
         ("sleeps", json!([{"do": "sleep", "ms": 3_600_000}])),
-        ("asks", json!([{"do": "until_cancelled", "nap_ms": 50}, {"do": "set", "key": "a", "value": 1}])),
+        (
+            "asks",
+            json!([{"do": "until_cancelled", "nap_ms": 50}, {"do": "set", "key": "a", "value": 1}]),
+        ),
         // Not without a pause: ten million calls of the host are soon made, and are the most that an attempt may make.
-        ("asks-and-stays", json!([{"do": "until_cancelled", "nap_ms": 1}, {"do": "sleep", "ms": 3_600_000}])),
+        (
+            "asks-and-stays",
+            json!([{"do": "until_cancelled", "nap_ms": 1}, {"do": "sleep", "ms": 3_600_000}]),
+        ),
     ];
     for (id, steps) in &guests {
-        here.ok(&["enqueue", "reach", &json!({"steps": steps}).to_string(), "--id", id]);
+        here.ok(&[
+            "enqueue",
+            "reach",
+            &json!({"steps": steps}).to_string(),
+            "--id",
+            id,
+        ]);
     }
     here.counts("reach", "all run", PATIENCE, |q| q["running"] == 4);
     let running = here.all_jobs(&["--queue", "reach", "--state", "running"]);
@@ -44,7 +57,10 @@ fn a_cancel_stops_a_running_guest_wherever_it_is(on: StoreKind) {
     }
     // A guest has a second in which to ask, and a busy machine may give it no turn.
     for id in small_or_full(vec![], vec!["asks", "asks-and-stays"]) {
-        assert!(here.ok(&["job", "logs", id]).contains("INFO told"), "{id} was told");
+        assert!(
+            here.ok(&["job", "logs", id]).contains("INFO told"),
+            "{id} was told"
+        );
     }
     assert_eq!(running.len(), 4);
     // A runner that was rid of one takes the next.
@@ -72,5 +88,8 @@ fn progress_shows_while_a_job_runs_and_stays_after_it(on: StoreKind) {
     // What a short job said last is written with its outcome.
     let script = json!({"steps": [{"do": "progress", "percent": 99, "message": "nearly"}]});
     here.ok(&["enqueue", "reach", &script.to_string(), "--id", "q"]);
-    assert_eq!(here.job_in("q", "completed", PATIENCE)["progress"]["message"], "nearly");
+    assert_eq!(
+        here.job_in("q", "completed", PATIENCE)["progress"]["message"],
+        "nearly"
+    );
 }

@@ -29,7 +29,13 @@ fn here(store: &str, manifest: &str) -> Hourhand {
 }
 
 fn enqueue(here: &Hourhand, id: &str, steps: &Value) {
-    here.ok(&["enqueue", "reach", &json!({"strict": true, "steps": steps}).to_string(), "--id", id]);
+    here.ok(&[
+        "enqueue",
+        "reach",
+        &json!({"strict": true, "steps": steps}).to_string(),
+        "--id",
+        id,
+    ]);
 }
 
 /// What a completed job has answered.
@@ -56,9 +62,14 @@ fn children_come_with_the_completion_and_say_where_from(on: StoreKind) {
     std::fs::write(here.dir.path().join("jobs.ndjson"), format!("{line}\n")).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     let parent = here.job_in("parent", "completed", PATIENCE);
-    here.counts("nonce", "all children end", PATIENCE, |q| q["completed"] == 6);
+    here.counts("nonce", "all children end", PATIENCE, |q| {
+        q["completed"] == 6
+    });
     let children = here.all_jobs(&["--queue", "nonce"]);
-    let made: BTreeSet<&str> = children.iter().filter_map(|job| job["id"].as_str()).collect();
+    let made: BTreeSet<&str> = children
+        .iter()
+        .filter_map(|job| job["id"].as_str())
+        .collect();
     let told = answers(&parent);
     let told: BTreeSet<&str> = told
         .as_array()
@@ -72,29 +83,49 @@ fn children_come_with_the_completion_and_say_where_from(on: StoreKind) {
         assert_eq!(child["source"], "job:reach/parent", "{child:#}");
         assert_eq!(child["traceparent"], trace, "{child:#}");
         assert_eq!(
-            (&child["meta"]["hourhand.parent"], &child["meta"]["hourhand.depth"]),
+            (
+                &child["meta"]["hourhand.parent"],
+                &child["meta"]["hourhand.depth"]
+            ),
             (&json!("reach/parent"), &json!("1"))
         );
     }
     let chosen = here.job("chosen");
     assert_eq!(chosen["meta"]["k"], "v");
-    let ms = |time: &Value| time.as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_millisecond();
+    let ms = |time: &Value| {
+        time.as_str()
+            .unwrap()
+            .parse::<jiff::Timestamp>()
+            .unwrap()
+            .as_millisecond()
+    };
     assert!(
         ms(&chosen["due_at"]) - ms(&parent["finished_at"]) >= 1_499,
         "from the completion on: {chosen:#}"
     );
     // The same id again, while it is remembered: the job is there already, and the parent completes all the same.
-    enqueue(&here, "again", &json!([{"do": "enqueue", "kind": "nonce", "id": "chosen"}]));
+    enqueue(
+        &here,
+        "again",
+        &json!([{"do": "enqueue", "kind": "nonce", "id": "chosen"}]),
+    );
     here.job_in("again", "completed", PATIENCE);
     assert_eq!(here.all_jobs(&["--queue", "nonce"]).len(), 6);
 }
 
 fn an_attempt_that_fails_has_done_nothing(on: StoreKind) {
     let store = on.start();
-    let here = here(&store.url(), "[allow]\nenqueue = ['nonce']\nstate = true\n[retry]\nattempts = 1");
+    let here = here(
+        &store.url(),
+        "[allow]\nenqueue = ['nonce']\nstate = true\n[retry]\nattempts = 1",
+    );
     let _runner = here.runner(&[]);
-    for (id, end) in [("fails", json!({"do": "fail", "message": "no"})), ("panics", json!({"do": "panic"}))] {
-        let steps = json!([{"do": "enqueue", "kind": "nonce"}, {"do": "set", "key": "n", "value": 7}, end]);
+    for (id, end) in [
+        ("fails", json!({"do": "fail", "message": "no"})),
+        ("panics", json!({"do": "panic"})),
+    ] {
+        let steps =
+            json!([{"do": "enqueue", "kind": "nonce"}, {"do": "set", "key": "n", "value": 7}, end]);
         enqueue(&here, id, &steps);
         here.job_in(id, "dead", PATIENCE);
     }
@@ -104,7 +135,10 @@ fn an_attempt_that_fails_has_done_nothing(on: StoreKind) {
 
 fn what_is_not_granted_names_the_line_in_the_record(on: StoreKind) {
     let store = on.start();
-    let here = here(&store.url(), "[allow]\nenqueue = ['other']\n[retry]\nattempts = 1");
+    let here = here(
+        &store.url(),
+        "[allow]\nenqueue = ['other']\n[retry]\nattempts = 1",
+    );
     let _runner = here.runner(&[]);
     for (id, step, line) in [
         (
@@ -112,13 +146,24 @@ fn what_is_not_granted_names_the_line_in_the_record(on: StoreKind) {
             json!({"do": "enqueue", "kind": "nonce"}),
             r#"reach.toml: [allow] enqueue = ["other", "nonce"]"#,
         ),
-        ("state", json!({"do": "get", "key": "a"}), "reach.toml: [allow] state = true"),
-        ("secret", json!({"do": "secret", "name": "pin"}), r#"reach.toml: [allow] secrets = ["pin"]"#),
+        (
+            "state",
+            json!({"do": "get", "key": "a"}),
+            "reach.toml: [allow] state = true",
+        ),
+        (
+            "secret",
+            json!({"do": "secret", "name": "pin"}),
+            r#"reach.toml: [allow] secrets = ["pin"]"#,
+        ),
     ] {
         enqueue(&here, id, &json!([step]));
         let dead = here.job_in(id, "dead", PATIENCE);
         assert_eq!(dead["error"]["reason"], "denied", "{dead:#}");
-        assert!(dead["error"]["message"].as_str().unwrap().contains(line), "{dead:#}");
+        assert!(
+            dead["error"]["message"].as_str().unwrap().contains(line),
+            "{dead:#}"
+        );
     }
 }
 
@@ -126,11 +171,16 @@ fn jobs_that_read_and_write_the_same_entry_lose_nothing(on: StoreKind) {
     const JOBS: usize = 24;
     let store = on.start();
     let here = here(&store.url(), "[allow]\nstate = 'counters'");
-    let _runners: Vec<_> = (0..2).map(|_| here.runner(&["--concurrency", "4"])).collect();
+    let _runners: Vec<_> = (0..2)
+        .map(|_| here.runner(&["--concurrency", "4"]))
+        .collect();
     // It looks first, so that what it adds must fit what it has seen.
     let steps = json!([{"do": "get", "key": "n"}, {"do": "increment", "key": "n", "by": 1}, {"do": "sleep", "ms": 20}]);
     // All at once, so that they are in each other's way.
-    let line = format!("{}\n", json!({"kind": "reach", "payload": {"strict": true, "steps": steps}}));
+    let line = format!(
+        "{}\n",
+        json!({"kind": "reach", "payload": {"strict": true, "steps": steps}})
+    );
     std::fs::write(here.dir.path().join("jobs.ndjson"), line.repeat(JOBS)).unwrap();
     let mut count = 0;
     let jobs = eventually("two jobs are in each other's way", PATIENCE, || {
@@ -139,10 +189,19 @@ fn jobs_that_read_and_write_the_same_entry_lose_nothing(on: StoreKind) {
         here.counts("reach", "all end", PATIENCE, |q| q["completed"] == count);
         let jobs = here.all_jobs(&["--queue", "reach"]);
         // Without a conflict, a job has three events.
-        jobs.iter().any(|job| job["history"].as_array().unwrap().len() > 3).then_some(jobs)
+        jobs.iter()
+            .any(|job| job["history"].as_array().unwrap().len() > 3)
+            .then_some(jobs)
     });
-    let seen: BTreeSet<u64> = jobs.iter().map(|job| answers(job)[1].as_u64().unwrap()).collect();
-    assert_eq!(seen, (1..=count as u64).collect(), "each saw what the one before had left");
+    let seen: BTreeSet<u64> = jobs
+        .iter()
+        .map(|job| answers(job)[1].as_u64().unwrap())
+        .collect();
+    assert_eq!(
+        seen,
+        (1..=count as u64).collect(),
+        "each saw what the one before had left"
+    );
     for job in &jobs {
         assert_eq!(
             (&job["attempt"], &job["error"]),
@@ -170,22 +229,37 @@ fn what_is_counted_blindly_adds_up_over_runners(on: StoreKind) {
 fn jobs_at_once_keep_state_within_its_bounds_and_learn_of_them(on: StoreKind) {
     const JOBS: usize = 20;
     let store = on.start();
-    let here =
-        here(&store.url(), "[allow]\nstate = { bucket = 'seen', entries = 10 }\n[retry]\nattempts = 1");
+    let here = here(
+        &store.url(),
+        "[allow]\nstate = { bucket = 'seen', entries = 10 }\n[retry]\nattempts = 1",
+    );
     let _runner = here.runner(&["--concurrency", "20"]);
     let lines = (0..JOBS).map(|job| {
-        let sets = (0..5).map(|key| json!({"do": "set", "key": format!("{job}/{key}"), "value": 1}));
+        let sets =
+            (0..5).map(|key| json!({"do": "set", "key": format!("{job}/{key}"), "value": 1}));
         // All have looked at the empty bucket before the first completes.
         let steps: Vec<Value> = sets.chain([json!({"do": "sleep", "ms": 1_500})]).collect();
-        format!("{}\n", json!({"kind": "reach", "payload": {"strict": true, "steps": steps}}))
+        format!(
+            "{}\n",
+            json!({"kind": "reach", "payload": {"strict": true, "steps": steps}})
+        )
     });
-    std::fs::write(here.dir.path().join("jobs.ndjson"), lines.collect::<String>()).unwrap();
+    std::fs::write(
+        here.dir.path().join("jobs.ndjson"),
+        lines.collect::<String>(),
+    )
+    .unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    here.counts("reach", "all end", PATIENCE, |q| q["completed"] == 2 && q["dead"] == JOBS - 2);
+    here.counts("reach", "all end", PATIENCE, |q| {
+        q["completed"] == 2 && q["dead"] == JOBS - 2
+    });
     assert_eq!(here.json(&["state", "list"])["items"][0]["entries"], 10);
     let refused = "the state seen would have 11 entries, and may have at most 10";
     for job in here.all_jobs(&["--state", "dead"]) {
-        assert!(job["error"]["message"].as_str().unwrap().contains(refused), "{job:#}");
+        assert!(
+            job["error"]["message"].as_str().unwrap().contains(refused),
+            "{job:#}"
+        );
         assert_eq!(job["attempt"], 1, "only the refusal counts as one: {job:#}");
     }
 }

@@ -69,7 +69,10 @@ fn orders_from_one_file_close_once_each_and_never_early(on: StoreKind) {
         let by_guest = looked - ms(&job["due_at"]);
         assert!(by_guest >= 0.0, "early by the guest's clock: {job:#}");
         // The record's start may be read as a little too early, by a reply's way, and never as too late.
-        assert!(by_guest > lateness - 5.0, "guest {by_guest} ms, record {lateness} ms: {job:#}");
+        assert!(
+            by_guest > lateness - 5.0,
+            "guest {by_guest} ms, record {lateness} ms: {job:#}"
+        );
         apart.push(by_guest - lateness);
     }
     apart.sort_by(f64::total_cmp);
@@ -84,12 +87,24 @@ fn orders_from_one_file_close_once_each_and_never_early(on: StoreKind) {
 /// `HOURHAND_TEST_JOBS` sets another number of jobs.
 fn many_runners_run_each_job_exactly_once(on: StoreKind) {
     let (usual, over_ms) = small_or_full((400, 500), (20_000, 5_000));
-    let count: usize = std::env::var("HOURHAND_TEST_JOBS").ok().and_then(|n| n.parse().ok()).unwrap_or(usual);
+    let count: usize = std::env::var("HOURHAND_TEST_JOBS")
+        .ok()
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(usual);
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
     let gate = Gate::new(&here);
-    let keep = ["--concurrency", "4", "--completed-count", "none", "--completed-bytes", "none"];
-    let mut runners: Vec<_> = (0..small_or_full(4, 8)).map(|_| here.runner(&keep)).collect();
+    let keep = [
+        "--concurrency",
+        "4",
+        "--completed-count",
+        "none",
+        "--completed-bytes",
+        "none",
+    ];
+    let mut runners: Vec<_> = (0..small_or_full(4, 8))
+        .map(|_| here.runner(&keep))
+        .collect();
     // Every runner claims jobs: these need all slots.
     gate.hold(4 * runners.len());
     gate.open();
@@ -98,7 +113,11 @@ fn many_runners_run_each_job_exactly_once(on: StoreKind) {
     let mut lines = String::new();
     for _ in 0..count {
         let delay = draw(&mut seed, over_ms);
-        writeln!(lines, r#"{{"kind":"nonce","delay":"{delay}ms","payload":null}}"#).unwrap();
+        writeln!(
+            lines,
+            r#"{{"kind":"nonce","delay":"{delay}ms","payload":null}}"#
+        )
+        .unwrap();
     }
     fs::write(here.dir.path().join("jobs.ndjson"), lines).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
@@ -112,7 +131,10 @@ fn many_runners_run_each_job_exactly_once(on: StoreKind) {
         let result: Value = serde_json::from_str(job["result"].as_str().unwrap()).unwrap();
         assert_eq!(result["id"], job["id"]);
         assert_eq!(result["attempt"], 1);
-        assert!(nonces.insert(result["nonce"].as_str().unwrap().to_owned()), "a nonce twice");
+        assert!(
+            nonces.insert(result["nonce"].as_str().unwrap().to_owned()),
+            "a nonce twice"
+        );
     }
     for runner in &mut runners {
         assert_eq!(runner.stop().code(), Some(0));

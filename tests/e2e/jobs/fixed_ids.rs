@@ -23,9 +23,24 @@ fn a_job_with_a_fixed_id_runs_each_time_however_the_last_one_ended(on: StoreKind
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     for (kind, state) in [("echo", "completed"), ("boom", "dead")] {
         for night in 1..=2 {
-            let begun = here.json(&["enqueue", kind, "1", "--id", "nightly", "--max-attempts", "1"]);
+            let begun = here.json(&[
+                "enqueue",
+                kind,
+                "1",
+                "--id",
+                "nightly",
+                "--max-attempts",
+                "1",
+            ]);
             assert_eq!(begun["created"], true, "{kind}, night {night}: {begun}");
-            here.ok(&["run", "--handlers", "handlers", "--until-idle", "--id-memory-age", "200ms"]);
+            here.ok(&[
+                "run",
+                "--handlers",
+                "handlers",
+                "--until-idle",
+                "--id-memory-age",
+                "200ms",
+            ]);
             assert_eq!(here.job("nightly")["state"], state);
             std::thread::sleep(MEMORY);
         }
@@ -33,9 +48,16 @@ fn a_job_with_a_fixed_id_runs_each_time_however_the_last_one_ended(on: StoreKind
         assert_eq!(records.len(), 2, "each night has its record: {records:#?}");
         for record in &records {
             let id = record["id"].as_str().expect("an id");
-            assert_eq!(here.job(id)["enqueued_at"], record["enqueued_at"], "{id} is its name");
+            assert_eq!(
+                here.job(id)["enqueued_at"],
+                record["enqueued_at"],
+                "{id} is its name"
+            );
         }
-        assert_eq!(here.json(&["job", "delete", "nightly"])["items"][0]["result"], "deleted");
+        assert_eq!(
+            here.json(&["job", "delete", "nightly"])["items"][0]["result"],
+            "deleted"
+        );
     }
 }
 
@@ -43,11 +65,30 @@ fn an_id_whose_record_is_gone_is_explained_and_freed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     here.ok(&["enqueue", "echo", "1", "--id", "x"]);
-    here.ok(&["run", "--handlers", "handlers", "--until-idle", "--completed-age", "0"]);
+    here.ok(&[
+        "run",
+        "--handlers",
+        "handlers",
+        "--until-idle",
+        "--completed-age",
+        "0",
+    ]);
     let again = here.run(&["enqueue", "echo", "1", "--id", "x"]);
-    check(&again, 0, "nothing was enqueued: x is completed, and its id is taken until 20");
-    assert!(text(&again.stderr).contains("--on-conflict replace"), "{}", text(&again.stderr));
-    check(&here.run(&["enqueue", "echo", "--id", "x", "--on-conflict", "reject"]), 4, "x");
+    check(
+        &again,
+        0,
+        "nothing was enqueued: x is completed, and its id is taken until 20",
+    );
+    assert!(
+        text(&again.stderr).contains("--on-conflict replace"),
+        "{}",
+        text(&again.stderr)
+    );
+    check(
+        &here.run(&["enqueue", "echo", "--id", "x", "--on-conflict", "reject"]),
+        4,
+        "x",
+    );
     let gone = "x in queue echo is completed and its record is gone: its id is taken until 20";
     check(&here.run(&["job", "show", "x"]), 3, gone);
     let retried = here.run(&["job", "retry", "x", "--json"]);

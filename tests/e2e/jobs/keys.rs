@@ -14,7 +14,14 @@ use crate::harness::scenario::dice::{Dice, seed};
 use crate::harness::size::small_or_full;
 use crate::harness::waiting::{PATIENCE, eventually};
 
-const RUNNER: [&str; 6] = ["--concurrency", "16", "--completed-count", "none", "--completed-bytes", "none"];
+const RUNNER: [&str; 6] = [
+    "--concurrency",
+    "16",
+    "--completed-count",
+    "none",
+    "--completed-bytes",
+    "none",
+];
 
 on_both_stores! {
     jobs_of_a_key_run_in_order_through_failures_and_kills
@@ -32,7 +39,12 @@ on_one_store! {
 /// A deployment of the handler `ledger` with this in its manifest, and the directory in which its jobs write.
 fn site(store: &str, fleet: &str) -> (Hourhand, PathBuf) {
     let here = Hourhand::patient(store, &["ledger"]);
-    let folder = here.dir.path().canonicalize().expect("a path").join("ledger");
+    let folder = here
+        .dir
+        .path()
+        .canonicalize()
+        .expect("a path")
+        .join("ledger");
     fs::create_dir(&folder).expect("a directory");
     let shown = folder.display();
     here.manifest(
@@ -42,8 +54,11 @@ fn site(store: &str, fleet: &str) -> (Hourhand, PathBuf) {
              dirs = [{{ host = '{shown}', guest = '/ledger', writable = true }}]\n"
         ),
     );
-    fs::write(here.dir.path().join("hourhand.toml"), format!("[ceiling]\ndirs = ['{shown}']\n"))
-        .expect("settings");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        format!("[ceiling]\ndirs = ['{shown}']\n"),
+    )
+    .expect("settings");
     (here, folder)
 }
 
@@ -62,10 +77,19 @@ fn runs(folder: &PathBuf) -> Vec<Run> {
         let name = entry.file_name().into_string().expect("a name");
         let parts: Vec<&str> = name.split('~').collect();
         let text = fs::read_to_string(entry.path()).expect("a record");
-        let end_us = text.split_once(' ').map(|(_, at)| at.parse().expect("a time"));
-        Run { key: parts[0].to_owned(), start_us: parts[3].parse().expect("a time"), end_us }
+        let end_us = text
+            .split_once(' ')
+            .map(|(_, at)| at.parse().expect("a time"));
+        Run {
+            key: parts[0].to_owned(),
+            start_us: parts[3].parse().expect("a time"),
+            end_us,
+        }
     };
-    let mut runs: Vec<Run> = fs::read_dir(folder).expect("the ledger").map(read).collect();
+    let mut runs: Vec<Run> = fs::read_dir(folder)
+        .expect("the ledger")
+        .map(read)
+        .collect();
     runs.sort_by_key(|run| run.start_us);
     runs
 }
@@ -80,8 +104,14 @@ fn enqueue(here: &Hourhand, jobs: &str) {
 fn all_end(here: &Hourhand, runners: &mut [Runner], dice: &mut Dice, jobs: usize, kills: usize) {
     let within = small_or_full(PATIENCE, 10 * PATIENCE);
     for kill in 1..=kills {
-        let runs = || fs::read_dir(here.dir.path().join("ledger")).expect("the ledger").count();
-        eventually("jobs run", within, || (runs() >= jobs * kill / (kills + 1)).then_some(()));
+        let runs = || {
+            fs::read_dir(here.dir.path().join("ledger"))
+                .expect("the ledger")
+                .count()
+        };
+        eventually("jobs run", within, || {
+            (runs() >= jobs * kill / (kills + 1)).then_some(())
+        });
         let place = dice.below(runners.len() as u64) as usize;
         runners[place].kill();
         runners[place] = runner(here, place);
@@ -96,7 +126,9 @@ fn runner(here: &Hourhand, place: usize) -> Runner {
 }
 
 fn fleet(here: &Hourhand) -> Vec<Runner> {
-    (0..small_or_full(2, 4)).map(|place| runner(here, place)).collect()
+    (0..small_or_full(2, 4))
+        .map(|place| runner(here, place))
+        .collect()
 }
 
 fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
@@ -123,9 +155,15 @@ fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
     let mut by_key: BTreeMap<String, Vec<(u64, Run)>> = BTreeMap::new();
     for run in runs(&folder) {
         let (key, n) = run.key.split_once('-').expect("key and number");
-        by_key.entry(key.to_owned()).or_default().push((n.parse().expect("a number"), run));
+        by_key
+            .entry(key.to_owned())
+            .or_default()
+            .push((n.parse().expect("a number"), run));
     }
-    println!("{kills} kills, {} runs of {all} jobs", by_key.values().map(Vec::len).sum::<usize>());
+    println!(
+        "{kills} kills, {} runs of {all} jobs",
+        by_key.values().map(Vec::len).sum::<usize>()
+    );
     assert_eq!(by_key.len(), keys);
     for (key, runs) in by_key {
         for pair in runs.windows(2) {
@@ -143,14 +181,20 @@ fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
 
 fn limits_over_all_runners_hold_through_kills(on: StoreKind) {
     let store = on.start();
-    let (here, folder) = site(&store.url(), "[fleet]\nconcurrency = 5\n[fleet.key]\nconcurrency = 2");
+    let (here, folder) = site(
+        &store.url(),
+        "[fleet]\nconcurrency = 5\n[fleet.key]\nconcurrency = 2",
+    );
     let mut dice = Dice::new(seed());
     let mut lines = String::new();
     let (jobs, kills) = small_or_full((80, 2), (240, 4));
     for n in 0..jobs {
         let (key, ms) = (["a", "b", "c", "d"][n % 4], dice.of(10..=60));
-        writeln!(lines, r#"{{"kind":"ledger","limit_key":"{key}","payload":{{"key":"{key}","ms":{ms}}}}}"#)
-            .unwrap();
+        writeln!(
+            lines,
+            r#"{{"kind":"ledger","limit_key":"{key}","payload":{{"key":"{key}","ms":{ms}}}}}"#
+        )
+        .unwrap();
     }
     let mut runners = fleet(&here);
     enqueue(&here, &lines);
@@ -160,40 +204,62 @@ fn limits_over_all_runners_hold_through_kills(on: StoreKind) {
     for run in &runs {
         let at = run.start_us;
         // What was killed has ended by the time that another runner takes its job.
-        let with =
-            runs.iter().filter(|other| other.start_us <= at && other.end_us.is_some_and(|end| end > at));
-        let (all, of_key) =
-            with.fold((0, 0), |(all, of), other| (all + 1, of + u32::from(other.key == run.key)));
+        let with = runs
+            .iter()
+            .filter(|other| other.start_us <= at && other.end_us.is_some_and(|end| end > at));
+        let (all, of_key) = with.fold((0, 0), |(all, of), other| {
+            (all + 1, of + u32::from(other.key == run.key))
+        });
         (all_most, key_most) = (all_most.max(all), key_most.max(of_key));
     }
-    println!("{kills} kills, {} runs; at most {all_most} at once, {key_most} of a key", runs.len());
+    println!(
+        "{kills} kills, {} runs; at most {all_most} at once, {key_most} of a key",
+        runs.len()
+    );
     // That runners use their limits to the full is a rule of `crossings::random`.
-    assert!(all_most <= 5 && key_most <= 2, "{all_most} at once, {key_most} of a key");
+    assert!(
+        all_most <= 5 && key_most <= 2,
+        "{all_most} at once, {key_most} of a key"
+    );
 }
 
 fn a_rate_holds_over_all_runners(on: StoreKind) {
     const BURST: usize = 2;
     let (rate, jobs): (u64, usize) = small_or_full((20, 30), (100, 400));
     let store = on.start();
-    let (here, folder) = site(&store.url(), &format!("[fleet]\nrate = '{rate}/s'\nburst = {BURST}"));
-    let lines: String =
-        (0..jobs).map(|n| format!("{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{n}\"}}}}\n")).collect();
+    let (here, folder) = site(
+        &store.url(),
+        &format!("[fleet]\nrate = '{rate}/s'\nburst = {BURST}"),
+    );
+    let lines: String = (0..jobs)
+        .map(|n| format!("{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{n}\"}}}}\n"))
+        .collect();
     let mut runners = fleet(&here);
     let began_us = hourhand::clock::wall_us();
     enqueue(&here, &lines);
     all_end(&here, &mut runners, &mut Dice::new(1), jobs, 0);
     for (n, run) in runs(&folder).iter().enumerate() {
         let earned_us = began_us + (n + 1).saturating_sub(BURST) as u64 * 1_000_000 / rate;
-        assert!(run.start_us >= earned_us, "start {n} came before {earned_us}: {run:?}");
+        assert!(
+            run.start_us >= earned_us,
+            "start {n} came before {earned_us}: {run:?}"
+        );
     }
 }
 
 fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
     let store = on.start();
-    let (here, folder) =
-        site(&store.url(), "[fleet]\nrate = '50/s'\n[fleet.key]\nfrom = '/key'\nconcurrency = 1");
+    let (here, folder) = site(
+        &store.url(),
+        "[fleet]\nrate = '50/s'\n[fleet.key]\nfrom = '/key'\nconcurrency = 1",
+    );
     let lines: String = (0..40)
-        .map(|n| format!("{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{}\",\"ms\":5}}}}\n", n % 4))
+        .map(|n| {
+            format!(
+                "{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{}\",\"ms\":5}}}}\n",
+                n % 4
+            )
+        })
         .collect();
     let mut runners = fleet(&here);
     enqueue(&here, &lines);
@@ -201,9 +267,15 @@ fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
     let runs = runs(&folder);
     assert_eq!(runs.len(), 40);
     for pair in runs.iter().enumerate().flat_map(|(n, run)| {
-        runs[n + 1..].iter().find(|later| later.key == run.key).map(|later| (run.clone(), later.clone()))
+        runs[n + 1..]
+            .iter()
+            .find(|later| later.key == run.key)
+            .map(|later| (run.clone(), later.clone()))
     }) {
-        assert!(pair.0.end_us.expect("its end") <= pair.1.start_us, "two at once: {pair:?}");
+        assert!(
+            pair.0.end_us.expect("its end") <= pair.1.start_us,
+            "two at once: {pair:?}"
+        );
     }
     let job: Value = here.all_jobs(&[]).remove(0);
     assert!(job["meta"]["hourhand.limit_key"].is_string(), "{job:#}");
@@ -229,10 +301,14 @@ fn a_full_key_delays_no_other(on: StoreKind) {
         })
         .collect();
     enqueue(&here, &lines);
-    let queue = here.counts("nap", "the others complete", PATIENCE, |q| q["completed"] == others);
+    let queue = here.counts("nap", "the others complete", PATIENCE, |q| {
+        q["completed"] == others
+    });
     let jobs = here.all_jobs(&["--state", "completed"]);
-    let mut late: Vec<f64> =
-        jobs.iter().map(|job| job["lateness_ms"].as_f64().expect("a start delay")).collect();
+    let mut late: Vec<f64> = jobs
+        .iter()
+        .map(|job| job["lateness_ms"].as_f64().expect("a start delay"))
+        .collect();
     late.sort_by(f64::total_cmp);
     println!(
         "{blocked} jobs behind a key; others start late by {} ms (median), {} ms (p99)",

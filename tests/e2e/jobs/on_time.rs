@@ -26,10 +26,23 @@ fn an_idle_runner_wakes_for_jobs_of_before_and_of_others_and_never_early(on: Sto
     let runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", "1", "--id", "far", "--delay", "1h"]);
     here.ok(&["enqueue", "echo", "1", "--id", "idle", "--delay", "500ms"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "other", "--delay", "700ms", "--queue", "elsewhere"]);
+    here.ok(&[
+        "enqueue",
+        "echo",
+        "1",
+        "--id",
+        "other",
+        "--delay",
+        "700ms",
+        "--queue",
+        "elsewhere",
+    ]);
     for id in ["idle", "other", "before"] {
         let job = here.job_in(id, "completed", PATIENCE);
-        assert!(job["started_at"].as_str() >= job["due_at"].as_str(), "{job:#}");
+        assert!(
+            job["started_at"].as_str() >= job["due_at"].as_str(),
+            "{job:#}"
+        );
     }
     assert_eq!(here.job("far")["state"], "scheduled");
     drop(runner);
@@ -45,7 +58,15 @@ fn what_nobody_signals_starts_all_the_same(on: StoreKind) {
     here.job_in("first", "completed", PATIENCE);
     here.ok(&["enqueue", "echo", "1", "--id", "known"]);
     here.ok(&["enqueue", "echo", "1", "--id", "soon", "--delay", "1500ms"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "elsewhere", "--queue", "never-heard-of"]);
+    here.ok(&[
+        "enqueue",
+        "echo",
+        "1",
+        "--id",
+        "elsewhere",
+        "--queue",
+        "never-heard-of",
+    ]);
     for id in ["known", "soon", "elsewhere"] {
         here.job_in(id, "completed", PATIENCE);
     }
@@ -62,26 +83,47 @@ fn late_jobs_start_before_those_that_fall_due_meanwhile(on: StoreKind) {
     let _runner = here.runner(&["--concurrency", &slots.to_string()]);
     here.ok(&["queue", "pause", "nap"]);
     let job = |id: String, delay_ms: usize| {
-        format!(r#"{{"kind":"nap","payload":{{"ms":20}},"id":"{id}","delay":"{delay_ms}ms"}}"#) + "\n"
+        format!(r#"{{"kind":"nap","payload":{{"ms":20}},"id":"{id}","delay":"{delay_ms}ms"}}"#)
+            + "\n"
     };
     // Work for three quarters of a second, and jobs that fall due while it is done.
     let late = (0..late).map(|n| job(format!("late-{n}"), 0));
     let next = (0..next).map(|n| job(format!("next-{n}"), 600 + n));
-    std::fs::write(here.dir.path().join("jobs"), late.chain(next).collect::<String>()).expect("a file");
+    std::fs::write(
+        here.dir.path().join("jobs"),
+        late.chain(next).collect::<String>(),
+    )
+    .expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs"]);
     here.ok(&["queue", "resume", "nap"]);
-    here.counts("nap", "all jobs have run", PATIENCE, |q| q["completed"] == all);
+    here.counts("nap", "all jobs have run", PATIENCE, |q| {
+        q["completed"] == all
+    });
     let jobs = here.all_jobs(&["--state", "completed"]);
     assert_eq!(jobs.len(), all);
     let mut started: Vec<(&str, &str)> = jobs
         .iter()
-        .map(|job| (job["started_at"].as_str().expect("a time"), job["id"].as_str().expect("an id")))
+        .map(|job| {
+            (
+                job["started_at"].as_str().expect("a time"),
+                job["id"].as_str().expect("an id"),
+            )
+        })
         .collect();
     started.sort_unstable();
-    let last_late = started.iter().rposition(|(_, id)| id.starts_with("late")).expect("a late job");
-    let overtook = started[..last_late].iter().filter(|(_, id)| id.starts_with("next")).count();
+    let last_late = started
+        .iter()
+        .rposition(|(_, id)| id.starts_with("late"))
+        .expect("a late job");
+    let overtook = started[..last_late]
+        .iter()
+        .filter(|(_, id)| id.starts_with("next"))
+        .count();
     // A full set of prefetched jobs may be there when the runner falls behind.
-    assert!(overtook <= slots, "{overtook} jobs that were due later have started before a late one");
+    assert!(
+        overtook <= slots,
+        "{overtook} jobs that were due later have started before a late one"
+    );
 }
 
 fn priorities_hold_for_delayed_and_retried_jobs(on: StoreKind) {
@@ -108,7 +150,10 @@ fn until_idle_ends_when_nothing_is_left_and_paused_or_unserved_jobs_do_not_count
     here.ok(&["queue", "pause", "held"]);
     here.ok(&["enqueue", "nonce", "null", "--id", "d", "--queue", "held"]);
     here.ok(&["enqueue", "nonce", "null", "--id", "e", "--delay", "10m"]);
-    let mut runners = [here.runner_unready(&["--until-idle"]), here.runner_unready(&["--until-idle"])];
+    let mut runners = [
+        here.runner_unready(&["--until-idle"]),
+        here.runner_unready(&["--until-idle"]),
+    ];
     here.job_in("a", "completed", PATIENCE);
     // They know when it falls due, and nobody tells them that it does not.
     here.ok(&["job", "cancel", "e"]);

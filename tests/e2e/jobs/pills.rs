@@ -36,7 +36,9 @@ fn a_poison_pill_convicts_itself_and_not_its_neighbours(on: StoreKind) {
             );
         } else {
             let ms = draw.below(NAP_MS_MAX);
-            lines.push_str(&format!("{{\"kind\":\"nap\",\"id\":\"n{n}\",\"payload\":{{\"ms\":{ms}}}}}\n"));
+            lines.push_str(&format!(
+                "{{\"kind\":\"nap\",\"id\":\"n{n}\",\"payload\":{{\"ms\":{ms}}}}}\n"
+            ));
         }
     }
     fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
@@ -49,12 +51,25 @@ fn a_poison_pill_convicts_itself_and_not_its_neighbours(on: StoreKind) {
     }
     let runner = here.runner(&["--concurrency", "128"]);
     let pill = here.job_in("pill", "dead", PATIENCE);
-    assert_eq!((&pill["error"]["reason"], &pill["crashes"]), (&"lost".into(), &3.into()), "{pill:#}");
-    here.counts("nap", "the neighbours complete", Duration::from_secs(240), |q| q["completed"] == neighbours);
+    assert_eq!(
+        (&pill["error"]["reason"], &pill["crashes"]),
+        (&"lost".into(), &3.into()),
+        "{pill:#}"
+    );
+    here.counts(
+        "nap",
+        "the neighbours complete",
+        Duration::from_secs(240),
+        |q| q["completed"] == neighbours,
+    );
     for job in here.all_jobs(&["--queue", "nap", "--state", "completed"]) {
         assert!(job["crashes"].as_u64().expect("a count") <= 2, "{job:#}");
     }
-    assert_eq!(here.all_jobs(&["--queue", "nap", "--state", "dead"]).len(), 1, "the pill alone");
+    assert_eq!(
+        here.all_jobs(&["--queue", "nap", "--state", "dead"]).len(),
+        1,
+        "the pill alone"
+    );
     eventually("the runner is none the worse", PATIENCE, || {
         (here.json(&["runner", "list"])["items"][0]["running"] == 0).then_some(())
     });

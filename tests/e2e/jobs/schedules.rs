@@ -33,7 +33,9 @@ on_one_store! {
 
 fn ms(time: &Value) -> u64 {
     let text = time.as_str().expect("a time");
-    text.parse::<jiff::Timestamp>().expect("RFC 3339").as_millisecond() as u64
+    text.parse::<jiff::Timestamp>()
+        .expect("RFC 3339")
+        .as_millisecond() as u64
 }
 
 /// The jobs of a schedule's slots, by their slot in seconds since 1970.
@@ -53,7 +55,9 @@ fn slots(here: &Hourhand, name: &str, state: &str) -> BTreeMap<u64, Value> {
 
 /// `make schedules` runs this for five minutes; `make test` for six seconds, and without bounds for the start delay.
 fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind) {
-    let asked: Option<u64> = std::env::var("HOURHAND_TEST_SECONDS").ok().and_then(|n| n.parse().ok());
+    let asked: Option<u64> = std::env::var("HOURHAND_TEST_SECONDS")
+        .ok()
+        .and_then(|n| n.parse().ok());
     let (seconds, count) = asked.map_or((6, 3), |seconds| (seconds, 5));
     let mut dice = Dice::new(seed());
     let mut store = on.start_lasting();
@@ -68,17 +72,31 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
         clock.set(dice.of(0..=6) as i64 - 3);
     }
     let start = |place: usize| -> Runner {
-        let variables = clocks.get(place).map(FakeClock::variables_without_allocator).unwrap_or_default();
+        let variables = clocks
+            .get(place)
+            .map(FakeClock::variables_without_allocator)
+            .unwrap_or_default();
         here.runner_made(&KEEP, |command| {
             command.envs(variables);
         })
     };
     let mut runners: Vec<Runner> = (0..count).map(start).collect();
     eventually("a runner serves", PATIENCE, || {
-        runners.iter().any(|runner| runner.log().contains("the runner serves")).then_some(())
+        runners
+            .iter()
+            .any(|runner| runner.log().contains("the runner serves"))
+            .then_some(())
     });
     // On a busy machine, the times of a long stall count as missed.
-    here.ok(&["cron", "add", "tick", "* * * * * *", "nonce", "--missed", "all"]);
+    here.ok(&[
+        "cron",
+        "add",
+        "tick",
+        "* * * * * *",
+        "nonce",
+        "--missed",
+        "all",
+    ]);
     for second in 0..seconds {
         std::thread::sleep(Duration::from_secs(1));
         if second % 4 == 3 {
@@ -92,20 +110,37 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
             store.bring_back();
         }
     }
-    here.counts("nonce", "each second runs", PATIENCE, |q| q["completed"].as_u64() >= Some(seconds));
+    here.counts("nonce", "each second runs", PATIENCE, |q| {
+        q["completed"].as_u64() >= Some(seconds)
+    });
     eventually("the schedule is removed", PATIENCE, || {
-        here.run(&["cron", "remove", "tick"]).status.success().then_some(())
+        here.run(&["cron", "remove", "tick"])
+            .status
+            .success()
+            .then_some(())
     });
     let open = || {
         let page = here.json(&["job", "list", "--state", "scheduled,ready,running"]);
-        page["items"].as_array().expect("items").is_empty().then_some(())
+        page["items"]
+            .as_array()
+            .expect("items")
+            .is_empty()
+            .then_some(())
     };
     eventually("all jobs end", PATIENCE, open);
     let ran = slots(&here, "tick", "completed");
-    let (first, last) = (*ran.keys().next().expect("slots"), *ran.keys().last().expect("slots"));
-    let left_out: Vec<u64> = (first..=last).filter(|slot| !ran.contains_key(slot)).collect();
+    let (first, last) = (
+        *ran.keys().next().expect("slots"),
+        *ran.keys().last().expect("slots"),
+    );
+    let left_out: Vec<u64> = (first..=last)
+        .filter(|slot| !ran.contains_key(slot))
+        .collect();
     assert_eq!(left_out, Vec::<u64>::new(), "slots without a job");
-    let mut delays: Vec<u64> = ran.iter().map(|(slot, job)| ms(&job["started_at"]) - slot * 1_000).collect();
+    let mut delays: Vec<u64> = ran
+        .iter()
+        .map(|(slot, job)| ms(&job["started_at"]) - slot * 1_000)
+        .collect();
     delays.sort_unstable();
     println!(
         "start delay in ms: p50 {} p90 {} max {}",
@@ -114,7 +149,10 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
         delays[delays.len() - 1]
     );
     if asked.is_some() {
-        assert!(delays[delays.len() / 2] < 100, "half of the jobs started late: {delays:?}");
+        assert!(
+            delays[delays.len() / 2] < 100,
+            "half of the jobs started late: {delays:?}"
+        );
         assert!(
             delays[delays.len() - 1] < 30_000,
             "later than a lost runner's jobs are taken back: {delays:?}"
@@ -131,10 +169,21 @@ fn missed_slots_are_made_up_as_the_schedule_says(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["nonce"]);
     let runner = here.runner(&KEEP);
     for missed in ["skip", "once", "all"] {
-        here.ok(&["cron", "add", missed, "@every 1s", "nonce", "--missed", missed]);
+        here.ok(&[
+            "cron",
+            "add",
+            missed,
+            "@every 1s",
+            "nonce",
+            "--missed",
+            missed,
+        ]);
     }
     eventually("all run", PATIENCE, || {
-        ["skip", "once", "all"].iter().all(|name| !slots(&here, name, "completed").is_empty()).then_some(())
+        ["skip", "once", "all"]
+            .iter()
+            .all(|name| !slots(&here, name, "completed").is_empty())
+            .then_some(())
     });
     // As a machine that sleeps.
     here.freeze(&runner);
@@ -145,12 +194,19 @@ fn missed_slots_are_made_up_as_the_schedule_says(on: StoreKind) {
     let missed = |name: &str| {
         let ran = slots(&here, name, "completed");
         // A second at each end may be on either side.
-        ran.range(stopped + 2..back).map(|(slot, _)| *slot).collect::<Vec<u64>>()
+        ran.range(stopped + 2..back)
+            .map(|(slot, _)| *slot)
+            .collect::<Vec<u64>>()
     };
     eventually("it goes on", PATIENCE, || {
         ["skip", "once", "all"]
             .iter()
-            .all(|name| slots(&here, name, "completed").range(back + 3..).next().is_some())
+            .all(|name| {
+                slots(&here, name, "completed")
+                    .range(back + 3..)
+                    .next()
+                    .is_some()
+            })
             .then_some(())
     });
     assert_eq!(missed("skip"), Vec::<u64>::new());
@@ -160,7 +216,9 @@ fn missed_slots_are_made_up_as_the_schedule_says(on: StoreKind) {
         missed("once")
     );
     let all: Vec<u64> = (stopped + 2..back).collect();
-    eventually("all missed slots run", PATIENCE, || (missed("all") == all).then_some(()));
+    eventually("all missed slots run", PATIENCE, || {
+        (missed("all") == all).then_some(())
+    });
     for name in ["skip", "once", "all"] {
         here.ok(&["cron", "remove", name]);
     }
@@ -172,7 +230,9 @@ fn a_change_moves_the_job_that_waits(on: StoreKind) {
     let result = |args: &[&str]| here.json(args)["result"].clone();
     let waiting = || {
         let jobs = here.all_jobs(&["--state", "scheduled"]);
-        jobs.iter().map(|job| (job["due_at"].clone(), job["payload"].clone())).collect::<Vec<_>>()
+        jobs.iter()
+            .map(|job| (job["due_at"].clone(), job["payload"].clone()))
+            .collect::<Vec<_>>()
     };
     let year = |at: &str| json!(format!("2099-{at}:00.000Z"));
     let add = |rest: &[&str]| result(&[&["cron", "add", "nightly"], rest].concat());
@@ -181,19 +241,37 @@ fn a_change_moves_the_job_that_waits(on: StoreKind) {
     assert_eq!(add(&["2099-01-01 09:00", "tick", "1"]), "unchanged");
     assert_eq!(add(&["2099-01-01 09:00", "tick", "2"]), "changed");
     assert_eq!(waiting(), [(year("01-01T09:00"), json!("2"))]);
-    assert_eq!(add(&["2099-01-02 09:00", "nap", "3", "--tz", "Europe/Berlin"]), "changed");
+    assert_eq!(
+        add(&["2099-01-02 09:00", "nap", "3", "--tz", "Europe/Berlin"]),
+        "changed"
+    );
     assert_eq!(waiting(), [(year("01-02T08:00"), json!("3"))]);
     assert_eq!(result(&["cron", "pause", "nightly"]), "paused");
-    assert_eq!((waiting(), &here.json(&["cron", "list"])["items"][0]["next_at"]), (vec![], &Value::Null));
+    assert_eq!(
+        (
+            waiting(),
+            &here.json(&["cron", "list"])["items"][0]["next_at"]
+        ),
+        (vec![], &Value::Null)
+    );
     assert_eq!(result(&["cron", "resume", "nightly"]), "resumed");
     assert_eq!(waiting().len(), 1);
     let copy = here.dir.path().join("copy.db");
     let to = format!("sqlite://{}", copy.display());
     let copied = here.json(&["store", "copy", "--from", &here.store, "--to", &to]);
     assert_eq!(copied["schedules"], 1, "{copied:#}");
-    assert_eq!(here.json(&["cron", "list", "--store", &to])["items"], here.json(&["cron", "list"])["items"]);
+    assert_eq!(
+        here.json(&["cron", "list", "--store", &to])["items"],
+        here.json(&["cron", "list"])["items"]
+    );
     assert_eq!(result(&["cron", "remove", "nightly"]), "removed");
-    assert_eq!((waiting(), here.run(&["cron", "pause", "nightly"]).status.code()), (vec![], Some(3)));
+    assert_eq!(
+        (
+            waiting(),
+            here.run(&["cron", "pause", "nightly"]).status.code()
+        ),
+        (vec![], Some(3))
+    );
 
     // The first attempt of each slot fails: the second one has the same time.
     let _runner = here.runner(&[]);
@@ -201,16 +279,27 @@ fn a_change_moves_the_job_that_waits(on: StoreKind) {
     let done = eventually("a job of a slot completes", PATIENCE, || {
         slots(&here, "nightly", "completed").into_iter().next()
     });
-    let said: Value = serde_json::from_str(done.1["result"].as_str().expect("a result")).expect("JSON");
-    let slot = done.1["id"].as_str().expect("an id").trim_start_matches("nightly@");
+    let said: Value =
+        serde_json::from_str(done.1["result"].as_str().expect("a result")).expect("JSON");
+    let slot = done.1["id"]
+        .as_str()
+        .expect("an id")
+        .trim_start_matches("nightly@");
     assert_eq!(said, json!({"scheduled_for": slot, "attempt": 2}));
     let last = eventually("the list has the last run", PATIENCE, || {
         let listed = here.json(&["cron", "list"])["items"].clone();
-        let nightly = listed.as_array()?.iter().find(|item| item["name"] == "nightly")?.clone();
+        let nightly = listed
+            .as_array()?
+            .iter()
+            .find(|item| item["name"] == "nightly")?
+            .clone();
         (!nightly["last"].is_null()).then(|| nightly["last"].clone())
     });
     assert_eq!(last["state"], "completed", "{last:#}");
-    let triggered = here.json(&["cron", "trigger", "nightly"])["id"].as_str().expect("an id").to_owned();
+    let triggered = here.json(&["cron", "trigger", "nightly"])["id"]
+        .as_str()
+        .expect("an id")
+        .to_owned();
     here.job_in(&triggered, "completed", PATIENCE);
     here.ok(&["cron", "remove", "nightly"]);
 }
@@ -246,19 +335,36 @@ fn a_slot_runs_once_while_its_schedule_changes(on: StoreKind) {
     });
     let ran = slots(&here, "edited", "completed");
     // A job that has ended leaves its id to another one, so its queue counts better.
-    assert_eq!(queue["completed_total"], ran.len(), "{payload} changes, {queue:#}");
-    let (first, last) = (ran.keys().next().expect("slots"), ran.keys().last().expect("slots"));
-    assert_eq!(last - first + 1, ran.len() as u64, "{payload} changes: {:?}", ran.keys());
+    assert_eq!(
+        queue["completed_total"],
+        ran.len(),
+        "{payload} changes, {queue:#}"
+    );
+    let (first, last) = (
+        ran.keys().next().expect("slots"),
+        ran.keys().last().expect("slots"),
+    );
+    assert_eq!(
+        last - first + 1,
+        ran.len() as u64,
+        "{payload} changes: {:?}",
+        ran.keys()
+    );
 }
 
 fn what_is_deleted_comes_again_and_an_idle_runner_ends(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
-    fs::write(here.handlers().join("schedules.toml"), "[filed]\ncron = '@yearly'\nkind = 'echo'\n")
-        .expect("written");
+    fs::write(
+        here.handlers().join("schedules.toml"),
+        "[filed]\ncron = '@yearly'\nkind = 'echo'\n",
+    )
+    .expect("written");
     let waiting = || here.all_jobs(&["--state", "scheduled"]).len();
     let mut runner = here.runner(&[]);
-    eventually("the file's schedule has its job", PATIENCE, || (waiting() == 1).then_some(()));
+    eventually("the file's schedule has its job", PATIENCE, || {
+        (waiting() == 1).then_some(())
+    });
     here.ok(&["queue", "purge", "echo", "--yes"]);
     assert_eq!(waiting(), 1, "the next time is not lost");
     store.empty();
@@ -269,15 +375,34 @@ fn what_is_deleted_comes_again_and_an_idle_runner_ends(on: StoreKind) {
     runner.stop();
     here.ok(&["enqueue", "echo", "1", "--id", "one"]);
     here.ok(&["run", "--until-idle"]);
-    assert_eq!((here.job("one")["state"].clone(), waiting()), (json!("completed"), 1));
+    assert_eq!(
+        (here.job("one")["state"].clone(), waiting()),
+        (json!("completed"), 1)
+    );
 }
 
 fn a_job_that_has_not_started_in_time_is_cancelled(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     here.ok(&["queue", "pause", "echo"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "late", "--expires-in", "300ms"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "early", "--expires-in", "1h"]);
+    here.ok(&[
+        "enqueue",
+        "echo",
+        "1",
+        "--id",
+        "late",
+        "--expires-in",
+        "300ms",
+    ]);
+    here.ok(&[
+        "enqueue",
+        "echo",
+        "1",
+        "--id",
+        "early",
+        "--expires-in",
+        "1h",
+    ]);
     std::thread::sleep(Duration::from_millis(400));
     let _runner = here.runner(&[]);
     here.ok(&["queue", "resume", "echo"]);
@@ -307,7 +432,10 @@ fn a_runner_that_ends_when_idle_makes_up_the_last_time() {
     // The runner may come up only after another slot has passed.
     let (first, job) = ran.first_key_value().expect("a slot has run");
     let is_made_up = ms(&job["enqueued_at"]) >= first * 1_000;
-    assert!(is_made_up && first + 3 > began, "the last until {began}: {ran:#?}");
+    assert!(
+        is_made_up && first + 3 > began,
+        "the last until {began}: {ran:#?}"
+    );
 }
 
 #[test]
@@ -316,14 +444,27 @@ fn a_slot_is_left_out_while_the_job_before_has_not_ended() {
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = Gate::new(&here);
     let _runner = here.runner(&KEEP);
-    here.ok(&["cron", "add", "alone", "@every 1s", HELD, WAITS, "--overlap", "skip"]);
+    here.ok(&[
+        "cron",
+        "add",
+        "alone",
+        "@every 1s",
+        HELD,
+        WAITS,
+        "--overlap",
+        "skip",
+    ]);
     gate.started(1);
     eventually("two slots are left out", PATIENCE, || {
         let says_why = |job: &&Value| {
             let text = job["error"]["message"].as_str().unwrap_or_default();
             text.starts_with("job alone@") && text.ends_with(" had not ended")
         };
-        slots(&here, "alone", "cancelled").values().filter(says_why).nth(1).map(drop)
+        slots(&here, "alone", "cancelled")
+            .values()
+            .filter(says_why)
+            .nth(1)
+            .map(drop)
     });
     assert_eq!(gate.starts().len(), 1);
     gate.open();
@@ -343,10 +484,15 @@ fn files_bring_their_schedules_and_take_them_away() {
     let names = || -> Vec<String> {
         let list = here.json(&["cron", "list"]);
         let items = list["items"].as_array().expect("items");
-        items.iter().map(|item| format!("{} {}", item["name"], item["cron"]).replace('"', "")).collect()
+        items
+            .iter()
+            .map(|item| format!("{} {}", item["name"], item["cron"]).replace('"', ""))
+            .collect()
     };
     let become_these = |wanted: &[&str]| {
-        eventually("the schedules follow the file", PATIENCE, || (names() == wanted).then_some(()));
+        eventually("the schedules follow the file", PATIENCE, || {
+            (names() == wanted).then_some(())
+        });
     };
     write("[a]\ncron = '@daily'\nkind = 'echo'\n[b]\ncron = '@hourly'\nkind = 'echo'\n");
     let mut runner = here.runner(&[]);
@@ -357,7 +503,10 @@ fn files_bring_their_schedules_and_take_them_away() {
     runner.logs("schedules.toml:2: a.cron: minute: expected 0 to 59");
     write("[a\n");
     eventually("it is reported", PATIENCE, || {
-        runner.log().contains("schedules.toml:1: not valid TOML").then_some(())
+        runner
+            .log()
+            .contains("schedules.toml:1: not valid TOML")
+            .then_some(())
     });
     assert_eq!(names().len(), 3);
     // A broken module keeps its schedule, and so does one that is away for a moment.
@@ -366,7 +515,9 @@ fn files_bring_their_schedules_and_take_them_away() {
     assert!(runner.stop().success());
     fs::write(here.handlers().join("tick.wasm"), b"no module").expect("written");
     let runner = here.runner(&["--cache-dir", "off"]);
-    eventually("it is reported", PATIENCE, || runner.log().contains("does not load").then_some(()));
+    eventually("it is reported", PATIENCE, || {
+        runner.log().contains("does not load").then_some(())
+    });
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(names().len(), 3, "{}", runner.log());
     fs::write(here.handlers().join("tick.wasm"), module).expect("written");
@@ -382,10 +533,18 @@ fn files_bring_their_schedules_and_take_them_away() {
 
     // Another directory has another one: the newer counts, and stays while its runner lives.
     let other = Hourhand::patient(&store.url(), &["tick"]);
-    fs::write(other.handlers().join("schedules.toml"), "[tick]\ncron = '@yearly'\n").expect("written");
+    fs::write(
+        other.handlers().join("schedules.toml"),
+        "[tick]\ncron = '@yearly'\n",
+    )
+    .expect("written");
     let mut second = other.runner(&["--name", "second"]);
     become_these(&["tick @yearly"]);
-    assert_eq!(here.json(&["cron", "list"])["items"][0]["paused"], true, "it stays paused");
+    assert_eq!(
+        here.json(&["cron", "list"])["items"][0]["paused"],
+        true,
+        "it stays paused"
+    );
     fs::remove_file(&file).expect("removed");
     fs::remove_file(here.handlers().join("tick.wasm")).expect("removed");
     eventually("the handler is gone", PATIENCE, || {
@@ -400,10 +559,12 @@ fn schedules_are_kept_over_http_too() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, api) = runner_with_api(&here, &[]);
-    let body =
-        r#"{"name":"n","cron":"0 12 * * *","tz":"Europe/Berlin","kind":"echo","payload":{"b": 1,"a":2}}"#;
+    let body = r#"{"name":"n","cron":"0 12 * * *","tz":"Europe/Berlin","kind":"echo","payload":{"b": 1,"a":2}}"#;
     let added = api.post("/v1/schedules", body);
-    assert_eq!((added.status, added.json()), (200, json!({"name": "n", "result": "added", "warnings": []})));
+    assert_eq!(
+        (added.status, added.json()),
+        (200, json!({"name": "n", "result": "added", "warnings": []}))
+    );
     let shown = api.get("/v1/schedules/n").json();
     assert_eq!(
         (&shown["payload"], &shown["source"]),
@@ -417,20 +578,52 @@ fn schedules_are_kept_over_http_too() {
     assert_eq!(listed, shown, "as the command prints it");
     for (body, part) in [
         (r#"{"name":"n","cron":"0 2 * *"}"#, "cron: expected"),
-        (r#"{"name":"n","cron":"@daily","tz":"Berlin/Europe"}"#, "tz: expected"),
+        (
+            r#"{"name":"n","cron":"@daily","tz":"Berlin/Europe"}"#,
+            "tz: expected",
+        ),
         (r#"{"name":"a b","cron":"@daily"}"#, "name: "),
-        (r#"{"name":"n","cron":"@daily","zone":"UTC"}"#, "unknown field"),
+        (
+            r#"{"name":"n","cron":"@daily","zone":"UTC"}"#,
+            "unknown field",
+        ),
     ] {
         let refused = api.post("/v1/schedules", body);
-        let detail = refused.json()["detail"].as_str().expect("a text").to_owned();
-        assert!(refused.status == 400 && detail.contains(part), "{refused:?}");
+        let detail = refused.json()["detail"]
+            .as_str()
+            .expect("a text")
+            .to_owned();
+        assert!(
+            refused.status == 400 && detail.contains(part),
+            "{refused:?}"
+        );
     }
     let other = api.with_token(&here, "other", &["--role", "admin", "--queues", "other"]);
     assert_eq!(other.get("/v1/schedules").json()["items"], json!([]));
-    assert_eq!(other.send("DELETE", "/v1/schedules/n", &[], None).status, 404);
-    assert_eq!(other.post("/v1/schedules", r#"{"name":"n","cron":"@daily","queue":"other"}"#).status, 409);
-    let triggered = api.send("POST", "/v1/schedules/n/trigger", &[], None).json();
-    here.job_in(triggered["id"].as_str().expect("an id"), "completed", PATIENCE);
-    assert_eq!(api.send("DELETE", "/v1/schedules/n", &[], None).json()["result"], "removed");
+    assert_eq!(
+        other.send("DELETE", "/v1/schedules/n", &[], None).status,
+        404
+    );
+    assert_eq!(
+        other
+            .post(
+                "/v1/schedules",
+                r#"{"name":"n","cron":"@daily","queue":"other"}"#
+            )
+            .status,
+        409
+    );
+    let triggered = api
+        .send("POST", "/v1/schedules/n/trigger", &[], None)
+        .json();
+    here.job_in(
+        triggered["id"].as_str().expect("an id"),
+        "completed",
+        PATIENCE,
+    );
+    assert_eq!(
+        api.send("DELETE", "/v1/schedules/n", &[], None).json()["result"],
+        "removed"
+    );
     assert_eq!(api.get("/v1/schedules/n").status, 404);
 }

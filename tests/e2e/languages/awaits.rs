@@ -17,7 +17,11 @@ const SOON: Duration = Duration::from_secs(300);
 #[test]
 fn async_handlers_drop_no_work() {
     let cases = fs::read_to_string(source("awaits.toml")).expect("a file");
-    check("awaits.py", "httpx", &toml::from_str(&cases).expect("a table"));
+    check(
+        "awaits.py",
+        "httpx",
+        &toml::from_str(&cases).expect("a table"),
+    );
 }
 
 #[test]
@@ -32,7 +36,11 @@ fn the_client_of_anthropic_works() {
 
 fn check_client(package: &str) {
     let case = json!({"result": r#"["hello",{},{"name":"Oslo"},429]"#});
-    check(&format!("llm_{package}.py"), package, &json!({"blocking": case, "awaiting": case}));
+    check(
+        &format!("llm_{package}.py"),
+        package,
+        &json!({"blocking": case, "awaiting": case}),
+    );
 }
 
 fn respond(seen: &Seen) -> Reply {
@@ -41,10 +49,21 @@ fn respond(seen: &Seen) -> Reply {
         "/silent" => Reply::Stall(Vec::new()),
         _ => {
             let asked: Value = serde_json::from_slice(&seen.body).expect("JSON");
-            let format = if asked["stream"] == true { "text/event-stream" } else { "application/json" };
-            let headers = vec![("content-type", format.to_owned()), ("retry-after-ms", "1".to_owned())];
+            let format = if asked["stream"] == true {
+                "text/event-stream"
+            } else {
+                "application/json"
+            };
+            let headers = vec![
+                ("content-type", format.to_owned()),
+                ("retry-after-ms", "1".to_owned()),
+            ];
             let status = serde_json::from_value(asked["status"].clone()).expect("a status");
-            Reply::Plain(status, headers, asked["reply"].as_str().expect("a reply").into())
+            Reply::Plain(
+                status,
+                headers,
+                asked["reply"].as_str().expect("a reply").into(),
+            )
         }
     }
 }
@@ -56,9 +75,19 @@ fn check(file: &str, requirement: &str, cases: &Value) {
     let module = build(&dir.path().join(file)).unwrap_or_else(|error| panic!("{error}"));
     let (web, store) = (Web::start(respond), StoreKind::Sqlite.start());
     let here = Hourhand::new(&store.url(), &[]);
-    fs::write(here.dir.path().join("hourhand.toml"), "ceiling.private = ['127.0.0.0/8']").expect("a file");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "ceiling.private = ['127.0.0.0/8']",
+    )
+    .expect("a file");
     fs::copy(module, here.dir.path().join(MODULE)).expect("copy the module");
-    here.manifest("cases", &format!("[allow]\nhttp = ['{}']\nhttp_limits.requests = 1000", web.url("")));
+    here.manifest(
+        "cases",
+        &format!(
+            "[allow]\nhttp = ['{}']\nhttp_limits.requests = 1000",
+            web.url("")
+        ),
+    );
     let _runner = here.runner(&[]);
 
     for (kind, case) in cases.as_object().expect("a table") {
@@ -70,8 +99,16 @@ fn check(file: &str, requirement: &str, cases: &Value) {
         });
         let log = here.ok(&["job", "logs", kind]);
         let expected = |key: &str| case[key].as_str().unwrap_or_default();
-        assert_eq!(job["state"] == "completed", case["outcome"].is_null(), "{job}\n{log}");
-        assert_eq!(job["result"].as_str().unwrap_or_default(), expected("result"), "{kind}");
+        assert_eq!(
+            job["state"] == "completed",
+            case["outcome"].is_null(),
+            "{job}\n{log}"
+        );
+        assert_eq!(
+            job["result"].as_str().unwrap_or_default(),
+            expected("result"),
+            "{kind}"
+        );
         assert!(job.to_string().contains(expected("error")), "{job}");
         assert!(log.contains(expected("log")), "{kind}: {log}");
     }

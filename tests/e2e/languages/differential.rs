@@ -29,10 +29,14 @@ type Outcomes = BTreeMap<String, Result<String, String>>;
 #[test]
 fn typescript_gives_the_output_of_node_or_a_remedy() {
     let project = Project::new("typescript", "ts", "export * from './NAME.ts';\n");
-    let package = json!({"hourhand": {"locales": ["de-DE", "en-GB", "en-IN", "fr-FR", "ja-JP", "pt-BR"]}});
+    let package =
+        json!({"hourhand": {"locales": ["de-DE", "en-GB", "en-IN", "fr-FR", "ja-JP", "pt-BR"]}});
     fs::write(project.dir.path().join("package.json"), package.to_string()).expect("a file");
     lend_packages(project.dir.path());
-    compare(project, Command::new("node").args(["--import", "hourhand/register", "native.ts"]));
+    compare(
+        project,
+        Command::new("node").args(["--import", "hourhand/register", "native.ts"]),
+    );
 }
 
 #[test]
@@ -55,15 +59,33 @@ fn compare(mut project: Project, native: &mut Command) {
         let (Ok(text) | Err(text)) = outcome;
         match (outcome, remedies.get(name)) {
             (Ok(output), None) if *output == expected[name] => {}
-            (Err(error), Some(remedy)) if error.contains(remedy) => println!("refused {name}: {error}"),
-            (_, None) => differences.push(format!("{name}\n  native: {}\n  job:    {text}", expected[name])),
-            (_, Some(remedy)) => differences.push(format!("{name}\n  remedy: {remedy}\n  job:    {text}")),
+            (Err(error), Some(remedy)) if error.contains(remedy) => {
+                println!("refused {name}: {error}")
+            }
+            (_, None) => differences.push(format!(
+                "{name}\n  native: {}\n  job:    {text}",
+                expected[name]
+            )),
+            (_, Some(remedy)) => {
+                differences.push(format!("{name}\n  remedy: {remedy}\n  job:    {text}"))
+            }
         }
     }
-    assert!(differences.is_empty(), "{} differ:\n{}", differences.len(), differences.join("\n"));
-    assert!(outcomes.keys().eq(expected.keys()) && remedies.keys().all(|name| outcomes.contains_key(name)));
+    assert!(
+        differences.is_empty(),
+        "{} differ:\n{}",
+        differences.len(),
+        differences.join("\n")
+    );
+    assert!(
+        outcomes.keys().eq(expected.keys())
+            && remedies.keys().all(|name| outcomes.contains_key(name))
+    );
     let (refused, all) = (remedies.len(), outcomes.len());
-    assert!(all >= 100 && refused * 10 <= all, "{refused} of {all} programs are refused");
+    assert!(
+        all >= 100 && refused * 10 <= all,
+        "{refused} of {all} programs are refused"
+    );
 }
 
 /// Has a file for each program, so that an error of the build names the program.
@@ -81,14 +103,28 @@ impl Project {
         let topics = fs::read_dir(source("differential").join(language)).expect("a directory");
         let mut programs = Texts::new();
         for (name, code) in topics.flat_map(|topic| split(&read(&topic.expect("a file").path()))) {
-            assert!(programs.insert(name.clone(), code).is_none(), "two programs have the name {name}");
+            assert!(
+                programs.insert(name.clone(), code).is_none(),
+                "two programs have the name {name}"
+            );
         }
-        let this =
-            Self { dir: tempfile::tempdir().expect("a directory"), language, extension, import, programs };
+        let this = Self {
+            dir: tempfile::tempdir().expect("a directory"),
+            language,
+            extension,
+            import,
+            programs,
+        };
         for name in ["jobs", "native"] {
-            fs::copy(source(&format!("differential/{name}.{extension}")), this.file(name)).expect("a copy");
+            fs::copy(
+                source(&format!("differential/{name}.{extension}")),
+                this.file(name),
+            )
+            .expect("a copy");
         }
-        this.programs.iter().for_each(|(name, code)| fs::write(this.file(name), code).expect("a file"));
+        this.programs
+            .iter()
+            .for_each(|(name, code)| fs::write(this.file(name), code).expect("a file"));
         this.write_imports();
         this
     }
@@ -98,7 +134,11 @@ impl Project {
     }
 
     fn write_imports(&self) {
-        let imports: String = self.programs.keys().map(|name| self.import.replace("NAME", name)).collect();
+        let imports: String = self
+            .programs
+            .keys()
+            .map(|name| self.import.replace("NAME", name))
+            .collect();
         fs::write(self.file("programs"), imports).expect("a file");
     }
 
@@ -109,8 +149,15 @@ impl Project {
             ("no_proxy", "127.0.0.1"),
             ("SHOP_REGION", "eu"),
         ]);
-        let output = command.current_dir(self.dir.path()).output().expect("run the interpreter");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let output = command
+            .current_dir(self.dir.path())
+            .output()
+            .expect("run the interpreter");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         serde_json::from_str(&read(&self.dir.path().join("native.json"))).expect("JSON")
     }
 
@@ -125,12 +172,19 @@ impl Project {
             let before = refused.len();
             // An error begins with its place, and its further lines are indented.
             for error in printed.replace("\n  ", " ").lines() {
-                let name = error.trim_start_matches("error: ").split('.').next().unwrap_or_default();
+                let name = error
+                    .trim_start_matches("error: ")
+                    .split('.')
+                    .next()
+                    .unwrap_or_default();
                 if self.programs.remove(name).is_some() {
                     refused.insert(name.to_owned(), Err(error.to_owned()));
                 }
             }
-            assert!(refused.len() > before, "the build names no program:\n{printed}");
+            assert!(
+                refused.len() > before,
+                "the build names no program:\n{printed}"
+            );
             self.write_imports();
         }
     }
@@ -140,16 +194,24 @@ impl Project {
 fn split(topic: &str) -> Vec<(String, String)> {
     let mut parts = vec![String::new()];
     for line in topic.split_inclusive('\n') {
-        if ["export ", "def ", "async def "].iter().any(|start| line.starts_with(start)) {
+        if ["export ", "def ", "async def "]
+            .iter()
+            .any(|start| line.starts_with(start))
+        {
             parts.push(String::new());
         }
         parts.last_mut().expect("a part").push_str(line);
     }
     // TypeScript drops unused imports by itself, and only its imports have quotes.
-    let (imports, constants): (Vec<_>, Vec<_>) =
-        parts[0].lines().partition(|line| line.contains("import ") && !line.contains('"'));
+    let (imports, constants): (Vec<_>, Vec<_>) = parts[0]
+        .lines()
+        .partition(|line| line.contains("import ") && !line.contains('"'));
     let program = |function: &String| {
-        let name = function.split('(').next().and_then(|head| words(head).last()).expect("a name");
+        let name = function
+            .split('(')
+            .next()
+            .and_then(|head| words(head).last())
+            .expect("a name");
         let code = format!("{}\n{function}", constants.join("\n"));
         let is_used = |line: &&str| {
             let mut names = words(line).skip_while(|word| *word != "import");
@@ -162,7 +224,8 @@ fn split(topic: &str) -> Vec<(String, String)> {
 }
 
 fn words(code: &str) -> impl Iterator<Item = &str> {
-    code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+    code.split(|c: char| !c.is_alphanumeric() && c != '_')
+        .filter(|word| !word.is_empty())
 }
 
 fn read(path: &Path) -> String {
@@ -173,14 +236,28 @@ fn run_jobs(module: &Path, programs: &Texts, echo: &str) -> Outcomes {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let job = |(name, code): (&String, &String)| {
-        let kind = if code.contains("\nasync def ") { "run_async" } else { "run" };
+        let kind = if code.contains("\nasync def ") {
+            "run_async"
+        } else {
+            "run"
+        };
         json!({"kind": kind, "id": name, "payload": [name, echo]}).to_string() + "\n"
     };
-    fs::write(here.dir.path().join("jobs.ndjson"), programs.iter().map(job).collect::<String>())
-        .expect("a file");
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']").expect("a file");
+    fs::write(
+        here.dir.path().join("jobs.ndjson"),
+        programs.iter().map(job).collect::<String>(),
+    )
+    .expect("a file");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\nprivate = ['127.0.0.0/8']",
+    )
+    .expect("a file");
     fs::copy(module, here.handlers().join("jobs.wasm")).expect("copy the module");
-    here.manifest("jobs", &format!("[allow]\nhttp = ['{echo}']\nenv.SHOP_REGION = 'eu'"));
+    here.manifest(
+        "jobs",
+        &format!("[allow]\nhttp = ['{echo}']\nenv.SHOP_REGION = 'eu'"),
+    );
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     let text = |value: &Value| value.as_str().expect("a text").to_owned();
@@ -190,7 +267,10 @@ fn run_jobs(module: &Path, programs: &Texts, echo: &str) -> Outcomes {
     };
     eventually("all jobs end", Duration::from_secs(600), || {
         let jobs = here.all_jobs(&["--state", "completed,dead"]);
-        let ended: Outcomes = jobs.iter().map(|job| (text(&job["id"]), outcome(job))).collect();
+        let ended: Outcomes = jobs
+            .iter()
+            .map(|job| (text(&job["id"]), outcome(job)))
+            .collect();
         (ended.len() == programs.len()).then_some(ended)
     })
 }
@@ -207,17 +287,34 @@ fn echo(seen: &Seen) -> Reply {
         "/gzip" => {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
             encoder.write_all(b"unpacked").expect("compress");
-            ("200 OK", "Content-Encoding: gzip\r\n", encoder.finish().expect("compress"))
+            (
+                "200 OK",
+                "Content-Encoding: gzip\r\n",
+                encoder.finish().expect("compress"),
+            )
         }
         path => {
             let headers: Texts = seen.headers.iter().cloned().collect();
             let body = String::from_utf8_lossy(&seen.body);
-            let request = json!({"method": seen.method, "path": path, "headers": headers, "body": body});
+            let request =
+                json!({"method": seen.method, "path": path, "headers": headers, "body": body});
             let fields = "Content-Type: application/json\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n";
             ("200 OK", fields, request.to_string().into_bytes())
         }
     };
-    let head =
-        format!("HTTP/1.1 {status}\r\n{fields}Content-Length: {}\r\nConnection: close\r\n\r\n", body.len());
-    Reply::Raw([head.into_bytes(), if seen.method == "HEAD" { Vec::new() } else { body }].concat())
+    let head = format!(
+        "HTTP/1.1 {status}\r\n{fields}Content-Length: {}\r\nConnection: close\r\n\r\n",
+        body.len()
+    );
+    Reply::Raw(
+        [
+            head.into_bytes(),
+            if seen.method == "HEAD" {
+                Vec::new()
+            } else {
+                body
+            },
+        ]
+        .concat(),
+    )
 }

@@ -16,7 +16,14 @@ const CLIENT: &str = "export class Client {
     key = this.read('KEY');
     isNode = Boolean(process.versions.node) || String(process) === '[object process]';
 }";
-const UNCAUGHT: [&str; 6] = ["async", "chain", "microtask", "listener", "onabort", "tasks"];
+const UNCAUGHT: [&str; 6] = [
+    "async",
+    "chain",
+    "microtask",
+    "listener",
+    "onabort",
+    "tasks",
+];
 const KINDS: [&str; 10] = [
     "kept",
     "random",
@@ -43,8 +50,14 @@ fn built(dir: &Path, source: &str) -> Result<Vec<u8>, String> {
 #[test]
 fn the_build_names_early_reads_and_fails_on_an_unhandled_rejection() {
     let dir = tempfile::tempdir().expect("a directory");
-    let said = built(dir.path(), &format!("{SOURCE}Promise.resolve().then(fail);")).expect_err("an error");
-    let warnings = said.lines().filter_map(|line| line.strip_prefix("warning: ")?.split(" during").next());
+    let said = built(
+        dir.path(),
+        &format!("{SOURCE}Promise.resolve().then(fail);"),
+    )
+    .expect_err("an error");
+    let warnings = said
+        .lines()
+        .filter_map(|line| line.strip_prefix("warning: ")?.split(" during").next());
     let expected = [
         "the package at-import draws random numbers",
         "a.ts:5 reads the variable OWN",
@@ -53,7 +66,10 @@ fn the_build_names_early_reads_and_fails_on_an_unhandled_rejection() {
         "a.ts:9 draws random numbers",
     ];
     assert_eq!(warnings.collect::<Vec<_>>(), expected, "{said}");
-    assert!(said.contains("RangeError: lost") && said.contains("at fail (a.ts:23)"), "{said}");
+    assert!(
+        said.contains("RangeError: lost") && said.contains("at fail (a.ts:23)"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -72,40 +88,85 @@ fn jobs_fail_on_uncaught_errors_and_have_their_memory_and_variables() {
     let manifest = "timeout = '5m'\n[allow]\nenv = { LATE = 'set', ASSIGNED = 'by manifest' }";
     fs::write(dir.join("a.toml"), manifest).expect("a file");
     fs::create_dir(dir.join("fixtures")).expect("a directory");
-    let cases = KINDS.map(|kind| (kind, kind)).into_iter().chain(UNCAUGHT.map(|name| (name, "uncaught")));
-    let more = [("random_again", "random"), ("unwarmed", "unwarmed"), ("callers", "callers")];
+    let cases = KINDS
+        .map(|kind| (kind, kind))
+        .into_iter()
+        .chain(UNCAUGHT.map(|name| (name, "uncaught")));
+    let more = [
+        ("random_again", "random"),
+        ("unwarmed", "unwarmed"),
+        ("callers", "callers"),
+    ];
     for (name, kind) in cases.chain(more) {
         let case = format!("kind = '{kind}'\npayload = '{name}'");
         fs::write(dir.join(format!("fixtures/{name}.toml")), case).expect("a file");
     }
-    let output = here.run(&["handler", "test", "a.wasm", "--fixtures", "fixtures", "--json"]);
+    let output = here.run(&[
+        "handler",
+        "test",
+        "a.wasm",
+        "--fixtures",
+        "fixtures",
+        "--json",
+    ]);
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let ran = report["cases"].as_array().unwrap_or_else(|| panic!("{output:?}"));
+    let ran = report["cases"]
+        .as_array()
+        .unwrap_or_else(|| panic!("{output:?}"));
     let run = |name: &str| &ran.iter().find(|case| case["name"] == name).expect(name)["run"];
     let result = |name: &str| -> Value {
-        let text = run(name)["result"].as_str().unwrap_or_else(|| panic!("{}", run(name)));
+        let text = run(name)["result"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{}", run(name)));
         serde_json::from_str(text).expect("JSON")
     };
 
     for run in UNCAUGHT.map(run) {
         assert_eq!(run["error"]["message"], "RangeError: lost", "{run}");
-        assert!(run["log"].to_string().contains("at fail (a.ts:23)"), "{run}");
+        assert!(
+            run["log"].to_string().contains("at fail (a.ts:23)"),
+            "{run}"
+        );
     }
-    assert_eq!(result("caught"), json!(["RangeError", "RangeError", "text", "AbortError"]));
+    assert_eq!(
+        result("caught"),
+        json!(["RangeError", "RangeError", "text", "AbortError"])
+    );
 
     assert_eq!([result("objects"), result("garbage")], [400_000, 50_000]);
     assert_eq!(result("arguments"), "freed");
     for run in ["full", "large_result"].map(run) {
         assert_eq!(run["error"]["reason"], "memory", "{run}");
     }
-    assert_eq!(result("recursion"), json!(vec!["InternalError: too much recursion"; 2]));
+    assert_eq!(
+        result("recursion"),
+        json!(vec!["InternalError: too much recursion"; 2])
+    );
 
-    assert_eq!(result("unwarmed"), json!(["denied", vec!["rejected"; 3], 1]));
-    assert_eq!(result("callers"), json!([["inner", "outer"], ["inner", "outer"]]));
+    assert_eq!(
+        result("unwarmed"),
+        json!(["denied", vec!["rejected"; 3], 1])
+    );
+    assert_eq!(
+        result("callers"),
+        json!([["inner", "outer"], ["inner", "outer"]])
+    );
 
     let variables = json!(["set", "by code", true, "set", "set"]);
-    assert_eq!(result("kept"), json!({"variables": variables, "dates": vec![true; 4], "isNode": false}));
-    assert!(run("zone")["error"].to_string().contains("TZ can't be Asia/Tokyo"), "{}", run("zone"));
+    assert_eq!(
+        result("kept"),
+        json!({"variables": variables, "dates": vec![true; 4], "isNode": false})
+    );
+    assert!(
+        run("zone")["error"]
+            .to_string()
+            .contains("TZ can't be Asia/Tokyo"),
+        "{}",
+        run("zone")
+    );
     let (first, second) = (result("random"), result("random_again"));
-    assert!(first[0] == second[0] && first[1] != second[1], "{first} {second}");
+    assert!(
+        first[0] == second[0] && first[1] != second[1],
+        "{first} {second}"
+    );
 }

@@ -20,14 +20,20 @@ pub(super) fn check(here: &Hourhand) {
         "/cut" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n0123456789".to_vec()),
         _ => Reply::Plain(200, Vec::new(), seen.body.clone()),
     });
-    here.manifest("cases", &MANIFEST.replace("http = [", &format!("http = ['{}', ", web.url(""))));
+    here.manifest(
+        "cases",
+        &MANIFEST.replace("http = [", &format!("http = ['{}', ", web.url(""))),
+    );
     let _runner = here.runner(&[]);
     each_job_has_its_own_chance_time_and_memory(here);
     requests_reach_a_real_server(here, &web);
     a_cancelled_job_cleans_up(here);
     for id in ["fresh-1", "echoed"] {
         let replay = here.json(&["job", "replay", id]);
-        assert_eq!((&replay["same"], &replay["replayed"]["outcome"]), (&json!(true), &json!("completed")));
+        assert_eq!(
+            (&replay["same"], &replay["replayed"]["outcome"]),
+            (&json!(true), &json!("completed"))
+        );
     }
 }
 
@@ -42,27 +48,60 @@ fn result_of(here: &Hourhand, job: &Value) -> Value {
 fn each_job_has_its_own_chance_time_and_memory(here: &Hourhand) {
     let mut seen = BTreeSet::new();
     for id in ["fresh-1", "fresh-2", "fresh-3"] {
-        let result = result_of(here, &json!({"kind": "fresh", "id": id, "traceparent": TRACEPARENT}));
+        let result = result_of(
+            here,
+            &json!({"kind": "fresh", "id": id, "traceparent": TRACEPARENT}),
+        );
         let ended = hourhand::clock::wall_ms();
         for random in result["random"].as_array().expect("a list") {
-            assert!(seen.insert(random.to_string()), "{random} came twice: {result}");
+            assert!(
+                seen.insert(random.to_string()),
+                "{random} came twice: {result}"
+            );
         }
-        assert_eq!((&result["jobs"], &result["traceparent"]), (&json!(1), &json!(TRACEPARENT)));
-        let [enqueued, now, deadline, remaining] = ["enqueued_ms", "now_ms", "deadline_ms", "remaining_ms"]
-            .map(|key| result[key].as_u64().expect("milliseconds"));
+        assert_eq!(
+            (&result["jobs"], &result["traceparent"]),
+            (&json!(1), &json!(TRACEPARENT))
+        );
+        let [enqueued, now, deadline, remaining] =
+            ["enqueued_ms", "now_ms", "deadline_ms", "remaining_ms"]
+                .map(|key| result[key].as_u64().expect("milliseconds"));
         // The deadline is 10 min after the start, and the handler read the clock again for the remaining time.
-        let times = [enqueued, deadline - 600_000, now, deadline - remaining, ended + 1];
+        let times = [
+            enqueued,
+            deadline - 600_000,
+            now,
+            deadline - remaining,
+            ended + 1,
+        ];
         assert!(times.is_sorted(), "{times:?}: {result}");
     }
 }
 
 fn requests_reach_a_real_server(here: &Hourhand, web: &Web) {
-    let send = |id: &str, payload| result_of(here, &json!({"kind": "request", "id": id, "payload": payload}));
+    let send = |id: &str, payload| {
+        result_of(
+            here,
+            &json!({"kind": "request", "id": id, "payload": payload}),
+        )
+    };
     let body = &table::large()[..150_000];
-    let echoed = send("echoed", json!({"method": "POST", "url": web.url("/"), "body": body}));
+    let echoed = send(
+        "echoed",
+        json!({"method": "POST", "url": web.url("/"), "body": body}),
+    );
     assert!(echoed["body"] == body, "{:.600}", echoed.to_string());
-    assert_eq!(send("silent", json!({"url": web.url("/silent"), "timeout_ms": 50}))["fault"], "timed-out");
-    assert_eq!(send("cut", json!({"url": web.url("/cut")}))["fault"], "response");
+    assert_eq!(
+        send(
+            "silent",
+            json!({"url": web.url("/silent"), "timeout_ms": 50})
+        )["fault"],
+        "timed-out"
+    );
+    assert_eq!(
+        send("cut", json!({"url": web.url("/cut")}))["fault"],
+        "response"
+    );
 }
 
 fn a_cancelled_job_cleans_up(here: &Hourhand) {
@@ -73,6 +112,8 @@ fn a_cancelled_job_cleans_up(here: &Hourhand) {
     here.ok(&["job", "cancel", "long"]);
     here.job_in("long", "cancelled", SOON);
     eventually("it has cleaned up", SOON, || {
-        here.ok(&["job", "logs", "long"]).contains("cleaned up").then_some(())
+        here.ok(&["job", "logs", "long"])
+            .contains("cleaned up")
+            .then_some(())
     });
 }

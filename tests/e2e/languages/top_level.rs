@@ -20,23 +20,39 @@ const MODULE: &str = "handlers/top_level.wasm";
 fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
     let dir = copies(&["top_level.py"]);
     let source = dir.path().join("top_level.py");
-    fs::write(dir.path().join("requirements.txt"), "pydantic\npymongo\nrequests\nstripe\n").expect("a file");
+    fs::write(
+        dir.path().join("requirements.txt"),
+        "pydantic\npymongo\nrequests\nstripe\n",
+    )
+    .expect("a file");
     let warnings = build_warnings(&source);
     let expected: Vec<String> = (SOURCE.lines().zip(1..))
         .filter(|(line, _)| !line.starts_with(' '))
-        .filter_map(|(line, number)| Some(format!("top_level.py:{number} {} ", line.split_once("  # ")?.1)))
+        .filter_map(|(line, number)| {
+            Some(format!(
+                "top_level.py:{number} {} ",
+                line.split_once("  # ")?.1
+            ))
+        })
         .collect();
     assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
     for (warning, expected) in warnings.iter().zip(&expected) {
-        assert!(warning.starts_with(expected), "expected {expected}, got {warning}");
+        assert!(
+            warning.starts_with(expected),
+            "expected {expected}, got {warning}"
+        );
     }
 
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     fs::copy(source.with_extension("wasm"), here.dir.path().join(MODULE)).expect("copy the module");
     here.manifest("top_level", "allow.env = { MODE = 'live', Shop_Url = 'x' }");
-    let line = 1 + SOURCE.lines().position(|line| line.starts_with("MODE")).expect("a line");
-    let refusal = format!("allow.env.MODE: top_level.py:{line} read this variable during the build");
+    let line = 1 + SOURCE
+        .lines()
+        .position(|line| line.starts_with("MODE"))
+        .expect("a line");
+    let refusal =
+        format!("allow.env.MODE: top_level.py:{line} read this variable during the build");
     let ran = here.run(&["handler", "run", MODULE, "--kind", "forked"]);
     check(&ran, 2, &refusal);
     check(&ran, 2, "allow.env.Shop_Url: top_level.py:");
@@ -47,14 +63,24 @@ fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
     runner.logs(&refusal);
 
     let variables = "LATE = 'set', DEFAULT = 'set', ASSIGNED = 'set', TZ = 'Europe/Berlin'";
-    here.manifest("top_level", &format!("record = 'all'\nallow.env = {{ {variables} }}"));
+    here.manifest(
+        "top_level",
+        &format!("record = 'all'\nallow.env = {{ {variables} }}"),
+    );
     let [first, second] = ["first", "second"].map(|id| result_of(&here, "forked", id));
     assert_ne!(first["id"], second["id"]);
-    assert_eq!(first["same"], json!([true, ["before", "child"], ["set", "set", "code"]]));
+    assert_eq!(
+        first["same"],
+        json!([true, ["before", "child"], ["set", "set", "code"]])
+    );
     assert_eq!(here.json(&["job", "replay", "first"])["same"], true);
     // `date.today()` has used the zone, which is only a warning.
     runner.logs("allow.env.TZ: top_level.py:");
-    check(&here.run(&["handler", "run", MODULE, "--kind", "forked"]), 0, "allow.env.TZ: top_level.py:");
+    check(
+        &here.run(&["handler", "run", MODULE, "--kind", "forked"]),
+        0,
+        "allow.env.TZ: top_level.py:",
+    );
     assert_eq!(result_of(&here, "local_times", "local"), natively(&source));
 
     let unseen = json!({"warm": [true, true, true, true], "traces": [], "log": "of the job\n"});
@@ -73,7 +99,11 @@ fn result_of(here: &Hourhand, kind: &str, id: &str) -> Value {
 fn natively(source: &Path) -> Value {
     let library = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sdk/python");
     let mut command = Command::new(python());
-    command.arg("-B").arg(source).env("PYTHONPATH", library).env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3");
+    command
+        .arg("-B")
+        .arg(source)
+        .env("PYTHONPATH", library)
+        .env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3");
     let output = command.output().expect("run Python");
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output.stderr)))
 }

@@ -20,21 +20,48 @@ fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
         let _runner = shop.runner();
         // The first changes are in the batch of their jobs, and the others behind it.
         let ids: Vec<String> = (0..700).map(|n| format!("paid-{n}")).collect();
-        let delay = |id: &str| if id.ends_with(['1', '2', '3']) { "0s" } else { "10m" };
+        let delay = |id: &str| {
+            if id.ends_with(['1', '2', '3']) {
+                "0s"
+            } else {
+                "10m"
+            }
+        };
         let overdue = |id: &str| enqueue(json!({"kind": "echo", "id": id, "delay": delay(id)}));
-        let mut rows: Vec<_> =
-            ["unpaid", "put-off"].into_iter().chain(ids.iter().map(String::as_str)).map(overdue).collect();
+        let mut rows: Vec<_> = ["unpaid", "put-off"]
+            .into_iter()
+            .chain(ids.iter().map(String::as_str))
+            .map(overdue)
+            .collect();
         // These leave their jobs overdue.
         rows.extend(ids.iter().step_by(7).map(|id| reschedule(id, "11m")));
         let of_kind = |id: &String, kind| ("cancel", json!({"id": id, "kind": kind}).to_string());
         rows.extend(ids.iter().step_by(5).map(|id| of_kind(id, "order_mail")));
-        rows.extend(ids.iter().map(|id| of_kind(id, "echo")).chain([reschedule("put-off", "1h")]));
-        let earlier = format!("update hourhand_outbox set created_at = {};", shop.ago(20 * 60));
-        assert!(shop.writer().tries(&format!("begin; {} {earlier} commit;", shop.insertion(&rows))));
+        rows.extend(
+            ids.iter()
+                .map(|id| of_kind(id, "echo"))
+                .chain([reschedule("put-off", "1h")]),
+        );
+        let earlier = format!(
+            "update hourhand_outbox set created_at = {};",
+            shop.ago(20 * 60)
+        );
+        assert!(shop.writer().tries(&format!(
+            "begin; {} {earlier} commit;",
+            shop.insertion(&rows)
+        )));
         shop.drained();
         shop.here.job_in("unpaid", "completed", PATIENCE);
         let queue = shop.here.json(&["queue", "show", "echo"]);
-        assert_eq!([&queue["completed"], &queue["cancelled"], &queue["scheduled"]], [1, 700, 1], "{queue:#}");
+        assert_eq!(
+            [
+                &queue["completed"],
+                &queue["cancelled"],
+                &queue["scheduled"]
+            ],
+            [1, 700, 1],
+            "{queue:#}"
+        );
         assert_eq!(shop.here.job("put-off")["attempt"], 0);
     });
 }
@@ -59,18 +86,30 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
     shop.here.job_in("unpaid", "completed", PATIENCE);
     assert_eq!(shop.here.job("paid")["state"], "cancelled");
 
-    let Backing::Redis(server) = &shop.store else { unreachable!() };
+    let Backing::Redis(server) = &shop.store else {
+        unreachable!()
+    };
     server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
-    shop.insert(&[reschedule("moved", "2h"), cancel("waits"), enqueue(order("waits")), cancel("stored")]);
+    shop.insert(&[
+        reschedule("moved", "2h"),
+        cancel("waits"),
+        enqueue(order("waits")),
+        cancel("stored"),
+    ]);
     shop.insert(&[reschedule("sooner", "0s"), reschedule("put-off", "2h")]);
     eventually("it is postponed", PATIENCE, || {
-        events(&shop.here.job("put-off"), "rescheduled").pop().map(drop)
+        events(&shop.here.job("put-off"), "rescheduled")
+            .pop()
+            .map(drop)
     });
     assert_eq!(shop.here.job("sooner")["state"], "scheduled");
     shop.here.job_in("stored", "cancelled", PATIENCE);
     server.ask(&["CONFIG", "SET", "maxmemory", "0"]);
     shop.drained();
-    assert_eq!((shop.rows_in(REFUSED), &shop.here.job("waits")["state"]), (0, &json!("scheduled")));
+    assert_eq!(
+        (shop.rows_in(REFUSED), &shop.here.job("waits")["state"]),
+        (0, &json!("scheduled"))
+    );
     // The batch was sent at least twice.
     assert_eq!(events(&shop.here.job("moved"), "rescheduled").len(), 1);
 }
@@ -93,17 +132,31 @@ fn a_cancel_that_is_sent_again_spares_newer_jobs() {
         enqueue(again("replace", "third")),
     ]);
     // The runner compares these times with those of the store only roughly.
-    let earlier = format!("update hourhand_outbox set created_at = {} where job like '%\"", shop.ago(600));
-    shop.db.sql(&format!("{earlier}newer%'; {earlier}revived%'; {earlier}put-off%';"));
+    let earlier = format!(
+        "update hourhand_outbox set created_at = {} where job like '%\"",
+        shop.ago(600)
+    );
+    shop.db.sql(&format!(
+        "{earlier}newer%'; {earlier}revived%'; {earlier}put-off%';"
+    ));
     shop.enqueue(&[again("replace", "newer")]);
     shop.here.ok(&["job", "retry", "revived"]);
-    shop.here.ok(&["job", "reschedule", "put-off", "--at", "2099-01-01T00:00:00Z"]);
+    shop.here.ok(&[
+        "job",
+        "reschedule",
+        "put-off",
+        "--at",
+        "2099-01-01T00:00:00Z",
+    ]);
     let states = || ["newer", "revived", "third"].map(|id| shop.here.job(id)["state"].clone());
     // The command waits only briefly to record its event. The row is refused again each time.
     eventually("the retry is an event", PATIENCE, || {
         shop.here.ok(&["outbox", "retry", "--all"]);
         shop.drained();
-        shop.here.ok(&["events"]).contains("outbox rows of database shop retried").then_some(())
+        shop.here
+            .ok(&["events"])
+            .contains("outbox rows of database shop retried")
+            .then_some(())
     });
     assert_eq!(
         (shop.rows_in(REFUSED), states()),
@@ -114,14 +167,27 @@ fn a_cancel_that_is_sent_again_spares_newer_jobs() {
     drop(runner);
     let path = shop.here.dir.path().join("hourhand.toml");
     let settings = fs::read_to_string(&path).unwrap();
-    fs::write(&path, settings.replace("[databases.shop]", "[databases.main]")).unwrap();
+    fs::write(
+        &path,
+        settings.replace("[databases.shop]", "[databases.main]"),
+    )
+    .unwrap();
     let runner = shop.runner();
-    eventually("the rows wait again", PATIENCE, || runner.log().contains("sending them again").then_some(()));
-    let last_sent =
-        "select count(distinct sent_at) from hourhand_outbox where sent_at > now() - interval '1 day'";
-    eventually("all rows are sent in one batch", PATIENCE, || (shop.db.number(last_sent) == 1).then_some(()));
-    assert_eq!((shop.rows_in(SENT), states()), (9, ["scheduled", "ready", "scheduled"].map(|it| json!(it))));
-    assert_eq!(shop.here.job("put-off")["due_at"], "2099-01-01T00:00:00.000Z");
+    eventually("the rows wait again", PATIENCE, || {
+        runner.log().contains("sending them again").then_some(())
+    });
+    let last_sent = "select count(distinct sent_at) from hourhand_outbox where sent_at > now() - interval '1 day'";
+    eventually("all rows are sent in one batch", PATIENCE, || {
+        (shop.db.number(last_sent) == 1).then_some(())
+    });
+    assert_eq!(
+        (shop.rows_in(SENT), states()),
+        (9, ["scheduled", "ready", "scheduled"].map(|it| json!(it)))
+    );
+    assert_eq!(
+        shop.here.job("put-off")["due_at"],
+        "2099-01-01T00:00:00.000Z"
+    );
 }
 
 #[test]
@@ -129,7 +195,10 @@ fn later_changes_follow_a_late_row_and_stay_as_long() {
     let shop = Shop::with_outbox(StoreKind::Sqlite, Postgres.start());
     let _runner = shop.runner();
     let in_queue = |queue| enqueue(with(order("twice"), "queue", queue));
-    let by_kind = ("cancel", json!({"id": "twice", "kind": "order_close"}).to_string());
+    let by_kind = (
+        "cancel",
+        json!({"id": "twice", "kind": "order_close"}).to_string(),
+    );
     shop.send(&[
         enqueue(order("moved")),
         in_queue("order_close"),
@@ -137,12 +206,22 @@ fn later_changes_follow_a_late_row_and_stay_as_long() {
         in_queue("urgent"),
         by_kind,
     ]);
-    assert_eq!(shop.here.json(&["job", "show", "twice", "--queue", "urgent"])["state"], "cancelled");
+    assert_eq!(
+        shop.here
+            .json(&["job", "show", "twice", "--queue", "urgent"])["state"],
+        "cancelled"
+    );
 
     let mut late = shop.writer();
-    late.run(&format!("begin; {}", shop.insertion(&[reschedule("moved", "2h"), enqueue(order("late"))])));
+    late.run(&format!(
+        "begin; {}",
+        shop.insertion(&[reschedule("moved", "2h"), enqueue(order("late"))])
+    ));
     shop.send(&[
-        ("reschedule", json!({"id": "moved", "at": "2099-01-01T00:00:00Z"}).to_string()),
+        (
+            "reschedule",
+            json!({"id": "moved", "at": "2099-01-01T00:00:00Z"}).to_string(),
+        ),
         cancel("late"),
     ]);
     late.run("commit;");
@@ -150,7 +229,9 @@ fn later_changes_follow_a_late_row_and_stay_as_long() {
     assert_eq!(shop.here.job("moved")["due_at"], "2099-01-01T00:00:00.000Z");
     // So they are deleted together, and sent again together after a loss.
     assert_eq!(
-        shop.db.number("select count(distinct sent_at) from hourhand_outbox where job like '%\"late\"%'"),
+        shop.db.number(
+            "select count(distinct sent_at) from hourhand_outbox where job like '%\"late\"%'"
+        ),
         1
     );
 }

@@ -19,7 +19,9 @@ fn logged(runner: &Runner, text: &str, fault: impl FnOnce()) {
     let from = runner.log().len();
     fault();
     let is_it = |line: &str| line.contains("outbox") && line.contains(text);
-    eventually(text, PATIENCE, || runner.log()[from..].lines().any(is_it).then_some(()));
+    eventually(text, PATIENCE, || {
+        runner.log()[from..].lines().any(is_it).then_some(())
+    });
 }
 
 #[test]
@@ -29,7 +31,11 @@ fn rows_wait_for_the_table_its_rights_the_database_and_the_store() {
         shop.configure("outbox = { kinds = ['autocommit'] }");
         // Nothing but the table prevents a second job of such a row.
         let insert = |shop: &Shop, id| {
-            shop.insert(&[enqueue(with(shop.writing("autocommit", id), "id_until", "ended"))])
+            shop.insert(&[enqueue(with(
+                shop.writing("autocommit", id),
+                "id_until",
+                "ended",
+            ))])
         };
         let goes_on = |shop: &Shop, id| {
             shop.drained();
@@ -47,7 +53,9 @@ fn rows_wait_for_the_table_its_rights_the_database_and_the_store() {
         insert(&shop, "no-table");
         shop.db.sql("alter table hourhand_outbox rename to away");
         let runner = shop.runner();
-        eventually("a warning", PATIENCE, || runner.log().contains("hourhand_outbox").then_some(()));
+        eventually("a warning", PATIENCE, || {
+            runner.log().contains("hourhand_outbox").then_some(())
+        });
         shop.enqueue(&[shop.writing("write", "other-jobs-run")]);
         shop.here.job_in("other-jobs-run", "completed", PATIENCE);
         shop.db.sql("alter table away rename to hourhand_outbox");
@@ -76,7 +84,9 @@ fn rows_wait_for_the_table_its_rights_the_database_and_the_store() {
         shop.store.bring_back();
         goes_on(&shop, "no-store");
 
-        let Backing::Redis(server) = &shop.store else { unreachable!() };
+        let Backing::Redis(server) = &shop.store else {
+            unreachable!()
+        };
         logged(&runner, "memory", || {
             server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
             insert(&shop, "full-store");
@@ -96,16 +106,35 @@ fn a_frozen_drainer_blocks_no_writer_and_is_replaced() {
     for kind in [PgBouncer, MariaDb, Sqlite] {
         let shop = Shop::with_outbox(StoreKind::Redis, kind.start());
         shop.configure(&format!("idle_timeout = '2s'\n{OUTBOX}"));
-        let Backing::Redis(server) = &shop.store else { unreachable!() };
+        let Backing::Redis(server) = &shop.store else {
+            unreachable!()
+        };
         let links = Links::to(server.port(), 1);
         let proxy = links.link(0);
         let has_mark = |piece: &[u8]| piece.windows(9).any(|bytes| bytes == b"stop-here");
-        proxy.decide(move |piece| if has_mark(piece) { Fate::IsHeld } else { Fate::Passes });
+        proxy.decide(move |piece| {
+            if has_mark(piece) {
+                Fate::IsHeld
+            } else {
+                Fate::Passes
+            }
+        });
         let mut frozen = shop.here.runner(&["--store", &proxy.url()]);
-        let version =
-            |number: u32| enqueue(with(with(order("b"), "payload", number), "on_conflict", "replace"));
-        shop.insert(&[enqueue(with(order("a"), "payload", "stop-here")), cancel("b"), version(1)]);
-        eventually("the batch is on its way to the store", PATIENCE, || proxy.holds().then_some(()));
+        let version = |number: u32| {
+            enqueue(with(
+                with(order("b"), "payload", number),
+                "on_conflict",
+                "replace",
+            ))
+        };
+        shop.insert(&[
+            enqueue(with(order("a"), "payload", "stop-here")),
+            cancel("b"),
+            version(1),
+        ]);
+        eventually("the batch is on its way to the store", PATIENCE, || {
+            proxy.holds().then_some(())
+        });
         frozen.signal(libc::SIGSTOP);
 
         let mut writer = shop.writer();
@@ -124,7 +153,11 @@ fn a_frozen_drainer_blocks_no_writer_and_is_replaced() {
         frozen.stop();
         shop.drained();
         let jobs = shop.jobs();
-        let found = [&jobs["a"]["state"], &jobs["b"]["state"], &jobs["b"]["payload"]];
+        let found = [
+            &jobs["a"]["state"],
+            &jobs["b"]["state"],
+            &jobs["b"]["payload"],
+        ];
         assert_eq!(
             (jobs.len(), found.map(|text| text.as_str().unwrap())),
             (2, ["cancelled", "scheduled", "2"])

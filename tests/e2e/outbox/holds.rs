@@ -11,10 +11,18 @@ use crate::harness::waiting::eventually;
 
 /// The store's record of the table, or nothing.
 pub(super) fn terms(shop: &Shop) -> String {
-    let (bucket, keys) = (hourhand::names::Name::new("hourhand.outbox").unwrap(), ["terms:shop".to_owned()]);
+    let (bucket, keys) = (
+        hourhand::names::Name::new("hourhand.outbox").unwrap(),
+        ["terms:shop".to_owned()],
+    );
     let read = async { shop.store.open().read_state(&bucket, &keys).await.unwrap() };
     let found = tokio::runtime::Runtime::new().unwrap().block_on(read);
-    found.values.iter().flatten().map(|it| String::from_utf8_lossy(&it.value)).collect()
+    found
+        .values
+        .iter()
+        .flatten()
+        .map(|it| String::from_utf8_lossy(&it.value))
+        .collect()
 }
 
 #[test]
@@ -35,11 +43,17 @@ fn a_hold_is_shown_spares_other_kinds_and_ends_for_a_removed_table() {
     shop.insert(&[cancel("paid")]);
     let plain = shop.plain_runner();
     shop.here.job_in("other", "completed", PATIENCE);
-    shows(&["the outbox table of shop, which may have cancels"], || shop.here.ok(&["job", "show", "paid"]));
+    shows(
+        &["the outbox table of shop, which may have cancels"],
+        || shop.here.ok(&["job", "show", "paid"]),
+    );
     shows(&["late because an outbox table is not drained"], stats);
     drainer = shop.runner();
     shop.here.job_in("unpaid", "completed", PATIENCE);
-    assert_eq!((shop.writes("paid"), &shop.here.job("paid")["state"]), (0, &json!("cancelled")));
+    assert_eq!(
+        (shop.writes("paid"), &shop.here.job("paid")["state"]),
+        (0, &json!("cancelled"))
+    );
     drop((drainer.stop(), plain));
 
     shop.configure("outbox = { kinds = ['write'], hold = '1s' }");
@@ -50,15 +64,24 @@ fn a_hold_is_shown_spares_other_kinds_and_ends_for_a_removed_table() {
     let plain = shop.plain_runner();
     shop.here.job_in("after", "completed", PATIENCE);
     plain.logs("jobs start without waiting for its cancels");
-    shows(&["jobs start although the outbox of shop is not drained"], stats);
-    eventually("the next runner doesn't wait", PATIENCE, || terms(&shop).is_empty().then_some(()));
+    shows(
+        &["jobs start although the outbox of shop is not drained"],
+        stats,
+    );
+    eventually("the next runner doesn't wait", PATIENCE, || {
+        terms(&shop).is_empty().then_some(())
+    });
 }
 
 #[test]
 fn a_stopping_runner_drains_until_its_jobs_have_ended() {
     let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
     let runner = shop.here.runner(&["--lease", "5m", "--grace", "10m"]);
-    shop.send(&[enqueue(job("autocommit", "long", &[shop.gates.step("long")]))]);
+    shop.send(&[enqueue(job(
+        "autocommit",
+        "long",
+        &[shop.gates.step("long")],
+    ))]);
     shop.gates.wait_for("long", 1);
     runner.signal(libc::SIGTERM);
     runner.logs("the runner stops");

@@ -14,7 +14,10 @@ on_both_stores! {
 }
 
 fn results(shop: &Shop) -> String {
-    shop.db.rows("select coalesce(result, 'refused') from hourhand_outbox order by seq").concat().join(" ")
+    shop.db
+        .rows("select coalesce(result, 'refused') from hourhand_outbox order by seq")
+        .concat()
+        .join(" ")
 }
 
 fn a_row_that_commits_late_makes_one_job(store: StoreKind) {
@@ -35,18 +38,37 @@ fn a_row_that_commits_late_makes_one_job(store: StoreKind) {
     };
     // The second rows have lower numbers and earlier times, like those of a long transaction.
     for (first, times) in [(20, 1), (10, 2)] {
-        let waits = with(with(order("waits"), "on_conflict", "replace"), "payload", first);
-        let jobs =
-            rules.map(|(key, id)| with(shop.writing("autocommit", id), key, id)).into_iter().chain([waits]);
+        let waits = with(
+            with(order("waits"), "on_conflict", "replace"),
+            "payload",
+            first,
+        );
+        let jobs = rules
+            .map(|(key, id)| with(shop.writing("autocommit", id), key, id))
+            .into_iter()
+            .chain([waits]);
         let row = |(job, seq): (Value, u32)| {
-            format!("({seq}, {}, {})", shop.literal(&job.to_string()), shop.ago((30 - first) * 60))
+            format!(
+                "({seq}, {}, {})",
+                shop.literal(&job.to_string()),
+                shop.ago((30 - first) * 60)
+            )
         };
         let rows = Vec::from_iter(jobs.zip(first..).map(row)).join(", ");
-        shop.db.sql(&format!("insert into hourhand_outbox (seq, job, created_at) values {rows}"));
+        shop.db.sql(&format!(
+            "insert into hourhand_outbox (seq, job, created_at) values {rows}"
+        ));
         has_run(times);
     }
-    assert_eq!(results(&shop), format!("{0}superseded {0}created", "created ".repeat(4)));
-    for again in ["state = 0", "state = 0 where seq >= 20", "state = 0, sent_at = null where seq < 20"] {
+    assert_eq!(
+        results(&shop),
+        format!("{0}superseded {0}created", "created ".repeat(4))
+    );
+    for again in [
+        "state = 0",
+        "state = 0 where seq >= 20",
+        "state = 0, sent_at = null where seq < 20",
+    ] {
         shop.db.sql(&format!("update hourhand_outbox set {again}"));
         has_run(2);
         assert_eq!(shop.here.job("waits")["payload"], "20");
@@ -69,17 +91,32 @@ fn deadlines_hold_among_the_rows_of_a_batch(store: StoreKind) {
         enqueue(job("ancient", "35d")),
     ]);
     let (hour, weeks) = (shop.ago(3_600), shop.ago(40 * 86_400));
-    shop.db
-        .sql(&format!("update hourhand_outbox set created_at = iif(job like '%ancient%', {weeks}, {hour})"));
+    shop.db.sql(&format!(
+        "update hourhand_outbox set created_at = iif(job like '%ancient%', {weeks}, {hour})"
+    ));
     let _runner = shop.runner();
     shop.drained();
-    assert_eq!(results(&shop), "created created created created refused refused created cancelled created");
-    assert!(shop.refusals().values().all(|why| why.contains("deadline")), "{:?}", shop.refusals());
+    assert_eq!(
+        results(&shop),
+        "created created created created refused refused created cancelled created"
+    );
+    assert!(
+        shop.refusals().values().all(|why| why.contains("deadline")),
+        "{:?}",
+        shop.refusals()
+    );
     eventually("all jobs end", PATIENCE, || {
-        shop.jobs().values().all(|job| job["finished_at"].is_string()).then_some(())
+        shop.jobs()
+            .values()
+            .all(|job| job["finished_at"].is_string())
+            .then_some(())
     });
-    assert_eq!(Vec::from_iter(shop.all_writes().into_keys()), ["next", "unmoved"]);
-    shop.db.sql("update hourhand_outbox set state = 0 where state = 1");
+    assert_eq!(
+        Vec::from_iter(shop.all_writes().into_keys()),
+        ["next", "unmoved"]
+    );
+    shop.db
+        .sql("update hourhand_outbox set state = 0 where state = 1");
     shop.drained();
     assert_eq!(shop.jobs().len(), 6);
 }

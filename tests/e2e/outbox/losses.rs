@@ -23,7 +23,8 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
     shop.send(&[enqueue(shop.writing("autocommit", "ended"))]);
     shop.here.job_in("ended", "completed", PATIENCE);
     shop.here.ok(&["job", "cancel", "deleted"]);
-    shop.here.ok(&["job", "delete", "--free-id", "deleted", "ended"]);
+    shop.here
+        .ok(&["job", "delete", "--free-id", "deleted", "ended"]);
     shop.send(&[enqueue(order("safe"))]);
     let backup = shop.store.backup();
 
@@ -31,18 +32,36 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
     shop.send(&[
         enqueue(parent),
         enqueue(with(shop.writing("write", "no-id"), "id", Value::Null)),
-        enqueue(with(shop.writing("write", "replaces"), "on_conflict", "replace")),
+        enqueue(with(
+            shop.writing("write", "replaces"),
+            "on_conflict",
+            "replace",
+        )),
         enqueue(order("lost-and-cancelled")),
         cancel("lost-and-cancelled"),
         cancel("cancelled"),
         reschedule("moved", "300d"),
     ]);
     let completed = |shop: &Shop| {
-        let all = || shop.here.all_jobs(&["--kind", "write", "--state", "completed"]).len() == 4;
-        eventually("the jobs that write complete", PATIENCE, || all().then_some(()));
+        let all = || {
+            shop.here
+                .all_jobs(&["--kind", "write", "--state", "completed"])
+                .len()
+                == 4
+        };
+        eventually("the jobs that write complete", PATIENCE, || {
+            all().then_some(())
+        });
         shop.drained();
-        let writes: Vec<_> = shop.all_writes().into_iter().filter(|(name, _)| name != "ended").collect();
-        assert_eq!(writes, ["child", "no-id", "parent", "replaces"].map(|name| (name.to_owned(), 1)));
+        let writes: Vec<_> = shop
+            .all_writes()
+            .into_iter()
+            .filter(|(name, _)| name != "ended")
+            .collect();
+        assert_eq!(
+            writes,
+            ["child", "no-id", "parent", "replaces"].map(|name| (name.to_owned(), 1))
+        );
         let jobs = shop.jobs();
         let states = ["safe", "cancelled", "lost-and-cancelled"].map(|id| &jobs[id]["state"]);
         assert_eq!(states, ["scheduled", "cancelled", "cancelled"]);
@@ -55,7 +74,10 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
     shop.store.go_back(&backup);
     let runner = shop.runner();
     let jobs = completed(&shop);
-    assert!(!jobs.contains_key("deleted") && !jobs.contains_key("ended"), "{jobs:#?}");
+    assert!(
+        !jobs.contains_key("deleted") && !jobs.contains_key("ended"),
+        "{jobs:#?}"
+    );
     assert_eq!(shop.writes("ended"), 1);
 
     // A store that has lost everything gets all rows that the table still has.
@@ -73,7 +95,10 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
 #[test]
 fn all_rows_of_a_large_table_wait_again() {
     for kind in small_or_full(vec![Sqlite], vec![Sqlite, Postgres, MariaDb]) {
-        let (shop, side) = (Shop::with_outbox(StoreKind::Redis, kind.start()), small_or_full(50, 1_000));
+        let (shop, side) = (
+            Shop::with_outbox(StoreKind::Redis, kind.start()),
+            small_or_full(50, 1_000),
+        );
         shop.db.sql(&format!(
             r#"insert into hourhand_outbox (job, state, sent_at)
             with recursive n (i) as (select 1 union all select i + 1 from n where i < {side})
@@ -81,7 +106,9 @@ fn all_rows_of_a_large_table_wait_again() {
             shop.ago(60)
         ));
         let (runner, began, line) = (shop.runner(), monotonic(), format!("rows={}", side * side));
-        eventually(&line, PATIENCE * 5, || runner.log().contains(&line).then_some(()));
+        eventually(&line, PATIENCE * 5, || {
+            runner.log().contains(&line).then_some(())
+        });
         println!("{line} wait again after {:?}", began.elapsed());
     }
 }
@@ -95,19 +122,32 @@ fn rows_reach_all_shards_and_are_sent_again_to_one_that_has_lost_them() {
     shop.here.ok(&["shards", "buckets", "order_close", "3"]);
     let _runner = shop.runner();
     let rows = (0..60).map(|n| enqueue(order(&format!("order-{n}"))));
-    shop.send(&rows.chain((0..30).map(|n| cancel(&format!("order-{n}")))).collect::<Vec<_>>());
+    shop.send(
+        &rows
+            .chain((0..30).map(|n| cancel(&format!("order-{n}"))))
+            .collect::<Vec<_>>(),
+    );
     let counts = || {
         let queue = shop.here.json(&["queue", "show", "order_close"]);
         json!([queue["scheduled"], queue["cancelled"]])
     };
     assert_eq!(counts(), json!([30, 30]));
     let shards = shop.here.json(&["shards", "list"]);
-    assert!(shards["items"].as_array().unwrap().iter().all(|shard| shard["waiting"] != 0), "{shards:#}");
+    assert!(
+        shards["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|shard| shard["waiting"] != 0),
+        "{shards:#}"
+    );
     // Shard 1, and then shard 0.
     for node in [0, 2] {
         cluster.nodes[node].ask(&["FLUSHALL"]);
         let what = format!("the jobs of node {node} are back");
-        eventually(&what, PATIENCE, || (counts() == json!([30, 30])).then_some(()));
+        eventually(&what, PATIENCE, || {
+            (counts() == json!([30, 30])).then_some(())
+        });
         shop.drained();
     }
 }

@@ -69,12 +69,18 @@ impl Model {
             (Verb::Replace, Some("ready" | "scheduled")) => ("replaced", Some(waiting)),
             (Verb::Enqueue | Verb::Replace, _) => ("created", Some(waiting)),
             (_, None) => ("not_found", None),
-            (Verb::Cancel, Some("ready" | "scheduled" | "cancelled")) => ("cancelled", Some("cancelled")),
+            (Verb::Cancel, Some("ready" | "scheduled" | "cancelled")) => {
+                ("cancelled", Some("cancelled"))
+            }
             (Verb::Reschedule, Some("ready" | "scheduled")) => ("rescheduled", Some(waiting)),
             _ => ("too_late", None),
         };
         if let Some(state) = state {
-            let name = if matches!(result, "created" | "replaced") { name } else { &self.jobs[id].1 };
+            let name = if matches!(result, "created" | "replaced") {
+                name
+            } else {
+                &self.jobs[id].1
+            };
             self.jobs.insert(id.to_owned(), (state, name.to_owned()));
         }
         self.rows.push((id.to_owned(), result));
@@ -104,18 +110,33 @@ impl Fleet {
         self.shop.configure(HOLDING);
         self.runners.push(self.shop.plain_runner());
         self.shop.configure_at(self.links.link(0).port(), HOLDING);
-        self.runners.resize_with(small_or_full(2, 3), || self.shop.runner());
+        self.runners
+            .resize_with(small_or_full(2, 3), || self.shop.runner());
     }
 
     fn row(&mut self, id: &str, verbs: &[Verb]) -> Row {
-        let (verb, is_due) = (verbs[self.dice.below(verbs.len() as u64) as usize], self.dice.percent(65));
-        let (name, delay) = (format!("{id}/{}", self.model.rows.len()), if is_due { "0s" } else { "10h" });
+        let (verb, is_due) = (
+            verbs[self.dice.below(verbs.len() as u64) as usize],
+            self.dice.percent(65),
+        );
+        let (name, delay) = (
+            format!("{id}/{}", self.model.rows.len()),
+            if is_due { "0s" } else { "10h" },
+        );
         self.model.apply(id, verb, is_due, &name);
-        let job = with(with(self.shop.writing("write", &name), "id", id), "delay", delay);
+        let job = with(
+            with(self.shop.writing("write", &name), "id", id),
+            "delay",
+            delay,
+        );
         match verb {
             Verb::Enqueue => enqueue(job),
             Verb::Replace => enqueue(with(job, "on_conflict", "replace")),
-            Verb::Expired => enqueue(with(with(job, "delay", "0s"), "deadline", "2020-01-01T00:00:00Z")),
+            Verb::Expired => enqueue(with(
+                with(job, "delay", "0s"),
+                "deadline",
+                "2020-01-01T00:00:00Z",
+            )),
             Verb::OtherKind => enqueue(with(with(job, "kind", "order_mail"), "queue", "write")),
             Verb::Cancel => cancel(id),
             Verb::Reschedule => reschedule(id, delay),
@@ -132,7 +153,11 @@ impl Fleet {
                 1 => &[&[Verb::Enqueue], &[Verb::OtherKind]],
                 _ => &[verbs],
             };
-            Vec::from_iter(steps.iter().map(|verbs| self.row(&format!("job-{id}"), verbs)))
+            Vec::from_iter(
+                steps
+                    .iter()
+                    .map(|verbs| self.row(&format!("job-{id}"), verbs)),
+            )
         };
         (0..ids * 3).flat_map(row).collect()
     }
@@ -148,12 +173,20 @@ impl Fleet {
                 self.shop.insert(&rows);
             }
             Fault::LateCommit => {
-                let ids: Vec<_> = (0..10).map(|n| format!("late-{}-{n}", self.round)).collect();
-                let (mut late, rows) =
-                    (self.shop.writer(), Vec::from_iter(ids.iter().map(|id| self.row(id, &[Enqueue]))));
+                let ids: Vec<_> = (0..10)
+                    .map(|n| format!("late-{}-{n}", self.round))
+                    .collect();
+                let (mut late, rows) = (
+                    self.shop.writer(),
+                    Vec::from_iter(ids.iter().map(|id| self.row(id, &[Enqueue]))),
+                );
                 late.run(&format!("begin; {}", self.shop.insertion(&rows)));
                 let mut rows = self.rows(&[Enqueue, Cancel, Reschedule, Replace]);
-                rows.extend(ids[2..].iter().map(|id| self.row(id, &[Cancel, Reschedule])));
+                rows.extend(
+                    ids[2..]
+                        .iter()
+                        .map(|id| self.row(id, &[Cancel, Reschedule])),
+                );
                 self.shop.send(&rows);
                 late.run("commit;");
             }
@@ -172,10 +205,13 @@ impl Fleet {
         match fault {
             Fault::Reboot => self.runners.drain(..).for_each(|mut runner| runner.kill()),
             // Only so can the test resume the queue.
-            Fault::Store => self.runners.iter().for_each(|runner| self.shop.here.freeze(runner)),
-            Fault::FrozenDrainers => {
-                self.runners[1..].iter().for_each(|runner| self.shop.here.freeze(runner))
-            }
+            Fault::Store => self
+                .runners
+                .iter()
+                .for_each(|runner| self.shop.here.freeze(runner)),
+            Fault::FrozenDrainers => self.runners[1..]
+                .iter()
+                .for_each(|runner| self.shop.here.freeze(runner)),
             _ => {}
         }
         if matches!(fault, Fault::Reboot | Fault::Database) {
@@ -191,14 +227,20 @@ impl Fleet {
             self.start();
         } else if fault == Fault::Store {
             self.shop.store.take_away();
-            self.runners.iter().for_each(|runner| runner.signal(libc::SIGCONT));
+            self.runners
+                .iter()
+                .for_each(|runner| runner.signal(libc::SIGCONT));
         }
-        sleep(Duration::from_millis(self.dice.of(200..=small_or_full(500, 3_000))));
+        sleep(Duration::from_millis(
+            self.dice.of(200..=small_or_full(500, 3_000)),
+        ));
         if fault == Fault::Store {
             self.shop.store.bring_back();
         }
         self.links.link(0).refuse(false);
-        self.runners.iter().for_each(|runner| runner.signal(libc::SIGCONT));
+        self.runners
+            .iter()
+            .for_each(|runner| runner.signal(libc::SIGCONT));
     }
 
     /// Compares all jobs, and the rows from this one on.
@@ -209,10 +251,18 @@ impl Fleet {
         let mut wrong = Vec::new();
         poll(PATIENCE, || {
             let (jobs, writes) = (shop.jobs(), shop.all_writes());
-            assert_eq!(writes.keys().find(|name| !model.writes.contains_key(*name)), None, "it must not run");
-            let differ =
-                model.jobs.iter().filter(|(id, it)| jobs.get(*id).is_none_or(|job| job["state"] != it.0));
-            wrong = differ.map(|(id, it)| format!("{it:?}, but {:?}", jobs.get(id))).collect();
+            assert_eq!(
+                writes.keys().find(|name| !model.writes.contains_key(*name)),
+                None,
+                "it must not run"
+            );
+            let differ = model
+                .jobs
+                .iter()
+                .filter(|(id, it)| jobs.get(*id).is_none_or(|job| job["state"] != it.0));
+            wrong = differ
+                .map(|(id, it)| format!("{it:?}, but {:?}", jobs.get(id)))
+                .collect();
             wrong.is_empty().then_some(())
         });
         assert_eq!((wrong.first(), &shop.all_writes()), (None, &model.writes));
@@ -227,7 +277,11 @@ impl Fleet {
                 ("created", "replaced") => true,
                 (got, expected) => got == expected,
             };
-            assert!(is_right, "row {place} of {id} is {}, not {expected}", results[place]);
+            assert!(
+                is_right,
+                "row {place} of {id} is {}, not {expected}",
+                results[place]
+            );
         }
     }
 }
@@ -235,12 +289,26 @@ impl Fleet {
 fn the_fleet_agrees_with_a_model_that_applies_the_rows_in_order(store: StoreKind) {
     use Fault::{Bulk, Database, FrozenDrainers, LateCommit, Reboot, Store};
     let all = [LateCommit, Store, Reboot, Bulk, Database, FrozenDrainers];
-    let (kind, few) = if store == StoreKind::Redis { (Postgres, &all[..3]) } else { (MariaDb, &all[3..]) };
+    let (kind, few) = if store == StoreKind::Redis {
+        (Postgres, &all[..3])
+    } else {
+        (MariaDb, &all[3..])
+    };
     for kind in small_or_full(vec![kind], vec![Postgres, MariaDb]) {
         let (shop, mut dice) = (Shop::with_outbox(store, kind.start()), Dice::new(seed()));
-        let many = all.into_iter().chain((0..14).map(|_| all[dice.below(6) as usize])).collect();
+        let many = all
+            .into_iter()
+            .chain((0..14).map(|_| all[dice.below(6) as usize]))
+            .collect();
         let links = Links::to(shop.db.port(), 1);
-        let mut fleet = Fleet { runners: Vec::new(), shop, links, dice, model: Model::default(), round: 0 };
+        let mut fleet = Fleet {
+            runners: Vec::new(),
+            shop,
+            links,
+            dice,
+            model: Model::default(),
+            round: 0,
+        };
         fleet.start();
         shows(&["write"], || terms(&fleet.shop));
         for fault in small_or_full(few.to_vec(), many) {

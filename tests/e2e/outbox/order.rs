@@ -17,20 +17,39 @@ on_both_stores! {
 fn the_jobs_of_a_key_run_by_their_due_times_after_an_outage(store: StoreKind) {
     let shop = Shop::with_outbox(store, Sqlite.start());
     shop.configure(HOLDING);
-    let job = |id, delay| enqueue(with(with(shop.writing("write", id), "ordering_key", "k"), "delay", delay));
+    let job = |id, delay| {
+        enqueue(with(
+            with(shop.writing("write", id), "ordering_key", "k"),
+            "delay",
+            delay,
+        ))
+    };
     let insert = |rows: &[Row], minutes: u32| {
-        let earlier =
-            format!("set created_at = {} where created_at > {}", shop.ago(minutes * 60), shop.ago(600));
-        shop.db.sql(&format!("{} update hourhand_outbox {earlier}", shop.insertion(rows)));
+        let earlier = format!(
+            "set created_at = {} where created_at > {}",
+            shop.ago(minutes * 60),
+            shop.ago(600)
+        );
+        shop.db.sql(&format!(
+            "{} update hourhand_outbox {earlier}",
+            shop.insertion(rows)
+        ));
     };
     insert(&[job("stored", "5h")], 70);
     let mut runner = shop.runner();
     shop.drained();
     runner.stop();
 
-    let replacing =
-        with(with(shop.writing("write", "replaced"), "ordering_key", "k"), "on_conflict", "replace");
-    let mut rows = vec![job("revoke", "40m"), job("replaced", "1m"), enqueue(replacing)];
+    let replacing = with(
+        with(shop.writing("write", "replaced"), "ordering_key", "k"),
+        "on_conflict",
+        "replace",
+    );
+    let mut rows = vec![
+        job("revoke", "40m"),
+        job("replaced", "1m"),
+        enqueue(replacing),
+    ];
     rows.extend([
         job("moved", "5h"),
         reschedule("moved", "1m"),
@@ -38,28 +57,51 @@ fn the_jobs_of_a_key_run_by_their_due_times_after_an_outage(store: StoreKind) {
         job("grant", "0s"),
     ]);
     rows.extend((0..1_000).map(|n| enqueue(order(&format!("order-{n}")))));
-    rows.extend([reschedule("stored", "30m"), job("remind", "20m"), job("next-batch", "0s")]);
+    rows.extend([
+        reschedule("stored", "30m"),
+        job("remind", "20m"),
+        job("next-batch", "0s"),
+    ]);
     insert(&rows, 60);
     // As in a table whose default is the start of the transaction.
     insert(&[job("began-earlier", "0s")], 65);
     let _runner = shop.runner();
     assert_eq!(
         json!(written(&shop, 8)),
-        json!(["replaced", "moved", "grant", "next-batch", "began-earlier", "remind", "stored", "revoke"])
+        json!([
+            "replaced",
+            "moved",
+            "grant",
+            "next-batch",
+            "began-earlier",
+            "remind",
+            "stored",
+            "revoke"
+        ])
     );
 }
 
 /// Waits for so many writes, and returns them in order.
 fn written(shop: &Shop, count: usize) -> Vec<String> {
-    eventually("all jobs write", PATIENCE, || (shop.all_writes().len() == count).then_some(()));
-    shop.db.rows("select job from writes order by rowid").concat()
+    eventually("all jobs write", PATIENCE, || {
+        (shop.all_writes().len() == count).then_some(())
+    });
+    shop.db
+        .rows("select job from writes order by rowid")
+        .concat()
 }
 
 #[test]
 fn a_key_keeps_its_order_between_the_calls_of_a_batch() {
     let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
     shop.configure("outbox = { kinds = ['write', 'order_*'], hold = '0s' }");
-    let job = |id, delay| enqueue(with(with(shop.writing("write", id), "ordering_key", "k"), "delay", delay));
+    let job = |id, delay| {
+        enqueue(with(
+            with(shop.writing("write", id), "ordering_key", "k"),
+            "delay",
+            delay,
+        ))
+    };
     let others = || (0..600).map(|_| enqueue(json!({"kind": "order_close"})));
     let _runner = shop.runner();
     shop.enqueue(&[shop.writing("write", "warm")]);
@@ -86,14 +128,25 @@ fn spooled_jobs_of_a_key_run_by_their_due_times() {
     shop.enqueue(&[shop.writing("write", "warm")]);
     written(&shop, 1);
     let job = |id, delay| {
-        let job = with(with(shop.writing("write", id), "ordering_key", "k"), "delay", delay).to_string();
+        let job = with(
+            with(shop.writing("write", id), "ordering_key", "k"),
+            "delay",
+            delay,
+        )
+        .to_string();
         NewJob {
             age_ms: 3_600_000,
             ..hourhand_admin::json::job_in::parse(job.as_bytes(), 0, "test").unwrap()
         }
     };
-    let jobs = [job("revoke", "40m"), job("remind", "20m"), job("grant", "0s")];
-    let address = tokio::runtime::Runtime::new().unwrap().block_on(async { shop.store.open().address() });
+    let jobs = [
+        job("revoke", "40m"),
+        job("remind", "20m"),
+        job("grant", "0s"),
+    ];
+    let address = tokio::runtime::Runtime::new()
+        .unwrap()
+        .block_on(async { shop.store.open().address() });
     let spool = Spool::new(&shop.here.dir.path().join("spool"), SpoolOptions::default());
     spool.append(&address, &jobs, false, false).unwrap();
     shop.here.ok(&["spool", "drain", "--spool-dir", "spool"]);

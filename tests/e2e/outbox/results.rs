@@ -15,10 +15,14 @@ fn each_row_keeps_what_became_of_it() {
         // As in version 0.3.
         let has_column = kind != Sqlite;
         if !has_column {
-            shop.db.sql("alter table hourhand_outbox drop column result");
+            shop.db
+                .sql("alter table hourhand_outbox drop column result");
         }
         let (runner, api) = runner_with_api(&shop.here, &["--lease", "5m"]);
-        shop.enqueue(&[shop.writing("write", "done"), with(order("unlisted"), "kind", "payout")]);
+        shop.enqueue(&[
+            shop.writing("write", "done"),
+            with(order("unlisted"), "kind", "payout"),
+        ]);
         shop.here.job_in("done", "completed", PATIENCE);
         let (rows, results): (Vec<_>, Vec<_>) = [
             (enqueue(order("a")), "created"),
@@ -27,12 +31,18 @@ fn each_row_keeps_what_became_of_it() {
             (enqueue(order("a")), "kept"),
             (cancel("none"), "not_found"),
             (cancel("done"), "too_late"),
-            (enqueue(with(shop.writing("write", "b"), "delay", "1h")), "created"),
+            (
+                enqueue(with(shop.writing("write", "b"), "delay", "1h")),
+                "created",
+            ),
             (reschedule("b", "0s"), "rescheduled"),
             (enqueue(json!({"kind": "order_mail"})), "created"),
             (enqueue(order("c")), "created"),
             (reschedule("c", "0s"), "superseded"),
-            (enqueue(with(order("c"), "on_conflict", "reschedule")), "rescheduled"),
+            (
+                enqueue(with(order("c"), "on_conflict", "reschedule")),
+                "rescheduled",
+            ),
         ]
         .into_iter()
         .unzip();
@@ -41,23 +51,40 @@ fn each_row_keeps_what_became_of_it() {
         runner.logs("kept: another job has this id");
         let api = api.with_token(&shop.here, "prometheus", &["--role", "read"]);
         // The second is what a crash before the marks leaves.
-        for (again, count) in [("state = 0", 1), ("state = 0, sent_at = null, error = null", 2)] {
+        for (again, count) in [
+            ("state = 0", 1),
+            ("state = 0, sent_at = null, error = null", 2),
+        ] {
             shop.db.sql(&format!("update hourhand_outbox set {again}"));
             shop.drained();
             let list = shop.here.json(&["outbox", "list", "--state", "ignored"]);
-            let outline = |row: &Value| json!([row["seq"], row["error"].as_str().unwrap().split(':').next()]);
+            let outline =
+                |row: &Value| json!([row["seq"], row["error"].as_str().unwrap().split(':').next()]);
             let ignored = Value::from_iter(list["items"].as_array().unwrap().iter().map(outline));
-            assert_eq!(ignored, json!([[4, "kept"], [5, "not_found"], [6, "too_late"]]), "{again}");
-            let series = format!("outbox_ignored_rows_total{{database=\"shop\",result=\"kept\"}} {count}");
+            assert_eq!(
+                ignored,
+                json!([[4, "kept"], [5, "not_found"], [6, "too_late"]]),
+                "{again}"
+            );
+            let series =
+                format!("outbox_ignored_rows_total{{database=\"shop\",result=\"kept\"}} {count}");
             shows(&[&series], || api.get("/metrics").text);
             if has_column {
-                assert_eq!(shop.db.rows("select result from hourhand_outbox order by seq").concat(), results);
+                assert_eq!(
+                    shop.db
+                        .rows("select result from hourhand_outbox order by seq")
+                        .concat(),
+                    results
+                );
             }
         }
 
         // A refused row changes no row before it.
-        let twice =
-            [enqueue(shop.writing("write", "twice")), enqueue(order("twice")), reschedule("twice", "9h")];
+        let twice = [
+            enqueue(shop.writing("write", "twice")),
+            enqueue(order("twice")),
+            reschedule("twice", "9h"),
+        ];
         shop.here.ok(&["queue", "pause", "write"]);
         shop.send(&[&[cancel("unlisted")][..], &twice].concat());
         let why: Vec<_> = shop.refusals().into_values().collect();
@@ -65,6 +92,10 @@ fn each_row_keeps_what_became_of_it() {
             why[0].contains("got payout: add it to outbox.kinds") && why[1].contains("in both"),
             "{why:?}"
         );
-        assert_eq!(shop.here.json(&["job", "show", "twice", "--queue", "write"])["state"], "ready");
+        assert_eq!(
+            shop.here
+                .json(&["job", "show", "twice", "--queue", "write"])["state"],
+            "ready"
+        );
     });
 }

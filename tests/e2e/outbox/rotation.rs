@@ -28,13 +28,25 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
     };
     shop.configure("");
     let (runner, api) = runner_with_api(&shop.here, &["--lease", "5m"]);
-    shop.enqueue(&[job("write", "open", &[shop.write(), shop.gates.step("open"), shop.write_as("later")])]);
+    shop.enqueue(&[job(
+        "write",
+        "open",
+        &[
+            shop.write(),
+            shop.gates.step("open"),
+            shop.write_as("later"),
+        ],
+    )]);
     shop.gates.wait_for("open", 1);
     shop.configure(OUTBOX);
     runner.signal(libc::SIGHUP);
     runs("drainer started");
 
-    let url = shop.db.url().replace(&format!("shop:{PASSWORD}"), "green:hush") + "?sslmode=disable";
+    let url = shop
+        .db
+        .url()
+        .replace(&format!("shop:{PASSWORD}"), "green:hush")
+        + "?sslmode=disable";
     shop.db.file(&format!("{}.url", shop.db.port()), url);
     reports(&shop.here, Some("databases.shop"));
     shop.db.admin(shop.pick(
@@ -44,7 +56,8 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
     ));
     reports(&shop.here, Some("cannot use the table hourhand_outbox"));
     runs("old user");
-    shop.db.admin(shop.pick("grant shop to green", "grant all on shop.* to green", ""));
+    shop.db
+        .admin(shop.pick("grant shop to green", "grant all on shop.* to green", ""));
     takes(&runner, "databases.shop", 2);
     reports(&shop.here, None);
     shop.gates.open("open");
@@ -59,7 +72,11 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
     runs("new user");
 
     let file = shop.here.dir.path().join("hourhand.toml");
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace(OUTBOX, "")).unwrap();
+    fs::write(
+        &file,
+        fs::read_to_string(&file).unwrap().replace(OUTBOX, ""),
+    )
+    .unwrap();
     let drains = || api.get("/metrics").text.contains("hourhand_outbox_up{");
     assert!(drains());
     runner.signal(libc::SIGHUP);

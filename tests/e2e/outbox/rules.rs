@@ -58,7 +58,11 @@ fn rules_hold(mut db: Database, store: StoreKind) {
 }
 
 fn millis(time: &Value) -> i64 {
-    time.as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_millisecond()
+    time.as_str()
+        .unwrap()
+        .parse::<jiff::Timestamp>()
+        .unwrap()
+        .as_millisecond()
 }
 
 /// Asserts that a job's time is so many minutes after its newest row was inserted. Times of different cases are 20 minutes apart.
@@ -69,10 +73,16 @@ fn assert_after_insert(shop: &Shop, job: &Value, key: &str, minutes: i64) {
         "floor(unix_timestamp(created_at) * 1000)",
         "cast((julianday(created_at) - 2440587.5) * 86400000 as integer)",
     );
-    let query = format!("select max({inserted}) from hourhand_outbox where job like '%{}%'", job["id"]);
+    let query = format!(
+        "select max({inserted}) from hourhand_outbox where job like '%{}%'",
+        job["id"]
+    );
     let late_ms = millis(&job[key]) - shop.db.number(&query) - minutes * MINUTE_MS;
     // Each conversion to milliseconds can round.
-    assert!((-5..10 * MINUTE_MS).contains(&late_ms), "{key} is {late_ms} ms late: {job:#}");
+    assert!(
+        (-5..10 * MINUTE_MS).contains(&late_ms),
+        "{key} is {late_ms} ms late: {job:#}"
+    );
 }
 
 fn rows_of_one_id_apply_in_order(shop: &Shop) {
@@ -93,7 +103,13 @@ fn rows_of_one_id_apply_in_order(shop: &Shop) {
         ("enqueue reschedule replace", 2, Some(2)),
     ];
     let row = |id: &str, step: &str| {
-        let second = |rule| with(with(with(order(id), "payload", 2), "delay", "2h"), "on_conflict", rule);
+        let second = |rule| {
+            with(
+                with(with(order(id), "payload", 2), "delay", "2h"),
+                "on_conflict",
+                rule,
+            )
+        };
         match step {
             "enqueue" => enqueue(with(order(id), "payload", 1)),
             "cancel" => cancel(id),
@@ -112,11 +128,22 @@ fn rows_of_one_id_apply_in_order(shop: &Shop) {
     let jobs = shop.jobs();
     for (steps, payload, hours) in cases {
         for job in ["together", "apart"].map(|way| &jobs[&id(way, steps)]) {
-            let state = if hours.is_some() { "scheduled" } else { "cancelled" };
-            assert!(job["state"] == state && job["payload"] == payload.to_string().as_str(), "{job:#}");
+            let state = if hours.is_some() {
+                "scheduled"
+            } else {
+                "cancelled"
+            };
+            assert!(
+                job["state"] == state && job["payload"] == payload.to_string().as_str(),
+                "{job:#}"
+            );
             if let Some(hours) = hours {
                 let delay_ms = millis(&job["due_at"]) - millis(&job["enqueued_at"]);
-                assert_eq!((delay_ms + 30 * MINUTE_MS) / (60 * MINUTE_MS), hours, "{job:#}");
+                assert_eq!(
+                    (delay_ms + 30 * MINUTE_MS) / (60 * MINUTE_MS),
+                    hours,
+                    "{job:#}"
+                );
             }
         }
     }
@@ -124,24 +151,42 @@ fn rows_of_one_id_apply_in_order(shop: &Shop) {
 
 fn times_count_from_the_insert(shop: &Shop) {
     let at = "2099-01-02T03:04:05.678Z";
-    shop.insert(&[enqueue(order("new")), enqueue(order("moved")), enqueue(order("moved-to"))]);
+    shop.insert(&[
+        enqueue(order("new")),
+        enqueue(order("moved")),
+        enqueue(order("moved-to")),
+    ]);
     let old = [
         enqueue(with(order("old"), "expires_in", "2h")),
         enqueue(json!({"kind": "order_close", "id": "old-at", "at": at})),
         enqueue(json!({"kind": "echo", "id": "overdue", "delay": "10m", "expires_in": "1h"})),
         enqueue(json!({"kind": "echo", "id": "expired", "expires_in": "10m"})),
-        enqueue(json!({"kind": "echo", "id": "due-and-expired", "delay": "5m", "expires_in": "10m"})),
+        enqueue(
+            json!({"kind": "echo", "id": "due-and-expired", "delay": "5m", "expires_in": "10m"}),
+        ),
         reschedule("moved", "3h"),
-        ("reschedule", json!({"id": "moved-to", "at": at}).to_string()),
+        (
+            "reschedule",
+            json!({"id": "moved-to", "at": at}).to_string(),
+        ),
     ];
-    let earlier = format!("update hourhand_outbox set created_at = {} where state = 0;", shop.ago(20 * 60));
+    let earlier = format!(
+        "update hourhand_outbox set created_at = {} where state = 0;",
+        shop.ago(20 * 60)
+    );
     shop.drained();
-    shop.db.sql(&format!("begin; {} {earlier} commit;", shop.insertion(&old)));
+    shop.db.sql(&format!(
+        "begin; {} {earlier} commit;",
+        shop.insertion(&old)
+    ));
     shop.drained();
     shop.here.job_in("overdue", "completed", PATIENCE);
     for id in ["expired", "due-and-expired"] {
         let job = shop.here.job_in(id, "cancelled", PATIENCE);
-        assert!(job["history"].to_string().contains(r#""expired""#), "{job:#}");
+        assert!(
+            job["history"].to_string().contains(r#""expired""#),
+            "{job:#}"
+        );
     }
     let jobs = shop.jobs();
     assert_after_insert(shop, &jobs["new"], "due_at", 60);
@@ -149,12 +194,14 @@ fn times_count_from_the_insert(shop: &Shop) {
     assert_after_insert(shop, &jobs["old"], "expires_at", 120);
     // Its newest row is the enqueue, which is 20 minutes younger than the reschedule.
     assert_after_insert(shop, &jobs["moved"], "due_at", 160);
-    assert_eq!([&jobs["old-at"]["due_at"], &jobs["moved-to"]["due_at"]], [at; 2]);
+    assert_eq!(
+        [&jobs["old-at"]["due_at"], &jobs["moved-to"]["due_at"]],
+        [at; 2]
+    );
 }
 
 fn payloads_arrive_byte_for_byte(shop: &Shop) {
-    let payload =
-        "{ \"b\":1.50, \"a\":\t[1e400,12345678901234567890123],\n\"a\":\"it's \\u0000\\ud83d\\\\ é😀 ? $1\"}";
+    let payload = "{ \"b\":1.50, \"a\":\t[1e400,12345678901234567890123],\n\"a\":\"it's \\u0000\\ud83d\\\\ é😀 ? $1\"}";
     shop.send(&[
         enqueue(format!(
             r#"{{"kind": "echo", "id": "text-😀", "payload": {payload}, "meta": {{"é": "😀"}}}}"#
@@ -162,9 +209,15 @@ fn payloads_arrive_byte_for_byte(shop: &Shop) {
         enqueue(json!({"kind": "echo", "id": "bytes", "payload_base64": "AP8NCg=="})),
     ]);
     let job = shop.here.job_in("text-😀", "completed", PATIENCE);
-    assert_eq!([&job["result"], &job["meta"]["é"], &job["source"]], [payload, "😀", "outbox:shop"]);
+    assert_eq!(
+        [&job["result"], &job["meta"]["é"], &job["source"]],
+        [payload, "😀", "outbox:shop"]
+    );
     assert!(job["meta"]["hourhand.outbox_row"].is_string(), "{job:#}");
-    assert_eq!(shop.here.job_in("bytes", "completed", PATIENCE)["result_base64"], "AP8NCg==");
+    assert_eq!(
+        shop.here.job_in("bytes", "completed", PATIENCE)["result_base64"],
+        "AP8NCg=="
+    );
 }
 
 fn rows_without_an_id_are_jobs_of_their_own(shop: &Shop) {
@@ -175,14 +228,20 @@ fn rows_without_an_id_are_jobs_of_their_own(shop: &Shop) {
 
 fn jobs_of_an_ordering_key_run_in_the_order_of_their_rows(shop: &Shop) {
     let ids: Vec<String> = (10..22).map(|n| format!("line-{n}")).collect();
-    let rows = ids
-        .iter()
-        .map(|id| enqueue(json!({"kind": "echo", "id": id, "ordering_key": "line", "delay": "200ms"})));
-    shop.db.sql(&rows.map(|row| shop.insertion(&[row])).collect::<String>());
+    let rows = ids.iter().map(|id| {
+        enqueue(json!({"kind": "echo", "id": id, "ordering_key": "line", "delay": "200ms"}))
+    });
+    shop.db
+        .sql(&rows.map(|row| shop.insertion(&[row])).collect::<String>());
     shop.drained();
     shop.here.job_in("line-21", "completed", PATIENCE);
     let jobs = shop.jobs();
-    assert!(ids.iter().map(|id| millis(&jobs[id]["started_at"])).is_sorted(), "{jobs:#?}");
+    assert!(
+        ids.iter()
+            .map(|id| millis(&jobs[id]["started_at"]))
+            .is_sorted(),
+        "{jobs:#?}"
+    );
 }
 
 fn rows_that_are_sent_again_change_nothing(shop: &Shop) {
@@ -195,10 +254,14 @@ fn rows_that_are_sent_again_change_nothing(shop: &Shop) {
         ("id_until", "ended"),
         ("id_until", "1ms"),
     ];
-    let ending = rules.map(|(key, value)| enqueue(with(shop.writing("autocommit", value), key, value)));
-    let waiting = rules.map(|(key, value)| enqueue(with(order(&format!("waits-{value}")), key, value)));
+    let ending =
+        rules.map(|(key, value)| enqueue(with(shop.writing("autocommit", value), key, value)));
+    let waiting =
+        rules.map(|(key, value)| enqueue(with(order(&format!("waits-{value}")), key, value)));
     shop.send(&[ending.clone(), waiting].concat());
-    rules.iter().for_each(|(_, id)| _ = shop.here.job_in(id, "completed", PATIENCE));
+    rules
+        .iter()
+        .for_each(|(_, id)| _ = shop.here.job_in(id, "completed", PATIENCE));
     // A second row takes an id that has become free.
     shop.send(&ending[5..6]);
     shop.here.job_in("ended", "completed", PATIENCE);
@@ -206,18 +269,35 @@ fn rows_that_are_sent_again_change_nothing(shop: &Shop) {
 
     // A delay that is counted again can differ by the time of a round trip.
     let outline = |job: Value| {
-        let hours =
-            (millis(&job["due_at"]) - millis(&job["enqueued_at"]) + 30 * MINUTE_MS) / (60 * MINUTE_MS);
-        json!([job["id"], job["state"], job["payload"], job["finished_at"], hours])
+        let hours = (millis(&job["due_at"]) - millis(&job["enqueued_at"]) + 30 * MINUTE_MS)
+            / (60 * MINUTE_MS);
+        json!([
+            job["id"],
+            job["state"],
+            job["payload"],
+            job["finished_at"],
+            hours
+        ])
     };
     let jobs = || shop.jobs().into_values().map(outline).collect::<Vec<_>>();
     let (before, writes) = (jobs(), shop.all_writes());
-    for rows in ["state = 1", "action = 'cancel'", "job like '%\"payload\":1%'"] {
-        shop.db.sql(&format!("update hourhand_outbox set state = 0 where {rows}"));
+    for rows in [
+        "state = 1",
+        "action = 'cancel'",
+        "job like '%\"payload\":1%'",
+    ] {
+        shop.db.sql(&format!(
+            "update hourhand_outbox set state = 0 where {rows}"
+        ));
         shop.drained();
         let after = jobs();
         let only = |these: &[Value], those: &[Value]| {
-            json!(these.iter().filter(|job| !those.contains(job)).collect::<Vec<_>>())
+            json!(
+                these
+                    .iter()
+                    .filter(|job| !those.contains(job))
+                    .collect::<Vec<_>>()
+            )
         };
         assert!(
             after == before,
@@ -241,18 +321,30 @@ fn a_cancel_does_not_overtake_its_enqueue(shop: &Shop) {
         return;
     }
     let mut late = shop.writer();
-    let rows = [enqueue(order("late")), enqueue(order("late-moved")), cancel("cancelled-before")];
+    let rows = [
+        enqueue(order("late")),
+        enqueue(order("late-moved")),
+        cancel("cancelled-before"),
+    ];
     late.run(&format!("begin; {}", shop.insertion(&rows)));
-    shop.send(&[cancel("late"), reschedule("late-moved", "3h"), enqueue(order("cancelled-before"))]);
+    shop.send(&[
+        cancel("late"),
+        reschedule("late-moved", "3h"),
+        enqueue(order("cancelled-before")),
+    ]);
     late.run("commit;");
     shop.drained();
     let jobs = shop.jobs();
-    assert_eq!([&jobs["late"]["state"], &jobs["cancelled-before"]["state"]], ["cancelled", "scheduled"]);
+    assert_eq!(
+        [&jobs["late"]["state"], &jobs["cancelled-before"]["state"]],
+        ["cancelled", "scheduled"]
+    );
     assert_after_insert(shop, &jobs["late-moved"], "due_at", 180);
 }
 
 fn rows_reach_only_the_listed_kinds_and_queues(shop: &Shop) {
-    let job = |id: &str, kind: &str, queue: &str| with(with(order(id), "kind", kind), "queue", queue);
+    let job =
+        |id: &str, kind: &str, queue: &str| with(with(order(id), "kind", kind), "queue", queue);
     shop.enqueue(&[
         job("other-kind", "payout", "orders"),
         job("other-queue", "order_close", "payouts"),
@@ -264,11 +356,24 @@ fn rows_reach_only_the_listed_kinds_and_queues(shop: &Shop) {
         job("shared", "order_close", "orders"),
     ]);
     let of = |id: &str, queue: &str| shop.here.json(&["job", "show", id, "--queue", queue]);
-    let others = || [of("other-kind", "orders"), of("other-queue", "payouts"), of("shared", "payouts")];
+    let others = || {
+        [
+            of("other-kind", "orders"),
+            of("other-queue", "payouts"),
+            of("shared", "payouts"),
+        ]
+    };
     let outline = |job: Value| json!([job["kind"], job["state"], job["due_at"], job["history"]]);
     let before = others().map(outline);
-    let narrow = |id: &str, key: &str, value: &str| ("cancel", json!({"id": id, key: value}).to_string());
-    let taking = |rule: &str| enqueue(with(job("other-kind", "order_close", "orders"), "on_conflict", rule));
+    let narrow =
+        |id: &str, key: &str, value: &str| ("cancel", json!({"id": id, key: value}).to_string());
+    let taking = |rule: &str| {
+        enqueue(with(
+            job("other-kind", "order_close", "orders"),
+            "on_conflict",
+            rule,
+        ))
+    };
     shop.send(&[
         reschedule("other-kind", "3h"),
         reschedule("other-queue", "3h"),
@@ -294,13 +399,22 @@ fn rows_reach_only_the_listed_kinds_and_queues(shop: &Shop) {
     ] {
         assert_eq!(of(id, queue)["state"], state, "{id} in {queue}");
     }
-    shop.db.sql(&format!("delete from hourhand_outbox where state = {REFUSED}"));
+    shop.db.sql(&format!(
+        "delete from hourhand_outbox where state = {REFUSED}"
+    ));
 }
 
 fn only_sent_rows_are_deleted_after_an_hour(shop: &Shop) {
     let row = |(action, job): Row, state: i64, minutes: u32| {
-        let sent_at = if state == SENT { shop.ago(minutes * 60) } else { "null".to_owned() };
-        format!("('{action}', '{job}', {}, {state}, {sent_at})", shop.ago(minutes * 60))
+        let sent_at = if state == SENT {
+            shop.ago(minutes * 60)
+        } else {
+            "null".to_owned()
+        };
+        format!(
+            "('{action}', '{job}', {}, {state}, {sent_at})",
+            shop.ago(minutes * 60)
+        )
     };
     let mut rows = vec![
         row(enqueue(order("young")), SENT, 50),
@@ -316,8 +430,13 @@ fn only_sent_rows_are_deleted_after_an_hour(shop: &Shop) {
         rows.join(", ")
     ));
     let _runner = shop.runner();
-    let left = || shop.db.number("select count(*) from hourhand_outbox where job like '%old%'");
-    eventually("the old rows are deleted", PATIENCE, || (left() == 0).then_some(()));
+    let left = || {
+        shop.db
+            .number("select count(*) from hourhand_outbox where job like '%old%'")
+    };
+    eventually("the old rows are deleted", PATIENCE, || {
+        (left() == 0).then_some(())
+    });
     shop.drained();
     assert_eq!((shop.rows_in(SENT), shop.rows_in(REFUSED)), (2, 1));
     // The cancel has outlasted `keep`, because its enqueue can still be retried.

@@ -14,7 +14,8 @@ use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite}
 fn the_doctor_names_each_flaw_of_a_table() {
     let alter = |what: &str| format!("alter table hourhand_outbox {what};");
     let secured = alter("enable row level security") + &alter("force row level security");
-    let policy = |verb| format!("{secured} create policy mine on hourhand_outbox for {verb} using (true);");
+    let policy =
+        |verb| format!("{secured} create policy mine on hourhand_outbox for {verb} using (true);");
     let postgres = vec![
         (alter("alter created_at type timestamp"), "milliseconds"),
         (alter("alter sent_at type timestamptz(0)"), "milliseconds"),
@@ -26,10 +27,16 @@ fn the_doctor_names_each_flaw_of_a_table() {
             policy("all") + "create policy less on hourhand_outbox as restrictive using (seq < 0);",
             "row security",
         ),
-        ("drop index hourhand_outbox_sent_at".to_owned(), "lacks the index"),
+        (
+            "drop index hourhand_outbox_sent_at".to_owned(),
+            "lacks the index",
+        ),
     ];
     let mariadb = vec![
-        (alter("modify created_at datetime(3) not null"), "milliseconds"),
+        (
+            alter("modify created_at datetime(3) not null"),
+            "milliseconds",
+        ),
         (alter("modify sent_at timestamp null"), "milliseconds"),
         (alter("modify error varchar(191)"), "the column error"),
         (alter("modify state smallint"), "the column state"),
@@ -44,7 +51,10 @@ fn the_doctor_names_each_flaw_of_a_table() {
                 + &alter("add state integer"),
             "the column state",
         ),
-        ("drop index hourhand_outbox_sent_at".to_owned(), "lacks the index"),
+        (
+            "drop index hourhand_outbox_sent_at".to_owned(),
+            "lacks the index",
+        ),
         (
             "drop table hourhand_outbox;".to_owned()
                 + &schema(Sqlite.dialect())
@@ -57,7 +67,10 @@ fn the_doctor_names_each_flaw_of_a_table() {
         let shop = Shop::with_outbox(StoreKind::Sqlite, kind.start());
         shop.enqueue(&[order("makes-the-store")]);
         for (change, part) in [(String::new(), "")].into_iter().chain(flaws) {
-            shop.db.sql(&format!("drop table hourhand_outbox; {} {change}", schema(kind.dialect())));
+            shop.db.sql(&format!(
+                "drop table hourhand_outbox; {} {change}",
+                schema(kind.dialect())
+            ));
             let printed = String::from_utf8(shop.here.run(&["doctor"]).stdout).unwrap();
             let found: Vec<_> = printed
                 .lines()
@@ -82,7 +95,10 @@ fn a_database_without_an_encoding_stops_no_row() {
         .sql(r#"insert into hourhand_outbox (job) values (E'{"kind": "order_close", "payload": "\xe9"}')"#);
     shop.send(&long);
     assert_eq!((shop.jobs().len(), shop.rows_in(REFUSED)), (2, 1));
-    assert_eq!(shop.here.job("ab")["payload"], json!("é".repeat(5_000)).to_string());
+    assert_eq!(
+        shop.here.job("ab")["payload"],
+        json!("é".repeat(5_000)).to_string()
+    );
 }
 
 #[test]
@@ -92,7 +108,10 @@ fn the_inserts_of_the_manual_work() {
     for page in ["README.md", "docs/guide/outbox.md"] {
         let text = fs::read_to_string(format!("{}/../{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         shop.db.sql(
-            &text.lines().filter(|line| line.starts_with("insert into hourhand_outbox")).collect::<String>(),
+            &text
+                .lines()
+                .filter(|line| line.starts_with("insert into hourhand_outbox"))
+                .collect::<String>(),
         );
     }
     shop.drained();

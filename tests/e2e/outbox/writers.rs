@@ -62,7 +62,9 @@ struct Work {
 impl Work {
     /// One writer's next transaction. Its jobs have no id, a plain one, or one that doesn't prevent a second job.
     fn transaction(&mut self, rows: usize) -> String {
-        let names: Vec<String> = (self.inserted..self.inserted + rows).map(|n| format!("row-{n}")).collect();
+        let names: Vec<String> = (self.inserted..self.inserted + rows)
+            .map(|n| format!("row-{n}"))
+            .collect();
         self.inserted += rows;
         let row = |name: &String| {
             let job = with(self.shop.writing("write", name), "max_attempts", 100);
@@ -75,7 +77,11 @@ impl Work {
             })
         };
         let rows: Vec<_> = names.iter().map(row).collect();
-        let end = if self.dice.percent(10) { "rollback" } else { "commit" };
+        let end = if self.dice.percent(10) {
+            "rollback"
+        } else {
+            "commit"
+        };
         if end == "commit" {
             self.committed.extend(names);
         }
@@ -85,7 +91,11 @@ impl Work {
     /// All writers insert their share. Meanwhile a runner is killed and replaced, after `event`.
     fn round(&mut self, event: impl FnOnce(&mut Backing, &mut Vec<Runner>)) {
         let (transactions, rows) = small_or_full((2, 2), (25, 5));
-        let mut share = || (0..transactions).map(|_| self.transaction(rows)).collect::<Vec<_>>();
+        let mut share = || {
+            (0..transactions)
+                .map(|_| self.transaction(rows))
+                .collect::<Vec<_>>()
+        };
         let shares = [(); WRITERS].map(|()| share());
         let pause_ms = small_or_full(150, 80);
         scope(|scope| {
@@ -98,7 +108,9 @@ impl Work {
                     }
                 });
             }
-            sleep(Duration::from_millis(self.dice.of(0..=transactions * pause_ms / 2)));
+            sleep(Duration::from_millis(
+                self.dice.of(0..=transactions * pause_ms / 2),
+            ));
             event(&mut self.shop.store, &mut self.runners);
             if !self.runners.is_empty() {
                 self.runners.swap_remove(self.dice.below(2) as usize).kill();
@@ -122,13 +134,24 @@ impl Work {
         let mut named = BTreeMap::new();
         for job in jobs.into_values() {
             let payload: Value = serde_json::from_str(job["payload"].as_str().unwrap()).unwrap();
-            let name = payload["steps"][0]["params"][0].as_str().unwrap().to_owned();
-            assert!(self.committed.contains(&name), "a job of no committed row: {job:#}");
-            assert!(job["state"] == "completed" && events(&job, "completed").len() == 1, "{job:#}");
+            let name = payload["steps"][0]["params"][0]
+                .as_str()
+                .unwrap()
+                .to_owned();
+            assert!(
+                self.committed.contains(&name),
+                "a job of no committed row: {job:#}"
+            );
+            assert!(
+                job["state"] == "completed" && events(&job, "completed").len() == 1,
+                "{job:#}"
+            );
             assert_eq!(named.insert(name, job), None, "a second job");
         }
         assert_eq!(
-            self.committed.iter().find(|name| !named.contains_key(*name)),
+            self.committed
+                .iter()
+                .find(|name| !named.contains_key(*name)),
             None,
             "a row without a job"
         );
@@ -146,28 +169,52 @@ fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
         // The backup copies its files.
         server.ask(&["CONFIG", "SET", "auto-aof-rewrite-percentage", "0"]);
     }
-    let (writers, runners) = ([(); WRITERS].map(|()| shop.writer()), vec![runner(&shop), runner(&shop)]);
+    let (writers, runners) = (
+        [(); WRITERS].map(|()| shop.writer()),
+        vec![runner(&shop), runner(&shop)],
+    );
     let (dice, committed) = (Dice::new(seed()), BTreeSet::new());
-    let mut work = Work { shop, dice, writers: writers.into(), runners, inserted: 0, committed };
+    let mut work = Work {
+        shop,
+        dice,
+        writers: writers.into(),
+        runners,
+        inserted: 0,
+        committed,
+    };
 
     // The late row has the lowest seq. A SQLite file has one writer at a time, so there it is inserted when it commits.
-    let late_row = work.shop.insertion(&[enqueue(work.shop.writing("write", "late"))]);
+    let late_row = work
+        .shop
+        .insertion(&[enqueue(work.shop.writing("write", "late"))]);
     let (mut late, began) = (work.shop.writer(), monotonic());
-    late.run(&format!("begin; {}", if kind == Sqlite { "" } else { &late_row }));
+    late.run(&format!(
+        "begin; {}",
+        if kind == Sqlite { "" } else { &late_row }
+    ));
     (0..small_or_full(0, 8)).for_each(|_| work.round(|_, _| ()));
-    work.shop.insert(&[enqueue(r#"{"kind": "write", "dealy": "1m"}"#)]);
+    work.shop
+        .insert(&[enqueue(r#"{"kind": "write", "dealy": "1m"}"#)]);
     (0..small_or_full(1, 8)).for_each(|_| work.round(|_, _| ()));
     let safe = work.settled();
-    assert_eq!(work.shop.here.json(&["queue", "show", "write"])["enqueued_total"], safe.len());
+    assert_eq!(
+        work.shop.here.json(&["queue", "show", "write"])["enqueued_total"],
+        safe.len()
+    );
 
     let mut backup = None;
     work.round(|store, _| backup = Some((store.backup(), monotonic())));
     let (backup, backed_up) = backup.unwrap();
     sleep(late_by.saturating_sub(began.elapsed()));
-    late.run(&format!("{} commit;", if kind == Sqlite { &late_row } else { "" }));
+    late.run(&format!(
+        "{} commit;",
+        if kind == Sqlite { &late_row } else { "" }
+    ));
     work.committed.insert("late".to_owned());
     (0..small_or_full(0, 2)).for_each(|_| work.round(|_, _| ()));
-    eventually("the late job writes", PATIENCE * 5, || (work.shop.writes("late") > 0).then_some(()));
+    eventually("the late job writes", PATIENCE * 5, || {
+        (work.shop.writes("late") > 0).then_some(())
+    });
     sleep(lost.saturating_sub(backed_up.elapsed()));
     work.round(|backing, runners| {
         if store == StoreKind::Sqlite {
@@ -177,12 +224,20 @@ fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
     });
 
     let jobs = work.settled();
-    println!("{} rows inserted, {} committed, {} before the backup", work.inserted, jobs.len(), safe.len());
+    println!(
+        "{} rows inserted, {} committed, {} before the backup",
+        work.inserted,
+        jobs.len(),
+        safe.len()
+    );
     for (name, job) in &safe {
         assert_eq!(jobs[name], *job, "the store had not lost this job");
     }
     let refusals: Vec<String> = work.shop.refusals().into_values().collect();
-    assert!(refusals.len() == 1 && refusals[0].contains("dealy"), "{refusals:?}");
+    assert!(
+        refusals.len() == 1 && refusals[0].contains("dealy"),
+        "{refusals:?}"
+    );
     work.shop.assert_no_writer_has_waited();
 }
 
@@ -195,26 +250,47 @@ fn the_application_inserts_between_any_two_statements_of_a_runner() {
         let links = Links::to(shop.db.port(), 1);
         let outcomes = Arc::new(Mutex::new(Vec::new()));
         let (mut writer, seen) = (shop.writer(), Arc::clone(&outcomes));
-        let insert = format!("begin; {} rollback;", shop.insertion(&[enqueue(order("rolled-back"))]));
+        let insert = format!(
+            "begin; {} rollback;",
+            shop.insertion(&[enqueue(order("rolled-back"))])
+        );
         links.link(0).decide(move |_| {
             seen.lock().unwrap().push(writer.tries(&insert));
             Fate::Passes
         });
         shop.configure_at(links.link(0).port(), OUTBOX);
         let runner = shop.runner();
-        shop.send(&[enqueue(order("a")), enqueue("{"), cancel("a"), enqueue(order("b"))]);
+        shop.send(&[
+            enqueue(order("a")),
+            enqueue("{"),
+            cancel("a"),
+            enqueue(order("b")),
+        ]);
         shop.store.empty();
-        eventually("the rows are sent again", PATIENCE, || shop.jobs().contains_key("b").then_some(()));
+        eventually("the rows are sent again", PATIENCE, || {
+            shop.jobs().contains_key("b").then_some(())
+        });
         shop.drained();
         drop(runner);
-        shop.configure_at(links.link(0).port(), "outbox = { kinds = ['order_*'], keep = '1s' }");
+        shop.configure_at(
+            links.link(0).port(),
+            "outbox = { kinds = ['order_*'], keep = '1s' }",
+        );
         let _runner = shop.runner();
-        let are_gone =
-            || shop.db.number(&format!("select count(*) from hourhand_outbox where state <= {SENT}")) == 0;
-        eventually("sent rows are deleted", PATIENCE, || are_gone().then_some(()));
+        let are_gone = || {
+            shop.db.number(&format!(
+                "select count(*) from hourhand_outbox where state <= {SENT}"
+            )) == 0
+        };
+        eventually("sent rows are deleted", PATIENCE, || {
+            are_gone().then_some(())
+        });
 
         let outcomes = outcomes.lock().unwrap().clone();
-        assert!(outcomes.len() > 5 && !outcomes.contains(&false), "{outcomes:?}");
+        assert!(
+            outcomes.len() > 5 && !outcomes.contains(&false),
+            "{outcomes:?}"
+        );
         shop.assert_no_writer_has_waited();
         assert_eq!(shop.jobs().into_keys().collect::<Vec<_>>(), ["a", "b"]);
     }

@@ -31,7 +31,10 @@ pub(crate) struct Session {
 impl Session {
     /// Starts it in the directory, on these projects.
     pub(crate) fn start(here: Hourhand, args: &[&str]) -> Self {
-        let (out, err) = (here.dir.path().join("dev.out"), here.dir.path().join("dev.err"));
+        let (out, err) = (
+            here.dir.path().join("dev.out"),
+            here.dir.path().join("dev.err"),
+        );
         let all: Vec<&str> = ["dev", "--json"].iter().chain(args).copied().collect();
         let mut command = here.command(&all);
         let child = with_engines(with_toolchain(&mut command))
@@ -40,7 +43,12 @@ impl Session {
             .stderr(File::create(&err).expect("a file"))
             .spawn()
             .expect("start dev");
-        Self { here, child, out, err }
+        Self {
+            here,
+            child,
+            out,
+            err,
+        }
     }
 
     /// The directory that dev works in, with its store as the one that other commands use.
@@ -60,9 +68,16 @@ impl Session {
     /// Waits for an event of this name after the first `from`.
     #[track_caller]
     fn event(&self, from: usize, name: &str, within: Duration) -> Value {
-        eventually(&format!("the event {name}, in {}", self.out.display()), within, || {
-            self.events().into_iter().skip(from).find(|event| event["event"] == name)
-        })
+        eventually(
+            &format!("the event {name}, in {}", self.out.display()),
+            within,
+            || {
+                self.events()
+                    .into_iter()
+                    .skip(from)
+                    .find(|event| event["event"] == name)
+            },
+        )
     }
 
     fn type_in(&mut self, line: &str) {
@@ -80,7 +95,10 @@ impl Session {
 
     pub(crate) fn stop(mut self) -> String {
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
-        #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library sends no signals but SIGKILL"
+        )]
         let sent = unsafe { libc::kill(self.child.id() as i32, libc::SIGINT) };
         assert_eq!(sent, 0);
         let status = eventually("dev ends", SOON, || self.child.try_wait().expect("wait"));
@@ -97,7 +115,11 @@ impl Drop for Session {
         let _ = self.child.wait();
         if std::thread::panicking() {
             for file in [&self.out, &self.err] {
-                eprintln!("--- {} ---\n{}", file.display(), fs::read_to_string(file).unwrap_or_default());
+                eprintln!(
+                    "--- {} ---\n{}",
+                    file.display(),
+                    fs::read_to_string(file).unwrap_or_default()
+                );
             }
         }
     }
@@ -120,10 +142,18 @@ fn a_saved_file_is_built_and_the_next_job_runs_on_it_and_a_broken_one_changes_no
     let mut dev = Session::start(here, &["dev_greet"]);
     dev.event(0, "serving", BUILD);
     let ended = dev.result_of("dev_greet {\"name\": \"Ada\"}");
-    assert_eq!((&ended["outcome"], &ended["attempt"]), (&"completed".into(), &1.into()), "{ended:#}");
+    assert_eq!(
+        (&ended["outcome"], &ended["attempt"]),
+        (&"completed".into(), &1.into()),
+        "{ended:#}"
+    );
     assert_eq!(ended["result"], "{\"text\":\"hello, Ada\"}");
     let first = ended["handler"].clone();
-    let logged = dev.events().into_iter().find(|event| event["event"] == "log").expect("a line of the log");
+    let logged = dev
+        .events()
+        .into_iter()
+        .find(|event| event["event"] == "log")
+        .expect("a line of the log");
     assert_eq!(logged["line"], "INFO attempt 1 of 5");
 
     let from = dev.events().len();
@@ -137,17 +167,29 @@ fn a_saved_file_is_built_and_the_next_job_runs_on_it_and_a_broken_one_changes_no
     edit(&source, "Ok(Greeting", "Ok(Greting");
     dev.event(from, "not_built", BUILD);
     let ended = dev.result_of("dev_greet {\"name\": \"Cem\"}");
-    assert_eq!(ended["result"], "{\"text\":\"salve, Cem\"}", "the last good one serves on: {ended:#}");
+    assert_eq!(
+        ended["result"], "{\"text\":\"salve, Cem\"}",
+        "the last good one serves on: {ended:#}"
+    );
 
     // From another terminal, and one that fails.
     let from = dev.events().len();
     dev.here.ok(&["enqueue", "dev_greet", "{\"name\": \"\"}"]);
     let ended = dev.event(from, "ended", SOON);
-    assert_eq!((&ended["outcome"], &ended["reason"]), (&"dead".into(), &"permanent".into()), "{ended:#}");
+    assert_eq!(
+        (&ended["outcome"], &ended["reason"]),
+        (&"dead".into(), &"permanent".into()),
+        "{ended:#}"
+    );
     let from = dev.events().len();
     dev.type_in("no such line {");
     dev.type_in("{}");
-    assert!(dev.event(from, "remark", SOON)["message"].as_str().expect("text").contains("KIND PAYLOAD"));
+    assert!(
+        dev.event(from, "remark", SOON)["message"]
+            .as_str()
+            .expect("text")
+            .contains("KIND PAYLOAD")
+    );
     assert_eq!(dev.event(from, "enqueued", SOON)["served"], false);
 
     let from = dev.events().len();
@@ -156,10 +198,14 @@ fn a_saved_file_is_built_and_the_next_job_runs_on_it_and_a_broken_one_changes_no
     dev.event(from, "serving", BUILD);
     let ended = dev.result_of("dev_greet {\"name\": \"Dora\"}");
     assert_eq!(ended["result"], "{\"text\":\"ciao, Dora\"}", "{ended:#}");
-    let ignored = fs::read_to_string(dev.here.dir.path().join(".hourhand/.gitignore")).expect("a file");
+    let ignored =
+        fs::read_to_string(dev.here.dir.path().join(".hourhand/.gitignore")).expect("a file");
     assert!(ignored.lines().any(|line| line == "*"), "{ignored}");
     let said = dev.stop();
-    for part in ["error[E0422]: cannot find struct", "hourhand enqueue KIND PAYLOAD --store sqlite:///"] {
+    for part in [
+        "error[E0422]: cannot find struct",
+        "hourhand enqueue KIND PAYLOAD --store sqlite:///",
+    ] {
         assert!(said.contains(part), "{part:?} is missing in:\n{said}");
     }
 }
@@ -187,7 +233,11 @@ fn a_project_with_a_script_is_built_by_it_and_what_it_writes_sets_off_no_endless
     fs::write(folder.join("which"), "two").expect("a file");
     assert_eq!(dev.event(from, "serving", SOON)["kind"], "boom");
     let ended = dev.result_of("boom {\"msg\":\"no\"}");
-    assert_eq!((&ended["outcome"], &ended["reason"]), (&"retry".into(), &"error".into()), "{ended:#}");
+    assert_eq!(
+        (&ended["outcome"], &ended["reason"]),
+        (&"retry".into(), &"error".into()),
+        "{ended:#}"
+    );
     let said = dev.stop();
     // One for each change, and one or two for what the first ones wrote.
     let builds = said.matches("built\n").count();
@@ -199,7 +249,11 @@ fn jobs_write_to_the_databases_of_the_settings() {
     let (here, db) = (Session::folder(), DatabaseKind::Sqlite.start());
     db.sql("create table orders (id integer)");
     fs::write(here.dir.path().join("hourhand.toml"), db.settings()).expect("settings");
-    fs::write(here.handlers().join("add.sql"), "insert into orders values (:id)").expect("a handler");
+    fs::write(
+        here.handlers().join("add.sql"),
+        "insert into orders values (:id)",
+    )
+    .expect("a handler");
     here.manifest("add", "[allow]\nsql = { shop = \"write\" }\n");
     let mut dev = Session::start(here, &["handlers"]);
     dev.event(0, "serving", SOON);
@@ -213,10 +267,18 @@ fn ctrl_c_ends_a_build_with_all_that_it_started() {
     let here = Session::folder();
     let folder = here.dir.path().join("slow");
     fs::create_dir(&folder).expect("a folder");
-    fs::write(folder.join("build.sh"), "sleep 1000 & echo $! > child.tmp\nwait\n").expect("a script");
+    fs::write(
+        folder.join("build.sh"),
+        "sleep 1000 & echo $! > child.tmp\nwait\n",
+    )
+    .expect("a script");
     let dev = Session::start(here, &["slow"]);
     let child: u32 = eventually("the build has begun", SOON, || {
-        fs::read_to_string(folder.join("child.tmp")).ok()?.strip_suffix('\n')?.parse().ok()
+        fs::read_to_string(folder.join("child.tmp"))
+            .ok()?
+            .strip_suffix('\n')?
+            .parse()
+            .ok()
     });
     // The runner is there too: its store is made, and it listens to signals.
     let store = dev.here.dir.path().join(".hourhand/dev.db");
@@ -246,9 +308,15 @@ fn what_is_no_project_is_refused_and_the_store_of_others_is_left_alone() {
     );
     scripted(&here);
     let mut command = here.command(&["dev", "scripted"]);
-    let output = command.env("HOURHAND_DEV_STORE", "nonsense").env("HOURHAND_STORE", "other").output();
+    let output = command
+        .env("HOURHAND_DEV_STORE", "nonsense")
+        .env("HOURHAND_STORE", "other")
+        .output();
     let output = output.expect("run the binary");
     assert_eq!(output.status.code(), Some(2));
     let said = text(&output.stderr);
-    assert!(said.contains("nonsense") && !said.contains("other"), "{said}");
+    assert!(
+        said.contains("nonsense") && !said.contains("other"),
+        "{said}"
+    );
 }

@@ -21,20 +21,37 @@ fn a_check_tells_a_command_from_a_handler_and_what_each_needs() {
     );
     assert_eq!(command["kinds"], json!(["command"]));
     let echo = here.json(&["handler", "check", "handlers/echo.wasm"]);
-    assert_eq!((&echo["role"], &echo["interface"]), (&json!("handler"), &json!("0.1.0")));
+    assert_eq!(
+        (&echo["role"], &echo["interface"]),
+        (&json!("handler"), &json!("0.1.0"))
+    );
     for checked in [&command, &echo] {
         let needs = &checked["needs"];
-        assert!(needs["memories"].as_u64() >= Some(1) && needs["compile_ms"].is_u64(), "{checked:#}");
-        assert_eq!(checked["gets"][0]["limits"]["timeout_ms"], 30_000, "{checked:#}");
+        assert!(
+            needs["memories"].as_u64() >= Some(1) && needs["compile_ms"].is_u64(),
+            "{checked:#}"
+        );
+        assert_eq!(
+            checked["gets"][0]["limits"]["timeout_ms"], 30_000,
+            "{checked:#}"
+        );
     }
     let shown = here.ok(&["handler", "check", "handlers/command.wasm"]);
-    for words in ["runs as     command", "compiled in", "memories", "reaches nothing"] {
+    for words in [
+        "runs as     command",
+        "compiled in",
+        "memories",
+        "reaches nothing",
+    ] {
         assert!(shown.contains(words), "{words}: {shown}");
     }
     here.install("tick", "tick");
     let tick = here.json(&["handler", "check", "handlers/tick.wasm"]);
     let fires = json!({"cron": "@every 10s", "tz": "UTC", "words": "every 10s", "warnings": []});
-    assert_eq!((&tick["gets"][0]["schedule"], &echo["gets"][0]["schedule"]), (&fires, &json!(null)));
+    assert_eq!(
+        (&tick["gets"][0]["schedule"], &echo["gets"][0]["schedule"]),
+        (&fires, &json!(null))
+    );
 }
 
 #[test]
@@ -48,7 +65,11 @@ fn a_check_reads_the_manifest_and_the_ceiling_as_a_runner_does() {
         "kinds = [\"pay\"]\ntimeout = \"20s\"\n[allow]\nhttp = [\"https://bank.example\"]\n",
     )
     .expect("a file");
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\ntimeout = \"10s\"\n").expect("a file");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\ntimeout = \"10s\"\n",
+    )
+    .expect("a file");
     let check = ["handler", "check", "handlers/command.wasm"];
     let checked = here.json(&check);
     assert_eq!(checked["kinds"], json!(["pay"]), "{checked:#}");
@@ -58,13 +79,28 @@ fn a_check_reads_the_manifest_and_the_ceiling_as_a_runner_does() {
         (&json!("pay"), &json!(10_000)),
         "{checked:#}"
     );
-    assert_eq!(gets["grants"]["http"]["allow"], json!(["https://bank.example"]), "{checked:#}");
-    assert!(gets["notes"].as_array().is_some_and(|notes| !notes.is_empty()), "{checked:#}");
-    assert!(here.ok(&check).contains("reaches http https://bank.example"));
+    assert_eq!(
+        gets["grants"]["http"]["allow"],
+        json!(["https://bank.example"]),
+        "{checked:#}"
+    );
+    assert!(
+        gets["notes"]
+            .as_array()
+            .is_some_and(|notes| !notes.is_empty()),
+        "{checked:#}"
+    );
+    assert!(
+        here.ok(&check)
+            .contains("reaches http https://bank.example")
+    );
 
     fs::write(&manifest, "timeuot = \"20s\"\n").expect("a file");
     let output = here.run(&check);
     assert_eq!(output.status.code(), Some(2));
     let said = text(&output.stderr);
-    assert!(said.contains("command.toml") && said.contains("timeuot"), "{said}");
+    assert!(
+        said.contains("command.toml") && said.contains("timeuot"),
+        "{said}"
+    );
 }

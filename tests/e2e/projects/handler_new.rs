@@ -22,19 +22,28 @@ fn machine() -> (SqliteFile, Hourhand) {
 
 fn run_in(here: &Hourhand, folder: &str, args: &[&str]) -> Output {
     let mut command = here.command(args);
-    with_toolchain(&mut command).current_dir(here.dir.path().join(folder)).output().expect("run the binary")
+    with_toolchain(&mut command)
+        .current_dir(here.dir.path().join(folder))
+        .output()
+        .expect("run the binary")
 }
 
 fn cargo_test(folder: &Path) -> Output {
     let mut command = Command::new("cargo");
-    with_toolchain(command.args(["test", "--quiet"]).current_dir(folder)).output().expect("run cargo")
+    with_toolchain(command.args(["test", "--quiet"]).current_dir(folder))
+        .output()
+        .expect("run cargo")
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+        if path.is_dir() {
+            found.extend(files(&path))
+        } else {
+            found.push(path)
+        }
     }
     found
 }
@@ -43,17 +52,37 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 fn a_new_handler_in_rust_builds_and_its_tests_pass_and_notice_a_change() {
     let (_store, here) = machine();
     let made = here.json(&["handler", "new", "new_greet"]);
-    assert_eq!((&made["kind"], &made["dir"]), (&json!("new_greet"), &json!("new_greet")), "{made:#}");
+    assert_eq!(
+        (&made["kind"], &made["dir"]),
+        (&json!("new_greet"), &json!("new_greet")),
+        "{made:#}"
+    );
     let crate_folder = here.dir.path().join("new_greet");
-    assert_eq!(made["files"].as_array().expect("files").len(), files(&crate_folder).len());
+    assert_eq!(
+        made["files"].as_array().expect("files").len(),
+        files(&crate_folder).len()
+    );
     let native = cargo_test(&crate_folder);
-    assert!(native.status.success(), "{}{}", text(&native.stdout), text(&native.stderr));
-    assert!(text(&native.stdout).contains("3 passed"), "{}", text(&native.stdout));
+    assert!(
+        native.status.success(),
+        "{}{}",
+        text(&native.stdout),
+        text(&native.stderr)
+    );
+    assert!(
+        text(&native.stdout).contains("3 passed"),
+        "{}",
+        text(&native.stdout)
+    );
 
     let tested = run_in(&here, "new_greet", &["handler", "test", "--json"]);
     check(&tested, 0, "");
     let answer: Value = serde_json::from_slice(&tested.stdout).expect("JSON");
-    assert_eq!((&answer["passed"], &answer["failed"]), (&json!(3), &json!(0)), "{answer:#}");
+    assert_eq!(
+        (&answer["passed"], &answer["failed"]),
+        (&json!(3), &json!(0)),
+        "{answer:#}"
+    );
 
     let case = crate_folder.join("fixtures/hello.toml");
     let before = fs::read_to_string(&case).expect("a case");
@@ -61,11 +90,22 @@ fn a_new_handler_in_rust_builds_and_its_tests_pass_and_notice_a_change() {
     let failed = run_in(&here, "new_greet", &["handler", "test"]);
     check(&failed, 1, "2 passed, 1 failed");
     let shown = text(&failed.stdout);
-    for part in ["FAILED", "expected {\"text\":\"hello, Bob\"}", "got      {\"text\":\"hello, Ada\"}"] {
+    for part in [
+        "FAILED",
+        "expected {\"text\":\"hello, Bob\"}",
+        "got      {\"text\":\"hello, Ada\"}",
+    ] {
         assert!(shown.contains(part), "{part:?} is missing in:\n{shown}");
     }
-    assert_eq!(fs::read_to_string(&case).expect("a case"), before.replace("hello, Ada", "hello, Bob"));
-    check(&run_in(&here, "new_greet", &["handler", "test", "--bless"]), 0, "2 passed, 0 failed, 1 blessed");
+    assert_eq!(
+        fs::read_to_string(&case).expect("a case"),
+        before.replace("hello, Ada", "hello, Bob")
+    );
+    check(
+        &run_in(&here, "new_greet", &["handler", "test", "--bless"]),
+        0,
+        "2 passed, 0 failed, 1 blessed",
+    );
     let blessed = fs::read_to_string(&case).expect("a case");
     assert_eq!(blessed, before, "it says again what comes");
     let one = run_in(&here, "new_greet", &["handler", "test", "--only", "hello"]);
@@ -77,7 +117,11 @@ fn a_new_handler_in_rust_builds_and_its_tests_pass_and_notice_a_change() {
     fs::write(&source, code.replace("Ok(Greeting", "Ok(Greting")).expect("a source");
     let broken = run_in(&here, "new_greet", &["handler", "test"]);
     check(&broken, 1, "error[E0422]: cannot find struct");
-    assert!(text(&broken.stderr).contains("cargo failed"), "{}", text(&broken.stderr));
+    assert!(
+        text(&broken.stderr).contains("cargo failed"),
+        "{}",
+        text(&broken.stderr)
+    );
 }
 
 #[test]
@@ -89,17 +133,40 @@ fn a_kind_that_is_no_identifier_gets_a_crate_that_serves_it() {
     let tested = run_in(&here, "", &["handler", "test", "made/here", "--json"]);
     check(&tested, 0, "");
     let answer: Value = serde_json::from_slice(&tested.stdout).expect("JSON");
-    assert_eq!(answer["cases"][0]["run"]["kind"], "7.new-Mails", "{answer:#}");
-    assert!(here.dir.path().join("made/here/on_7_new_mails.toml").is_file());
-    assert!(here.dir.path().join("made/here/hourhand-sdk/src/lib.rs").is_file(), "no registry is needed");
+    assert_eq!(
+        answer["cases"][0]["run"]["kind"], "7.new-Mails",
+        "{answer:#}"
+    );
+    assert!(
+        here.dir
+            .path()
+            .join("made/here/on_7_new_mails.toml")
+            .is_file()
+    );
+    assert!(
+        here.dir
+            .path()
+            .join("made/here/hourhand-sdk/src/lib.rs")
+            .is_file(),
+        "no registry is needed"
+    );
 }
 
 #[test]
 fn a_new_program_without_the_sdk_is_a_handler_too() {
     let (_store, here) = machine();
-    check(&here.run(&["handler", "new", "new.plain", "--lang", "plain"]), 0, "");
+    check(
+        &here.run(&["handler", "new", "new.plain", "--lang", "plain"]),
+        0,
+        "",
+    );
     let native = cargo_test(&here.dir.path().join("new.plain"));
-    assert!(text(&native.stdout).contains("1 passed"), "{}{}", text(&native.stdout), text(&native.stderr));
+    assert!(
+        text(&native.stdout).contains("1 passed"),
+        "{}{}",
+        text(&native.stdout),
+        text(&native.stderr)
+    );
     let tested = run_in(&here, "new.plain", &["handler", "test", "--json"]);
     check(&tested, 0, "");
     let answer: Value = serde_json::from_slice(&tested.stdout).expect("JSON");
@@ -147,8 +214,7 @@ fn a_case_says_what_is_remembered_what_is_enqueued_and_what_servers_answer() {
     fs::remove_dir_all(at("fixtures")).expect("removed");
     fs::create_dir(at("fixtures")).expect("a folder");
     let case = |name: &str, text: &str| fs::write(at("fixtures").join(name), text).expect("a case");
-    let answer =
-        "[[http]]\nrequest = { method = 'POST', url = 'https://bank.example/charge', body = { id = 7 } }\n";
+    let answer = "[[http]]\nrequest = { method = 'POST', url = 'https://bank.example/charge', body = { id = 7 } }\n";
     let before = "payload = { id = 7 }\nstate = { orders = 3 }\n";
     case(
         "closed.toml",
@@ -164,8 +230,16 @@ fn a_case_says_what_is_remembered_what_is_enqueued_and_what_servers_answer() {
         ),
     );
     case("pays.toml", &format!("{before}{answer}response = {{}}\n"));
-    check(&run_in(&here, "new_shop", &["handler", "test"]), 1, "2 passed, 1 failed");
-    check(&run_in(&here, "new_shop", &["handler", "test", "--bless"]), 0, "1 blessed");
+    check(
+        &run_in(&here, "new_shop", &["handler", "test"]),
+        1,
+        "2 passed, 1 failed",
+    );
+    check(
+        &run_in(&here, "new_shop", &["handler", "test", "--bless"]),
+        0,
+        "1 blessed",
+    );
     let blessed = fs::read_to_string(at("fixtures/pays.toml")).expect("a case");
     let expect = "[expect]\noutcome = \"completed\"\nresult = 4\n\
                   enqueued = [{ kind = \"notify\", payload = { id = 7 } }]\n\
@@ -175,8 +249,8 @@ fn a_case_says_what_is_remembered_what_is_enqueued_and_what_servers_answer() {
     fs::write(here.dir.path().join("state.json"), "{\"orders\": 8}").expect("a file");
     let answers = r#"{"http": [{"request": {"url": "https://bank.example/*"}, "response": {}}]}"#;
     fs::write(here.dir.path().join("answers.json"), answers).expect("a file");
-    let target =
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join("new-handlers/wasm32-wasip1/release/new_shop.wasm");
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR"))
+        .join("new-handlers/wasm32-wasip1/release/new_shop.wasm");
     let module = target.to_str().expect("UTF-8");
     let tried = [
         "handler",
@@ -192,15 +266,25 @@ fn a_case_says_what_is_remembered_what_is_enqueued_and_what_servers_answer() {
     let denied = here.run(&[&tried[..], &["--json"]].concat());
     check(&denied, 1, "");
     let denied: Value = serde_json::from_slice(&denied.stdout).expect("JSON");
-    assert_eq!(denied["error"]["reason"], "denied", "no manifest lies beside the module: {denied:#}");
+    assert_eq!(
+        denied["error"]["reason"], "denied",
+        "no manifest lies beside the module: {denied:#}"
+    );
     let run = here.json(&[&tried[..], &["--manifest", "new_shop/new_shop.toml"]].concat());
-    assert_eq!((&run["result"], &run["state"]), (&json!("9"), &json!({"orders": 9, "last": 9})), "{run:#}");
+    assert_eq!(
+        (&run["result"], &run["state"]),
+        (&json!("9"), &json!({"orders": 9, "last": 9})),
+        "{run:#}"
+    );
     let child = &run["enqueued"][0];
     assert_eq!(
         (&child["kind"], &child["delay_ms"], &child["payload"]),
         (&json!("notify"), &json!(300_000), &json!("{\"id\":9}"))
     );
-    assert_eq!(run["progress"], json!([{"percent": 50, "message": "half way"}]));
+    assert_eq!(
+        run["progress"],
+        json!([{"percent": 50, "message": "half way"}])
+    );
     assert_eq!(run["requests"], json!(["POST https://bank.example/charge"]));
 }
 
@@ -218,8 +302,11 @@ fn shells_know_the_commands() {
 #[test]
 fn a_project_within_a_workspace_is_one_to_exclude() {
     let (_store, here) = machine();
-    fs::write(here.dir.path().join("Cargo.toml"), "[workspace]\nmembers = [\"new/*\"]\n")
-        .expect("a workspace");
+    fs::write(
+        here.dir.path().join("Cargo.toml"),
+        "[workspace]\nmembers = [\"new/*\"]\n",
+    )
+    .expect("a workspace");
     check(
         &here.run(&["handler", "new", "one", "--dir", "new/one"]),
         0,
@@ -235,8 +322,16 @@ fn nothing_is_overwritten_and_a_name_that_no_runner_takes_is_refused() {
     fs::create_dir_all(at("empty")).expect("a folder");
     fs::write(at("full/notes.txt"), "mine").expect("a file");
     fs::write(at("file"), "mine").expect("a file");
-    check(&here.run(&["handler", "new", "full"]), 4, "full: the directory is not empty: nothing was written");
-    check(&here.run(&["handler", "new", "file"]), 4, "nothing was written");
+    check(
+        &here.run(&["handler", "new", "full"]),
+        4,
+        "full: the directory is not empty: nothing was written",
+    );
+    check(
+        &here.run(&["handler", "new", "file"]),
+        4,
+        "nothing was written",
+    );
     assert_eq!(files(&at("full")), [at("full/notes.txt")]);
     assert_eq!(fs::read_to_string(at("file")).expect("a file"), "mine");
     check(&here.run(&["handler", "new", "empty"]), 0, "");
@@ -246,10 +341,22 @@ fn nothing_is_overwritten_and_a_name_that_no_runner_takes_is_refused() {
         (&["handler", "new", "../up"], "invalid name"),
         (&["handler", "new", "schedules"], "reserved"),
         (&["handler", "new", "x.next"], "reserved"),
-        (&["handler", "new", "hourhand"], "its manifest would be hourhand.toml"),
-        (&["handler", "new", "x", "--lang", "cobol"], "possible values: rust, ts, js, python, plain, sql"),
-        (&["handler", "new", "x", "--sdk", "."], "--sdk: expected the directory of hourhand-sdk"),
-        (&["handler", "new", "x", "--lang", "plain", "--sdk", "."], "--sdk: only a handler in Rust"),
+        (
+            &["handler", "new", "hourhand"],
+            "its manifest would be hourhand.toml",
+        ),
+        (
+            &["handler", "new", "x", "--lang", "cobol"],
+            "possible values: rust, ts, js, python, plain, sql",
+        ),
+        (
+            &["handler", "new", "x", "--sdk", "."],
+            "--sdk: expected the directory of hourhand-sdk",
+        ),
+        (
+            &["handler", "new", "x", "--lang", "plain", "--sdk", "."],
+            "--sdk: only a handler in Rust",
+        ),
     ] {
         check(&here.run(args), 2, part);
     }

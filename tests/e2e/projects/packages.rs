@@ -14,8 +14,13 @@ use crate::harness::inputs::languages::{lend_packages, with_engines};
 pub(super) fn types(project: &Path, line: &str) -> Output {
     let mut command = Command::new("sh");
     command.env("HOURHAND_BIN", env!("CARGO_BIN_EXE_hourhand"));
-    command.env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"));
-    with_engines(command.args(["-c", line]).current_dir(project)).output().expect("run a shell")
+    command.env(
+        "HOURHAND_CACHE_DIR",
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"),
+    );
+    with_engines(command.args(["-c", line]).current_dir(project))
+        .output()
+        .expect("run a shell")
 }
 
 /// Runs a line that succeeds and prints these words.
@@ -23,13 +28,19 @@ pub(super) fn types(project: &Path, line: &str) -> Output {
 pub(super) fn prints(project: &Path, line: &str, words: &str) {
     let output = types(project, line);
     let printed = text(&output.stdout) + &text(&output.stderr);
-    assert!(output.status.success() && printed.contains(words), "{line}: expected {words:?}:\n{printed}");
+    assert!(
+        output.status.success() && printed.contains(words),
+        "{line}: expected {words:?}:\n{printed}"
+    );
 }
 
 /// Runs `handler test`, which has to name itself to the build: it is not on the PATH.
 fn handler_test(here: &Hourhand, project: &Path) -> Output {
     let mut command = here.command(&["handler", "test"]);
-    with_engines(&mut command).current_dir(project).output().expect("run the binary")
+    with_engines(&mut command)
+        .current_dir(project)
+        .output()
+        .expect("run the binary")
 }
 
 /// A new project for the kind `new.greet`.
@@ -49,20 +60,35 @@ fn moved(project: &Path) -> PathBuf {
 #[test]
 fn a_new_project_in_typescript_passes_its_tests_and_imports_a_package() {
     let (here, project) = new("typescript");
-    check(&handler_test(&here, &project), 1, "new.greet has no node_modules: run `npm ci` there");
+    check(
+        &handler_test(&here, &project),
+        1,
+        "new.greet has no node_modules: run `npm ci` there",
+    );
     // It fails if the lock file doesn't fit package.json and the package in vendor/.
     prints(&project, "npm ci --dry-run --offline", "added");
     lend_packages(&project);
     let project = moved(&project);
     let source = project.join("handler.ts");
-    edit(&source, "interface", "import { z } from \"zod\";\ninterface");
-    edit(&source, "{ timeout", "{ payload: z.object({ name: z.string() }), timeout");
+    edit(
+        &source,
+        "interface",
+        "import { z } from \"zod\";\ninterface",
+    );
+    edit(
+        &source,
+        "{ timeout",
+        "{ payload: z.object({ name: z.string() }), timeout",
+    );
     prints(&project, "npm test --ignore-scripts", "pass 2");
     prints(&project, "npm run check", "");
     check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
     edit(&source, "name: z.string()", "name: z.number()");
     let wrong = types(&project, "npm run check");
-    assert!(!wrong.status.success() && text(&wrong.stdout).contains("handler.ts("), "{wrong:?}");
+    assert!(
+        !wrong.status.success() && text(&wrong.stdout).contains("handler.ts("),
+        "{wrong:?}"
+    );
 }
 
 #[test]
@@ -79,18 +105,38 @@ fn a_new_project_in_python_passes_its_tests_and_imports_a_package() {
     let without_venv = here.dir.path().join("python3");
     fs::write(&without_venv, "#!/bin/sh\nexit 1\n").expect("a script");
     fs::set_permissions(&without_venv, fs::Permissions::from_mode(0o755)).expect("a mode");
-    check(&types(&project, "PATH=..:$PATH sh build.sh"), 1, "python3-venv");
+    check(
+        &types(&project, "PATH=..:$PATH sh build.sh"),
+        1,
+        "python3-venv",
+    );
 
     lend_packages(&project);
-    edit(&project.join("requirements.txt"), "imports:\n", "imports:\njinja2\n");
+    edit(
+        &project.join("requirements.txt"),
+        "imports:\n",
+        "imports:\njinja2\n",
+    );
     // Only the sandbox applies the manifest.
-    edit(&project.join("new.greet.toml"), "# [retry]", "retry.attempts = 3");
-    check(&types(&project, "sh build.sh test"), 1, "1 passed, 1 failed");
+    edit(
+        &project.join("new.greet.toml"),
+        "# [retry]",
+        "retry.attempts = 3",
+    );
+    check(
+        &types(&project, "sh build.sh test"),
+        1,
+        "1 passed, 1 failed",
+    );
     edit(&project.join("new.greet.toml"), "retry.attempts = 3", "");
     let project = moved(&project);
     let source = project.join("handlers.py");
     edit(&source, "from hourhand", "import jinja2\nfrom hourhand");
-    edit(&source, "f\"hello, {person['name']}\"", "jinja2.Template('hello, {{name}}').render(person)");
+    edit(
+        &source,
+        "f\"hello, {person['name']}\"",
+        "jinja2.Template('hello, {{name}}').render(person)",
+    );
     check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
 }
 
@@ -110,7 +156,10 @@ fn the_projects_of_the_second_release_build_and_pass_their_cases() {
             let template = root.join(format!("crates/tools/templates/common/{case}.txt"));
             fs::copy(template, project.join("fixtures").join(case)).expect("a case");
         }
-        let installed = Command::new("sh").args(["-c", install]).current_dir(&project).output();
+        let installed = Command::new("sh")
+            .args(["-c", install])
+            .current_dir(&project)
+            .output();
         check(&installed.expect("run a shell"), 0, "");
         check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
     }
@@ -119,7 +168,10 @@ fn the_projects_of_the_second_release_build_and_pass_their_cases() {
 /// Copies the files of a directory, without its directories.
 pub(super) fn copy_files(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
-    for entry in fs::read_dir(from).expect("a directory").map(|entry| entry.expect("an entry")) {
+    for entry in fs::read_dir(from)
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry"))
+    {
         if entry.path().is_file() {
             fs::copy(entry.path(), to.join(entry.file_name())).expect("a copy");
         }

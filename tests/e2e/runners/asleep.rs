@@ -30,8 +30,14 @@ async fn take_over(redis: &RedisServer) {
     let store = store_of(redis);
     let leases = store.leases(None).await.expect("leases").items;
     assert_eq!(leases.len(), 1, "the runner has the job");
-    store.reclaim(&leases, Retention::DEAD).await.expect("reclaimed");
-    store.end_session(&leases[0].lease.session).await.expect("ended");
+    store
+        .reclaim(&leases, Retention::DEAD)
+        .await
+        .expect("reclaimed");
+    store
+        .end_session(&leases[0].lease.session)
+        .await
+        .expect("ended");
 }
 
 fn its_outcome_is_refused(runner: &Runner) {
@@ -58,8 +64,18 @@ fn a_job_makes_no_call_after_its_machine_has_slept() {
     let machine = SleepyMachine::new();
     let runner = here.runner_made(&LEASE, |command| _ = command.envs(machine.variables()));
     let asks = json!([{"url": server.url("/before")}, {"url": server.url("/after")}]).to_string();
-    here.ok(&["enqueue", "fetch", &asks, "--id", "x", "--max-attempts", "1"]);
-    eventually("the job calls", PATIENCE, || asked[0].load(SeqCst).then_some(()));
+    here.ok(&[
+        "enqueue",
+        "fetch",
+        &asks,
+        "--id",
+        "x",
+        "--max-attempts",
+        "1",
+    ]);
+    eventually("the job calls", PATIENCE, || {
+        asked[0].load(SeqCst).then_some(())
+    });
     machine.sleeps(&runner, || {
         runtime.block_on(take_over(&redis));
         // The answer waits for the guest, which goes on at once.
@@ -74,7 +90,9 @@ fn a_job_makes_no_call_after_its_machine_has_slept() {
 
 #[test]
 fn a_job_that_was_claimed_before_its_machine_slept_does_not_start_after_it() {
-    a_claim_is_answered_after_a_heartbeat(|machine, runner, meanwhile| machine.sleeps(runner, meanwhile));
+    a_claim_is_answered_after_a_heartbeat(|machine, runner, meanwhile| {
+        machine.sleeps(runner, meanwhile)
+    });
 }
 
 /// No clock shows such a pause: only the store tells the runner that it was declared lost.
@@ -102,16 +120,28 @@ fn a_claim_is_answered_after_a_heartbeat(stands_still: fn(&SleepyMachine, &Runne
     // The runner claims the job, and is asleep when the answer comes.
     proxy.hold_replies_from("/once");
     here.ok(&["enqueue", "fetch", &ask("/once"), "--id", "x"]);
-    eventually("the job is claimed", PATIENCE, || proxy.holds_replies().then_some(()));
+    eventually("the job is claimed", PATIENCE, || {
+        proxy.holds_replies().then_some(())
+    });
     stands_still(&machine, &runner, &|| {
         runtime.block_on(take_over(&redis));
-        here.ok(&["run", "--handlers", "handlers", "--state-dir", "other", "--until-idle"]);
+        here.ok(&[
+            "run",
+            "--handlers",
+            "handlers",
+            "--state-dir",
+            "other",
+            "--until-idle",
+        ]);
         assert_eq!(here.job("x")["state"], "completed");
         proxy.let_other_connections_pass();
     });
-    let beat = || runtime.block_on(async { Some(store_of(&redis).sessions().await.ok()?.first()?.beat) });
+    let beat =
+        || runtime.block_on(async { Some(store_of(&redis).sessions().await.ok()?.first()?.beat) });
     let first = eventually("the runner is back", PATIENCE, beat);
-    eventually("it has read the answer to that heartbeat", PATIENCE, || beat().filter(|beat| *beat > first));
+    eventually("it has read the answer to that heartbeat", PATIENCE, || {
+        beat().filter(|beat| *beat > first)
+    });
     proxy.hold(false, false);
     // It claims this one after it has got that answer, or has given it up. The stop waits for all that has started.
     here.ok(&["enqueue", "fetch", &ask("/after"), "--wait"]);

@@ -50,7 +50,10 @@ macro_rules! measurements {
 measurements! { idle crowded refused flooded }
 
 fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default)
+    std::env::var(name)
+        .ok()
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(default)
 }
 
 fn seconds() -> Duration {
@@ -59,10 +62,18 @@ fn seconds() -> Duration {
 
 /// Resident memory in MiB: now, and what of it is no file's.
 fn resident(runner: &Runner) -> (f64, f64) {
-    let status = fs::read_to_string(format!("/proc/{}/status", runner.child.id())).expect("a live runner");
+    let status =
+        fs::read_to_string(format!("/proc/{}/status", runner.child.id())).expect("a live runner");
     let mib = |key: &str| -> f64 {
-        let line = status.lines().find(|line| line.starts_with(key)).expect("a line of the status");
-        line.split_whitespace().nth(1).and_then(|kib| kib.parse::<f64>().ok()).expect("a number") / 1_024.0
+        let line = status
+            .lines()
+            .find(|line| line.starts_with(key))
+            .expect("a line of the status");
+        line.split_whitespace()
+            .nth(1)
+            .and_then(|kib| kib.parse::<f64>().ok())
+            .expect("a number")
+            / 1_024.0
     };
     (mib("VmRSS:"), mib("RssAnon:"))
 }
@@ -78,7 +89,9 @@ fn looked_at(what: &str, on: StoreKind, runner: &Runner, span: Duration) -> (f64
         (most, anonymous) = (most.max(rss), anonymous.max(anon));
     }
     let percent = (runner.cpu() - before).as_secs_f64() / began.elapsed().as_secs_f64() * 100.0;
-    println!("{on:?}, {what}: {percent:.2} % of a core, {most:.1} MiB ({anonymous:.1} of them no file's)");
+    println!(
+        "{on:?}, {what}: {percent:.2} % of a core, {most:.1} MiB ({anonymous:.1} of them no file's)"
+    );
     (percent, most)
 }
 
@@ -120,7 +133,9 @@ fn crowded(on: StoreKind) {
         eventually("all complete", Duration::from_secs(600), || {
             let all = here.json(&["queue", "list"]);
             let all = all["items"].as_array().expect("queues");
-            all.iter().all(|queue| queue["completed"] == queue["enqueued_total"]).then_some(())
+            all.iter()
+                .all(|queue| queue["completed"] == queue["enqueued_total"])
+                .then_some(())
         });
         // Those at rest are taken out of the way.
         std::thread::sleep(Duration::from_secs(15 + queues / 5_000));
@@ -138,12 +153,21 @@ fn crowded(on: StoreKind) {
         let began = Instant::now();
         here.ok(&["stats"]);
         let stats = began.elapsed();
-        println!("{on:?}, {queues} queues: {:.2} ms late in the median, stats in {stats:?}", lateness[10]);
+        println!(
+            "{on:?}, {queues} queues: {:.2} ms late in the median, stats in {stats:?}",
+            lateness[10]
+        );
         // A runner that gets no wake-ups would take a second.
         assert!(lateness[10] < 500.0, "{lateness:?}");
-        looked_at(&format!("idle beside {queues} queues"), on, &runner, seconds());
+        looked_at(
+            &format!("idle beside {queues} queues"),
+            on,
+            &runner,
+            seconds(),
+        );
         if let Backing::Redis(server) = &store {
-            let calls = at_redis::commands_during(server, seconds()) as f64 / seconds().as_secs_f64();
+            let calls =
+                at_redis::commands_during(server, seconds()) as f64 / seconds().as_secs_f64();
             println!("{on:?}, idle beside {queues} queues: {calls:.2} calls a second");
         }
     }
@@ -166,12 +190,22 @@ fn refused(on: StoreKind) {
 fn frozen() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let store = StoreKind::Redis.start();
-    let Backing::Redis(server) = &store else { unreachable!("it was asked for") };
+    let Backing::Redis(server) = &store else {
+        unreachable!("it was asked for")
+    };
     let proxy = runtime.block_on(Proxy::start(server.port()));
     let here = Hourhand::new(&store.url(), &["echo", "nap", "webhook"]);
     let runner = runner(&here, &["--store", &proxy.url()]);
     proxy.freeze();
-    assert!(looked_at("the store does not answer", StoreKind::Redis, &runner, seconds()).0 < WAITING_PERCENT);
+    assert!(
+        looked_at(
+            "the store does not answer",
+            StoreKind::Redis,
+            &runner,
+            seconds()
+        )
+        .0 < WAITING_PERCENT
+    );
     say_lines(StoreKind::Redis, &runner);
 }
 
@@ -180,20 +214,40 @@ fn frozen() {
 #[ignore = "a measurement: make cost"]
 fn a_store_far_away_is_no_store_that_is_away() {
     let store = StoreKind::Redis.start();
-    let Backing::Redis(server) = &store else { unreachable!("it was asked for") };
+    let Backing::Redis(server) = &store else {
+        unreachable!("it was asked for")
+    };
     let links = Links::to(server.port(), 1);
-    links.link(0).delay(Duration::from_millis(150), Duration::from_millis(150));
+    links
+        .link(0)
+        .delay(Duration::from_millis(150), Duration::from_millis(150));
     let here = Hourhand::new(&store.url(), &["echo"]);
     for id in ["first", "second"] {
-        let said = here.json(&["enqueue", "echo", "1", "--spool", "--id", id, "--store", &links.url(0)]);
+        let said = here.json(&[
+            "enqueue",
+            "echo",
+            "1",
+            "--spool",
+            "--id",
+            id,
+            "--store",
+            &links.url(0),
+        ]);
         assert_eq!(said["state"], "ready", "{said:#}");
     }
 }
 
 fn say_lines(on: StoreKind, runner: &Runner) {
-    let lines = runner.log().lines().filter(|line| line.contains("store unavailable")).count();
+    let lines = runner
+        .log()
+        .lines()
+        .filter(|line| line.contains("store unavailable"))
+        .count();
     println!("{on:?}, cut off: {lines} lines in {:?}", seconds());
-    assert!(lines as u64 <= seconds().as_secs() / 3 + 3, "at most one in three seconds");
+    assert!(
+        lines as u64 <= seconds().as_secs() / 3 + 3,
+        "at most one in three seconds"
+    );
 }
 
 /// All slots are busy, once without and once with a flood that waits behind them; then it is worked off.
@@ -204,27 +258,43 @@ fn flooded(on: StoreKind) {
     let concurrency = SLOTS.to_string();
     let runner = runner(&here, &["--concurrency", &concurrency]);
     let (_, idle) = looked_at("idle", on, &runner, Duration::from_secs(2));
-    let nap = "{\"kind\":\"nap\",\"timeout\":\"1h\",\"payload\":{\"ms\":3600000}}\n".repeat(SLOTS as usize);
+    let nap = "{\"kind\":\"nap\",\"timeout\":\"1h\",\"payload\":{\"ms\":3600000}}\n"
+        .repeat(SLOTS as usize);
     fs::write(here.dir.path().join("naps.ndjson"), nap).expect("a file");
     here.ok(&["enqueue", "--ndjson", "naps.ndjson"]);
-    here.counts("nap", "all slots are busy", Duration::from_secs(60), |q| q["running"] == SLOTS);
+    here.counts("nap", "all slots are busy", Duration::from_secs(60), |q| {
+        q["running"] == SLOTS
+    });
     let (_, busy) = looked_at("128 guests", on, &runner, Duration::from_secs(5));
     let mut lines = String::new();
     for n in 0..jobs {
         let bytes = if n % 10 == 0 { PAYLOADS.1 } else { PAYLOADS.0 };
-        lines.push_str(&format!("{{\"kind\":\"echo\",\"payload\":\"{}\"}}\n", "x".repeat(bytes)));
+        lines.push_str(&format!(
+            "{{\"kind\":\"echo\",\"payload\":\"{}\"}}\n",
+            "x".repeat(bytes)
+        ));
     }
     fs::write(here.dir.path().join("flood.ndjson"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "flood.ndjson"]);
-    let (_, waiting) = looked_at("128 guests, and a flood that waits", on, &runner, Duration::from_secs(10));
+    let (_, waiting) = looked_at(
+        "128 guests, and a flood that waits",
+        on,
+        &runner,
+        Duration::from_secs(10),
+    );
     for job in here.all_jobs(&["--queue", "nap", "--state", "running"]) {
         here.ok(&["job", "cancel", job["id"].as_str().expect("an id")]);
     }
     let most = std::cell::Cell::new(0.0_f64);
-    here.counts("echo", "the flood is worked off", Duration::from_secs(1_800), |q| {
-        most.set(most.get().max(resident(&runner).0));
-        q["completed_total"] == jobs
-    });
+    here.counts(
+        "echo",
+        "the flood is worked off",
+        Duration::from_secs(1_800),
+        |q| {
+            most.set(most.get().max(resident(&runner).0));
+            q["completed_total"] == jobs
+        },
+    );
     let most = most.get();
     println!("{on:?}, while the flood is worked off: {most:.1} MiB at most");
     println!(
@@ -233,5 +303,8 @@ fn flooded(on: StoreKind) {
         waiting - busy,
         most - busy
     );
-    assert!(waiting - busy <= FLOOD_MIB && most - busy <= FLOOD_MIB, "more than {FLOOD_MIB} MiB for a flood");
+    assert!(
+        waiting - busy <= FLOOD_MIB && most - busy <= FLOOD_MIB,
+        "more than {FLOOD_MIB} MiB for a flood"
+    );
 }

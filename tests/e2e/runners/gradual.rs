@@ -17,7 +17,8 @@ on_one_store! {
 
 fn enqueue(here: &Hourhand, kind: &str, jobs: usize, every_ms: usize) {
     let line = |n: usize| {
-        json!({"kind": kind, "payload": {"msg": "m"}, "delay": format!("{}ms", n * every_ms)}).to_string()
+        json!({"kind": kind, "payload": {"msg": "m"}, "delay": format!("{}ms", n * every_ms)})
+            .to_string()
     };
     let file = here.dir.path().join(format!("{kind}.ndjson"));
     fs::write(&file, (0..jobs).map(line).collect::<Vec<_>>().join("\n")).unwrap();
@@ -34,21 +35,42 @@ fn a_runner_that_observes_claims_nothing_and_tells_what_it_would_have_claimed(on
     enqueue(&here, "nonce", 3, 0);
     let mut observer = new.runner_unready(&["--observe"]);
     // Its first report follows the look that sets the baseline.
-    observer.logs("no other runner serves: this one would claim them kind=nonce queue=nonce overdue=3");
+    observer
+        .logs("no other runner serves: this one would claim them kind=nonce queue=nonce overdue=3");
     enqueue(&here, "echo", 40, 0);
     enqueue(&here, "boom", 7, 0);
     // The jobs may be spread over several reports.
     let sum = |kind: &str, key: &str| -> u32 {
         let log = observer.log();
-        let lines = log.lines().filter(|line| line.contains(&format!("kind=\"{kind}\" claimed=")));
-        lines.filter_map(|line| line.split(key).nth(1)?.split(' ').next()?.parse::<u32>().ok()).sum()
+        let lines = log
+            .lines()
+            .filter(|line| line.contains(&format!("kind=\"{kind}\" claimed=")));
+        lines
+            .filter_map(|line| {
+                line.split(key)
+                    .nth(1)?
+                    .split(' ')
+                    .next()?
+                    .parse::<u32>()
+                    .ok()
+            })
+            .sum()
     };
-    let sums = || ["echo", "boom"].map(|kind| [" claimed=", " would_claim="].map(|key| sum(kind, key)));
-    eventually("all jobs are reported", PATIENCE, || (sums() == [[40, 40], [7, 0]]).then_some(()));
+    let sums =
+        || ["echo", "boom"].map(|kind| [" claimed=", " would_claim="].map(|key| sum(kind, key)));
+    eventually("all jobs are reported", PATIENCE, || {
+        (sums() == [[40, 40], [7, 0]]).then_some(())
+    });
     observer.logs("would_claim=0 version=\"none\"");
-    assert_eq!(here.json(&["stats"])["runners"].as_array().unwrap().len(), 1, "nobody relies on it");
+    assert_eq!(
+        here.json(&["stats"])["runners"].as_array().unwrap().len(),
+        1,
+        "nobody relies on it"
+    );
     assert!(observer.stop().success());
-    here.counts("nonce", "it has claimed nothing", PATIENCE, |q| q["ready"] == 3);
+    here.counts("nonce", "it has claimed nothing", PATIENCE, |q| {
+        q["ready"] == 3
+    });
     let refused = new.run(&["run", "--observe", "--queues", "echo"]);
     assert_eq!(refused.status.code(), Some(2));
 }
@@ -59,11 +81,15 @@ fn a_runner_takes_its_share_of_what_others_serve_too_and_all_else() {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let mut old = here.runner(&["--name", "old"]);
     let new = Hourhand::patient(&store.url(), &["echo", "versioned"]);
-    let new =
-        [new.runner(&["--name", "new", "--share", "20"]), new.runner(&["--name", "new", "--share", "1"])];
+    let new = [
+        new.runner(&["--name", "new", "--share", "20"]),
+        new.runner(&["--name", "new", "--share", "1"]),
+    ];
     // Nobody else has a handler for these.
     enqueue(&here, "versioned", 20, 0);
-    here.counts("versioned", "they run at once", PATIENCE, |q| q["completed"] == 20);
+    here.counts("versioned", "they run at once", PATIENCE, |q| {
+        q["completed"] == 20
+    });
     // Shares follow the counts that runners report every five seconds, so the jobs last for several reports.
     let (each, every_ms) = small_or_full((20, 100), (4_000, 5));
     let mut count = 0;
@@ -71,17 +97,28 @@ fn a_runner_takes_its_share_of_what_others_serve_too_and_all_else() {
         enqueue(&here, "echo", each, every_ms);
         count += each;
         std::thread::sleep(Duration::from_millis((each * every_ms) as u64));
-        here.counts("echo", "all complete", PATIENCE, |q| q["completed"] == count);
+        here.counts("echo", "all complete", PATIENCE, |q| {
+            q["completed"] == count
+        });
         let jobs = here.all_jobs(&["--queue", "echo"]);
         Some(jobs.iter().filter(|job| job["runner"] == "new").count()).filter(|jobs| *jobs > 0)
     });
     println!("the runners with a share of 21 % ran {of_new} of {count}");
     // Only finished runs earn credit, so load makes the share smaller.
-    assert!((small_or_full(1, count / 20)..=count * 21 / 100).contains(&of_new), "{of_new}");
+    assert!(
+        (small_or_full(1, count / 20)..=count * 21 / 100).contains(&of_new),
+        "{of_new}"
+    );
     assert!(old.stop().success());
     enqueue(&here, "echo", 120, 0);
-    here.counts("echo", "they take all", PATIENCE, |q| q["completed"] == count + 120);
+    here.counts("echo", "they take all", PATIENCE, |q| {
+        q["completed"] == count + 120
+    });
     let has_stalled = new[0].log().contains("none has started for a while");
-    assert!(!has_stalled || small_or_full(true, false), "{}", new[0].log());
+    assert!(
+        !has_stalled || small_or_full(true, false),
+        "{}",
+        new[0].log()
+    );
     assert_eq!(here.run(&["run", "--share", "0"]).status.code(), Some(2));
 }

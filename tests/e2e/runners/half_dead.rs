@@ -46,8 +46,11 @@ const REGISTRY: [&str; 2] = ["handlers-load", "handlers-scan"];
 #[test]
 #[ignore = "a runner that the other tests here start"]
 fn a_runner_that_is_made_to_fail() {
-    let Ok(fault) = std::env::var(FAULT) else { return };
-    let layers = Layers::new([("grace", "1s".to_owned())].into(), std::env::vars_os()).expect("settings");
+    let Ok(fault) = std::env::var(FAULT) else {
+        return;
+    };
+    let layers =
+        Layers::new([("grace", "1s".to_owned())].into(), std::env::vars_os()).expect("settings");
     let log = LogSettings::resolve(&layers, "info", LogFormat::Text).expect("how to log");
     hourhand_admin::observe::telemetry::start(&log);
     let settings = RunSettings::resolve(&layers, &Machine::read(), false).expect("settings");
@@ -55,10 +58,20 @@ fn a_runner_that_is_made_to_fail() {
     let parts = runner.wait_ready().expect("it serves");
     std::thread::spawn(move || {
         let (name, fault) = fault.split_once(' ').expect("a loop and a fault");
-        let fault = if fault == "panic" { Fault::Panic } else { Fault::Hang };
-        eventually("the order to fail", PATIENCE, || Path::new(NOW).exists().then_some(()));
+        let fault = if fault == "panic" {
+            Fault::Panic
+        } else {
+            Fault::Hang
+        };
+        eventually("the order to fail", PATIENCE, || {
+            Path::new(NOW).exists().then_some(())
+        });
         // The fault of a loop that is no runner's is a fault of this test.
-        assert!(parts.loops.names().contains(&name), "{name}: {:?}", parts.loops.names());
+        assert!(
+            parts.loops.names().contains(&name),
+            "{name}: {:?}",
+            parts.loops.names()
+        );
         parts.loops.inject(name, fault);
         println!("{INJECTED}");
     });
@@ -95,7 +108,10 @@ impl Faulty {
                 "--nocapture",
             ])
             .env_clear()
-            .envs(like.get_envs().filter_map(|(key, value)| Some((key, value?))))
+            .envs(
+                like.get_envs()
+                    .filter_map(|(key, value)| Some((key, value?))),
+            )
             .env(FAULT, format!("{name} {fault}"))
             .env("NOTIFY_SOCKET", path)
             .env("WATCHDOG_USEC", WATCHDOG.as_micros().to_string())
@@ -104,7 +120,13 @@ impl Faulty {
             .stdout(file.try_clone().expect("a second handle"))
             .stderr(file);
         let child = command.spawn().expect("start a runner");
-        Self { here, name, socket, log, child }
+        Self {
+            here,
+            name,
+            socket,
+            log,
+            child,
+        }
     }
 
     fn log(&self) -> String {
@@ -113,7 +135,9 @@ impl Faulty {
 
     /// Waits for a message; those that came before it are left out.
     fn hears(&self, wanted: &str, within: Duration) -> bool {
-        self.socket.set_read_timeout(Some(within)).expect("a time limit");
+        self.socket
+            .set_read_timeout(Some(within))
+            .expect("a time limit");
         let mut message = [0u8; 4096];
         while let Ok(size) = self.socket.recv(&mut message) {
             if String::from_utf8_lossy(&message[..size]).contains(wanted) {
@@ -125,20 +149,36 @@ impl Faulty {
 
     /// Lets the loop fail, and gives all of them something to do.
     fn fail(&self) {
-        assert!(self.hears("READY=1", PATIENCE), "{}: not ready:\n{}", self.name, self.log());
+        assert!(
+            self.hears("READY=1", PATIENCE),
+            "{}: not ready:\n{}",
+            self.name,
+            self.log()
+        );
         fs::write(self.here.dir.path().join(NOW), "").expect("a file");
-        eventually(INJECTED, PATIENCE, || self.log().contains(INJECTED).then_some(()));
+        eventually(INJECTED, PATIENCE, || {
+            self.log().contains(INJECTED).then_some(())
+        });
         self.here.install("nap", "nap");
         let mut jobs = "{\"kind\":\"nap\",\"payload\":{\"ms\":100}}\n".to_owned();
         // The timer works only for prefetched jobs. These go on until one is prefetched, however busy the machine is.
-        let (last_ms, apart_ms) = if self.name == "timer" { (120_000, 250) } else { (4_000, 1_000) };
+        let (last_ms, apart_ms) = if self.name == "timer" {
+            (120_000, 250)
+        } else {
+            (4_000, 1_000)
+        };
         for delay in (0..last_ms).step_by(apart_ms) {
-            jobs.push_str(&format!("{{\"kind\":\"echo\",\"payload\":1,\"delay\":\"{delay}ms\"}}\n"));
+            jobs.push_str(&format!(
+                "{{\"kind\":\"echo\",\"payload\":1,\"delay\":\"{delay}ms\"}}\n"
+            ));
         }
         fs::write(self.here.dir.path().join("jobs.ndjson"), jobs).expect("a file");
         self.here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
-        #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library sends no signals but SIGKILL"
+        )]
         let sent = unsafe { libc::kill(self.child.id() as i32, libc::SIGHUP) };
         assert_eq!(sent, 0, "send SIGHUP");
     }
@@ -169,8 +209,15 @@ fn a_loop_that_panics_takes_the_runner_with_it() {
         let status = eventually(&format!("{} ends the runner", faulty.name), PATIENCE, ended);
         let log = faulty.log();
         assert_eq!(status.code(), Some(1), "{}:\n{log}", faulty.name);
-        assert!(log.contains(&format!("the loop {} was made to fail", faulty.name)), "{log}");
-        assert!(log.contains("a loop of the runner ended"), "{}:\n{log}", faulty.name);
+        assert!(
+            log.contains(&format!("the loop {} was made to fail", faulty.name)),
+            "{log}"
+        );
+        assert!(
+            log.contains("a loop of the runner ended"),
+            "{}:\n{log}",
+            faulty.name
+        );
     });
 }
 
@@ -178,7 +225,9 @@ fn a_loop_that_panics_takes_the_runner_with_it() {
 fn threads_of_the_registry_begin_again_after_a_panic() {
     on_all(&REGISTRY, "panic", |faulty| {
         faulty.fail();
-        eventually("it panics", PATIENCE, || faulty.log().contains("was made to fail").then_some(()));
+        eventually("it panics", PATIENCE, || {
+            faulty.log().contains("was made to fail").then_some(())
+        });
         faulty.here.install("nonce", "nonce");
         faulty.here.ok(&["enqueue", "nonce", "1", "--id", "after"]);
         faulty.here.job_in("after", "completed", PATIENCE);

@@ -24,15 +24,24 @@ impl Used {
         let said = info(redis, "all");
         let of = |name: &str| {
             let rest = said.lines().find_map(|line| line.strip_prefix(name));
-            let number = rest.map(|rest| rest.split(',').next().unwrap_or_default().trim().to_owned());
-            number.map_or(0.0, |text| text.parse().unwrap_or_else(|_| panic!("{name}{text}")))
+            let number =
+                rest.map(|rest| rest.split(',').next().unwrap_or_default().trim().to_owned());
+            number.map_or(0.0, |text| {
+                text.parse().unwrap_or_else(|_| panic!("{name}{text}"))
+            })
         };
         let seconds = of("used_cpu_user_main_thread:") + of("used_cpu_sys_main_thread:");
-        Self { calls: of("cmdstat_evalsha:calls="), seconds }
+        Self {
+            calls: of("cmdstat_evalsha:calls="),
+            seconds,
+        }
     }
 
     fn since(self, before: Self) -> Self {
-        Self { calls: self.calls - before.calls, seconds: self.seconds - before.seconds }
+        Self {
+            calls: self.calls - before.calls,
+            seconds: self.seconds - before.seconds,
+        }
     }
 }
 
@@ -59,7 +68,9 @@ fn start(here: &Hourhand, count: usize) -> Vec<Runner> {
 }
 
 fn serves(runner: &Runner) {
-    eventually("a runner serves", PATIENCE, || runner.log().contains("the runner serves").then_some(()));
+    eventually("a runner serves", PATIENCE, || {
+        runner.log().contains("the runner serves").then_some(())
+    });
 }
 
 /// Jobs that fall due one after the other, so far apart; how late they started, sorted, in milliseconds.
@@ -67,17 +78,29 @@ fn spread(here: &Hourhand, prefix: &str, jobs: usize, apart_ms: f64) -> Vec<f64>
     let lead_ms = 2_000.0 + jobs as f64 / 10.0;
     let line = |n: usize| {
         let delay = (lead_ms + n as f64 * apart_ms) as u64;
-        format!("{{\"kind\":\"nonce\",\"id\":\"{prefix}{n}\",\"delay\":\"{delay}ms\",\"payload\":null}}\n")
+        format!(
+            "{{\"kind\":\"nonce\",\"id\":\"{prefix}{n}\",\"delay\":\"{delay}ms\",\"payload\":null}}\n"
+        )
     };
-    std::fs::write(here.dir.path().join("jobs.ndjson"), (0..jobs).map(line).collect::<String>()).unwrap();
+    std::fs::write(
+        here.dir.path().join("jobs.ndjson"),
+        (0..jobs).map(line).collect::<String>(),
+    )
+    .unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    std::thread::sleep(Duration::from_secs_f64((lead_ms + jobs as f64 * apart_ms) / 1_000.0));
+    std::thread::sleep(Duration::from_secs_f64(
+        (lead_ms + jobs as f64 * apart_ms) / 1_000.0,
+    ));
     here.counts("nonce", "all complete", PATIENCE, |q| {
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
     let all = here.all_jobs(&["--queue", "nonce"]);
-    let ours = all.iter().filter(|job| job["id"].as_str().unwrap().starts_with(prefix));
-    let mut late: Vec<f64> = ours.map(|job| job["lateness_ms"].as_f64().unwrap()).collect();
+    let ours = all
+        .iter()
+        .filter(|job| job["id"].as_str().unwrap().starts_with(prefix));
+    let mut late: Vec<f64> = ours
+        .map(|job| job["lateness_ms"].as_f64().unwrap())
+        .collect();
     assert_eq!(late.len(), jobs);
     late.sort_by(f64::total_cmp);
     late
@@ -92,11 +115,16 @@ fn know_that_they_are_many(here: &Hourhand, redis: &RedisServer) {
     let mut client = redis.client();
     let mut signals = client.as_pubsub();
     signals.subscribe("hourhand:{0}:wake").expect("subscribed");
-    signals.set_read_timeout(Some(Duration::from_millis(100))).expect("a time limit");
+    signals
+        .set_read_timeout(Some(Duration::from_millis(100)))
+        .expect("a time limit");
     eventually("a claim tells what it leaves", PATIENCE, || {
         here.ok(&["enqueue", "nonce", "null"]);
         let texts = std::iter::from_fn(|| signals.get_message().ok()?.get_payload::<String>().ok());
-        texts.into_iter().any(|text| text.starts_with("heads nonce:nonce ")).then_some(())
+        texts
+            .into_iter()
+            .any(|text| text.starts_with("heads nonce:nonce "))
+            .then_some(())
     });
 }
 
@@ -107,13 +135,18 @@ fn jobs_start_while_most_of_the_fleet_hangs() {
     let here = Hourhand::patient(&redis.url(), &["nonce"]);
     let runners = start(&here, 10);
     know_that_they_are_many(&here, &redis);
-    here.counts("nonce", "all complete", PATIENCE, |q| q["completed"] == q["enqueued_total"]);
+    here.counts("nonce", "all complete", PATIENCE, |q| {
+        q["completed"] == q["enqueued_total"]
+    });
 
     for runner in &runners[..8] {
         here.freeze(runner);
     }
     let late = spread(&here, "few", small_or_full(10, 40), 25.0);
-    assert!(at(&late, 1.0) < small_or_full(f64::MAX, 1_000.0), "{late:?}");
+    assert!(
+        at(&late, 1.0) < small_or_full(f64::MAX, 1_000.0),
+        "{late:?}"
+    );
     for runner in &runners[..8] {
         runner.signal(libc::SIGCONT);
     }
@@ -122,7 +155,8 @@ fn jobs_start_while_most_of_the_fleet_hangs() {
 #[test]
 #[ignore = "a measurement: make many-runners"]
 fn a_large_fleet_is_measured() {
-    let count = std::env::var("HOURHAND_TEST_RUNNERS").expect("HOURHAND_TEST_RUNNERS has their number");
+    let count =
+        std::env::var("HOURHAND_TEST_RUNNERS").expect("HOURHAND_TEST_RUNNERS has their number");
     let count: usize = count.parse().expect("a number of runners");
     let mut redis = RedisServer::start_with(&["--appendonly", "yes"]);
     let here = Hourhand::new(&redis.url(), &["nonce", "nap"]);
@@ -130,13 +164,21 @@ fn a_large_fleet_is_measured() {
     std::thread::sleep(Duration::from_secs(5));
     let clients = |redis: &RedisServer| {
         let said = info(redis, "clients");
-        said.lines().find_map(|line| line.strip_prefix("connected_clients:")).unwrap().trim().to_owned()
+        said.lines()
+            .find_map(|line| line.strip_prefix("connected_clients:"))
+            .unwrap()
+            .trim()
+            .to_owned()
     };
     println!("{count} runners, {} connections", clients(&redis));
 
     let span = 10.0;
     let idle = during(&redis, || std::thread::sleep(Duration::from_secs_f64(span)));
-    println!("idle: {:.0} calls/s, {:.1} % of a core", idle.calls / span, idle.seconds / span * 100.0);
+    println!(
+        "idle: {:.0} calls/s, {:.1} % of a core",
+        idle.calls / span,
+        idle.seconds / span * 100.0
+    );
 
     let mut late = Vec::new();
     let jobs = 200;
@@ -152,7 +194,9 @@ fn a_large_fleet_is_measured() {
 
     for rate in [200.0, 1_000.0] {
         let jobs = (rate * 10.0) as usize;
-        let used = during(&redis, || late = spread(&here, &format!("load{rate}-"), jobs, 1_000.0 / rate));
+        let used = during(&redis, || {
+            late = spread(&here, &format!("load{rate}-"), jobs, 1_000.0 / rate)
+        });
         println!(
             "{rate} jobs/s: {:.1} calls a job, {:.2} s of Redis; late p50 {:.1} ms, p99 {:.1} ms",
             used.calls / jobs as f64,
@@ -164,13 +208,21 @@ fn a_large_fleet_is_measured() {
 
     let jobs = count * 8 * 4;
     let line = |n: usize| {
-        format!("{{\"kind\":\"nap\",\"id\":\"nap{n}\",\"payload\":{{\"ms\":1000}},\"delay\":\"3s\"}}\n")
+        format!(
+            "{{\"kind\":\"nap\",\"id\":\"nap{n}\",\"payload\":{{\"ms\":1000}},\"delay\":\"3s\"}}\n"
+        )
     };
-    std::fs::write(here.dir.path().join("naps.ndjson"), (0..jobs).map(line).collect::<String>()).unwrap();
+    std::fs::write(
+        here.dir.path().join("naps.ndjson"),
+        (0..jobs).map(line).collect::<String>(),
+    )
+    .unwrap();
     here.ok(&["enqueue", "--ndjson", "naps.ndjson"]);
     std::thread::sleep(Duration::from_secs(3));
     let began = monotonic();
-    here.counts("nap", "all complete", PATIENCE, |q| q["completed_total"] == jobs);
+    here.counts("nap", "all complete", PATIENCE, |q| {
+        q["completed_total"] == jobs
+    });
     let took = monotonic().duration_since(began).as_secs_f64();
     let mut by_runner: BTreeMap<String, usize> = BTreeMap::new();
     for job in here.all_jobs(&["--queue", "nap"]) {
@@ -189,12 +241,18 @@ fn a_large_fleet_is_measured() {
     redis.restart();
     let began = monotonic();
     eventually("a job is taken", PATIENCE, || {
-        here.run(&["enqueue", "nonce", "null", "--id", "after"]).status.success().then_some(())
+        here.run(&["enqueue", "nonce", "null", "--id", "after"])
+            .status
+            .success()
+            .then_some(())
     });
     here.job_in("after", "completed", PATIENCE);
     let first = monotonic().duration_since(began).as_secs_f64();
     eventually("all are back", PATIENCE, || {
-        let live = here.json(&["runner", "list"])["items"].as_array().unwrap().len();
+        let live = here.json(&["runner", "list"])["items"]
+            .as_array()
+            .unwrap()
+            .len();
         (live == count).then_some(())
     });
     let all = monotonic().duration_since(began).as_secs_f64();

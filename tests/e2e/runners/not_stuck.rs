@@ -23,13 +23,19 @@ on_one_store! {
 
 fn set_mode(file: &File, flags: i32) {
     // SAFETY: the file is open.
-    assert_ne!(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) }, -1);
+    assert_ne!(
+        unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) },
+        -1
+    );
 }
 
 /// A pipe that is full already: whoever writes into it waits for its reader.
 fn full_pipe() -> (File, File) {
     let (reader, writer) = std::io::pipe().expect("a pipe");
-    let (reader, mut writer) = (File::from(OwnedFd::from(reader)), File::from(OwnedFd::from(writer)));
+    let (reader, mut writer) = (
+        File::from(OwnedFd::from(reader)),
+        File::from(OwnedFd::from(writer)),
+    );
     set_mode(&writer, libc::O_NONBLOCK);
     while writer.write(&[b'.'; 4_096]).is_ok() {}
     set_mode(&writer, 0);
@@ -41,8 +47,11 @@ fn a_runner_whose_log_nobody_reads_goes_on_and_ends_when_it_is_told() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (reader, writer) = full_pipe();
-    let start =
-        |log: &File| here.runner_made(&[], |command| _ = command.stderr(log.try_clone().expect("a pipe")));
+    let start = |log: &File| {
+        here.runner_made(&[], |command| {
+            _ = command.stderr(log.try_clone().expect("a pipe"))
+        })
+    };
     let mut runner = start(&writer);
     here.ok(&["enqueue", "echo", "1", "--wait"]);
     here.install("nonce", "nonce");
@@ -56,12 +65,24 @@ fn a_runner_that_ends_when_idle_does_not_end_before(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", "[retry]\nbase = \"5ms\"\nmax = \"60ms\"\n");
     for n in 0..3 {
-        here.ok(&["enqueue", "command", "do exit 1", "--max-attempts", "15", "--id", &format!("j{n}")]);
+        here.ok(&[
+            "enqueue",
+            "command",
+            "do exit 1",
+            "--max-attempts",
+            "15",
+            "--id",
+            &format!("j{n}"),
+        ]);
     }
     here.ok(&["run", "--handlers", "handlers", "--until-idle"]);
     for n in 0..3 {
         let job = here.job(&format!("j{n}"));
-        assert_eq!((&job["state"], &job["attempt"]), (&"dead".into(), &15.into()), "{job:#}");
+        assert_eq!(
+            (&job["state"], &job["attempt"]),
+            (&"dead".into(), &15.into()),
+            "{job:#}"
+        );
     }
 }
 
@@ -69,11 +90,28 @@ fn a_runner_that_ends_when_idle_does_not_end_before(on: StoreKind) {
 fn a_runner_far_from_its_store_ends_when_idle_and_not_before() {
     let redis = RedisServer::start();
     let links = Links::to(redis.port(), 1);
-    links.link(0).delay(Duration::from_millis(15), Duration::from_millis(15));
+    links
+        .link(0)
+        .delay(Duration::from_millis(15), Duration::from_millis(15));
     let here = Hourhand::patient(&redis.url(), &["command"]);
     here.manifest("command", "[retry]\nbase = \"20ms\"\nmax = \"60ms\"\n");
-    here.ok(&["enqueue", "command", "do exit 1", "--max-attempts", "15", "--id", "j"]);
-    here.ok(&["run", "--handlers", "handlers", "--until-idle", "--store", &links.url(0)]);
+    here.ok(&[
+        "enqueue",
+        "command",
+        "do exit 1",
+        "--max-attempts",
+        "15",
+        "--id",
+        "j",
+    ]);
+    here.ok(&[
+        "run",
+        "--handlers",
+        "handlers",
+        "--until-idle",
+        "--store",
+        &links.url(0),
+    ]);
     assert_eq!(here.job("j")["attempt"], 15);
 }
 
@@ -85,7 +123,12 @@ fn a_job_that_sleeps_keeps_no_room_for_what_it_does_not_need(on: StoreKind) {
     here.ok(&["enqueue", "command", "do sleep 3600000", "--id", "sleeps"]);
     here.job_in("sleeps", "running", PATIENCE);
     here.ok(&["enqueue", "command", "hi", "--wait"]);
-    assert_eq!(here.job("sleeps")["state"], "running", "it kept nobody waiting: {}", runner.log());
+    assert_eq!(
+        here.job("sleeps")["state"],
+        "running",
+        "it kept nobody waiting: {}",
+        runner.log()
+    );
 }
 
 fn a_runner_that_can_start_nothing_says_why(on: StoreKind) {
@@ -112,22 +155,50 @@ fn on_a_slow_way_every_job_completes_once() {
     // The runner starts while the jobs are enqueued, and then finds all of them at once.
     here.ok(&["queue", "pause", "nonce"]);
     // On a quiet machine, its heartbeats pass the large job within the usual lease.
-    let runner = here.runner_unready(&["--store", &links.url(0), "--lease", small_or_full("1h", "5s")]);
+    let runner = here.runner_unready(&[
+        "--store",
+        &links.url(0),
+        "--lease",
+        small_or_full("1h", "5s"),
+    ]);
     // One that takes ten seconds alone, and small ones that come after it.
     let payload = "x".repeat(160_000);
     fs::write(here.dir.path().join("large"), &payload).expect("a file");
     let far = links.url(1);
-    here.ok(&["enqueue", "nonce", "--payload-file", "large", "--id", "large", "--store", &far]);
+    here.ok(&[
+        "enqueue",
+        "nonce",
+        "--payload-file",
+        "large",
+        "--id",
+        "large",
+        "--store",
+        &far,
+    ]);
     let lines: String = (0..40)
-        .map(|n| format!("{{\"kind\":\"nonce\",\"payload\":\"{n}{}\"}}\n", "x".repeat(2_000)))
+        .map(|n| {
+            format!(
+                "{{\"kind\":\"nonce\",\"payload\":\"{n}{}\"}}\n",
+                "x".repeat(2_000)
+            )
+        })
         .collect();
     fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--store", &far]);
-    eventually("the runner serves", PATIENCE, || runner.log().contains("the runner serves").then_some(()));
+    eventually("the runner serves", PATIENCE, || {
+        runner.log().contains("the runner serves").then_some(())
+    });
     here.ok(&["queue", "resume", "nonce"]);
-    here.counts("nonce", "all complete", PATIENCE, |queue| queue["completed"] == 41);
+    here.counts("nonce", "all complete", PATIENCE, |queue| {
+        queue["completed"] == 41
+    });
     let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);
-    assert!(jobs.iter().all(|job| job["attempt"] == 1 && job["crashes"] == 0), "each once: {}", runner.log());
+    assert!(
+        jobs.iter()
+            .all(|job| job["attempt"] == 1 && job["crashes"] == 0),
+        "each once: {}",
+        runner.log()
+    );
     assert!(!runner.log().contains("out of touch"), "{}", runner.log());
 }
 
@@ -160,16 +231,32 @@ fn a_queue_whose_outcomes_are_refused_keeps_no_other_waiting() {
     here.ok(&["enqueue", "--ndjson", "bad.ndjson"]);
     let runner = here.runner(&["--concurrency", "1"]);
     eventually("the queue is left alone", PATIENCE, || {
-        runner.log().contains("no more of them start until it accepts one").then_some(())
+        runner
+            .log()
+            .contains("no more of them start until it accepts one")
+            .then_some(())
     });
     fs::write(here.dir.path().join("good.ndjson"), lines("good", 30)).expect("a file");
     here.ok(&["enqueue", "--ndjson", "good.ndjson"]);
     // What counts all queues names the foreign key and no more.
     eventually("the others run", PATIENCE, || {
-        (here.all_jobs(&["--queue", "good", "--state", "completed"]).len() == 30).then_some(())
+        (here
+            .all_jobs(&["--queue", "good", "--state", "completed"])
+            .len()
+            == 30)
+            .then_some(())
     });
     command(&redis, &["DEL", "hourhand:{0}:done:bad:echo:c"]);
-    here.ok(&["enqueue", "echo", "1", "--queue", "bad", "--priority", "high", "--wait"]);
+    here.ok(&[
+        "enqueue",
+        "echo",
+        "1",
+        "--queue",
+        "bad",
+        "--priority",
+        "high",
+        "--wait",
+    ]);
     here.counts("bad", "it goes on", PATIENCE, |queue| {
         queue["completed"].as_u64() >= Some(small_or_full(12, 1_501))
     });
@@ -181,18 +268,37 @@ fn a_runner_that_stops_gives_back_jobs_whose_outcomes_are_refused() {
     let here = Hourhand::patient(&redis.url(), &["echo"]);
     command(&redis, &["SET", "hourhand:{0}:done:bad:echo:c", "foreign"]);
     for n in 0..4 {
-        here.ok(&["enqueue", "echo", "1", "--queue", "bad", "--id", &format!("j{n}")]);
+        here.ok(&[
+            "enqueue",
+            "echo",
+            "1",
+            "--queue",
+            "bad",
+            "--id",
+            &format!("j{n}"),
+        ]);
     }
     // A job is dead once three runners have gone away with it.
     for _ in 0..4 {
         let mut runner = here.runner(&[]);
-        eventually("outcomes are refused", PATIENCE, || runner.log().contains("settle_alone").then_some(()));
-        assert_eq!(runner.stop().code(), Some(0), "nothing is left to recovery: {}", runner.log());
+        eventually("outcomes are refused", PATIENCE, || {
+            runner.log().contains("settle_alone").then_some(())
+        });
+        assert_eq!(
+            runner.stop().code(),
+            Some(0),
+            "nothing is left to recovery: {}",
+            runner.log()
+        );
     }
     command(&redis, &["DEL", "hourhand:{0}:done:bad:echo:c"]);
     let _runner = here.runner(&[]);
     for n in 0..4 {
         let job = here.job_in(&format!("j{n}"), "completed", PATIENCE);
-        assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
+        assert_eq!(
+            (&job["attempt"], &job["crashes"]),
+            (&1.into(), &0.into()),
+            "{job:#}"
+        );
     }
 }

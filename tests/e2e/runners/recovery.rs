@@ -33,8 +33,18 @@ fn all_complete(here: &Hourhand, gate: &Gate<'_>, attempt: usize) {
     gate.open();
     here.counts(HELD, "all complete", PATIENCE, |q| q["completed"] == 3);
     for job in here.all_jobs(&[]) {
-        assert!(job["attempt"] == attempt && job["crashes"] == attempt - 1, "{job:#}");
-        assert_eq!(job["history"].to_string().matches(r#""event":"completed""#).count(), 1, "{job:#}");
+        assert!(
+            job["attempt"] == attempt && job["crashes"] == attempt - 1,
+            "{job:#}"
+        );
+        assert_eq!(
+            job["history"]
+                .to_string()
+                .matches(r#""event":"completed""#)
+                .count(),
+            1,
+            "{job:#}"
+        );
     }
     assert_eq!(gate.starts().len(), 3 * attempt);
 }
@@ -52,7 +62,10 @@ fn taken_over(on: StoreKind, [first_s, second_s]: [u64; 2], meanwhile: impl FnOn
     let _second = here.runner(&["--lease", &format!("{second_s}s"), "--state-dir", "s2"]);
     all_complete(&here, &gate, 2);
     let again = &gate.starts()[3..];
-    assert!(again.iter().all(|(_, at_us)| *at_us >= earliest_us), "{again:?} before {earliest_us}");
+    assert!(
+        again.iter().all(|(_, at_us)| *at_us >= earliest_us),
+        "{again:?} before {earliest_us}"
+    );
 }
 
 fn the_jobs_of_a_killed_runner_run_again_after_its_lease(on: StoreKind) {
@@ -83,7 +96,15 @@ fn a_long_lease_counts_for_others_with_a_short_one(on: StoreKind) {
 fn a_job_that_ends_in_order_now_and_then_outlives_any_number_of_kills(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nap"]);
-    here.ok(&["enqueue", "nap", r#"{"ms":3600000}"#, "--id", "x", "--max-attempts", "100"]);
+    here.ok(&[
+        "enqueue",
+        "nap",
+        r#"{"ms":3600000}"#,
+        "--id",
+        "x",
+        "--max-attempts",
+        "100",
+    ]);
     let reaches = |state: &str, attempt: u32| {
         eventually(&format!("attempt {attempt} is {state}"), PATIENCE, || {
             let job = here.job("x");
@@ -99,9 +120,16 @@ fn a_job_that_ends_in_order_now_and_then_outlives_any_number_of_kills(on: StoreK
             reaches("running", before + attempt);
             runner.kill();
         }
-        here.manifest("nap", "timeout = '50ms'\nretry = { base = '1h', max = '1h' }");
+        here.manifest(
+            "nap",
+            "timeout = '50ms'\nretry = { base = '1h', max = '1h' }",
+        );
         let mut runner = here.runner(&[]);
-        assert_eq!(reaches("scheduled", before + 3)["crashes"], 0, "it is forgiven");
+        assert_eq!(
+            reaches("scheduled", before + 3)["crashes"],
+            0,
+            "it is forgiven"
+        );
         runner.stop();
         here.ok(&["job", "reschedule", "x", "--delay", "0s"]);
     }
@@ -149,8 +177,11 @@ fn a_stopped_runner_cannot_settle_what_another_took(on: StoreKind) {
 pub(crate) fn outcomes_are_rejected(runner: &Runner, count: u32) {
     eventually("the late outcomes are rejected", PATIENCE, || {
         let log = runner.log();
-        let rejected = log.lines().filter(|line| line.contains("outcomes rejected"));
-        let jobs = rejected.filter_map(|line| line.split("jobs=").nth(1)?.trim().parse::<u32>().ok());
+        let rejected = log
+            .lines()
+            .filter(|line| line.contains("outcomes rejected"));
+        let jobs =
+            rejected.filter_map(|line| line.split("jobs=").nth(1)?.trim().parse::<u32>().ok());
         (jobs.sum::<u32>() == count).then_some(())
     });
 }

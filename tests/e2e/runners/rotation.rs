@@ -26,7 +26,9 @@ const KEYS: [&str; 2] = ["the key of last year", "the key of this year"];
 #[track_caller]
 pub(crate) fn takes(runner: &Runner, setting: &str, times: usize) {
     let is_it = |line: &&str| line.contains("new value in use") && line.contains(setting);
-    eventually(setting, PATIENCE, || (runner.log().lines().filter(is_it).count() >= times).then_some(()));
+    eventually(setting, PATIENCE, || {
+        (runner.log().lines().filter(is_it).count() >= times).then_some(())
+    });
 }
 
 /// Waits until the problem `secrets` has this text, or with `None` until it is over.
@@ -34,7 +36,11 @@ pub(crate) fn takes(runner: &Runner, setting: &str, times: usize) {
 pub(crate) fn reports(here: &Hourhand, part: Option<&str>) {
     eventually(&format!("the problem has {part:?}"), PATIENCE, || {
         let stats = here.json(&["stats"]);
-        let problem = stats["problems"].as_array().unwrap().iter().find(|it| it["name"] == "secrets");
+        let problem = stats["problems"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["name"] == "secrets");
         match part {
             Some(part) => problem?.to_string().contains(part).then_some(()),
             None => problem.is_none().then_some(()),
@@ -46,7 +52,11 @@ pub(crate) fn reports(here: &Hourhand, part: Option<&str>) {
 fn mount(dir: &Path, key: &str, token: &str) {
     let version = dir.join(format!("..{token}"));
     fs::create_dir(&version).unwrap();
-    fs::write(version.join("key"), format!("whsec_{}\n", BASE64_STANDARD.encode(key))).unwrap();
+    fs::write(
+        version.join("key"),
+        format!("whsec_{}\n", BASE64_STANDARD.encode(key)),
+    )
+    .unwrap();
     fs::write(version.join("token"), token).unwrap();
     symlink(version, dir.join("..next")).unwrap();
     fs::rename(dir.join("..next"), dir.join("..data")).unwrap();
@@ -55,7 +65,10 @@ fn mount(dir: &Path, key: &str, token: &str) {
 fn signature(seen: &Seen, key: &str) -> String {
     let [id, time] = ["webhook-id", "webhook-timestamp"].map(|name| seen.header(name).unwrap());
     let signed = format!("{id}.{time}.{}", text(&seen.body));
-    let mac = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), signed.as_bytes());
+    let mac = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()),
+        signed.as_bytes(),
+    );
     format!("v1,{}", BASE64_STANDARD.encode(mac))
 }
 
@@ -88,17 +101,27 @@ fn secrets_rotate(store: StoreKind, handlers_from: &str) {
         let job = here.job_in(id, "dead", PATIENCE);
         let seen = web.seen().pop().unwrap();
         assert_eq!(seen.header("x-token"), Some(token), "{id}");
-        assert_eq!(seen.header("webhook-signature"), Some(&*signature(&seen, key)), "{id}");
+        assert_eq!(
+            seen.header("webhook-signature"),
+            Some(&*signature(&seen, key)),
+            "{id}"
+        );
         job["error"].to_string()
     };
     let grant = format!("allow.secrets.token = {{ to = '{url}', header = 'x-token' }}");
-    here.manifest("hook", &format!("{grant}\n[webhook]\nurl = '{url}'\nsecret = 'key'"));
+    here.manifest(
+        "hook",
+        &format!("{grant}\n[webhook]\nurl = '{url}'\nsecret = 'key'"),
+    );
     mount(dir, KEYS[0], "first-token");
     configure(&["key"]);
     if handlers_from == "store" {
         here.ok(&["deploy", "handlers"]);
     }
-    let runner = here.spawned(here.command(&["run", "--handlers-from", handlers_from]), |_| ());
+    let runner = here.spawned(
+        here.command(&["run", "--handlers-from", handlers_from]),
+        |_| (),
+    );
     runner.logs("the runner serves");
     configure(&["key", "token"]);
     runner.signal(libc::SIGHUP);
@@ -134,18 +157,33 @@ fn pipes_are_read_only_at_the_start() {
     let settings = format!("secrets.key.file = {key:?}\ndatabases.shop.url.file = {url:?}\n");
     fs::write(&file, &settings).unwrap();
     for pipe in [key.clone(), url] {
-        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        assert!(
+            Command::new("mkfifo")
+                .arg(&pipe)
+                .status()
+                .unwrap()
+                .success()
+        );
         std::thread::spawn(move || fs::write(pipe, "sqlite:shop.db"));
     }
     let runner = here.runner(&[]);
-    fs::write(&file, format!("{settings}databases.shop.connections = 2\nsecrets.late.file = {key:?}"))
-        .unwrap();
+    fs::write(
+        &file,
+        format!("{settings}databases.shop.connections = 2\nsecrets.late.file = {key:?}"),
+    )
+    .unwrap();
     runner.signal(libc::SIGHUP);
     takes(&runner, "databases.shop", 1);
     reports(&here, Some("secrets.late: expected a regular file"));
 
-    let refused = here.command(&["stats", "--store", "@/dev/null"]).output().unwrap();
-    assert!(text(&refused.stderr).contains("expected a regular file"), "{refused:?}");
+    let refused = here
+        .command(&["stats", "--store", "@/dev/null"])
+        .output()
+        .unwrap();
+    assert!(
+        text(&refused.stderr).contains("expected a regular file"),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -159,19 +197,40 @@ fn a_dashboard_without_a_runner_reads_the_new_password() {
     let redis = RedisServer::start();
     let here = Hourhand::patient(&redis.url(), &[]);
     let change_to = |password: &str| {
-        redis.ask(&["ACL", "SETUSER", "blue", "reset", "on", &format!(">{password}"), "~*", "&*", "+@all"]);
+        redis.ask(&[
+            "ACL",
+            "SETUSER",
+            "blue",
+            "reset",
+            "on",
+            &format!(">{password}"),
+            "~*",
+            "&*",
+            "+@all",
+        ]);
         let url = redis.url().replace("://", &format!("://blue:{password}@"));
         fs::write(here.dir.path().join("url"), url).unwrap();
         redis.ask(&["CLIENT", "KILL", "USER", "blue"]);
     };
     change_to("first");
-    let command = here.command(&["dashboard", "--store", "@url", "--http", "127.0.0.1:0", "--log", "info"]);
+    let command = here.command(&[
+        "dashboard",
+        "--store",
+        "@url",
+        "--http",
+        "127.0.0.1:0",
+        "--log",
+        "info",
+    ]);
     let dashboard = here.spawned(command, |_| ());
     let api = api_of(&dashboard, &here);
     change_to("second");
     here.ok(&["enqueue", "echo", "1", "--id", "afterwards"]);
     eventually("the job is listed", PATIENCE, || {
-        api.get("/v1/jobs").text.contains("afterwards").then_some(())
+        api.get("/v1/jobs")
+            .text
+            .contains("afterwards")
+            .then_some(())
     });
 }
 
@@ -179,13 +238,25 @@ fn a_dashboard_without_a_runner_reads_the_new_password() {
 fn the_logins_of_a_primary_and_its_sentinel_rotate() {
     let redis = Watched::start(0);
     let ports = [redis.servers[0].port(), redis.sentinel_port()];
-    login_rotates(&redis.url(None), "?sentinel_user=USER&sentinel_password=USER-hush-guide", &ports);
+    login_rotates(
+        &redis.url(None),
+        "?sentinel_user=USER&sentinel_password=USER-hush-guide",
+        &ports,
+    );
 }
 
 #[test]
 fn the_login_of_a_cluster_rotates() {
     let redis = Cluster::start();
-    login_rotates(&redis.url(), "", &redis.nodes.iter().map(RedisServer::port).collect::<Vec<_>>());
+    login_rotates(
+        &redis.url(),
+        "",
+        &redis
+            .nodes
+            .iter()
+            .map(RedisServer::port)
+            .collect::<Vec<_>>(),
+    );
 }
 
 /// With a `query`, the last port is that of a sentinel.
@@ -193,10 +264,17 @@ fn login_rotates(url: &str, query: &str, ports: &[u16]) {
     let here = Hourhand::patient(url, &["echo"]);
     let on_all = |command: &str| {
         for port in ports {
-            let end = if !query.is_empty() && Some(port) == ports.last() { "hush-guide" } else { "hush" };
+            let end = if !query.is_empty() && Some(port) == ports.last() {
+                "hush-guide"
+            } else {
+                "hush"
+            };
             let mut client = redis::Client::open(("127.0.0.1", *port)).unwrap();
             let command = command.replace("hush", end);
-            redis::Cmd::new().arg(Vec::from_iter(command.split(' '))).exec(&mut client).unwrap();
+            redis::Cmd::new()
+                .arg(Vec::from_iter(command.split(' ')))
+                .exec(&mut client)
+                .unwrap();
         }
     };
     let file = here.dir.path().join("url");

@@ -32,25 +32,43 @@ impl Service {
         Self::launch(socket, command)
     }
 
-    fn prepare(here: &Hourhand, args: &[&str], watchdog: Duration) -> (UnixDatagram, std::process::Command) {
+    fn prepare(
+        here: &Hourhand,
+        args: &[&str],
+        watchdog: Duration,
+    ) -> (UnixDatagram, std::process::Command) {
         let path = here.dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("a socket");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a time limit");
-        let all: Vec<&str> = ["run", "--handlers", "handlers"].iter().chain(args).copied().collect();
+        socket
+            .set_read_timeout(Some(PATIENCE))
+            .expect("a time limit");
+        let all: Vec<&str> = ["run", "--handlers", "handlers"]
+            .iter()
+            .chain(args)
+            .copied()
+            .collect();
         let mut command = here.command(&all);
-        command.env("NOTIFY_SOCKET", path).env("WATCHDOG_USEC", watchdog.as_micros().to_string());
+        command
+            .env("NOTIFY_SOCKET", path)
+            .env("WATCHDOG_USEC", watchdog.as_micros().to_string());
         command.stdout(Stdio::null()).stderr(Stdio::null());
         (socket, command)
     }
 
     fn launch(socket: UnixDatagram, mut command: std::process::Command) -> Self {
-        Self { socket, child: command.spawn().expect("start a runner") }
+        Self {
+            socket,
+            child: command.spawn().expect("start a runner"),
+        }
     }
 
     /// The next message, whole.
     fn next(&self) -> String {
         let mut message = [0u8; 4096];
-        let size = self.socket.recv(&mut message).expect("the runner says something");
+        let size = self
+            .socket
+            .recv(&mut message)
+            .expect("the runner says something");
         String::from_utf8(message[..size].to_vec()).expect("text")
     }
 
@@ -59,7 +77,10 @@ impl Service {
         let mut messages = Vec::new();
         loop {
             messages.push(self.next());
-            if messages.last().is_some_and(|message| message.lines().any(&wanted)) {
+            if messages
+                .last()
+                .is_some_and(|message| message.lines().any(&wanted))
+            {
                 return messages;
             }
         }
@@ -77,13 +98,19 @@ impl Service {
 
     fn terminate(&self) {
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
-        #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library sends no signals but SIGKILL"
+        )]
         let sent = unsafe { libc::kill(self.child.id() as i32, libc::SIGTERM) };
         assert_eq!(sent, 0, "send SIGTERM");
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        eventually("the runner ends", PATIENCE, || self.child.try_wait().expect("wait")).code()
+        eventually("the runner ends", PATIENCE, || {
+            self.child.try_wait().expect("wait")
+        })
+        .code()
     }
 }
 
@@ -99,10 +126,20 @@ fn it_is_ready_when_it_serves_gives_signs_of_life_and_says_that_it_stops(on: Sto
     let here = Hourhand::patient(&store.url(), &["echo", "nap"]);
     let mut service = Service::start(&here, &["--concurrency", "1"], Duration::from_secs(2));
     let before = service.until(|line| line == "READY=1");
-    assert!(before.iter().all(|message| !message.contains("WATCHDOG=1")), "{before:?}");
-    assert!(before.concat().contains("STATUS=serving; kinds: 2"), "{before:?}");
+    assert!(
+        before.iter().all(|message| !message.contains("WATCHDOG=1")),
+        "{before:?}"
+    );
+    assert!(
+        before.concat().contains("STATUS=serving; kinds: 2"),
+        "{before:?}"
+    );
     let runners = here.json(&["runner", "list"]);
-    assert_eq!(runners["items"][0]["kinds"], serde_json::json!(["echo", "nap"]), "at once: {runners:#}");
+    assert_eq!(
+        runners["items"][0]["kinds"],
+        serde_json::json!(["echo", "nap"]),
+        "at once: {runners:#}"
+    );
     service.lives_on(2);
 
     // Every slot taken: the claim loop has nothing to claim for, and is no less alive.
@@ -139,7 +176,10 @@ fn it_is_not_ready_before_its_store_is_there() {
     redis.kill();
     let service = Service::start(&here, &[], Duration::from_secs(2));
     let before = service.until(|line| line == "STATUS=waiting for the store");
-    assert!(before.iter().all(|message| !message.contains("READY=1")), "{before:?}");
+    assert!(
+        before.iter().all(|message| !message.contains("READY=1")),
+        "{before:?}"
+    );
     redis.restart();
     service.until(|line| line == "READY=1");
 }
@@ -151,7 +191,9 @@ fn a_manager_that_does_not_listen_holds_nothing_up() {
     let (socket, command) = Service::prepare(&here, &[], Duration::from_millis(200));
     // Fill the socket: from now on every message to it would wait.
     let other = UnixDatagram::unbound().expect("a socket");
-    other.connect(here.dir.path().join("notify")).expect("connect");
+    other
+        .connect(here.dir.path().join("notify"))
+        .expect("connect");
     other.set_nonblocking(true).expect("a socket");
     let full = loop {
         if let Err(error) = other.send(b"X=1") {

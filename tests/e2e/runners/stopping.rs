@@ -25,11 +25,17 @@ fn a_stop_lets_jobs_finish_and_releases_those_that_outlast_the_grace_unspent(on:
     gate.started(1);
     // As under `timeout`, which signals its child and then the whole group. Two kinds, so that the system can't merge them.
     here.freeze(&runner);
-    [libc::SIGINT, libc::SIGTERM, libc::SIGCONT].into_iter().for_each(|signal| runner.signal(signal));
+    [libc::SIGINT, libc::SIGTERM, libc::SIGCONT]
+        .into_iter()
+        .for_each(|signal| runner.signal(signal));
     runner.logs("the runner stops");
     gate.open();
     assert_eq!(runner.wait(PATIENCE).code(), Some(0));
-    assert!(!runner.log().contains("second stop signal"), "{}", runner.log());
+    assert!(
+        !runner.log().contains("second stop signal"),
+        "{}",
+        runner.log()
+    );
     assert_eq!(here.job("short")["state"], "completed");
 
     let mut runner = here.runner(&["--grace", "200ms"]);
@@ -40,7 +46,13 @@ fn a_stop_lets_jobs_finish_and_releases_those_that_outlast_the_grace_unspent(on:
     assert_eq!(long["state"], "ready", "{long:#}");
     assert_eq!(long["attempt"], 0, "a shut-down uses no attempt: {long:#}");
     assert_eq!(long["crashes"], 0);
-    assert_eq!(here.json(&["runner", "list"])["items"].as_array().unwrap().len(), 0);
+    assert_eq!(
+        here.json(&["runner", "list"])["items"]
+            .as_array()
+            .unwrap()
+            .len(),
+        0
+    );
 }
 
 fn a_second_signal_gives_the_jobs_back_and_ends_it_now(on: StoreKind) {
@@ -58,7 +70,10 @@ fn a_second_signal_gives_the_jobs_back_and_ends_it_now(on: StoreKind) {
     });
     assert_eq!(runner.wait(PATIENCE).code(), Some(0));
     let long = here.job("long");
-    assert_eq!((&long["state"], &long["attempt"], &long["crashes"]), (&"ready".into(), &0.into(), &0.into()));
+    assert_eq!(
+        (&long["state"], &long["attempt"], &long["crashes"]),
+        (&"ready".into(), &0.into(), &0.into())
+    );
 }
 
 fn a_stop_while_the_store_is_away_ends_after_the_grace_and_says_so(on: StoreKind) {

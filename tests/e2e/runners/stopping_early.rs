@@ -15,7 +15,9 @@ on_both_stores! {
 }
 
 fn starts(runner: &Runner) {
-    eventually("it starts", PATIENCE, || runner.log().contains("the runner starts").then_some(()));
+    eventually("it starts", PATIENCE, || {
+        runner.log().contains("the runner starts").then_some(())
+    });
 }
 
 /// The predecessor's jobs are to be taken back, and the store does not answer: the next start will do it.
@@ -39,7 +41,11 @@ fn a_stop_during_the_start_ends_it_where_it_is(on: StoreKind) {
     gate.started(2);
     gate.open();
     let job = here.job_in("n", "completed", PATIENCE);
-    assert_eq!((&job["attempt"], &job["crashes"]), (&2.into(), &1.into()), "{job:#}");
+    assert_eq!(
+        (&job["attempt"], &job["crashes"]),
+        (&2.into(), &1.into()),
+        "{job:#}"
+    );
 }
 
 #[test]
@@ -51,24 +57,34 @@ fn a_stop_while_the_store_accepts_and_never_answers_ends_it() {
     proxy.freeze();
     let mut runner = here.runner_unready(&["--store", &proxy.url()]);
     starts(&runner);
-    eventually("it tries", PATIENCE, || (proxy.connections() > 0).then_some(()));
+    eventually("it tries", PATIENCE, || {
+        (proxy.connections() > 0).then_some(())
+    });
     runner.signal(libc::SIGTERM);
     assert_eq!(runner.wait(PATIENCE).code(), Some(0), "{}", runner.log());
 }
 
 /// The ids of a process's children.
 pub(crate) fn children(pid: u32) -> Vec<u32> {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let tasks = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
     let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
     lists
-        .flat_map(|list| list.split_whitespace().filter_map(|pid| pid.parse().ok()).collect::<Vec<_>>())
+        .flat_map(|list| {
+            list.split_whitespace()
+                .filter_map(|pid| pid.parse().ok())
+                .collect::<Vec<_>>()
+        })
         .collect()
 }
 
 /// Its files are open until its last thread has ended, which may be after the first.
 pub(crate) fn is_alive(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
-    threads > 1 || fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+    threads > 1
+        || fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 
 #[test]
@@ -76,7 +92,10 @@ fn a_stop_during_a_compile_ends_both() {
     let redis = RedisServer::start();
     let here = Hourhand::patient(&redis.url(), &["thumbnail"]);
     let mut runner = here.runner_made(&[], |command| {
-        command.env("HOURHAND_CACHE_DIR", here.dir.path().join("a-cache-of-its-own"));
+        command.env(
+            "HOURHAND_CACHE_DIR",
+            here.dir.path().join("a-cache-of-its-own"),
+        );
     });
     let pid = runner.child.id();
     let compilers = eventually("it compiles", PATIENCE, || {
@@ -89,13 +108,18 @@ fn a_stop_during_a_compile_ends_both() {
     // These compiles never end by themselves.
     for compiler in &compilers {
         // SAFETY: kill() has no memory effects; the pid is that of a child of our own runner.
-        #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library sends no signals but SIGKILL"
+        )]
         let _ = unsafe { libc::kill(*compiler as i32, libc::SIGSTOP) };
     }
     runner.signal(libc::SIGTERM);
     assert_eq!(runner.wait(PATIENCE).code(), Some(0), "{}", runner.log());
     for compiler in compilers {
-        eventually("the compiler ends too", PATIENCE, || (!is_alive(compiler)).then_some(()));
+        eventually("the compiler ends too", PATIENCE, || {
+            (!is_alive(compiler)).then_some(())
+        });
     }
 }
 
@@ -104,7 +128,9 @@ fn stopped_during_a_claim(here: &Hourhand, proxy: &Proxy, runner: &Runner) -> &'
     const ID: &str = "taken-by-a-lost-claim";
     proxy.hold_replies_from(ID);
     here.ok(&["enqueue", "nap", r#"{"ms":0}"#, "--id", ID]);
-    eventually("the job is claimed", PATIENCE, || proxy.holds_replies().then_some(()));
+    eventually("the job is claimed", PATIENCE, || {
+        proxy.holds_replies().then_some(())
+    });
     runner.signal(libc::SIGTERM);
     runner.logs("the runner stops");
     ID
@@ -124,8 +150,17 @@ fn a_stop_gives_back_what_a_lost_claim_has_taken() {
     proxy.hold(false, false);
     assert_eq!(runner.wait(PATIENCE).code(), Some(0), "{}", runner.log());
     let job = here.job(id);
-    assert_eq!((&job["state"], &job["attempt"], &job["crashes"]), (&"ready".into(), &0.into(), &0.into()));
-    assert_eq!(here.json(&["runner", "list"])["items"].as_array().unwrap().len(), 0);
+    assert_eq!(
+        (&job["state"], &job["attempt"], &job["crashes"]),
+        (&"ready".into(), &0.into(), &0.into())
+    );
+    assert_eq!(
+        here.json(&["runner", "list"])["items"]
+            .as_array()
+            .unwrap()
+            .len(),
+        0
+    );
 }
 
 /// The same while the store stays away: nobody can tell, so the runner says that something may be left.

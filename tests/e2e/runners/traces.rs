@@ -23,7 +23,11 @@ const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 const KEY: (&str, &str) = ("KEY", "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI");
 
 fn traceparent(span: &Value) -> String {
-    format!("00-{}-{}-01", span["traceId"].as_str().unwrap(), span["spanId"].as_str().unwrap())
+    format!(
+        "00-{}-{}-01",
+        span["traceId"].as_str().unwrap(),
+        span["spanId"].as_str().unwrap()
+    )
 }
 
 fn pick(span: &Value, keys: &str) -> Value {
@@ -34,7 +38,11 @@ fn pick(span: &Value, keys: &str) -> Value {
 fn webhook(here: &Hourhand, url: &str, more_secrets: &str) -> String {
     let file = here.dir.path().join("hourhand.toml");
     let secrets = format!("[secrets]\nkey = {{ env = 'KEY' }}\n{more_secrets}");
-    fs::write(&file, fs::read_to_string(&file).unwrap_or_default() + &secrets).unwrap();
+    fs::write(
+        &file,
+        fs::read_to_string(&file).unwrap_or_default() + &secrets,
+    )
+    .unwrap();
     let manifest = format!("record = 'all'\n[webhook]\nurl = '{url}'\nsecret = 'key'\n");
     here.manifest("hook", &manifest);
     manifest
@@ -55,20 +63,35 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     }
     // It has the same bytes as `write`, whose replay must not take this manifest.
     here.manifest("autocommit", "kinds = ['chain']\nallow.enqueue = ['chain']");
-    let allowed = format!("record = 'all'\nrecord_without = ['/pin']\n[allow]\nhttp = ['{origin}']\n");
+    let allowed =
+        format!("record = 'all'\nrecord_without = ['/pin']\n[allow]\nhttp = ['{origin}']\n");
     let grants = "sql = { shop = 'write' }\nenqueue = ['close']\nsecrets.token = 'read'";
-    here.manifest("write", &format!("retry = {{ attempts = 2, base = '1ms' }}\n{allowed}{grants}"));
+    here.manifest(
+        "write",
+        &format!("retry = {{ attempts = 2, base = '1ms' }}\n{allowed}{grants}"),
+    );
     here.manifest("fetch", &allowed);
     here.install("fetch", "fetch");
     here.manifest("close", "allow.sql = { shop = 'write' }");
-    fs::write(here.handlers().join("close.sql"), "update counters set n = 5 where id = :id;").unwrap();
-    let hook = webhook(here, &app.url("/jobs?code=hush"), "token = { env = 'TOKEN' }");
+    fs::write(
+        here.handlers().join("close.sql"),
+        "update counters set n = 5 where id = :id;",
+    )
+    .unwrap();
+    let hook = webhook(
+        here,
+        &app.url("/jobs?code=hush"),
+        "token = { env = 'TOKEN' }",
+    );
     here.manifest("hook.next", &format!("timeout = '9m'\n{hook}"));
     let variables = [
         (ENDPOINT, &*collector.url("/otel/")),
         ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=a%20b=, X-Team = shop"),
         ("OTEL_SERVICE_NAME", "shop \"jobs\""),
-        ("OTEL_RESOURCE_ATTRIBUTES", "service.name=other,region=eu%2C1"),
+        (
+            "OTEL_RESOURCE_ATTRIBUTES",
+            "service.name=other,region=eu%2C1",
+        ),
         ("TOKEN", "hush-of-the-operator"),
         KEY,
     ];
@@ -88,43 +111,90 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     first["traceparent"] = "not valid".into();
     let api = api_of(&runner, here);
     let post = |key: &str, traceparent: &str, job: &Value| {
-        let headers =
-            [("Content-Type", "application/json"), ("Idempotency-Key", key), ("traceparent", traceparent)];
-        api.send("POST", "/v1/jobs", &headers, Some(&job.to_string())).status
+        let headers = [
+            ("Content-Type", "application/json"),
+            ("Idempotency-Key", key),
+            ("traceparent", traceparent),
+        ];
+        api.send("POST", "/v1/jobs", &headers, Some(&job.to_string()))
+            .status
     };
     assert_eq!(post("a", &sampled, &first), 201);
-    assert_eq!(post("a", &sampled.replace("0af7", "1111"), &first), 200, "a repeat may be in another trace");
     assert_eq!(
-        post("b", &sampled.repeat(3), &job("write", "many", &[with(sql("select 1"), "times", 130)])),
+        post("a", &sampled.replace("0af7", "1111"), &first),
+        200,
+        "a repeat may be in another trace"
+    );
+    assert_eq!(
+        post(
+            "b",
+            &sampled.repeat(3),
+            &job("write", "many", &[with(sql("select 1"), "times", 130)])
+        ),
         201
     );
     let unsampled = format!("00-{}-{CREATOR}-02", "7".repeat(32));
     assert_eq!(
-        post("c", &sampled, &json!({"kind": "hook", "id": "unsampled", "traceparent": unsampled})),
+        post(
+            "c",
+            &sampled,
+            &json!({"kind": "hook", "id": "unsampled", "traceparent": unsampled})
+        ),
         201
     );
-    here.ok(&["enqueue", "hook", "\"hush\"", "--id", "hook", "--meta", &format!("traceparent={sampled}")]);
+    here.ok(&[
+        "enqueue",
+        "hook",
+        "\"hush\"",
+        "--id",
+        "hook",
+        "--meta",
+        &format!("traceparent={sampled}"),
+    ]);
     let asks = json!([
         {"url": app.url("/gone")},
         {"url": app.url("/closes"), "method": "HUSH"},
         {"url": app.url("/signed"), "headers": [["traceparent", "hush"]]},
     ]);
-    let fails = job("write", "fails", &[swallowed("select * from absent"), with(fail(), "message", "hush")]);
+    let fails = job(
+        "write",
+        "fails",
+        &[
+            swallowed("select * from absent"),
+            with(fail(), "message", "hush"),
+        ],
+    );
     let later = json!({"kind": "fetch", "id": "later", "delay": "1s", "payload": asks});
     shop.enqueue(&[fails, later].map(|job| with(job, "traceparent", &*sampled)));
     // A job that runs 33 times. The first 16 are in a trace that is not sampled.
-    let again = |payload| json!({"do": "enqueue", "kind": "chain", "id": "chain", "payload": payload});
-    let chain = (0..32).fold(json!({"steps": []}), |payload, _| json!({"steps": [again(payload)]}));
-    shop.enqueue(&[json!({"kind": "chain", "id": "chain", "payload": chain, "traceparent": unsampled})]);
+    let again =
+        |payload| json!({"do": "enqueue", "kind": "chain", "id": "chain", "payload": payload});
+    let chain = (0..32).fold(
+        json!({"steps": []}),
+        |payload, _| json!({"steps": [again(payload)]}),
+    );
+    shop.enqueue(&[
+        json!({"kind": "chain", "id": "chain", "payload": chain, "traceparent": unsampled}),
+    ]);
     here.job_in("first", "completed", PATIENCE);
     let jobs = shop.ended();
 
     for id in ["first", "hook", "later"] {
-        let replay = here.command(&["--json", "job", "replay", id]).envs(variables).output().unwrap();
-        assert_eq!(serde_json::from_slice::<Value>(&replay.stdout).unwrap()["same"], true, "{replay:?}");
+        let replay = here
+            .command(&["--json", "job", "replay", id])
+            .envs(variables)
+            .output()
+            .unwrap();
+        assert_eq!(
+            serde_json::from_slice::<Value>(&replay.stdout).unwrap()["same"],
+            true,
+            "{replay:?}"
+        );
     }
     let shadow = ["handler", "canary", "hook", "--shadow"];
-    eventually("the shadow starts", PATIENCE, || here.run(&shadow).status.success().then_some(()));
+    eventually("the shadow starts", PATIENCE, || {
+        here.run(&shadow).status.success().then_some(())
+    });
     let mut shadowed = 0;
     let shadow = eventually("a shadow is compared", PATIENCE, || {
         here.ok(&["enqueue", "hook", "--wait"]);
@@ -135,44 +205,86 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     assert_eq!(shadow["different"], 0, "{shadow}");
     let wanted = 5 + 3 + 129 + 2 + 4 + 4 + 17 + 2 * shadowed;
     // A job that finds the database's only connection busy may be released.
-    let counted = || spans(&collector).into_iter().filter(|span| span["hourhand.outcome"] != "released");
-    eventually("the spans arrive", PATIENCE, || (counted().count() >= wanted).then_some(()));
+    let counted = || {
+        spans(&collector)
+            .into_iter()
+            .filter(|span| span["hourhand.outcome"] != "released")
+    };
+    eventually("the spans arrive", PATIENCE, || {
+        (counted().count() >= wanted).then_some(())
+    });
     assert!(runner.stop().success());
     let all: Vec<Value> = counted().collect();
-    assert_eq!(all.len(), wanted, "replays, shadows and unsampled jobs have no spans");
+    assert_eq!(
+        all.len(),
+        wanted,
+        "replays, shadows and unsampled jobs have no spans"
+    );
 
     for seen in collector.seen() {
         assert_eq!(seen.target, "/otel/v1/traces");
-        assert_eq!([seen.header("x-key"), seen.header("x-team")], [Some("a b="), Some("shop")]);
+        assert_eq!(
+            [seen.header("x-key"), seen.header("x-team")],
+            [Some("a b="), Some("shop")]
+        );
         let body = String::from_utf8_lossy(&seen.body).to_lowercase();
         assert!(!body.contains("hush"), "{body}");
     }
     let attempt = |id: &str, number: u32| {
-        let is_it = |span: &&Value| span["messaging.message.id"] == id && span["hourhand.attempt"] == number;
+        let is_it = |span: &&Value| {
+            span["messaging.message.id"] == id && span["hourhand.attempt"] == number
+        };
         all.iter().find(is_it).expect(id)
     };
     let below = |parent: &Value| -> Vec<&Value> {
-        let calls: Vec<_> =
-            all.iter().filter(|it| it["parentSpanId"] == parent["spanId"] && it["kind"] == 3).collect();
-        let is_within = |call: &&Value| times(parent).0 <= times(call).0 && times(call).1 <= times(parent).1;
-        assert!(calls.iter().all(|call| call["traceId"] == parent["traceId"] && is_within(call)));
+        let calls: Vec<_> = all
+            .iter()
+            .filter(|it| it["parentSpanId"] == parent["spanId"] && it["kind"] == 3)
+            .collect();
+        let is_within =
+            |call: &&Value| times(parent).0 <= times(call).0 && times(call).1 <= times(parent).1;
+        assert!(
+            calls
+                .iter()
+                .all(|call| call["traceId"] == parent["traceId"] && is_within(call))
+        );
         calls
     };
-    let calls =
-        |parent: &Value, keys: &str| below(parent).into_iter().map(|it| pick(it, keys)).collect::<Value>();
+    let calls = |parent: &Value, keys: &str| {
+        below(parent)
+            .into_iter()
+            .map(|it| pick(it, keys))
+            .collect::<Value>()
+    };
     let sent = |target: &str| {
-        let seen = app.seen().into_iter().find(|seen| seen.target.starts_with(target)).expect(target);
+        let seen = app
+            .seen()
+            .into_iter()
+            .find(|seen| seen.target.starts_with(target))
+            .expect(target);
         seen.header("traceparent").unwrap().to_owned()
     };
 
     // A job that runs at once joins the trace. Retries and delayed jobs only link to it.
     let link = json!([{"traceId": TRACE, "spanId": CREATOR}]);
-    for (id, number, joins) in
-        [("first", 1, true), ("hook", 1, true), ("fails", 1, true), ("fails", 2, false), ("later", 1, false)]
-    {
+    for (id, number, joins) in [
+        ("first", 1, true),
+        ("hook", 1, true),
+        ("fails", 1, true),
+        ("fails", 2, false),
+        ("later", 1, false),
+    ] {
         let span = attempt(id, number);
-        assert_eq!((span["traceId"] == TRACE, &span["links"]), (joins, &link), "{span}");
-        assert_eq!(span["parentSpanId"].as_str(), joins.then_some(CREATOR), "{span}");
+        assert_eq!(
+            (span["traceId"] == TRACE, &span["links"]),
+            (joins, &link),
+            "{span}"
+        );
+        assert_eq!(
+            span["parentSpanId"].as_str(),
+            joins.then_some(CREATOR),
+            "{span}"
+        );
     }
 
     let first = attempt("first", 1);
@@ -181,32 +293,71 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
             first,
             "name kind messaging.system messaging.destination.name hourhand.outcome service.name region"
         ),
-        json!(["process write", 5, "hourhand", "write", "completed", "shop \"jobs\"", "eu,1"])
+        json!([
+            "process write",
+            5,
+            "hourhand",
+            "write",
+            "completed",
+            "shop \"jobs\"",
+            "eu,1"
+        ])
     );
     let expected = json!([
-        ["INSERT shop", "sqlite", "insert into writes values (?, ?)", null, null],
-        ["SELECT shop", "sqlite", "select ?, ? as (hidden)", null, null],
+        [
+            "INSERT shop",
+            "sqlite",
+            "insert into writes values (?, ?)",
+            null,
+            null
+        ],
+        [
+            "SELECT shop",
+            "sqlite",
+            "select ?, ? as (hidden)",
+            null,
+            null
+        ],
         ["GET", null, null, app.url("/v1/orders/*/*/*"), 200],
         ["COMMIT shop", "sqlite", "COMMIT", null, null],
     ]);
     assert_eq!(
-        calls(first, "name db.system.name db.query.text url.full http.response.status_code"),
+        calls(
+            first,
+            "name db.system.name db.query.text url.full http.response.status_code"
+        ),
         expected
     );
     assert_eq!(sent("/v1"), traceparent(below(first)[2]));
-    assert!(here.ok(&["job", "logs", "first"]).contains(&format!("closing\nINFO trace_id={TRACE}")));
+    assert!(
+        here.ok(&["job", "logs", "first"])
+            .contains(&format!("closing\nINFO trace_id={TRACE}"))
+    );
 
     let child = attempt("child", 1);
     assert_eq!(jobs["child"]["traceparent"], traceparent(first));
-    assert_eq!(pick(child, "traceId parentSpanId"), pick(first, "traceId spanId"));
+    assert_eq!(
+        pick(child, "traceId parentSpanId"),
+        pick(first, "traceId spanId")
+    );
     assert_eq!(
         calls(child, "db.query.text"),
         json!([["update counters set n = ? where id = :id"], ["COMMIT"]])
     );
 
-    let chain: Vec<&Value> = all.iter().filter(|span| span["hourhand.kind"] == "chain").collect();
-    let length = |root: &&Value| chain.iter().filter(|span| span["traceId"] == root["traceId"]).count();
-    let roots = chain.iter().filter(|span| span["parentSpanId"].is_null() && span["links"].is_array());
+    let chain: Vec<&Value> = all
+        .iter()
+        .filter(|span| span["hourhand.kind"] == "chain")
+        .collect();
+    let length = |root: &&Value| {
+        chain
+            .iter()
+            .filter(|span| span["traceId"] == root["traceId"])
+            .count()
+    };
+    let roots = chain
+        .iter()
+        .filter(|span| span["parentSpanId"].is_null() && span["links"].is_array());
     assert_eq!(roots.map(length).collect::<BTreeSet<_>>(), [1, 16].into());
 
     here.ok(&[
@@ -219,29 +370,58 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
         "--meta",
         &format!("traceparent={sampled}"),
     ]);
-    assert_eq!(here.json(&["job", "show", "after b"])["meta"]["traceparent"], sampled);
+    assert_eq!(
+        here.json(&["job", "show", "after b"])["meta"]["traceparent"],
+        sampled
+    );
 
     let many = attempt("many", 1);
-    assert_eq!(pick(many, "parentSpanId links hourhand.calls_left_out"), json!([null, null, 3]));
-    assert_eq!((below(many).len(), &jobs["many"]["traceparent"]), (128, &Value::Null));
+    assert_eq!(
+        pick(many, "parentSpanId links hourhand.calls_left_out"),
+        json!([null, null, 3])
+    );
+    assert_eq!(
+        (below(many).len(), &jobs["many"]["traceparent"]),
+        (128, &Value::Null)
+    );
 
     let hook = attempt("hook", 1);
     assert_eq!(
         calls(hook, "name url.full server.port error.type"),
         json!([["POST", app.url("/jobs"), app.port(), null]])
     );
-    let headers: Vec<String> =
-        app.seen().iter().map(|seen| seen.header("traceparent").unwrap().to_owned()).collect();
-    assert!(headers.contains(&traceparent(below(hook)[0])), "{headers:?}");
-    assert!(headers.iter().any(|it| it.starts_with(&unsampled[..36]) && it.ends_with("-02")), "{headers:?}");
+    let headers: Vec<String> = app
+        .seen()
+        .iter()
+        .map(|seen| seen.header("traceparent").unwrap().to_owned())
+        .collect();
+    assert!(
+        headers.contains(&traceparent(below(hook)[0])),
+        "{headers:?}"
+    );
+    assert!(
+        headers
+            .iter()
+            .any(|it| it.starts_with(&unsampled[..36]) && it.ends_with("-02")),
+        "{headers:?}"
+    );
 
-    let expected =
-        json!([["GET", "GET", "404"], ["HTTP", "_OTHER", "ConnectionTerminated"], ["GET", "GET", null]]);
-    assert_eq!(calls(attempt("later", 1), "name http.request.method error.type"), expected);
+    let expected = json!([
+        ["GET", "GET", "404"],
+        ["HTTP", "_OTHER", "ConnectionTerminated"],
+        ["GET", "GET", null]
+    ]);
+    assert_eq!(
+        calls(attempt("later", 1), "name http.request.method error.type"),
+        expected
+    );
     assert_eq!(sent("/signed"), "hush", "a module's own header stays");
 
     let dead = attempt("fails", 2);
-    assert_eq!(pick(dead, "hourhand.outcome error.type"), json!(["dead", "error"]));
+    assert_eq!(
+        pick(dead, "hourhand.outcome error.type"),
+        json!(["dead", "error"])
+    );
     let statement = below(dead)[0];
     assert!(
         statement["error.type"].is_string()
@@ -270,24 +450,50 @@ fn a_collector_that_fails_or_hangs_costs_only_spans() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
     webhook(&here, &app.url("/"), "");
-    let (url, run) = (collector.url(""), || here.ok(&["enqueue", "hook", "--wait"]));
+    let (url, run) = (collector.url(""), || {
+        here.ok(&["enqueue", "hook", "--wait"])
+    });
 
     // Variables that are meant for another program.
-    let mut runner = here.runner_with(&[], &[KEY, (ENDPOINT, &url), ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
+    let mut runner = here.runner_with(
+        &[],
+        &[
+            KEY,
+            (ENDPOINT, &url),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
+        ],
+    );
     run();
     assert!(runner.stop().success());
-    assert_eq!(runner.log().matches("expected http/json, got grpc").count(), 1, "{}", runner.log());
-    assert_eq!((collector.connections(), app.seen()[0].header("traceparent")), (0, None));
+    assert_eq!(
+        runner.log().matches("expected http/json, got grpc").count(),
+        1,
+        "{}",
+        runner.log()
+    );
+    assert_eq!(
+        (collector.connections(), app.seen()[0].header("traceparent")),
+        (0, None)
+    );
 
-    let headers = ("OTEL_EXPORTER_OTLP_HEADERS", "authorization=Bearer%20hush-key");
-    let variables = [KEY, (ENDPOINT, &url), ("OTEL_EXPORTER_OTLP_TIMEOUT", "600000"), headers];
+    let headers = (
+        "OTEL_EXPORTER_OTLP_HEADERS",
+        "authorization=Bearer%20hush-key",
+    );
+    let variables = [
+        KEY,
+        (ENDPOINT, &url),
+        ("OTEL_EXPORTER_OTLP_TIMEOUT", "600000"),
+        headers,
+    ];
     let mut runner = here.runner_with(&["--http", "127.0.0.1:0"], &variables);
     let api = api_of(&runner, &here);
     for dropped in [1, 3, 5] {
         run();
         let lines = [("exported", 1), ("dropped", dropped)];
-        let lines = lines
-            .map(|(outcome, spans)| format!("hourhand_trace_spans_total{{outcome=\"{outcome}\"}} {spans}\n"));
+        let lines = lines.map(|(outcome, spans)| {
+            format!("hourhand_trace_spans_total{{outcome=\"{outcome}\"}} {spans}\n")
+        });
         eventually(&lines[1], PATIENCE, || {
             let page = api.get("/metrics").text;
             lines.iter().all(|line| page.contains(line)).then_some(())
@@ -299,10 +505,26 @@ fn a_collector_that_fails_or_hangs_costs_only_spans() {
     run();
     assert!(runner.stop().success());
     let batches: Vec<Vec<Value>> = collector.seen().iter().map(spans_in).collect();
-    assert!(batches.len() == 5 && batches[0] == batches[1] && batches[2] != batches[3], "{batches:?}");
+    assert!(
+        batches.len() == 5 && batches[0] == batches[1] && batches[2] != batches[3],
+        "{batches:?}"
+    );
     let log = runner.log();
-    let dropped =
-        log.lines().filter_map(|line| line.split("spans were dropped spans=").nth(1)?.split(' ').next());
-    assert_eq!(dropped.map(|spans| spans.parse::<u64>().unwrap()).sum::<u64>(), 9, "{log}");
-    assert!(log.contains("spans: too large for (secret ") && !log.contains("hush"), "{log}");
+    let dropped = log.lines().filter_map(|line| {
+        line.split("spans were dropped spans=")
+            .nth(1)?
+            .split(' ')
+            .next()
+    });
+    assert_eq!(
+        dropped
+            .map(|spans| spans.parse::<u64>().unwrap())
+            .sum::<u64>(),
+        9,
+        "{log}"
+    );
+    assert!(
+        log.contains("spans: too large for (secret ") && !log.contains("hush"),
+        "{log}"
+    );
 }

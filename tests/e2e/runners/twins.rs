@@ -16,7 +16,10 @@ on_one_store! {
 const TWIN: [&str; 2] = ["--name", "runner-0"];
 
 fn with(state_dir: &str) -> Vec<&str> {
-    TWIN.iter().copied().chain(["--state-dir", state_dir]).collect()
+    TWIN.iter()
+        .copied()
+        .chain(["--state-dir", state_dir])
+        .collect()
 }
 
 /// Its twins start beside it: one with a state directory of its own, one on the same volume.
@@ -24,14 +27,20 @@ fn a_live_twin_in_another_container_is_not_robbed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = Gate::new(&here);
-    let Some(first) = here.runner_as_pid_1(&with("volume")) else { return };
+    let Some(first) = here.runner_as_pid_1(&with("volume")) else {
+        return;
+    };
     gate.hold(3);
     let apart = here.runner_as_pid_1(&with("another-volume"));
     let beside = here.runner_as_pid_1(&with("volume"));
     gate.open();
     here.counts(HELD, "all complete", PATIENCE, |q| q["completed"] == 3);
     for job in here.all_jobs(&[]) {
-        assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
+        assert_eq!(
+            (&job["attempt"], &job["crashes"]),
+            (&1.into(), &0.into()),
+            "{job:#}"
+        );
     }
     drop((first, apart, beside));
 }
@@ -42,7 +51,9 @@ fn a_container_that_starts_again_takes_its_jobs_back(on: StoreKind) {
         let store = on.start();
         let here = Hourhand::patient(&store.url(), &[]);
         let gate = Gate::new(&here);
-        let Some(mut first) = here.runner_as_pid_1(&[with("volume"), vec!["--lease", lease]].concat()) else {
+        let Some(mut first) =
+            here.runner_as_pid_1(&[with("volume"), vec!["--lease", lease]].concat())
+        else {
             return;
         };
         let id = gate.enqueue(&[]);
@@ -56,6 +67,10 @@ fn a_container_that_starts_again_takes_its_jobs_back(on: StoreKind) {
         gate.started(2);
         gate.open();
         let job = here.job_in(&id, "completed", PATIENCE);
-        assert_eq!((&job["attempt"], &job["crashes"]), (&2.into(), &1.into()), "{job:#}");
+        assert_eq!(
+            (&job["attempt"], &job["crashes"]),
+            (&2.into(), &1.into()),
+            "{job:#}"
+        );
     }
 }

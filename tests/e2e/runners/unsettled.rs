@@ -19,7 +19,9 @@ struct NoOutcomes<'a>(&'a Backing, Vec<String>);
 
 impl<'a> NoOutcomes<'a> {
     fn begin(store: &'a Backing, queues: usize) -> Self {
-        let keys: Vec<String> = (0..queues).map(|n| format!("hourhand:{{0}}:done:q{n}:echo:c")).collect();
+        let keys: Vec<String> = (0..queues)
+            .map(|n| format!("hourhand:{{0}}:done:q{n}:echo:c"))
+            .collect();
         match store {
             Backing::Redis(server) => keys.iter().for_each(|key| {
                 at_redis::command(server, &["SET", key, "somebody else's"]);
@@ -40,7 +42,9 @@ impl<'a> NoOutcomes<'a> {
                 at_redis::command(server, &["DEL", key]);
             }),
             Backing::Sqlite(file) => {
-                file.client().execute_batch("DROP TRIGGER no_end").expect("the trigger goes");
+                file.client()
+                    .execute_batch("DROP TRIGGER no_end")
+                    .expect("the trigger goes");
             }
         }
     }
@@ -65,21 +69,40 @@ fn leases(store: &Backing) -> u64 {
 
 /// Enqueues so many jobs, lets the runner do what it will without being able to settle, and says how many it has taken. They are in many
 /// queues: of a single one whose outcomes are refused a runner begins no more after a few.
-fn taken(here: &Hourhand, store: &Backing, jobs: usize, queues: usize, payload: &str, at_least: u64) -> u64 {
-    let line =
-        |n: usize| format!("{{\"kind\":\"echo\",\"queue\":\"q{}\",\"payload\":{payload}}}\n", n % queues);
-    fs::write(here.dir.path().join("jobs.ndjson"), (0..jobs).map(line).collect::<String>()).expect("a file");
+fn taken(
+    here: &Hourhand,
+    store: &Backing,
+    jobs: usize,
+    queues: usize,
+    payload: &str,
+    at_least: u64,
+) -> u64 {
+    let line = |n: usize| {
+        format!(
+            "{{\"kind\":\"echo\",\"queue\":\"q{}\",\"payload\":{payload}}}\n",
+            n % queues
+        )
+    };
+    fs::write(
+        here.dir.path().join("jobs.ndjson"),
+        (0..jobs).map(line).collect::<String>(),
+    )
+    .expect("a file");
     let kept_out = NoOutcomes::begin(store, queues);
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    eventually("it takes what it may", PATIENCE, || (leases(store) >= at_least).then_some(()));
+    eventually("it takes what it may", PATIENCE, || {
+        (leases(store) >= at_least).then_some(())
+    });
     // Time in which to take too many.
     std::thread::sleep(Duration::from_secs(2));
     let taken = leases(store);
     kept_out.end();
     eventually("all complete", PATIENCE, || {
         let stats = here.json(&["stats"]);
-        let completed =
-            stats["queues"].as_array()?.iter().filter_map(|queue| queue["completed_total"].as_u64());
+        let completed = stats["queues"]
+            .as_array()?
+            .iter()
+            .filter_map(|queue| queue["completed_total"].as_u64());
         (completed.sum::<u64>() == jobs as u64).then_some(())
     });
     taken
@@ -87,7 +110,11 @@ fn taken(here: &Hourhand, store: &Backing, jobs: usize, queues: usize, payload: 
 
 fn all_in_one_attempt(here: &Hourhand) {
     for job in here.all_jobs(&["--state", "completed"]) {
-        assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
+        assert_eq!(
+            (&job["attempt"], &job["crashes"]),
+            (&1.into(), &0.into()),
+            "{job:#}"
+        );
     }
 }
 

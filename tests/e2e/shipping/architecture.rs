@@ -8,7 +8,10 @@ use std::process::Command;
 /// Every source file, with its name and its code without comments.
 fn sources() -> Vec<(String, String)> {
     let without_comments = |text: &str| {
-        text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+        text.lines()
+            .filter(|line| !line.trim_start().starts_with("//"))
+            .collect::<Vec<_>>()
+            .join("\n")
     };
     crate::harness::inputs::sources::all()
         .into_iter()
@@ -23,10 +26,17 @@ fn tree(arguments: &str) -> Vec<String> {
         .args(arguments.split(' '))
         .output()
         .expect("run cargo");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let text = String::from_utf8(output.stdout).expect("text");
-    let mut names: Vec<String> =
-        text.lines().filter_map(|l| l.split(' ').next()).map(str::to_owned).collect();
+    let mut names: Vec<String> = text
+        .lines()
+        .filter_map(|l| l.split(' ').next())
+        .map(str::to_owned)
+        .collect();
     names.sort();
     names.dedup();
     names
@@ -46,7 +56,10 @@ fn only_in(word: &str, allowed: &[&str]) {
         })
         .map(|(name, _)| name)
         .collect();
-    assert!(strays.is_empty(), "{word:?} belongs in {allowed:?}, and stands in {strays:?}");
+    assert!(
+        strays.is_empty(),
+        "{word:?} belongs in {allowed:?}, and stands in {strays:?}"
+    );
 }
 
 #[test]
@@ -61,13 +74,28 @@ fn each_crate_uses_only_the_crates_below_it() {
         ("sandbox", "core sandbox sql util"),
         ("handlers", "core handlers sandbox sql store util"),
         ("client", "client core sqlite store"),
-        ("admin", "admin client core handlers redis sandbox sql sqlite store util"),
-        ("engine", "admin client core engine handlers redis sandbox sql sqlite store util"),
-        ("web", "admin client core handlers redis sandbox sql sqlite store util web"),
-        ("commands", "admin client commands core engine handlers redis sandbox sql sqlite store util web"),
+        (
+            "admin",
+            "admin client core handlers redis sandbox sql sqlite store util",
+        ),
+        (
+            "engine",
+            "admin client core engine handlers redis sandbox sql sqlite store util",
+        ),
+        (
+            "web",
+            "admin client core handlers redis sandbox sql sqlite store util web",
+        ),
+        (
+            "commands",
+            "admin client commands core engine handlers redis sandbox sql sqlite store util web",
+        ),
     ] {
         let all = tree(&format!("--package hourhand-{name}"));
-        let own: Vec<&str> = all.iter().filter_map(|name| name.strip_prefix("hourhand-")).collect();
+        let own: Vec<&str> = all
+            .iter()
+            .filter_map(|name| name.strip_prefix("hourhand-"))
+            .collect();
         assert_eq!(own.join(" "), uses, "hourhand-{name}");
     }
 }
@@ -81,7 +109,9 @@ fn each_driver_and_wasmtime_are_used_only_by_their_crates() {
         ("postgres-protocol", "sql"),
         ("wasmtime", "sandbox"),
     ] {
-        let mut users = tree(&format!("--workspace --edges normal --depth 1 --invert {library}"));
+        let mut users = tree(&format!(
+            "--workspace --edges normal --depth 1 --invert {library}"
+        ));
         users.retain(|name| name.starts_with("hourhand"));
         assert_eq!(users.join(" ").replace("hourhand-", ""), user, "{library}");
     }
@@ -89,10 +119,19 @@ fn each_driver_and_wasmtime_are_used_only_by_their_crates() {
 
 #[test]
 fn the_library_and_the_tests_of_the_stores_link_no_sandbox() {
-    for package in ["hourhand --no-default-features --edges normal", "hourhand-store-tests"] {
+    for package in [
+        "hourhand --no-default-features --edges normal",
+        "hourhand-store-tests",
+    ] {
         let all = tree(&format!("--package {package}"));
-        assert!(all.iter().any(|name| name == "hourhand-redis"), "{package}: {all:?}");
-        assert!(!all.iter().any(|name| name.contains("wasm")), "{package}: {all:?}");
+        assert!(
+            all.iter().any(|name| name == "hourhand-redis"),
+            "{package}: {all:?}"
+        );
+        assert!(
+            !all.iter().any(|name| name.contains("wasm")),
+            "{package}: {all:?}"
+        );
     }
 }
 
@@ -107,7 +146,13 @@ fn the_library_is_built_with_the_dependencies_that_programs_get() {
 
 #[test]
 fn only_the_set_up_and_commands_choose_a_store() {
-    let choosers = ["queue.rs", "admin/setup.rs", "admin/config", "commands/", "tools/"];
+    let choosers = [
+        "queue.rs",
+        "admin/setup.rs",
+        "admin/config",
+        "commands/",
+        "tools/",
+    ];
     only_in("hourhand_redis", &choosers);
     only_in("SqliteStore", &[&choosers[..], &["sqlite/"]].concat());
 }
@@ -121,9 +166,17 @@ fn nothing_outside_of_a_crate_is_included() {
         for path in code.split("\"../").skip(1) {
             let path = format!("../{}", path.split('"').next().unwrap_or_default());
             // The name of a file of the top crate has no directory that stands for `src/`.
-            let is_top = !crates.join(name.split('/').next().unwrap_or_default()).is_dir();
-            let (ups, depth) = (path.matches("../").count(), name.matches('/').count() + usize::from(is_top));
-            assert!(ups <= depth, "{name}: {path} is outside of the crate: add a link to it");
+            let is_top = !crates
+                .join(name.split('/').next().unwrap_or_default())
+                .is_dir();
+            let (ups, depth) = (
+                path.matches("../").count(),
+                name.matches('/').count() + usize::from(is_top),
+            );
+            assert!(
+                ups <= depth,
+                "{name}: {path} is outside of the crate: add a link to it"
+            );
         }
     }
 }
@@ -145,7 +198,13 @@ fn only_the_clock_reads_time() {
 #[test]
 fn the_domain_does_no_io() {
     let sources = sources();
-    for file in ["core/job.rs", "core/job/view.rs", "core/outcome.rs", "core/backoff.rs", "core/names.rs"] {
+    for file in [
+        "core/job.rs",
+        "core/job/view.rs",
+        "core/outcome.rs",
+        "core/backoff.rs",
+        "core/names.rs",
+    ] {
         let (_, code) = sources.iter().find(|(name, _)| name == file).expect(file);
         for word in ["std::fs", "std::net", "tokio::", "std::io", "std::env"] {
             assert!(!code.contains(word), "{file} uses {word}");
@@ -155,14 +214,18 @@ fn the_domain_does_no_io() {
 
 /// Text without line breaks, and without what Rust joins lines with.
 fn joined(text: &str) -> String {
-    text.replace("\\\n", "").split_whitespace().collect::<Vec<_>>().join(" ")
+    text.replace("\\\n", "")
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
 fn every_deliberate_fault_has_its_place() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let read = |path: &str| fs::read_to_string(root.join(path)).expect("a file");
-    let faults = |path: &str| -> Vec<serde_json::Value> { serde_json::from_str(&read(path)).expect("JSON") };
+    let faults =
+        |path: &str| -> Vec<serde_json::Value> { serde_json::from_str(&read(path)).expect("JSON") };
     let sql: String = sources()
         .into_iter()
         .filter(|(name, _)| name.contains("sqlite"))
@@ -173,10 +236,16 @@ fn every_deliberate_fault_has_its_place() {
         assert!(sql.contains(&joined(find)), "{find:?} is in no statement");
     }
     for fault in faults("tests/mutants/mutants.json") {
-        let (file, find) = (fault["file"].as_str().expect("a file"), fault["find"].as_str().expect("a text"));
+        let (file, find) = (
+            fault["file"].as_str().expect("a file"),
+            fault["find"].as_str().expect("a text"),
+        );
         let paths = ["", "work/", "operate/", "records/", "maintain/", "shards/"]
             .map(|dir| format!("lua/{dir}{file}.lua"));
-        let path = paths.iter().find(|path| root.join(path).exists()).expect(file);
+        let path = paths
+            .iter()
+            .find(|path| root.join(path).exists())
+            .expect(file);
         assert!(read(path).contains(find), "{find:?} is not in {path}");
     }
     for fault in faults("tests/mutants/crossings.json") {

@@ -15,7 +15,10 @@ fn the_readme_of_the_example_application_does_what_it_shows() {
     let mut newcomer = Newcomer::with_the_source();
     let home = newcomer.home.path().to_owned();
     let (dir, port) = (database.dir(), database.port());
-    newcomer.runs(&format!("export PGHOST='{}' PGPORT={port} PGUSER=postgres", dir.display()));
+    newcomer.runs(&format!(
+        "export PGHOST='{}' PGPORT={port} PGUSER=postgres",
+        dir.display()
+    ));
 
     let page = blocks("examples/checkout/README.md", None);
     let all = |language: &str| {
@@ -27,10 +30,17 @@ fn the_readme_of_the_example_application_does_what_it_shows() {
     if small_or_full(true, false) {
         lend_packages(&home.join("examples/checkout"));
         newcomer.runs("export PYTHONPATH=$HOME/examples/python/vendor/hourhand");
-        script = script.replace("python3 -m venv", ":").replace("venv/bin/pip install", ":");
+        script = script
+            .replace("python3 -m venv", ":")
+            .replace("venv/bin/pip install", ":");
     }
     // As one script, because it starts processes in the background. The trap ends them after a failure.
     let output = newcomer.runs(&format!("trap 'kill $SHOP $!' EXIT\n{script}\ntrap - EXIT"));
     assert!(output.status.success(), "{}", text(&output.stderr));
-    assert_eq!(text(&output.stdout).trim_end(), all("text"), "{}", text(&output.stderr));
+    assert_eq!(
+        text(&output.stdout).trim_end(),
+        all("text"),
+        "{}",
+        text(&output.stderr)
+    );
 }

@@ -16,8 +16,15 @@ use crate::harness::servers::database::DatabaseKind;
 
 #[track_caller]
 fn succeeds(command: &mut Command) {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    let output = command
+        .output()
+        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(
+        output.status.success(),
+        "{}{}",
+        text(&output.stdout),
+        text(&output.stderr)
+    );
 }
 
 #[test]
@@ -28,18 +35,36 @@ fn the_installed_packages_enqueue_over_http_and_into_the_outbox_table() {
     succeeds(Command::new(root.join("scripts/build/package-clients.sh")).arg(app));
     // Without a registry, a dependency would fail the installation.
     let version = env!("CARGO_PKG_VERSION");
-    let pip = ["-m", "pip", "install", "--no-index", "--no-compile", "--target", "site"];
+    let pip = [
+        "-m",
+        "pip",
+        "install",
+        "--no-index",
+        "--no-compile",
+        "--target",
+        "site",
+    ];
     let distribution = format!("hourhand-{}", version.replace("-rc.", "rc"));
     let wheel = format!("{distribution}-py3-none-any.whl");
     succeeds(Command::new(python()).args(pip).arg(wheel).current_dir(app));
     fs::write(app.join("package.json"), "{}").expect("a file");
     let npm = ["install", "--offline", "--no-audit", "--cache", "cache"];
-    succeeds(Command::new("npm").args(npm).arg(format!("./hourhand-{version}.tgz")).current_dir(app));
+    succeeds(
+        Command::new("npm")
+            .args(npm)
+            .arg(format!("./hourhand-{version}.tgz"))
+            .current_dir(app),
+    );
 
     let (py, js) = (app.join("site/hourhand"), app.join("node_modules/hourhand"));
-    let read = |path: &Path| fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    let read =
+        |path: &Path| fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     for wit in [py.join("build/job.wit"), js.join("build/job.wit")] {
-        assert!(!wit.is_symlink() && read(&wit) == read(&root.join("wit/job.wit")), "{}", wit.display());
+        assert!(
+            !wit.is_symlink() && read(&wit) == read(&root.join("wit/job.wit")),
+            "{}",
+            wit.display()
+        );
     }
     assert!(py.join("py.typed").is_file());
     let manifest: Value = serde_json::from_slice(&read(&js.join("package.json"))).expect("JSON");
@@ -61,8 +86,10 @@ fn the_installed_packages_enqueue_over_http_and_into_the_outbox_table() {
     let (_runner, api) = runner_with_api(&here, &["--lease", "5m"]);
     let api = api.with_token(&here, "app", &["--role", "enqueue,cancel,result"]);
     // Both use the ids `.` and `..`. The second names its queue.
-    for (program, options, file) in [("node", &[][..], "installed.mjs"), ("python3", &["-S"], "installed.py")]
-    {
+    for (program, options, file) in [
+        ("node", &[][..], "installed.mjs"),
+        ("python3", &["-S"], "installed.py"),
+    ] {
         fs::copy(root.join("tests/clients").join(file), app.join(file)).expect("a copy");
         succeeds(
             Command::new(program)

@@ -33,11 +33,27 @@ fn follows(newcomer: &mut Newcomer, recipe: impl IntoIterator<Item = Block>) {
 }
 
 /// Follows the recipe, without the steps for the other server. `usual_port` is the server's port on the page.
-fn closes_the_unpaid_order(mut newcomer: Newcomer, database: &Database, usual_port: u16, other: &str) {
+fn closes_the_unpaid_order(
+    mut newcomer: Newcomer,
+    database: &Database,
+    usual_port: u16,
+    other: &str,
+) {
     newcomer.ports.push((usual_port, database.port()));
-    follows(&mut newcomer, recipe("Close unpaid orders").into_iter().filter(|block| block.heading != other));
-    assert_eq!(database.admin("select id, state from orders order by id"), "7\tclosed\n8\tpaid");
-    assert_eq!(database.admin("select count(*) from hourhand_receipts"), "2");
+    follows(
+        &mut newcomer,
+        recipe("Close unpaid orders")
+            .into_iter()
+            .filter(|block| block.heading != other),
+    );
+    assert_eq!(
+        database.admin("select id, state from orders order by id"),
+        "7\tclosed\n8\tpaid"
+    );
+    assert_eq!(
+        database.admin("select count(*) from hourhand_receipts"),
+        "2"
+    );
 }
 
 #[test]
@@ -63,7 +79,14 @@ fn the_recipes_in_python_do_what_they_show() {
     }
     follows(&mut newcomer, recipe("Run a job every night"));
     let reports = newcomer.types("hourhand job list --kind report_close --state completed");
-    assert_eq!(reports.lines().filter(|line| line.contains("report_close")).count(), 2, "{reports}");
+    assert_eq!(
+        reports
+            .lines()
+            .filter(|line| line.contains("report_close"))
+            .count(),
+        2,
+        "{reports}"
+    );
 }
 
 #[test]
@@ -72,7 +95,10 @@ fn an_order_is_closed_in_postgres() {
     database.start();
     let newcomer = Newcomer::with_the_source();
     let (dir, port) = (database.dir(), database.port());
-    newcomer.runs(&format!("export PGHOST='{}' PGPORT={port} PGUSER=postgres", dir.display()));
+    newcomer.runs(&format!(
+        "export PGHOST='{}' PGPORT={port} PGUSER=postgres",
+        dir.display()
+    ));
     closes_the_unpaid_order(newcomer, &database, 5432, "With MySQL or MariaDB");
 }
 
@@ -81,7 +107,10 @@ fn an_order_is_closed_in_mariadb() {
     let mut database = DatabaseKind::MariaDb.prepare();
     database.start();
     let newcomer = Newcomer::with_the_source();
-    let login = format!("[client]\nuser = root\nsocket = {}\n", database.dir().join("mysql.sock").display());
+    let login = format!(
+        "[client]\nuser = root\nsocket = {}\n",
+        database.dir().join("mysql.sock").display()
+    );
     fs::write(newcomer.home.path().join(".my.cnf"), login).expect("a file");
     closes_the_unpaid_order(newcomer, &database, 3306, "With PostgreSQL");
 }

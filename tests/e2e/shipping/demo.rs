@@ -48,14 +48,17 @@ impl Demo {
     }
 
     fn shows(&self, words: &str) {
-        eventually(words, Duration::from_secs(60), || self.shown().contains(words).then_some(()));
+        eventually(words, Duration::from_secs(60), || {
+            self.shown().contains(words).then_some(())
+        });
     }
 
     /// Its exit code once it has ended; fails when anything of it is left.
     #[track_caller]
     fn end(&mut self) -> Option<i32> {
-        let status =
-            eventually("the demo ends", Duration::from_secs(60), || self.child.try_wait().expect("wait"));
+        let status = eventually("the demo ends", Duration::from_secs(60), || {
+            self.child.try_wait().expect("wait")
+        });
         let tmp = self.dir.path().join("tmp");
         let left = processes_in(&tmp);
         // Whatever it left is not left to the machine.
@@ -75,7 +78,10 @@ impl Demo {
     /// What Ctrl-C does in a terminal: to all processes in the foreground.
     fn interrupt(&self, everybody: bool) {
         let pid = self.child.id() as i32;
-        assert!(signal(if everybody { -pid } else { pid }, libc::SIGINT), "the demo runs");
+        assert!(
+            signal(if everybody { -pid } else { pid }, libc::SIGINT),
+            "the demo runs"
+        );
     }
 }
 
@@ -92,17 +98,24 @@ impl Drop for Demo {
 /// Sends a signal to a process, or to a group for a negative number; false when there is none any more.
 fn signal(to: i32, signal: i32) -> bool {
     // SAFETY: kill() has no memory effects; the process and the group are of a child of ours.
-    #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+    #[allow(
+        unsafe_code,
+        reason = "the standard library sends no signals but SIGKILL"
+    )]
     let sent = unsafe { libc::kill(to, signal) };
     sent == 0
 }
 
 /// Processes that work in a directory or below it, by id.
 fn processes_in(folder: &Path) -> Vec<i32> {
-    let processes = fs::read_dir("/proc").expect("/proc").filter_map(|entry| entry.ok().map(|e| e.path()));
-    let within =
-        processes.filter(|path| fs::read_link(path.join("cwd")).is_ok_and(|cwd| cwd.starts_with(folder)));
-    within.filter_map(|path| path.file_name()?.to_str()?.parse().ok()).collect()
+    let processes = fs::read_dir("/proc")
+        .expect("/proc")
+        .filter_map(|entry| entry.ok().map(|e| e.path()));
+    let within = processes
+        .filter(|path| fs::read_link(path.join("cwd")).is_ok_and(|cwd| cwd.starts_with(folder)));
+    within
+        .filter_map(|path| path.file_name()?.to_str()?.parse().ok())
+        .collect()
 }
 
 fn binary() -> &'static Path {
@@ -130,13 +143,29 @@ fn the_demo_closes_an_order_shows_a_retry_and_a_picture_and_leaves_nothing_behin
     }
     let states = |heading: &str| -> Vec<String> {
         // Below the heading come the names of the columns and a line.
-        let rows = shown.lines().skip_while(|line| !line.starts_with(heading)).skip(3).take(2);
-        rows.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" ")).collect()
+        let rows = shown
+            .lines()
+            .skip_while(|line| !line.starts_with(heading))
+            .skip(3)
+            .take(2);
+        rows.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "))
+            .collect()
     };
-    assert_eq!(states("The orders before"), ["7 unpaid", "8 paid"], "{shown}");
-    assert_eq!(states("The orders after"), ["7 closed", "8 paid"], "{shown}");
+    assert_eq!(
+        states("The orders before"),
+        ["7 unpaid", "8 paid"],
+        "{shown}"
+    );
+    assert_eq!(
+        states("The orders after"),
+        ["7 closed", "8 paid"],
+        "{shown}"
+    );
     let picture = fs::read(demo.dir.path().join("shown/thumbnail.png")).expect("the thumbnail");
-    assert!(picture.starts_with(b"\x89PNG") && picture.ends_with(b"IEND\xaeB`\x82"), "a whole picture");
+    assert!(
+        picture.starts_with(b"\x89PNG") && picture.ends_with(b"IEND\xaeB`\x82"),
+        "a whole picture"
+    );
 }
 
 #[test]
@@ -156,12 +185,20 @@ fn a_demo_that_fails_says_why_and_leaves_nothing_behind() {
     // A runner that runs, and commands that fail.
     let broken = dir.path().join("hourhand");
     let script = |first: &str| format!("#!/bin/sh\n{first}\nexec {} \"$@\"\n", binary().display());
-    fs::write(&broken, script(r#"[ "$1" = run ] || [ "$1" = database ] || exit 5"#)).expect("a script");
+    fs::write(
+        &broken,
+        script(r#"[ "$1" = run ] || [ "$1" = database ] || exit 5"#),
+    )
+    .expect("a script");
     fs::set_permissions(&broken, fs::Permissions::from_mode(0o755)).expect("executable");
     let mut demo = Demo::start(&broken);
     assert_eq!(demo.end(), Some(5), "{}", demo.shown());
     // A runner that does not start.
-    fs::write(&broken, script(r#"[ "$1" != run ] || { echo no luck >&2; exit 1; }"#)).expect("a script");
+    fs::write(
+        &broken,
+        script(r#"[ "$1" != run ] || { echo no luck >&2; exit 1; }"#),
+    )
+    .expect("a script");
     let mut demo = Demo::start(&broken);
     assert_eq!(demo.end(), Some(1), "{}", demo.shown());
     assert!(

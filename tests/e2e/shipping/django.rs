@@ -25,8 +25,16 @@ python manage.py makemigrations shop"#;
 
 /// Adds a block to the file in its first line. The tests have Django 5.2, and so the backport.
 fn appends(reader: &Newcomer, code: &str) {
-    let name = code.lines().next().and_then(|line| line.strip_prefix("# ")).expect("a file's name");
-    let mut file = File::options().create(true).append(true).open(reader.home.path().join(name)).expect(name);
+    let name = code
+        .lines()
+        .next()
+        .and_then(|line| line.strip_prefix("# "))
+        .expect("a file's name");
+    let mut file = File::options()
+        .create(true)
+        .append(true)
+        .open(reader.home.path().join(name))
+        .expect(name);
     writeln!(file, "{}", code.replace("django.tasks", "django_tasks")).expect(name);
 }
 
@@ -62,7 +70,9 @@ fn the_tutorial_for_django_does_what_it_shows() {
             } else if line.starts_with("job=") {
                 reader.types(&format!("{line}; export job"));
                 eventually("the job is scheduled", WITHIN, || {
-                    text(&reader.runs("hourhand job show $job").stdout).contains("scheduled").then_some(())
+                    text(&reader.runs("hourhand job show $job").stdout)
+                        .contains("scheduled")
+                        .then_some(())
                 });
                 waits_for_orders(&reader, "unpaid");
             } else {
@@ -74,14 +84,20 @@ fn the_tutorial_for_django_does_what_it_shows() {
     // The page's last two blocks, which the running receiver hasn't loaded.
     let twice = "from mysite.urls import TaskReceiver\n\
                  for _ in 1, 2: TaskReceiver().run('app.shop.tasks.renew_subscription', id=1)";
-    reader.types(&format!(". ./hourhand.env; python manage.py shell -c \"{twice}\""));
+    reader.types(&format!(
+        ". ./hourhand.env; python manage.py shell -c \"{twice}\""
+    ));
     waits_for_orders(&reader, "closed,unpaid");
 }
 
 #[test]
 fn the_tables_of_django_and_sqlalchemy_are_those_of_the_runner() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    for kind in [DatabaseKind::Sqlite, DatabaseKind::Postgres, DatabaseKind::MariaDb] {
+    for kind in [
+        DatabaseKind::Sqlite,
+        DatabaseKind::Postgres,
+        DatabaseKind::MariaDb,
+    ] {
         let mut database = kind.prepare();
         database.start();
         let output = Command::new(python())
@@ -90,6 +106,11 @@ fn the_tables_of_django_and_sqlalchemy_are_those_of_the_runner() {
             .env("PYTHONPATH", root.join("sdk/python"))
             .output()
             .expect("run Python");
-        assert!(output.status.success(), "{kind:?}: {}{}", text(&output.stdout), text(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{kind:?}: {}{}",
+            text(&output.stdout),
+            text(&output.stderr)
+        );
     }
 }

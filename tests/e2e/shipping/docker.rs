@@ -10,7 +10,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the source")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("..")
+        .canonicalize()
+        .expect("the source")
 }
 
 fn from_root(name: &str) -> String {
@@ -20,8 +23,12 @@ fn from_root(name: &str) -> String {
 /// The instructions of the Dockerfile, each as its words.
 fn instructions() -> Vec<Vec<String>> {
     let text = from_root("Dockerfile").replace("\\\n", " ");
-    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines.map(|line| line.split_whitespace().map(str::to_owned).collect()).collect()
+    let lines = text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines
+        .map(|line| line.split_whitespace().map(str::to_owned).collect())
+        .collect()
 }
 
 /// The rules of a `.dockerignore`: whether each is an exception, and its pattern.
@@ -29,12 +36,21 @@ struct Ignore<'a>(Vec<(bool, &'a str)>);
 
 impl<'a> Ignore<'a> {
     fn read(text: &'a str) -> Self {
-        let lines = text.lines().filter(|line| !line.starts_with('#')).map(str::trim);
+        let lines = text
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .map(str::trim);
         let rules = lines.filter(|line| !line.is_empty()).map(|line| {
             let pattern = line.trim_start_matches('!').trim_matches('/');
-            let is_plain = |part: &str| !part.contains(['*', '?', '[', '\\']) && part != "." && part != "..";
-            let is_known = pattern.split('/').all(|part| part == "*" || part == "**" || is_plain(part));
-            assert!(is_known, "this test knows only names, * and ** between slashes: {line}");
+            let is_plain =
+                |part: &str| !part.contains(['*', '?', '[', '\\']) && part != "." && part != "..";
+            let is_known = pattern
+                .split('/')
+                .all(|part| part == "*" || part == "**" || is_plain(part));
+            assert!(
+                is_known,
+                "this test knows only names, * and ** between slashes: {line}"
+            );
             (line.starts_with('!'), pattern)
         });
         Self(rules.collect())
@@ -44,14 +60,20 @@ impl<'a> Ignore<'a> {
     fn excludes(&self, path: &str) -> bool {
         let path: Vec<&str> = path.split('/').collect();
         let matches = |pattern: &str| begins_with(&path, &pattern.split('/').collect::<Vec<_>>());
-        self.0.iter().rfind(|(_, pattern)| matches(pattern)).is_some_and(|(is_exception, _)| !is_exception)
+        self.0
+            .iter()
+            .rfind(|(_, pattern)| matches(pattern))
+            .is_some_and(|(is_exception, _)| !is_exception)
     }
 
     /// Docker enters an excluded directory only if an exception begins with its path.
     fn enters(&self, directory: &str) -> bool {
         let inside = format!("{directory}/");
         !self.excludes(directory)
-            || self.0.iter().any(|(is_exception, pattern)| *is_exception && pattern.starts_with(&inside))
+            || self
+                .0
+                .iter()
+                .any(|(is_exception, pattern)| *is_exception && pattern.starts_with(&inside))
     }
 
     /// Copies what Docker would send of a directory of the source. A link stays a link.
@@ -59,7 +81,10 @@ impl<'a> Ignore<'a> {
         fs::create_dir_all(context.join(directory)).expect("a directory");
         for entry in fs::read_dir(root().join(directory)).expect("a directory") {
             let entry = entry.expect("an entry");
-            let (path, kind) = (directory.join(entry.file_name()), entry.file_type().expect("a type"));
+            let (path, kind) = (
+                directory.join(entry.file_name()),
+                entry.file_type().expect("a type"),
+            );
             let name = path.to_str().expect("UTF-8");
             if kind.is_dir() {
                 if self.enters(name) {
@@ -68,7 +93,11 @@ impl<'a> Ignore<'a> {
             } else if self.excludes(name) {
                 continue;
             } else if kind.is_symlink() {
-                symlink(fs::read_link(entry.path()).expect("a link"), context.join(path)).expect("a link");
+                symlink(
+                    fs::read_link(entry.path()).expect("a link"),
+                    context.join(path),
+                )
+                .expect("a link");
             } else {
                 fs::copy(entry.path(), context.join(path)).expect("a copy");
             }
@@ -80,8 +109,12 @@ fn begins_with(path: &[&str], pattern: &[&str]) -> bool {
     match (path, pattern) {
         (_, []) => true,
         ([], _) => false,
-        ([_, below @ ..], ["**", rest @ ..]) => begins_with(path, rest) || begins_with(below, pattern),
-        ([name, below @ ..], [part, rest @ ..]) => (*part == "*" || part == name) && begins_with(below, rest),
+        ([_, below @ ..], ["**", rest @ ..]) => {
+            begins_with(path, rest) || begins_with(below, pattern)
+        }
+        ([name, below @ ..], [part, rest @ ..]) => {
+            (*part == "*" || part == name) && begins_with(below, rest)
+        }
     }
 }
 
@@ -95,45 +128,87 @@ fn context(dockerignore: &str) -> TempDir {
 /// Runs cargo offline in a directory, and returns what it printed.
 fn cargo(directory: &Path, arguments: &str) -> String {
     let mut command = Command::new(env!("CARGO"));
-    let output = command.args(arguments.split(' ')).arg("--frozen").current_dir(directory).output();
+    let output = command
+        .args(arguments.split(' '))
+        .arg("--frozen")
+        .current_dir(directory)
+        .output();
     let output = output.expect("run cargo");
-    assert!(output.status.success(), "cargo {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "cargo {arguments}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
 /// The packages that the Dockerfile compiles, as cargo finds them in this directory.
 fn packages(directory: &Path) -> BTreeSet<String> {
     let words = instructions().concat();
-    let package = &words.windows(2).find(|pair| pair[0] == "-p").expect("cargo build -p")[1];
-    let tree = cargo(directory, &format!("tree --package {package} --edges normal,build --prefix none"));
-    tree.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+    let package = &words
+        .windows(2)
+        .find(|pair| pair[0] == "-p")
+        .expect("cargo build -p")[1];
+    let tree = cargo(
+        directory,
+        &format!("tree --package {package} --edges normal,build --prefix none"),
+    );
+    tree.lines()
+        .filter_map(|line| line.split(' ').next())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// The files that the compiler has read for the newest build of a library, by its dep-info file.
 fn read_by_compiler(library: &str) -> Vec<String> {
     let deps = Path::new(env!("CARGO_BIN_EXE_hourhand")).with_file_name("deps");
-    let builds = fs::read_dir(&deps).expect("a directory").filter_map(|entry| {
-        let entry = entry.expect("an entry");
-        let name = entry.file_name().into_string().ok()?;
-        let hash = name.strip_prefix(&format!("lib{library}-"))?.strip_suffix(".rlib")?;
-        Some((entry.metadata().ok()?.modified().ok()?, deps.join(format!("{library}-{hash}.d"))))
-    });
-    let (_, file) = builds.max().unwrap_or_else(|| panic!("{} has no build of {library}", deps.display()));
-    let rules = fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+    let builds = fs::read_dir(&deps)
+        .expect("a directory")
+        .filter_map(|entry| {
+            let entry = entry.expect("an entry");
+            let name = entry.file_name().into_string().ok()?;
+            let hash = name
+                .strip_prefix(&format!("lib{library}-"))?
+                .strip_suffix(".rlib")?;
+            Some((
+                entry.metadata().ok()?.modified().ok()?,
+                deps.join(format!("{library}-{hash}.d")),
+            ))
+        });
+    let (_, file) = builds
+        .max()
+        .unwrap_or_else(|| panic!("{} has no build of {library}", deps.display()));
+    let rules =
+        fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     // Each file has a rule of its own, without prerequisites. Only the lints read clippy.toml.
-    let files = rules.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.strip_suffix(':'));
-    let files = files.filter(|file| !file.ends_with("clippy.toml")).map(|file| file.replace("\\ ", " "));
+    let files = rules
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| line.strip_suffix(':'));
+    let files = files
+        .filter(|file| !file.ends_with("clippy.toml"))
+        .map(|file| file.replace("\\ ", " "));
     // Build scripts write these during the build.
-    files.filter(|file| !Path::new(file).starts_with(deps.with_file_name("build"))).collect()
+    files
+        .filter(|file| !Path::new(file).starts_with(deps.with_file_name("build")))
+        .collect()
 }
 
 /// The files of the source that the Dockerfile's build reads, by the paths under which it opens them.
 fn needed() -> BTreeSet<PathBuf> {
     let root = root();
     let mut files = vec!["Cargo.toml".to_owned(), "Cargo.lock".to_owned()];
-    for words in instructions().iter().filter(|words| ["COPY", "ADD"].contains(&&*words[0])) {
+    for words in instructions()
+        .iter()
+        .filter(|words| ["COPY", "ADD"].contains(&&*words[0]))
+    {
         if !words.iter().any(|word| word.starts_with("--from=")) {
-            files.extend(words[1..words.len() - 1].iter().filter(|word| !word.starts_with("--")).cloned());
+            files.extend(
+                words[1..words.len() - 1]
+                    .iter()
+                    .filter(|word| !word.starts_with("--"))
+                    .cloned(),
+            );
         }
     }
     let compiled = packages(&root);
@@ -153,19 +228,33 @@ fn needed() -> BTreeSet<PathBuf> {
             }
         }
     }
-    files.iter().filter_map(|file| Some(root.join(file).strip_prefix(&root).ok()?.to_owned())).collect()
+    files
+        .iter()
+        .filter_map(|file| Some(root.join(file).strip_prefix(&root).ok()?.to_owned()))
+        .collect()
 }
 
 /// The needed files that a context lacks, by their real paths. A link must lead to a file inside the context.
 fn missing(context: &Path) -> BTreeSet<String> {
     let (root, context) = (root(), context.canonicalize().expect("the context"));
-    let is_there =
-        |file: &PathBuf| context.join(file).canonicalize().is_ok_and(|real| real.starts_with(&context));
+    let is_there = |file: &PathBuf| {
+        context
+            .join(file)
+            .canonicalize()
+            .is_ok_and(|real| real.starts_with(&context))
+    };
     let real = |file: PathBuf| {
         let real = root.join(&file).canonicalize().unwrap_or(file);
-        real.strip_prefix(&root).unwrap_or(&real).display().to_string()
+        real.strip_prefix(&root)
+            .unwrap_or(&real)
+            .display()
+            .to_string()
     };
-    needed().into_iter().filter(|file| !is_there(file)).map(real).collect()
+    needed()
+        .into_iter()
+        .filter(|file| !is_there(file))
+        .map(real)
+        .collect()
 }
 
 #[test]
@@ -179,14 +268,28 @@ fn the_context_has_every_file_that_the_build_reads() {
 #[test]
 fn the_notices_can_be_made_from_the_context() {
     let context = context(&from_root(".dockerignore"));
-    let commands = instructions().iter().map(|words| words.join(" ")).collect::<Vec<_>>().join(" && ");
-    let is_for_notices = |command: &&str| command.contains("/out/doc") && !command.starts_with("COPY");
+    let commands = instructions()
+        .iter()
+        .map(|words| words.join(" "))
+        .collect::<Vec<_>>()
+        .join(" && ");
+    let is_for_notices =
+        |command: &&str| command.contains("/out/doc") && !command.starts_with("COPY");
     for command in commands.split(" && ").filter(is_for_notices) {
         let mut shell = Command::new("sh");
-        let output = shell.args(["-c", &command.replace("/out/", "out/")]).current_dir(&context).output();
-        assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{command}: {output:?}");
+        let output = shell
+            .args(["-c", &command.replace("/out/", "out/")])
+            .current_dir(&context)
+            .output();
+        assert!(
+            output.as_ref().is_ok_and(|output| output.status.success()),
+            "{command}: {output:?}"
+        );
     }
-    for (file, text) in [("LICENSE", "Apache License"), ("THIRD-PARTY.txt", "\nwasmtime v")] {
+    for (file, text) in [
+        ("LICENSE", "Apache License"),
+        ("THIRD-PARTY.txt", "\nwasmtime v"),
+    ] {
         let written = fs::read_to_string(context.path().join("out/doc").join(file)).expect(file);
         assert!(written.contains(text), "{file}");
     }
@@ -196,9 +299,18 @@ fn the_notices_can_be_made_from_the_context() {
 fn a_link_that_leads_out_of_the_context_and_a_missing_manifest_are_found() {
     // The rules of the second release, whose image did not build.
     let context = context("*\n!Cargo.toml\n!Cargo.lock\n!lua\n!runner\n!sdk\n!wit\n**/target\n");
-    assert!(context.path().join("runner/crates/tools/templates/python/build.sh").is_symlink());
+    assert!(
+        context
+            .path()
+            .join("runner/crates/tools/templates/python/build.sh")
+            .is_symlink()
+    );
     let missing = missing(context.path());
-    for file in ["examples/typescript/tsconfig.json", "examples/python/build.sh", "tests/stores/Cargo.toml"] {
+    for file in [
+        "examples/typescript/tsconfig.json",
+        "examples/python/build.sh",
+        "tests/stores/Cargo.toml",
+    ] {
         assert!(missing.contains(file), "{file} is not in {missing:#?}");
     }
 }
@@ -223,7 +335,15 @@ fn the_context_has_no_builds_downloads_or_stores() {
 #[test]
 fn the_directory_of_the_settings_belongs_to_root() {
     let instructions = instructions();
-    let last = |name: &str| instructions.iter().rposition(|words| words[0] == name).expect(name);
+    let last = |name: &str| {
+        instructions
+            .iter()
+            .rposition(|words| words[0] == name)
+            .expect(name)
+    };
     assert_eq!(instructions[last("WORKDIR")][1], "/etc/hourhand");
-    assert!(last("WORKDIR") < last("USER"), "Docker gives a new working directory to the current user");
+    assert!(
+        last("WORKDIR") < last("USER"),
+        "Docker gives a new working directory to the current user"
+    );
 }

@@ -11,14 +11,22 @@ use super::pages::anchor;
 use crate::commands::cli::text;
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the source")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("..")
+        .canonicalize()
+        .expect("the source")
 }
 
 /// Every page for users, by its path.
 fn pages() -> BTreeMap<PathBuf, String> {
-    let mut paths: Vec<PathBuf> = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"]
-        .map(|name| root().join(name))
-        .into();
+    let mut paths: Vec<PathBuf> = [
+        "README.md",
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+    ]
+    .map(|name| root().join(name))
+    .into();
     let mut folders = vec![root().join("docs")];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).expect("a directory of pages") {
@@ -30,7 +38,10 @@ fn pages() -> BTreeMap<PathBuf, String> {
             }
         }
     }
-    paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("a page"))).collect()
+    paths
+        .into_iter()
+        .map(|path| (path.clone(), fs::read_to_string(path).expect("a page")))
+        .collect()
 }
 
 /// The lines outside of fenced blocks.
@@ -46,7 +57,9 @@ fn prose(page: &str) -> impl Iterator<Item = &str> {
 /// The anchors of a page's headings.
 fn anchors(page: &str) -> BTreeSet<String> {
     let headings = prose(page).filter(|line| line.starts_with('#'));
-    headings.map(|line| anchor(line.trim_start_matches('#').trim())).collect()
+    headings
+        .map(|line| anchor(line.trim_start_matches('#').trim()))
+        .collect()
 }
 
 #[test]
@@ -60,23 +73,37 @@ fn every_link_leads_to_a_file_and_a_heading() {
                 continue;
             }
             let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-            let to = if file.is_empty() { path.clone() } else { path.parent().expect("a folder").join(file) };
+            let to = if file.is_empty() {
+                path.clone()
+            } else {
+                path.parent().expect("a folder").join(file)
+            };
             let known = to.canonicalize().ok().filter(|to| {
-                anchor.is_empty() || pages.get(to).is_some_and(|page| anchors(page).contains(anchor))
+                anchor.is_empty()
+                    || pages
+                        .get(to)
+                        .is_some_and(|page| anchors(page).contains(anchor))
             });
             if known.is_none() {
                 broken.push(format!("{}: {target}", path.display()));
             }
         }
     }
-    assert!(broken.is_empty(), "links that lead nowhere:\n{}", broken.join("\n"));
+    assert!(
+        broken.is_empty(),
+        "links that lead nowhere:\n{}",
+        broken.join("\n")
+    );
 }
 
 #[test]
 fn the_contents_list_every_page() {
     let docs = root().join("docs");
     let contents = fs::read_to_string(docs.join("SUMMARY.md")).expect("the contents");
-    for page in pages().keys().filter_map(|path| path.strip_prefix(&docs).ok()?.to_str()) {
+    for page in pages()
+        .keys()
+        .filter_map(|path| path.strip_prefix(&docs).ok()?.to_str())
+    {
         assert!(
             page == "SUMMARY.md" || contents.contains(&format!("]({page})")),
             "docs/SUMMARY.md lacks {page}"
@@ -110,10 +137,13 @@ fn words(line: &str) -> Vec<String> {
 
 /// The arguments of each call of `hourhand` in a line.
 fn calls(line: &str) -> Vec<Vec<String>> {
-    let is_operator = |word: &String| matches!(word.as_str(), "|" | "&" | ";" | "<" | ">" | "(" | ")" | "#");
+    let is_operator =
+        |word: &String| matches!(word.as_str(), "|" | "&" | ";" | "<" | ">" | "(" | ")" | "#");
     let begins_command = |before: &str| {
-        matches!(before, "" | "|" | "&" | ";" | "(" | "exec" | "do" | "then" | "--" | "!" | "time")
-            || before.contains('=')
+        matches!(
+            before,
+            "" | "|" | "&" | ";" | "(" | "exec" | "do" | "then" | "--" | "!" | "time"
+        ) || before.contains('=')
     };
     let words = words(line);
     let mut found = Vec::new();
@@ -122,7 +152,10 @@ fn calls(line: &str) -> Vec<Vec<String>> {
         // A container can have this name too.
         let is_name = words[..at].ends_with(&["docker".to_owned(), "exec".to_owned()]);
         if word == "hourhand" && begins_command(before) && !is_name {
-            let arguments = words[at + 1..].iter().take_while(|word| !is_operator(word)).cloned();
+            let arguments = words[at + 1..]
+                .iter()
+                .take_while(|word| !is_operator(word))
+                .cloned();
             found.push(arguments.collect());
         }
     }
@@ -134,16 +167,26 @@ fn shell_lines(page: &str) -> Vec<String> {
     let (mut lines, mut language, mut open) = (Vec::new(), None, String::new());
     for line in page.lines().map(str::trim_start) {
         if let Some(named) = line.strip_prefix("```") {
-            language = if language.is_none() { Some(named.to_owned()) } else { None };
+            language = if language.is_none() {
+                Some(named.to_owned())
+            } else {
+                None
+            };
             continue;
         }
         let code = match language.as_deref() {
             Some("sh") => Some(line),
-            Some("console") if open.is_empty() => line.strip_prefix("$ ").or_else(|| line.strip_prefix("# ")),
+            Some("console") if open.is_empty() => {
+                line.strip_prefix("$ ").or_else(|| line.strip_prefix("# "))
+            }
             Some("console") => Some(line),
             Some(_) => None,
             None => {
-                let inline = line.split('`').skip(1).step_by(2).filter(|code| code.starts_with("hourhand "));
+                let inline = line
+                    .split('`')
+                    .skip(1)
+                    .step_by(2)
+                    .filter(|code| code.starts_with("hourhand "));
                 lines.extend(inline.map(|code| code.replace(['[', ']', '…'], "")));
                 None
             }
@@ -164,40 +207,68 @@ fn every_command_line_is_one_that_the_program_takes() {
     let pages = pages();
     for (path, page) in &pages {
         calls.extend(
-            shell_lines(page).iter().flat_map(|line| self::calls(line)).map(|call| (call, path.as_path())),
+            shell_lines(page)
+                .iter()
+                .flat_map(|line| self::calls(line))
+                .map(|call| (call, path.as_path())),
         );
     }
     assert!(calls.len() > 100, "{} command lines", calls.len());
     let mut wrong = Vec::new();
     for (call, path) in &calls {
         // Help comes after everything else was read. A value such as DURATION stands for one.
-        let answer =
-            Command::new(env!("CARGO_BIN_EXE_hourhand")).args(call).arg("--help").env_clear().output();
+        let answer = Command::new(env!("CARGO_BIN_EXE_hourhand"))
+            .args(call)
+            .arg("--help")
+            .env_clear()
+            .output();
         let answer = answer.expect("run the binary");
         let error = text(&answer.stderr);
         let is_placeholder = error.contains("invalid value '") && {
             let value = error.split('\'').nth(1).unwrap_or_default();
-            !value.is_empty() && value.chars().all(|c| c.is_ascii_uppercase() || "_-~/.:".contains(c))
+            !value.is_empty()
+                && value
+                    .chars()
+                    .all(|c| c.is_ascii_uppercase() || "_-~/.:".contains(c))
         };
         if !answer.status.success() && !is_placeholder {
             let error = error.lines().next().unwrap_or_default();
-            wrong.push(format!("{}: hourhand {}: {error}", path.display(), call.join(" ")));
+            wrong.push(format!(
+                "{}: hourhand {}: {error}",
+                path.display(),
+                call.join(" ")
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), calls.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {}:\n{}",
+        wrong.len(),
+        calls.len(),
+        wrong.join("\n")
+    );
 }
 
 #[test]
 fn every_variable_exists() {
     let known: BTreeSet<String> = settings::all().map(settings::Setting::variable).collect();
     let mut sources = String::new();
-    let mut folders = ["runner/src", "runner/crates", "lua", "scripts", "examples", "tests/e2e"]
-        .map(|name| root().join(name))
-        .to_vec();
+    let mut folders = [
+        "runner/src",
+        "runner/crates",
+        "lua",
+        "scripts",
+        "examples",
+        "tests/e2e",
+    ]
+    .map(|name| root().join(name))
+    .to_vec();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).expect("a directory") {
             let path = entry.expect("an entry").path();
-            let skipped = ["node_modules", "venv", "target"].iter().any(|name| path.ends_with(name));
+            let skipped = ["node_modules", "venv", "target"]
+                .iter()
+                .any(|name| path.ends_with(name));
             if path.is_dir() && !skipped {
                 folders.push(path);
             } else if !skipped {
@@ -207,14 +278,18 @@ fn every_variable_exists() {
     }
     let is_name = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
     for (path, page) in pages() {
-        for name in
-            page.split("HOURHAND_").skip(1).map(|rest| rest.split(|c| !is_name(c)).next().unwrap_or_default())
+        for name in page
+            .split("HOURHAND_")
+            .skip(1)
+            .map(|rest| rest.split(|c| !is_name(c)).next().unwrap_or_default())
         {
             let variable = format!("HOURHAND_{name}");
             let setting = variable.replace("HOURHAND_DEFAULT_", "HOURHAND_");
             let is_example = variable == "HOURHAND_META_NAME";
-            let exists =
-                name.is_empty() || is_example || known.contains(&setting) || sources.contains(&variable);
+            let exists = name.is_empty()
+                || is_example
+                || known.contains(&setting)
+                || sources.contains(&variable);
             assert!(exists, "{}: there is no {variable}", path.display());
         }
     }
@@ -223,12 +298,32 @@ fn every_variable_exists() {
 #[test]
 fn the_exit_codes_are_those_of_the_help() {
     let page = fs::read_to_string(root().join("docs/reference/cli.md")).expect("a page");
-    let table = page.split_once("| code | meaning |\n").expect("a table of exit codes").1;
-    let rows = table.lines().skip(1).take_while(|line| line.starts_with('|'));
-    let documented: Vec<&str> = rows.map(|row| row.split('|').nth(1).unwrap_or_default().trim()).collect();
-    let help = Command::new(env!("CARGO_BIN_EXE_hourhand")).arg("--help").output().expect("run the binary");
-    let help = text(&help.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
-    let codes = help.split_once("Exit codes: ").expect("exit codes in the help").1;
-    let codes: Vec<&str> = codes.split([' ', ',']).filter(|word| word.parse::<u8>().is_ok()).collect();
+    let table = page
+        .split_once("| code | meaning |\n")
+        .expect("a table of exit codes")
+        .1;
+    let rows = table
+        .lines()
+        .skip(1)
+        .take_while(|line| line.starts_with('|'));
+    let documented: Vec<&str> = rows
+        .map(|row| row.split('|').nth(1).unwrap_or_default().trim())
+        .collect();
+    let help = Command::new(env!("CARGO_BIN_EXE_hourhand"))
+        .arg("--help")
+        .output()
+        .expect("run the binary");
+    let help = text(&help.stdout)
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
+    let codes = help
+        .split_once("Exit codes: ")
+        .expect("exit codes in the help")
+        .1;
+    let codes: Vec<&str> = codes
+        .split([' ', ','])
+        .filter(|word| word.parse::<u8>().is_ok())
+        .collect();
     assert_eq!(documented, codes);
 }

@@ -53,24 +53,38 @@ impl Source {
         }
         while let Some(at) = code.find("#[cfg(test)]") {
             let opens = at + code[at..].find(['{', ';']).expect("an item");
-            let end = if code[opens..].starts_with(';') { opens + 1 } else { end_of(&code, opens) };
+            let end = if code[opens..].starts_with(';') {
+                opens + 1
+            } else {
+                end_of(&code, opens)
+            };
             code.replace_range(at..end, "");
         }
-        Self { name, code, literals }
+        Self {
+            name,
+            code,
+            literals,
+        }
     }
 
     /// The string literals in a part of the code, without the values of fields.
     fn literals_in(&self, part: &str) -> Vec<&str> {
         let pieces: Vec<&str> = part.split('"').collect();
-        let pairs = pieces.chunks_exact(2).filter(|pair| !pair[0].trim_end().ends_with('='));
-        pairs.map(|pair| &*self.literals[pair[1].parse::<usize>().expect("a number")]).collect()
+        let pairs = pieces
+            .chunks_exact(2)
+            .filter(|pair| !pair[0].trim_end().ends_with('='));
+        pairs
+            .map(|pair| &*self.literals[pair[1].parse::<usize>().expect("a number")])
+            .collect()
     }
 
     /// The arguments of each call.
     fn arguments(&self, call: &str) -> Vec<&str> {
         let calls = self.code.match_indices(call).map(|(at, _)| at);
         let calls = calls.filter(|at| !self.code[..*at].ends_with(is_part_of_word));
-        calls.map(|at| &self.code[at + call.len()..end_of(&self.code, at + call.len() - 1)]).collect()
+        calls
+            .map(|at| &self.code[at + call.len()..end_of(&self.code, at + call.len() - 1)])
+            .collect()
     }
 }
 
@@ -117,9 +131,12 @@ fn end_of(code: &str, opens: usize) -> usize {
 }
 
 fn sources() -> Vec<Source> {
-    let files =
-        crate::harness::inputs::sources::all().into_iter().filter(|(name, _)| !name.contains("tests"));
-    files.map(|(name, text)| Source::read(name, &text)).collect()
+    let files = crate::harness::inputs::sources::all()
+        .into_iter()
+        .filter(|(name, _)| !name.contains("tests"));
+    files
+        .map(|(name, text)| Source::read(name, &text))
+        .collect()
 }
 
 /// A text of the source as the log shows it, with `…` for each value.
@@ -147,7 +164,9 @@ fn shown(literal: &str) -> String {
 }
 
 fn page(name: &str) -> String {
-    let path: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "docs", name].iter().collect();
+    let path: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "docs", name]
+        .iter()
+        .collect();
     fs::read_to_string(path).expect("a page of the documentation")
 }
 
@@ -155,14 +174,19 @@ fn page(name: &str) -> String {
 fn first_column(page: &str, heading: &str) -> BTreeSet<String> {
     let (mut found, mut is_in) = (BTreeSet::new(), false);
     for line in page.lines() {
-        let cell = line.strip_prefix("| ").and_then(|row| row.split(" |").next());
+        let cell = line
+            .strip_prefix("| ")
+            .and_then(|row| row.split(" |").next());
         match cell {
             None => is_in = is_in && line.starts_with("|--"),
             Some(cell) if !is_in => is_in = cell == heading,
             Some(cell) => found.extend(cell.split('`').skip(1).step_by(2).map(str::to_owned)),
         }
     }
-    assert!(!found.is_empty(), "there is no table with the heading {heading:?}");
+    assert!(
+        !found.is_empty(),
+        "there is no table with the heading {heading:?}"
+    );
     found
 }
 
@@ -175,11 +199,20 @@ fn listed(texts: &BTreeSet<String>) -> String {
 fn every_warning_and_error_of_the_log_is_explained() {
     let mut logged = BTreeSet::new();
     for source in sources() {
-        for (call, _) in CALLS.iter().filter(|(_, files)| source.name.starts_with(files)) {
+        for (call, _) in CALLS
+            .iter()
+            .filter(|(_, files)| source.name.starts_with(files))
+        {
             for arguments in source.arguments(call) {
                 let mut texts = source.literals_in(arguments);
-                texts.retain(|text| text.contains(char::is_alphabetic) && !MADE_ELSEWHERE.contains(text));
-                logged.extend(texts.into_iter().map(|text| (shown(text), source.name.clone())));
+                texts.retain(|text| {
+                    text.contains(char::is_alphabetic) && !MADE_ELSEWHERE.contains(text)
+                });
+                logged.extend(
+                    texts
+                        .into_iter()
+                        .map(|text| (shown(text), source.name.clone())),
+                );
             }
         }
     }
@@ -206,12 +239,14 @@ fn every_warning_and_error_of_the_log_is_explained() {
 fn every_line_passes_or_names_its_problem() {
     let (lines, mut named) = (page("reference/log-lines.md"), BTreeSet::new());
     let troubles = BTreeSet::from(Trouble::ALL.map(|trouble| trouble.to_string()));
-    let tables =
-        lines.split("\n\n").filter(|part| part.starts_with("| line |") || part.starts_with("| message |"));
+    let tables = lines
+        .split("\n\n")
+        .filter(|part| part.starts_with("| line |") || part.starts_with("| message |"));
     for row in tables.flat_map(|table| table.lines().skip(2)) {
         for word in row.split('|').nth(3).unwrap_or_default().split(',') {
             let word = word.trim_matches([' ', '`']);
-            let is_problem = troubles.contains(word) || Delay::ALL.map(Delay::as_str).contains(&word);
+            let is_problem =
+                troubles.contains(word) || Delay::ALL.map(Delay::as_str).contains(&word);
             assert!(
                 is_problem || ["passes", "advice"].contains(&word),
                 "expected a cause, a trouble, `passes` or `advice` in the third column of\n{row}"
@@ -219,12 +254,21 @@ fn every_line_passes_or_names_its_problem() {
             named.insert(word.to_owned());
         }
     }
-    assert_eq!(&troubles - &named, BTreeSet::new(), "no line leads to these troubles");
-    assert_eq!(first_column(&page("operate/problems.md"), "trouble"), troubles);
+    assert_eq!(
+        &troubles - &named,
+        BTreeSet::new(),
+        "no line leads to these troubles"
+    );
+    assert_eq!(
+        first_column(&page("operate/problems.md"), "trouble"),
+        troubles
+    );
     let sources = sources();
     for trouble in Trouble::ALL {
         let calls = ["begin", "recur", "set"].map(|verb| format!("Trouble::{trouble:?}.{verb}("));
-        let is_raised = sources.iter().any(|source| calls.iter().any(|call| source.code.contains(call)));
+        let is_raised = sources
+            .iter()
+            .any(|source| calls.iter().any(|call| source.code.contains(call)));
         assert!(is_raised, "no code reports the trouble {trouble}");
     }
 }
@@ -232,12 +276,20 @@ fn every_line_passes_or_names_its_problem() {
 #[test]
 fn every_text_that_is_explained_is_in_the_source() {
     let sources = sources();
-    let texts: Vec<String> = sources.iter().flat_map(|s| &s.literals).map(|text| shown(text)).collect();
+    let texts: Vec<String> = sources
+        .iter()
+        .flat_map(|s| &s.literals)
+        .map(|text| shown(text))
+        .collect();
     let is_there = |part: &str| texts.iter().any(|text| text.contains(part));
     let name = "reference/log-lines.md";
     for heading in ["line", "message", "`why`"] {
         let mut stale = first_column(&page(name), heading);
-        stale.retain(|text| !text.split('…').all(|part| is_there(part.trim_matches([' ', ':']))));
+        stale.retain(|text| {
+            !text
+                .split('…')
+                .all(|part| is_there(part.trim_matches([' ', ':'])))
+        });
         assert!(
             stale.is_empty(),
             "docs/{name} explains texts that the program no longer has. Correct or delete their rows:\n{}",
@@ -257,9 +309,20 @@ fn every_check_of_the_doctor_is_explained() {
         "doctor/outboxes.rs",
         "doctor/releases.rs",
     ] {
-        let source = sources.iter().find(|source| source.name.ends_with(name)).expect("a file with checks");
-        let lists = source.code.split("CHECKS: [&str;").skip(1).filter_map(|list| list.split("];").next());
-        checks.extend(lists.flat_map(|list| source.literals_in(list)).map(str::to_owned));
+        let source = sources
+            .iter()
+            .find(|source| source.name.ends_with(name))
+            .expect("a file with checks");
+        let lists = source
+            .code
+            .split("CHECKS: [&str;")
+            .skip(1)
+            .filter_map(|list| list.split("];").next());
+        checks.extend(
+            lists
+                .flat_map(|list| source.literals_in(list))
+                .map(str::to_owned),
+        );
     }
     assert!(checks.len() > 40, "found only {checks:?}");
     let explained = first_column(&page("operate/doctor.md"), "check");

@@ -27,16 +27,24 @@ const USER: u32 = 1_000_650_000;
 fn output(command: &mut Command) -> String {
     let output = command.output().expect("it runs");
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{command:?}: {said}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command:?}: {said}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     said
 }
 
 fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("expected a text in the manifests, got {value}"))
+    value
+        .as_str()
+        .unwrap_or_else(|| panic!("expected a text in the manifests, got {value}"))
 }
 
 fn list(value: &Value) -> &[Value] {
-    value.as_array().unwrap_or_else(|| panic!("expected a list in the manifests, got {value}"))
+    value
+        .as_array()
+        .unwrap_or_else(|| panic!("expected a list in the manifests, got {value}"))
 }
 
 /// The pod of the Deployment, with its volumes below a directory.
@@ -55,13 +63,27 @@ impl<'a> Pod<'a> {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/test/kubernetes.sh");
         let all = serde_json::from_str(&output(Command::new(script).arg("--json"))).expect("JSON");
         fs::set_permissions(here.dir.path(), Permissions::from_mode(0o755)).expect("a mode");
-        let user = here.command(&["--version"]).uid(USER).gid(USER).output().is_ok().then_some(USER);
+        let user = here
+            .command(&["--version"])
+            .uid(USER)
+            .gid(USER)
+            .output()
+            .is_ok()
+            .then_some(USER);
         if user.is_none() {
             not_tried("a pod of another user: the test runs it as its own");
         }
-        let mut pod = Self { here, all, root: here.dir.path().join("pod"), user, store: String::new() };
+        let mut pod = Self {
+            here,
+            all,
+            root: here.dir.path().join("pod"),
+            user,
+            store: String::new(),
+        };
         pod.store = pod.moved(store);
-        list(&pod.container()["volumeMounts"]).iter().for_each(|mount| pod.make_volume(mount));
+        list(&pod.container()["volumeMounts"])
+            .iter()
+            .for_each(|mount| pod.make_volume(mount));
         pod
     }
 
@@ -75,9 +97,14 @@ impl<'a> Pod<'a> {
 
     /// A text of the container, with its paths below the root. The test's own paths are in /tmp, which stays.
     fn moved(&self, original: &str) -> String {
-        let paths = list(&self.container()["volumeMounts"]).iter().map(|mount| text(&mount["mountPath"]));
-        let moved = |all: String, path: &str| all.replace(path, &format!("{}{path}", self.root.display()));
-        paths.filter(|path| *path != "/tmp").fold(original.to_owned(), moved)
+        let paths = list(&self.container()["volumeMounts"])
+            .iter()
+            .map(|mount| text(&mount["mountPath"]));
+        let moved =
+            |all: String, path: &str| all.replace(path, &format!("{}{path}", self.root.display()));
+        paths
+            .filter(|path| *path != "/tmp")
+            .fold(original.to_owned(), moved)
     }
 
     fn path_of(&self, mount: &Value) -> PathBuf {
@@ -86,19 +113,26 @@ impl<'a> Pod<'a> {
 
     /// An empty directory for all users, or the files of a ConfigMap or a Secret behind two links each.
     fn make_volume(&self, mount: &Value) {
-        let volume = list(&self.spec()["volumes"]).iter().find(|volume| volume["name"] == mount["name"]);
-        let (volume, dir) = (volume.expect("a volume for each mount"), self.path_of(mount));
+        let volume = list(&self.spec()["volumes"])
+            .iter()
+            .find(|volume| volume["name"] == mount["name"]);
+        let (volume, dir) = (
+            volume.expect("a volume for each mount"),
+            self.path_of(mount),
+        );
         fs::create_dir_all(&dir).expect("a directory");
         let (files, mode) = match (&volume["configMap"], &volume["secret"]) {
             (Value::Null, Value::Null) => {
                 return fs::set_permissions(&dir, Permissions::from_mode(0o777)).expect("a mode");
             }
-            (source, Value::Null) => {
-                (&self.named("ConfigMap", &source["name"])["data"], &source["defaultMode"])
-            }
-            (_, source) => {
-                (&self.named("Secret", &source["secretName"])["stringData"], &source["defaultMode"])
-            }
+            (source, Value::Null) => (
+                &self.named("ConfigMap", &source["name"])["data"],
+                &source["defaultMode"],
+            ),
+            (_, source) => (
+                &self.named("Secret", &source["secretName"])["stringData"],
+                &source["defaultMode"],
+            ),
         };
         fs::create_dir(dir.join("..2026_01_01")).expect("a directory");
         symlink("..2026_01_01", dir.join("..data")).expect("a link");
@@ -112,7 +146,10 @@ impl<'a> Pod<'a> {
     }
 
     fn named(&self, kind: &str, name: &Value) -> &Value {
-        assert_eq!(&self.all[kind]["metadata"]["name"], name, "the name of the {kind}");
+        assert_eq!(
+            &self.all[kind]["metadata"]["name"], name,
+            "the name of the {kind}"
+        );
         &self.all[kind]
     }
 
@@ -121,11 +158,23 @@ impl<'a> Pod<'a> {
         for mount in list(&self.container()["volumeMounts"]) {
             let dir = self.path_of(mount);
             if let Some(group) = self.user {
-                output(Command::new("chgrp").args(["-R", &group.to_string()]).arg(&dir));
+                output(
+                    Command::new("chgrp")
+                        .args(["-R", &group.to_string()])
+                        .arg(&dir),
+                );
             }
-            let rights = if mount["readOnly"] == true { "ug+rX" } else { "ug+rwX" };
+            let rights = if mount["readOnly"] == true {
+                "ug+rX"
+            } else {
+                "ug+rwX"
+            };
             output(Command::new("chmod").args(["-R", rights]).arg(&dir));
-            output(Command::new("find").arg(&dir).args("-type d -exec chmod g+s {} +".split(' ')));
+            output(
+                Command::new("find")
+                    .arg(&dir)
+                    .args("-type d -exec chmod g+s {} +".split(' ')),
+            );
         }
     }
 
@@ -142,8 +191,10 @@ impl<'a> Pod<'a> {
                 Some(value) => self.moved(value),
                 None => {
                     assert!(
-                        text(&self.named("Secret", &from["name"])["stringData"][text(&from["key"])])
-                            .contains("://")
+                        text(
+                            &self.named("Secret", &from["name"])["stringData"][text(&from["key"])]
+                        )
+                        .contains("://")
                     );
                     self.store.clone()
                 }
@@ -160,17 +211,25 @@ impl<'a> Pod<'a> {
     fn launch(&self) -> (Runner, Api) {
         self.mount();
         let args: Vec<&str> = list(&self.container()["args"]).iter().map(text).collect();
-        let runner =
-            self.here.spawned(self.here.command(&args), |command| _ = self.enter(command, "127.0.0.1:0"));
-        let open = eventually("the API is open", PATIENCE, || logged(&runner, "the HTTP API is open"));
-        let api = Api { address: text(&open["address"]).to_owned(), token: None };
+        let runner = self.here.spawned(self.here.command(&args), |command| {
+            _ = self.enter(command, "127.0.0.1:0")
+        });
+        let open = eventually("the API is open", PATIENCE, || {
+            logged(&runner, "the HTTP API is open")
+        });
+        let api = Api {
+            address: text(&open["address"]).to_owned(),
+            token: None,
+        };
         (runner, api)
     }
 
     /// The same, and waits for the startup probe.
     fn start(&self) -> (Runner, Api) {
         let (runner, api) = self.launch();
-        eventually("the startup probe", PATIENCE, || (self.probe(&api, "startupProbe") == 200).then_some(()));
+        eventually("the startup probe", PATIENCE, || {
+            (self.probe(&api, "startupProbe") == 200).then_some(())
+        });
         (runner, api)
     }
 
@@ -178,7 +237,13 @@ impl<'a> Pod<'a> {
     fn probe(&self, api: &Api, probe: &str) -> u16 {
         let get = &self.container()[probe]["httpGet"];
         assert_eq!(get["port"], self.container()["ports"][0]["name"]);
-        api.send("GET", text(&get["path"]), &[("Host", "10.244.1.7:7676")], None).status
+        api.send(
+            "GET",
+            text(&get["path"]),
+            &[("Host", "10.244.1.7:7676")],
+            None,
+        )
+        .status
     }
 
     /// `kubectl exec`.
@@ -190,10 +255,16 @@ impl<'a> Pod<'a> {
 
     /// The doctor's findings about the two directories.
     fn refused(&self, api: &Api, private_volumes: &str) -> Vec<Value> {
-        let said =
-            output(self.exec(api, &["doctor", "--json"]).env("HOURHAND_PRIVATE_VOLUMES", private_volumes));
+        let said = output(
+            self.exec(api, &["doctor", "--json"])
+                .env("HOURHAND_PRIVATE_VOLUMES", private_volumes),
+        );
         let found: Value = serde_json::from_str(&said).expect("JSON");
-        list(&found["items"]).iter().filter(|item| text(&item["check"]).ends_with("-dir")).cloned().collect()
+        list(&found["items"])
+            .iter()
+            .filter(|item| text(&item["check"]).ends_with("-dir"))
+            .cloned()
+            .collect()
     }
 }
 
@@ -204,75 +275,147 @@ fn logged(runner: &Runner, message: &str) -> Option<Value> {
 
 /// What the manifests must agree on among themselves.
 fn assert_consistent(pod: &Pod<'_>) {
-    let settings: toml::Table = text(&pod.all["ConfigMap"]["data"]["hourhand.toml"]).parse().expect("TOML");
+    let settings: toml::Table = text(&pod.all["ConfigMap"]["data"]["hourhand.toml"])
+        .parse()
+        .expect("TOML");
     let (port, service) = (&pod.container()["ports"][0], &pod.all["Service"]["spec"]);
-    assert_eq!(settings["http"].as_str(), Some(&*format!("0.0.0.0:{}", port["containerPort"])));
-    assert_eq!(settings["http_plain"].as_str(), Some("on"), "or the runner refuses that address");
+    assert_eq!(
+        settings["http"].as_str(),
+        Some(&*format!("0.0.0.0:{}", port["containerPort"]))
+    );
+    assert_eq!(
+        settings["http_plain"].as_str(),
+        Some("on"),
+        "or the runner refuses that address"
+    );
     assert_eq!(service["ports"][0]["targetPort"], port["name"]);
-    assert_eq!(service["selector"], pod.all["Deployment"]["spec"]["template"]["metadata"]["labels"]);
-    pod.named("Deployment", &pod.all["HorizontalPodAutoscaler"]["spec"]["scaleTargetRef"]["name"]);
-    let grace =
-        hourhand_util::units::duration_ms(settings["grace"].as_str().expect("a text")).expect("a duration");
-    let pause = pod.container()["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64().expect("seconds");
-    assert!(pod.spec()["terminationGracePeriodSeconds"].as_u64() >= Some(pause + grace / 1_000 + 15));
+    assert_eq!(
+        service["selector"],
+        pod.all["Deployment"]["spec"]["template"]["metadata"]["labels"]
+    );
+    pod.named(
+        "Deployment",
+        &pod.all["HorizontalPodAutoscaler"]["spec"]["scaleTargetRef"]["name"],
+    );
+    let grace = hourhand_util::units::duration_ms(settings["grace"].as_str().expect("a text"))
+        .expect("a duration");
+    let pause = pod.container()["lifecycle"]["preStop"]["sleep"]["seconds"]
+        .as_u64()
+        .expect("seconds");
+    assert!(
+        pod.spec()["terminationGracePeriodSeconds"].as_u64() >= Some(pause + grace / 1_000 + 15)
+    );
 }
 
-fn a_pod_of_the_manifests_serves_a_release_and_keeps_its_cache_and_token_over_a_new_mount(on: StoreKind) {
+fn a_pod_of_the_manifests_serves_a_release_and_keeps_its_cache_and_token_over_a_new_mount(
+    on: StoreKind,
+) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["echo"]);
     let is_file = store.url().starts_with("sqlite:");
     let pod = Pod::new(
         &here,
-        &if is_file { "sqlite:///var/lib/hourhand/hourhand.db".to_owned() } else { store.url() },
+        &if is_file {
+            "sqlite:///var/lib/hourhand/hourhand.db".to_owned()
+        } else {
+            store.url()
+        },
     );
     assert_consistent(&pod);
 
     let (mut first, api) = pod.start();
     let token = output(&mut pod.exec(&api, &["token", "add", "ci", "--role", "deploy"]));
     let url = format!("http://{}", api.address);
-    output(here.command(&["deploy", "handlers", "--url", &url]).env("HOURHAND_TOKEN", token.trim()));
+    output(
+        here.command(&["deploy", "handlers", "--url", &url])
+            .env("HOURHAND_TOKEN", token.trim()),
+    );
     output(&mut pod.exec(&api, &["enqueue", "echo", "1", "--wait"]));
     assert_eq!(first.stop().code(), Some(0));
 
     let (second, api) = pod.start();
     output(&mut pod.exec(&api, &["enqueue", "echo", "2", "--wait"]));
-    assert_eq!([pod.probe(&api, "readinessProbe"), pod.probe(&api, "livenessProbe")], [200; 2]);
+    assert_eq!(
+        [
+            pod.probe(&api, "readinessProbe"),
+            pod.probe(&api, "livenessProbe")
+        ],
+        [200; 2]
+    );
     let handlers: Value =
         serde_json::from_str(&output(&mut pod.exec(&api, &["api", "/v1/handlers"]))).expect("JSON");
     assert_eq!(handlers["items"][0]["from_cache"], true, "{handlers:#}");
     for log in [first.log(), second.log()] {
-        assert!(!log.contains("Permission denied") && !log.contains("private_volumes"), "{log}");
+        assert!(
+            !log.contains("Permission denied") && !log.contains("private_volumes"),
+            "{log}"
+        );
     }
-    let service = [("Host", &*format!("{}:7676", text(&pod.all["Service"]["metadata"]["name"])))];
-    assert_eq!(api.send("GET", "/v1/queues", &service, None).status, 401, "its name is known");
-    let metric = &pod.all["HorizontalPodAutoscaler"]["spec"]["metrics"][0]["external"]["metric"]["name"];
-    eventually("the metric, read with the token in the volume", PATIENCE, || {
-        output(&mut pod.exec(&api, &["api", "/metrics"]))
-            .contains(&format!("\n{}{{", text(metric)))
-            .then_some(())
-    });
+    let service = [(
+        "Host",
+        &*format!("{}:7676", text(&pod.all["Service"]["metadata"]["name"])),
+    )];
+    assert_eq!(
+        api.send("GET", "/v1/queues", &service, None).status,
+        401,
+        "its name is known"
+    );
+    let metric =
+        &pod.all["HorizontalPodAutoscaler"]["spec"]["metrics"][0]["external"]["metric"]["name"];
+    eventually(
+        "the metric, read with the token in the volume",
+        PATIENCE,
+        || {
+            output(&mut pod.exec(&api, &["api", "/metrics"]))
+                .contains(&format!("\n{}{{", text(metric)))
+                .then_some(())
+        },
+    );
 
     // Without the setting, both guards hold, and the doctor names the fix.
     assert_eq!(pod.refused(&api, "on"), [Value::Null; 0]);
     let refused = pod.refused(&api, "off");
     assert_eq!(
-        refused.iter().map(|item| text(&item["check"])).collect::<Vec<_>>(),
+        refused
+            .iter()
+            .map(|item| text(&item["check"]))
+            .collect::<Vec<_>>(),
         ["cache-dir", "state-dir"]
     );
-    assert!(refused.iter().all(|item| text(&item["fix"]).contains("private_volumes")), "{refused:#?}");
+    assert!(
+        refused
+            .iter()
+            .all(|item| text(&item["fix"]).contains("private_volumes")),
+        "{refused:#?}"
+    );
 
     // A new pod that can't serve the release must not replace the old ones.
     let settings = pod.root.join("etc/hourhand/hourhand.toml");
     let key = here.json(&["deploy", "key", "new.key"]);
-    let strict =
-        format!("deploy_keys = [{}]\n{}", key["public_key"], fs::read_to_string(&settings).expect("a file"));
+    let strict = format!(
+        "deploy_keys = [{}]\n{}",
+        key["public_key"],
+        fs::read_to_string(&settings).expect("a file")
+    );
     fs::write(&settings, strict).expect("a file");
     let (_third, api) = pod.launch();
     eventually("it says why it is not ready", PATIENCE, || {
-        let answer = pod.exec(&api, &["api", "/readyz"]).output().expect("it runs").stdout;
-        String::from_utf8_lossy(&answer).contains("the current release does not load").then_some(())
+        let answer = pod
+            .exec(&api, &["api", "/readyz"])
+            .output()
+            .expect("it runs")
+            .stdout;
+        String::from_utf8_lossy(&answer)
+            .contains("the current release does not load")
+            .then_some(())
     });
-    assert_eq!([pod.probe(&api, "startupProbe"), pod.probe(&api, "livenessProbe")], [503, 200]);
+    assert_eq!(
+        [
+            pod.probe(&api, "startupProbe"),
+            pod.probe(&api, "livenessProbe")
+        ],
+        [503, 200]
+    );
 }
 
 /// The files of the cgroup are the test's own, in a mount namespace. One of them is a pipe, which holds the compiler back.
@@ -292,10 +435,17 @@ fn it_is_not_ready_while_it_compiles_or_the_memory_limit_leaves_no_room_for_that
     fs::create_dir(&cgroup).expect("a directory");
     let contained = || {
         let mut command = Command::new("unshare");
-        command.args(CONTAINER).current_dir(here.dir.path()).stdin(Stdio::null());
+        command
+            .args(CONTAINER)
+            .current_dir(here.dir.path())
+            .stdin(Stdio::null());
         command
     };
-    if !contained().arg("true").output().is_ok_and(|output| output.status.success()) {
+    if !contained()
+        .arg("true")
+        .output()
+        .is_ok_and(|output| output.status.success())
+    {
         return not_tried("a memory limit: no mount namespace can be made");
     }
     fs::write(cgroup.join("memory.max"), format!("{}\n", 256 << 20)).expect("a file");
@@ -303,18 +453,27 @@ fn it_is_not_ready_while_it_compiles_or_the_memory_limit_leaves_no_room_for_that
     let inner = here.command(&["run", "--http", "127.0.0.1:0", "--cache-dir", "off"]);
     let mut command = contained();
     command.arg(inner.get_program()).args(inner.get_args());
-    command.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.envs(
+        inner
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
     let runner = here.spawned(command, |_| ());
     let api = api_of(&runner, &here);
     let answers = |status, reason: &str| {
-        let is_it = || Some(api.get("/readyz")).filter(|it| it.status == status && it.text.contains(reason));
+        let is_it = || {
+            Some(api.get("/readyz")).filter(|it| it.status == status && it.text.contains(reason))
+        };
         eventually(reason, PATIENCE, is_it);
         assert_eq!(api.get("/healthz").status, 200);
     };
     answers(503, "the runner is loading its handlers");
     assert!(!runner.log().contains("the runner serves"));
 
-    let (pipe, uses) = (cgroup.join("memory.stat"), format!("anon {}\nfile 99999999\n", 230 << 20));
+    let (pipe, uses) = (
+        cgroup.join("memory.stat"),
+        format!("anon {}\nfile 99999999\n", 230 << 20),
+    );
     // A write to a pipe waits for a reader.
     std::thread::spawn(move || fs::write(pipe, uses));
     answers(503, "the handler echo does not load");
@@ -323,7 +482,12 @@ fn it_is_not_ready_while_it_compiles_or_the_memory_limit_leaves_no_room_for_that
 
     // The retry may wait at the pipe already.
     fs::rename(cgroup.join("memory.stat"), cgroup.join("pipe")).expect("a new name");
-    drop(fs::File::options().read(true).write(true).open(cgroup.join("pipe")));
+    drop(
+        fs::File::options()
+            .read(true)
+            .write(true)
+            .open(cgroup.join("pipe")),
+    );
     answers(200, "true");
     here.ok(&["enqueue", "echo", "1", "--wait"]);
 }

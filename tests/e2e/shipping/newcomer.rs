@@ -49,7 +49,11 @@ impl Newcomer {
         let home = tempfile::tempdir().expect("a home");
         fs::create_dir(home.path().join("target")).expect("a directory");
         fs::write(home.path().join(TERMINAL), "").expect("a file");
-        Self { home, runner: None, ports: vec![(7676, free_port())] }
+        Self {
+            home,
+            runner: None,
+            ports: vec![(7676, free_port())],
+        }
     }
 
     /// A newcomer with Hourhand's source as well: those directories of it that the pages name.
@@ -67,13 +71,18 @@ impl Newcomer {
     fn opens_a_terminal(&self) {
         let terminal = self.home.path().join(TERMINAL);
         let kept = fs::read_to_string(&terminal).expect("a file");
-        let directory = kept.lines().find(|line| line.starts_with("cd ")).unwrap_or_default();
+        let directory = kept
+            .lines()
+            .find(|line| line.starts_with("cd "))
+            .unwrap_or_default();
         fs::write(terminal, directory).expect("a file");
     }
 
     /// A shell that runs this script in the terminal.
     pub(super) fn shell(&self, script: &str) -> Command {
-        let installed = Path::new(env!("CARGO_BIN_EXE_hourhand")).parent().expect("a directory");
+        let installed = Path::new(env!("CARGO_BIN_EXE_hourhand"))
+            .parent()
+            .expect("a directory");
         let http = format!("127.0.0.1:{}", self.ports[0].1);
         let mut command = Command::new("sh");
         command
@@ -81,15 +90,27 @@ impl Newcomer {
             .current_dir(self.home.path())
             .env_clear()
             .env("TERMINAL", self.home.path().join(TERMINAL))
-            .env("PATH", format!("{}:{}:/usr/local/bin:/usr/bin:/bin", installed.display(), machine("PATH")))
+            .env(
+                "PATH",
+                format!(
+                    "{}:{}:/usr/local/bin:/usr/bin:/bin",
+                    installed.display(),
+                    machine("PATH")
+                ),
+            )
             .env("HOME", self.home.path())
-            .env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"))
+            .env(
+                "HOURHAND_CACHE_DIR",
+                Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"),
+            )
             .env("HOURHAND_URL", format!("http://{http}"))
             .env("HOURHAND_HTTP", http)
             .stdin(Stdio::null());
         // Where this machine gets packages from, and what it has of them already.
         let own = Path::new(&machine("HOME")).to_owned();
-        command.env("NPM_CONFIG_USERCONFIG", own.join(".npmrc")).env("NPM_CONFIG_CACHE", own.join(".npm"));
+        command
+            .env("NPM_CONFIG_USERCONFIG", own.join(".npmrc"))
+            .env("NPM_CONFIG_CACHE", own.join(".npm"));
         command.envs(std::env::vars().filter(|(name, _)| name.starts_with("PIP_")));
         if shares_packages() {
             with_engines(&mut command);
@@ -106,16 +127,26 @@ impl Newcomer {
         for (shown, used) in &self.ports {
             line = line.replace(&format!(":{shown}"), &format!(":{used}"));
         }
-        let output = self.shell(&format!("{line}\n{KEEP}")).output().expect("run a shell");
+        let output = self
+            .shell(&format!("{line}\n{KEEP}"))
+            .output()
+            .expect("run a shell");
         if let Some(project) = line.strip_prefix("hourhand handler new ") {
-            Self::shares_builds(&self.home.path().join(project.split(' ').next().expect("a name")));
+            Self::shares_builds(
+                &self
+                    .home
+                    .path()
+                    .join(project.split(' ').next().expect("a name")),
+            );
         }
         output
     }
 
     /// Types a command that succeeds; what it prints.
     pub(super) fn types(&mut self, line: &str) -> String {
-        if DONE_ALREADY.iter().any(|beginning| line.starts_with(beginning))
+        if DONE_ALREADY
+            .iter()
+            .any(|beginning| line.starts_with(beginning))
             || line.starts_with("npm ci") && shares_packages()
         {
             return String::new();
@@ -125,7 +156,12 @@ impl Newcomer {
             return String::new();
         }
         let output = self.runs(line);
-        assert!(output.status.success(), "{line}: {}\n{}", output.status, text(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{line}: {}\n{}",
+            output.status,
+            text(&output.stderr)
+        );
         text(&output.stdout)
     }
 
@@ -135,7 +171,12 @@ impl Newcomer {
         let log = fs::File::create(self.home.path().join(LOG)).expect("a log");
         // With `exec`, the shell's process is the runner's. With port 0, no other test can take its port first.
         let script = format!("export HOURHAND_HTTP=127.0.0.1:0\nexec {line}");
-        self.runner = Some(self.shell(&script).stderr(log).spawn().expect("run a shell"));
+        self.runner = Some(
+            self.shell(&script)
+                .stderr(log)
+                .spawn()
+                .expect("run a shell"),
+        );
         self.reads_in_the_log("the runner serves", "kinds");
         let address = self.reads_in_the_log("the HTTP API is open", "address");
         self.ports[0].1 = address.parse::<SocketAddr>().expect("an address").port();
@@ -144,14 +185,29 @@ impl Newcomer {
 
     /// Waits until the runner logs this message, and returns a field of that line.
     pub(super) fn reads_in_the_log(&mut self, message: &str, field: &str) -> String {
-        let (path, runner) = (self.home.path().join(LOG), self.runner.as_mut().expect("a runner"));
+        let (path, runner) = (
+            self.home.path().join(LOG),
+            self.runner.as_mut().expect("a runner"),
+        );
         eventually(message, WITHIN, || {
             let log = fs::read_to_string(&path).ok()?;
-            assert_eq!(runner.try_wait().expect("its status"), None, "the runner has ended:\n{log}");
-            let line =
-                log.split_inclusive('\n').find(|line| line.contains(message) && line.ends_with('\n'))?;
-            let value = line.split_whitespace().find_map(|word| word.strip_prefix(field)?.strip_prefix('='));
-            Some(value.unwrap_or_else(|| panic!("no {field} in {line}")).trim_matches('"').to_owned())
+            assert_eq!(
+                runner.try_wait().expect("its status"),
+                None,
+                "the runner has ended:\n{log}"
+            );
+            let line = log
+                .split_inclusive('\n')
+                .find(|line| line.contains(message) && line.ends_with('\n'))?;
+            let value = line
+                .split_whitespace()
+                .find_map(|word| word.strip_prefix(field)?.strip_prefix('='));
+            Some(
+                value
+                    .unwrap_or_else(|| panic!("no {field} in {line}"))
+                    .trim_matches('"')
+                    .to_owned(),
+            )
         })
     }
 
@@ -178,14 +234,24 @@ impl Newcomer {
         let mut printed = String::new();
         for block in blocks {
             match block.language.as_str() {
-                "sh" => printed = block.commands().iter().map(|line| self.types(line)).collect(),
+                "sh" => {
+                    printed = block
+                        .commands()
+                        .iter()
+                        .map(|line| self.types(line))
+                        .collect()
+                }
                 "text" => assert_eq!(shape(&printed), shape(&block.text()), "got:\n{printed}"),
                 "console" => {
                     for (command, shown) in block.transcript() {
                         let output = self.runs(&command);
                         let printed = text(&output.stdout);
                         let errors = text(&output.stderr);
-                        assert_eq!(shape(&printed), shape(&shown), "{command}:\n{printed}{errors}");
+                        assert_eq!(
+                            shape(&printed),
+                            shape(&shown),
+                            "{command}:\n{printed}{errors}"
+                        );
                     }
                 }
                 "sql" => is_the_example(block, "shop/handlers/order_close.sql"),
@@ -244,7 +310,13 @@ fn is_the_example(block: &Block, file: &str) {
 fn shape(output: &str) -> Vec<String> {
     let lines = output.lines().filter(|line| !line.trim().is_empty());
     lines
-        .map(|line| without_uuids(line).split_whitespace().map(shape_of_word).collect::<Vec<_>>().join(" "))
+        .map(|line| {
+            without_uuids(line)
+                .split_whitespace()
+                .map(shape_of_word)
+                .collect::<Vec<_>>()
+                .join(" ")
+        })
         .collect()
 }
 
@@ -253,9 +325,13 @@ fn without_uuids(line: &str) -> String {
     const DASHES: [usize; 4] = [8, 13, 18, 23];
     const LENGTH: usize = 36;
     let is_uuid = |text: &str| {
-        text.bytes()
-            .enumerate()
-            .all(|(at, b)| if DASHES.contains(&at) { b == b'-' } else { b.is_ascii_hexdigit() })
+        text.bytes().enumerate().all(|(at, b)| {
+            if DASHES.contains(&at) {
+                b == b'-'
+            } else {
+                b.is_ascii_hexdigit()
+            }
+        })
     };
     let (mut shown, mut rest) = (String::new(), line);
     while let Some(first) = rest.chars().next() {
@@ -279,7 +355,9 @@ fn shape_of_word(word: &str) -> String {
         !number.is_empty()
             && number.bytes().all(|b| b.is_ascii_digit())
             && random.len() == 5
-            && random.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase())
+            && random
+                .bytes()
+                .all(|b| b.is_ascii_digit() || b.is_ascii_lowercase())
     });
     if is_id {
         return "<id>".to_owned();
@@ -300,7 +378,10 @@ fn shape_of_word(word: &str) -> String {
 
 #[test]
 fn only_numbers_and_generated_ids_differ() {
-    assert_eq!(shape("42-ab3de\ncompleted in 1.25 ms"), shape("7-zzzzz\ncompleted in 20 ms"));
+    assert_eq!(
+        shape("42-ab3de\ncompleted in 1.25 ms"),
+        shape("7-zzzzz\ncompleted in 20 ms")
+    );
     assert_ne!(shape("order-7 completed"), shape("order-7 dead"));
     assert_eq!(
         shape("\"a2f84b23-58e4-4116-acf1-acef0914f31a\""),

@@ -19,19 +19,30 @@ impl Block {
     /// The commands of an `sh` block. One that ends in a backslash goes on in the next line.
     pub(super) fn commands(&self) -> Vec<String> {
         let text = self.text().replace("\\\n", " ");
-        text.lines().map(uncommented).filter(|line| !line.is_empty()).map(str::to_owned).collect()
+        text.lines()
+            .map(uncommented)
+            .filter(|line| !line.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// The commands of a `console` block, each with what it prints. The prompt is `$`, or `#` for root.
     pub(super) fn transcript(&self) -> Vec<(String, String)> {
-        let prompt = if self.text().starts_with("# ") { "\n# " } else { "\n$ " };
+        let prompt = if self.text().starts_with("# ") {
+            "\n# "
+        } else {
+            "\n$ "
+        };
         let text = format!("\n{}", self.text().replace("\\\n", " "));
         let parts = text.split(prompt).skip(1);
         let transcript: Vec<(String, String)> = parts
             .map(|part| part.split_once('\n').unwrap_or((part, "")))
             .map(|(command, printed)| (uncommented(command).to_owned(), printed.to_owned()))
             .collect();
-        assert!(!transcript.is_empty(), "no line begins with a prompt: {self:?}");
+        assert!(
+            !transcript.is_empty(),
+            "no line begins with a prompt: {self:?}"
+        );
         transcript
     }
 }
@@ -47,9 +58,15 @@ pub(super) fn blocks(page: &str, section: Option<&str>) -> Vec<Block> {
         if let Some(language) = line.trim_start().strip_prefix("```") {
             // A block in a list is indented.
             let indent = &line[..line.len() - line.trim_start().len()];
-            let lines = lines.by_ref().map(|line| line.strip_prefix(indent).unwrap_or(line).to_owned());
+            let lines = lines
+                .by_ref()
+                .map(|line| line.strip_prefix(indent).unwrap_or(line).to_owned());
             let lines = lines.take_while(|line| line != "```").collect();
-            let block = Block { heading: heading.to_owned(), language: language.to_owned(), lines };
+            let block = Block {
+                heading: heading.to_owned(),
+                language: language.to_owned(),
+                lines,
+            };
             found.extend(inside.then_some(block));
         } else if line.starts_with('#') {
             heading = line.trim_start_matches(['#', ' ']);
@@ -64,7 +81,10 @@ pub(super) fn blocks(page: &str, section: Option<&str>) -> Vec<Block> {
 
 /// The anchor of a heading, as code hosts and mdBook make it.
 pub(super) fn anchor(heading: &str) -> String {
-    heading.to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    heading
+        .to_lowercase()
+        .replace(' ', "-")
+        .replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
 }
 
 /// A line without the remark at its end.
@@ -79,8 +99,20 @@ fn a_command_may_take_several_lines_and_a_transcript_has_several_commands() {
         language: String::new(),
         lines: lines.iter().map(|line| (*line).to_owned()).collect(),
     };
-    assert_eq!(block(&["a   # now", "", "b \\", "  c"]).commands(), ["a", "b    c"]);
+    assert_eq!(
+        block(&["a   # now", "", "b \\", "  c"]).commands(),
+        ["a", "b    c"]
+    );
     let transcript = block(&["$ a", "1", "2", "$ b"]).transcript();
-    assert_eq!(transcript, [("a".to_owned(), "1\n2".to_owned()), ("b".to_owned(), String::new())]);
-    assert_eq!(block(&["# a \\", "b"]).transcript(), [("a  b".to_owned(), String::new())]);
+    assert_eq!(
+        transcript,
+        [
+            ("a".to_owned(), "1\n2".to_owned()),
+            ("b".to_owned(), String::new())
+        ]
+    );
+    assert_eq!(
+        block(&["# a \\", "b"]).transcript(),
+        [("a  b".to_owned(), String::new())]
+    );
 }

@@ -14,7 +14,10 @@ const NOTICE: &str = "<!-- Generated from the code by `make reference`. Don't ed
 
 /// Fails unless the page `name` of docs/reference has this body.
 fn matches_page(name: &str, body: &str) {
-    matches_file(&format!("docs/reference/{name}"), &format!("{NOTICE}\n\n{}\n", body.trim()));
+    matches_file(
+        &format!("docs/reference/{name}"),
+        &format!("{NOTICE}\n\n{}\n", body.trim()),
+    );
 }
 
 /// Fails unless the file `name` of the repository has this text. With `UPDATE_REFERENCE=1`, writes the file instead.
@@ -24,7 +27,11 @@ fn matches_file(name: &str, expected: &str) {
         return fs::write(path, expected).expect("write the file");
     }
     let found = fs::read_to_string(path).unwrap_or_default();
-    let equal = found.lines().zip(expected.lines()).take_while(|(found, expected)| found == expected).count();
+    let equal = found
+        .lines()
+        .zip(expected.lines())
+        .take_while(|(found, expected)| found == expected)
+        .count();
     assert!(
         found == expected,
         "{name} differs from the code in line {}: run `make reference`\nfile: {}\ncode: {}",

@@ -21,12 +21,18 @@ mod third;
 fn enqueue_by_script(store: &RedisServer, script: &str, id: &str, key: Option<&str>) {
     let script = redis::Script::new(script);
     let mut call = script.prepare_invoke();
-    for name in ["seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:"] {
+    for name in [
+        "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:",
+    ] {
         call.key(format!("hourhand:{{0}}:{name}"));
     }
     let (mut protocol, mut kind, mut meta) = ("1", "echo", String::new());
     if let Some(key) = key {
-        (protocol, kind, meta) = ("2", "echo.-", format!(r#"[["hourhand.ordering_key","{key}"]]"#));
+        (protocol, kind, meta) = (
+            "2",
+            "echo.-",
+            format!(r#"[["hourhand.ordering_key","{key}"]]"#),
+        );
         for name in ["lines", "open", "gates", "rests", "places", "members"] {
             call.key(format!("hourhand:keyed:{{0}}:{name}"));
         }
@@ -35,8 +41,22 @@ fn enqueue_by_script(store: &RedisServer, script: &str, id: &str, key: Option<&s
         call.key(format!("hourhand:{{0}}:due:echo:{kind}:{part}"));
     }
     call.arg(&[protocol, "ab3de", "", "1", "echo", kind]);
-    call.arg(&["1", id, "", "", "", "", "", &meta, "a program", "", r#"{"from":"outside"}"#]);
-    let answer: Vec<String> = call.invoke(&mut store.client()).expect("the script accepts the job");
+    call.arg(&[
+        "1",
+        id,
+        "",
+        "",
+        "",
+        "",
+        "",
+        &meta,
+        "a program",
+        "",
+        r#"{"from":"outside"}"#,
+    ]);
+    let answer: Vec<String> = call
+        .invoke(&mut store.client())
+        .expect("the script accepts the job");
     assert_eq!(answer[..2], ["created", id]);
 }
 
@@ -56,17 +76,25 @@ fn programs_with_the_released_scripts_enqueue() {
         enqueue_by_script(&store, &release.text("enqueue.lua"), id, key);
     }
     let states = jobs.map(|(_, id, _)| here.job(id)["state"].clone());
-    assert_eq!(states, ["ready", "ready", "ready", "blocked", "ready", "blocked"]);
+    assert_eq!(
+        states,
+        ["ready", "ready", "ready", "blocked", "ready", "blocked"]
+    );
     let _runner = here.runner(&[]);
     for (_, id, _) in jobs {
-        assert_eq!(here.job_in(id, "completed", SOON)["result"], r#"{"from":"outside"}"#);
+        assert_eq!(
+            here.job_in(id, "completed", SOON)["result"],
+            r#"{"from":"outside"}"#
+        );
     }
 }
 
 #[test]
 fn every_command_has_the_flags_that_it_had() {
     let here = Hourhand::new("", &[]);
-    let lines = [FIRST, SECOND, THIRD].map(|release| release.text("flags.txt")).concat();
+    let lines = [FIRST, SECOND, THIRD]
+        .map(|release| release.text("flags.txt"))
+        .concat();
     let mut commands: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for line in lines.lines() {
         let (command, flag) = line.rsplit_once(' ').expect("a command and a flag");
@@ -74,8 +102,13 @@ fn every_command_has_the_flags_that_it_had() {
     }
     assert!(commands.len() > 60);
     for (command, flags) in commands {
-        let help = here.ok(&command.split_whitespace().chain(["--help"]).collect::<Vec<_>>());
-        let known: Vec<&str> = help.split(|c: char| !(c.is_ascii_alphanumeric() || c == '-')).collect();
+        let help = here.ok(&command
+            .split_whitespace()
+            .chain(["--help"])
+            .collect::<Vec<_>>());
+        let known: Vec<&str> = help
+            .split(|c: char| !(c.is_ascii_alphanumeric() || c == '-'))
+            .collect();
         for flag in flags {
             assert!(known.contains(&flag), "{command} does not know {flag}");
         }
@@ -86,12 +119,23 @@ fn every_command_has_the_flags_that_it_had() {
 fn every_variable_is_still_read() {
     let here = Hourhand::new("", &[]);
     // The error of one line would hide those of the next.
-    for line in [SECOND, THIRD].map(|release| release.text("variables.txt")).concat().lines() {
+    for line in [SECOND, THIRD]
+        .map(|release| release.text("variables.txt"))
+        .concat()
+        .lines()
+    {
         let wrong = line.split(' ').map(|name| (name, "=\u{1}="));
-        let output = here.command(&["run", "--until-idle"]).envs(wrong).output().expect("run the binary");
+        let output = here
+            .command(&["run", "--until-idle"])
+            .envs(wrong)
+            .output()
+            .expect("run the binary");
         let error = text(&output.stderr);
         for name in line.split(' ') {
-            assert!(error.contains(&format!("{name}:")), "a wrong {name} is accepted: {error}");
+            assert!(
+                error.contains(&format!("{name}:")),
+                "a wrong {name} is accepted: {error}"
+            );
         }
     }
 }

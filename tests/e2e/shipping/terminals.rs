@@ -22,13 +22,26 @@ impl Drop for Terminal {
 pub(super) fn serves(reader: &mut Newcomer, line: &str) -> Terminal {
     let path = reader.home.path().join("receiver.log");
     let mut shell = reader.shell(&format!("exec {line} --listen 127.0.0.1:0"));
-    let mut receiver = Terminal(shell.stderr(File::create(&path).expect("a log")).spawn().expect("a shell"));
+    let mut receiver = Terminal(
+        shell
+            .stderr(File::create(&path).expect("a log"))
+            .spawn()
+            .expect("a shell"),
+    );
     let url = eventually("the receiver listens", WITHIN, || {
         let log = fs::read_to_string(&path).ok()?;
         assert_eq!(receiver.0.try_wait().expect("its status"), None, "{log}");
-        Some(log.split_once("receiving jobs at ")?.1.split_once('\n')?.0.to_owned())
+        Some(
+            log.split_once("receiving jobs at ")?
+                .1
+                .split_once('\n')?
+                .0
+                .to_owned(),
+        )
     });
-    reader.types(&format!("sed -i 's|http://127.0.0.1:7677|{url}|' hourhand.env"));
+    reader.types(&format!(
+        "sed -i 's|http://127.0.0.1:7677|{url}|' hourhand.env"
+    ));
     receiver
 }
 
@@ -43,15 +56,25 @@ impl Dev {
     pub(super) fn start(reader: &Newcomer, line: &str) -> Self {
         let screen = reader.home.path().join("dev.log");
         let mut shell = reader.shell(&format!("exec {line} 2>&1"));
-        shell.stdin(Stdio::piped()).stdout(File::create(&screen).expect("a log"));
-        Self { terminal: Terminal(shell.spawn().expect("a shell")), screen, lines_read: 0 }
+        shell
+            .stdin(Stdio::piped())
+            .stdout(File::create(&screen).expect("a log"));
+        Self {
+            terminal: Terminal(shell.spawn().expect("a shell")),
+            screen,
+            lines_read: 0,
+        }
     }
 
     /// Types the lines of the form `KIND {..}`, and waits for the others in order. A page may leave lines out.
     pub(super) fn follows(&mut self, transcript: &str) {
         for line in transcript.lines() {
-            if line.split_once(' ').is_some_and(|(_, payload)| payload.starts_with('{')) {
-                writeln!(self.terminal.0.stdin.as_mut().expect("a pipe"), "{line}").expect("type a job");
+            if line
+                .split_once(' ')
+                .is_some_and(|(_, payload)| payload.starts_with('{'))
+            {
+                writeln!(self.terminal.0.stdin.as_mut().expect("a pipe"), "{line}")
+                    .expect("type a job");
             } else {
                 self.waits_for(line);
             }
@@ -61,9 +84,19 @@ impl Dev {
     fn waits_for(&mut self, shown: &str) {
         let skipped = eventually(shown, WITHIN, || {
             let screen = fs::read_to_string(&self.screen).ok()?;
-            assert_eq!(self.terminal.0.try_wait().expect("its status"), None, "{screen}");
-            assert!(!screen.contains("NOT BUILT") && !screen.contains("NOT LOADED"), "{screen}");
-            screen.lines().skip(self.lines_read).position(|line| stable_words(line) == stable_words(shown))
+            assert_eq!(
+                self.terminal.0.try_wait().expect("its status"),
+                None,
+                "{screen}"
+            );
+            assert!(
+                !screen.contains("NOT BUILT") && !screen.contains("NOT LOADED"),
+                "{screen}"
+            );
+            screen
+                .lines()
+                .skip(self.lines_read)
+                .position(|line| stable_words(line) == stable_words(shown))
         });
         self.lines_read += skipped + 1;
     }
@@ -75,5 +108,10 @@ fn stable_words(line: &str) -> Vec<&str> {
     let varies = |word: &str| {
         word.contains(|c: char| c.is_ascii_digit()) || word.chars().all(|c| c.is_ascii_hexdigit())
     };
-    event.split(' ').skip(1).filter(|word| !varies(word)).chain([result]).collect()
+    event
+        .split(' ')
+        .skip(1)
+        .filter(|word| !varies(word))
+        .chain([result])
+        .collect()
 }

@@ -30,12 +30,19 @@ fn follows_the_tutorial(language: &str, source: &str) {
             "sh" if code == "hourhand dashboard" => {
                 let browser = Browser::sign_in(&api(&reader));
                 eventually("the dashboard lists the job", WITHIN, || {
-                    browser.get("/jobs?state=completed").text.contains("order-7").then_some(())
+                    browser
+                        .get("/jobs?state=completed")
+                        .text
+                        .contains("order-7")
+                        .then_some(())
                 });
             }
             "sh" if code.ends_with(" test") => {
                 let printed = reader.types(&format!("{code} 2>&1"));
-                assert!(printed.contains("1 passed, 0 failed"), "no case ran in the sandbox:\n{printed}");
+                assert!(
+                    printed.contains("1 passed, 0 failed"),
+                    "no case ran in the sandbox:\n{printed}"
+                );
             }
             "console" => waits_for_the_rows(&reader, &block),
             "sh" => reader.follows(&[block]),
@@ -47,15 +54,24 @@ fn follows_the_tutorial(language: &str, source: &str) {
 
 /// Ignores order 9, whose retry may come before or after `dev` stops.
 fn waits_for_closed_orders(reader: &Newcomer, ids: &str) {
-    let closed = "sqlite3 shop.db \"select id from orders where state = 'closed' and id <> 9 order by id\"";
-    eventually(ids, WITHIN, || (text(&reader.runs(closed).stdout) == ids).then_some(()));
+    let closed =
+        "sqlite3 shop.db \"select id from orders where state = 'closed' and id <> 9 order by id\"";
+    eventually(ids, WITHIN, || {
+        (text(&reader.runs(closed).stdout) == ids).then_some(())
+    });
 }
 
 /// Applies a diff of one line. With a rename, `dev` never builds half of the file.
 fn edits(reader: &mut Newcomer, name: &str, diff: &str) {
-    let (old, new) = diff.strip_prefix('-').and_then(|diff| diff.split_once("\n+")).expect("two lines");
+    let (old, new) = diff
+        .strip_prefix('-')
+        .and_then(|diff| diff.split_once("\n+"))
+        .expect("two lines");
     let path = Path::new(reader.types("pwd").trim_end()).join(name);
-    let (code, staged) = (fs::read_to_string(&path).expect(name), path.with_extension("tmp"));
+    let (code, staged) = (
+        fs::read_to_string(&path).expect(name),
+        path.with_extension("tmp"),
+    );
     assert!(code.contains(old), "{name} lacks {old}");
     fs::write(&staged, code.replace(old, new)).expect(name);
     fs::rename(staged, path).expect(name);
@@ -63,7 +79,8 @@ fn edits(reader: &mut Newcomer, name: &str, diff: &str) {
 
 /// Saves a block under the name in the comment that is its first line.
 pub(super) fn saves(reader: &mut Newcomer, code: &str) {
-    let Some(("#" | "//" | "--", name)) = code.lines().next().and_then(|line| line.split_once(' ')) else {
+    let Some(("#" | "//" | "--", name)) = code.lines().next().and_then(|line| line.split_once(' '))
+    else {
         panic!("the first line names no file:\n{code}");
     };
     let path = Path::new(reader.types("pwd").trim_end()).join(name);
@@ -72,9 +89,12 @@ pub(super) fn saves(reader: &mut Newcomer, code: &str) {
 
 /// The runner's API, with the token that `hourhand dashboard` uses.
 fn api(reader: &Newcomer) -> Api {
-    let token =
-        fs::read_to_string(reader.home.path().join(".local/state/hourhand/api-token")).expect("a token");
-    Api { address: format!("127.0.0.1:{}", reader.ports[0].1), token: Some(token.trim().to_owned()) }
+    let token = fs::read_to_string(reader.home.path().join(".local/state/hourhand/api-token"))
+        .expect("a token");
+    Api {
+        address: format!("127.0.0.1:{}", reader.ports[0].1),
+        token: Some(token.trim().to_owned()),
+    }
 }
 
 /// Repeats each query until it prints the rows on the page.

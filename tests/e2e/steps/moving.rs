@@ -14,7 +14,10 @@ on_both_stores!(parked_dead_and_calling_runs_go_on_after_a_copy_and_come_back);
 /// The exit code of a copy.
 fn copy(from: &Backing, to: &Sagas, more: &[&str]) -> Option<i32> {
     let (from, url) = (from.url(), to.store.url());
-    to.here.run(&[&["store", "copy", "--from", &from, "--to", &url], more].concat()).status.code()
+    to.here
+        .run(&[&["store", "copy", "--from", &from, "--to", &url], more].concat())
+        .status
+        .code()
 }
 
 /// A step that returns its key, and leaves a job in the queue `tally` each time that it is stored.
@@ -23,17 +26,40 @@ fn counted(name: &str) -> Value {
 }
 
 fn parked_dead_and_calling_runs_go_on_after_a_copy_and_come_back(store: StoreKind) {
-    let other = if matches!(store, StoreKind::Redis) { StoreKind::Sqlite } else { StoreKind::Redis };
+    let other = if matches!(store, StoreKind::Redis) {
+        StoreKind::Sqlite
+    } else {
+        StoreKind::Redis
+    };
     let (old, new) = (Sagas::new(store), Sagas::new(other));
     let mut runner = old.here.runner(&[]);
     let children = json!([{"payload": 1}, {"payload": 2, "queue": "later"}]);
     old.enqueue(&[json!({"kind": "errand", "queue": "later"})]);
     old.here.ok(&["queue", "pause", "later"]);
     old.enqueue(&[
-        saga("parked", [counted("a"), json!({"wait": "paid"}), json!({"wait": "early"})]),
-        saga("dead", [counted("a"), json!({"step": "b", "fail_for_good": true})]),
-        saga("calling", [counted("a"), json!({"call": "c", "children": children})]),
-        saga("called", [counted("a"), json!({"call": "c", "children": [{"kind": "unserved"}]})]),
+        saga(
+            "parked",
+            [
+                counted("a"),
+                json!({"wait": "paid"}),
+                json!({"wait": "early"}),
+            ],
+        ),
+        saga(
+            "dead",
+            [counted("a"), json!({"step": "b", "fail_for_good": true})],
+        ),
+        saga(
+            "calling",
+            [counted("a"), json!({"call": "c", "children": children})],
+        ),
+        saga(
+            "called",
+            [
+                counted("a"),
+                json!({"call": "c", "children": [{"kind": "unserved"}]}),
+            ],
+        ),
         event("parked", "early", 8),
     ]);
     let [_, _, call] = ["parked", "calling", "called"].map(|id| old.parked(id, 2));
@@ -46,24 +72,41 @@ fn parked_dead_and_calling_runs_go_on_after_a_copy_and_come_back(store: StoreKin
 
     let mut runner = new.here.runner(&[]);
     assert_eq!(copy(&old.store, &new, &[]), Some(0));
-    ["parked", "dead", "calling"].iter().for_each(|id| assert_eq!(new.steps(id), old.steps(id), "{id}"));
+    ["parked", "dead", "calling"]
+        .iter()
+        .for_each(|id| assert_eq!(new.steps(id), old.steps(id), "{id}"));
     assert!(new.result("called")[1][0]["error"].is_string());
     new.enqueue(&[event("parked", "paid", 7)]);
     new.here.ok(&["queue", "resume", "later"]);
-    new.here.ok(&["job", "edit", "dead", &json!([counted("a")]).to_string(), "--retry"]);
+    new.here.ok(&[
+        "job",
+        "edit",
+        "dead",
+        &json!([counted("a")]).to_string(),
+        "--retry",
+    ]);
     let key = |id| json!(old.steps(id)[0].value);
     assert_eq!(new.result("parked"), json!([key("parked"), 7, 8]));
     assert_eq!(new.result("dead"), json!([key("dead")]));
-    assert_eq!(new.result("calling"), json!([key("calling"), [{"result": 1}, {"result": 2}]]));
+    assert_eq!(
+        new.result("calling"),
+        json!([key("calling"), [{"result": 1}, {"result": 2}]])
+    );
     runner.stop();
 
-    assert_eq!([copy(&old.store, &new, &[]), copy(&new.store, &old, &[])], [Some(0); 2]);
+    assert_eq!(
+        [copy(&old.store, &new, &[]), copy(&new.store, &old, &[])],
+        [Some(0); 2]
+    );
     assert_eq!(old.ended("parked")["steps"], new.ended("parked")["steps"]);
     for sagas in [old, new] {
         assert_eq!(sagas.here.all_jobs(&["--kind", "tally"]).len(), 4);
         let buckets = async { sagas.store.open().buckets(None).await.unwrap().items };
         let buckets = tokio::runtime::Runtime::new().unwrap().block_on(buckets);
-        assert!(buckets.iter().all(|seen| seen.bucket != bucket()), "{buckets:?}");
+        assert!(
+            buckets.iter().all(|seen| seen.bucket != bucket()),
+            "{buckets:?}"
+        );
     }
 }
 
@@ -76,7 +119,11 @@ fn a_run_has_its_job_and_its_steps_from_one_store() {
         sagas.parked("r", number);
         runner.stop();
     };
-    run_until(&old, saga("r", [json!({"wait": "a"}), json!({"wait": "b"})]), 1);
+    run_until(
+        &old,
+        saga("r", [json!({"wait": "a"}), json!({"wait": "b"})]),
+        1,
+    );
     let (backup, first) = (old.store.opened_backup(), old.steps("r"));
     assert_eq!(copy(&old.store, &new, &[]), Some(0));
     // Only the target's run has a second page.
@@ -89,7 +136,14 @@ fn a_run_has_its_job_and_its_steps_from_one_store() {
     assert_eq!(new.steps("r"), old.steps("r"));
 
     old.here.ok(&["job", "delete", "r"]);
-    old.here.ok(&["store", "copy", "--from", &backup.url(), "--to", &old.store.url()]);
+    old.here.ok(&[
+        "store",
+        "copy",
+        "--from",
+        &backup.url(),
+        "--to",
+        &old.store.url(),
+    ]);
     assert_eq!(old.steps("r"), first);
 }
 
@@ -99,21 +153,38 @@ fn runs_of_three_shards_get_their_events_and_the_results_of_their_children() {
     let here = Hourhand::patient(&cluster.url(), &["saga"]);
     here.manifest("saga", "timeout = '10m'\nallow.enqueue = ['*']");
     here.ok(&["shards", "set", "3"]);
-    ["saga", "errand"].iter().for_each(|queue| _ = here.ok(&["shards", "buckets", queue, "3"]));
+    ["saga", "errand"]
+        .iter()
+        .for_each(|queue| _ = here.ok(&["shards", "buckets", queue, "3"]));
     let _runners = [(); 2].map(|()| here.runner(&[]));
     let call = json!({"call": "c", "children": [{"payload": 1}, {"payload": 2}]});
     let actions = json!([{"step": "a"}, {"wait": "paid"}, call]);
     let ids = Vec::from_iter((0..12).map(|n| format!("r{n}")));
-    let runs: String = ids.iter().map(|id| format!("{}\n", saga(id, actions.clone()))).collect();
-    let events: String = ids.iter().map(|id| format!("{}\n", event(id, "paid", id.as_str()))).collect();
+    let runs: String = ids
+        .iter()
+        .map(|id| format!("{}\n", saga(id, actions.clone())))
+        .collect();
+    let events: String = ids
+        .iter()
+        .map(|id| format!("{}\n", event(id, "paid", id.as_str())))
+        .collect();
     for lines in [runs, events] {
         std::fs::write(here.dir.path().join("jobs.ndjson"), lines).unwrap();
         here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     }
     for id in ids {
         let job = here.job_in(&id, "completed", PATIENCE);
-        assert_eq!(super::result(&job), json!([null, id, [{"result": 1}, {"result": 2}]]));
-        assert!(!job["history"].to_string().contains("another shard"), "{job}");
-        assert_eq!(here.job_in(&format!("{id}@paid"), "completed", PATIENCE)["attempt"], 1);
+        assert_eq!(
+            super::result(&job),
+            json!([null, id, [{"result": 1}, {"result": 2}]])
+        );
+        assert!(
+            !job["history"].to_string().contains("another shard"),
+            "{job}"
+        );
+        assert_eq!(
+            here.job_in(&format!("{id}@paid"), "completed", PATIENCE)["attempt"],
+            1
+        );
     }
 }

@@ -22,7 +22,9 @@ fn steps_work_in_python() {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().join("saga.py");
     fs::write(&source, include_str!("saga.py")).unwrap();
-    MODULE.set(Some(build(&source).unwrap_or_else(|error| panic!("{error}"))));
+    MODULE.set(Some(
+        build(&source).unwrap_or_else(|error| panic!("{error}")),
+    ));
     for store in [StoreKind::Sqlite, StoreKind::Redis] {
         mistakes_are_named_and_a_whole_life_completes(store);
         acceptance::in_every_language(store);
@@ -46,7 +48,13 @@ fn mistakes_are_named_and_a_whole_life_completes(store: StoreKind) {
     sagas.enqueue(&[event("whole", "paid", json!({"cents": 990}))]);
     let mut result = sagas.result("whole");
     let error = result[2][1]["error"].take();
-    assert!(error.to_string().contains("this handler has no steps"), "{error}");
-    assert_eq!(result, json!(["19.80", [{"cents": 990}, true, null], [{"result": 2}, {"error": null}]]));
+    assert!(
+        error.to_string().contains("this handler has no steps"),
+        "{error}"
+    );
+    assert_eq!(
+        result,
+        json!(["19.80", [{"cents": 990}, true, null], [{"result": 2}, {"error": null}]])
+    );
     assert_eq!(sagas.gates.arrivals("body"), 1);
 }

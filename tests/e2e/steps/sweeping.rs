@@ -16,12 +16,20 @@ on_both_stores! { the_sweep_deletes_only_the_entries_of_ended_runs }
 
 fn entries(sagas: &Sagas) -> BTreeMap<String, Bytes> {
     let (store, bucket) = (sagas.store.open(), bucket());
-    let all = Runtime::new().unwrap().block_on(Page::all(|cursor| store.state_page(&bucket, cursor)));
-    all.unwrap().into_iter().map(|entry| (entry.key, entry.found.value)).collect()
+    let all = Runtime::new()
+        .unwrap()
+        .block_on(Page::all(|cursor| store.state_page(&bucket, cursor)));
+    all.unwrap()
+        .into_iter()
+        .map(|entry| (entry.key, entry.found.value))
+        .collect()
 }
 
 fn set(sagas: &Sagas, key: &str, value: &[u8]) {
-    Runtime::new().unwrap().block_on(sagas.store.open().set_state(&bucket(), key, value)).unwrap();
+    Runtime::new()
+        .unwrap()
+        .block_on(sagas.store.open().set_state(&bucket(), key, value))
+        .unwrap();
 }
 
 /// Lets a new runner make a pass. Returns the job of each first page and event, with `!` if that is marked.
@@ -31,13 +39,18 @@ fn pass(sagas: &Sagas) -> String {
     let mut runner = sagas.here.runner(&[]);
     eventually("a pass", PATIENCE, || {
         let all = entries(sagas);
-        let is_stale = |(key, mark): (&String, &Bytes)| key.starts_with('!') && mark.ends_with(b",1]");
+        let is_stale =
+            |(key, mark): (&String, &Bytes)| key.starts_with('!') && mark.ends_with(b",1]");
         (!all.iter().any(is_stale)).then_some(())
     });
     runner.stop();
     let all = entries(sagas);
     let mut ids = Vec::from_iter(all.iter().filter_map(|(key, value)| {
-        let mark = if all.contains_key(&format!("!{key}")) { "!" } else { "" };
+        let mark = if all.contains_key(&format!("!{key}")) {
+            "!"
+        } else {
+            ""
+        };
         Some(format!("{}{mark}", Head::split(value)?.0.id))
     }));
     ids.sort();
@@ -45,7 +58,10 @@ fn pass(sagas: &Sagas) -> String {
 }
 
 fn let_an_hour_pass(sagas: &Sagas) {
-    for (key, mark) in entries(sagas).iter().filter(|(key, _)| key.starts_with('!')) {
+    for (key, mark) in entries(sagas)
+        .iter()
+        .filter(|(key, _)| key.starts_with('!'))
+    {
         let (version, _): (u64, u64) = serde_json::from_slice(mark).unwrap();
         set(sagas, key, format!("[{version},1]").as_bytes());
     }
@@ -55,8 +71,17 @@ fn the_sweep_deletes_only_the_entries_of_ended_runs(store: StoreKind) {
     let sagas = Sagas::new(store);
     let run = |line: &str| sagas.here.ok(&Vec::from_iter(line.split(' ')));
     let mut runner = sagas.here.runner(&[]);
-    let ids =
-        ["purged", "renamed", "cancelled", "completed", "dead", "deleted", "parked", "replaced", "retried"];
+    let ids = [
+        "purged",
+        "renamed",
+        "cancelled",
+        "completed",
+        "dead",
+        "deleted",
+        "parked",
+        "replaced",
+        "retried",
+    ];
     let mut jobs = ids.map(|id| {
         saga(id, json!([{"step": "two pages", "bytes": 70_000}, {"wait": "go"}, {"step": "end", "fail_for_good": id == "dead"}]))
     });
@@ -79,19 +104,26 @@ fn the_sweep_deletes_only_the_entries_of_ended_runs(store: StoreKind) {
     run("enqueue saga [] --id renamed");
     // As after a copy, the record in its head finds no job.
     for (key, value) in entries(&sagas) {
-        if let Some((mut head, body)) = Head::split(&value).filter(|(head, _)| head.id.as_str() == "renamed")
+        if let Some((mut head, body)) =
+            Head::split(&value).filter(|(head, _)| head.id.as_str() == "renamed")
         {
             head.record = 0;
             set(&sagas, &key, &head.with(body));
         }
     }
 
-    let marked = "cancelled completed! dead dead dead deleted! parked purged! renamed replaced! retried!";
+    let marked =
+        "cancelled completed! dead dead dead deleted! parked purged! renamed replaced! retried!";
     assert_eq!([pass(&sagas), pass(&sagas)], [marked; 2]);
     run("job retry retried");
     let_an_hour_pass(&sagas);
-    assert_eq!(pass(&sagas), "cancelled dead dead dead parked renamed retried");
-    ["cancelled", "dead", "parked"].iter().for_each(|id| assert_eq!(sagas.steps(id).len(), 2));
+    assert_eq!(
+        pass(&sagas),
+        "cancelled dead dead dead parked renamed retried"
+    );
+    ["cancelled", "dead", "parked"]
+        .iter()
+        .for_each(|id| assert_eq!(sagas.steps(id).len(), 2));
 
     run("job delete cancelled dead");
     run("queue purge saga --yes");

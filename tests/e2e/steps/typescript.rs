@@ -12,7 +12,10 @@ use crate::harness::inputs::languages::build;
 const MISTAKES: [(&str, &str); 9] = [
     ("outside", "an HTTP request outside a step"),
     ("nested", "inside another step"),
-    ("all", "step \"a\" runs together with step \"b\": a run takes one step at a time"),
+    (
+        "all",
+        "step \"a\" runs together with step \"b\": a run takes one step at a time",
+    ),
     ("race", "runs together with sleep"),
     ("timer", "runs together with a timer"),
     ("for_each", "is not awaited"),
@@ -26,7 +29,9 @@ fn steps_work_in_typescript() {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().join("saga.ts");
     fs::write(&source, include_str!("saga.ts")).unwrap();
-    MODULE.set(Some(build(&source).unwrap_or_else(|error| panic!("{error}"))));
+    MODULE.set(Some(
+        build(&source).unwrap_or_else(|error| panic!("{error}")),
+    ));
     for store in [StoreKind::Sqlite, StoreKind::Redis] {
         mistakes_are_named_and_a_whole_life_completes(store);
         acceptance::in_every_language(store);
@@ -42,7 +47,10 @@ fn mistakes_are_named_and_a_whole_life_completes(store: StoreKind) {
     sagas.enqueue(&MISTAKES.map(|(id, _)| run(id)));
     for (id, rule) in MISTAKES {
         let job = sagas.ended(id);
-        assert!(job["error"]["reason"] == "permanent" && sagas.failure(id).contains(rule), "{job:#}");
+        assert!(
+            job["error"]["reason"] == "permanent" && sagas.failure(id).contains(rule),
+            "{job:#}"
+        );
     }
     assert_eq!(sagas.gates.arrivals("body"), 0);
 
@@ -52,8 +60,14 @@ fn mistakes_are_named_and_a_whole_life_completes(store: StoreKind) {
     sagas.enqueue(&[event("whole", "paid", json!({"cents": 990}))]);
     let mut result = sagas.result("whole");
     let error = result[3][1]["error"].take();
-    assert!(error.to_string().contains("this handler has no steps"), "{error}");
+    assert!(
+        error.to_string().contains("this handler has no steps"),
+        "{error}"
+    );
     let answers = json!([{"result": 2}, {"error": null}]);
-    assert_eq!(result, json!(["1970-01-01T00:00:00.000Z", {"cents": 990}, [1_u64 << 60, null], answers, []]));
+    assert_eq!(
+        result,
+        json!(["1970-01-01T00:00:00.000Z", {"cents": 990}, [1_u64 << 60, null], answers, []])
+    );
     assert_eq!(sagas.gates.arrivals("body"), 1);
 }

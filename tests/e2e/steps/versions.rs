@@ -34,7 +34,10 @@ fn install_plain(sagas: &Sagas, file: &str) {
 }
 
 fn park(sagas: &Sagas, id: &str) {
-    sagas.enqueue(&[saga(id, json!([{"wait": "go"}, {"step": "last", "value": 2}]))]);
+    sagas.enqueue(&[saga(
+        id,
+        json!([{"wait": "go"}, {"step": "last", "value": 2}]),
+    )]);
     sagas.parked(id, 1);
 }
 
@@ -48,12 +51,20 @@ fn finish(sagas: &Sagas, id: &str) {
 fn refused(sagas: &Sagas, line: &str, count: usize) {
     let output = sagas.here.run(&Vec::from_iter(line.split(' ')));
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(error.contains(&format!("saga has {count} open run")), "{line}: {error}");
+    assert!(
+        error.contains(&format!("saga has {count} open run")),
+        "{line}: {error}"
+    );
     assert_eq!(output.status.code(), Some(4));
 }
 
 fn problem(sagas: &Sagas, name: &str) -> Option<Value> {
-    sagas.here.json(&["stats"])["problems"].as_array().unwrap().iter().find(|it| it["name"] == name).cloned()
+    sagas.here.json(&["stats"])["problems"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|it| it["name"] == name)
+        .cloned()
 }
 
 fn waits_for(sagas: &Sagas, id: &str, text: &str) -> Option<Value> {
@@ -78,11 +89,23 @@ fn a_deploy_reaches_parked_runs_unless_it_has_no_steps(store: StoreKind) {
         {"step": "last", "if_env": "NEW", "value": "fixed"},
     ]);
     let ids = Vec::from_iter((0..runs + 3).map(|n| format!("r{n}")));
-    sagas.enqueue(&Vec::from_iter(ids.iter().map(|id| saga(id, actions.clone()))));
+    sagas.enqueue(&Vec::from_iter(
+        ids.iter().map(|id| saga(id, actions.clone())),
+    ));
     ids.iter().for_each(|id| drop(sagas.parked(id, 2)));
     here.ok(&["job", "cancel", "r0"]);
     here.ok(&["job", "delete", "r1"]);
-    here.ok(&["enqueue", "saga", "[]", "--id", "r2", "--on-conflict", "replace", "--delay", "1h"]);
+    here.ok(&[
+        "enqueue",
+        "saga",
+        "[]",
+        "--id",
+        "r2",
+        "--on-conflict",
+        "replace",
+        "--delay",
+        "1h",
+    ]);
     refused(&sagas, "deploy rollback", runs);
     refused(&sagas, "handler rollback saga --handlers-from store", runs);
     sagas.manifest("allow.env.NEW = '1'");
@@ -92,8 +115,12 @@ fn a_deploy_reaches_parked_runs_unless_it_has_no_steps(store: StoreKind) {
     here.ok(&["deploy", "handlers", "--canary", "100"]);
     refused(&sagas, "deploy promote", runs);
 
-    sagas.enqueue(&Vec::from_iter(ids[3..].iter().map(|id| event(id, "go", 1))));
-    ids[3..].iter().for_each(|id| assert_eq!(sagas.result(id), json!([null, 1, "fixed"])));
+    sagas.enqueue(&Vec::from_iter(
+        ids[3..].iter().map(|id| event(id, "go", 1)),
+    ));
+    ids[3..]
+        .iter()
+        .for_each(|id| assert_eq!(sagas.result(id), json!([null, 1, "fixed"])));
     assert_eq!(here.all_jobs(&["--kind", "added"]).len(), runs);
     here.ok(&deploy);
 }
@@ -110,7 +137,10 @@ fn a_directory_keeps_the_version_with_steps_for_open_runs(store: StoreKind) {
     fs::remove_file(sagas.here.handlers().join("saga.pin")).unwrap();
     runner.logs("open runs continue on");
     finish(&sagas, "a");
-    sagas.enqueue(&[saga("new", json!([{"enqueue": {}, "value": "outside a step"}]))]);
+    sagas.enqueue(&[saga(
+        "new",
+        json!([{"enqueue": {}, "value": "outside a step"}]),
+    )]);
     assert_eq!(sagas.result("new"), json!(["outside a step"]));
     runner.stop();
     let runner = sagas.here.runner(&[]);
@@ -123,7 +153,9 @@ fn a_candidate_without_steps_gets_no_open_run(store: StoreKind) {
     install_plain(&sagas, "saga.next.wasm");
     let _runner = sagas.here.runner(&[]);
     park(&sagas, "a");
-    sagas.here.ok(&["handler", "canary", "saga", "--percent", "100"]);
+    sagas
+        .here
+        .ok(&["handler", "canary", "saga", "--percent", "100"]);
     refused(&sagas, "handler canary saga promote", 1);
     finish(&sagas, "a");
     sagas.here.ok(&["handler", "canary", "saga", "promote"]);
@@ -140,13 +172,16 @@ fn a_run_waits_for_a_version_with_steps(store: StoreKind) {
     let _runner = sagas.here.runner(&[]);
     sagas.enqueue(&[event("a", "go", 1)]);
     assert_eq!(sagas.result("a@go"), "delivered");
-    let job =
-        eventually("the run waits", PATIENCE, || waits_for(&sagas, "a", "a version of saga that has steps"));
+    let job = eventually("the run waits", PATIENCE, || {
+        waits_for(&sagas, "a", "a version of saga that has steps")
+    });
     assert_eq!(job["attempt"], 0);
     assert!(problem(&sagas, "no_steps").is_some());
     sagas.here.install("saga", "saga");
     assert_eq!(sagas.result("a"), json!([1, 2]));
-    eventually("the problem ends", PATIENCE, || problem(&sagas, "no_steps").is_none().then_some(()));
+    eventually("the problem ends", PATIENCE, || {
+        problem(&sagas, "no_steps").is_none().then_some(())
+    });
 }
 
 fn no_run_starts_beside_an_old_runner(store: StoreKind) {
@@ -166,16 +201,21 @@ fn no_run_starts_beside_an_old_runner(store: StoreKind) {
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         }
     });
-    eventually("the problem begins", PATIENCE, || problem(&sagas, "old_runner"));
+    eventually("the problem begins", PATIENCE, || {
+        problem(&sagas, "old_runner")
+    });
     sagas.enqueue(&[saga("late", json!([{"step": "one", "value": 1}]))]);
-    let job =
-        eventually("the job waits", PATIENCE, || waits_for(&sagas, "late", "the upgrade of runner old"));
+    let job = eventually("the job waits", PATIENCE, || {
+        waits_for(&sagas, "late", "the upgrade of runner old")
+    });
     assert_eq!(job["attempt"], 0);
     finish(&sagas, "early");
     assert_eq!(sagas.steps("late"), []);
     queue.send_replace("other");
     assert_eq!(sagas.result("late"), json!([1]));
-    eventually("the problem ends", PATIENCE, || problem(&sagas, "old_runner").is_none().then_some(()));
+    eventually("the problem ends", PATIENCE, || {
+        problem(&sagas, "old_runner").is_none().then_some(())
+    });
 }
 
 #[test]
@@ -183,9 +223,22 @@ fn only_the_kinds_without_steps_get_state() {
     let sagas = Sagas::new(StoreKind::Sqlite);
     sagas.manifest("allow.state = true");
     let list = sagas.here.json(&["handler", "list"]);
-    let of = |kind| list["items"].as_array().unwrap().iter().find(|it| it["kind"] == kind).unwrap();
+    let of = |kind| {
+        list["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["kind"] == kind)
+            .unwrap()
+    };
     let (run, errand) = (of("saga"), of("errand"));
-    assert!(run["steps"] == true && run["grants"]["state"].is_null(), "{run}");
+    assert!(
+        run["steps"] == true && run["grants"]["state"].is_null(),
+        "{run}"
+    );
     assert!(run["notes"].to_string().contains("gets no state"), "{run}");
-    assert!(errand["steps"] == false && errand["grants"]["state"].is_object(), "{errand}");
+    assert!(
+        errand["steps"] == false && errand["grants"]["state"].is_object(),
+        "{errand}"
+    );
 }

@@ -16,11 +16,19 @@ fn all_ran(here: &Hourhand, acknowledged: &Acknowledged, loaded: usize) -> usize
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
     let jobs = here.all_jobs(&[]);
-    let by_id: BTreeMap<&str, &serde_json::Value> =
-        jobs.iter().map(|job| (job["id"].as_str().unwrap(), job)).collect();
-    assert_eq!(by_id.keys().filter(|id| id.starts_with("load")).count(), loaded);
+    let by_id: BTreeMap<&str, &serde_json::Value> = jobs
+        .iter()
+        .map(|job| (job["id"].as_str().unwrap(), job))
+        .collect();
+    assert_eq!(
+        by_id.keys().filter(|id| id.starts_with("load")).count(),
+        loaded
+    );
     let ids = acknowledged.ids();
-    let lost: Vec<&String> = ids.iter().filter(|id| !by_id.contains_key(&***id)).collect();
+    let lost: Vec<&String> = ids
+        .iter()
+        .filter(|id| !by_id.contains_key(&***id))
+        .collect();
     assert_eq!(lost, Vec::<&String>::new(), "acknowledged and lost");
     assert!(jobs.iter().all(|job| job["state"] == "completed"));
     jobs.iter().filter(|job| job["attempt"] != 1).count()
@@ -37,14 +45,23 @@ fn our_slot_moves_under_load_and_back() {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
         for (changes, to) in [(1, 0), (2, 2)] {
             let so_far = acknowledged.count();
-            eventually("there is load", PATIENCE, || (acknowledged.count() > so_far + 3).then_some(()));
+            eventually("there is load", PATIENCE, || {
+                (acknowledged.count() > so_far + 3).then_some(())
+            });
             cluster.move_slot(to);
-            assert_eq!(cluster.owner().map(RedisServer::port), Some(cluster.nodes[to].port()));
+            assert_eq!(
+                cluster.owner().map(RedisServer::port),
+                Some(cluster.nodes[to].port())
+            );
             works_on(&here, &runner, &cluster.nodes[to], changes);
         }
         over.store(true, Ordering::Relaxed);
     });
-    assert_eq!(all_ran(&here, &acknowledged, loaded), 0, "a move is no crash");
+    assert_eq!(
+        all_ran(&here, &acknowledged, loaded),
+        0,
+        "a move is no crash"
+    );
 }
 
 #[test]
@@ -65,8 +82,13 @@ fn a_move_that_was_interrupted_is_ended_by_the_command_that_the_error_names() {
     });
     check(&connected, 5, "`redis-cli --cluster fix HOST:PORT`");
     let node = format!("127.0.0.1:{}", from.port());
-    let fixed = std::process::Command::new("redis-cli").args(["--cluster", "fix", &node]).output();
-    assert!(fixed.as_ref().is_ok_and(|output| output.status.success()), "{fixed:?}");
+    let fixed = std::process::Command::new("redis-cli")
+        .args(["--cluster", "fix", &node])
+        .output();
+    assert!(
+        fixed.as_ref().is_ok_and(|output| output.status.success()),
+        "{fixed:?}"
+    );
     assert_eq!(here.job("before")["state"], "ready");
 }
 
@@ -92,19 +114,42 @@ fn mistakes_in_the_url_of_a_cluster_are_told_without_its_secrets() {
     let here = Hourhand::patient(&cluster.url(), &[]);
     let (node, alone) = (cluster.nodes[0].port(), alone.port());
     for (url, code, said) in [
-        (format!("redis://127.0.0.1:{node}"), 1, "begin the store's URL with redis+cluster instead of redis"),
+        (
+            format!("redis://127.0.0.1:{node}"),
+            1,
+            "begin the store's URL with redis+cluster instead of redis",
+        ),
         (
             format!("redis+cluster://127.0.0.1:{alone}"),
             1,
             "begin the store's URL with redis instead of redis+cluster",
         ),
-        (format!("redis+cluster://127.0.0.1:{node}/3"), 2, "Hourhand uses database 0 alone"),
-        (format!("redis+cluster://:S3cr3t@127.0.0.1:{node}"), 5, "remove it from the URL"),
-        (format!("redis://:S3cr3t@127.0.0.1:{node},127.0.0.1:{alone}"), 2, "redis+cluster://"),
+        (
+            format!("redis+cluster://127.0.0.1:{node}/3"),
+            2,
+            "Hourhand uses database 0 alone",
+        ),
+        (
+            format!("redis+cluster://:S3cr3t@127.0.0.1:{node}"),
+            5,
+            "remove it from the URL",
+        ),
+        (
+            format!("redis://:S3cr3t@127.0.0.1:{node},127.0.0.1:{alone}"),
+            2,
+            "redis+cluster://",
+        ),
     ] {
-        let output = here.command(&["stats"]).env("HOURHAND_STORE", &url).output().expect("run the binary");
+        let output = here
+            .command(&["stats"])
+            .env("HOURHAND_STORE", &url)
+            .output()
+            .expect("run the binary");
         let message = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{url}: {message}");
-        assert!(message.contains(said) && !message.contains("S3cr3t"), "{url}: {message}");
+        assert!(
+            message.contains(said) && !message.contains("S3cr3t"),
+            "{url}: {message}"
+        );
     }
 }

@@ -44,7 +44,9 @@ impl Stranger {
             return Self::Ours(file.lock());
         };
         let mut stdin = shell.stdin.take().expect("a pipe");
-        stdin.write_all(b".timeout 30000\nBEGIN IMMEDIATE;\nSELECT 'locked';\n").expect("the shell reads");
+        stdin
+            .write_all(b".timeout 30000\nBEGIN IMMEDIATE;\nSELECT 'locked';\n")
+            .expect("the shell reads");
         let mut answer = String::new();
         BufReader::new(shell.stdout.take().expect("a pipe"))
             .read_line(&mut answer)
@@ -55,7 +57,9 @@ impl Stranger {
 
     fn lets_go(self) {
         if let Self::Shell(mut shell, mut stdin) = self {
-            stdin.write_all(b"COMMIT;\n.quit\n").expect("the shell reads");
+            stdin
+                .write_all(b"COMMIT;\n.quit\n")
+                .expect("the shell reads");
             drop(stdin);
             assert!(shell.wait().expect("its end").success());
         }
@@ -78,7 +82,11 @@ fn jobs_file(dir: &Path, number: usize) -> String {
     let name = format!("jobs-{number}.ndjson");
     let mut lines = String::new();
     for n in 0..jobs_each() {
-        writeln!(lines, r#"{{"kind":"nonce","id":"{number}-{n}","payload":null}}"#).expect("text");
+        writeln!(
+            lines,
+            r#"{{"kind":"nonce","id":"{number}-{n}","payload":null}}"#
+        )
+        .expect("text");
     }
     fs::write(dir.join(&name), lines).expect("a file");
     name
@@ -88,22 +96,36 @@ fn jobs_file(dir: &Path, number: usize) -> String {
 fn many_processes_and_a_stranger_with_the_write_lock_get_along() {
     let file = SqliteFile::new();
     let here = Hourhand::patient(&file.url(), &["nonce"]);
-    let keep = ["--concurrency", "16", "--completed-count", "none", "--completed-bytes", "none"];
+    let keep = [
+        "--concurrency",
+        "16",
+        "--completed-count",
+        "none",
+        "--completed-bytes",
+        "none",
+    ];
     let mut runners: Vec<_> = (0..RUNNERS).map(|_| here.runner(&keep)).collect();
-    let files: Vec<String> = (0..ENQUEUERS).map(|n| jobs_file(here.dir.path(), n)).collect();
+    let files: Vec<String> = (0..ENQUEUERS)
+        .map(|n| jobs_file(here.dir.path(), n))
+        .collect();
     let over = AtomicBool::new(false);
     let outputs = std::thread::scope(|scope| {
         let reader = scope.spawn(|| reader(&here, &over));
         let stranger = Stranger::locks(&file);
         // Their first job meets the lock.
-        let enqueuers: Vec<_> =
-            files.iter().map(|name| scope.spawn(|| here.run(&["enqueue", "--ndjson", name]))).collect();
+        let enqueuers: Vec<_> = files
+            .iter()
+            .map(|name| scope.spawn(|| here.run(&["enqueue", "--ndjson", name])))
+            .collect();
         // Far less than the 10 s for which a call waits.
         std::thread::sleep(Duration::from_secs(small_or_full(1, 4)));
         let meanwhile = enqueuers.iter().filter(|e| !e.is_finished()).count();
         assert_eq!(meanwhile, ENQUEUERS, "they waited for the lock");
         stranger.lets_go();
-        let mut outputs: Vec<Output> = enqueuers.into_iter().map(|e| e.join().expect("its end")).collect();
+        let mut outputs: Vec<Output> = enqueuers
+            .into_iter()
+            .map(|e| e.join().expect("its end"))
+            .collect();
         here.counts("nonce", "all jobs end", Duration::from_secs(300), |q| {
             q["completed"].as_u64() == Some((ENQUEUERS * jobs_each()) as u64)
         });
@@ -112,7 +134,12 @@ fn many_processes_and_a_stranger_with_the_write_lock_get_along() {
         outputs
     });
     for output in &outputs {
-        assert!(output.status.success(), "{}: {}", output.status, text(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{}: {}",
+            output.status,
+            text(&output.stderr)
+        );
         quiet(&text(&output.stderr));
         quiet(&text(&output.stdout));
     }
@@ -137,9 +164,17 @@ fn each_ran_once(jobs: &[Value]) {
     assert_eq!(jobs.len(), ENQUEUERS * jobs_each());
     let (mut ids, mut nonces) = (BTreeSet::new(), BTreeSet::new());
     for job in jobs {
-        let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
-        assert_eq!((&result["id"], &job["attempt"]), (&job["id"], &1.into()), "{job:#}");
+        let result: Value =
+            serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
+        assert_eq!(
+            (&result["id"], &job["attempt"]),
+            (&job["id"], &1.into()),
+            "{job:#}"
+        );
         assert!(ids.insert(job["id"].to_string()), "a job twice: {job:#}");
-        assert!(nonces.insert(result["nonce"].to_string()), "a nonce twice: {job:#}");
+        assert!(
+            nonces.insert(result["nonce"].to_string()),
+            "a nonce twice: {job:#}"
+        );
     }
 }

@@ -22,8 +22,16 @@ fn all_ran_once(here: &Hourhand, gate: &Gate<'_>, ids: &[String]) {
     gate.open();
     for id in ids {
         let job = here.job_in(id, "completed", PATIENCE);
-        assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
-        let started = job["history"].as_array().expect("events").iter().filter(|e| e["event"] == "started");
+        assert_eq!(
+            (&job["attempt"], &job["crashes"]),
+            (&1.into(), &0.into()),
+            "{job:#}"
+        );
+        let started = job["history"]
+            .as_array()
+            .expect("events")
+            .iter()
+            .filter(|e| e["event"] == "started");
         assert_eq!(started.count(), 1, "{job:#}");
     }
     assert_eq!(gate.starts().len(), ids.len());
@@ -34,7 +42,10 @@ fn offered(runner: &Runner) -> String {
     let log = eventually("it says what it offered", PATIENCE, || {
         Some(runner.log()).filter(|log| log.contains("store lost data"))
     });
-    let lines: Vec<&str> = log.lines().filter(|line| line.contains("store lost data")).collect();
+    let lines: Vec<&str> = log
+        .lines()
+        .filter(|line| line.contains("store lost data"))
+        .collect();
     assert_eq!(lines.len(), 1, "{log}");
     lines[0].to_owned()
 }
@@ -46,22 +57,31 @@ fn an_emptied_store_gets_back_what_runners_have_in_their_hands(on: StoreKind) {
     let arguments = ["--concurrency", "2"];
     let mut one = here.runner(&[&arguments[..], &["--state-dir", "one"]].concat());
     let two = here.runner(&[&arguments[..], &["--state-dir", "two"]].concat());
-    let ids = [&[][..], &["--id", "chosen"], &["--priority", "high"], &[]].map(|flags| gate.enqueue(flags));
+    let ids = [&[][..], &["--id", "chosen"], &["--priority", "high"], &[]]
+        .map(|flags| gate.enqueue(flags));
     gate.started(4);
     store.empty();
     // These get the first numbers again.
-    let fresh: Vec<String> =
-        (0..3).map(|_| here.ok(&["enqueue", "nonce", "null"]).trim().to_owned()).collect();
+    let fresh: Vec<String> = (0..3)
+        .map(|_| here.ok(&["enqueue", "nonce", "null"]).trim().to_owned())
+        .collect();
     for runner in [&one, &two] {
         let line = offered(runner);
-        assert!(line.contains("restored=2") && line.contains("taken=0"), "{line}");
+        assert!(
+            line.contains("restored=2") && line.contains("taken=0"),
+            "{line}"
+        );
     }
     all_ran_once(&here, &gate, &ids);
     for id in &fresh {
         here.job_in(id, "completed", PATIENCE);
     }
     for runner in [&one, &two] {
-        assert!(!runner.log().contains("outcomes rejected"), "{}", runner.log());
+        assert!(
+            !runner.log().contains("outcomes rejected"),
+            "{}",
+            runner.log()
+        );
     }
     // The store has another name now, under which a restart finds what this one leaves.
     drop(two);
@@ -92,14 +112,28 @@ fn a_store_that_went_back_starts_nothing_twice(on: StoreKind) {
     store.go_back(&backup);
     here.ok(&["enqueue", "nonce", "null", "--wait"]);
     let line = offered(&runner);
-    assert!(line.contains("restored=5") && line.contains("taken=0"), "{line}");
+    assert!(
+        line.contains("restored=5") && line.contains("taken=0"),
+        "{line}"
+    );
     all_ran_once(&here, &gate, &ids);
     for id in &ids {
-        assert!(here.ok(&["job", "logs", id]).contains("the run ends"), "the last word of its log is there");
+        assert!(
+            here.ok(&["job", "logs", id]).contains("the run ends"),
+            "the last word of its log is there"
+        );
     }
     let counts = here.counts(HELD, "all are settled", PATIENCE, |q| q["running"] == 0);
-    assert_eq!((&counts["completed_total"], &counts["failed_total"]), (&5.into(), &0.into()), "{counts:#}");
-    assert!(!runner.log().contains("outcomes rejected"), "{}", runner.log());
+    assert_eq!(
+        (&counts["completed_total"], &counts["failed_total"]),
+        (&5.into(), &0.into()),
+        "{counts:#}"
+    );
+    assert!(
+        !runner.log().contains("outcomes rejected"),
+        "{}",
+        runner.log()
+    );
 }
 
 fn jobs_that_another_took_meanwhile_are_stopped(on: StoreKind) {
@@ -114,7 +148,11 @@ fn jobs_that_another_took_meanwhile_are_stopped(on: StoreKind) {
     stalled.signal(libc::SIGCONT);
     // Its own runs never end by themselves.
     outcomes_are_rejected(&stalled, 3);
-    assert!(!stalled.log().contains("store lost data"), "{}", stalled.log());
+    assert!(
+        !stalled.log().contains("store lost data"),
+        "{}",
+        stalled.log()
+    );
     let jobs = here.all_jobs(&["--state", "running"]);
     assert_eq!(jobs.len(), 3);
     assert!(jobs.iter().all(|job| job["attempt"] == 2), "{jobs:#?}");

@@ -13,33 +13,67 @@ use crate::harness::waiting::PATIENCE;
 /// What stands in a folder, sorted.
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).expect("a folder");
-    let mut names: Vec<String> =
-        entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned()).collect();
+    let mut names: Vec<String> = entries
+        .map(|entry| {
+            entry
+                .expect("an entry")
+                .file_name()
+                .to_string_lossy()
+                .into_owned()
+        })
+        .collect();
     names.sort();
     names
 }
 
 #[test]
 fn whoever_puts_the_first_thing_in_makes_the_store_and_says_so() {
-    for makes in [&["enqueue", "k"][..], &["queue", "pause", "q"], &["enqueue", "--ndjson", "jobs"]] {
+    for makes in [
+        &["enqueue", "k"][..],
+        &["queue", "pause", "q"],
+        &["enqueue", "--ndjson", "jobs"],
+    ] {
         let here = Hourhand::patient("", &[]);
         fs::write(here.dir.path().join("jobs"), "{\"kind\":\"k\"}\n").expect("a file");
-        let file = here.dir.path().canonicalize().expect("a path").join("hourhand.db");
+        let file = here
+            .dir
+            .path()
+            .canonicalize()
+            .expect("a path")
+            .join("hourhand.db");
         let said = format!("creating the store {}", file.display());
         let first = here.run(makes);
         check(&first, 0, &said);
-        assert!(file.is_file(), "nobody named a store: it is in the working directory");
+        assert!(
+            file.is_file(),
+            "nobody named a store: it is in the working directory"
+        );
         let second = here.run(makes);
         check(&second, 0, "");
-        assert!(!text(&second.stderr).contains("creating"), "{}", text(&second.stderr));
+        assert!(
+            !text(&second.stderr).contains("creating"),
+            "{}",
+            text(&second.stderr)
+        );
     }
     let here = Hourhand::patient("", &["echo"]);
     let runner = here.runner(&[]);
     let log = runner.log();
-    assert!(log.contains("there is no store yet: making it") && log.contains("hourhand.db"), "{log}");
-    let file = here.dir.path().canonicalize().expect("a path").join("hourhand.db");
     assert!(
-        log.contains(&format!("store=\"sqlite://{} (namespace hourhand, durability full)", file.display())),
+        log.contains("there is no store yet: making it") && log.contains("hourhand.db"),
+        "{log}"
+    );
+    let file = here
+        .dir
+        .path()
+        .canonicalize()
+        .expect("a path")
+        .join("hourhand.db");
+    assert!(
+        log.contains(&format!(
+            "store=\"sqlite://{} (namespace hourhand, durability full)",
+            file.display()
+        )),
         "{log}"
     );
 }
@@ -60,11 +94,18 @@ fn a_command_that_looks_makes_no_store() {
         &["runner", "list"],
     ] {
         let output = here.run(args);
-        check(&output, 5, &format!("{}: no such file", file.path().display()));
+        check(
+            &output,
+            5,
+            &format!("{}: no such file", file.path().display()),
+        );
         assert_eq!(text(&output.stdout), "", "{args:?}");
     }
-    let wrong =
-        [&["enqueue", "a b"][..], &["enqueue", "k", "--delay", "5"], &["enqueue", "--ndjson", "/nowhere"]];
+    let wrong = [
+        &["enqueue", "a b"][..],
+        &["enqueue", "k", "--delay", "5"],
+        &["enqueue", "--ndjson", "/nowhere"],
+    ];
     for args in wrong {
         assert_eq!(here.run(args).status.code(), Some(2), "{args:?}");
     }
@@ -77,23 +118,52 @@ fn what_cannot_be_a_store_is_said_with_the_way_out() {
     let dir = here.dir.path().canonicalize().expect("a path");
     let at = |name: &str| dir.join(name).display().to_string();
     fs::create_dir(at("folder")).expect("a folder");
-    fs::write(at("text.db"), "these are my notes, and no database at all\n".repeat(100)).expect("a file");
+    fs::write(
+        at("text.db"),
+        "these are my notes, and no database at all\n".repeat(100),
+    )
+    .expect("a file");
     let other = rusqlite::Connection::open(at("other.db")).expect("a database");
-    other.execute_batch("CREATE TABLE bills (amount)").expect("a table");
-    here.ok(&["enqueue", "k", "--store", &format!("sqlite://{}", at("newer.db"))]);
+    other
+        .execute_batch("CREATE TABLE bills (amount)")
+        .expect("a table");
+    here.ok(&[
+        "enqueue",
+        "k",
+        "--store",
+        &format!("sqlite://{}", at("newer.db")),
+    ]);
     let newer = rusqlite::Connection::open(at("newer.db")).expect("a database");
-    newer.execute_batch("PRAGMA user_version = 99").expect("a version");
+    newer
+        .execute_batch("PRAGMA user_version = 99")
+        .expect("a version");
     drop((other, newer));
     fs::write(at("old.db\r"), "").expect("a file");
     let before = names(&dir);
     for (path, code, part) in [
         // As early versions made it from a variable with a line end too many.
         (at("old.db"), 1, "old.db does not exist, but"),
-        (at("folder"), 2, "folder is a directory: expected the path of a file"),
+        (
+            at("folder"),
+            2,
+            "folder is a directory: expected the path of a file",
+        ),
         (at("nowhere/hourhand.db"), 2, "there is no directory"),
-        (at("text.db"), 1, "text.db is not an SQLite database: name another file"),
-        (at("other.db"), 1, "other.db is a database of another program"),
-        (at("newer.db"), 1, "newer.db is of version 99, and this Hourhand knows versions up to"),
+        (
+            at("text.db"),
+            1,
+            "text.db is not an SQLite database: name another file",
+        ),
+        (
+            at("other.db"),
+            1,
+            "other.db is a database of another program",
+        ),
+        (
+            at("newer.db"),
+            1,
+            "newer.db is of version 99, and this Hourhand knows versions up to",
+        ),
         // Nobody may write there, not even root.
         (
             "/proc/hourhand.db".to_owned(),
@@ -104,7 +174,10 @@ fn what_cannot_be_a_store_is_said_with_the_way_out() {
         let store = format!("sqlite://{path}");
         let output = here.run(&["enqueue", "k", "--store", &store]);
         check(&output, code, part);
-        assert!(!text(&output.stderr).contains("may or may not"), "nothing was done: {output:?}");
+        assert!(
+            !text(&output.stderr).contains("may or may not"),
+            "nothing was done: {output:?}"
+        );
         if Path::new(&path).exists() {
             check(&here.run(&["stats", "--store", &store]), code, part);
         }
@@ -112,29 +185,60 @@ fn what_cannot_be_a_store_is_said_with_the_way_out() {
             check(&here.run(&["run", "--store", &store]), code, part);
         }
     }
-    assert_eq!(names(&dir), before, "nothing was made, and nothing left behind");
+    assert_eq!(
+        names(&dir),
+        before,
+        "nothing was made, and nothing left behind"
+    );
 }
 
 #[test]
 fn durability_is_of_the_embedded_store_alone() {
     let file = SqliteFile::new();
     let here = Hourhand::patient(&file.url(), &["echo"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "full", "--durability", "full"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "normal", "--durability", "normal"]);
+    here.ok(&[
+        "enqueue",
+        "echo",
+        "1",
+        "--id",
+        "full",
+        "--durability",
+        "full",
+    ]);
+    here.ok(&[
+        "enqueue",
+        "echo",
+        "1",
+        "--id",
+        "normal",
+        "--durability",
+        "normal",
+    ]);
     let runner = here.runner(&["--durability", "normal"]);
-    assert!(runner.log().contains("durability normal"), "{}", runner.log());
+    assert!(
+        runner.log().contains("durability normal"),
+        "{}",
+        runner.log()
+    );
     for id in ["full", "normal"] {
         here.job_in(id, "completed", PATIENCE);
     }
     let redis = format!("redis://:S3cr3t@127.0.0.1:{}", free_port());
-    let output = here.command(&["stats", "--store", &redis]).env("HOURHAND_DURABILITY", "normal").output();
+    let output = here
+        .command(&["stats", "--store", &redis])
+        .env("HOURHAND_DURABILITY", "normal")
+        .output();
     let output = output.expect("run the binary");
     check(
         &output,
         2,
         "HOURHAND_DURABILITY: only the embedded store (sqlite://path) has it, and the store is redis://",
     );
-    assert!(!text(&output.stderr).contains("S3cr3t"), "{}", text(&output.stderr));
+    assert!(
+        !text(&output.stderr).contains("S3cr3t"),
+        "{}",
+        text(&output.stderr)
+    );
 }
 
 #[test]
@@ -144,9 +248,21 @@ fn a_lock_that_is_held_too_long_is_said_and_nothing_is_half_done() {
     here.ok(&["enqueue", "k", "--id", "before"]);
     let lock = file.lock();
     let output = here.run(&["enqueue", "k", "--id", "during"]);
-    check(&output, 5, "another program has locked the file for too long");
-    assert_eq!(here.run(&["job", "show", "during"]).status.code(), Some(3), "nothing was done");
-    assert_eq!(here.job("before")["state"], "ready", "whoever looks need not wait");
+    check(
+        &output,
+        5,
+        "another program has locked the file for too long",
+    );
+    assert_eq!(
+        here.run(&["job", "show", "during"]).status.code(),
+        Some(3),
+        "nothing was done"
+    );
+    assert_eq!(
+        here.job("before")["state"],
+        "ready",
+        "whoever looks need not wait"
+    );
     drop(lock);
     here.ok(&["enqueue", "k", "--id", "during"]);
     assert_eq!(here.json(&["stats"])["queues"][0]["enqueued_total"], 2);
@@ -164,7 +280,11 @@ fn a_file_that_is_deleted_under_a_runner_is_made_anew_and_that_is_said() {
     }
     here.ok(&["enqueue", "echo", "2", "--id", "after", "--wait"]);
     runner.logs("was replaced or deleted");
-    assert_eq!(here.run(&["job", "show", "before"]).status.code(), Some(3), "it went with its file");
+    assert_eq!(
+        here.run(&["job", "show", "before"]).status.code(),
+        Some(3),
+        "it went with its file"
+    );
     // Signals of the new file reach the runner too. Only the time tells them from its heartbeats.
     if small_or_full(true, false) {
         return;
@@ -173,7 +293,9 @@ fn a_file_that_is_deleted_under_a_runner_is_made_anew_and_that_is_said() {
         .map(|n| {
             let id = format!("n{n}");
             here.ok(&["enqueue", "echo", "3", "--id", &id]);
-            here.job_in(&id, "completed", PATIENCE)["lateness_ms"].as_f64().expect("a number")
+            here.job_in(&id, "completed", PATIENCE)["lateness_ms"]
+                .as_f64()
+                .expect("a number")
         })
         .collect();
     lateness.sort_by(f64::total_cmp);

@@ -19,12 +19,21 @@ fn noticed(freeze: impl Fn(&Proxy)) {
     let before = proxy.connections();
     freeze(&proxy);
     here.ok(&["enqueue", "echo", "1", "--id", "e"]);
-    eventually("the job completes and both connections are replaced", PATIENCE, || {
-        (proxy.connections() >= before + 2 && here.job("e")["state"] == "completed").then_some(())
-    });
+    eventually(
+        "the job completes and both connections are replaced",
+        PATIENCE,
+        || {
+            (proxy.connections() >= before + 2 && here.job("e")["state"] == "completed")
+                .then_some(())
+        },
+    );
     // What its lost claims have taken is given back before anybody takes it for lost.
     let job = here.job("e");
-    assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
+    assert_eq!(
+        (&job["attempt"], &job["crashes"]),
+        (&1.into(), &0.into()),
+        "{job:#}"
+    );
 }
 
 #[test]

@@ -46,7 +46,9 @@ impl Month {
     fn new(on: StoreKind) -> Option<Self> {
         let clock = FakeClock::new()?;
         let store = match on {
-            StoreKind::Redis => Backing::Redis(RedisServer::start_among(clock.variables_without_allocator())),
+            StoreKind::Redis => Backing::Redis(RedisServer::start_among(
+                clock.variables_without_allocator(),
+            )),
             StoreKind::Sqlite => on.start(),
         };
         store.make();
@@ -58,38 +60,69 @@ impl Month {
         fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
         for kind in KINDS {
             here.install("command", kind);
-            let fleet =
-                "[fleet]\nconcurrency = 64\nrate = '5000/s'\nkey.concurrency = 2\nkey.rate = '500/s'\n";
+            let fleet = "[fleet]\nconcurrency = 64\nrate = '5000/s'\nkey.concurrency = 2\nkey.rate = '500/s'\n";
             let fleet = if kind == "hook" { fleet } else { "" };
-            here.manifest(kind, &format!("record = 'all'\n[retry]\nbase = '1ms'\n{fleet}"));
+            here.manifest(
+                kind,
+                &format!("record = 'all'\n[retry]\nbase = '1ms'\n{fleet}"),
+            );
         }
-        here.manifest("promised", "[allow]\nstate = true\nenqueue = ['promised.*']\n");
+        here.manifest(
+            "promised",
+            "[allow]\nstate = true\nenqueue = ['promised.*']\n",
+        );
         let candidate = marked("command", "next", 0);
         fs::write(here.handlers().join("report.next.wasm"), candidate).unwrap();
-        Some(Self { here, store, clock, day: 0, jobs: small_or_full(DIES, 10 * DIES) })
+        Some(Self {
+            here,
+            store,
+            clock,
+            day: 0,
+            jobs: small_or_full(DIES, 10 * DIES),
+        })
     }
 
     fn ok(&self, args: &[&str]) {
-        let output = self.here.command(args).envs(self.clock.variables()).output().unwrap();
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        let output = self
+            .here
+            .command(args)
+            .envs(self.clock.variables())
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{args:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 
     fn runner(&self) -> Runner {
         let variables = self.clock.variables();
-        self.here
-            .runner_with(&[], &variables.iter().map(|(name, value)| (&**name, &**value)).collect::<Vec<_>>())
+        self.here.runner_with(
+            &[],
+            &variables
+                .iter()
+                .map(|(name, value)| (&**name, &**value))
+                .collect::<Vec<_>>(),
+        )
     }
 
     /// A payload for the handler `command`, which logs `LOG` bytes and ends with an exit code.
     fn payload(code: u8) -> String {
-        format!("do exit {code} {}", "a line of its logs.\n".repeat(LOG / 20))
+        format!(
+            "do exit {code} {}",
+            "a line of its logs.\n".repeat(LOG / 20)
+        )
     }
 
     /// The jobs of a step. All ids, keys and batches have new names.
     fn load(&self) -> Vec<Value> {
         let day = self.day;
         let mut jobs = Vec::new();
-        for (kind, n) in KINDS.into_iter().flat_map(|kind| (0..self.jobs).map(move |n| (kind, n))) {
+        for (kind, n) in KINDS
+            .into_iter()
+            .flat_map(|kind| (0..self.jobs).map(move |n| (kind, n)))
+        {
             let payload = Self::payload(if n % DIES == 0 { 75 } else { 0 });
             let mut job = json!({"kind": kind, "id": format!("order-{day:07}-{n:06}"), "payload_base64": STANDARD.encode(payload)});
             let key = json!(format!("customer-{day}-{}", n / 10));
@@ -119,7 +152,9 @@ impl Month {
         self.clock.set(day as i64 * 86_400);
         if let Backing::Sqlite(file) = &self.store {
             // The embedded store takes the time from the wall clock after a boot.
-            file.client().execute("UPDATE clock SET boot = 'an earlier one'", []).unwrap();
+            file.client()
+                .execute("UPDATE clock SET boot = 'an earlier one'", [])
+                .unwrap();
         }
         if kills {
             self.runner().kill();
@@ -134,10 +169,26 @@ impl Month {
         self.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
         self.ok(&["job", "cancel", &format!("cancelled-{day}")]);
         self.ok(&["job", "delete", &format!("deleted-{day}")]);
-        self.ok(&["cron", "add", &format!("hourly-{day}"), "@every 1h", "mail", "--queue", "scheduled"]);
+        self.ok(&[
+            "cron",
+            "add",
+            &format!("hourly-{day}"),
+            "@every 1h",
+            "mail",
+            "--queue",
+            "scheduled",
+        ]);
         self.ok(&["cron", "trigger", &format!("hourly-{day}")]);
         if before == 0 {
-            self.ok(&["cron", "add", "lasting", "@every 1h", "mail", "--queue", "scheduled"]);
+            self.ok(&[
+                "cron",
+                "add",
+                "lasting",
+                "@every 1h",
+                "mail",
+                "--queue",
+                "scheduled",
+            ]);
         } else {
             self.ok(&["cron", "remove", &format!("hourly-{before}")]);
         }
@@ -145,9 +196,12 @@ impl Month {
             let stats = self.here.json(&["stats"]);
             let is_idle = |queue: &Value| {
                 let may_wait = !KINDS.iter().any(|kind| queue["queue"] == *kind);
-                queue["ready"] == 0 && queue["running"] == 0 && (may_wait || queue["scheduled"] == 0)
+                queue["ready"] == 0
+                    && queue["running"] == 0
+                    && (may_wait || queue["scheduled"] == 0)
             };
-            (stats["queues"].as_array()?.iter().all(is_idle) && stats["runners"].as_array()?.len() == 1)
+            (stats["queues"].as_array()?.iter().all(is_idle)
+                && stats["runners"].as_array()?.len() == 1)
                 .then_some(())
         });
         self.ok(&["handler", "canary", "report", "abort"]);
@@ -160,16 +214,24 @@ impl Month {
         match &self.store {
             Backing::Sqlite(file) => {
                 let client = file.client();
-                let mut tables =
-                    client.prepare("SELECT name FROM sqlite_master WHERE type = 'table'").unwrap();
-                for table in tables.query_map([], |row| row.get::<_, String>(0)).unwrap().flatten() {
+                let mut tables = client
+                    .prepare("SELECT name FROM sqlite_master WHERE type = 'table'")
+                    .unwrap();
+                for table in tables
+                    .query_map([], |row| row.get::<_, String>(0))
+                    .unwrap()
+                    .flatten()
+                {
                     let only = if table == "state" {
                         "WHERE bucket NOT IN ('hourhand.charts', 'hourhand.events')"
                     } else {
                         ""
                     };
-                    let rows = client
-                        .query_row(&format!("SELECT count(*) FROM {table} {only}"), [], |row| row.get(0));
+                    let rows = client.query_row(
+                        &format!("SELECT count(*) FROM {table} {only}"),
+                        [],
+                        |row| row.get(0),
+                    );
                     all.insert(table, rows.unwrap());
                 }
             }
@@ -177,7 +239,9 @@ impl Month {
                 let mut client = server.client();
                 for key in client.keys::<_, Vec<String>>("*").unwrap() {
                     let count = match &*client.key_type::<_, String>(&key).unwrap() {
-                        _ if key.ends_with(":hourhand.charts") || key.ends_with(":hourhand.events") => {
+                        _ if key.ends_with(":hourhand.charts")
+                            || key.ends_with(":hourhand.events") =>
+                        {
                             "EXISTS"
                         }
                         "hash" => "HLEN",
@@ -205,7 +269,10 @@ impl Month {
     /// What `hourhand plan` says of this load, with the size of a journal of the latest step.
     fn planned_bytes(&self) -> f64 {
         let id = JobId::new(&format!("order-{:07}-{:06}", self.day, self.jobs - 1)).unwrap();
-        let job = JobRef { queue: Name::new("mail").unwrap(), id };
+        let job = JobRef {
+            queue: Name::new("mail").unwrap(),
+            id,
+        };
         let journal = tokio::runtime::Runtime::new()
             .unwrap()
             .block_on(async { self.store.open().journal(&job, None).await });
@@ -224,7 +291,9 @@ impl Month {
 }
 
 fn the_store_stops_growing(on: StoreKind) {
-    let Some(mut month) = Month::new(on) else { return };
+    let Some(mut month) = Month::new(on) else {
+        return;
+    };
     let (days, is_full) = (small_or_full(5, 1), small_or_full(false, true));
     let empty = used_bytes(&month.here);
     let mut steady = BTreeMap::new();
@@ -237,7 +306,11 @@ fn the_store_stops_growing(on: StoreKind) {
         }
         assert!(runner.stop().success());
         if is_full {
-            println!("day {}: {} bytes", month.day, used_bytes(&month.here) - empty);
+            println!(
+                "day {}: {} bytes",
+                month.day,
+                used_bytes(&month.here) - empty
+            );
         }
     }
     let mut runner = month.step(days, false);
@@ -253,12 +326,22 @@ fn the_store_stops_growing(on: StoreKind) {
         month.entries(),
         grown()
     );
-    eventually("the runner has pruned, and nothing has grown", PATIENCE, || grown().is_empty().then_some(()));
+    eventually(
+        "the runner has pruned, and nothing has grown",
+        PATIENCE,
+        || grown().is_empty().then_some(()),
+    );
     assert!(runner.stop().success());
     if is_full {
         let used = used_bytes(&month.here) - empty;
         let planned = month.planned_bytes();
-        println!("day {}: {used} bytes, and {planned:.0} were planned", month.day);
-        assert!((used / planned - 1.0).abs() < 0.25, "{used} bytes, and {planned} were planned");
+        println!(
+            "day {}: {used} bytes, and {planned:.0} were planned",
+            month.day
+        );
+        assert!(
+            (used / planned - 1.0).abs() < 0.25,
+            "{used} bytes, and {planned} were planned"
+        );
     }
 }

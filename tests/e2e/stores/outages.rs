@@ -22,33 +22,76 @@ on_both_stores! {
 
 #[test]
 fn a_server_that_cannot_be_used_is_told_with_its_cause_and_a_way_out() {
-    let (open, locked) = (RedisServer::start(), RedisServer::start_with_password("s3cret"));
+    let (open, locked) = (
+        RedisServer::start(),
+        RedisServer::start_with_password("s3cret"),
+    );
     let here = Hourhand::patient(&open.url(), &[]);
     let at = |login: &str, server: &RedisServer, rest: &str| {
         format!("redis://{login}127.0.0.1:{}/{rest}", server.port())
     };
-    let denied = "-DENIED Redis is running in protected mode because protected mode is enabled.\r\n";
-    let dragonfly = "redis_version:7.4.0\r\ndragonfly_version:df-v1.27.1\r\nredis_mode:standalone\r\n";
+    let denied =
+        "-DENIED Redis is running in protected mode because protected mode is enabled.\r\n";
+    let dragonfly =
+        "redis_version:7.4.0\r\ndragonfly_version:df-v1.27.1\r\nredis_mode:standalone\r\n";
     let valkey = "redis_version:7.2.4\r\nvalkey_version:8.1.0\r\nserver_mode:sentinel\r\n";
     let enqueue = |url: &str, more: &[&str]| {
         let args = [&["enqueue", "k", "--delay", "1h"], more].concat();
-        here.command(&args).env("HOURHAND_STORE", url).output().expect("run the binary")
+        here.command(&args)
+            .env("HOURHAND_STORE", url)
+            .output()
+            .expect("run the binary")
     };
     for (url, code, part) in [
-        (format!("redis://127.0.0.1:{}", free_port()), 5, "no server listens there"),
-        (at("", &locked, ""), 5, "wants a password: write :PASSWORD@ before the host"),
-        (at(":wrong@", &locked, "1"), 5, "does not accept the user name or password"),
-        (at(":s3cret@", &open, ""), 5, "the server has no password, and the URL has one"),
-        (at("", &open, "99"), 1, "the server does not have this database"),
-        (StandIn::dismissing("HTTP/1.1 400 Bad Request\r\n\r\n").url(), 5, "a web server answers"),
+        (
+            format!("redis://127.0.0.1:{}", free_port()),
+            5,
+            "no server listens there",
+        ),
+        (
+            at("", &locked, ""),
+            5,
+            "wants a password: write :PASSWORD@ before the host",
+        ),
+        (
+            at(":wrong@", &locked, "1"),
+            5,
+            "does not accept the user name or password",
+        ),
+        (
+            at(":s3cret@", &open, ""),
+            5,
+            "the server has no password, and the URL has one",
+        ),
+        (
+            at("", &open, "99"),
+            1,
+            "the server does not have this database",
+        ),
+        (
+            StandIn::dismissing("HTTP/1.1 400 Bad Request\r\n\r\n").url(),
+            5,
+            "a web server answers",
+        ),
         (StandIn::dismissing(denied).url(), 1, "is in protected mode"),
-        (StandIn::dismissing("-ERR max number of clients reached\r\n").url(), 5, "(maxclients)"),
-        (StandIn::with_info(dragonfly).url(), 1, "is Dragonfly df-v1.27.1, which cannot run"),
+        (
+            StandIn::dismissing("-ERR max number of clients reached\r\n").url(),
+            5,
+            "(maxclients)",
+        ),
+        (
+            StandIn::with_info(dragonfly).url(),
+            1,
+            "is Dragonfly df-v1.27.1, which cannot run",
+        ),
         (StandIn::with_info(valkey).url(), 1, "is a sentinel"),
     ] {
         let output = enqueue(&url, &[]);
         check(&output, code, part);
-        assert!(!text(&output.stderr).contains("may or may not"), "nothing was sent: {output:?}");
+        assert!(
+            !text(&output.stderr).contains("may or may not"),
+            "nothing was sent: {output:?}"
+        );
     }
     let resp3 = format!("{}?protocol=resp3", open.url());
     check(&enqueue(&resp3, &[]), 0, "");
@@ -62,7 +105,9 @@ fn a_busy_server_is_not_ready_whatever_its_database() {
     let enqueue = ["enqueue", "k", "--delay", "1h"];
     let (busy, spooled) = std::thread::scope(|scope| {
         let blocked = scope.spawn(|| at_redis::block_until_killed(&redis));
-        let busy = (0..1_000).map(|_| here.run(&enqueue)).find(|output| !output.status.success());
+        let busy = (0..1_000)
+            .map(|_| here.run(&enqueue))
+            .find(|output| !output.status.success());
         let spooled = here.run(&[&enqueue[..], &["--spool"]].concat());
         at_redis::command(&redis, &["SCRIPT", "KILL"]);
         blocked.join().expect("it was killed");
@@ -92,7 +137,11 @@ fn all_once(here: &Hourhand, count: usize) {
     let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);
     assert_eq!(jobs.len(), count);
     for job in jobs {
-        assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
+        assert_eq!(
+            (&job["attempt"], &job["crashes"]),
+            (&1.into(), &0.into()),
+            "{job:#}"
+        );
     }
 }
 
@@ -127,13 +176,21 @@ fn a_restart_of_the_store_under_load_loses_nothing() {
     let loaded = small_or_full(150, 2_000);
     load(&here, loaded, 6_000);
     let last = format!("n{}", loaded - 1);
-    let following = here.command(&["job", "logs", &last, "--follow"]).stdout(Stdio::piped()).spawn();
+    let following = here
+        .command(&["job", "logs", &last, "--follow"])
+        .stdout(Stdio::piped())
+        .spawn();
     for _ in 0..2 {
         std::thread::sleep(Duration::from_millis(1_500));
         redis.restart();
     }
-    let followed = following.and_then(std::process::Child::wait_with_output).expect("it ends");
-    assert!(followed.status.success(), "a command that follows a job goes on: {followed:?}");
+    let followed = following
+        .and_then(std::process::Child::wait_with_output)
+        .expect("it ends");
+    assert!(
+        followed.status.success(),
+        "a command that follows a job goes on: {followed:?}"
+    );
     all_once(&here, loaded);
 }
 
@@ -150,7 +207,11 @@ fn a_blocked_store_takes_nobodys_jobs_away(on: StoreKind) {
     all_once(&here, 20);
     gate.open();
     let long = here.job_in("long", "completed", PATIENCE);
-    assert_eq!((&long["attempt"], &long["crashes"]), (&1.into(), &0.into()), "{long:#}");
+    assert_eq!(
+        (&long["attempt"], &long["crashes"]),
+        (&1.into(), &0.into()),
+        "{long:#}"
+    );
 }
 
 fn a_runner_that_starts_before_its_store_waits_for_it(on: StoreKind) {

@@ -59,9 +59,15 @@ pub(crate) fn load(here: &Hourhand) -> usize {
     let count = small_or_full(150, 2_000);
     let line = |n: usize| {
         let delay = n * 6_000 / count;
-        format!("{{\"kind\":\"nonce\",\"id\":\"load{n}\",\"delay\":\"{delay}ms\",\"payload\":null}}\n")
+        format!(
+            "{{\"kind\":\"nonce\",\"id\":\"load{n}\",\"delay\":\"{delay}ms\",\"payload\":null}}\n"
+        )
     };
-    std::fs::write(here.dir.path().join("load.ndjson"), (0..count).map(line).collect::<String>()).unwrap();
+    std::fs::write(
+        here.dir.path().join("load.ndjson"),
+        (0..count).map(line).collect::<String>(),
+    )
+    .unwrap();
     here.ok(&["enqueue", "--ndjson", "load.ndjson"]);
     count
 }
@@ -78,10 +84,18 @@ pub(crate) fn works_on(here: &Hourhand, runner: &Runner, primary: &RedisServer, 
     let id = format!("after{changes}");
     here.ok(&["enqueue", "nonce", "null", "--id", &id]);
     here.job_in(&id, "completed", PATIENCE);
-    eventually("the listener has moved", PATIENCE, || (listeners(primary) == 1).then_some(()));
+    eventually("the listener has moved", PATIENCE, || {
+        (listeners(primary) == 1).then_some(())
+    });
     let told = |log: &String| log.matches("the primary has changed").count() >= changes;
-    let log = eventually("the log tells of it", PATIENCE, || Some(runner.log()).filter(told));
-    assert_eq!(log.matches("the primary has changed").count(), changes, "{log}");
+    let log = eventually("the log tells of it", PATIENCE, || {
+        Some(runner.log()).filter(told)
+    });
+    assert_eq!(
+        log.matches("the primary has changed").count(),
+        changes,
+        "{log}"
+    );
     assert!(!log.contains("panicked"), "{log}");
     assert!(!log.contains("S3cr3t"), "{log}");
 }
@@ -92,14 +106,22 @@ fn a_primary_that_dies_under_load_costs_no_restart_and_nothing_that_was_replicat
     // The first sentinel of the URL is not there.
     let here = Hourhand::patient(&watched.url(Some(free_port())), &["nonce"]);
     let runner = here.runner(&[]);
-    assert!(runner.log().contains(&format!("{MASTER}/0 (namespace hourhand)")), "{}", runner.log());
+    assert!(
+        runner
+            .log()
+            .contains(&format!("{MASTER}/0 (namespace hourhand)")),
+        "{}",
+        runner.log()
+    );
     let (acknowledged, over) = (Acknowledged::default(), AtomicBool::new(false));
     let before = watched.servers[0].port();
     let loaded = load(&here);
     let mut replicated = BTreeSet::new();
     std::thread::scope(|scope| {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
-        eventually("there is load", PATIENCE, || (acknowledged.count() > 5).then_some(()));
+        eventually("there is load", PATIENCE, || {
+            (acknowledged.count() > 5).then_some(())
+        });
         replicated = acknowledged.ids();
         watched.servers[0].wait_for_replicas(2);
         watched.servers[0].kill();
@@ -116,18 +138,38 @@ fn a_primary_that_dies_under_load_costs_no_restart_and_nothing_that_was_replicat
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
     // A replica has what the primary had written, but for the last moments of it.
-    let there: BTreeSet<String> =
-        here.all_jobs(&[]).iter().map(|job| job["id"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(there.iter().filter(|id| id.starts_with("load")).count(), loaded, "what is old is everywhere");
-    assert_eq!(here.all_jobs(&["--state", "dead"]), Vec::<serde_json::Value>::new());
+    let there: BTreeSet<String> = here
+        .all_jobs(&[])
+        .iter()
+        .map(|job| job["id"].as_str().unwrap().to_owned())
+        .collect();
+    assert_eq!(
+        there.iter().filter(|id| id.starts_with("load")).count(),
+        loaded,
+        "what is old is everywhere"
+    );
+    assert_eq!(
+        here.all_jobs(&["--state", "dead"]),
+        Vec::<serde_json::Value>::new()
+    );
     let lost = acknowledged.ids().difference(&there).count();
-    println!("{} enqueues acknowledged, {lost} lost with the primary", acknowledged.count());
-    assert_eq!(replicated.difference(&there).next(), None, "the replicas had it");
+    println!(
+        "{} enqueues acknowledged, {lost} lost with the primary",
+        acknowledged.count()
+    );
+    assert_eq!(
+        replicated.difference(&there).next(),
+        None,
+        "the replicas had it"
+    );
 }
 
 #[test]
 fn a_primary_that_is_replaced_under_load_is_left() {
-    let passwords = Passwords { servers: "S3cr3t-a", sentinel: "S3cr3t-b" };
+    let passwords = Passwords {
+        servers: "S3cr3t-a",
+        sentinel: "S3cr3t-b",
+    };
     let watched = Watched::start_with(1, Some(passwords));
     let here = Hourhand::patient(&watched.url(None), &["nonce"]);
     let runner = here.runner(&[]);
@@ -135,10 +177,15 @@ fn a_primary_that_is_replaced_under_load_is_left() {
     let old = &watched.servers[0];
     // The old primary takes writes until the sentinel demotes it, some ten seconds after the fail-over. Here that never happens, so
     // the runner has to leave by itself.
-    at_redis::command(old, &["ACL", "SETUSER", "default", "-replicaof", "-slaveof"]);
+    at_redis::command(
+        old,
+        &["ACL", "SETUSER", "default", "-replicaof", "-slaveof"],
+    );
     std::thread::scope(|scope| {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
-        eventually("there is load", PATIENCE, || (acknowledged.count() > 3).then_some(()));
+        eventually("there is load", PATIENCE, || {
+            (acknowledged.count() > 3).then_some(())
+        });
         watched.fail_over();
         watched.wait_for_another(old.port());
         let so_far = acknowledged.count();
@@ -148,9 +195,14 @@ fn a_primary_that_is_replaced_under_load_is_left() {
         over.store(true, Ordering::Relaxed);
     });
     works_on(&here, &runner, watched.primary().expect("a primary"), 1);
-    eventually("nobody listens to the old one", PATIENCE, || (listeners(old) == 0).then_some(()));
+    eventually("nobody listens to the old one", PATIENCE, || {
+        (listeners(old) == 0).then_some(())
+    });
     let role = info(old, "replication");
-    assert!(role.contains("role:master"), "the old primary still takes itself for one: {role}");
+    assert!(
+        role.contains("role:master"),
+        "the old primary still takes itself for one: {role}"
+    );
     here.counts("nonce", "all end", PATIENCE, |q| {
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
@@ -173,7 +225,17 @@ fn what_a_fail_over_loses_was_not_acknowledged_where_replicas_were_waited_for() 
     let here = Hourhand::patient(&watched.url(None), &["nonce"]);
     let gate = Gate::new(&here);
     let runner = here.runner(&[]);
-    let waiting = |id: &str| here.run(&["enqueue", "nonce", "null", "--id", id, "--wait-replicas", "1"]);
+    let waiting = |id: &str| {
+        here.run(&[
+            "enqueue",
+            "nonce",
+            "null",
+            "--id",
+            id,
+            "--wait-replicas",
+            "1",
+        ])
+    };
     // A replica has a second, so a busy machine may leave an enqueue unacknowledged. Such a job gets no promise.
     let mut ids = (0..).map(|n| format!("safe{n}"));
     let safe = [(); 3].map(|()| {
@@ -189,7 +251,11 @@ fn what_a_fail_over_loses_was_not_acknowledged_where_replicas_were_waited_for() 
     let unsafe_one = waiting("unsafe");
     let message = stderr(&unsafe_one);
     assert_eq!(unsafe_one.status.code(), Some(5), "{message}");
-    for part in ["has taken it, but only 0 of 1 replicas have it", "writes twice only if", MASTER] {
+    for part in [
+        "has taken it, but only 0 of 1 replicas have it",
+        "writes twice only if",
+        MASTER,
+    ] {
         assert!(message.contains(part), "{message}");
     }
     here.ok(&["enqueue", "nonce", "null", "--id", "lost0", "--wait"]);
@@ -208,7 +274,11 @@ fn what_a_fail_over_loses_was_not_acknowledged_where_replicas_were_waited_for() 
     for id in &safe {
         here.job_in(id, "completed", PATIENCE);
     }
-    assert_eq!(here.run(&["job", "show", "lost0"]).status.code(), Some(3), "the store went back in time");
+    assert_eq!(
+        here.run(&["job", "show", "lost0"]).status.code(),
+        Some(3),
+        "the store went back in time"
+    );
     here.job_in("over-it", "completed", PATIENCE);
     here.job_in("unsafe", "completed", PATIENCE);
 }
@@ -220,22 +290,51 @@ fn mistakes_in_the_url_of_sentinels_are_told_without_its_secrets() {
     let here = Hourhand::patient(&watched.url(None), &[]);
     let nowhere = free_port();
     for (url, code, said) in [
-        (format!("redis+sentinel://127.0.0.1:{sentinel}/other"), 1, "knows no master named other"),
-        (format!("redis+sentinel://127.0.0.1:{server}/{MASTER}"), 1, "is not a sentinel"),
+        (
+            format!("redis+sentinel://127.0.0.1:{sentinel}/other"),
+            1,
+            "knows no master named other",
+        ),
+        (
+            format!("redis+sentinel://127.0.0.1:{server}/{MASTER}"),
+            1,
+            "is not a sentinel",
+        ),
         (format!("redis://127.0.0.1:{sentinel}"), 1, "is a sentinel"),
         (
-            format!("redis+sentinel://:S3cr3t@127.0.0.1:{nowhere}/{MASTER}?sentinel_password=S3cr3t"),
+            format!(
+                "redis+sentinel://:S3cr3t@127.0.0.1:{nowhere}/{MASTER}?sentinel_password=S3cr3t"
+            ),
             5,
             "no primary found: sentinel 127.0.0.1",
         ),
-        (format!("redis+sentinel://:S3cr3t@127.0.0.1:{sentinel}/{MASTER}"), 5, "password"),
-        (format!("redis+sentinel://127.0.0.1:{sentinel}"), 2, "expected /master-name after the sentinels"),
-        (format!("redis://:S3cr3t@127.0.0.1:{server},127.0.0.1:{sentinel}"), 2, "redis+sentinel://"),
+        (
+            format!("redis+sentinel://:S3cr3t@127.0.0.1:{sentinel}/{MASTER}"),
+            5,
+            "password",
+        ),
+        (
+            format!("redis+sentinel://127.0.0.1:{sentinel}"),
+            2,
+            "expected /master-name after the sentinels",
+        ),
+        (
+            format!("redis://:S3cr3t@127.0.0.1:{server},127.0.0.1:{sentinel}"),
+            2,
+            "redis+sentinel://",
+        ),
     ] {
-        let output = here.command(&["stats"]).env("HOURHAND_STORE", &url).output().expect("run the binary");
+        let output = here
+            .command(&["stats"])
+            .env("HOURHAND_STORE", &url)
+            .output()
+            .expect("run the binary");
         let message = stderr(&output);
         assert_eq!(output.status.code(), Some(code), "{url}: {message}");
-        assert!(message.contains(said) && !message.contains("S3cr3t"), "{url}: {message}");
+        assert!(
+            message.contains(said) && !message.contains("S3cr3t"),
+            "{url}: {message}"
+        );
     }
     let embedded = here
         .command(&["enqueue", "nonce", "--wait-replicas", "1"])

@@ -30,15 +30,21 @@ fn state_children_and_ordering_keys_work_while_the_buckets_change() {
     let here = Hourhand::patient(&cluster.url(), &["reach", "nonce"]);
     here.manifest("reach", "[allow]\nenqueue = ['nonce']\nstate = true\n");
     let _runners = [(); 2].map(|()| here.runner(&[]));
-    let steps = json!([{"do": "enqueue", "kind": "nonce"}, {"do": "increment", "key": "n", "by": 1}]);
+    let steps =
+        json!([{"do": "enqueue", "kind": "nonce"}, {"do": "increment", "key": "n", "by": 1}]);
     for (round, number) in ["3", "2", "4"].into_iter().enumerate() {
         here.ok(&["shards", "set", number]);
-        ["reach", "nonce"].iter().for_each(|queue| _ = here.ok(&["shards", "buckets", queue, number]));
+        ["reach", "nonce"]
+            .iter()
+            .for_each(|queue| _ = here.ok(&["shards", "buckets", queue, number]));
         let counts = |n| json!({"kind": "reach", "id": format!("r{round}{n}"), "payload": {"strict": true, "steps": steps}});
-        let in_line = |n| json!({"kind": "nonce", "id": format!("k{round}{n}"), "ordering_key": "one"});
+        let in_line =
+            |n| json!({"kind": "nonce", "id": format!("k{round}{n}"), "ordering_key": "one"});
         enqueue(&here, (10..50).flat_map(|n| [counts(n), in_line(n)]));
     }
-    here.counts("nonce", "all complete", PATIENCE, |queue| queue["completed"] == 240);
+    here.counts("nonce", "all complete", PATIENCE, |queue| {
+        queue["completed"] == 240
+    });
     assert_eq!(here.ok(&["state", "get", "reach", "n"]).trim(), "120");
     assert!(!of_each_shard(&here, "enqueued_total").contains(&json!(0)));
     let mut in_line = here.all_jobs(&["--kind", "nonce"]);
@@ -56,27 +62,61 @@ fn a_queue_with_buckets_is_one_queue_for_commands() {
     let refuses = |args: &[&str], code, said: &str| {
         let output = here.run(args);
         let message = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(code) && message.contains(said), "{args:?}: {output:?}");
+        assert!(
+            output.status.code() == Some(code) && message.contains(said),
+            "{args:?}: {output:?}"
+        );
     };
     refuses(&["shards", "set", "17"], 2, "17 shards: expected 1 to 16");
-    refuses(&["shards", "buckets", "orders", "2"], 2, "the number of shards, which is 1");
-    refuses(&["shards", "set", "2", "--store", copy], 2, "expected a Redis Cluster");
+    refuses(
+        &["shards", "buckets", "orders", "2"],
+        2,
+        "the number of shards, which is 1",
+    );
+    refuses(
+        &["shards", "set", "2", "--store", copy],
+        2,
+        "expected a Redis Cluster",
+    );
     here.ok(&["shards", "set", "3"]);
-    assert!(here.ok(&["shards", "buckets", "orders", "3"]).contains("queue orders has 3 buckets"));
+    assert!(
+        here.ok(&["shards", "buckets", "orders", "3"])
+            .contains("queue orders has 3 buckets")
+    );
     let nodes = [2, 0, 1].map(|node| json!(format!("127.0.0.1:{}", cluster.nodes[node].port())));
     assert_eq!(of_each_shard(&here, "node"), nodes);
 
-    enqueue(&here, (0..2_000).map(|n| json!({"kind": "orders", "id": format!("order-{n}"), "delay": "1h"})));
-    assert!(of_each_shard(&here, "waiting").iter().all(|jobs| jobs.as_u64() > Some(600)));
+    enqueue(
+        &here,
+        (0..2_000).map(|n| json!({"kind": "orders", "id": format!("order-{n}"), "delay": "1h"})),
+    );
+    assert!(
+        of_each_shard(&here, "waiting")
+            .iter()
+            .all(|jobs| jobs.as_u64() > Some(600))
+    );
     assert_eq!(here.all_jobs(&[]).len(), 2_000);
     for key in ["copied", "already_there"] {
         let done = here.json(&["store", "copy", "--from", &url, "--to", copy]);
-        assert_eq!((&done[key], &done["queues"], &done["gone"]), (&json!(2_000), &json!(1), &json!(0)));
+        assert_eq!(
+            (&done[key], &done["queues"], &done["gone"]),
+            (&json!(2_000), &json!(1), &json!(0))
+        );
     }
-    assert_eq!(here.json(&["queue", "show", "orders", "--store", copy])["enqueued_total"], 2_000);
-    refuses(&["store", "copy", "--from", copy, "--to", &url], 1, "has had jobs in several shards");
+    assert_eq!(
+        here.json(&["queue", "show", "orders", "--store", copy])["enqueued_total"],
+        2_000
+    );
+    refuses(
+        &["store", "copy", "--from", copy, "--to", &url],
+        1,
+        "has had jobs in several shards",
+    );
     here.ok(&["job", "cancel", "order-7"]);
-    assert_eq!(here.json(&["queue", "purge", "orders", "--yes"])["deleted"], 1_999);
+    assert_eq!(
+        here.json(&["queue", "purge", "orders", "--yes"])["deleted"],
+        1_999
+    );
 }
 
 #[test]
@@ -106,7 +146,10 @@ fn after_shard_0_has_lost_its_data_whichever_program_comes_first_finds_the_other
     let mut others = [0, 1].map(|node| cluster.nodes[node].client());
     let mut admit = |most| {
         for node in &mut others {
-            let _: () = redis::cmd("CONFIG").arg(&["SET", "maxclients", most]).query(node).expect("set");
+            let _: () = redis::cmd("CONFIG")
+                .arg(&["SET", "maxclients", most])
+                .query(node)
+                .expect("set");
         }
     };
     admit("1");
@@ -115,15 +158,25 @@ fn after_shard_0_has_lost_its_data_whichever_program_comes_first_finds_the_other
     eventually("the runner finds the shards", PATIENCE, || {
         runner.log().contains("shard 0 had lost").then_some(())
     });
-    here.counts("nonce", "their jobs complete", PATIENCE, |queue| queue["completed"] == elsewhere);
+    here.counts("nonce", "their jobs complete", PATIENCE, |queue| {
+        queue["completed"] == elsewhere
+    });
 }
 
 /// How many scripts a node was asked to run.
 fn scripts_asked(node: &RedisServer) -> u64 {
-    let stats: String = redis::from_redis_value(node.ask(&["INFO", "commandstats"])).expect("a text");
-    let line = stats.lines().find_map(|line| line.strip_prefix("cmdstat_evalsha:")).unwrap_or_default();
-    let counts = line.split(',').filter_map(|it| it.trim_start_matches("rejected_").strip_prefix("calls="));
-    counts.map(|count| count.parse::<u64>().expect("a number")).sum()
+    let stats: String =
+        redis::from_redis_value(node.ask(&["INFO", "commandstats"])).expect("a text");
+    let line = stats
+        .lines()
+        .find_map(|line| line.strip_prefix("cmdstat_evalsha:"))
+        .unwrap_or_default();
+    let counts = line
+        .split(',')
+        .filter_map(|it| it.trim_start_matches("rejected_").strip_prefix("calls="));
+    counts
+        .map(|count| count.parse::<u64>().expect("a number"))
+        .sum()
 }
 
 #[test]
@@ -133,14 +186,20 @@ fn a_search_that_could_not_read_every_slot_leaves_the_search_to_the_next_program
     let add = |node: &RedisServer, user, keys| {
         node.ask(&["ACL", "SETUSER", user, "on", ">pw", keys, "&*", "+@all"])
     };
-    cluster.nodes.iter().for_each(|node| _ = add(node, "narrow", "~hourhand:{0}:*"));
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| _ = add(node, "narrow", "~hourhand:{0}:*"));
     add(&cluster.nodes[2], "local", "~hourhand:{0}:*");
     let enqueue_as = |user: &str| {
         here.ok(&[
             "enqueue",
             "c",
             "--store",
-            &format!("redis+cluster://{user}:pw@127.0.0.1:{}", cluster.nodes[2].port()),
+            &format!(
+                "redis+cluster://{user}:pw@127.0.0.1:{}",
+                cluster.nodes[2].port()
+            ),
         ]);
     };
     enqueue_as("narrow");
@@ -155,23 +214,35 @@ fn a_search_that_could_not_read_every_slot_leaves_the_search_to_the_next_program
     for user in ["narrow", "local"] {
         cluster.nodes[2].ask(&["FLUSHALL"]);
         enqueue_as(user);
-        assert_eq!(here.json(&["enqueue", "b", "--id", "once"])["result"], "kept", "{user}");
+        assert_eq!(
+            here.json(&["enqueue", "b", "--id", "once"])["result"],
+            "kept",
+            "{user}"
+        );
     }
 }
 
 #[test]
 fn a_runner_asks_again_only_the_slots_that_were_unavailable() {
     let cluster = Cluster::start();
-    let here =
-        Hourhand::patient(&format!("redis+cluster://127.0.0.1:{}", cluster.nodes[2].port()), &["nonce"]);
+    let here = Hourhand::patient(
+        &format!("redis+cluster://127.0.0.1:{}", cluster.nodes[2].port()),
+        &["nonce"],
+    );
     let mut away = cluster.nodes[0].client();
-    let mut admit =
-        |most| redis::cmd("CONFIG").arg(&["SET", "maxclients", most]).exec(&mut away).expect("set");
+    let mut admit = |most| {
+        redis::cmd("CONFIG")
+            .arg(&["SET", "maxclients", most])
+            .exec(&mut away)
+            .expect("set")
+    };
     admit("1");
     let _runner = here.runner(&[]);
     let before = scripts_asked(&cluster.nodes[1]);
     admit("1000");
-    eventually("the runner asks again", PATIENCE, || (scripts_asked(&cluster.nodes[0]) > 2).then_some(()));
+    eventually("the runner asks again", PATIENCE, || {
+        (scripts_asked(&cluster.nodes[0]) > 2).then_some(())
+    });
     assert_eq!(scripts_asked(&cluster.nodes[1]), before);
 }
 
@@ -181,11 +252,21 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
     let here = Hourhand::patient(&cluster.url(), &["reach"]);
     let follow = |page: &str| {
         for line in page.lines().filter(|line| line.starts_with("ACL SETUSER")) {
-            cluster.nodes.iter().for_each(|node| _ = node.ask(&line.split(' ').collect::<Vec<_>>()));
+            cluster
+                .nodes
+                .iter()
+                .for_each(|node| _ = node.ask(&line.split(' ').collect::<Vec<_>>()));
         }
     };
     let url = cluster.url().replace("://", "://enqueuer:password@");
-    let run = |line: &str| here.run(&line.split(' ').chain(["--json", "--store", &url]).collect::<Vec<_>>());
+    let run = |line: &str| {
+        here.run(
+            &line
+                .split(' ')
+                .chain(["--json", "--store", &url])
+                .collect::<Vec<_>>(),
+        )
+    };
     let enqueues = |line: &str, wanted: &str| {
         let output = run(&format!("enqueue reach {{}} --queue a --delay 1h {line}"));
         let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
@@ -195,19 +276,29 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
     // What a cluster needs in addition.
     follow("ACL SETUSER enqueuer +cluster|slots");
     enqueues("--id first", "created");
-    enqueues("--id first --ordering-key one --on-conflict replace", "replaced");
+    enqueues(
+        "--id first --ordering-key one --on-conflict replace",
+        "replaced",
+    );
     enqueues("--batch early --then reach", "created");
 
     follow(include_str!("../../../docs/operate/shards.md"));
     here.ok(&["shards", "set", "3"]);
     here.ok(&["shards", "buckets", "a", "3"]);
     let named = |prefix: &'static str| (0..12).map(move |n| format!("{prefix}{n}"));
-    enqueue(&here, named("x").map(|id| json!({"kind": "reach", "queue": "a", "id": id, "delay": "1h"})));
+    enqueue(
+        &here,
+        named("x").map(|id| json!({"kind": "reach", "queue": "a", "id": id, "delay": "1h"})),
+    );
     // These reserve their ids in the other shards.
     named("k").for_each(|id| enqueues(&format!("--id {id} --ordering-key one"), "created"));
     named("y").for_each(|id| enqueues(&format!("--id {id}"), "created"));
-    named("k").take(4).for_each(|id| enqueues(&format!("--id {id}"), "kept"));
-    named("x").take(4).for_each(|id| enqueues(&format!("--id {id} --on-conflict replace"), "replaced"));
+    named("k")
+        .take(4)
+        .for_each(|id| enqueues(&format!("--id {id}"), "kept"));
+    named("x")
+        .take(4)
+        .for_each(|id| enqueues(&format!("--id {id} --on-conflict replace"), "replaced"));
     enqueues("--id k0 --on-conflict reschedule", "rescheduled");
     enqueues("--limit-key tenant", "created");
     enqueues("--batch import --then reach", "created");
@@ -223,13 +314,19 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
     let mut runner = here.runner(&[]);
     let outbox = || cluster.nodes[0].ask(&["ZCARD", "hourhand:{1bj}:outbox"]);
     eventually("the job is on its way", PATIENCE, || {
-        runner.log().contains("jobs wait in the outbox").then_some(())
+        runner
+            .log()
+            .contains("jobs wait in the outbox")
+            .then_some(())
     });
     runner.stop();
     cluster.nodes[2].ask(&["DEL", index]);
     assert_ne!(outbox(), redis::Value::Int(0));
     let again = run("enqueue reach --queue b --id moving");
-    assert!(String::from_utf8_lossy(&again.stdout).contains("kept"), "{again:?}");
+    assert!(
+        String::from_utf8_lossy(&again.stdout).contains("kept"),
+        "{again:?}"
+    );
     assert_eq!(outbox(), redis::Value::Int(0));
 
     here.ok(&["queue", "pause", "a"]);
@@ -239,7 +336,10 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
     assert_eq!(here.json(&["shards", "list"])["shards"], 3);
     for node in &cluster.nodes {
         let log = format!("{:?}", node.ask(&["ACL", "LOG", "1000"]));
-        assert!(!log.contains("\"lua\""), "a script was refused a command or a channel: {log}");
+        assert!(
+            !log.contains("\"lua\""),
+            "a script was refused a command or a channel: {log}"
+        );
     }
 
     for line in ["token add mine --role admin", "cron add mine @daily reach"] {
@@ -273,12 +373,24 @@ fn the_backup_of_one_shard_is_no_source_of_a_copy() {
     cluster.nodes[0].ask(&["SAVE"]);
     let mut plain = RedisServer::start();
     plain.kill();
-    fs::copy(cluster.nodes[0].dir().join("dump.rdb"), plain.dir().join("dump.rdb")).expect("the backup");
+    fs::copy(
+        cluster.nodes[0].dir().join("dump.rdb"),
+        plain.dir().join("dump.rdb"),
+    )
+    .expect("the backup");
     plain.restart();
-    let output = here.run(&["store", "copy", "--from", &plain.url(), "--to", "sqlite://copy.db"]);
+    let output = here.run(&[
+        "store",
+        "copy",
+        "--from",
+        &plain.url(),
+        "--to",
+        "sqlite://copy.db",
+    ]);
     let message = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && message.contains("holds shard 1 of a namespace, but not shard 0"),
+        !output.status.success()
+            && message.contains("holds shard 1 of a namespace, but not shard 0"),
         "{output:?}"
     );
 }

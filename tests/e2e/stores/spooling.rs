@@ -67,7 +67,12 @@ fn spooled(here: &Hourhand, args: &[&str]) -> String {
 /// What `spool list` has, by one of its keys.
 fn listed(here: &Hourhand, key: &str) -> Vec<Value> {
     let list = here.json(&["spool", "list", "--limit", "1000"]);
-    list["items"].as_array().expect("items").iter().map(|item| item[key].clone()).collect()
+    list["items"]
+        .as_array()
+        .expect("items")
+        .iter()
+        .map(|item| item[key].clone())
+        .collect()
 }
 
 fn what_was_spooled_comes_in_order_with_its_id_and_its_time(on: StoreKind) {
@@ -75,7 +80,10 @@ fn what_was_spooled_comes_in_order_with_its_id_and_its_time(on: StoreKind) {
     store.make();
     let here = Hourhand::patient(&store.url(), &[]);
     store.take_away();
-    let (output, waited) = timed(&here, &["a", "1", "--delay", "1h", "--id", "first", "--json"]);
+    let (output, waited) = timed(
+        &here,
+        &["a", "1", "--delay", "1h", "--id", "first", "--json"],
+    );
     check(&output, 0, "spooled: the store is unavailable (");
     let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(
@@ -87,23 +95,37 @@ fn what_was_spooled_comes_in_order_with_its_id_and_its_time(on: StoreKind) {
     let (output, _) = timed(&here, &["a", "3", "--wait", "--id", "third"]);
     check(&output, 5, "third is not lost");
     assert_eq!(text(&output.stdout), "third\n");
-    assert_eq!(listed(&here, "id"), [json!("first"), json!(&second), json!("third")]);
+    assert_eq!(
+        listed(&here, "id"),
+        [json!("first"), json!(&second), json!("third")]
+    );
     let accepted = listed(&here, "accepted_at");
     store.bring_back();
 
     // The next call brings them all, itself last.
     let took = sent(&here, &["a", "4", "--id", "fourth"]);
     assert_eq!(listed(&here, "id"), [] as [Value; 0]);
-    let jobs: Vec<Value> = ["first", &second, "third", "fourth"].map(|id| here.job(id)).to_vec();
+    let jobs: Vec<Value> = ["first", &second, "third", "fourth"]
+        .map(|id| here.job(id))
+        .to_vec();
     for (job, accepted) in jobs.iter().zip(&accepted) {
         let off = ms(&job["enqueued_at"]) - ms(accepted);
         // The store gets the age of a job, which is off by the way of that call.
-        assert!((-50..took.as_millis() as i64 + 50).contains(&off), "accepted {accepted}, and {job:#}");
+        assert!(
+            (-50..took.as_millis() as i64 + 50).contains(&off),
+            "accepted {accepted}, and {job:#}"
+        );
     }
-    assert_eq!(ms(&jobs[0]["due_at"]) - ms(&jobs[0]["enqueued_at"]), 3_600_000);
+    assert_eq!(
+        ms(&jobs[0]["due_at"]) - ms(&jobs[0]["enqueued_at"]),
+        3_600_000
+    );
     assert_eq!(jobs[0]["state"], "scheduled");
     assert_eq!(
-        (ms(&jobs[1]["due_at"]) - ms(&jobs[1]["enqueued_at"]), &jobs[1]["state"]),
+        (
+            ms(&jobs[1]["due_at"]) - ms(&jobs[1]["enqueued_at"]),
+            &jobs[1]["state"]
+        ),
         (1, &json!("ready"))
     );
     let enqueued: Vec<i64> = jobs.iter().map(|job| ms(&job["enqueued_at"])).collect();
@@ -117,15 +139,28 @@ fn what_was_spooled_comes_in_order_with_its_id_and_its_time(on: StoreKind) {
         assert!(waited >= ITS_SECOND, "call {n}: {waited:?}");
     }
     for n in 5..8 {
-        check(&timed(&here, &["a", "x", "--id", &format!("away{n}")]).0, 0, "five times in a row");
+        check(
+            &timed(&here, &["a", "x", "--id", &format!("away{n}")]).0,
+            0,
+            "five times in a row",
+        );
     }
-    check(&here.run(&["spool", "drain"]), 5, "8 still wait in the spool, and none is lost");
+    check(
+        &here.run(&["spool", "drain"]),
+        5,
+        "8 still wait in the spool, and none is lost",
+    );
     store.bring_back();
     let drained = here.json(&["spool", "drain"]);
-    assert_eq!(drained, json!({"drained": 8, "set_aside": 0, "left": 0, "for_other_stores": 0}));
+    assert_eq!(
+        drained,
+        json!({"drained": 8, "set_aside": 0, "left": 0, "for_other_stores": 0})
+    );
     // It is asked again.
     sent(&here, &["a", "x"]);
-    here.counts("a", "each job once", PATIENCE, |q| q["enqueued_total"] == 13);
+    here.counts("a", "each job once", PATIENCE, |q| {
+        q["enqueued_total"] == 13
+    });
 }
 
 #[test]
@@ -133,12 +168,18 @@ fn a_full_spool_takes_nothing_and_nothing_acknowledged_is_lost() {
     let mut redis = RedisServer::start_with_aof();
     let here = Hourhand::patient(&redis.url(), &[]);
     redis.kill();
-    let lines: String = (1..=350).map(|n| format!("{{\"kind\":\"a\",\"id\":\"n{n}\"}}\n")).collect();
+    let lines: String = (1..=350)
+        .map(|n| format!("{{\"kind\":\"a\",\"id\":\"n{n}\"}}\n"))
+        .collect();
     fs::write(here.dir.path().join("many.ndjson"), lines).unwrap();
     let bounded = ["--ndjson", "many.ndjson", "--spool-jobs", "250", "--json"];
     let (output, _) = timed(&here, &bounded);
     check(&output, 5, "the spool is full: ");
-    check(&output, 5, "line 250 was the last one enqueued: continue with --from-line 251");
+    check(
+        &output,
+        5,
+        "line 250 was the last one enqueued: continue with --from-line 251",
+    );
     check(&output, 5, "from line 1 on, jobs wait on this machine");
     let tally: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(
@@ -148,17 +189,31 @@ fn a_full_spool_takes_nothing_and_nothing_acknowledged_is_lost() {
     let (output, _) = timed(&here, &["a", "--id", "one", "--spool-jobs", "250"]);
     check(&output, 5, "it holds 250 jobs of at most 250");
     assert!(output.stdout.is_empty());
-    let (output, _) =
-        timed(&here, &["a", &"x".repeat(2_000), "--spool-bytes", "1KiB", "--spool-dir", "other"]);
+    let (output, _) = timed(
+        &here,
+        &[
+            "a",
+            &"x".repeat(2_000),
+            "--spool-bytes",
+            "1KiB",
+            "--spool-dir",
+            "other",
+        ],
+    );
     check(&output, 5, "the spool is full: ");
     redis.restart();
     let mut rest = bounded.to_vec();
     rest.extend(["--from-line", "251"]);
     here.ok(&["spool", "drain"]);
     sent(&here, &rest);
-    here.counts("a", "each line once", PATIENCE, |q| q["enqueued_total"] == 350);
-    let mut ids: Vec<String> =
-        here.all_jobs(&[]).iter().map(|job| job["id"].as_str().unwrap()[1..].to_owned()).collect();
+    here.counts("a", "each line once", PATIENCE, |q| {
+        q["enqueued_total"] == 350
+    });
+    let mut ids: Vec<String> = here
+        .all_jobs(&[])
+        .iter()
+        .map(|job| job["id"].as_str().unwrap()[1..].to_owned())
+        .collect();
     ids.sort_by_key(|id| id.parse::<u32>().expect("a number"));
     assert!(ids.into_iter().eq((1..=350).map(|n| n.to_string())));
 }
@@ -179,7 +234,10 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     let lines: String = (0..count)
         .map(|n| match n % 3 {
             0 => "{\"kind\":\"nonce\"}\n".to_owned(),
-            _ => format!("{{\"kind\":\"nonce\",\"id\":\"n{n}\",\"on_conflict\":\"{}\"}}\n", hows[n % 4]),
+            _ => format!(
+                "{{\"kind\":\"nonce\",\"id\":\"n{n}\",\"on_conflict\":\"{}\"}}\n",
+                hows[n % 4]
+            ),
         })
         .collect();
     fs::write(here.dir.path().join("many.ndjson"), lines).unwrap();
@@ -190,17 +248,28 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     let any_waits = || here.json(&["spool", "list", "--limit", "1"])["items"] != json!([]);
     while any_waits() && killed < 25 {
         let mut drain = here.command(&["spool", "drain"]).spawn().expect("a drain");
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        seed = seed
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         // Later drains get longer, so that kills meet them at work on a slow machine too.
-        std::thread::sleep(Duration::from_micros(15_000 + (seed >> 33) % (60_000 + killed * 10_000)));
+        std::thread::sleep(Duration::from_micros(
+            15_000 + (seed >> 33) % (60_000 + killed * 10_000),
+        ));
         drain.kill().expect("killed");
         drain.wait().expect("its end");
         killed += 1;
     }
     println!("{killed} drains were killed");
-    assert!(killed > small_or_full(0, 1), "they were too quick to be killed");
+    assert!(
+        killed > small_or_full(0, 1),
+        "they were too quick to be killed"
+    );
     here.ok(&["spool", "drain"]);
-    assert_eq!(listed(&here, "id"), [] as [Value; 0], "and nothing is set aside");
+    assert_eq!(
+        listed(&here, "id"),
+        [] as [Value; 0],
+        "and nothing is set aside"
+    );
     here.counts("nonce", "each job is there once", PATIENCE, |q| {
         q["ready"] == count && q["enqueued_total"] == count
     });
@@ -208,17 +277,26 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
         return;
     }
     let _runner = here.runner(&[]);
-    here.counts("nonce", "all complete", PATIENCE, |q| q["completed"] == count);
+    here.counts("nonce", "all complete", PATIENCE, |q| {
+        q["completed"] == count
+    });
     let jobs = here.all_jobs(&["--queue", "nonce"]);
-    let ids: std::collections::BTreeSet<&str> = jobs.iter().map(|job| job["id"].as_str().unwrap()).collect();
+    let ids: std::collections::BTreeSet<&str> =
+        jobs.iter().map(|job| job["id"].as_str().unwrap()).collect();
     assert_eq!((jobs.len(), ids.len()), (count, count));
     assert!(jobs.iter().all(|job| job["attempt"] == 1), "each ran once");
-    here.counts("nonce", "none was enqueued twice", PATIENCE, |q| q["enqueued_total"] == count);
+    here.counts("nonce", "none was enqueued twice", PATIENCE, |q| {
+        q["enqueued_total"] == count
+    });
 }
 
 #[test]
 fn a_store_that_says_nothing_holds_nobody_up() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));
     let here = Hourhand::patient(&proxy.url(), &[]);
@@ -234,7 +312,11 @@ fn a_store_that_says_nothing_holds_nobody_up() {
     let (output, waited) = timed(&here, &["a", "2", "--id", "x", "--on-conflict", "reject"]);
     if output.status.success() && waited >= ITS_SECOND {
         // On a busy machine, it has joined the first one in the spool.
-        check(&here.run(&["spool", "drain"]), 1, "x exists in queue a and is ready");
+        check(
+            &here.run(&["spool", "drain"]),
+            1,
+            "x exists in queue a and is ready",
+        );
         here.ok(&["spool", "delete", "x"]);
     } else {
         check(&output, 4, "x exists in queue a and is ready");
@@ -245,9 +327,17 @@ fn a_store_that_says_nothing_holds_nobody_up() {
     spooled(&here, &["a", "3", "--id", "x", "--on-conflict", "reject"]);
     proxy.thaw_for_new_connections();
     let output = here.run(&["spool", "drain"]);
-    check(&output, 1, "x exists in queue a and is ready: not enqueued, because on_conflict is reject");
+    check(
+        &output,
+        1,
+        "x exists in queue a and is ready: not enqueued, because on_conflict is reject",
+    );
     assert_eq!(listed(&here, "state"), ["set_aside"]);
-    check(&here.run(&["spool", "delete", "y"]), 3, "there is no job y in the spool");
+    check(
+        &here.run(&["spool", "delete", "y"]),
+        3,
+        "there is no job y in the spool",
+    );
     here.ok(&["spool", "delete", "x"]);
     check(&here.run(&["spool", "list"]), 0, "the spool is empty");
 }
@@ -259,13 +349,28 @@ fn a_reply_that_is_lost_makes_no_second_job() {
     here.ok(&["enqueue", "a", "0"]);
     let port = losing(redis.port(), "unsure");
     // The store has taken each, and says so in vain. None is a second job, and none is in conflict with itself.
-    for more in [&[][..], &["--id", "y"], &["--id", "x", "--on-conflict", "reject"]] {
-        let args: Vec<&str> = ["enqueue", "a", "unsure", "--spool"].iter().chain(more).copied().collect();
+    for more in [
+        &[][..],
+        &["--id", "y"],
+        &["--id", "x", "--on-conflict", "reject"],
+    ] {
+        let args: Vec<&str> = ["enqueue", "a", "unsure", "--spool"]
+            .iter()
+            .chain(more)
+            .copied()
+            .collect();
         check(&run_at(&here, port, &args), 0, "spooled: ");
     }
-    check(&here.run(&["spool", "drain"]), 0, "3 wait for redis://127.0.0.1:");
+    check(
+        &here.run(&["spool", "drain"]),
+        0,
+        "3 wait for redis://127.0.0.1:",
+    );
     let drained = here.json(&["spool", "drain", "--all"]);
-    assert_eq!((&drained["drained"], &drained["set_aside"]), (&json!(3), &json!(0)));
+    assert_eq!(
+        (&drained["drained"], &drained["set_aside"]),
+        (&json!(3), &json!(0))
+    );
     here.counts("a", "each job once", PATIENCE, |q| q["enqueued_total"] == 4);
 }
 
@@ -277,14 +382,25 @@ fn a_drain_that_a_damaged_queue_holds_up_says_what_still_waits_for_whatever_stor
     for (queue, count) in [("damaged", 3), ("well", 2)] {
         for _ in 0..count {
             check(
-                &run_at(&here, nobody, &["enqueue", "a", "1", "--spool", "--queue", queue]),
+                &run_at(
+                    &here,
+                    nobody,
+                    &["enqueue", "a", "1", "--spool", "--queue", queue],
+                ),
                 0,
                 "spooled: ",
             );
         }
     }
-    command(&redis, &["SET", "hourhand:{0}:due:damaged:a:n", "no sorted set"]);
-    check(&here.run(&["spool", "drain", "--all"]), 1, "2 drained; 3 still wait in the spool");
+    command(
+        &redis,
+        &["SET", "hourhand:{0}:due:damaged:a:n", "no sorted set"],
+    );
+    check(
+        &here.run(&["spool", "drain", "--all"]),
+        1,
+        "2 drained; 3 still wait in the spool",
+    );
     command(&redis, &["DEL", "hourhand:{0}:due:damaged:a:n"]);
     assert_eq!(here.json(&["spool", "drain", "--all"])["drained"], 3);
 }
@@ -294,12 +410,27 @@ fn wrong_settings_and_wrong_files_are_said_and_nothing_is_done() {
     let redis = RedisServer::start();
     let here = Hourhand::patient(&redis.url(), &[]);
     for (args, part) in [
-        (&["enqueue", "a", "--spool=maybe"][..], "--spool: expected on or off, got \"maybe\""),
-        (&["enqueue", "a", "--spool", "--spool-jobs", "0"], "--spool-jobs: expected a number of jobs"),
-        (&["enqueue", "a", "--spool", "--spool-bytes", "12"], "--spool-bytes: expected a size"),
-        (&["enqueue", "a", "--spool-dir", ""], "--spool-dir: expected a directory"),
+        (
+            &["enqueue", "a", "--spool=maybe"][..],
+            "--spool: expected on or off, got \"maybe\"",
+        ),
+        (
+            &["enqueue", "a", "--spool", "--spool-jobs", "0"],
+            "--spool-jobs: expected a number of jobs",
+        ),
+        (
+            &["enqueue", "a", "--spool", "--spool-bytes", "12"],
+            "--spool-bytes: expected a size",
+        ),
+        (
+            &["enqueue", "a", "--spool-dir", ""],
+            "--spool-dir: expected a directory",
+        ),
         (&["run", "--spool=perhaps"], "--spool: expected on or off"),
-        (&["spool", "list", "--cursor", "x"], "--cursor: expected the cursor of an earlier list"),
+        (
+            &["spool", "list", "--cursor", "x"],
+            "--cursor: expected the cursor of an earlier list",
+        ),
         (&["spool", "delete"], "required"),
     ] {
         check(&here.run(args), 2, part);
@@ -314,8 +445,15 @@ fn wrong_settings_and_wrong_files_are_said_and_nothing_is_done() {
     ] {
         check(&here.run(args), 1, "spool.db is not an SQLite database");
     }
-    assert_eq!(fs::read(&file).unwrap(), "no database ".repeat(100).into_bytes());
-    assert_eq!(here.all_jobs(&[]).len(), 0, "the order cannot be kept: nothing was sent");
+    assert_eq!(
+        fs::read(&file).unwrap(),
+        "no database ".repeat(100).into_bytes()
+    );
+    assert_eq!(
+        here.all_jobs(&[]).len(),
+        0,
+        "the order cannot be kept: nothing was sent"
+    );
     here.ok(&["enqueue", "a", "--spool-dir", "bad"]);
 }
 

@@ -26,15 +26,27 @@ fn a_runner_that_is_given_the_folder_drains_it(on: StoreKind) {
     store.take_away();
     for n in 0..3 {
         let id = format!("n{n}");
-        let args = ["enqueue", "nonce", "--id", &id, "--spool", "--spool-dir", "shared/spool"];
+        let args = [
+            "enqueue",
+            "nonce",
+            "--id",
+            &id,
+            "--spool",
+            "--spool-dir",
+            "shared/spool",
+        ];
         check(&here.run(&args), 0, "spooled: ");
     }
     store.bring_back();
-    here.counts("nonce", "they are drained", PATIENCE, |q| q["enqueued_total"] == 3);
+    here.counts("nonce", "they are drained", PATIENCE, |q| {
+        q["enqueued_total"] == 3
+    });
     for n in 0..3 {
         here.job_in(&format!("n{n}"), "completed", PATIENCE);
     }
-    here.counts("nonce", "each job once", PATIENCE, |q| q["enqueued_total"] == 3);
+    here.counts("nonce", "each job once", PATIENCE, |q| {
+        q["enqueued_total"] == 3
+    });
 }
 
 #[test]
@@ -44,7 +56,8 @@ fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
     let settings = "spool = 'on'\nspool_dir = 'spool'\ncompleted_count = 0\n";
     fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
     let (_runner, local) = runner_with_api(&here, &[]);
-    let bound = |name, kinds| local.with_token(&here, name, &["--role", "cancel", "--kinds", kinds]);
+    let bound =
+        |name, kinds| local.with_token(&here, name, &["--role", "cancel", "--kinds", kinds]);
     let (own, other) = (bound("own", "nonce,a"), bound("other", "b"));
     let changes = ["cancel", "reschedule?delay=1h"];
 
@@ -52,35 +65,65 @@ fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
     eventually("its record is gone", PATIENCE, || {
         (local.get("/v1/jobs/done/result").status == 410).then_some(())
     });
-    for (api, state) in [(&local, json!("completed")), (&own, json!("completed")), (&other, json!(null))] {
+    for (api, state) in [
+        (&local, json!("completed")),
+        (&own, json!("completed")),
+        (&other, json!(null)),
+    ] {
         for change in changes {
             let answer = api.post(&format!("/v1/jobs/done/{change}"), "");
-            assert_eq!((answer.status, &answer.json()["state"]), (404, &state), "{answer:?}");
+            assert_eq!(
+                (answer.status, &answer.json()["state"]),
+                (404, &state),
+                "{answer:?}"
+            );
         }
     }
 
     store.take_away();
-    assert_eq!(local.post("/v1/jobs", r#"{"kind":"a","id":"x"}"#).status, 202);
+    assert_eq!(
+        local.post("/v1/jobs", r#"{"kind":"a","id":"x"}"#).status,
+        202
+    );
     // While the test has the right to drain, the job stays in the spool.
-    let address = here.json(&["spool", "list"])["items"][0]["store"].as_str().unwrap().to_owned();
+    let address = here.json(&["spool", "list"])["items"][0]["store"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let spool = Spool::new(&here.dir.path().join("spool"), SpoolOptions::default());
-    let drainer = eventually("the spool is free", PATIENCE, || spool.drainer(&address).unwrap());
+    let drainer = eventually("the spool is free", PATIENCE, || {
+        spool.drainer(&address).unwrap()
+    });
     store.bring_back();
     eventually("the store is back", PATIENCE, || {
         (own.post("/v1/jobs/y/cancel", "").status == 404).then_some(())
     });
     for change in changes {
         let answer = own.post(&format!("/v1/jobs/x/{change}"), "");
-        assert!(answer.status == 503 && answer.json()["detail"].to_string().contains("spool"), "{answer:?}");
+        assert!(
+            answer.status == 503 && answer.json()["detail"].to_string().contains("spool"),
+            "{answer:?}"
+        );
         assert_eq!(other.post(&format!("/v1/jobs/x/{change}"), "").status, 404);
     }
-    check(&here.run(&["job", "cancel", "x"]), 5, "x still waits in the spool");
-    check(&here.run(&["job", "reschedule", "x", "--delay", "1h"]), 5, "x still waits in the spool");
+    check(
+        &here.run(&["job", "cancel", "x"]),
+        5,
+        "x still waits in the spool",
+    );
+    check(
+        &here.run(&["job", "reschedule", "x", "--delay", "1h"]),
+        5,
+        "x still waits in the spool",
+    );
     drop(drainer);
     let answer = eventually("it is sent", PATIENCE, || {
         Some(own.post("/v1/jobs/x/cancel", "")).filter(|answer| answer.status != 503)
     });
-    assert_eq!((answer.status, &answer.json()["result"]), (200, &json!("cancelled")));
+    assert_eq!(
+        (answer.status, &answer.json()["result"]),
+        (200, &json!("cancelled"))
+    );
 }
 
 #[test]
@@ -107,15 +150,28 @@ fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
     runner.logs("hourhand.toml:2: lease: ");
     std::thread::sleep(Duration::from_millis(1_500));
     fs::write(&settings, "").unwrap();
-    assert_eq!(here.json(&["spool", "list"])["items"][0]["id"], json!("a"), "nobody drains it");
+    assert_eq!(
+        here.json(&["spool", "list"])["items"][0]["id"],
+        json!("a"),
+        "nobody drains it"
+    );
 
     fs::write(&settings, "spool = 'on'\nlease = '6s'\n").unwrap();
     runner.signal(libc::SIGHUP);
-    here.counts("nonce", "it is drained and runs", PATIENCE, |q| q["completed"] == 1);
+    here.counts("nonce", "it is drained and runs", PATIENCE, |q| {
+        q["completed"] == 1
+    });
     runner.logs("changed settings take effect after a restart");
-    let warned: Vec<String> =
-        runner.log().lines().filter(|l| l.contains("after a restart")).map(str::to_owned).collect();
-    assert!(warned.len() == 1 && warned[0].contains("lease") && !warned[0].contains("spool"), "{warned:?}");
+    let warned: Vec<String> = runner
+        .log()
+        .lines()
+        .filter(|l| l.contains("after a restart"))
+        .map(str::to_owned)
+        .collect();
+    assert!(
+        warned.len() == 1 && warned[0].contains("lease") && !warned[0].contains("spool"),
+        "{warned:?}"
+    );
 
     fs::write(&settings, "spool = 'off'\nlease = '5s'\n").unwrap();
     runner.signal(libc::SIGHUP);

@@ -10,8 +10,16 @@ use crate::harness::servers::sentinel::{MASTER, Sentinel};
 use crate::harness::waiting::{PATIENCE, eventually};
 
 fn openssl(dir: &Path, args: &[&str]) {
-    let output = Command::new("openssl").args(args).current_dir(dir).output().expect("openssl is installed");
-    assert!(output.status.success(), "openssl {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("openssl")
+        .args(args)
+        .current_dir(dir)
+        .output()
+        .expect("openssl is installed");
+    assert!(
+        output.status.success(),
+        "openssl {args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 /// An authority and a certificate for localhost, in `dir`.
@@ -54,21 +62,45 @@ fn a_store_behind_tls_is_trusted_by_its_authority_and_by_nothing_else() {
     ]);
     let here = Hourhand::patient(&format!("rediss://localhost:{port}/2"), &["echo"]);
     let enqueue = ["enqueue", "echo", "1", "--id", "one"];
-    let trusted = here.command(&enqueue).env("SSL_CERT_FILE", &ca).output().expect("run the binary");
-    assert_eq!(trusted.status.code(), Some(0), "{}", String::from_utf8_lossy(&trusted.stderr));
+    let trusted = here
+        .command(&enqueue)
+        .env("SSL_CERT_FILE", &ca)
+        .output()
+        .expect("run the binary");
+    assert_eq!(
+        trusted.status.code(),
+        Some(0),
+        "{}",
+        String::from_utf8_lossy(&trusted.stderr)
+    );
     let untrusted = here.run(&enqueue);
     let message = String::from_utf8_lossy(&untrusted.stderr);
     assert_eq!(untrusted.status.code(), Some(5), "{message}");
-    assert!(message.contains("certificate") && message.contains(&port), "{message}");
+    assert!(
+        message.contains("certificate") && message.contains(&port),
+        "{message}"
+    );
     // Each kind of URL with the other kind of port.
     for (url, fix) in [
-        (format!("redis://localhost:{port}"), "begin its URL with rediss instead of redis"),
-        (format!("rediss://localhost:{}", redis.port()), "begin its URL with redis instead of rediss"),
+        (
+            format!("redis://localhost:{port}"),
+            "begin its URL with rediss instead of redis",
+        ),
+        (
+            format!("rediss://localhost:{}", redis.port()),
+            "begin its URL with redis instead of rediss",
+        ),
     ] {
         let mut mixed_up = here.command(&enqueue);
-        let output = mixed_up.env("HOURHAND_STORE", url).env("SSL_CERT_FILE", &ca).output();
+        let output = mixed_up
+            .env("HOURHAND_STORE", url)
+            .env("SSL_CERT_FILE", &ca)
+            .output();
         let output = output.expect("run the binary");
-        assert!(!output.status.success() && text(&output.stderr).contains(fix), "{output:?}");
+        assert!(
+            !output.status.success() && text(&output.stderr).contains(fix),
+            "{output:?}"
+        );
     }
 
     let own_port = free_port();
@@ -77,9 +109,21 @@ fn a_store_behind_tls_is_trusted_by_its_authority_and_by_nothing_else() {
     );
     let _sentinel = Sentinel::start(port.parse().expect("a port"), &lines, None);
     let url = format!("rediss+sentinel://localhost:{own_port}/{MASTER}/2");
-    let ask = |command: &mut Command| command.env("HOURHAND_STORE", &url).output().expect("run the binary");
-    let trusted = ask(here.command(&["job", "show", "one"]).env("SSL_CERT_FILE", &ca));
-    assert_eq!(trusted.status.code(), Some(0), "{}", String::from_utf8_lossy(&trusted.stderr));
+    let ask = |command: &mut Command| {
+        command
+            .env("HOURHAND_STORE", &url)
+            .output()
+            .expect("run the binary")
+    };
+    let trusted = ask(here
+        .command(&["job", "show", "one"])
+        .env("SSL_CERT_FILE", &ca));
+    assert_eq!(
+        trusted.status.code(),
+        Some(0),
+        "{}",
+        String::from_utf8_lossy(&trusted.stderr)
+    );
     let untrusted = ask(&mut here.command(&["job", "show", "one"]));
     let message = String::from_utf8_lossy(&untrusted.stderr);
     assert_eq!(untrusted.status.code(), Some(5), "{message}");
@@ -93,10 +137,19 @@ fn a_store_behind_tls_is_trusted_by_its_authority_and_by_nothing_else() {
     certificates(dir.path());
     redis.restart();
     eventually("the runner refuses the new certificate", PATIENCE, || {
-        runner.log().contains("invalid peer certificate").then_some(())
+        runner
+            .log()
+            .contains("invalid peer certificate")
+            .then_some(())
     });
-    std::fs::write(&trusted, [old, std::fs::read(&ca).expect("the new authority")].concat())
-        .expect("written");
-    let waited = here.command(&["enqueue", "echo", "2", "--wait"]).env("SSL_CERT_FILE", &trusted).output();
+    std::fs::write(
+        &trusted,
+        [old, std::fs::read(&ca).expect("the new authority")].concat(),
+    )
+    .expect("written");
+    let waited = here
+        .command(&["enqueue", "echo", "2", "--wait"])
+        .env("SSL_CERT_FILE", &trusted)
+        .output();
     check(&waited.expect("run the binary"), 0, "");
 }

@@ -47,28 +47,42 @@ fn an_alert_without_a_webhook_is_open_and_leaves_events(on: StoreKind) {
 fn each_member_of_a_cluster_gets_every_post_although_another_is_down() {
     let store = StoreKind::Sqlite.start_with_room();
     let here = Hourhand::patient(&store.url(), &[]);
-    let busy = Web::start(|_| Reply::Plain(503, vec![("retry-after", "300".to_owned())], Vec::new()));
+    let busy =
+        Web::start(|_| Reply::Plain(503, vec![("retry-after", "300".to_owned())], Vec::new()));
     let members = [(); 2].map(|()| Web::start(|_| Reply::status(200)));
-    let urls = [&busy, &members[0], &members[1]].map(|web| web.url("/api/v2/alerts")).join(", ");
+    let urls = [&busy, &members[0], &members[1]]
+        .map(|web| web.url("/api/v2/alerts"))
+        .join(", ");
     let flags = ["--alert-webhook", &urls, "--alert-format", "alertmanager"];
     here.ok(&["enqueue", "mail", "--id", "x"]);
     let _watch = here.watch(&[&flags[..], &["--alert-after", "1s"]].concat());
     members.iter().for_each(|web| web.wait_for_requests(2));
     let error = "URL 1 of 3: it answered 503";
     here.ok(&["job", "cancel", "x"]);
-    let ends = |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()[0]["endsAt"].is_string();
+    let ends =
+        |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()[0]["endsAt"].is_string();
     for web in &members {
-        eventually("the end", LONG, || web.seen().into_iter().find(|seen| ends(&seen.body)));
+        eventually("the end", LONG, || {
+            web.seen().into_iter().find(|seen| ends(&seen.body))
+        });
     }
 
-    for (flags, code, error) in [(&flags[..], 1, error), (&flags[..2], 2, "expected one URL, got several")] {
+    for (flags, code, error) in [
+        (&flags[..], 1, error),
+        (&flags[..2], 2, "expected one URL, got several"),
+    ] {
         let test = here.run(&[&["alerts", "test"], flags].concat());
         assert!(
-            test.status.code() == Some(code) && String::from_utf8_lossy(&test.stderr).contains(error),
+            test.status.code() == Some(code)
+                && String::from_utf8_lossy(&test.stderr).contains(error),
             "{test:?}"
         );
     }
     for web in &members {
-        assert!(web.seen().iter().any(|seen| String::from_utf8_lossy(&seen.body).contains("hourhand_test")));
+        assert!(
+            web.seen()
+                .iter()
+                .any(|seen| String::from_utf8_lossy(&seen.body).contains("hourhand_test"))
+        );
     }
 }

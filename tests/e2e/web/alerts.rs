@@ -35,7 +35,10 @@ fn receiver() -> Web {
 }
 
 fn said(seen: &Seen) -> Value {
-    assert_eq!((seen.method.as_str(), seen.target.as_str()), ("POST", SECRET));
+    assert_eq!(
+        (seen.method.as_str(), seen.target.as_str()),
+        ("POST", SECRET)
+    );
     serde_json::from_slice(&seen.body).expect("JSON")
 }
 
@@ -44,7 +47,9 @@ fn said(seen: &Seen) -> Value {
 fn message(web: &Web, about: &Value) -> Value {
     let wanted = about.as_object().expect("an object");
     let fits = |message: &Value| wanted.iter().all(|(name, value)| message[name] == *value);
-    eventually(&format!("a message about {about}"), LONG, || web.seen().iter().map(said).find(fits))
+    eventually(&format!("a message about {about}"), LONG, || {
+        web.seen().iter().map(said).find(fits)
+    })
 }
 
 fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
@@ -54,29 +59,60 @@ fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
     here.ok(&["enqueue", "echo", "\"s3cret-payload\"", "--id", "x"]);
     let url = web.url(SECRET);
     let mut watch = here.watch(&[&SOON[..], &["--alert-webhook", &url]].concat());
-    let arguments = fs::read_to_string(format!("/proc/{}/cmdline", watch.child.id())).expect("a process");
-    assert!(arguments.contains("watch") && !arguments.contains("s3cret"), "{arguments}");
+    let arguments =
+        fs::read_to_string(format!("/proc/{}/cmdline", watch.child.id())).expect("a process");
+    assert!(
+        arguments.contains("watch") && !arguments.contains("s3cret"),
+        "{arguments}"
+    );
 
     let firing = message(&web, &json!({"status": "firing"}));
-    assert_eq!((&firing["alert"], &firing["cause"]), (&json!("overdue"), &json!("no_runner")));
-    assert_eq!((&firing["overdue"], &firing["slots"]), (&json!(1), &json!(0)));
+    assert_eq!(
+        (&firing["alert"], &firing["cause"]),
+        (&json!("overdue"), &json!("no_runner"))
+    );
+    assert_eq!(
+        (&firing["overdue"], &firing["slots"]),
+        (&json!(1), &json!(0))
+    );
     let text = firing["text"].as_str().expect("a text");
-    assert!(text.starts_with("Hourhand: 1 job of queues echo, overdue by up to "), "{text}");
-    assert!(text.ends_with("no runner is live, start one with `hourhand run`"), "{text}");
+    assert!(
+        text.starts_with("Hourhand: 1 job of queues echo, overdue by up to "),
+        "{text}"
+    );
+    assert!(
+        text.ends_with("no runner is live, start one with `hourhand run`"),
+        "{text}"
+    );
 
     let _runner = here.runner(&["--alert-after", "off"]);
     message(&web, &json!({"status": "resolved", "key": firing["key"]}));
     here.job_in("x", "completed", LONG);
     assert!(watch.stop().success());
     // While the runner starts, the queue may get an alert of its own.
-    let about_runners = web.seen().iter().filter(|seen| said(seen)["key"] == firing["key"]).count();
+    let about_runners = web
+        .seen()
+        .iter()
+        .filter(|seen| said(seen)["key"] == firing["key"])
+        .count();
     assert_eq!(about_runners, 2, "one message each");
     let log = watch.log();
-    let lines =
-        |words| log.lines().filter(|line| line.contains(words) && !line.contains("is on time again")).count();
-    assert_eq!((lines("alert: 1 job of queues "), lines("alert over: ")), (1, 1), "{log}");
+    let lines = |words| {
+        log.lines()
+            .filter(|line| line.contains(words) && !line.contains("is on time again"))
+            .count()
+    };
+    assert_eq!(
+        (lines("alert: 1 job of queues "), lines("alert over: ")),
+        (1, 1),
+        "{log}"
+    );
     assert!(!log.contains("s3cret"), "{log}");
-    assert!(web.seen().iter().all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-payload")));
+    assert!(
+        web.seen()
+            .iter()
+            .all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-payload"))
+    );
 }
 
 fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
@@ -86,27 +122,52 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
     here.ok(&["queue", "pause", "later"]);
     let web = receiver();
     let url = web.url(SECRET);
-    let runner =
-        here.runner_with(&[&SOON[..], &["--name", "one"]].concat(), &[("HOURHAND_ALERT_WEBHOOK", &url)]);
+    let runner = here.runner_with(
+        &[&SOON[..], &["--name", "one"]].concat(),
+        &[("HOURHAND_ALERT_WEBHOOK", &url)],
+    );
     here.ok(&["enqueue", "nap", "{\"ms\":3000000}", "--id", "long"]);
     here.job_in("long", "running", LONG);
-    for [kind, queue, payload] in
-        [["typo", "orders", "1"], ["nonce", "later", "1"], ["nap", "nap", "{\"ms\":0}"]]
-    {
+    for [kind, queue, payload] in [
+        ["typo", "orders", "1"],
+        ["nonce", "later", "1"],
+        ["nap", "nap", "{\"ms\":0}"],
+    ] {
         here.ok(&["enqueue", kind, payload, "--queue", queue]);
     }
     for (queue, cause, why) in [
-        ("orders", "no_handler", "no live runner has a handler for typo, or takes this queue"),
+        (
+            "orders",
+            "no_handler",
+            "no live runner has a handler for typo, or takes this queue",
+        ),
         ("later", "paused_queue", "the queue is paused"),
-        ("nap", "limit", "the limit of its kinds or the memory for jobs lets no more of nap start"),
+        (
+            "nap",
+            "limit",
+            "the limit of its kinds or the memory for jobs lets no more of nap start",
+        ),
     ] {
-        let firing =
-            message(&web, &json!({"alert": "overdue", "queue": queue, "cause": cause, "status": "firing"}));
+        let firing = message(
+            &web,
+            &json!({"alert": "overdue", "queue": queue, "cause": cause, "status": "firing"}),
+        );
         assert_eq!(firing["runner"], "one");
-        assert!(firing["text"].as_str().expect("a text").contains(why), "{firing}");
-        assert!(firing["last_claim_seconds"].is_u64() && firing["round_trip_ms"].is_u64(), "{firing}");
-        assert_eq!((&firing["slots"], &firing["overdue"]), (&json!(128), &json!(1)));
-        let line = format!("alert=\"overdue\" cause=\"{cause}\" queue=\"{queue}\" overdue=1 late_seconds=");
+        assert!(
+            firing["text"].as_str().expect("a text").contains(why),
+            "{firing}"
+        );
+        assert!(
+            firing["last_claim_seconds"].is_u64() && firing["round_trip_ms"].is_u64(),
+            "{firing}"
+        );
+        assert_eq!(
+            (&firing["slots"], &firing["overdue"]),
+            (&json!(128), &json!(1))
+        );
+        let line = format!(
+            "alert=\"overdue\" cause=\"{cause}\" queue=\"{queue}\" overdue=1 late_seconds="
+        );
         eventually(&line, LONG, || runner.log().contains(&line).then_some(()));
     }
     here.ok(&["queue", "resume", "later"]);
@@ -121,18 +182,30 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
         Some(here.job("long")).filter(|job| job["attempt"] == 2 && job["state"] == "running")
     });
     here.ok(&["enqueue", "nonce", "1", "--queue", "crowded"]);
-    let firing = message(&web, &json!({"runner": "two", "queue": "crowded", "cause": "full_runners"}));
+    let firing = message(
+        &web,
+        &json!({"runner": "two", "queue": "crowded", "cause": "full_runners"}),
+    );
     assert!(
-        firing["text"].as_str().expect("a text").contains("are busy, 1 of them with jobs of nap"),
+        firing["text"]
+            .as_str()
+            .expect("a text")
+            .contains("are busy, 1 of them with jobs of nap"),
         "{firing}"
     );
 
     // A job without a handler hides no other cause, and a new one is reported.
     let firing = message(&web, &json!({"runner": "two", "queue": "orders"}));
-    assert_eq!(firing["cause"], "no_handler", "to resume it would not help: {firing}");
+    assert_eq!(
+        firing["cause"], "no_handler",
+        "to resume it would not help: {firing}"
+    );
     here.ok(&["enqueue", "nonce", "1", "--queue", "orders"]);
     here.ok(&["queue", "resume", "orders"]);
-    message(&web, &json!({"key": firing["key"], "cause": "full_runners", "status": "firing"}));
+    message(
+        &web,
+        &json!({"key": firing["key"], "cause": "full_runners", "status": "firing"}),
+    );
 }
 
 fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
@@ -147,7 +220,11 @@ fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
     // A page of a list has fewer of these.
     let payload = json!({"msg": "s3cret-words", "large": "x".repeat(1_000_000)});
     let line = json!({"kind": "boom", "payload": payload, "max_attempts": 1});
-    fs::write(here.dir.path().join("jobs.ndjson"), format!("{line}\n").repeat(6)).expect("a file");
+    fs::write(
+        here.dir.path().join("jobs.ndjson"),
+        format!("{line}\n").repeat(6),
+    )
+    .expect("a file");
     let _runner = here.runner(&["--alert-after", "off"]);
     // Dead letters from before are no news.
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
@@ -164,11 +241,15 @@ fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     die("boom", 12);
     watch.signal(libc::SIGCONT);
-    for (kind, dead, letters, reason) in
-        [("boom", 6, "6 new dead letters", "error"), ("nap", 1, "1 new dead letter", "decode")]
-    {
+    for (kind, dead, letters, reason) in [
+        ("boom", 6, "6 new dead letters", "error"),
+        ("nap", 1, "1 new dead letter", "decode"),
+    ] {
         let firing = message(&web, &json!({"alert": "dead_letters", "kind": kind}));
-        assert_eq!((&firing["dead"], &firing["reason"]), (&json!(dead), &json!(reason)));
+        assert_eq!(
+            (&firing["dead"], &firing["reason"]),
+            (&json!(dead), &json!(reason))
+        );
         let text = format!("Hourhand: {letters} of kind {kind}; the commonest reason: {reason}");
         assert_eq!(firing["text"], text);
     }
@@ -178,14 +259,30 @@ fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
     // Something else is reported after those, and they are not.
     here.ok(&["enqueue", "other"]);
     message(&web, &json!({"alert": "overdue", "queue": "other"}));
-    assert_eq!(web.seen().iter().filter(|seen| said(seen)["alert"] == "dead_letters").count(), 2);
-    assert!(web.seen().iter().all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-words")));
+    assert_eq!(
+        web.seen()
+            .iter()
+            .filter(|seen| said(seen)["alert"] == "dead_letters")
+            .count(),
+        2
+    );
+    assert!(
+        web.seen()
+            .iter()
+            .all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-words"))
+    );
 }
 
 fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
     let store = on.start_with_room();
     let here = Hourhand::patient(&store.url(), &["echo"]);
-    let web = Web::start(|seen| Reply::status(if said(seen)["queue"] == "typo" { 400 } else { 200 }));
+    let web = Web::start(|seen| {
+        Reply::status(if said(seen)["queue"] == "typo" {
+            400
+        } else {
+            200
+        })
+    });
     let url = web.url(SECRET);
     let start = |name| {
         let variables = [("HOURHAND_ALERT_WEBHOOK", &*url)];
@@ -198,14 +295,21 @@ fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
     // It has given up on that message for now, and goes on with others.
     here.ok(&["enqueue", "other"]);
     message(&web, &json!({"queue": "other"}));
-    assert!(web.seen().iter().all(|seen| said(seen)["runner"] == "first"));
+    assert!(
+        web.seen()
+            .iter()
+            .all(|seen| said(seen)["runner"] == "first")
+    );
     assert!(!second.log().contains("alert: "), "{}", second.log());
 
     // Who takes over reports what is still wrong, under the same keys.
     first.stop();
     for queue in ["typo", "other"] {
         let key = message(&web, &json!({"queue": queue, "runner": "first"}))["key"].clone();
-        message(&web, &json!({"runner": "second", "key": key, "status": "firing"}));
+        message(
+            &web,
+            &json!({"runner": "second", "key": key, "status": "firing"}),
+        );
     }
 }
 
@@ -221,17 +325,30 @@ fn a_call_is_signed_tried_again_and_never_redirected() {
         1 => Reply::redirect(to.clone()),
         _ => Reply::status(204),
     });
-    fs::write(here.dir.path().join("webhook"), format!("{}\n", web.url(SECRET))).expect("a file");
-    fs::write(here.dir.path().join("hourhand.toml"), "alert_webhook = '@webhook'\nalert_secret = 'k3y'\n")
-        .expect("a file");
+    fs::write(
+        here.dir.path().join("webhook"),
+        format!("{}\n", web.url(SECRET)),
+    )
+    .expect("a file");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "alert_webhook = '@webhook'\nalert_secret = 'k3y'\n",
+    )
+    .expect("a file");
     let _watch = here.watch(&SOON);
     web.wait_for_requests(3);
     let seen = web.seen();
     for call in &seen {
-        assert_eq!((said(call), call.header("content-type")), (said(&seen[0]), Some("application/json")));
+        assert_eq!(
+            (said(call), call.header("content-type")),
+            (said(&seen[0]), Some("application/json"))
+        );
         let time = call.header("webhook-timestamp").expect("a time");
         let signed = [time.as_bytes(), b".", &call.body].concat();
-        let code: String = hmac_sha256(b"k3y", &signed).iter().map(|byte| format!("{byte:02x}")).collect();
+        let code: String = hmac_sha256(b"k3y", &signed)
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         assert_eq!(call.header("webhook-signature"), Some(&*code));
     }
     assert_eq!(elsewhere.connections(), 0);
@@ -254,7 +371,9 @@ fn a_call_that_fails_is_logged_without_its_url() {
 /// Waits until a runner is ready.
 #[track_caller]
 fn turns_green(api: &Api) {
-    eventually("it is ready", LONG, || (api.get("/readyz").status == 200).then_some(()));
+    eventually("it is ready", LONG, || {
+        (api.get("/readyz").status == 200).then_some(())
+    });
 }
 
 /// Waits until a runner is not ready for this reason.
@@ -284,23 +403,38 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
     let quiet_store = StoreKind::Sqlite.start();
     let quiet_here = Hourhand::patient(&quiet_store.url(), &[]);
     let (_quiet, quiet) = runner_with_api(&quiet_here, &[]);
-    [&idle, &quiet, &others[0].1, &others[1].1].into_iter().for_each(turns_green);
+    [&idle, &quiet, &others[0].1, &others[1].1]
+        .into_iter()
+        .for_each(turns_green);
 
     // Heartbeats and PING work on.
     at_redis::command(&redis, &["ACL", "SETUSER", "default", "-zrangebyscore"]);
     stores.iter_mut().for_each(Backing::take_away);
     turns_red(&idle, "the user lacks a permission");
     turns_red(&full, "all 1 slots are busy");
-    others.iter().for_each(|(_, api)| turns_red(api, "store unavailable"));
+    others
+        .iter()
+        .for_each(|(_, api)| turns_red(api, "store unavailable"));
     // It has had no jobs for as long, and goes on claiming.
     turns_green(&quiet);
-    let firing = message(&web, &json!({"alert": "claims", "key": "claims/a", "status": "firing"}));
-    assert!(firing["text"].as_str().expect("a text").contains("the user lacks a permission"), "{firing}");
+    let firing = message(
+        &web,
+        &json!({"alert": "claims", "key": "claims/a", "status": "firing"}),
+    );
+    assert!(
+        firing["text"]
+            .as_str()
+            .expect("a text")
+            .contains("the user lacks a permission"),
+        "{firing}"
+    );
 
     at_redis::command(&redis, &["ACL", "SETUSER", "default", "+zrangebyscore"]);
     stores.iter_mut().for_each(Backing::bring_back);
     here.ok(&["job", "cancel", "hung"]);
-    [&idle, &full, &others[0].1, &others[1].1].into_iter().for_each(turns_green);
+    [&idle, &full, &others[0].1, &others[1].1]
+        .into_iter()
+        .for_each(turns_green);
     message(
         &web,
         &json!({"key": "claims/a", "status": "resolved", "urgent": true, "state": firing["state"]}),

@@ -35,8 +35,15 @@ fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
     let (_runner, local) = runner_with_api(&here, &[]);
     let shop = local.with_token(&here, "shop", &["--role", "enqueue"]);
     let payload = r#"{"b": 1,"a":[1.50, "é"],"b":2}"#;
-    let posted = shop.post("/v1/jobs", &format!(r#"{{"kind":"echo","id":"order 7/é","payload":{payload}}}"#));
-    assert_eq!((posted.status, &posted.json()["id"]), (201, &json!("order 7/é")), "{posted:?}");
+    let posted = shop.post(
+        "/v1/jobs",
+        &format!(r#"{{"kind":"echo","id":"order 7/é","payload":{payload}}}"#),
+    );
+    assert_eq!(
+        (posted.status, &posted.json()["id"]),
+        (201, &json!("order 7/é")),
+        "{posted:?}"
+    );
     let job = here.job_in("order 7/é", "completed", SOON);
     assert_eq!(
         (&job["payload"], &job["result"], &job["source"]),
@@ -46,23 +53,34 @@ fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
     let again = shop.post("/v1/jobs", r#"{"kind":"echo","id":"order 7/é"}"#);
     let kept = json!({"id": "order 7/é", "created": false, "state": "completed", "due_at": job["due_at"], "result": "kept"});
     assert_eq!((again.status, again.json()), (200, kept));
-    let refused = shop.post("/v1/jobs", r#"{"kind":"echo","id":"order 7/é","on_conflict":"reject"}"#);
+    let refused = shop.post(
+        "/v1/jobs",
+        r#"{"kind":"echo","id":"order 7/é","on_conflict":"reject"}"#,
+    );
     assert_eq!(refused.status, 409, "{refused:?}");
     assert!(
-        refused.json()["detail"].as_str().is_some_and(|text| text.ends_with("on_conflict is reject")),
+        refused.json()["detail"]
+            .as_str()
+            .is_some_and(|text| text.ends_with("on_conflict is reject")),
         "{refused:?}"
     );
 
     // All or none.
-    let wrong =
-        shop.post("/v1/jobs", r#"[{"kind":"echo","id":"a"},{"kind":"echo","id":"b","delay":"soon"}]"#);
+    let wrong = shop.post(
+        "/v1/jobs",
+        r#"[{"kind":"echo","id":"a"},{"kind":"echo","id":"b","delay":"soon"}]"#,
+    );
     assert_eq!(wrong.status, 400, "{wrong:?}");
     assert!(
-        wrong.json()["detail"].as_str().is_some_and(|text| text.starts_with("job 2: delay: ")),
+        wrong.json()["detail"]
+            .as_str()
+            .is_some_and(|text| text.starts_with("job 2: delay: ")),
         "{wrong:?}"
     );
-    let several =
-        shop.post("/v1/jobs", r#" [{"kind":"echo","id":"a","delay":"1h"},{"kind":"echo","id":"b"}]"#);
+    let several = shop.post(
+        "/v1/jobs",
+        r#" [{"kind":"echo","id":"a","delay":"1h"},{"kind":"echo","id":"b"}]"#,
+    );
     let items = several.json()["items"].clone();
     assert_eq!(
         (several.status, &items[0]["state"], &items[1]["id"]),
@@ -81,11 +99,19 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
     let ops = local.with_token(&here, "ops", &["--role", "admin"]);
     let done = |path: &str, result: &str| {
         let answer = ops.send("POST", path, &[], None);
-        assert_eq!((answer.status, &answer.json()["result"]), (200, &json!(result)), "{path}: {answer:?}");
+        assert_eq!(
+            (answer.status, &answer.json()["result"]),
+            (200, &json!(result)),
+            "{path}: {answer:?}"
+        );
     };
     here.ok(&["enqueue", "echo", "1", "--id", "x", "--delay", "1h"]);
     let moved = ops.send("POST", "/v1/jobs/x/reschedule?delay=2h", &[], None);
-    assert_eq!((moved.status, &moved.json()["state"]), (200, &json!("scheduled")), "{moved:?}");
+    assert_eq!(
+        (moved.status, &moved.json()["state"]),
+        (200, &json!("scheduled")),
+        "{moved:?}"
+    );
     done("/v1/jobs/x/cancel", "cancelled");
     done("/v1/jobs/x/retry", "requeued");
     let job = here.job_in("x", "completed", SOON);
@@ -105,7 +131,9 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
     here.job_in("n", "running", SOON);
     assert_eq!(ops.send("DELETE", "/v1/jobs/n", &[], None).status, 409);
-    cancels(&here, "n", || ops.send("POST", "/v1/jobs/n/cancel", &[], None).json());
+    cancels(&here, "n", || {
+        ops.send("POST", "/v1/jobs/n/cancel", &[], None).json()
+    });
 
     assert_eq!(
         ops.send("POST", "/v1/queues/echo/pause", &[], None).json(),
@@ -114,9 +142,16 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
     here.ok(&["enqueue", "echo", "2", "--id", "y"]);
     let waits = ops.get("/v1/jobs/y").json()["waits_for"][0]["reason"].clone();
     assert_eq!(waits, "paused_queue");
-    assert_eq!(ops.send("POST", "/v1/queues/echo/resume", &[], None).status, 200);
+    assert_eq!(
+        ops.send("POST", "/v1/queues/echo/resume", &[], None).status,
+        200
+    );
     here.job_in("y", "completed", SOON);
-    assert_eq!(ops.send("POST", "/v1/queues/nothing/resume", &[], None).status, 404);
+    assert_eq!(
+        ops.send("POST", "/v1/queues/nothing/resume", &[], None)
+            .status,
+        404
+    );
 }
 
 /// A list of jobs that fits on one page. A search has a time limit, which a busy machine can reach.
@@ -145,7 +180,11 @@ fn lists_go_on_from_page_to_page(on: StoreKind) {
             let page = api.get(&format!("/v1/jobs?limit=4{from}")).json();
             let items = page["items"].as_array().expect("jobs").clone();
             assert!(items.len() <= 4);
-            ids.extend(items.iter().map(|job| job["id"].as_str().expect("an id").to_owned()));
+            ids.extend(
+                items
+                    .iter()
+                    .map(|job| job["id"].as_str().expect("an id").to_owned()),
+            );
             cursor = page["cursor"].clone();
             if cursor.is_null() {
                 break;
@@ -175,24 +214,47 @@ fn only_requests_that_no_web_page_can_send_are_let_in_and_all_others_change_noth
         (403, vec![json, ("Origin", "null")]),
         (403, vec![json, ("Sec-Fetch-Site", "cross-site")]),
         (415, vec![("Content-Type", "text/plain")]),
-        (415, vec![("Content-Type", "application/x-www-form-urlencoded")]),
+        (
+            415,
+            vec![("Content-Type", "application/x-www-form-urlencoded")],
+        ),
         (401, vec![json, ("Authorization", "Basic YTpi")]),
         (401, vec![json, ("Authorization", "Bearer hh_local_0123")]),
         (401, vec![json, ("Authorization", "Bearer hh_shop_0123")]),
     ] {
         let answer = local.send("POST", "/v1/jobs", &headers, Some(job));
         assert_eq!(answer.status, status, "{headers:?}: {answer:?}");
-        assert!(answer.head.contains("application/problem+json"), "{answer:?}");
+        assert!(
+            answer.head.contains("application/problem+json"),
+            "{answer:?}"
+        );
     }
-    let nobody = Api { token: None, ..local.clone() };
+    let nobody = Api {
+        token: None,
+        ..local.clone()
+    };
     assert_eq!(nobody.post("/v1/jobs", job).status, 401);
     // What changes something has no GET.
-    for path in ["/v1/jobs/x/cancel", "/v1/jobs/x/retry", "/v1/queues/q/pause"] {
+    for path in [
+        "/v1/jobs/x/cancel",
+        "/v1/jobs/x/retry",
+        "/v1/queues/q/pause",
+    ] {
         assert_eq!(local.get(path).status, 405, "{path}");
     }
     assert_eq!(local.get("/nothing").status, 404);
     assert_eq!(local.get("/v1/jobs").json()["items"], json!([]));
-    assert_eq!(local.send("POST", "/v1/jobs", &[json, ("Host", "Jobs.example.com")], Some(job)).status, 201);
+    assert_eq!(
+        local
+            .send(
+                "POST",
+                "/v1/jobs",
+                &[json, ("Host", "Jobs.example.com")],
+                Some(job)
+            )
+            .status,
+        201
+    );
 }
 
 #[test]
@@ -200,16 +262,29 @@ fn what_is_too_much_is_refused_at_once() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "1"]);
-    let headers = [("Content-Type", "application/json"), ("Content-Length", "4194305")];
+    let headers = [
+        ("Content-Type", "application/json"),
+        ("Content-Length", "4194305"),
+    ];
     let large = local.send("POST", "/v1/jobs", &headers, None);
     assert_eq!(large.status, 413, "{large:?}");
     let shop = local.with_token(&here, "shop", &["--role", "read"]);
-    let refused =
-        eventually("a limit", SOON, || Some(shop.get("/v1/jobs")).filter(|answer| answer.status != 200));
+    let refused = eventually("a limit", SOON, || {
+        Some(shop.get("/v1/jobs")).filter(|answer| answer.status != 200)
+    });
     assert_eq!(refused.status, 429, "{refused:?}");
-    assert!(refused.head.to_lowercase().contains("retry-after: 1"), "{refused:?}");
+    assert!(
+        refused.head.to_lowercase().contains("retry-after: 1"),
+        "{refused:?}"
+    );
     // It is that of one token.
-    assert_eq!(local.with_token(&here, "other", &["--role", "read"]).get("/v1/queues").status, 200);
+    assert_eq!(
+        local
+            .with_token(&here, "other", &["--role", "read"])
+            .get("/v1/queues")
+            .status,
+        200
+    );
     assert_eq!(shop.get("/healthz").status, 200);
 }
 
@@ -219,8 +294,15 @@ fn a_token_is_shown_once_and_works_until_it_is_revoked() {
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let file = here.dir.path().join("state/api-token");
-    assert_eq!(fs::metadata(&file).expect("a file").permissions().mode() & 0o777, 0o600);
-    let shop = local.with_token(&here, "shop", &["--role", "enqueue,read", "--queues", "a,b"]);
+    assert_eq!(
+        fs::metadata(&file).expect("a file").permissions().mode() & 0o777,
+        0o600
+    );
+    let shop = local.with_token(
+        &here,
+        "shop",
+        &["--role", "enqueue,read", "--queues", "a,b"],
+    );
     assert_eq!(shop.get("/v1/jobs").status, 200);
     let token = shop.token.clone().expect("a token");
     let (_, secret) = token.rsplit_once('_').expect("a secret");
@@ -230,15 +312,32 @@ fn a_token_is_shown_once_and_works_until_it_is_revoked() {
     for entry in fs::read_dir(store_dir(&store.url())).expect("the store's folder") {
         let bytes = fs::read(entry.expect("an entry").path()).unwrap_or_default();
         assert!(
-            !bytes.windows(secret.len()).any(|part| part == secret.as_bytes()),
+            !bytes
+                .windows(secret.len())
+                .any(|part| part == secret.as_bytes()),
             "the store has the secret"
         );
     }
-    assert_eq!(here.run(&["token", "add", "shop", "--role", "read"]).status.code(), Some(4));
-    assert_eq!(here.run(&["token", "add", "local", "--role", "read"]).status.code(), Some(2));
+    assert_eq!(
+        here.run(&["token", "add", "shop", "--role", "read"])
+            .status
+            .code(),
+        Some(4)
+    );
+    assert_eq!(
+        here.run(&["token", "add", "local", "--role", "read"])
+            .status
+            .code(),
+        Some(2)
+    );
     here.ok(&["token", "revoke", "shop"]);
-    eventually("the token works no more", SOON, || (shop.get("/v1/jobs").status == 401).then_some(()));
-    assert_eq!(here.run(&["token", "revoke", "shop"]).status.code(), Some(3));
+    eventually("the token works no more", SOON, || {
+        (shop.get("/v1/jobs").status == 401).then_some(())
+    });
+    assert_eq!(
+        here.run(&["token", "revoke", "shop"]).status.code(),
+        Some(3)
+    );
 }
 
 fn store_dir(url: &str) -> std::path::PathBuf {
@@ -253,10 +352,22 @@ fn the_command_line_calls_the_api_over_a_socket_and_a_taken_port_is_taken_over()
     let socket = format!("unix:{}", here.dir.path().join("api.sock").display());
     let runner = here.runner(&["--http", &socket]);
     api_of(&runner, &here);
-    let posted = here.ok(&["api", "/v1/jobs", "-d", r#"{"kind":"echo","id":"s"}"#, "--http", &socket]);
+    let posted = here.ok(&[
+        "api",
+        "/v1/jobs",
+        "-d",
+        r#"{"kind":"echo","id":"s"}"#,
+        "--http",
+        &socket,
+    ]);
     assert!(posted.contains(r#""result":"created""#), "{posted}");
     here.ok(&["api", "/healthz", "--http", &socket]);
-    assert_eq!(here.run(&["api", "/v1/jobs/none", "--http", &socket]).status.code(), Some(3));
+    assert_eq!(
+        here.run(&["api", "/v1/jobs/none", "--http", &socket])
+            .status
+            .code(),
+        Some(3)
+    );
     drop(runner);
     let away = here.run(&["api", "/healthz", "--http", &socket]);
     assert_eq!(away.status.code(), Some(5), "{away:?}");
@@ -265,7 +376,12 @@ fn the_command_line_calls_the_api_over_a_socket_and_a_taken_port_is_taken_over()
     let first = here.runner(&["--http", &port]);
     api_of(&first, &here);
     let second = here.runner(&["--http", &port]);
-    eventually("a warning", SOON, || second.log().contains("the HTTP API is closed").then_some(()));
+    eventually("a warning", SOON, || {
+        second
+            .log()
+            .contains("the HTTP API is closed")
+            .then_some(())
+    });
     here.ok(&["enqueue", "echo", "--id", "t", "--wait"]);
     drop(first);
     assert_eq!(api_of(&second, &here).get("/healthz").status, 200);
@@ -277,23 +393,48 @@ fn other_machines_are_served_over_tls_alone_unless_somebody_says_so() {
     let here = Hourhand::patient(&store.url(), &[]);
     let open = here.run(&["run", "--handlers", "handlers", "--http", "0.0.0.0:0"]);
     assert_eq!(open.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&open.stderr).contains("http_plain = on"), "{open:?}");
+    assert!(
+        String::from_utf8_lossy(&open.stderr).contains("http_plain = on"),
+        "{open:?}"
+    );
     certificates(here.dir.path());
-    let runner =
-        here.runner(&["--http", "127.0.0.1:0", "--http-cert", "redis.pem", "--http-key", "redis.key"]);
+    let runner = here.runner(&[
+        "--http",
+        "127.0.0.1:0",
+        "--http-cert",
+        "redis.pem",
+        "--http-key",
+        "redis.key",
+    ]);
     let api = api_of(&runner, &here);
     let port = api.address.rsplit(':').next().expect("a port");
     let program = "import ssl, sys, urllib.request as u\n\
                    c = ssl.create_default_context(cafile='ca.pem')\n\
                    print(u.urlopen(f'https://localhost:{sys.argv[1]}/healthz', context=c, timeout=120).read().decode())";
-    let output = Command::new("python3").args(["-c", program, port]).current_dir(here.dir.path()).output();
+    let output = Command::new("python3")
+        .args(["-c", program, port])
+        .current_dir(here.dir.path())
+        .output();
     let output = output.expect("python3 is installed");
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), r#"{"ok":true}"#, "{output:?}");
-    let tls = ["--http", &api.address, "--http-cert", "redis.pem", "--http-key", "redis.key"];
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout).trim(),
+        r#"{"ok":true}"#,
+        "{output:?}"
+    );
+    let tls = [
+        "--http",
+        &api.address,
+        "--http-cert",
+        "redis.pem",
+        "--http-key",
+        "redis.key",
+    ];
     here.ok(&[&["api", "/healthz"][..], &tls].concat());
     certificates(here.dir.path());
     assert_eq!(
-        here.run(&[&["api", "/healthz"][..], &tls].concat()).status.code(),
+        here.run(&[&["api", "/healthz"][..], &tls].concat())
+            .status
+            .code(),
         Some(5),
         "another certificate"
     );
@@ -311,8 +452,13 @@ fn the_openapi_document_says_what_the_server_does() {
     // Its jobs have no handlers, so each wait would take all of its time.
     let mut document = local.get("/openapi.json").json();
     for (path, method) in [("/v1/jobs", "post"), ("/v1/jobs/{id}/result", "get")] {
-        let parameters = document["paths"][path][method]["parameters"].as_array_mut().expect("parameters");
-        let wait = parameters.iter_mut().find(|parameter| parameter["name"] == "wait").expect("wait");
+        let parameters = document["paths"][path][method]["parameters"]
+            .as_array_mut()
+            .expect("parameters");
+        let wait = parameters
+            .iter_mut()
+            .find(|parameter| parameter["name"] == "wait")
+            .expect("wait");
         wait["schema"] = json!({"type": "string", "enum": ["0", "1ms"]});
     }
     fs::write(here.dir.path().join("openapi.json"), document.to_string()).expect("a file");
@@ -328,5 +474,9 @@ fn the_openapi_document_says_what_the_server_does() {
         .current_dir(here.dir.path())
         .output()
         .expect("run schemathesis");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stdout)
+    );
 }

@@ -16,19 +16,33 @@ const RATE: u32 = 1_000;
 const CONNECTIONS: u32 = 16;
 
 fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default)
+    std::env::var(name)
+        .ok()
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(default)
 }
 
 /// Milliseconds at a part of the whole.
 fn percentile(sorted: &[f64], part: f64) -> f64 {
-    sorted.get((sorted.len() as f64 * part) as usize).or(sorted.last()).copied().unwrap_or(f64::NAN)
+    sorted
+        .get((sorted.len() as f64 * part) as usize)
+        .or(sorted.last())
+        .copied()
+        .unwrap_or(f64::NAN)
 }
 
 fn memory_mib(runner: &Runner) -> u64 {
-    let status =
-        std::fs::read_to_string(format!("/proc/{}/status", runner.child.id())).expect("a live runner");
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("a line");
-    line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).expect("a number") / 1_024
+    let status = std::fs::read_to_string(format!("/proc/{}/status", runner.child.id()))
+        .expect("a live runner");
+    let line = status
+        .lines()
+        .find(|line| line.starts_with("VmRSS:"))
+        .expect("a line");
+    line.split_whitespace()
+        .nth(1)
+        .and_then(|kib| kib.parse::<u64>().ok())
+        .expect("a number")
+        / 1_024
 }
 
 /// Sends jobs at a steady rate; the milliseconds that each answer took, from when its request was due.
@@ -43,14 +57,18 @@ fn send_steadily(api: &Api, part: u32, seconds: u64) -> Vec<f64> {
     for n in 0..(seconds * u64::from(RATE / CONNECTIONS)) as u32 {
         let due = began + pause * n;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        let body =
-            format!(r#"{{"kind":"noop","queue":"http","id":"{part}-{n}","payload":{{"n":{n},"text":"x"}}}}"#);
+        let body = format!(
+            r#"{{"kind":"noop","queue":"http","id":"{part}-{n}","payload":{{"n":{n},"text":"x"}}}}"#
+        );
         let request = format!(
             "POST /v1/jobs HTTP/1.1\r\nHost: {}\r\nAuthorization: Bearer {token}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             api.address,
             body.len()
         );
-        stream.get_mut().write_all(request.as_bytes()).expect("send a request");
+        stream
+            .get_mut()
+            .write_all(request.as_bytes())
+            .expect("send a request");
         let (mut length, mut status, mut line) = (0, String::new(), String::new());
         while stream.read_line(&mut line).expect("an answer") > 2 {
             if status.is_empty() {
@@ -63,7 +81,11 @@ fn send_steadily(api: &Api, part: u32, seconds: u64) -> Vec<f64> {
         }
         let mut body = vec![0; length];
         stream.read_exact(&mut body).expect("a body");
-        assert!(status.contains(" 201 "), "{status}{}", String::from_utf8_lossy(&body));
+        assert!(
+            status.contains(" 201 "),
+            "{status}{}",
+            String::from_utf8_lossy(&body)
+        );
         took.push(due.elapsed().as_secs_f64() * 1_000.0);
     }
     took
@@ -71,11 +93,15 @@ fn send_steadily(api: &Api, part: u32, seconds: u64) -> Vec<f64> {
 
 /// The histogram of start delays: milliseconds, and how many jobs started within them.
 fn start_delays(metrics: &str) -> Vec<(f64, u64)> {
-    let lines =
-        metrics.lines().filter(|line| line.starts_with("hourhand_start_delay_seconds_bucket{kind=\"noop\""));
+    let lines = metrics
+        .lines()
+        .filter(|line| line.starts_with("hourhand_start_delay_seconds_bucket{kind=\"noop\""));
     let read = |line: &str| {
         let (bound, count) = line.split_once("le=\"")?.1.split_once("\"} ")?;
-        Some((bound.replace("+Inf", "inf").parse::<f64>().ok()? * 1_000.0, count.parse().ok()?))
+        Some((
+            bound.replace("+Inf", "inf").parse::<f64>().ok()? * 1_000.0,
+            count.parse().ok()?,
+        ))
     };
     lines.filter_map(read).collect()
 }
@@ -99,14 +125,23 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     let args = ["--completed-count", "none", "--completed-bytes", "none"];
     let (runner, api) = runner_with_api(&here, &args);
-    assert!(hourhand::clock::wall_ms() < now, "the first jobs were due before the runner could start them");
+    assert!(
+        hourhand::clock::wall_ms() < now,
+        "the first jobs were due before the runner could start them"
+    );
     let before = memory_mib(&runner);
-    std::thread::sleep(Duration::from_millis(now.saturating_sub(hourhand::clock::wall_ms())));
+    std::thread::sleep(Duration::from_millis(
+        now.saturating_sub(hourhand::clock::wall_ms()),
+    ));
     let api = &api;
     let mut took: Vec<f64> = std::thread::scope(|scope| {
-        let senders: Vec<_> =
-            (0..CONNECTIONS).map(|part| scope.spawn(move || send_steadily(api, part, seconds))).collect();
-        senders.into_iter().flat_map(|sender| sender.join().expect("no error")).collect()
+        let senders: Vec<_> = (0..CONNECTIONS)
+            .map(|part| scope.spawn(move || send_steadily(api, part, seconds)))
+            .collect();
+        senders
+            .into_iter()
+            .flat_map(|sender| sender.join().expect("no error"))
+            .collect()
     });
     took.sort_by(f64::total_cmp);
     let jobs = seconds * jobs_per_second + took.len() as u64;
@@ -115,8 +150,12 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
         (delays.last()?.1 >= jobs).then_some(delays)
     });
     // The first bound that so many jobs have kept.
-    let within =
-        |part: f64| delays.iter().find(|(_, count)| *count as f64 >= jobs as f64 * part).map(|(ms, _)| ms);
+    let within = |part: f64| {
+        delays
+            .iter()
+            .find(|(_, count)| *count as f64 >= jobs as f64 * part)
+            .map(|(ms, _)| ms)
+    };
     println!(
         "{}",
         json!({

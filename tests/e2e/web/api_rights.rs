@@ -22,7 +22,9 @@ fn routes(api: &Api) -> Vec<(String, String, Value)> {
     let of_path = |(path, methods): (&String, &Value)| {
         let methods = methods.as_object().expect("methods").clone();
         let path = path.clone();
-        methods.into_iter().map(move |(method, route)| (method.to_uppercase(), path.clone(), route))
+        methods
+            .into_iter()
+            .map(move |(method, route)| (method.to_uppercase(), path.clone(), route))
     };
     let routes: Vec<_> = paths.iter().flat_map(of_path).collect();
     assert!(routes.len() >= 19, "{}", routes.len());
@@ -33,7 +35,9 @@ fn a_reader_changes_nothing(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
-    here.ok(&["enqueue", "kind", "--id", "x", "--queue", "q", "--delay", "1h"]);
+    here.ok(&[
+        "enqueue", "kind", "--id", "x", "--queue", "q", "--delay", "1h",
+    ]);
     let read = local.with_token(&here, "read", &["--role", "read", "--payloads"]);
     let enqueue = local.with_token(&here, "enqueue", &["--role", "enqueue"]);
     let before = (whole_list(&local, "/v1/jobs"), local.get("/v1/queues").text);
@@ -42,7 +46,13 @@ fn a_reader_changes_nothing(on: StoreKind) {
         let path = path.replace("{id}", "x").replace("{queue}", "q");
         let send = |api: &Api| {
             let headers = [("Content-Type", "application/json")];
-            api.send(&method, &path, &headers, route.get("requestBody").map(|_| r#"{"kind":"k"}"#)).status
+            api.send(
+                &method,
+                &path,
+                &headers,
+                route.get("requestBody").map(|_| r#"{"kind":"k"}"#),
+            )
+            .status
         };
         // A link to the dashboard has the same rights as the token, and changes no job.
         if method == "GET" || path == "/v1/sign-in" {
@@ -56,7 +66,10 @@ fn a_reader_changes_nothing(on: StoreKind) {
         }
     }
     assert!(changing >= 7, "{changing}");
-    assert_eq!((whole_list(&local, "/v1/jobs"), local.get("/v1/queues").text), before);
+    assert_eq!(
+        (whole_list(&local, "/v1/jobs"), local.get("/v1/queues").text),
+        before
+    );
     assert_eq!(enqueue.get("/v1/jobs").status, 403);
 }
 
@@ -92,17 +105,35 @@ fn a_token_for_one_queue_never_sees_the_name_of_another(on: StoreKind) {
         for (id, queue) in [("other-1", "none"), ("own-1", "own"), ("none", "own")] {
             let path = path.replace("{id}", id).replace("{queue}", queue);
             let takes_limit = route["parameters"].to_string().contains(r#""limit""#);
-            let mut path = if takes_limit { format!("{path}?limit=1") } else { path };
-            let body = route.get("requestBody").map(|_| r#"{"kind":"work","queue":"none"}"#);
+            let mut path = if takes_limit {
+                format!("{path}?limit=1")
+            } else {
+                path
+            };
+            let body = route
+                .get("requestBody")
+                .map(|_| r#"{"kind":"work","queue":"none"}"#);
             // As far as the pages go.
             loop {
-                let answer = own.send(&method, &path, &[("Content-Type", "application/json")], body);
-                assert!(!format!("{answer:?}").contains("salaries"), "{method} {path}: {answer:?}");
+                let answer = own.send(
+                    &method,
+                    &path,
+                    &[("Content-Type", "application/json")],
+                    body,
+                );
+                assert!(
+                    !format!("{answer:?}").contains("salaries"),
+                    "{method} {path}: {answer:?}"
+                );
                 seen += 1;
                 let cursor =
-                    serde_json::from_str::<Value>(&answer.text).unwrap_or_default()["cursor"].clone();
+                    serde_json::from_str::<Value>(&answer.text).unwrap_or_default()["cursor"]
+                        .clone();
                 let Some(cursor) = cursor.as_str() else { break };
-                path = format!("{}&cursor={cursor}", path.split("&cursor").next().unwrap_or(&path));
+                path = format!(
+                    "{}&cursor={cursor}",
+                    path.split("&cursor").next().unwrap_or(&path)
+                );
             }
         }
     }
@@ -116,12 +147,23 @@ fn a_token_for_one_queue_never_sees_the_name_of_another(on: StoreKind) {
     ] {
         assert_eq!(own.send(method, path, &[], None).status, 403, "{path}");
     }
-    assert_eq!(own.post("/v1/jobs", r#"{"kind":"work","queue":"salaries"}"#).status, 403);
+    assert_eq!(
+        own.post("/v1/jobs", r#"{"kind":"work","queue":"salaries"}"#)
+            .status,
+        403
+    );
 
     let reader = local.with_token(&here, "reader", &["--role", "read"]);
     let job = reader.get("/v1/jobs/other-2").json();
-    assert_eq!((&job["queue"], &job["payload"]), (&json!("salaries"), &Value::Null), "{job:#}");
-    assert!(!reader.get("/v1/jobs").text.contains("hidden"), "without --payloads");
+    assert_eq!(
+        (&job["queue"], &job["payload"]),
+        (&json!("salaries"), &Value::Null),
+        "{job:#}"
+    );
+    assert!(
+        !reader.get("/v1/jobs").text.contains("hidden"),
+        "without --payloads"
+    );
     assert_eq!(reader.get("/v1/jobs/other-2/logs").status, 403);
     assert_eq!(reader.get("/v1/jobs?error=hidden").status, 403);
 }

@@ -29,12 +29,18 @@ fn enqueue(api: &Api, jobs: &Value) {
 /// The state of a job, or `gone`.
 fn state(api: &Api, path: &str) -> String {
     let answer = api.get(&format!("/v1/jobs/{path}"));
-    if answer.status == 404 { "gone".to_owned() } else { answer.json()["state"].as_str().unwrap().to_owned() }
+    if answer.status == 404 {
+        "gone".to_owned()
+    } else {
+        answer.json()["state"].as_str().unwrap().to_owned()
+    }
 }
 
 #[track_caller]
 fn reaches(api: &Api, id: &str, wanted: &str) {
-    eventually(&format!("{id} is {wanted}"), SOON, || (state(api, id) == wanted).then_some(()));
+    eventually(&format!("{id} is {wanted}"), SOON, || {
+        (state(api, id) == wanted).then_some(())
+    });
 }
 
 /// Opens a page with a list. A search has a time limit, which a busy machine can reach.
@@ -54,7 +60,12 @@ fn inspect(browser: &Browser, axe: &str, path: &str) {
     browser.run(axe, &[]);
     let mut faults = Vec::new();
     // The width changes the layout, and the scheme only the colours.
-    let looks = [(360, "light"), (1280, "dark"), (360, "dark"), (1280, "light")];
+    let looks = [
+        (360, "light"),
+        (1280, "dark"),
+        (360, "dark"),
+        (1280, "light"),
+    ];
     for (width, scheme) in looks.into_iter().take(small_or_full(2, 4)) {
         browser.looks_like(width, scheme);
         let options = json!({"resultTypes": ["violations"], "preload": false});
@@ -73,13 +84,21 @@ fn inspect(browser: &Browser, axe: &str, path: &str) {
     browser.run(script, &[]);
     for width in [320, 360, 800, 1280] {
         browser.looks_like(width, "light");
-        let script = "return document.documentElement.scrollWidth - document.documentElement.clientWidth";
+        let script =
+            "return document.documentElement.scrollWidth - document.documentElement.clientWidth";
         let beside = browser.run(script, &[]);
         if beside != 0 {
-            faults.push(format!("{path}, {width} px: {beside} px are beside the screen"));
+            faults.push(format!(
+                "{path}, {width} px: {beside} px are beside the screen"
+            ));
         }
     }
-    faults.extend(browser.errors().into_iter().map(|error| format!("{path}, console: {error}")));
+    faults.extend(
+        browser
+            .errors()
+            .into_iter()
+            .map(|error| format!("{path}, console: {error}")),
+    );
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
@@ -89,7 +108,9 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     fs::write(here.handlers().join("broken.wasm"), "no module").unwrap();
     let (_runner, api) = runner_with_api(&here, &["--name", "r1"]);
-    let Some(browser) = Browser::start(&api) else { return };
+    let Some(browser) = Browser::start(&api) else {
+        return;
+    };
     let axe = axe();
     for (path, text) in [
         ("/", "broken doesn’t load"),
@@ -101,9 +122,15 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
         browser.shows("main", text);
     }
 
-    let boom =
-        |id: &str, text: &str| json!({"kind": "boom", "id": id, "payload": {"msg": text}, "max_attempts": 1});
-    enqueue(&api, &json!([boom("d1", "no route"), boom("d2", "no route"), boom("d3", "disk full")]));
+    let boom = |id: &str, text: &str| json!({"kind": "boom", "id": id, "payload": {"msg": text}, "max_attempts": 1});
+    enqueue(
+        &api,
+        &json!([
+            boom("d1", "no route"),
+            boom("d2", "no route"),
+            boom("d3", "disk full")
+        ]),
+    );
     api.post("/v1/queues/held/pause", "");
     let steps = json!([{"do": "progress", "percent": 40, "message": "page 2 of 5"}, {"do": "until_cancelled", "nap_ms": 100}]);
     enqueue(
@@ -118,9 +145,13 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
         ]),
     );
     api.post("/v1/jobs/dropped/cancel", "");
-    for (id, state) in
-        [("d1", "dead"), ("d2", "dead"), ("d3", "dead"), ("done", "completed"), ("busy", "running")]
-    {
+    for (id, state) in [
+        ("d1", "dead"),
+        ("d2", "dead"),
+        ("d3", "dead"),
+        ("done", "completed"),
+        ("busy", "running"),
+    ] {
         reaches(&api, id, state);
     }
     browser.open("/");
@@ -128,16 +159,36 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
     for (path, texts) in [
         (
             "/",
-            &["missing: 1 job late", "broken doesn’t load", "held: 1 job waiting because it is paused"][..],
+            &[
+                "missing: 1 job late",
+                "broken doesn’t load",
+                "held: 1 job waiting because it is paused",
+            ][..],
         ),
-        ("/jobs", &["scheduled", "ready", "running", "dead letter", "completed", "cancelled"]),
-        ("/jobs?q=Ada", &["Waiting or running", "None.", "Finished", "done"]),
+        (
+            "/jobs",
+            &[
+                "scheduled",
+                "ready",
+                "running",
+                "dead letter",
+                "completed",
+                "cancelled",
+            ],
+        ),
+        (
+            "/jobs?q=Ada",
+            &["Waiting or running", "None.", "Finished", "done"],
+        ),
         ("/jobs?state=dead&all=retry", &["Retry 3 jobs?"]),
         ("/dead", &["3 dead letters", "no route", "disk full"]),
         ("/handlers", &["Not loaded", "broken on ", "echo", "boom"]),
         ("/events", &["Open alerts", "queue held paused"]),
         ("/runner?name=r1", &["Slots in use", "busy", "disk full"]),
-        ("/job?queue=echo&id=done", &["completed", "customer: Ada", "2 items"]),
+        (
+            "/job?queue=echo&id=done",
+            &["completed", "customer: Ada", "2 items"],
+        ),
         ("/job?queue=boom&id=d3", &["dead letter", "disk full"]),
         ("/job?queue=reach&id=busy", &["40 %", "page 2 of 5"]),
         ("/job?queue=missing&id=unserved", &["Waits for "]),
@@ -159,7 +210,9 @@ fn open_pages_follow_what_happens() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     let (runner, api) = runner_with_api(&here, &[]);
-    let Some(browser) = Browser::start(&api) else { return };
+    let Some(browser) = Browser::start(&api) else {
+        return;
+    };
     // A mark stays as long as the page isn't loaded again.
     let mark = || browser.run("window.mark = 1", &[]);
     let is_marked = || browser.run("return window.mark === 1", &[]) == true;
@@ -170,21 +223,42 @@ fn open_pages_follow_what_happens() {
     browser.shows("#live-word", "Live:");
     mark();
     browser.shows("#now h1", "All on time");
-    enqueue(&api, &json!([{"kind": "echo", "queue": "new", "id": "second", "delay": "1h"}]));
+    enqueue(
+        &api,
+        &json!([{"kind": "echo", "queue": "new", "id": "second", "delay": "1h"}]),
+    );
     browser.shows("#queues", "new");
-    enqueue(&api, &json!([{"kind": "noop", "id": "third", "payload": {"n": 1, "text": ""}}]));
+    enqueue(
+        &api,
+        &json!([{"kind": "noop", "id": "third", "payload": {"n": 1, "text": ""}}]),
+    );
     browser.shows("#now h1", "noop: 1 job ");
-    assert!(browser.run("return document.title", &[]).as_str().unwrap().starts_with("noop: 1 job "));
+    assert!(
+        browser
+            .run("return document.title", &[])
+            .as_str()
+            .unwrap()
+            .starts_with("noop: 1 job ")
+    );
     here.install("noop", "noop");
     browser.shows("#now h1", "All on time");
     // A runner that hangs sends no error.
-    let title = || browser.run("return document.title", &[]).as_str().unwrap().to_owned();
+    let title = || {
+        browser
+            .run("return document.title", &[])
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     let loses_the_runner = || {
         runner.signal(libc::SIGSTOP);
         browser.shows("#lost", "No connection since ");
         let (text, lost) = (browser.text("body"), title());
         runner.signal(libc::SIGCONT);
-        assert!(!text.contains("All on time") && !text.contains("Live"), "{text}");
+        assert!(
+            !text.contains("All on time") && !text.contains("Live"),
+            "{text}"
+        );
         assert!(lost.starts_with("No connection since "), "{lost}");
         browser.waits_for("it is live again", || {
             browser.text("#lost").is_empty()
@@ -198,7 +272,10 @@ fn open_pages_follow_what_happens() {
     let steps = json!([
         {"do": "progress", "percent": 40, "message": "begun"}, {"do": "until_cancelled", "nap_ms": 50},
     ]);
-    enqueue(&api, &json!([{"kind": "reach", "id": "long", "payload": {"steps": steps}, "delay": "1h"}]));
+    enqueue(
+        &api,
+        &json!([{"kind": "reach", "id": "long", "payload": {"steps": steps}, "delay": "1h"}]),
+    );
     browser.open("/job?queue=reach&id=long");
     mark();
     browser.press("Pause updates");
@@ -217,9 +294,17 @@ fn open_pages_follow_what_happens() {
     browser.press("Edit…");
     browser.fill("#edit-payload", "half a thought");
     let before = browser.text("#as-of");
-    browser.waits_for("the page is read again", || browser.text("#as-of") != before);
-    assert_eq!(browser.run("return document.querySelector('#edit-payload').value", &[]), "half a thought");
-    browser.run("const wait = setTimeout; setTimeout = (f, ms) => wait(f, ms / 6)", &[]);
+    browser.waits_for("the page is read again", || {
+        browser.text("#as-of") != before
+    });
+    assert_eq!(
+        browser.run("return document.querySelector('#edit-payload').value", &[]),
+        "half a thought"
+    );
+    browser.run(
+        "const wait = setTimeout; setTimeout = (f, ms) => wait(f, ms / 6)",
+        &[],
+    );
     loses_the_runner();
     assert!(is_marked());
     assert_eq!(browser.errors(), [""; 0]);
@@ -230,7 +315,9 @@ fn each_button_does_what_it_says() {
     let mut store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     let (_runner, api) = runner_with_api(&here, &[]);
-    let Some(browser) = Browser::start(&api) else { return };
+    let Some(browser) = Browser::start(&api) else {
+        return;
+    };
     // An empty overview reloads at the first job, which can cancel the opening of another page.
     browser.open("/jobs");
     queues_are_paused_and_resumed(&browser, &api);
@@ -242,11 +329,17 @@ fn each_button_does_what_it_says() {
     assert_eq!(browser.errors(), [""; 0]);
 
     // Without scripts.
-    browser.devtools("Emulation.setScriptExecutionDisabled", &json!({"value": true}));
+    browser.devtools(
+        "Emulation.setScriptExecutionDisabled",
+        &json!({"value": true}),
+    );
     queues_are_paused_and_resumed(&browser, &api);
     jobs_are_changed_one_by_one(&browser, &api, ["r2", "e2", "f2"]);
     jobs_are_filtered(&browser, &api);
-    browser.devtools("Emulation.setScriptExecutionDisabled", &json!({"value": false}));
+    browser.devtools(
+        "Emulation.setScriptExecutionDisabled",
+        &json!({"value": false}),
+    );
 
     jobs_are_filtered(&browser, &api);
     browser.click(".who");
@@ -257,7 +350,10 @@ fn each_button_does_what_it_says() {
 }
 
 fn queues_are_paused_and_resumed(browser: &Browser, api: &Api) {
-    enqueue(api, &json!([{"kind": "echo", "queue": "mail", "id": "letter", "delay": "1h"}]));
+    enqueue(
+        api,
+        &json!([{"kind": "echo", "queue": "mail", "id": "letter", "delay": "1h"}]),
+    );
     let is_paused = || {
         let queues = api.get("/v1/queues").json();
         queues["items"]
@@ -276,7 +372,12 @@ fn queues_are_paused_and_resumed(browser: &Browser, api: &Api) {
 /// How often a job was retried by hand.
 fn retries(api: &Api, id: &str) -> usize {
     let job = api.get(&format!("/v1/jobs/{id}")).json();
-    job["history"].as_array().unwrap().iter().filter(|event| event["event"] == "requeued").count()
+    job["history"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|event| event["event"] == "requeued")
+        .count()
 }
 
 fn jobs_are_changed_one_by_one(browser: &Browser, api: &Api, ids: [&str; 3]) {
@@ -300,7 +401,10 @@ fn jobs_are_changed_one_by_one(browser: &Browser, api: &Api, ids: [&str; 3]) {
     browser.press("Delete…");
     assert_eq!(state(api, ends), "cancelled");
     browser.press_and_load("Delete");
-    assert_eq!((browser.text("h1").as_str(), &*state(api, ends)), ("The job is deleted", "gone"));
+    assert_eq!(
+        (browser.text("h1").as_str(), &*state(api, ends)),
+        ("The job is deleted", "gone")
+    );
 
     reaches(api, fails, "dead");
     browser.open(&format!("/job?queue=boom&id={fails}"));
@@ -308,7 +412,11 @@ fn jobs_are_changed_one_by_one(browser: &Browser, api: &Api, ids: [&str; 3]) {
     assert_eq!(retries(api, fails), 1);
     // Dead letters of other tests are counted.
     reaches(api, fails, "dead");
-    assert_eq!(api.send("DELETE", &format!("/v1/jobs/{fails}"), &[], None).status, 200);
+    assert_eq!(
+        api.send("DELETE", &format!("/v1/jobs/{fails}"), &[], None)
+            .status,
+        200
+    );
 }
 
 fn jobs_are_changed_together(browser: &Browser, api: &Api) {
@@ -337,17 +445,32 @@ fn jobs_are_changed_together(browser: &Browser, api: &Api) {
     browser.shows(".said", "2 deleted");
     assert_eq!(ids.map(|id| state(api, id)), ["gone", "completed", "gone"]);
 
-    enqueue(api, &json!([{"kind": "echo", "queue": "many", "id": "a4", "delay": "1h"}]));
+    enqueue(
+        api,
+        &json!([{"kind": "echo", "queue": "many", "id": "a4", "delay": "1h"}]),
+    );
     browser.open("/jobs?queue=many&state=scheduled");
     browser.click("[data-all]");
     // The counts go on, while the selected rows and the focus stay.
-    enqueue(api, &json!([{"kind": "echo", "queue": "many", "id": "a5", "delay": "1h"}]));
+    enqueue(
+        api,
+        &json!([{"kind": "echo", "queue": "many", "id": "a5", "delay": "1h"}]),
+    );
     browser.shows(".tabs", "scheduled 2");
     browser.shows("[data-picked]", "1 selected");
-    assert_eq!(browser.ask("return document.activeElement.matches('[data-all]')", &[]), true);
+    assert_eq!(
+        browser.ask("return document.activeElement.matches('[data-all]')", &[]),
+        true
+    );
     browser.press_and_load("Cancel");
-    assert_eq!((state(api, "a4"), state(api, "a5")), ("cancelled".to_owned(), "scheduled".to_owned()));
-    enqueue(api, &json!([{"kind": "echo", "queue": "many", "id": "a6", "delay": "1h"}]));
+    assert_eq!(
+        (state(api, "a4"), state(api, "a5")),
+        ("cancelled".to_owned(), "scheduled".to_owned())
+    );
+    enqueue(
+        api,
+        &json!([{"kind": "echo", "queue": "many", "id": "a6", "delay": "1h"}]),
+    );
     browser.shows("tbody", "a6");
     browser.shows(".said", "1 cancelled");
 }
@@ -357,12 +480,17 @@ fn payload(api: &Api, id: &str) -> Vec<u8> {
     let job = api.get(&format!("/v1/jobs/{id}")).json();
     match job["payload"].as_str() {
         Some(text) => text.into(),
-        None => STANDARD.decode(job["payload_base64"].as_str().expect("a payload")).unwrap(),
+        None => STANDARD
+            .decode(job["payload_base64"].as_str().expect("a payload"))
+            .unwrap(),
     }
 }
 
 fn payloads_are_edited(browser: &Browser, api: &Api) {
-    enqueue(api, &json!([{"kind": "boom", "id": "wrong", "payload": {"msg": "no"}, "max_attempts": 1}]));
+    enqueue(
+        api,
+        &json!([{"kind": "boom", "id": "wrong", "payload": {"msg": "no"}, "max_attempts": 1}]),
+    );
     reaches(api, "wrong", "dead");
     browser.open("/job?queue=boom&id=wrong");
     browser.press("Edit and retry…");
@@ -384,14 +512,23 @@ fn payloads_are_edited(browser: &Browser, api: &Api) {
         assert_eq!(payload(api, id), stored.as_bytes(), "{id}");
     }
     let mixed = STANDARD.encode("a\r\nb\nc");
-    enqueue(api, &json!([{"kind": "echo", "id": "mixed", "delay": "1h", "payload_base64": mixed}]));
+    enqueue(
+        api,
+        &json!([{"kind": "echo", "id": "mixed", "delay": "1h", "payload_base64": mixed}]),
+    );
     browser.open("/job?queue=echo&id=mixed");
-    assert!(!browser.text("main").contains("Edit"), "browsers would change the line ends");
+    assert!(
+        !browser.text("main").contains("Edit"),
+        "browsers would change the line ends"
+    );
 }
 
 fn texts_are_copied_and_saved(browser: &Browser, api: &Api) {
     let text = "\n  first\r\n</pre>\t<b>é\n\n";
-    enqueue(api, &json!([{"kind": "echo", "id": "text", "payload_base64": STANDARD.encode(text)}]));
+    enqueue(
+        api,
+        &json!([{"kind": "echo", "id": "text", "payload_base64": STANDARD.encode(text)}]),
+    );
     reaches(api, "text", "completed");
     browser.open("/job?queue=echo&id=text");
     browser.devtools(
@@ -407,7 +544,10 @@ fn texts_are_copied_and_saved(browser: &Browser, api: &Api) {
     assert_eq!(copied(), text);
     // Pages over plain HTTP from another machine have no clipboard of this kind.
     browser.run("return window.board.writeText('')", &[]);
-    browser.run("Object.defineProperty(navigator, 'clipboard', { value: undefined })", &[]);
+    browser.run(
+        "Object.defineProperty(navigator, 'clipboard', { value: undefined })",
+        &[],
+    );
     browser.press("Copy the result");
     browser.shows("#result [data-copy]", "Copied");
     assert_eq!(copied(), text);
@@ -416,21 +556,31 @@ fn texts_are_copied_and_saved(browser: &Browser, api: &Api) {
 }
 
 fn dead_letters_are_changed_by_error(browser: &Browser, api: &Api, store: &mut Backing) {
-    let texts =
-        [("g1", "full"), ("g2", "full"), ("h1", "route"), ("h2", "route"), ("h3", "route"), ("s", "other")];
+    let texts = [
+        ("g1", "full"),
+        ("g2", "full"),
+        ("h1", "route"),
+        ("h2", "route"),
+        ("h3", "route"),
+        ("s", "other"),
+    ];
     let job = |(id, text): (&str, &str)| json!({"kind": "boom", "id": id, "payload": {"msg": text}, "max_attempts": 1});
     enqueue(api, &json!(texts.map(job)));
     texts.iter().for_each(|(id, _)| reaches(api, id, "dead"));
     browser.open("/dead");
     browser.press_and_load("Retry all 2");
     browser.shows(".bulk", "done");
-    browser.waits_for("they are retried", || retries(api, "g1") + retries(api, "g2") == 2);
+    browser.waits_for("they are retried", || {
+        retries(api, "g1") + retries(api, "g2") == 2
+    });
     browser.press("Delete all 3…");
     browser.press("Keep");
     assert_eq!(state(api, "h1"), "dead");
     browser.press("Delete all 3…");
     browser.press_and_load("Delete all 3");
-    browser.waits_for("they are gone", || ["h1", "h2", "h3"].iter().all(|id| state(api, id) == "gone"));
+    browser.waits_for("they are gone", || {
+        ["h1", "h2", "h3"].iter().all(|id| state(api, id) == "gone")
+    });
     assert_eq!((state(api, "s"), retries(api, "s")), ("dead".to_owned(), 0));
 
     // It can't go on as long as the store can't be written to.
@@ -443,16 +593,30 @@ fn dead_letters_are_changed_by_error(browser: &Browser, api: &Api, store: &mut B
 }
 
 fn jobs_are_filtered(browser: &Browser, api: &Api) {
-    let rows =
-        || browser.ask("return Array.from(document.querySelectorAll('tbody th'), (id) => id.innerText)", &[]);
-    let job = |kind: &str, id: &str| json!({"kind": kind, "id": id, "queue": "filtered", "delay": "1h"});
-    enqueue(api, &json!([job("echo", "invoice-17"), job("boom", "invoice-18"), job("boom", "order-18")]));
+    let rows = || {
+        browser.ask(
+            "return Array.from(document.querySelectorAll('tbody th'), (id) => id.innerText)",
+            &[],
+        )
+    };
+    let job =
+        |kind: &str, id: &str| json!({"kind": kind, "id": id, "queue": "filtered", "delay": "1h"});
+    enqueue(
+        api,
+        &json!([
+            job("echo", "invoice-17"),
+            job("boom", "invoice-18"),
+            job("boom", "order-18")
+        ]),
+    );
     api.post("/v1/jobs/order-18/cancel", "");
     browser.open("/jobs");
     browser.fill("#f-queue", "filtered");
     browser.fill("#f-kind", "boom");
     browser.press_and_load("Filter");
-    browser.waits_for("two jobs", || rows().as_array().is_some_and(|rows| rows.len() == 2));
+    browser.waits_for("two jobs", || {
+        rows().as_array().is_some_and(|rows| rows.len() == 2)
+    });
     browser.click(".tabs a[href*='state=cancelled']");
     browser.waits_for("one job", || rows() == json!(["order-18"]));
     browser.press("all");
@@ -467,7 +631,9 @@ fn text_of_jobs_stays_text() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach", "nap"]);
     let (_runner, api) = runner_with_api(&here, &[]);
-    let Some(browser) = Browser::start(&api) else { return };
+    let Some(browser) = Browser::start(&api) else {
+        return;
+    };
     // An empty overview reloads at the first job, which can cancel the opening of another page.
     browser.open("/jobs");
     let long = format!("a/../b?c#d&e=%2e{}", "é".repeat(91));
@@ -486,14 +652,22 @@ fn text_of_jobs_stays_text() {
                 {"kind": "nap", "id": id, "payload": {"ms": 1}},
             ]),
         );
-        let ended =
-            || here.json(&["job", "list", "--state", "completed,dead"])["items"].as_array().map(Vec::len);
-        eventually("they have ended", SOON, || (ended() == Some(5 * (place + 1))).then_some(()));
+        let ended = || {
+            here.json(&["job", "list", "--state", "completed,dead"])["items"]
+                .as_array()
+                .map(Vec::len)
+        };
+        eventually("they have ended", SOON, || {
+            (ended() == Some(5 * (place + 1))).then_some(())
+        });
         for queue in ["echo", "plain", "boom", "reach", "nap"] {
             open_complete(&browser, &format!("/jobs?queue={queue}"));
             let link = "for (const link of document.querySelectorAll('tbody th a')) if (link.title === arguments[0]) return link.pathname + link.search";
             let link = browser.run(link, &[id.into()]);
-            browser.open(link.as_str().unwrap_or_else(|| panic!("{id} is in the list of {queue}")));
+            browser.open(
+                link.as_str()
+                    .unwrap_or_else(|| panic!("{id} is in the list of {queue}")),
+            );
             assert_eq!(browser.text("#job-id"), id);
             let shown = match queue {
                 "echo" => "#facts",
@@ -502,7 +676,10 @@ fn text_of_jobs_stays_text() {
                 _ => "#attempts",
             };
             let shown = browser.text(shown);
-            assert!(shown.contains(HOSTILE) || queue == "nap" && shown.contains(id), "{queue}: {shown}");
+            assert!(
+                shown.contains(HOSTILE) || queue == "nap" && shown.contains(id),
+                "{queue}: {shown}"
+            );
             stays_text(&browser);
         }
     }
@@ -512,14 +689,15 @@ fn text_of_jobs_stays_text() {
     }
     browser.open("/jobs");
     browser.fill("#search", &format!("{HOSTILE}{ENTER}"));
-    browser.waits_for("the search is done", || browser.path().starts_with("/jobs?q="));
+    browser.waits_for("the search is done", || {
+        browser.path().starts_with("/jobs?q=")
+    });
     stays_text(&browser);
 }
 
 #[track_caller]
 fn stays_text(browser: &Browser) {
-    let script =
-        "return window.hit === undefined && !document.querySelector('script:not([src]), [onerror], [src=x]')";
+    let script = "return window.hit === undefined && !document.querySelector('script:not([src]), [onerror], [src=x]')";
     assert_eq!(browser.run(script, &[]), true);
     assert_eq!(browser.errors(), [""; 0]);
 }

@@ -28,7 +28,10 @@ fn begin_chunked(api: &Api) -> TcpStream {
     );
     let (mut stream, mut line) = (connect(api, &head), [0; 25]);
     stream.read_exact(&mut line).expect("an answer");
-    assert_eq!(String::from_utf8_lossy(&line), "HTTP/1.1 100 Continue\r\n\r\n");
+    assert_eq!(
+        String::from_utf8_lossy(&line),
+        "HTTP/1.1 100 Continue\r\n\r\n"
+    );
     stream
 }
 
@@ -49,11 +52,18 @@ fn a_body_without_a_length_takes_the_memory_of_its_bytes() {
     let small = [r#"{"kind":"#, r#""a"}"#, ""].map(chunk).concat();
     let mut under_way: Vec<_> = (0..64).map(|_| begin_chunked(&api)).collect();
     // A body has a time limit, so none waits for the answer to another.
-    under_way.iter_mut().for_each(|stream| stream.write_all(small.as_bytes()).expect("send it"));
-    under_way.iter_mut().for_each(|stream| assert_eq!(Answer::read(stream).status, 201));
+    under_way
+        .iter_mut()
+        .for_each(|stream| stream.write_all(small.as_bytes()).expect("send it"));
+    under_way
+        .iter_mut()
+        .for_each(|stream| assert_eq!(Answer::read(stream).status, 201));
 
     let mebibyte = chunk(&" ".repeat(1 << 20));
-    assert_eq!(exchange(&mut begin_chunked(&api), &(mebibyte.repeat(4) + &small)), 413);
+    assert_eq!(
+        exchange(&mut begin_chunked(&api), &(mebibyte.repeat(4) + &small)),
+        413
+    );
     // 17 bodies of 4 MiB don't fit into 64 MiB.
     let mut large: Vec<_> = (0..17).map(|_| begin_chunked(&api)).collect();
     for stream in &mut large {
@@ -61,11 +71,15 @@ fn a_body_without_a_length_takes_the_memory_of_its_bytes() {
         let _ = stream.write_all(mebibyte.repeat(4).as_bytes());
         stream.set_nonblocking(true).expect("an option");
     }
-    let refused =
-        eventually("one is refused", SOON, || large.iter().position(|one| one.peek(&mut [0]).is_ok()));
+    let refused = eventually("one is refused", SOON, || {
+        large.iter().position(|one| one.peek(&mut [0]).is_ok())
+    });
     large[refused].set_nonblocking(false).expect("an option");
     let status = Answer::read(&mut large[refused]).status;
-    assert!([503, 408].contains(&status), "{status}: no memory, or on a slow machine no time");
+    assert!(
+        [503, 408].contains(&status),
+        "{status}: no memory, or on a slow machine no time"
+    );
     drop(large);
     eventually("their memory is free", SOON, || {
         (api.post("/v1/jobs", r#"{"kind":"a"}"#).status == 201).then_some(())
@@ -84,7 +98,11 @@ fn idle_connections_stay_open_until_a_new_one_needs_their_place() {
     assert_eq!(exchange(&mut oldest, PROBE), 200);
     if small_or_full(false, true) {
         assert!(is_closed(&mut connect(&api, "GET /hea")), "a head has 30 s");
-        assert_eq!(exchange(&mut oldest, PROBE), 200, "an idle connection has longer");
+        assert_eq!(
+            exchange(&mut oldest, PROBE),
+            200,
+            "an idle connection has longer"
+        );
     }
     let mut others = Vec::new();
     for n in 0..1_100 {
@@ -102,7 +120,10 @@ fn idle_connections_stay_open_until_a_new_one_needs_their_place() {
 /// Lets this process open as many files as it may.
 #[allow(unsafe_code, reason = "the standard library sets no limits")]
 fn allow_all_files() {
-    let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let mut limits = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
     // SAFETY: both calls get a valid struct.
     unsafe {
         assert_eq!(libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limits), 0);
@@ -120,21 +141,40 @@ fn the_cookie_is_secure_when_the_browser_came_by_https() {
     for (header, is_secure) in [
         (("X-Forwarded-Proto", "https"), true),
         (("X-Forwarded-Proto", "HTTPS, http"), true),
-        (("Forwarded", "for=192.0.2.7;Proto=\"https\", for=10.0.0.1;proto=http"), true),
+        (
+            (
+                "Forwarded",
+                "for=192.0.2.7;Proto=\"https\", for=10.0.0.1;proto=http",
+            ),
+            true,
+        ),
         (("X-Forwarded-Proto", "http, https"), false),
         (("Forwarded", "for=192.0.2.7;host=https"), false),
         (("Accept", "text/html"), false),
     ] {
-        let link = api.post("/v1/sign-in", "").json()["path"].as_str().expect("a path").to_owned();
-        let headers = [header, ("Content-Type", "application/x-www-form-urlencoded")];
+        let link = api.post("/v1/sign-in", "").json()["path"]
+            .as_str()
+            .expect("a path")
+            .to_owned();
+        let headers = [
+            header,
+            ("Content-Type", "application/x-www-form-urlencoded"),
+        ];
         for (method, path, body) in [
             ("GET", link.as_str(), None),
             ("POST", "/sign-in", Some(token.as_str())),
             ("POST", "/sign-out", None),
         ] {
             let head = api.send(method, path, &headers, body).head;
-            let cookie = head.lines().find(|line| line.starts_with("set-cookie: ")).expect("a cookie");
-            assert_eq!(cookie.ends_with("; Secure"), is_secure, "{header:?}: {method} {path}");
+            let cookie = head
+                .lines()
+                .find(|line| line.starts_with("set-cookie: "))
+                .expect("a cookie");
+            assert_eq!(
+                cookie.ends_with("; Secure"),
+                is_secure,
+                "{header:?}: {method} {path}"
+            );
         }
     }
 }

@@ -28,11 +28,25 @@ fn shows(browser: &Browser, path: &str, texts: &[&str], absent: &[&str]) {
     let found = poll(SOON, || {
         let answer = browser.get(path);
         assert_eq!(answer.status, 200, "{answer:?}");
-        main = answer.text.split_once("<main").expect("a page").1.replace("&amp;", "&");
-        texts.iter().try_fold(main.as_str(), |rest, text| Some(rest.split_once(text)?.1)).map(drop)
+        main = answer
+            .text
+            .split_once("<main")
+            .expect("a page")
+            .1
+            .replace("&amp;", "&");
+        texts
+            .iter()
+            .try_fold(main.as_str(), |rest, text| Some(rest.split_once(text)?.1))
+            .map(drop)
     });
-    assert!(found.is_some(), "{path} lacks {texts:?} in this order: {main}");
-    assert!(!absent.iter().any(|text| main.contains(text)), "{path} has one of {absent:?}: {main}");
+    assert!(
+        found.is_some(),
+        "{path} lacks {texts:?} in this order: {main}"
+    );
+    assert!(
+        !absent.iter().any(|text| main.contains(text)),
+        "{path} has one of {absent:?}: {main}"
+    );
 }
 
 fn pages_show_what_keys_wait_for_and_how_far_batches_are(on: StoreKind) {
@@ -59,7 +73,8 @@ fn pages_show_what_keys_wait_for_and_how_far_batches_are(on: StoreKind) {
         ("row-1", "completed"),
         ("row-2", "dead"),
     ];
-    ends.iter().for_each(|(id, state)| _ = here.job_in(id, state, SOON));
+    ends.iter()
+        .for_each(|(id, state)| _ = here.job_in(id, state, SOON));
     let mut jobs = vec![
         json!({"kind": "command", "id": "post-2", "ordering_key": "<a> &"}),
         json!({"kind": "command", "id": "try-2", "ordering_key": "tries"}),
@@ -69,10 +84,16 @@ fn pages_show_what_keys_wait_for_and_how_far_batches_are(on: StoreKind) {
         json!({"kind": "idle", "id": "stranger", "batch": "import-2"}),
         json!({"kind": "idle", "id": "report", "after_batch": "import"}),
     ];
-    jobs.extend((0..60).map(|n| json!({"kind": "idle", "id": format!("idle-{n}"), "ordering_key": "tries"})));
+    jobs.extend(
+        (0..60)
+            .map(|n| json!({"kind": "idle", "id": format!("idle-{n}"), "ordering_key": "tries"})),
+    );
     enqueue(&api, &json!(jobs));
 
-    let (held, first) = ("/key?queue=command&key=%3Ca%3E+%26", "./job?queue=command&id=post-1");
+    let (held, first) = (
+        "/key?queue=command&key=%3Ca%3E+%26",
+        "./job?queue=command&id=post-1",
+    );
     let order = [
         "Held by a dead letter",
         held,
@@ -91,25 +112,74 @@ fn pages_show_what_keys_wait_for_and_how_far_batches_are(on: StoreKind) {
         ">call-2<",
     ];
     shows(&admin, "/keys", &order, &["may be missing", "import"]);
-    shows(&admin, &first[1..], &["It holds the key", held, "1 job waits"], &["fleet.key"]);
-    shows(&admin, "/job?queue=command&id=row-2", &["exit code 65"], &["It holds"]);
-    shows(&admin, "/job?queue=command&id=try-1", &["exit code 7"], &["exit: exit"]);
-    shows(&admin, "/dead", &["A dead letter holds the key", held, "1 job waits", "Delete"], &[]);
-    shows(&admin, "/keys?queue=idle", &[">idle-0<"], &["Held by", "try-1"]);
-    shows(&admin, "/keys?key=tries", &[">idle-0<", ">try-1<"], &["post-1"]);
+    shows(
+        &admin,
+        &first[1..],
+        &["It holds the key", held, "1 job waits"],
+        &["fleet.key"],
+    );
+    shows(
+        &admin,
+        "/job?queue=command&id=row-2",
+        &["exit code 65"],
+        &["It holds"],
+    );
+    shows(
+        &admin,
+        "/job?queue=command&id=try-1",
+        &["exit code 7"],
+        &["exit: exit"],
+    );
+    shows(
+        &admin,
+        "/dead",
+        &["A dead letter holds the key", held, "1 job waits", "Delete"],
+        &[],
+    );
+    shows(
+        &admin,
+        "/keys?queue=idle",
+        &[">idle-0<"],
+        &["Held by", "try-1"],
+    );
+    shows(
+        &admin,
+        "/keys?key=tries",
+        &[">idle-0<", ">try-1<"],
+        &["post-1"],
+    );
     shows(&admin, "/keys?key=acme", &[">call-2<"], &[]);
-    shows(&admin, held, &["1 job", first, "holds the key", ">post-1<", ">post-2<"], &["The list ends"]);
+    shows(
+        &admin,
+        held,
+        &["1 job", first, "holds the key", ">post-1<", ">post-2<"],
+        &["The list ends"],
+    );
     shows(
         &admin,
         "/key?queue=command&key=tries",
         &["3 jobs", "2 of them due", ">try-1<", ">try-2<", ">try-3<"],
         &[],
     );
-    shows(&admin, "/key?queue=idle&key=tries", &[">idle-49<", "The list ends"], &["idle-50"]);
-    shows(&admin, "/key?queue=command&key=acme", &["No job waits or runs with this key"], &[]);
-    for path in
-        ["/key?queue=command", "/keys?key=a%1F1", "/batch", "/batch?name=x&jobs=y", "/batches?cursor=x"]
-    {
+    shows(
+        &admin,
+        "/key?queue=idle&key=tries",
+        &[">idle-49<", "The list ends"],
+        &["idle-50"],
+    );
+    shows(
+        &admin,
+        "/key?queue=command&key=acme",
+        &["No job waits or runs with this key"],
+        &[],
+    );
+    for path in [
+        "/key?queue=command",
+        "/keys?key=a%1F1",
+        "/batch",
+        "/batch?name=x&jobs=y",
+        "/batches?cursor=x",
+    ] {
         assert_eq!(admin.get(path).status, 400, "{path}");
     }
 
@@ -125,41 +195,119 @@ fn pages_show_what_keys_wait_for_and_how_far_batches_are(on: StoreKind) {
         &["Waits for", "./batch?name=import\"", "./jobs?q=row-3"],
         &[],
     );
-    shows(&admin, "/batches", &[">import<", "66 %", "./job?queue=idle&id=report", ">import-2<", "0 %"], &[]);
-    shows(&admin, "/job?queue=command&id=call-2", &["Waits for", "kind=command&key=acme", "is used up"], &[]);
+    shows(
+        &admin,
+        "/batches",
+        &[
+            ">import<",
+            "66 %",
+            "./job?queue=idle&id=report",
+            ">import-2<",
+            "0 %",
+        ],
+        &[],
+    );
+    shows(
+        &admin,
+        "/job?queue=command&id=call-2",
+        &["Waits for", "kind=command&key=acme", "is used up"],
+        &[],
+    );
     let exact = admin.get("/batches?prefix=import").text;
-    assert_eq!([">import<", ">import-2<"].map(|name| exact.matches(name).count()), [1, 1]);
-    shows(&admin, "/batches?prefix=import-", &[">import-2<"], &[">import<"]);
+    assert_eq!(
+        [">import<", ">import-2<"].map(|name| exact.matches(name).count()),
+        [1, 1]
+    );
+    shows(
+        &admin,
+        "/batches?prefix=import-",
+        &[">import-2<"],
+        &[">import<"],
+    );
     shows(
         &admin,
         "/batch?name=import",
         &["Last job", ">report<", "2 of 3 jobs", ">row-3<"],
         &["stranger", "row-1"],
     );
-    shows(&admin, "/batch?name=import&jobs=dead", &[">row-2<"], &["row-3"]);
+    shows(
+        &admin,
+        "/batch?name=import&jobs=dead",
+        &[">row-2<"],
+        &["row-3"],
+    );
     assert!(admin.get("/batch?name=import").text.contains("data-reload"));
 
     // A bound token has its own batches. It shares the ordering keys of its queue, but not the jobs of other kinds.
-    let bound = api.with_token(&here, "own", &["--role", "admin", "--kinds", "own", "--queues", "command"]);
-    let own =
-        json!({"kind": "own", "queue": "command", "id": "own-1", "ordering_key": "tries", "batch": "import"});
+    let bound = api.with_token(
+        &here,
+        "own",
+        &["--role", "admin", "--kinds", "own", "--queues", "command"],
+    );
+    let own = json!({"kind": "own", "queue": "command", "id": "own-1", "ordering_key": "tries", "batch": "import"});
     enqueue(&bound, &own);
-    enqueue(&bound, &json!({"kind": "own", "queue": "command", "id": "own-2", "ordering_key": "mine"}));
-    enqueue(&api, &json!({"kind": "own", "queue": "command", "id": "row-4", "batch": "import"}));
+    enqueue(
+        &bound,
+        &json!({"kind": "own", "queue": "command", "id": "own-2", "ordering_key": "mine"}),
+    );
+    enqueue(
+        &api,
+        &json!({"kind": "own", "queue": "command", "id": "row-4", "batch": "import"}),
+    );
     let taken = json!({"kind": "own", "queue": "command", "id": "try-1", "on_conflict": "reject"});
     let taken = bound.post("/v1/jobs", &taken.to_string());
     assert_eq!(taken.status, 409);
-    assert!(taken.text.contains("\"the id try-1 is taken in queue command: nothing was"), "{taken:?}");
-    let (bound, foreign) =
-        (Browser::sign_in(&bound), ["idle", "post-", "try-", "call-", "row-", "report", "~of-"]);
-    shows(&bound, "/keys", &[">mine<"], &[&foreign[..], &["acme", "tries", "&lt;a&gt;"]].concat());
-    shows(&bound, "/keys?key=tries", &[">tries<", "another kind"], &foreign);
-    shows(&bound, "/keys?key=acme", &["No job waits or runs with this key"], &foreign);
-    shows(&bound, "/key?queue=command&key=tries", &[">own-1<"], &foreign);
-    shows(&bound, "/batches", &[">import<"], &[&foreign[..], &["import-2"]].concat());
-    shows(&bound, "/batch?name=import", &["0 of 1 job", ">own-1<"], &foreign);
-    for path in ["/keys?queue=idle", "/key?queue=idle&key=tries", "/key?queue=command&kind=command&key=acme"]
-    {
+    assert!(
+        taken
+            .text
+            .contains("\"the id try-1 is taken in queue command: nothing was"),
+        "{taken:?}"
+    );
+    let (bound, foreign) = (
+        Browser::sign_in(&bound),
+        ["idle", "post-", "try-", "call-", "row-", "report", "~of-"],
+    );
+    shows(
+        &bound,
+        "/keys",
+        &[">mine<"],
+        &[&foreign[..], &["acme", "tries", "&lt;a&gt;"]].concat(),
+    );
+    shows(
+        &bound,
+        "/keys?key=tries",
+        &[">tries<", "another kind"],
+        &foreign,
+    );
+    shows(
+        &bound,
+        "/keys?key=acme",
+        &["No job waits or runs with this key"],
+        &foreign,
+    );
+    shows(
+        &bound,
+        "/key?queue=command&key=tries",
+        &[">own-1<"],
+        &foreign,
+    );
+    shows(
+        &bound,
+        "/batches",
+        &[">import<"],
+        &[&foreign[..], &["import-2"]].concat(),
+    );
+    shows(
+        &bound,
+        "/batch?name=import",
+        &["0 of 1 job", ">own-1<"],
+        &foreign,
+    );
+    for path in [
+        "/keys?queue=idle",
+        "/key?queue=idle&key=tries",
+        "/key?queue=command&kind=command&key=acme",
+    ] {
         assert_eq!(bound.get(path).status, 403, "{path}");
     }
 }

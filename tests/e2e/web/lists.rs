@@ -36,32 +36,49 @@ struct Site {
 }
 
 fn job(kind: &str, id: impl ToString) -> NewJob {
-    NewJob { id: Some(id.to_string().parse().expect("an id")), ..NewJob::new(kind.parse().expect("a name")) }
+    NewJob {
+        id: Some(id.to_string().parse().expect("an id")),
+        ..NewJob::new(kind.parse().expect("a name"))
+    }
 }
 
 fn later(kind: &str, id: impl ToString) -> NewJob {
-    NewJob { due: Due::In(HOUR_MS), ..job(kind, id) }
+    NewJob {
+        due: Due::In(HOUR_MS),
+        ..job(kind, id)
+    }
 }
 
 fn retry(message: &str, delay_ms: u64) -> Outcome {
-    Outcome::Retry { reason: Reason::Error, message: message.to_owned(), delay_ms }
+    Outcome::Retry {
+        reason: Reason::Error,
+        message: message.to_owned(),
+        delay_ms,
+    }
 }
 
 /// The ids in the rows of a page, in their order.
 fn rows(page: &str) -> Vec<&str> {
-    let ids = page.split("<tr id=\"job-").skip(1).filter_map(|rest| rest.split('"').next()?.split_once('/'));
+    let ids = page
+        .split("<tr id=\"job-")
+        .skip(1)
+        .filter_map(|rest| rest.split('"').next()?.split_once('/'));
     ids.map(|(_, id)| id).collect()
 }
 
 #[track_caller]
 fn has(page: &str, texts: &[&str]) {
-    texts.iter().for_each(|text| assert!(page.contains(text), "{text}: {page}"));
+    texts
+        .iter()
+        .for_each(|text| assert!(page.contains(text), "{text}: {page}"));
 }
 
 impl Site {
     fn enqueue(&self, jobs: impl IntoIterator<Item = NewJob>) {
         for some in jobs.into_iter().collect::<Vec<_>>().chunks(250) {
-            self.io.block_on(self.store.enqueue(some)).expect("enqueued");
+            self.io
+                .block_on(self.store.enqueue(some))
+                .expect("enqueued");
         }
     }
 
@@ -70,8 +87,16 @@ impl Site {
         self.run_for(42_000, kind, outcomes)
     }
 
-    fn run_for(&self, us: u64, kind: &str, outcomes: impl IntoIterator<Item = Outcome>) -> Vec<String> {
-        let lane = Lane { queue: kind.parse().expect("a name"), kind: kind.parse().expect("a name") };
+    fn run_for(
+        &self,
+        us: u64,
+        kind: &str,
+        outcomes: impl IntoIterator<Item = Outcome>,
+    ) -> Vec<String> {
+        let lane = Lane {
+            queue: kind.parse().expect("a name"),
+            kind: kind.parse().expect("a name"),
+        };
         let mut ids = Vec::new();
         for some in outcomes.into_iter().collect::<Vec<_>>().chunks(100) {
             let request = ClaimRequest {
@@ -84,7 +109,10 @@ impl Site {
                 first_token: self.token.replace(self.token.get() + 100),
                 beat: 0,
             };
-            let claimed = self.io.block_on(self.store.claim(&request)).expect("a claim");
+            let claimed = self
+                .io
+                .block_on(self.store.claim(&request))
+                .expect("a claim");
             assert_eq!(claimed.jobs.len(), some.len());
             let run = RunFacts {
                 started_us: claimed.now_us - us,
@@ -94,18 +122,29 @@ impl Site {
                 handler: "0123456789ab".to_owned(),
                 note: None,
             };
-            ids.extend(claimed.jobs.iter().map(|claimed| claimed.job.id.to_string()));
-            let settlements = claimed.jobs.into_iter().zip(some).map(|(claimed, outcome)| Settlement {
-                lease: claimed.lease,
-                lane: claimed.lane,
-                outcome: outcome.clone(),
-                run: Some(run.clone()),
-                retention: Retention::FINISHED,
-                id_memory: IdMemory::default(),
-                effects: None,
-                receipt: claimed.receipt,
-            });
-            self.io.block_on(self.store.settle(&settlements.collect::<Vec<_>>())).expect("settled");
+            ids.extend(
+                claimed
+                    .jobs
+                    .iter()
+                    .map(|claimed| claimed.job.id.to_string()),
+            );
+            let settlements = claimed
+                .jobs
+                .into_iter()
+                .zip(some)
+                .map(|(claimed, outcome)| Settlement {
+                    lease: claimed.lease,
+                    lane: claimed.lane,
+                    outcome: outcome.clone(),
+                    run: Some(run.clone()),
+                    retention: Retention::FINISHED,
+                    id_memory: IdMemory::default(),
+                    effects: None,
+                    receipt: claimed.receipt,
+                });
+            self.io
+                .block_on(self.store.settle(&settlements.collect::<Vec<_>>()))
+                .expect("settled");
         }
         ids
     }
@@ -118,7 +157,9 @@ impl Site {
 
     /// Waits until a page has a text. A page counts jobs only for a limited time, and may show counts of some seconds ago.
     fn page_with(&self, path: &str, text: &str) -> String {
-        eventually(text, SOON, || Some(self.page(path)).filter(|page| page.contains(text)))
+        eventually(text, SOON, || {
+            Some(self.page(path)).filter(|page| page.contains(text))
+        })
     }
 
     /// The ids on all pages of a list of the API.
@@ -127,8 +168,14 @@ impl Site {
         loop {
             let page = self.api.get(&format!("/v1/jobs?{query}{cursor}")).json();
             let items = page["items"].as_array().expect("a list");
-            ids.extend(items.iter().map(|job| job["id"].as_str().expect("an id").to_owned()));
-            let Some(next) = page["cursor"].as_str() else { return ids };
+            ids.extend(
+                items
+                    .iter()
+                    .map(|job| job["id"].as_str().expect("an id").to_owned()),
+            );
+            let Some(next) = page["cursor"].as_str() else {
+                return ids;
+            };
             cursor = format!("&cursor={next}");
         }
     }
@@ -137,7 +184,10 @@ impl Site {
     fn bulk(api: &Api, query: &str) -> Value {
         let first = api.post(&format!("/v1/bulk?{query}&wait=0"), "");
         assert_eq!(first.status, 202, "{first:?}");
-        let again = format!("/v1/bulk?{query}&until={}", first.json()["until"].as_str().expect("a time"));
+        let again = format!(
+            "/v1/bulk?{query}&until={}",
+            first.json()["until"].as_str().expect("a time")
+        );
         eventually("the change ends", SOON, || {
             Some(api.post(&again, "").json()).filter(|end| end["state"] == "done")
         })
@@ -150,8 +200,14 @@ fn lists_find_jobs_and_change_all_of_a_filter(on: StoreKind) {
     let here = Hourhand::new(&backing.url(), &[]);
     let dashboard = here.dashboard();
     let api = api_of(&dashboard, &here);
-    let site =
-        Site { browser: Browser::sign_in(&api), here, api, store: backing.open(), io, token: Cell::new(1) };
+    let site = Site {
+        browser: Browser::sign_in(&api),
+        here,
+        api,
+        store: backing.open(),
+        io,
+        token: Cell::new(1),
+    };
     rows_tell_jobs_apart(&site);
     retries_are_found_among_healthy_jobs(&site);
     a_part_of_a_name_leads_to_the_name(&site);
@@ -166,25 +222,51 @@ fn rows_tell_jobs_apart(site: &Site) {
     let long = format!("{{\"order\":7,\"note\":\"{}END\"}}", "é".repeat(200));
     let keyed = |id| job("post", id).with_key(Key::Ordering("user-7"));
     site.enqueue([
-        NewJob { payload: long.into(), priority: Priority::High, ..job("post", "ran") },
-        NewJob { payload: vec![0xff, 0].into(), ..later("post", "waits") },
+        NewJob {
+            payload: long.into(),
+            priority: Priority::High,
+            ..job("post", "ran")
+        },
+        NewJob {
+            payload: vec![0xff, 0].into(),
+            ..later("post", "waits")
+        },
         keyed("first"),
         keyed("behind"),
     ]);
     site.run("post", [Outcome::Completed { result: None }]);
-    let tabs = ["scheduled<small> 1<", "ready<small> 1<", "blocked<small> 1<", "completed<small> 1<"];
+    let tabs = [
+        "scheduled<small> 1<",
+        "ready<small> 1<",
+        "blocked<small> 1<",
+        "completed<small> 1<",
+    ];
     let page = eventually("the counts are read", SOON, || {
         Some(site.page("/jobs")).filter(|page| tabs.iter().all(|tab| page.contains(tab)))
     });
     assert_eq!(rows(&page), ["ran", "first", "behind", "waits"]);
     has(
         &page,
-        &["{&quot;order&quot;:7,", "é…<", "(binary)", "42 ms", "high priority", "ordering key user-7"],
+        &[
+            "{&quot;order&quot;:7,",
+            "é…<",
+            "(binary)",
+            "42 ms",
+            "high priority",
+            "ordering key user-7",
+        ],
     );
     assert!(page.contains("data-reload") && !page.contains("END"));
-    let reader = Browser::sign_in(&site.api.with_token(&site.here, "reader", &["--role", "read"]));
+    let reader = Browser::sign_in(
+        &site
+            .api
+            .with_token(&site.here, "reader", &["--role", "read"]),
+    );
     let page = reader.get("/jobs").text;
-    assert!(rows(&page).len() == 4 && !page.contains("&quot;order") && !page.contains("all="), "{page}");
+    assert!(
+        rows(&page).len() == 4 && !page.contains("&quot;order") && !page.contains("all="),
+        "{page}"
+    );
     assert_eq!(reader.get("/jobs?all=cancel").status, 403);
 }
 
@@ -194,11 +276,17 @@ fn retries_are_found_among_healthy_jobs(site: &Site) {
     site.run("charge_card", [Outcome::Snoozed { delay_ms: HOUR_MS }]);
     site.enqueue((0..130).map(|n| job("charge_card", format!("r{n}"))));
     // The last ones come after all healthy jobs.
-    let outcomes =
-        (0..130).map(|n| retry(if n == 129 { "HTTP 402" } else { "HTTP 503" }, HOUR_MS + n * 60_000));
+    let outcomes = (0..130).map(|n| {
+        retry(
+            if n == 129 { "HTTP 402" } else { "HTTP 503" },
+            HOUR_MS + n * 60_000,
+        )
+    });
     let mut failed = site.run("charge_card", outcomes);
-    let healthy =
-        |n: u64| NewJob { due: Due::In(HOUR_MS + n * 3_000), ..job("charge_card", format!("h{n}")) };
+    let healthy = |n: u64| NewJob {
+        due: Due::In(HOUR_MS + n * 3_000),
+        ..job("charge_card", format!("h{n}"))
+    };
     site.enqueue((0..2_100).map(healthy).chain([job("mail", "due")]));
     site.run("mail", [retry("no route", 0)]);
     failed.insert(0, "due".to_owned());
@@ -206,46 +294,101 @@ fn retries_are_found_among_healthy_jobs(site: &Site) {
     assert_eq!(site.listed("retrying=true&limit=1000"), failed);
     assert_eq!(site.listed("retrying=true&limit=17"), failed);
     let of_command = site.here.all_jobs(&["--retrying"]);
-    assert_eq!(json!(of_command.iter().map(|job| &job["id"]).collect::<Vec<_>>()), json!(failed));
+    assert_eq!(
+        json!(of_command.iter().map(|job| &job["id"]).collect::<Vec<_>>()),
+        json!(failed)
+    );
     assert_eq!(site.listed("retrying=true&error=402"), ["r129"]);
     assert_eq!(site.listed("retrying=true&state=ready,completed"), ["due"]);
     let page = site.page("/retries?queue=mail");
     assert_eq!(rows(&page), ["due"]);
-    has(&page, &["error: no route", "1 of 5", "Next attempt", "Run all now…"]);
+    has(
+        &page,
+        &["error: no route", "1 of 5", "Next attempt", "Run all now…"],
+    );
     let page = site.page("/retries");
-    assert!(page.contains("./retries?cursor=") && rows(&page) == failed[..rows(&page).len()], "{page}");
+    assert!(
+        page.contains("./retries?cursor=") && rows(&page) == failed[..rows(&page).len()],
+        "{page}"
+    );
 }
 
 fn a_part_of_a_name_leads_to_the_name(site: &Site) {
-    eventually("the kind is suggested", SOON, || site.page("/jobs").find("<option value=\"mail\">"));
+    eventually("the kind is suggested", SOON, || {
+        site.page("/jobs").find("<option value=\"mail\">")
+    });
     assert_eq!(rows(&site.page("/jobs?kind=+mail+&queue=mail%09")), ["due"]);
     for path in ["jobs", "retries", "dead"] {
         for typed in ["charge", "CHARGE+card", "+e_c"] {
-            has(&site.page(&format!("/{path}?kind={typed}")), &[&format!("\"./{path}?kind=charge_card\"")]);
+            has(
+                &site.page(&format!("/{path}?kind={typed}")),
+                &[&format!("\"./{path}?kind=charge_card\"")],
+            );
         }
-        assert!(!site.page(&format!("/{path}?queue=%2F+%22")).contains("Did you mean"));
+        assert!(
+            !site
+                .page(&format!("/{path}?queue=%2F+%22"))
+                .contains("Did you mean")
+        );
     }
-    has(&site.page("/keys?queue=CHARGE+card"), &["\"./keys?queue=charge_card\""]);
-    let own =
-        Browser::sign_in(&site.api.with_token(&site.here, "own", &["--role", "read", "--queues", "mail"]));
-    has(&own.get("/retries").text, &[">Last error<", "error (the text is hidden from this token)"]);
-    has(&own.get("/dead?kind=mail").head, &["location: ./jobs?kind=mail&state=dead"]);
+    has(
+        &site.page("/keys?queue=CHARGE+card"),
+        &["\"./keys?queue=charge_card\""],
+    );
+    let own = Browser::sign_in(&site.api.with_token(
+        &site.here,
+        "own",
+        &["--role", "read", "--queues", "mail"],
+    ));
+    has(
+        &own.get("/retries").text,
+        &[">Last error<", "error (the text is hidden from this token)"],
+    );
+    has(
+        &own.get("/dead?kind=mail").head,
+        &["location: ./jobs?kind=mail&state=dead"],
+    );
     let page = own.get("/jobs?queue=a").text;
-    assert!(page.contains("\"./jobs?queue=mail\"") && !page.contains("charge_card"), "{page}");
+    assert!(
+        page.contains("\"./jobs?queue=mail\"") && !page.contains("charge_card"),
+        "{page}"
+    );
 }
 
 fn an_action_for_all_spares_what_came_later(site: &Site) {
-    site.enqueue((0..260).map(|n| later("news", n)).chain([job("news", "ready")]));
+    site.enqueue(
+        (0..260)
+            .map(|n| later("news", n))
+            .chain([job("news", "ready")]),
+    );
     let path = "/jobs?kind=news&state=scheduled&all=cancel";
     let question = site.page_with(path, "Cancel 260 jobs?");
     has(&question, &["scheduled jobs, kind “news”"]);
     site.enqueue([later("news", "new")]);
-    assert_eq!(site.api.post("/v1/jobs/259/reschedule?delay=2h&queue=news", "").status, 200);
+    assert_eq!(
+        site.api
+            .post("/v1/jobs/259/reschedule?delay=2h&queue=news", "")
+            .status,
+        200
+    );
     let started = site.browser.submit_from(&question, path, "", &["count"]);
-    let next = started.head.lines().find_map(|line| line.strip_prefix("location: .")).expect("a page");
+    let next = started
+        .head
+        .lines()
+        .find_map(|line| line.strip_prefix("location: ."))
+        .expect("a page");
     let page = site.page_with(next, ": done<");
-    has(&page, &["259 cancelled", "Not cancelled: 1 of the 260 jobs that you confirmed"]);
-    assert_eq!(site.listed("kind=news&state=ready,scheduled"), ["ready", "new", "259"]);
+    has(
+        &page,
+        &[
+            "259 cancelled",
+            "Not cancelled: 1 of the 260 jobs that you confirmed",
+        ],
+    );
+    assert_eq!(
+        site.listed("kind=news&state=ready,scheduled"),
+        ["ready", "new", "259"]
+    );
 
     // A cancel follows a retry that fails again. It spares a job that fails for the first time, and one that was running.
     site.enqueue([job("flaky", "slow"), job("flaky", "again")]);
@@ -255,7 +398,10 @@ fn an_action_for_all_spares_what_came_later(site: &Site) {
     site.run_for(HOUR_MS * 1_000, "flaky", [retry("busy", HOUR_MS)]);
     site.run_for(0, "flaky", [retry("busy", HOUR_MS), retry("busy", HOUR_MS)]);
     let until = until.as_str().expect("a time");
-    site.api.post(&format!("/v1/bulk?action=cancel&retrying=true&kind=flaky&until={until}"), "");
+    site.api.post(
+        &format!("/v1/bulk?action=cancel&retrying=true&kind=flaky&until={until}"),
+        "",
+    );
     assert_eq!(site.listed("kind=flaky&state=cancelled"), ["again"]);
 
     // The API spares later jobs too.
@@ -267,9 +413,13 @@ fn an_action_for_all_spares_what_came_later(site: &Site) {
     );
     assert_eq!(site.api.post(&query, "").json()["done"], 1);
 
-    assert_eq!(Site::bulk(&site.api, "action=run-now&retrying=true&kind=charge_card")["done"], 130);
     assert_eq!(
-        site.listed("retrying=true&state=ready&kind=charge_card").len(),
+        Site::bulk(&site.api, "action=run-now&retrying=true&kind=charge_card")["done"],
+        130
+    );
+    assert_eq!(
+        site.listed("retrying=true&state=ready&kind=charge_card")
+            .len(),
         130,
         "they keep their attempts"
     );
@@ -282,55 +432,111 @@ fn a_retry_of_all_keeps_the_order(site: &Site) {
     let done = || (0..270).map(|_| Outcome::Completed { result: None });
     let order = site.run("report", done());
     let answer = Site::bulk(&site.api, "action=retry&state=completed&kind=report");
-    assert_eq!((&answer["done"], &answer["skipped"]), (&json!(270), &json!(0)));
+    assert_eq!(
+        (&answer["done"], &answer["skipped"]),
+        (&json!(270), &json!(0))
+    );
     assert_eq!(site.run("report", done()), order);
     // Another token starts it again, as another runner would.
-    let other = site.api.with_token(&site.here, "other", &["--role", "admin"]);
+    let other = site
+        .api
+        .with_token(&site.here, "other", &["--role", "admin"]);
     let until = answer["until"].as_str().expect("a time");
     assert_eq!(
-        other.post(&format!("/v1/bulk?action=retry&state=completed&kind=report&until={until}"), "").json()["done"],
+        other
+            .post(
+                &format!("/v1/bulk?action=retry&state=completed&kind=report&until={until}"),
+                ""
+            )
+            .json()["done"],
         0
     );
 }
 
 fn the_jobs_of_a_key_keep_their_order(site: &Site) {
-    let keyed = |kind, n: u64, due| NewJob { due, ..job(kind, n) }.with_key(Key::Ordering("k"));
+    let keyed = |kind, n: u64, due| {
+        NewJob {
+            due,
+            ..job(kind, n)
+        }
+        .with_key(Key::Ordering("k"))
+    };
     let line = |kind| rows(&site.page(&format!("/key?queue={kind}&key=k"))).join(" ");
     for kind in ["all", "some"] {
         site.enqueue([3, 1, 2].map(|n| keyed(kind, n, Due::In(n * HOUR_MS))));
     }
     Site::bulk(&site.api, "action=run-now&state=scheduled&kind=all");
-    site.browser.submit("/jobs?kind=some", "action=run-now&job=some/1&job=some/2&job=some/3");
-    let said = site.browser.submit("/jobs?kind=some", "action=run-now&job=some/1").text;
-    has(&said, &["0 rescheduled, 1 skipped, because they are due already"]);
+    site.browser.submit(
+        "/jobs?kind=some",
+        "action=run-now&job=some/1&job=some/2&job=some/3",
+    );
+    let said = site
+        .browser
+        .submit("/jobs?kind=some", "action=run-now&job=some/1")
+        .text;
+    has(
+        &said,
+        &["0 rescheduled, 1 skipped, because they are due already"],
+    );
     assert_eq!([line("all"), line("some")], ["1 2 3"; 2]);
     assert_eq!(site.listed("state=scheduled&kind=some"), [""; 0]);
     for state in ["ready", "blocked"] {
-        let question = site.page_with(&format!("/jobs?kind=all&state={state}&all=delete"), "Delete 3 jobs?");
+        let question = site.page_with(
+            &format!("/jobs?kind=all&state={state}&all=delete"),
+            "Delete 3 jobs?",
+        );
         has(&question, &["ready and blocked jobs"]);
     }
 
-    site.enqueue([keyed("soon", 2, Due::In(HOUR_MS)), keyed("soon", 1, Due::In(900))]);
+    site.enqueue([
+        keyed("soon", 2, Due::In(HOUR_MS)),
+        keyed("soon", 1, Due::In(900)),
+    ]);
     Site::bulk(&site.api, "action=run-now&state=scheduled&kind=soon");
     assert_eq!(line("soon"), "1 2");
 
     // The first job is cancelled last, and the others are due against their order of enqueue, over two pages of the store.
     site.enqueue([keyed("line", 0, Due::NOW)]);
     site.run("line", [retry("busy", 400 * HOUR_MS)]);
-    site.enqueue((1..300).rev().map(|n| keyed("line", n, Due::In(n * HOUR_MS))));
-    assert_eq!(Site::bulk(&site.api, "action=cancel&state=scheduled&kind=line")["done"], 300);
+    site.enqueue(
+        (1..300)
+            .rev()
+            .map(|n| keyed("line", n, Due::In(n * HOUR_MS))),
+    );
+    assert_eq!(
+        Site::bulk(&site.api, "action=cancel&state=scheduled&kind=line")["done"],
+        300
+    );
     let answer = Site::bulk(&site.api, "action=retry&state=cancelled&kind=line");
-    assert_eq!((&answer["done"], &answer["skipped"]), (&json!(300), &json!(0)));
-    assert_eq!(site.listed("kind=line&limit=1000"), (0..300).map(|n| n.to_string()).collect::<Vec<_>>());
+    assert_eq!(
+        (&answer["done"], &answer["skipped"]),
+        (&json!(300), &json!(0))
+    );
+    assert_eq!(
+        site.listed("kind=line&limit=1000"),
+        (0..300).map(|n| n.to_string()).collect::<Vec<_>>()
+    );
 }
 
 fn a_token_changes_only_what_it_could_change_one_by_one(site: &Site) {
-    let token =
-        |name, rights: &str| site.api.with_token(&site.here, name, &rights.split(' ').collect::<Vec<_>>());
-    let in_queue = |queue: &str, kind| NewJob { queue: queue.parse().expect("a name"), ..later(kind, kind) };
-    site.enqueue([in_queue("t1", "a"), in_queue("t1", "b"), in_queue("t2", "a"), in_queue("t3", "a")]);
-    let (blind, bound) =
-        (token("blind", "--role cancel"), token("bound", "--role cancel,read --queues t1,t2 --kinds a"));
+    let token = |name, rights: &str| {
+        site.api
+            .with_token(&site.here, name, &rights.split(' ').collect::<Vec<_>>())
+    };
+    let in_queue = |queue: &str, kind| NewJob {
+        queue: queue.parse().expect("a name"),
+        ..later(kind, kind)
+    };
+    site.enqueue([
+        in_queue("t1", "a"),
+        in_queue("t1", "b"),
+        in_queue("t2", "a"),
+        in_queue("t3", "a"),
+    ]);
+    let (blind, bound) = (
+        token("blind", "--role cancel"),
+        token("bound", "--role cancel,read --queues t1,t2 --kinds a"),
+    );
     for (api, query, status) in [
         (&blind, "action=cancel&state=scheduled", 403),
         (&bound, "action=delete&state=scheduled", 403),
@@ -344,18 +550,35 @@ fn a_token_changes_only_what_it_could_change_one_by_one(site: &Site) {
         (&site.api, "action=cancel&state=blocked,running", 400),
         (&site.api, "action=purge&state=ready", 400),
         (&site.api, "action=retry&state=ready", 400),
-        (&site.api, "action=retry&state=dead&until=2090-01-01T00:00:00Z", 400),
+        (
+            &site.api,
+            "action=retry&state=dead&until=2090-01-01T00:00:00Z",
+            400,
+        ),
     ] {
-        assert_eq!(api.post(&format!("/v1/bulk?{query}"), "").status, status, "{query}");
+        assert_eq!(
+            api.post(&format!("/v1/bulk?{query}"), "").status,
+            status,
+            "{query}"
+        );
     }
-    assert_eq!(Site::bulk(&bound, "action=cancel&state=scheduled")["done"], 2);
     assert_eq!(
-        [site.listed("state=scheduled&queue=t1"), site.listed("state=scheduled&queue=t3")],
+        Site::bulk(&bound, "action=cancel&state=scheduled")["done"],
+        2
+    );
+    assert_eq!(
+        [
+            site.listed("state=scheduled&queue=t1"),
+            site.listed("state=scheduled&queue=t3")
+        ],
         [["b"], ["a"]]
     );
     let browser = Browser::sign_in(&bound);
     eventually("the counts are read", SOON, || {
-        browser.get("/jobs?queue=t2").text.find("cancelled<small> 1<")
+        browser
+            .get("/jobs?queue=t2")
+            .text
+            .find("cancelled<small> 1<")
     });
     // The counts of `t1` include a kind that the token doesn't see.
     has(&browser.get("/jobs").text, &["scheduled<small></small>"]);
@@ -373,12 +596,19 @@ fn dead_letters_are_grouped_by_their_codes(site: &Site) {
     site.enqueue((0..messages.len()).map(|n| job("pay", format!("d{n}"))));
     site.run(
         "pay",
-        messages.map(|message| Outcome::Dead { reason: Reason::Error, message: message.to_owned() }),
+        messages.map(|message| Outcome::Dead {
+            reason: Reason::Error,
+            message: message.to_owned(),
+        }),
     );
     let groups = site.here.json(&["dead", "list", "--by", "message"]);
     let groups = groups["items"].as_array().expect("groups").iter();
     assert_eq!(
-        json!(groups.map(|group| [&group["message"], &group["count"]]).collect::<Vec<_>>()),
+        json!(
+            groups
+                .map(|group| [&group["message"], &group["count"]])
+                .collect::<Vec<_>>()
+        ),
         json!([
             ["error: HTTP 402 for order #", 2],
             ["error: panicked at src/main.rs:#:#: no user #", 2],
@@ -388,12 +618,20 @@ fn dead_letters_are_grouped_by_their_codes(site: &Site) {
     );
     has(
         &site.page("/dead"),
-        &["HTTP 402 for order 1234567", "HTTP 503 for order 7", "main.rs:4:9: no such file"],
+        &[
+            "HTTP 402 for order 1234567",
+            "HTTP 503 for order 7",
+            "main.rs:4:9: no such file",
+        ],
     );
-    eventually("they are counted", SOON, || site.page("/dead").find("<h1>6 dead letters"));
+    eventually("they are counted", SOON, || {
+        site.page("/dead").find("<h1>6 dead letters")
+    });
     let page = site.page("/dead?kind=pay");
     has(&page, &["action=\"./dead?kind=pay\""]);
-    let started = site.browser.submit_from(&page, "/dead?kind=pay", "action=delete", &["kind", "group"]);
+    let started =
+        site.browser
+            .submit_from(&page, "/dead?kind=pay", "action=delete", &["kind", "group"]);
     has(&started.head, &["location: ./dead?kind=pay&bulk="]);
     let page = eventually("the change ends", SOON, || {
         Some(site.page("/dead")).filter(|page| !page.contains("data-reload"))

@@ -41,7 +41,10 @@ fn page_with(api: &Api, lines: &[&str]) -> String {
             let answer = api.get("/metrics");
             assert_eq!(answer.status, 200, "{answer:?}");
             last = answer.text;
-            lines.iter().all(|line| last.lines().any(|found| found == *line)).then_some(())
+            lines
+                .iter()
+                .all(|line| last.lines().any(|found| found == *line))
+                .then_some(())
         });
     }));
     assert!(found.is_ok(), "not all of {lines:#?} are in:\n{last}");
@@ -52,20 +55,33 @@ fn a_page_shows_what_a_runner_did_and_what_waits(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     fs::write(here.handlers().join("broken.wasm"), "no module").expect("a file");
-    fs::write(here.handlers().join("schedules.toml"), "['a \"b\" \\c']\ncron = 1").expect("a file");
+    fs::write(
+        here.handlers().join("schedules.toml"),
+        "['a \"b\" \\c']\ncron = 1",
+    )
+    .expect("a file");
     let (_runner, api) = runner_with_api(&here, &[]);
     let api = api.with_token(&here, "prometheus", &["--role", "read"]);
     assert!(
-        api.get("/metrics").head.contains("text/plain; version=0.0.4"),
+        api.get("/metrics")
+            .head
+            .contains("text/plain; version=0.0.4"),
         "Prometheus knows the format by it"
     );
-    page_with(&api, &[r#"hourhand_oldest_due_age_seconds{queue="(other)"} 0.0"#]);
+    page_with(
+        &api,
+        &[r#"hourhand_oldest_due_age_seconds{queue="(other)"} 0.0"#],
+    );
     here.ok(&["enqueue", "echo", "1", "--queue", "orders"]);
     here.ok(&["enqueue", "boom", r#"{"msg":"no"}"#, "--max-attempts", "1"]);
     here.ok(&["enqueue", "echo", "1", "--queue", "orders", "--delay", "1h"]);
     here.ok(&["queue", "pause", "held"]);
     here.ok(&["enqueue", "unknown", "1"]);
-    assert_eq!(api.post("/v1/jobs", r#"{"kind":"echo"}"#).status, 403, "it may only read");
+    assert_eq!(
+        api.post("/v1/jobs", r#"{"kind":"echo"}"#).status,
+        403,
+        "it may only read"
+    );
     let text = page_with(
         &api,
         &[
@@ -92,12 +108,24 @@ fn a_page_shows_what_a_runner_did_and_what_waits(on: StoreKind) {
         ],
     );
     let value = |name: &str| -> f64 {
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in:\n{text}"))
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        line.and_then(|value| value.parse().ok())
+            .unwrap_or_else(|| panic!("no {name} in:\n{text}"))
     };
-    assert!(value("hourhand_claim_duration_seconds_count") >= 2.0, "{text}");
-    assert!(value("hourhand_store_round_trip_seconds_count") >= 1.0, "{text}");
-    assert!(value(r#"hourhand_oldest_due_age_seconds{queue="unknown"}"#) >= 1.0, "{text}");
+    assert!(
+        value("hourhand_claim_duration_seconds_count") >= 2.0,
+        "{text}"
+    );
+    assert!(
+        value("hourhand_store_round_trip_seconds_count") >= 1.0,
+        "{text}"
+    );
+    assert!(
+        value(r#"hourhand_oldest_due_age_seconds{queue="unknown"}"#) >= 1.0,
+        "{text}"
+    );
     promtool(&["check", "metrics"], &text);
     names_exist(&text);
 }
@@ -107,8 +135,9 @@ fn two_thousand_invented_kinds_and_queues_add_few_series(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     for batch in 0..8 {
-        let jobs = (0..250)
-            .map(|n| json!({"kind": format!("invented-{batch}-{n}"), "id": format!("id-{batch}-{n}")}));
+        let jobs = (0..250).map(
+            |n| json!({"kind": format!("invented-{batch}-{n}"), "id": format!("id-{batch}-{n}")}),
+        );
         let posted = api.post("/v1/jobs", &Value::from_iter(jobs).to_string());
         assert_eq!(posted.status, 200, "{posted:?}");
     }
@@ -153,19 +182,35 @@ fn jobs_one_after_another_share_a_connection(on: StoreKind) {
     thread::spawn(move || {
         let (stream, _) = listener.accept().expect("a connection");
         drop(listener);
-        for _ in BufReader::new(&stream).lines().map_while(Result::ok).filter(String::is_empty) {
-            (&stream).write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok").expect("an answer");
+        for _ in BufReader::new(&stream)
+            .lines()
+            .map_while(Result::ok)
+            .filter(String::is_empty)
+        {
+            (&stream)
+                .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+                .expect("an answer");
         }
     });
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["fetch"]);
     here.manifest("fetch", &format!("[allow]\nhttp = ['{origin}']\n"));
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']\n")
-        .expect("a file");
+    fs::write(
+        here.dir.path().join("hourhand.toml"),
+        "[ceiling]\nprivate = ['127.0.0.0/8']\n",
+    )
+    .expect("a file");
     let (_runner, api) = runner_with_api(&here, &[]);
     let payload = json!([{"url": origin, "must": true}]).to_string();
     for _ in 0..5 {
-        here.ok(&["enqueue", "fetch", &payload, "--max-attempts", "1", "--wait"]);
+        here.ok(&[
+            "enqueue",
+            "fetch",
+            &payload,
+            "--max-attempts",
+            "1",
+            "--wait",
+        ]);
     }
     page_with(
         &api,
@@ -185,13 +230,23 @@ fn a_store_that_is_far_away_is_up_at_the_first_scrape() {
     let mut here = Hourhand::patient(&links.url(0), &[]);
     here.ok(&["enqueue", "later", "--delay", "1h"]);
     let (_runner, api) = runner_with_api(&here, &["--alert-after", "off"]);
-    links.link(0).delay(Duration::from_millis(50), Duration::from_millis(50));
+    links
+        .link(0)
+        .delay(Duration::from_millis(50), Duration::from_millis(50));
     let (began, text) = (monotonic(), api.get("/metrics").text);
-    let (took, has) = (began.elapsed(), |line| text.lines().any(|found| found == line));
-    let (up, jobs) = ("hourhand_store_up 1", r#"hourhand_jobs{queue="later",state="scheduled"} 1"#);
+    let (took, has) = (began.elapsed(), |line| {
+        text.lines().any(|found| found == line)
+    });
+    let (up, jobs) = (
+        "hourhand_store_up 1",
+        r#"hourhand_jobs{queue="later",state="scheduled"} 1"#,
+    );
     // A page never gives up early: after 3 s of silence, or after 8 s without a whole reading.
     let patience = Duration::from_secs(if has(up) { 8 } else { 3 });
-    assert!(has(up) && has(jobs) || took >= patience, "after {took:?}:\n{text}");
+    assert!(
+        has(up) && has(jobs) || took >= patience,
+        "after {took:?}:\n{text}"
+    );
     page_with(&api, &[up, jobs]);
     // The doctor makes many calls at the end, so it connects directly.
     here.store = redis.url();
@@ -200,8 +255,10 @@ fn a_store_that_is_far_away_is_up_at_the_first_scrape() {
 /// Every metric that alerts, dashboard and documentation name is on the page, and the documentation has all of them with
 /// their types.
 fn names_exist(page: &str) {
-    let types: BTreeMap<&str, &str> =
-        page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
+    let types: BTreeMap<&str, &str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
+        .collect();
     for file in [
         "monitoring/rules.yml",
         "monitoring/rules.test.yml",
@@ -210,11 +267,15 @@ fn names_exist(page: &str) {
     ] {
         let text = fs::read_to_string(from_root(file)).expect("a file");
         let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        let words = text.split(|c| !is_part(c)).filter(|word| word.starts_with("hourhand_"));
+        let words = text
+            .split(|c| !is_part(c))
+            .filter(|word| word.starts_with("hourhand_"));
         let words: BTreeSet<&str> = words.collect();
         assert!(words.len() > 5, "{file} names {words:?}");
         for word in words {
-            let of_histogram = ["_bucket", "_sum", "_count"].iter().find_map(|part| word.strip_suffix(part));
+            let of_histogram = ["_bucket", "_sum", "_count"]
+                .iter()
+                .find_map(|part| word.strip_suffix(part));
             let is_there = types.contains_key(word)
                 || of_histogram.is_some_and(|metric| types.get(metric) == Some(&"histogram"));
             assert!(is_there, "{file} names {word}, which is not on the page");
@@ -231,17 +292,35 @@ fn names_exist(page: &str) {
 
 #[test]
 fn each_alert_fires_when_it_should() {
-    promtool(&["check", "rules", "--lint=all", "--lint-fatal", "monitoring/rules.yml"], "");
+    promtool(
+        &[
+            "check",
+            "rules",
+            "--lint=all",
+            "--lint-fatal",
+            "monitoring/rules.yml",
+        ],
+        "",
+    );
     promtool(&["test", "rules", "monitoring/rules.test.yml"], "");
     let read = |file: &str| fs::read_to_string(from_root(file)).expect("a file");
-    let (rules, tests, page) =
-        (read("monitoring/rules.yml"), read("monitoring/rules.test.yml"), read("docs/operate/monitoring.md"));
-    let alerts: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    let (rules, tests, page) = (
+        read("monitoring/rules.yml"),
+        read("monitoring/rules.test.yml"),
+        read("docs/operate/monitoring.md"),
+    );
+    let alerts: Vec<&str> = rules
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "))
+        .collect();
     assert!(alerts.len() >= 6, "{alerts:?}");
     for alert in alerts {
         let fires = format!("alertname: {alert}\n        exp_alerts:");
         assert!(tests.contains(&fires), "no test has {alert} fire");
-        assert!(page.contains(&format!("`{alert}`")), "docs/operate/monitoring.md lacks {alert}");
+        assert!(
+            page.contains(&format!("`{alert}`")),
+            "docs/operate/monitoring.md lacks {alert}"
+        );
     }
 }
 
@@ -251,16 +330,32 @@ fn the_dashboard_has_valid_queries() {
     let text = fs::read_to_string(from_root("monitoring/grafana.json")).expect("a file");
     let dashboard: Value = serde_json::from_str(&text).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
-    let queries = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
+    let queries = panels
+        .iter()
+        .filter_map(|panel| panel["targets"].as_array())
+        .flatten();
     let mut rules = "groups:\n- name: dashboard\n  rules:\n".to_owned();
     for (number, query) in queries.enumerate() {
-        let query = query["expr"].as_str().expect("a query").replace("$__rate_interval", "1m");
-        rules += &format!("  - record: query:{number}\n    expr: {}\n", Value::from(query));
+        let query = query["expr"]
+            .as_str()
+            .expect("a query")
+            .replace("$__rate_interval", "1m");
+        rules += &format!(
+            "  - record: query:{number}\n    expr: {}\n",
+            Value::from(query)
+        );
     }
     assert!(rules.lines().count() > 20, "{rules}");
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(rules.as_bytes()).expect("write it");
-    promtool(&["check", "rules", file.path().to_str().expect("a plain path")], "");
+    promtool(
+        &[
+            "check",
+            "rules",
+            file.path().to_str().expect("a plain path"),
+        ],
+        "",
+    );
 }
 
 fn from_root(path: &str) -> PathBuf {
@@ -270,9 +365,14 @@ fn from_root(path: &str) -> PathBuf {
 /// Runs promtool in the root of the tree. It must find nothing wrong.
 #[track_caller]
 fn promtool(args: &[&str], stdin: &str) {
-    let found =
-        Command::new(from_root("scripts/test/promtool.sh")).output().expect("run scripts/test/promtool.sh");
-    assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
+    let found = Command::new(from_root("scripts/test/promtool.sh"))
+        .output()
+        .expect("run scripts/test/promtool.sh");
+    assert!(
+        found.status.success(),
+        "{}",
+        String::from_utf8_lossy(&found.stderr)
+    );
     let program = String::from_utf8(found.stdout).expect("a path");
     let mut command = Command::new(program.trim_end());
     command
@@ -282,7 +382,12 @@ fn promtool(args: &[&str], stdin: &str) {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let mut running = command.spawn().expect("start promtool");
-    running.stdin.take().expect("its stdin").write_all(stdin.as_bytes()).expect("write to promtool");
+    running
+        .stdin
+        .take()
+        .expect("its stdin")
+        .write_all(stdin.as_bytes())
+        .expect("write to promtool");
     let output = running.wait_with_output().expect("wait for promtool");
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "promtool {args:?}:\n{said}");

@@ -17,7 +17,15 @@ on_both_stores! {
 }
 
 fn post_to(api: &Api, path: &str, key: &str, body: &str) -> Answer {
-    api.send("POST", path, &[("Content-Type", "application/json"), ("Idempotency-Key", key)], Some(body))
+    api.send(
+        "POST",
+        path,
+        &[
+            ("Content-Type", "application/json"),
+            ("Idempotency-Key", key),
+        ],
+        Some(body),
+    )
 }
 
 #[track_caller]
@@ -28,7 +36,12 @@ fn post(api: &Api, key: &str, body: &str, status: u16) -> Value {
 }
 
 fn all(list: &Value, key: &str) -> Vec<Value> {
-    list["items"].as_array().expect("items").iter().map(|item| item[key].clone()).collect()
+    list["items"]
+        .as_array()
+        .expect("items")
+        .iter()
+        .map(|item| item[key].clone())
+        .collect()
 }
 
 fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
@@ -36,33 +49,82 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["echo"]);
     here.install("command", "unkept");
     here.manifest("unkept", "[retention]\ncompleted_age = \"0\"\n");
-    let ((_first, local), (_second, beside)) = (runner_with_api(&here, &[]), runner_with_api(&here, &[]));
-    let one = local.with_token(&here, "shop", &["--role", "enqueue,result", "--kinds", "echo,a,b"]);
-    let two = Api { token: one.token.clone(), ..beside };
+    let ((_first, local), (_second, beside)) =
+        (runner_with_api(&here, &[]), runner_with_api(&here, &[]));
+    let one = local.with_token(
+        &here,
+        "shop",
+        &["--role", "enqueue,result", "--kinds", "echo,a,b"],
+    );
+    let two = Api {
+        token: one.token.clone(),
+        ..beside
+    };
 
-    let first = post_to(&one, "/v1/jobs?wait=20s", "k \"1", r#"{"kind":"echo","payload":1}"#).json();
+    let first = post_to(
+        &one,
+        "/v1/jobs?wait=20s",
+        "k \"1",
+        r#"{"kind":"echo","payload":1}"#,
+    )
+    .json();
     assert_eq!(first["state"], "completed", "{first}");
     let source = first["source"].as_str().expect("a source");
-    assert!(source.contains(" key:") && source.ends_with(" --wait") && first["meta"] == json!({}), "{first}");
+    assert!(
+        source.contains(" key:") && source.ends_with(" --wait") && first["meta"] == json!({}),
+        "{first}"
+    );
     // The second runner knows the key only from the store.
     post(&two, "k \"1", r#"{"kind":"echo","payload":2}"#, 422);
-    let again = post(&two, r#""k \"1""#, r#"{ "payload": 1, "kind": "echo", "traceparent": "00-a" }"#, 200);
-    assert_eq!((&again["id"], &again["result"]), (&first["id"], &json!("kept")));
+    let again = post(
+        &two,
+        r#""k \"1""#,
+        r#"{ "payload": 1, "kind": "echo", "traceparent": "00-a" }"#,
+        200,
+    );
+    assert_eq!(
+        (&again["id"], &again["result"]),
+        (&first["id"], &json!("kept"))
+    );
     post(&one, "k \"1", r#"{"kind":"a","payload":1}"#, 422);
-    assert_ne!(post(&local, "k \"1", r#"{"kind":"echo","payload":1}"#, 201)["id"], first["id"]);
+    assert_ne!(
+        post(&local, "k \"1", r#"{"kind":"echo","payload":1}"#, 201)["id"],
+        first["id"]
+    );
 
     let list = r#"[{"kind":"a","id":"own","on_conflict":"reject"},{"kind":"a"},{"kind":"b"},{"kind":"a"}]"#;
     let made = post(&one, "list", list, 200);
     assert_eq!(all(&made, "result"), ["created"; 4]);
     post(&two, "list", &list.replace(']', r#",{"kind":"a"}]"#), 422);
     let again = post(&two, "list", list, 200);
-    assert_eq!((all(&again, "id"), all(&again, "result")), (all(&made, "id"), vec![json!("kept"); 4]));
+    assert_eq!(
+        (all(&again, "id"), all(&again, "result")),
+        (all(&made, "id"), vec![json!("kept"); 4])
+    );
     // Another request meets the id as usual.
-    post(&one, "new", r#"{"kind":"a","id":"own","on_conflict":"reject"}"#, 409);
-    post(&one, "newer", r#"{"kind":"a","id":"own","payload":3,"id_until":"7d"}"#, 200);
+    post(
+        &one,
+        "new",
+        r#"{"kind":"a","id":"own","on_conflict":"reject"}"#,
+        409,
+    );
+    post(
+        &one,
+        "newer",
+        r#"{"kind":"a","id":"own","payload":3,"id_until":"7d"}"#,
+        200,
+    );
 
     for round in 0..5 {
-        let send = |api| post_to(api, "/v1/jobs", &format!("race {round}"), r#"{"kind":"echo"}"#).status;
+        let send = |api| {
+            post_to(
+                api,
+                "/v1/jobs",
+                &format!("race {round}"),
+                r#"{"kind":"echo"}"#,
+            )
+            .status
+        };
         let mut statuses = thread::scope(|scope| {
             [&one, &two, &one, &two]
                 .map(|api| scope.spawn(move || send(api)))
@@ -79,27 +141,68 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
     for no_key in ["", "", "\"\"", "\"\""] {
         post(&one, no_key, r#"{"kind":"a"}"#, 201);
     }
-    post(&one, "value", r#"{"kind":"a","payload":{"a":[1,{"b":2,"c":"é"}],"d":4}}"#, 201);
-    post(&two, "value", r#"{"kind":"a","payload":{"a":[{"b":2,"c":"é"},1],"d":4}}"#, 422);
-    post(&two, "value", r#"{"kind":"a","payload":{"d": 4, "a": [1, {"c": "\u00e9", "b": 2}]}}"#, 200);
+    post(
+        &one,
+        "value",
+        r#"{"kind":"a","payload":{"a":[1,{"b":2,"c":"é"}],"d":4}}"#,
+        201,
+    );
+    post(
+        &two,
+        "value",
+        r#"{"kind":"a","payload":{"a":[{"b":2,"c":"é"},1],"d":4}}"#,
+        422,
+    );
+    post(
+        &two,
+        "value",
+        r#"{"kind":"a","payload":{"d": 4, "a": [1, {"c": "\u00e9", "b": 2}]}}"#,
+        200,
+    );
     let rejects = |kind, id| json!({"kind": kind, "id": id, "on_conflict": "reject"});
-    let twice = json!([rejects("a", "own"), rejects("a", "twice"), rejects("a", "twice")]).to_string();
+    let twice = json!([
+        rejects("a", "own"),
+        rejects("a", "twice"),
+        rejects("a", "twice")
+    ])
+    .to_string();
     for (api, result) in [(&one, "created"), (&one, "kept"), (&two, "kept")] {
-        assert_eq!(all(&post(api, "twice", &twice, 200), "result"), ["conflict", result, "conflict"]);
+        assert_eq!(
+            all(&post(api, "twice", &twice, 200), "result"),
+            ["conflict", result, "conflict"]
+        );
     }
     let unkept = rejects("unkept", "gone").to_string();
     post(&local, "unkept", &unkept, 201);
-    eventually("the record is gone", SOON, || (local.get("/v1/jobs/gone").status == 404).then_some(()));
+    eventually("the record is gone", SOON, || {
+        (local.get("/v1/jobs/gone").status == 404).then_some(())
+    });
     assert_eq!(post(&local, "unkept", &unkept, 200)["result"], "kept");
     post(&local, "another", &unkept, 409);
 
     here.ok(&["cron", "add", "any", "@yearly"]);
     let requests = [
         ("/v1/jobs", r#"{"kind":"a","id":"w"}"#, false),
-        ("/v1/jobs", r#"{"kind":"a","id":"x","on_conflict":"replace"}"#, true),
-        ("/v1/jobs", r#"[{"kind":"a"},{"kind":"a","id":"x","on_conflict":"reschedule"}]"#, true),
-        ("/v1/jobs", r#"{"kind":"a","id":"y","id_until":"ended"}"#, true),
-        ("/v1/jobs", r#"{"kind":"a","id":"z","meta":{"hourhand.id_until":"1000"}}"#, true),
+        (
+            "/v1/jobs",
+            r#"{"kind":"a","id":"x","on_conflict":"replace"}"#,
+            true,
+        ),
+        (
+            "/v1/jobs",
+            r#"[{"kind":"a"},{"kind":"a","id":"x","on_conflict":"reschedule"}]"#,
+            true,
+        ),
+        (
+            "/v1/jobs",
+            r#"{"kind":"a","id":"y","id_until":"ended"}"#,
+            true,
+        ),
+        (
+            "/v1/jobs",
+            r#"{"kind":"a","id":"z","meta":{"hourhand.id_until":"1000"}}"#,
+            true,
+        ),
         ("/v1/jobs/w/cancel", "", false),
         ("/v1/jobs/w/retry", "", true),
         ("/v1/jobs/x/cancel", "", false),
@@ -109,7 +212,10 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
     for (key, (path, body, is_unsafe)) in requests.into_iter().enumerate() {
         let answer = post_to(&local, path, &format!("request {key}"), body);
         let warns = answer.head.contains("cannot make this request safe");
-        assert!(answer.status < 300 && warns == is_unsafe, "{path} {body}: {answer:?}");
+        assert!(
+            answer.status < 300 && warns == is_unsafe,
+            "{path} {body}: {answer:?}"
+        );
     }
 }
 
@@ -122,12 +228,21 @@ fn a_repeat_makes_no_second_job_through_the_spool() {
     assert!(post_to(&local, "/v1/jobs", "before", r#"{"kind":"a"}"#).status < 300);
     store.take_away();
     let spooled = post_to(&local, "/v1/jobs?wait=20s", "during", r#"{"kind":"a"}"#);
-    assert_eq!((spooled.status, &spooled.json()["state"]), (202, &json!("spooled")), "{spooled:?}");
-    assert_eq!(post(&local, "during", r#"{"kind":"a"}"#, 202)["id"], spooled.json()["id"]);
+    assert_eq!(
+        (spooled.status, &spooled.json()["state"]),
+        (202, &json!("spooled")),
+        "{spooled:?}"
+    );
+    assert_eq!(
+        post(&local, "during", r#"{"kind":"a"}"#, 202)["id"],
+        spooled.json()["id"]
+    );
     post(&local, "during", r#"{"kind":"a","payload":1}"#, 422);
     store.bring_back();
     // The spool keeps the order, so this job comes last.
     assert!(local.post("/v1/jobs", r#"{"kind":"b","id":"last"}"#).status < 300);
-    eventually("the spool is drained", SOON, || (local.get("/v1/jobs/last").status == 200).then_some(()));
+    eventually("the spool is drained", SOON, || {
+        (local.get("/v1/jobs/last").status == 200).then_some(())
+    });
     assert_eq!(here.all_jobs(&["--kind", "a"]).len(), 2);
 }

@@ -19,36 +19,65 @@ on_both_stores! {
 }
 
 fn any_link(api: &Api) -> String {
-    api.post("/v1/sign-in", "").json()["path"].as_str().unwrap_or_default().to_owned()
+    api.post("/v1/sign-in", "").json()["path"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// A runner keeps a link to itself while its store is slow, so this may ask again.
 fn link(api: &Api) -> String {
-    eventually("a link is stored", PATIENCE, || Some(any_link(api)).filter(|path| path.contains("=store-")))
+    eventually("a link is stored", PATIENCE, || {
+        Some(any_link(api)).filter(|path| path.contains("=store-"))
+    })
 }
 
 fn open(api: &Api, link: &str) -> Answer {
-    Api { token: None, ..api.clone() }.get(link)
+    Api {
+        token: None,
+        ..api.clone()
+    }
+    .get(link)
 }
 
 fn a_link_works_once_at_any_runner_without_a_redirect(on: StoreKind) {
     let store = on.start();
-    let (here, there) = (Hourhand::patient(&store.url(), &[]), Hourhand::patient(&store.url(), &[]));
+    let (here, there) = (
+        Hourhand::patient(&store.url(), &[]),
+        Hourhand::patient(&store.url(), &[]),
+    );
     let (maker, local) = runner_with_api(&here, &[]);
     let path = link(&local.with_token(&here, "ada", &["--role", "read"]));
     drop(maker);
 
     let (_other, far) = runner_with_api(&there, &[]);
-    eventually("the API has its store", PATIENCE, || (far.get("/v1/queues").status == 200).then_some(()));
+    eventually("the API has its store", PATIENCE, || {
+        (far.get("/v1/queues").status == 200).then_some(())
+    });
     let mut answers = std::thread::scope(|scope| {
-        [0; 4].map(|_| scope.spawn(|| open(&far, &path))).map(|browser| browser.join().expect("an answer"))
+        [0; 4]
+            .map(|_| scope.spawn(|| open(&far, &path)))
+            .map(|browser| browser.join().expect("an answer"))
     });
     answers.sort_by_key(|answer| answer.status);
-    assert_eq!(answers.each_ref().map(|answer| answer.status), [200, 410, 410, 410]);
-    let cookie =
-        answers[0].head.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
-    let headers = [("Cookie", cookie.expect("a cookie")), ("Accept", "text/html")];
-    assert_eq!(Api { token: None, ..far }.send("GET", "/jobs", &headers, None).status, 200);
+    assert_eq!(
+        answers.each_ref().map(|answer| answer.status),
+        [200, 410, 410, 410]
+    );
+    let cookie = answers[0]
+        .head
+        .lines()
+        .find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
+    let headers = [
+        ("Cookie", cookie.expect("a cookie")),
+        ("Accept", "text/html"),
+    ];
+    assert_eq!(
+        Api { token: None, ..far }
+            .send("GET", "/jobs", &headers, None)
+            .status,
+        200
+    );
 }
 
 fn links_are_encrypted_limited_and_expire(on: StoreKind) {
@@ -58,7 +87,10 @@ fn links_are_encrypted_limited_and_expire(on: StoreKind) {
     let [ada, bob] = ["ada", "bob"].map(|name| local.with_token(&here, name, &["--role", "read"]));
     let io = Runtime::new().expect("a runtime");
     let store = io.block_on(async { backing.open() });
-    let stored = || io.block_on(own::read_all::<SignInLink<'_>>(&*store)).expect("read");
+    let stored = || {
+        io.block_on(own::read_all::<SignInLink<'_>>(&*store))
+            .expect("read")
+    };
 
     let of_bob = link(&bob);
     std::thread::scope(|scope| (0..30).for_each(|_| drop(scope.spawn(|| link(&ada)))));
@@ -70,10 +102,17 @@ fn links_are_encrypted_limited_and_expire(on: StoreKind) {
     for (key, value) in stored() {
         let mut record: Value = serde_json::from_slice(&value).expect("JSON");
         assert!(!format!("{key}{record}").contains(secret), "{key} {record}");
-        let cookie = BASE64.decode(record["cookie"].as_str().expect("a text")).expect("base64");
+        let cookie = BASE64
+            .decode(record["cookie"].as_str().expect("a text"))
+            .expect("base64");
         assert!(String::from_utf8(cookie).is_err(), "{record}");
         record["until_ms"] = (record["until_ms"].as_u64().expect("a time") - 5 * 60_000).into();
-        io.block_on(own::write(&*store, SignInLink(&key), record.to_string().as_bytes())).expect("written");
+        io.block_on(own::write(
+            &*store,
+            SignInLink(&key),
+            record.to_string().as_bytes(),
+        ))
+        .expect("written");
     }
     assert_eq!(open(&local, &newest).status, 410);
     link(&bob);
@@ -89,11 +128,17 @@ fn an_operator_can_sign_in_while_the_store_is_full_or_away() {
     let earlier = [link(&ada), link(&ada)];
 
     at_redis::command(&redis, &["CONFIG", "SET", "maxmemory", "1"]);
-    assert_eq!([&earlier[0], &any_link(&ada)].map(|path| open(&local, path).status), [200; 2]);
+    assert_eq!(
+        [&earlier[0], &any_link(&ada)].map(|path| open(&local, path).status),
+        [200; 2]
+    );
 
     drop(redis);
     let refused = open(&local, &earlier[1]);
-    assert!(refused.status == 503 && refused.text.contains("make a new link"), "{refused:?}");
+    assert!(
+        refused.status == 503 && refused.text.contains("make a new link"),
+        "{refused:?}"
+    );
     assert_eq!(open(&local, &any_link(&ada)).status, 200);
 }
 
@@ -103,10 +148,15 @@ fn links_have_a_rate_limit_that_wrong_tokens_do_not_use_up() {
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "1"]);
     let path = link(&local.with_token(&here, "ada", &["--role", "read"]));
-    let wrong = Api { token: Some("hh_local_0".to_owned()), ..local.clone() };
+    let wrong = Api {
+        token: Some("hh_local_0".to_owned()),
+        ..local.clone()
+    };
     eventually("wrong tokens are limited", PATIENCE, || {
         (wrong.get("/v1/queues").status == 429).then_some(())
     });
     assert_eq!(open(&local, &path).status, 200);
-    eventually("links are limited", PATIENCE, || (open(&local, &path).status == 429).then_some(()));
+    eventually("links are limited", PATIENCE, || {
+        (open(&local, &path).status == 429).then_some(())
+    });
 }

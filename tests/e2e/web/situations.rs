@@ -48,7 +48,10 @@ fn of_phase(table: &[Situation], phase: Phase) -> impl Iterator<Item = &Situatio
 
 fn watch(here: &Hourhand) -> (Runner, Web) {
     let webhook = Web::start(|_| Reply::status(200));
-    (here.watch(&["--alert-after", "1s", "--alert-webhook", &webhook.url("/")]), webhook)
+    (
+        here.watch(&["--alert-after", "1s", "--alert-webhook", &webhook.url("/")]),
+        webhook,
+    )
 }
 
 /// What a command prints as JSON, whatever its exit code.
@@ -98,9 +101,13 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
     here.freeze(&watch);
     runner.stop();
     set_up(Phase::Busy);
-    let _small = scene.elsewhere.runner(&[&NO_ALERTS[..], &["--concurrency", "1"]].concat());
+    let _small = scene
+        .elsewhere
+        .runner(&[&NO_ALERTS[..], &["--concurrency", "1"]].concat());
     let (_runner, api) = runner_with_api(here, &NO_ALERTS);
-    shows("/metrics", &problems(Phase::Busy), || of_metrics(&api.get("/metrics").text));
+    shows("/metrics", &problems(Phase::Busy), || {
+        of_metrics(&api.get("/metrics").text)
+    });
     watch.signal(libc::SIGCONT);
     all_show(here, &api, &webhook, &problems(Phase::Busy));
     // The alert `versions` has come, which takes ten times as long as the others. A false one would have come before it.
@@ -112,13 +119,33 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
         page = api.get("/metrics").text;
         of_metrics(&page)
     });
-    let value =
-        |metric, labels: &str| series(&page, metric).find(|one| one.0.contains(labels)).expect(labels).1;
-    let oldest_due = |queue| value("hourhand_oldest_due_age_seconds", &format!("queue=\"{queue}\""));
-    let [late, at_rate] = ["limit", "rate"]
-        .map(|cause| value("hourhand_problem_age_seconds", &format!("cause=\"{cause}\",queue=\"mail\"")));
-    assert!((oldest_due("mail") - late).abs() < 0.001 && late < at_rate, "{page}");
-    assert_eq!(["export", "notify", "crawl"].map(oldest_due), [0.0; 3], "{page}");
+    let value = |metric, labels: &str| {
+        series(&page, metric)
+            .find(|one| one.0.contains(labels))
+            .expect(labels)
+            .1
+    };
+    let oldest_due = |queue| {
+        value(
+            "hourhand_oldest_due_age_seconds",
+            &format!("queue=\"{queue}\""),
+        )
+    };
+    let [late, at_rate] = ["limit", "rate"].map(|cause| {
+        value(
+            "hourhand_problem_age_seconds",
+            &format!("cause=\"{cause}\",queue=\"mail\""),
+        )
+    });
+    assert!(
+        (oldest_due("mail") - late).abs() < 0.001 && late < at_rate,
+        "{page}"
+    );
+    assert_eq!(
+        ["export", "notify", "crawl"].map(oldest_due),
+        [0.0; 3],
+        "{page}"
+    );
 
     scene.take(table.iter().flat_map(|one| one.mend));
     let left: Vec<_> = of_phase(&table, Phase::Busy)
@@ -127,7 +154,10 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
     // The alert about new dead letters stays open for ten minutes, even if they are deleted.
     let mut open = problems(Phase::Busy);
     open.retain(|(_, problem)| problem.cause == "dead_letters");
-    open.extend(left.iter().filter(|(_, problem)| problem.cause != "dead_letters"));
+    open.extend(
+        left.iter()
+            .filter(|(_, problem)| problem.cause != "dead_letters"),
+    );
     alerts_are_open(&webhook, &open);
     four_show(here, &api, &left);
 }
@@ -135,13 +165,18 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
 fn five_views_agree_on_the_faults_of_a_release(on: StoreKind) {
     let (table, scene) = (table(), Scene::new(on));
     scene.take(of_phase(&table, Phase::Released).flat_map(|one| one.steps));
-    let mut command = scene.here.command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
+    let mut command =
+        scene
+            .here
+            .command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
     command.args(NO_ALERTS);
     let runner = scene.here.spawned(command, |_| ());
     runner.logs("the runner serves");
     let api = api_of(&runner, &scene.here);
     let problems = wanted(of_phase(&table, Phase::Released));
-    shows("/metrics", &problems, || of_metrics(&api.get("/metrics").text));
+    shows("/metrics", &problems, || {
+        of_metrics(&api.get("/metrics").text)
+    });
     let (_watch, webhook) = watch(&scene.here);
     all_show(&scene.here, &api, &webhook, &problems);
 }
@@ -151,14 +186,24 @@ fn open_overview(api: &Api, browser: &Browser) -> impl FnMut() -> String + use<>
     let mut stream = TcpStream::connect(&api.address).expect("the dashboard is open");
     stream.set_read_timeout(Some(LONG)).expect("a timeout");
     // HTTP/1.0 has no chunks.
-    write!(stream, "GET /live HTTP/1.0\r\nHost: {}\r\nCookie: {}\r\n\r\n", api.address, browser.cookie)
-        .expect("send the request");
-    let mut lines = BufReader::new(stream).lines().map(|line| line.expect("the stream goes on"));
+    write!(
+        stream,
+        "GET /live HTTP/1.0\r\nHost: {}\r\nCookie: {}\r\n\r\n",
+        api.address, browser.cookie
+    )
+    .expect("send the request");
+    let mut lines = BufReader::new(stream)
+        .lines()
+        .map(|line| line.expect("the stream goes on"));
     assert!(lines.any(|line| line.is_empty()), "a head");
     move || lines.by_ref().take_while(|line| !line.is_empty()).collect()
 }
 
-fn five_views_agree_without_redis(phase: Phase, stop: fn(&mut RedisServer), go_on: fn(&mut RedisServer)) {
+fn five_views_agree_without_redis(
+    phase: Phase,
+    stop: fn(&mut RedisServer),
+    go_on: fn(&mut RedisServer),
+) {
     let (table, mut redis) = (table(), RedisServer::start_with_aof());
     let problems = wanted(of_phase(&table, phase));
     let here = Hourhand::patient(&redis.url(), &["echo"]);
@@ -170,8 +215,14 @@ fn five_views_agree_without_redis(phase: Phase, stop: fn(&mut RedisServer), go_o
     shows("the open overview", &[], || of_html(&event()));
     let prometheus = api.with_token(&here, "prometheus", &["--role", "read"]);
     let page_with = |lines: [&str; 2]| {
-        let has_them = |page: &String| lines.iter().all(|line| page.lines().any(|found| found == *line));
-        eventually(&format!("{lines:?}"), LONG, || Some(prometheus.get("/metrics").text).filter(has_them))
+        let has_them = |page: &String| {
+            lines
+                .iter()
+                .all(|line| page.lines().any(|found| found == *line))
+        };
+        eventually(&format!("{lines:?}"), LONG, || {
+            Some(prometheus.get("/metrics").text).filter(has_them)
+        })
     };
     page_with(["hourhand_store_up 1", "hourhand_runners 1"]);
 
@@ -183,17 +234,33 @@ fn five_views_agree_without_redis(phase: Phase, stop: fn(&mut RedisServer), go_o
             // Like all commands, they have an exit code for this state, and print no answer.
             threads.spawn(move || {
                 let output = here.run(&[command, "--json"]);
-                assert_eq!((output.status.code(), &*output.stdout), (Some(5), &[][..]), "{output:?}");
-                assert!(output.stderr.starts_with(b"error: store unavailable: "), "{output:?}");
+                assert_eq!(
+                    (output.status.code(), &*output.stdout),
+                    (Some(5), &[][..]),
+                    "{output:?}"
+                );
+                assert!(
+                    output.stderr.starts_with(b"error: store unavailable: "),
+                    "{output:?}"
+                );
             });
         }
         shows("the open overview", &problems, || of_html(&event()));
-        shows("the overview", &problems, || of_html(&browser.get("/").text));
-        shows("/metrics", &problems, || of_metrics(&api.get("/metrics").text));
+        shows("the overview", &problems, || {
+            of_html(&browser.get("/").text)
+        });
+        shows("/metrics", &problems, || {
+            of_metrics(&api.get("/metrics").text)
+        });
         // The runner still shows its own metrics.
-        let page =
-            page_with(["hourhand_store_up 0", r#"hourhand_outcomes_total{kind="echo",outcome="dead"} 0"#]);
-        assert!(!page.contains("hourhand_jobs{") && !page.contains("hourhand_runners"), "{page}");
+        let page = page_with([
+            "hourhand_store_up 0",
+            r#"hourhand_outcomes_total{kind="echo",outcome="dead"} 0"#,
+        ]);
+        assert!(
+            !page.contains("hourhand_jobs{") && !page.contains("hourhand_runners"),
+            "{page}"
+        );
         alerts_are_open(&webhook, &problems);
     });
 

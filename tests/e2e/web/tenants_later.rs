@@ -41,26 +41,47 @@ fn the_operator_takes_the_name_of_a_schedule_as_if_it_were_free(on: StoreKind) {
     let (runner, local) = runner_with_api(&here, &[]);
     let mail = local.with_token(&here, "mail", &MAIL);
     let bill = local.with_token(&here, "bill", &["--role", "admin", "--queues", "bill"]);
-    let schedule =
-        |name: &str, queue| json!({"name": name, "cron": "2090-01-01 00:00", "kind": "echo", "queue": queue});
+    let schedule = |name: &str, queue| json!({"name": name, "cron": "2090-01-01 00:00", "kind": "echo", "queue": queue});
     let ways = ["file", "command", "request"];
     for way in ways {
         for name in [format!("{way}-active"), format!("{way}-paused")] {
             post(&mail, "/v1/schedules", &schedule(&name, "mail"));
-            assert_eq!(bill.post("/v1/schedules", &schedule(&name, "bill").to_string()).status, 409);
+            assert_eq!(
+                bill.post("/v1/schedules", &schedule(&name, "bill").to_string())
+                    .status,
+                409
+            );
         }
-        post(&mail, &format!("/v1/schedules/{way}-paused/pause"), &json!({}));
+        post(
+            &mail,
+            &format!("/v1/schedules/{way}-paused/pause"),
+            &json!({}),
+        );
     }
 
     let mut file = String::new();
     for before in ["free", "active", "paused"] {
         file += &format!("[file-{before}]\ncron = '2090-01-01 00:00'\nkind = 'echo'\n");
-        let command = here.json(&["cron", "add", &format!("command-{before}"), "2090-01-01 00:00", "echo"]);
-        for answer in
-            [command, post(&local, "/v1/schedules", &schedule(&format!("request-{before}"), "echo"))]
-        {
+        let command = here.json(&[
+            "cron",
+            "add",
+            &format!("command-{before}"),
+            "2090-01-01 00:00",
+            "echo",
+        ]);
+        for answer in [
+            command,
+            post(
+                &local,
+                "/v1/schedules",
+                &schedule(&format!("request-{before}"), "echo"),
+            ),
+        ] {
             let is_warned = answer["warnings"].to_string().contains("bound token");
-            assert!(answer["result"] == "added" && is_warned == (before != "free"), "{answer}");
+            assert!(
+                answer["result"] == "added" && is_warned == (before != "free"),
+                "{answer}"
+            );
         }
     }
     let staged = here.handlers().join(".schedules.staged");
@@ -69,7 +90,12 @@ fn the_operator_takes_the_name_of_a_schedule_as_if_it_were_free(on: StoreKind) {
     eventually("each schedule has its job", SOON, || {
         (here.all_jobs(&["--queue", "echo"]).len() == 9).then_some(())
     });
-    eventually("the runner warns", SOON, || runner.log().contains("bound token had this name").then_some(()));
+    eventually("the runner warns", SOON, || {
+        runner
+            .log()
+            .contains("bound token had this name")
+            .then_some(())
+    });
 
     let shown = |name: String| {
         let mut shown = local.get(&format!("/v1/schedules/{name}")).json();
@@ -78,10 +104,17 @@ fn the_operator_takes_the_name_of_a_schedule_as_if_it_were_free(on: StoreKind) {
     };
     for way in ways {
         for before in ["active", "paused"] {
-            assert_eq!(shown(format!("{way}-{before}")), shown(format!("{way}-free")));
+            assert_eq!(
+                shown(format!("{way}-{before}")),
+                shown(format!("{way}-free"))
+            );
         }
         assert_eq!(
-            mail.post("/v1/schedules", &schedule(&format!("{way}-active"), "mail").to_string()).status,
+            mail.post(
+                "/v1/schedules",
+                &schedule(&format!("{way}-active"), "mail").to_string()
+            )
+            .status,
             409
         );
     }
@@ -92,8 +125,12 @@ fn of_two_tokens_that_want_a_name_at_once_one_is_refused(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, local) = runner_with_api(&here, &[]);
-    let tokens = ["mail", "bill"]
-        .map(|queue| (queue, local.with_token(&here, queue, &["--role", "admin", "--queues", queue])));
+    let tokens = ["mail", "bill"].map(|queue| {
+        (
+            queue,
+            local.with_token(&here, queue, &["--role", "admin", "--queues", queue]),
+        )
+    });
     for n in 0..10 {
         let want = |(queue, api): &(&str, Api)| {
             let schedule =
@@ -116,18 +153,31 @@ fn a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot(on: StoreKind) {
     // The token's job has the id of the slot before the operator's first one, and has started.
     here.ok(&["cron", "add", "probe", "@yearly", "echo"]);
     let next = local.get("/v1/schedules/probe").json()["next_at"].clone();
-    let year: u32 = next.as_str().and_then(|next| next[..4].parse().ok()).expect("a year");
+    let year: u32 = next
+        .as_str()
+        .and_then(|next| next[..4].parse().ok())
+        .expect("a year");
     let [before, first] = [year - 1, year].map(|year| format!("payroll@{year}-01-01T00:00:00Z"));
     store.enqueue(&[NewJob {
         id: Some(before.parse().expect("an id")),
         queue: "mail".parse().expect("a name"),
-        payload: json!({"steps": [{"do": "sleep", "ms": 600_000}]}).to_string().into(),
+        payload: json!({"steps": [{"do": "sleep", "ms": 600_000}]})
+            .to_string()
+            .into(),
         meta: vec![(reserved::META_BATCHES.to_owned(), OF_MAIL.to_owned())],
         source: "schedule:payroll".to_owned(),
         ..NewJob::new("reach".parse().expect("a name"))
     }]);
     here.job_in(&before, "running", SOON);
-    here.ok(&["cron", "add", "payroll", "@yearly", "echo", "--overlap", "skip"]);
+    here.ok(&[
+        "cron",
+        "add",
+        "payroll",
+        "@yearly",
+        "echo",
+        "--overlap",
+        "skip",
+    ]);
     here.ok(&["job", "reschedule", &first, "--delay", "0"]);
     here.job_in(&first, "completed", SOON);
 }
@@ -139,7 +189,11 @@ fn opens(batch: &str) -> Value {
 
 /// The stored name of a batch that [`opens`] has opened.
 fn opened(here: &Hourhand, batch: &str) -> Value {
-    let child = || here.all_jobs(&["--queue", "echo"]).into_iter().find(|job| job["id"] == batch);
+    let child = || {
+        here.all_jobs(&["--queue", "echo"])
+            .into_iter()
+            .find(|job| job["id"] == batch)
+    };
     eventually("the handler has opened its batch", SOON, child);
     here.job(batch)["meta"]["hourhand.batch"].clone()
 }
@@ -160,8 +214,14 @@ fn schedules_and_edits_of_a_bound_token_open_its_own_batches(on: StoreKind) {
     let (_runner, local) = runner_with_api(&here, &[]);
     let mail = local.with_token(&here, "mail", &MAIL);
     for (api, name) in [(&mail, "slot"), (&mail, "triggered"), (&local, "operator")] {
-        assert_eq!(post(api, "/v1/schedules", &opening_schedule(name))["result"], "added");
-        assert_eq!(post(api, "/v1/schedules", &opening_schedule(name))["result"], "unchanged");
+        assert_eq!(
+            post(api, "/v1/schedules", &opening_schedule(name))["result"],
+            "added"
+        );
+        assert_eq!(
+            post(api, "/v1/schedules", &opening_schedule(name))["result"],
+            "unchanged"
+        );
     }
     // The operator's pause leaves the schedule with the token.
     here.ok(&["cron", "pause", "slot"]);
@@ -196,7 +256,11 @@ fn schedules_and_edits_of_a_bound_token_open_its_own_batches(on: StoreKind) {
 }
 
 fn a_copy_of_the_store_keeps_batches_apart(on: StoreKind) {
-    let other = if matches!(on, StoreKind::Redis) { StoreKind::Sqlite } else { StoreKind::Redis };
+    let other = if matches!(on, StoreKind::Redis) {
+        StoreKind::Sqlite
+    } else {
+        StoreKind::Redis
+    };
     let (from, to) = (on.start(), other.start());
     let here = Hourhand::patient(&from.url(), &[]);
     let (mut runner, local) = runner_with_api(&here, &[]);
@@ -207,7 +271,10 @@ fn a_copy_of_the_store_keeps_batches_apart(on: StoreKind) {
         &mail,
         &json!([member, member, last, {"kind": "reach", "queue": "mail", "payload": opens("direct")}]),
     );
-    enqueue(&local, &json!({"kind": "echo", "batch": "b", "delay": "1y"}));
+    enqueue(
+        &local,
+        &json!({"kind": "echo", "batch": "b", "delay": "1y"}),
+    );
     post(&mail, "/v1/schedules", &opening_schedule("scheduled"));
     runner.stop();
     here.ok(&["store", "copy", "--from", &from.url(), "--to", &to.url()]);
@@ -217,7 +284,10 @@ fn a_copy_of_the_store_keeps_batches_apart(on: StoreKind) {
     there.ok(&["cron", "trigger", "scheduled"]);
     let counts = there.job_in("last", "completed", SOON)["result"].clone();
     let counts: Value = serde_json::from_str(counts.as_str().expect("a text")).expect("JSON");
-    assert_eq!(counts, json!({"batch": "b", "jobs": 2, "completed": 2, "dead": 0, "cancelled": 0}));
+    assert_eq!(
+        counts,
+        json!({"batch": "b", "jobs": 2, "completed": 2, "dead": 0, "cancelled": 0})
+    );
     for batch in ["direct", "scheduled"] {
         assert_eq!(opened(&there, batch), format!("{batch}{OF_MAIL}"));
     }

@@ -16,7 +16,16 @@ use crate::harness::waiting::eventually;
 const SOON: Duration = Duration::from_secs(120);
 /// The queues of the tenant that is watched. The other tenant has `mail`, and the same kinds.
 const WATCHED: [&str; 2] = ["bill", "reports"];
-const IDS: [&str; 8] = ["a", "b", "c", "dead", "later", "last", "month-1", "month-last"];
+const IDS: [&str; 8] = [
+    "a",
+    "b",
+    "c",
+    "dead",
+    "later",
+    "last",
+    "month-1",
+    "month-last",
+];
 
 on_one_store! {
     Redis:
@@ -25,7 +34,10 @@ on_one_store! {
 
 fn one_tenant_changes_nothing_of_another(on: StoreKind) {
     let alone = outcome(on, None);
-    assert!(alone["reports/last"].to_string().contains(r#"\"jobs\":3"#), "{alone:#?}");
+    assert!(
+        alone["reports/last"].to_string().contains(r#"\"jobs\":3"#),
+        "{alone:#?}"
+    );
     let beside = outcome(on, Some(Dice::new(seed())));
     for name in alone.keys().chain(beside.keys()) {
         assert_eq!(beside.get(name), alone.get(name), "{name}");
@@ -37,57 +49,110 @@ fn outcome(on: StoreKind, dice: Option<Dice>) -> BTreeMap<String, Value> {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "1000000"]);
-    let rights = ["--role", "admin", "--kinds", "echo,boom", "--queues", &WATCHED.join(",")];
+    let rights = [
+        "--role",
+        "admin",
+        "--kinds",
+        "echo,boom",
+        "--queues",
+        &WATCHED.join(","),
+    ];
     let bill = local.with_token(&here, "bill", &rights);
-    let post = |path: &str, body: Value| assert_eq!(bill.post(path, &body.to_string()).status, 200, "{path}");
+    let post = |path: &str, body: Value| {
+        assert_eq!(bill.post(path, &body.to_string()).status, 200, "{path}")
+    };
     let job = |queue: &str, id: &str| local.get(&format!("/v1/jobs/{id}?queue={queue}")).json();
-    let wait =
-        |queue: &str, id: &str| eventually(id, SOON, || job(queue, id)["finished_at"].as_str().map(drop));
+    let wait = |queue: &str, id: &str| {
+        eventually(id, SOON, || {
+            job(queue, id)["finished_at"].as_str().map(drop)
+        })
+    };
 
     post("/v1/queues/bill/pause", json!({}));
     let member = |id| json!({"kind": "echo", "queue": "bill", "id": id, "payload": id, "batch": "import", "ordering_key": "k"});
     enqueue(&bill, &json!(["a", "b", "c"].map(member)));
-    enqueue(&bill, &json!({"kind": "echo", "queue": "bill", "id": "later", "at": "2090-01-01T00:00:00Z"}));
+    enqueue(
+        &bill,
+        &json!({"kind": "echo", "queue": "bill", "id": "later", "at": "2090-01-01T00:00:00Z"}),
+    );
     enqueue(
         &bill,
         &json!({"kind": "boom", "queue": "reports", "id": "dead", "payload": {"msg": "no"}, "max_attempts": 1}),
     );
     // A batch of a token without bounds, with a member that has ended.
-    enqueue(&local, &json!({"kind": "echo", "queue": "reports", "id": "month-1", "batch": "month"}));
+    enqueue(
+        &local,
+        &json!({"kind": "echo", "queue": "reports", "id": "month-1", "batch": "month"}),
+    );
     let payroll = json!({"name": "payroll", "cron": "0 0 1 1 *", "tz": "UTC", "kind": "echo", "queue": "reports", "overlap": "skip"});
     post("/v1/schedules", payroll);
     wait("reports", "dead");
     wait("reports", "month-1");
     let next = bill.get("/v1/schedules/payroll").json()["next_at"].clone();
-    let year: u32 = next.as_str().and_then(|next| next[..4].parse().ok()).expect("a year");
+    let year: u32 = next
+        .as_str()
+        .and_then(|next| next[..4].parse().ok())
+        .expect("a year");
     let slots = [year - 1, year].map(|year| format!("payroll@{year}-01-01T00:00:00Z"));
 
     if let Some(mut dice) = dice {
-        let kinds: &[&str] = if dice.percent(50) { &["--kinds", "echo,boom"] } else { &[] };
-        let api =
-            local.with_token(&here, "mail", &[&["--role", "admin", "--queues", "mail"], kinds].concat());
-        let stored = job("bill", "a")["meta"]["hourhand.batch"].as_str().expect("a batch").to_owned();
-        Other { api, dice, slots: slots.clone(), batches: ["import".into(), "month".into(), stored] }.act();
+        let kinds: &[&str] = if dice.percent(50) {
+            &["--kinds", "echo,boom"]
+        } else {
+            &[]
+        };
+        let api = local.with_token(
+            &here,
+            "mail",
+            &[&["--role", "admin", "--queues", "mail"], kinds].concat(),
+        );
+        let stored = job("bill", "a")["meta"]["hourhand.batch"]
+            .as_str()
+            .expect("a batch")
+            .to_owned();
+        Other {
+            api,
+            dice,
+            slots: slots.clone(),
+            batches: ["import".into(), "month".into(), stored],
+        }
+        .act();
     }
 
-    enqueue(&bill, &json!({"kind": "echo", "queue": "reports", "id": "last", "after_batch": "import"}));
-    enqueue(&local, &json!({"kind": "echo", "queue": "reports", "id": "month-last", "after_batch": "month"}));
+    enqueue(
+        &bill,
+        &json!({"kind": "echo", "queue": "reports", "id": "last", "after_batch": "import"}),
+    );
+    enqueue(
+        &local,
+        &json!({"kind": "echo", "queue": "reports", "id": "month-last", "after_batch": "month"}),
+    );
     post("/v1/queues/bill/resume", json!({}));
-    post(&format!("/v1/jobs/{}/reschedule?delay=0", slots[1]), json!({}));
+    post(
+        &format!("/v1/jobs/{}/reschedule?delay=0", slots[1]),
+        json!({}),
+    );
     for id in ["last", "month-last", &slots[1]] {
         wait("reports", id);
     }
     let mut schedule = eventually("the end of the slot is noted", SOON, || {
-        Some(local.get("/v1/schedules/payroll").json()).filter(|schedule| schedule["last"].is_object())
+        Some(local.get("/v1/schedules/payroll").json())
+            .filter(|schedule| schedule["last"].is_object())
     });
     schedule["last"]["ended_at"] = Value::Null;
 
     let mut ended = BTreeMap::from([("payroll".to_owned(), schedule)]);
     for queue in WATCHED {
         for job in here.all_jobs(&["--queue", queue]) {
-            let kept =
-                ["kind", "state", "attempt", "payload", "result", "meta", "priority"].map(|key| &job[key]);
-            let events = job["history"].as_array().into_iter().flatten().map(|event| &event["event"]);
+            let kept = [
+                "kind", "state", "attempt", "payload", "result", "meta", "priority",
+            ]
+            .map(|key| &job[key]);
+            let events = job["history"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|event| &event["event"]);
             // A runner releases a prefetched job by its own clock.
             let events: Vec<&Value> = events.filter(|event| *event != "released").collect();
             let due = (job["state"] == "scheduled").then(|| &job["due_at"]);
@@ -113,11 +178,17 @@ impl Other {
     fn act(mut self) {
         let requests = small_or_full(300, 10_000);
         let done = (0..requests).filter(|_| self.request()).count();
-        assert!(done * 8 > requests && done < requests, "{done} of {requests} requests were done");
+        assert!(
+            done * 8 > requests && done < requests,
+            "{done} of {requests} requests were done"
+        );
         // At the end it has a job in each batch, and a job that waits for a retry under the id of the last slot.
         assert_eq!(self.api.post("/v1/queues/mail/resume", "").status, 200);
         for batch in &self.batches {
-            enqueue(&self.api, &json!({"kind": "echo", "queue": "mail", "batch": batch, "delay": "10y"}));
+            enqueue(
+                &self.api,
+                &json!({"kind": "echo", "queue": "mail", "batch": batch, "delay": "10y"}),
+            );
         }
         let path = format!("/v1/jobs/{}", self.slots[0]);
         let failing = json!({"kind": "boom", "queue": "mail", "id": self.slots[0], "payload": {"msg": "no"}, "max_attempts": 1000, "on_conflict": "replace"});
@@ -125,11 +196,15 @@ impl Other {
             self.api.post(&format!("{path}/cancel"), "");
             (self.api.post("/v1/jobs", &failing.to_string()).status == 201).then_some(())
         });
-        eventually("it has failed", SOON, || self.api.get(&path).json()["error"].as_object().map(drop));
+        eventually("it has failed", SOON, || {
+            self.api.get(&path).json()["error"].as_object().map(drop)
+        });
     }
 
     fn one_of<T: AsRef<str>>(dice: &mut Dice, all: &[T]) -> String {
-        all[dice.below(all.len() as u64) as usize].as_ref().to_owned()
+        all[dice.below(all.len() as u64) as usize]
+            .as_ref()
+            .to_owned()
     }
 
     fn pick(&mut self, all: &[&str]) -> String {
@@ -137,32 +212,59 @@ impl Other {
     }
 
     fn queue(&mut self) -> String {
-        if self.dice.percent(80) { "mail".to_owned() } else { self.pick(&WATCHED) }
+        if self.dice.percent(80) {
+            "mail".to_owned()
+        } else {
+            self.pick(&WATCHED)
+        }
     }
 
     fn id(&mut self) -> String {
-        if self.dice.percent(75) { self.pick(&IDS) } else { Self::one_of(&mut self.dice, &self.slots) }
+        if self.dice.percent(75) {
+            self.pick(&IDS)
+        } else {
+            Self::one_of(&mut self.dice, &self.slots)
+        }
     }
 
     /// Sends a request. Returns whether it was done.
     fn request(&mut self) -> bool {
         let (id, queue, name) = (self.id(), self.queue(), self.pick(&["payroll", "nightly"]));
-        let in_queue = if self.dice.percent(50) { format!("queue={queue}") } else { String::new() };
+        let in_queue = if self.dice.percent(50) {
+            format!("queue={queue}")
+        } else {
+            String::new()
+        };
         let (method, path, body) = match self.dice.below(12) {
             0..=3 => ("POST", "/v1/jobs".to_owned(), self.job()),
-            4 => ("POST", "/v1/jobs".to_owned(), json!([self.job(), self.job()])),
-            5 => {
-                ("POST", format!("/v1/jobs/{id}/{}?{in_queue}", self.pick(&["cancel", "retry"])), Value::Null)
-            }
+            4 => (
+                "POST",
+                "/v1/jobs".to_owned(),
+                json!([self.job(), self.job()]),
+            ),
+            5 => (
+                "POST",
+                format!(
+                    "/v1/jobs/{id}/{}?{in_queue}",
+                    self.pick(&["cancel", "retry"])
+                ),
+                Value::Null,
+            ),
             6 => (
                 "POST",
-                format!("/v1/jobs/{id}/reschedule?delay={}&{in_queue}", self.pick(&["0", "1y"])),
+                format!(
+                    "/v1/jobs/{id}/reschedule?delay={}&{in_queue}",
+                    self.pick(&["0", "1y"])
+                ),
                 Value::Null,
             ),
             7 => ("DELETE", format!("/v1/jobs/{id}?{in_queue}"), Value::Null),
             8 => (
                 "POST",
-                format!("/v1/queues/{queue}/{}", self.pick(&["pause", "resume", "resume"])),
+                format!(
+                    "/v1/queues/{queue}/{}",
+                    self.pick(&["pause", "resume", "resume"])
+                ),
                 Value::Null,
             ),
             9 => {
@@ -171,7 +273,10 @@ impl Other {
             }
             10 => (
                 "POST",
-                format!("/v1/schedules/{name}/{}", self.pick(&["pause", "resume", "trigger"])),
+                format!(
+                    "/v1/schedules/{name}/{}",
+                    self.pick(&["pause", "resume", "trigger"])
+                ),
                 Value::Null,
             ),
             _ => ("DELETE", format!("/v1/schedules/{name}"), Value::Null),
@@ -205,7 +310,9 @@ impl Other {
             5 => job["limit_key"] = json!("k"),
             6 => job["meta"]["hourhand.parent"] = json!(format!("bill/{id}")),
             7 => {
-                let time = id.strip_prefix("payroll@").unwrap_or("2099-01-01T00:00:00Z");
+                let time = id
+                    .strip_prefix("payroll@")
+                    .unwrap_or("2099-01-01T00:00:00Z");
                 job["meta"] = json!({"hourhand.schedule": "payroll", "hourhand.scheduled_for": time, "hourhand.overlap": "skip"});
             }
             _ => {}

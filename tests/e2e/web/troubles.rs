@@ -34,21 +34,37 @@ fn find(here: &Hourhand, name: &str) -> Option<Value> {
 #[track_caller]
 fn begins(here: &Hourhand, name: &str, words: &str) -> Value {
     let has_words = |problem: &Value| problem["detail"].to_string().contains(words);
-    eventually(&format!("the problem {name}: {words}"), LONG, || find(here, name).filter(has_words))
+    eventually(&format!("the problem {name}: {words}"), LONG, || {
+        find(here, name).filter(has_words)
+    })
 }
 
 #[track_caller]
 fn ends(here: &Hourhand, name: &str) {
-    eventually(&format!("the end of {name}"), LONG, || find(here, name).is_none().then_some(()));
+    eventually(&format!("the end of {name}"), LONG, || {
+        find(here, name).is_none().then_some(())
+    });
 }
 
 fn troubles_are_problems_with_alerts_until_they_are_over(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let (settings, moved) = (here.dir.path().join("runner.toml"), here.dir.path().join("moved"));
+    let (settings, moved) = (
+        here.dir.path().join("runner.toml"),
+        here.dir.path().join("moved"),
+    );
     fs::write(&settings, "").unwrap();
-    let runner = here
-        .runner_made(&["--config", "runner.toml", "--name", "r1", "--alert-after", "1s"], without_terminal);
+    let runner = here.runner_made(
+        &[
+            "--config",
+            "runner.toml",
+            "--name",
+            "r1",
+            "--alert-after",
+            "1s",
+        ],
+        without_terminal,
+    );
     runner.logs("the runner serves");
     let reload = |text| {
         fs::write(&settings, text).unwrap();
@@ -61,7 +77,10 @@ fn troubles_are_problems_with_alerts_until_they_are_over(on: StoreKind) {
     begins(&here, "settings", "concurrency");
     runner.logs("alert: new settings are invalid");
     assert_eq!(here.run(&["doctor", "--strict"]).status.code(), Some(1));
-    assert!(here.ok(&["doctor"]).contains("next step: correct them, and send SIGHUP"));
+    assert!(
+        here.ok(&["doctor"])
+            .contains("next step: correct them, and send SIGHUP")
+    );
 
     fs::rename(&moved, here.handlers()).unwrap();
     reload("concurrency = 3");
@@ -78,7 +97,14 @@ fn what_fails_once_at_the_start_is_a_problem_while_the_runner_lives() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     fs::write(here.dir.path().join("file"), "").unwrap();
-    let flags = ["--cache-dir", "file/cache", "--state-dir", "file/state", "--http", "unix:file/socket"];
+    let flags = [
+        "--cache-dir",
+        "file/cache",
+        "--state-dir",
+        "file/state",
+        "--http",
+        "unix:file/socket",
+    ];
     let mut runner = here.runner(&flags);
     for name in ["cache_dir", "state_dir", "api"] {
         begins(&here, name, "");
@@ -96,8 +122,17 @@ fn a_webhook_that_refuses_alerts_is_a_problem_until_it_takes_them() {
     // It recovers with the module. The end of that alert is sent at once, where a retry would take a minute.
     let watched = module.clone();
     let webhook = Web::start(move |_| Reply::status(if watched.exists() { 403 } else { 200 }));
-    let _runner = here.runner(&["--alert-after", "1s", "--alert-webhook", &webhook.url("/t0ken-in-path")]);
-    assert!(!begins(&here, "alert_webhook", "403").to_string().contains("t0ken"));
+    let _runner = here.runner(&[
+        "--alert-after",
+        "1s",
+        "--alert-webhook",
+        &webhook.url("/t0ken-in-path"),
+    ]);
+    assert!(
+        !begins(&here, "alert_webhook", "403")
+            .to_string()
+            .contains("t0ken")
+    );
     fs::remove_file(module).unwrap();
     ends(&here, "alert_webhook");
 }
@@ -109,7 +144,16 @@ fn a_refused_job_in_the_spool_is_a_problem_until_it_is_deleted() {
     let here = Hourhand::patient(&store.url(), &[]);
     here.ok(&["enqueue", "a", "1", "--id", "x", "--delay", "1h"]);
     store.take_away();
-    here.ok(&["enqueue", "a", "2", "--id", "x", "--on-conflict", "reject", "--spool"]);
+    here.ok(&[
+        "enqueue",
+        "a",
+        "2",
+        "--id",
+        "x",
+        "--on-conflict",
+        "reject",
+        "--spool",
+    ]);
     store.bring_back();
     let _runner = here.runner_with(&[], &[("HOURHAND_SPOOL", "on")]);
     begins(&here, "spool", "refused: 1");
@@ -123,7 +167,10 @@ fn refused_journals_are_a_problem_until_one_is_written() {
     let here = Hourhand::patient(&redis.url(), &["echo"]);
     here.manifest("echo", "record = 'all'");
     let _runner = here.runner(&[]);
-    command(&redis, &["SET", "hourhand:journals:{0}:age", "of another program"]);
+    command(
+        &redis,
+        &["SET", "hourhand:journals:{0}:age", "of another program"],
+    );
     here.ok(&["enqueue", "echo"]);
     begins(&here, "store_calls", "journals");
     command(&redis, &["DEL", "hourhand:journals:{0}:age"]);
@@ -137,11 +184,20 @@ fn a_redis_near_its_memory_limit_is_a_problem_before_it_refuses_jobs() {
     let here = Hourhand::patient(&redis.url(), &[]);
     assert_eq!(find(&here, "memory"), None);
     command(&redis, &["SETRANGE", "ballast", "60000000", "x"]);
-    let used = here.json(&["doctor"])["server"]["used_memory_bytes"].as_u64().expect("a size");
-    command(&redis, &["CONFIG", "SET", "maxmemory", &(used * 100 / 93).to_string()]);
-    assert_eq!(begins(&here, "memory", "(maxmemory)")["cause"], "store_at_risk");
+    let used = here.json(&["doctor"])["server"]["used_memory_bytes"]
+        .as_u64()
+        .expect("a size");
+    command(
+        &redis,
+        &["CONFIG", "SET", "maxmemory", &(used * 100 / 93).to_string()],
+    );
+    assert_eq!(
+        begins(&here, "memory", "(maxmemory)")["cause"],
+        "store_at_risk"
+    );
     here.ok(&["enqueue", "a", "--delay", "1h"]);
-    here.watch(&["--alert-after", "1s"]).logs("alert: the store is at risk (memory)");
+    here.watch(&["--alert-after", "1s"])
+        .logs("alert: the store is at risk (memory)");
     command(&redis, &["DEL", "ballast"]);
     ends(&here, "memory");
 }

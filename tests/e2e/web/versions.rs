@@ -19,14 +19,24 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
     runner.logs("the runner serves");
     let local = api_of(&runner, &here);
     here.ok(&["deploy", "handlers", "--message", "a1b2c3 <first>"]);
-    here.manifest("echo", "timeout = '9s'\n[canary]\nramp = [10, 100]\ndwell = '1h'");
+    here.manifest(
+        "echo",
+        "timeout = '9s'\n[canary]\nramp = [10, 100]\ndwell = '1h'",
+    );
     here.ok(&["deploy", "handlers", "--candidate"]);
     let with = |name, rights: &[&str]| Browser::sign_in(&local.with_token(&here, name, rights));
-    let (admin, deployer) = (Browser::sign_in(&local), with("ci", &["--role", "read,deploy"]));
-    let (reader, tenant) =
-        (with("eve", &["--role", "read"]), with("own", &["--role", "admin", "--queues", "echo"]));
+    let (admin, deployer) = (
+        Browser::sign_in(&local),
+        with("ci", &["--role", "read,deploy"]),
+    );
+    let (reader, tenant) = (
+        with("eve", &["--role", "read"]),
+        with("own", &["--role", "admin", "--queues", "echo"]),
+    );
     let page_with = |browser: &Browser, text: &str| {
-        eventually(text, SOON, || Some(browser.get("/handlers").text).filter(|page| page.contains(text)))
+        eventually(text, SOON, || {
+            Some(browser.get("/handlers").text).filter(|page| page.contains(text))
+        })
     };
     let actions = |page: &str| {
         let values = page.split("name=\"action\" value=\"").skip(1);
@@ -34,42 +44,97 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
     };
     let press = |browser: &Browser, page: &str, action: &str| {
         browser
-            .submit_from(page, "/handlers", &format!("action={action}"), &["kind", "mark", "release"])
+            .submit_from(
+                page,
+                "/handlers",
+                &format!("action={action}"),
+                &["kind", "mark", "release"],
+            )
             .status
     };
 
     let running = page_with(&deployer, "echo: 10 % of the jobs, step 1 of 2");
-    assert!(running.contains("on 1 of 1 runner.") && running.contains("Since <time"), "{running}");
+    assert!(
+        running.contains("on 1 of 1 runner.") && running.contains("Since <time"),
+        "{running}"
+    );
     assert_eq!(actions(&running), "rollback promote abort restart");
-    let (of_admin, of_reader) = (page_with(&admin, "echo: 10 %"), page_with(&reader, "echo: 10 %"));
-    assert_eq!([actions(&of_admin), actions(&of_reader)], ["rollback abort", ""]);
-    assert!(of_admin.contains("canary echo promote</code> or <code>restart"), "{of_admin}");
+    let (of_admin, of_reader) = (
+        page_with(&admin, "echo: 10 %"),
+        page_with(&reader, "echo: 10 %"),
+    );
+    assert_eq!(
+        [actions(&of_admin), actions(&of_reader)],
+        ["rollback abort", ""]
+    );
+    assert!(
+        of_admin.contains("canary echo promote</code> or <code>restart"),
+        "{of_admin}"
+    );
     for action in ["promote", "restart"] {
         assert_eq!(press(&admin, &of_admin, action), 403, "{action}");
     }
     for fields in ["action=abort", "action=rollback&release=2"] {
-        assert_eq!([&reader, &tenant].map(|browser| browser.submit("/handlers", fields).status), [403; 2]);
+        assert_eq!(
+            [&reader, &tenant].map(|browser| browser.submit("/handlers", fields).status),
+            [403; 2]
+        );
     }
-    for text in ["deploy “a1b2c3 &lt;first&gt;”", ">release 2</a> beside <a href=\"#release-1\""] {
+    for text in [
+        "deploy “a1b2c3 &lt;first&gt;”",
+        ">release 2</a> beside <a href=\"#release-1\"",
+    ] {
         assert!(of_reader.contains(text), "{text}: {of_reader}");
     }
-    assert_eq!(deployer.submit_from(&running, "/", "action=pause&queue=echo", &[]).status, 403);
+    assert_eq!(
+        deployer
+            .submit_from(&running, "/", "action=pause&queue=echo", &[])
+            .status,
+        403
+    );
 
     assert_eq!(press(&deployer, &running, "promote"), 303);
     let promoted = page_with(&deployer, "Roll back release 3?");
     assert!(promoted.contains("echo: promoted"), "{promoted}");
-    assert!(deployer.get("/handlers?decided=echo").text.contains("echo is promoted: "));
+    assert!(
+        deployer
+            .get("/handlers?decided=echo")
+            .text
+            .contains("echo is promoted: ")
+    );
     // Pages from before the promotion.
-    assert_eq!([press(&admin, &of_admin, "abort"), press(&deployer, &running, "rollback")], [409; 2]);
-    assert_eq!([0; 2].map(|_| press(&deployer, &promoted, "rollback") == 303), [true, false]);
+    assert_eq!(
+        [
+            press(&admin, &of_admin, "abort"),
+            press(&deployer, &running, "rollback")
+        ],
+        [409; 2]
+    );
+    assert_eq!(
+        [0; 2].map(|_| press(&deployer, &promoted, "rollback") == 303),
+        [true, false]
+    );
     let releases = local.get("/v1/releases").json();
-    let [now, .., first] = &releases["items"].as_array().expect("releases")[..] else { panic!("{releases}") };
-    assert_eq!((&now["number"], &now["by"]), (&4.into(), &"http:ci".into()), "{releases:#}");
+    let [now, .., first] = &releases["items"].as_array().expect("releases")[..] else {
+        panic!("{releases}")
+    };
+    assert_eq!(
+        (&now["number"], &now["by"]),
+        (&4.into(), &"http:ci".into()),
+        "{releases:#}"
+    );
     assert_eq!(now["modules"][0]["version"], first["modules"][0]["version"]);
     assert!(releases["pending"].is_null(), "{releases:#}");
 
     here.ok(&["deploy", "handlers"]);
     assert_eq!(press(&admin, &of_admin, "rollback"), 409);
-    assert_eq!(press(&admin, &page_with(&admin, "Roll back release 5?"), "rollback"), 303);
+    assert_eq!(
+        press(
+            &admin,
+            &page_with(&admin, "Roll back release 5?"),
+            "rollback"
+        ),
+        303
+    );
     page_with(&admin, "Release 6 is the rollback");
 }

@@ -7,7 +7,10 @@ use std::process::{Command, Output};
 /// The module of `examples/<language>`, built if it is missing or older than its source.
 pub fn language(language: &str) -> PathBuf {
     succeeds(&[language.as_ref()]);
-    root().join("target/languages").join(language).with_extension("wasm")
+    root()
+        .join("target/languages")
+        .join(language)
+        .with_extension("wasm")
 }
 
 /// The directory of a language's tools, once something of that language was built.
@@ -34,7 +37,11 @@ pub fn build_warnings(source: &Path) -> Vec<String> {
     let output = run_script(&["--build".as_ref(), source.as_ref()]);
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{printed}");
-    printed.lines().filter_map(|line| line.strip_prefix("warning: ")).map(str::to_owned).collect()
+    printed
+        .lines()
+        .filter_map(|line| line.strip_prefix("warning: "))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Does the work of `npm ci`, or the downloads of `build.sh`, with links to the packages that all tests share.
@@ -45,15 +52,28 @@ pub fn lend_packages(project: &Path) {
 /// Gives a process the engines that all tests share, and lets its pip work without downloads.
 pub fn with_engines(command: &mut Command) -> &mut Command {
     // pip reads this variable the wrong way round: 0 turns the isolation off.
-    command.env("XDG_CACHE_HOME", all_tools()).env("PIP_NO_INDEX", "1").env("PIP_NO_BUILD_ISOLATION", "0")
+    command
+        .env("XDG_CACHE_HOME", all_tools())
+        .env("PIP_NO_INDEX", "1")
+        .env("PIP_NO_BUILD_ISOLATION", "0")
 }
 
 /// The directory of a package of npm, which is installed on the first call.
 pub fn npm_package(name: &str, version: &str) -> PathBuf {
     let script = root().join("scripts/build/npm-package.sh");
-    let output = Command::new(script).args([name, version]).output().expect("run the script");
-    assert!(output.status.success(), "{name}:\n{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text").trim_end().into()
+    let output = Command::new(script)
+        .args([name, version])
+        .output()
+        .expect("run the script");
+    assert!(
+        output.status.success(),
+        "{name}:\n{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout)
+        .expect("text")
+        .trim_end()
+        .into()
 }
 
 fn all_tools() -> PathBuf {
@@ -72,7 +92,10 @@ fn run_script(arguments: &[&OsStr]) -> Output {
     Command::new(root().join("scripts/build/languages.sh"))
         .args(arguments)
         .env("HOURHAND_BIN", env!("CARGO_BIN_EXE_hourhand"))
-        .env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"))
+        .env(
+            "HOURHAND_CACHE_DIR",
+            Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"),
+        )
         .output()
         .expect("run scripts/build/languages.sh")
 }
@@ -80,5 +103,9 @@ fn run_script(arguments: &[&OsStr]) -> Output {
 fn script(arguments: &[&OsStr]) -> Result<String, String> {
     let output = run_script(arguments);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(text(&output.stderr))
+    }
 }

@@ -11,7 +11,11 @@ pub fn all() -> Vec<(String, String)> {
     collect(&runner.join("src"), "", &mut found);
     for entry in fs::read_dir(runner.join("crates")).expect("the crates") {
         let entry = entry.expect("an entry");
-        collect(&entry.path().join("src"), &format!("{}/", entry.file_name().display()), &mut found);
+        collect(
+            &entry.path().join("src"),
+            &format!("{}/", entry.file_name().display()),
+            &mut found,
+        );
     }
     assert!(found.len() > 300, "found only {} files", found.len());
     found
@@ -20,7 +24,10 @@ pub fn all() -> Vec<(String, String)> {
 fn collect(directory: &Path, prefix: &str, found: &mut Vec<(String, String)>) {
     for entry in fs::read_dir(directory).expect("a source directory") {
         let entry = entry.expect("an entry");
-        let (path, name) = (entry.path(), format!("{prefix}{}", entry.file_name().display()));
+        let (path, name) = (
+            entry.path(),
+            format!("{prefix}{}", entry.file_name().display()),
+        );
         if path.is_dir() {
             collect(&path, &format!("{name}/"), found);
         } else if name.ends_with(".rs") {

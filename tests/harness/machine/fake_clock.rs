@@ -28,7 +28,10 @@ impl FakeClock {
             not_tried("libfaketime is missing: make setup");
             return None;
         };
-        let clock = Self { library, dir: tempfile::tempdir().expect("a folder") };
+        let clock = Self {
+            library,
+            dir: tempfile::tempdir().expect("a folder"),
+        };
         clock.set(0);
         Some(clock)
     }

@@ -46,16 +46,25 @@ impl SleepyMachine {
         fs::write(at("clock.c"), LIBRARY).expect("written");
         fs::write(at("slept"), 0i64.to_ne_bytes()).expect("written");
         let mut cc = Command::new("cc");
-        cc.args(["-shared", "-fPIC", "-O1", "-o"]).arg(at("clock.so")).arg(at("clock.c"));
+        cc.args(["-shared", "-fPIC", "-O1", "-o"])
+            .arg(at("clock.so"))
+            .arg(at("clock.c"));
         let made = cc.output().expect("the compiler that Rust links with");
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        assert!(
+            made.status.success(),
+            "{}",
+            String::from_utf8_lossy(&made.stderr)
+        );
         Self { dir }
     }
 
     /// The environment of a process on it.
     pub fn variables(&self) -> Vec<(String, String)> {
         let at = |name: &str| self.dir.path().join(name).display().to_string();
-        vec![("LD_PRELOAD".to_owned(), at("clock.so")), ("SLEPT".to_owned(), at("slept"))]
+        vec![
+            ("LD_PRELOAD".to_owned(), at("clock.so")),
+            ("SLEPT".to_owned(), at("slept")),
+        ]
     }
 
     /// Sleeps for an hour, and lets others do something meanwhile. For those who are awake it takes as long as that.
@@ -63,8 +72,12 @@ impl SleepyMachine {
         runner.signal(libc::SIGSTOP);
         meanwhile();
         // In place: it is mapped.
-        let file = fs::OpenOptions::new().write(true).open(self.dir.path().join("slept")).expect("a file");
-        std::os::unix::fs::FileExt::write_all_at(&file, &3_600i64.to_ne_bytes(), 0).expect("written");
+        let file = fs::OpenOptions::new()
+            .write(true)
+            .open(self.dir.path().join("slept"))
+            .expect("a file");
+        std::os::unix::fs::FileExt::write_all_at(&file, &3_600i64.to_ne_bytes(), 0)
+            .expect("written");
         runner.signal(libc::SIGCONT);
     }
 }

@@ -13,7 +13,8 @@ pub fn with_toolchain(command: &mut Command) -> &mut Command {
             command.env(variable, folder);
         }
     }
-    command
-        .env("CARGO_NET_OFFLINE", "true")
-        .env("CARGO_TARGET_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("new-handlers"))
+    command.env("CARGO_NET_OFFLINE", "true").env(
+        "CARGO_TARGET_DIR",
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join("new-handlers"),
+    )
 }

@@ -81,8 +81,16 @@ struct Books<'a> {
 #[track_caller]
 pub fn balance(ledger: &Ledger, records: &[Value]) -> Balance {
     let (balance, complaints) = compare(ledger, records, sized(usize::MAX, OVERTAKEN_MAX));
-    let shown = complaints.iter().take(SHOWN).map(|text| format!("\n  {text}")).collect::<String>();
-    assert!(complaints.is_empty(), "{} things do not balance ({balance}):{shown}", complaints.len());
+    let shown = complaints
+        .iter()
+        .take(SHOWN)
+        .map(|text| format!("\n  {text}"))
+        .collect::<String>();
+    assert!(
+        complaints.is_empty(),
+        "{} things do not balance ({balance}):{shown}",
+        complaints.len()
+    );
     balance
 }
 
@@ -100,7 +108,10 @@ fn compare(ledger: &Ledger, records: &[Value], overtaken_max: usize) -> (Balance
         held.entry(key_of(record)).or_default().push(record);
     }
     let of = |key: &str| {
-        (held.get(key).map_or(&[][..], Vec::as_slice), runs.get(key).map_or(&[][..], Vec::as_slice))
+        (
+            held.get(key).map_or(&[][..], Vec::as_slice),
+            runs.get(key).map_or(&[][..], Vec::as_slice),
+        )
     };
     let mut known = HashSet::new();
     for order in &orders {
@@ -112,7 +123,11 @@ fn compare(ledger: &Ledger, records: &[Value], overtaken_max: usize) -> (Balance
             known.insert(child);
         }
     }
-    for key in held.keys().chain(runs.keys()).filter(|key| !known.contains(*key)) {
+    for key in held
+        .keys()
+        .chain(runs.keys())
+        .filter(|key| !known.contains(*key))
+    {
         books.complain(format!("{key}: nobody has asked for it"));
     }
     (books.balance, books.complaints)
@@ -120,28 +135,43 @@ fn compare(ledger: &Ledger, records: &[Value], overtaken_max: usize) -> (Balance
 
 /// The test's own name of a job that the store lists.
 fn key_of(record: &Value) -> String {
-    json_in(&record["payload"])["key"].as_str().unwrap_or("a job without a key").to_owned()
+    json_in(&record["payload"])["key"]
+        .as_str()
+        .unwrap_or("a job without a key")
+        .to_owned()
 }
 
 /// A payload or a result.
 fn json_in(text: &Value) -> Value {
-    text.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    text.as_str()
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default()
 }
 
 impl<'a> Books<'a> {
     fn open(ledger: &'a Ledger, runs: &[Run], records: &[Value], overtaken_max: usize) -> Self {
         let (mut nonces, mut reclaimed) = (HashSet::new(), HashSet::new());
         for record in records {
-            nonces.extend(json_in(&record["result"])["nonce"].as_str().map(str::to_owned));
+            nonces.extend(
+                json_in(&record["result"])["nonce"]
+                    .as_str()
+                    .map(str::to_owned),
+            );
             let history = record["history"].as_array().into_iter().flatten();
             let reclaims = history.filter(|event| event["event"] == "reclaimed");
-            reclaimed.extend(reclaims.filter_map(|event| Some((key_of(record), event["attempt"].as_u64()?))));
+            reclaimed.extend(
+                reclaims.filter_map(|event| Some((key_of(record), event["attempt"].as_u64()?))),
+            );
         }
         Self {
             ledger,
             excuses: ledger.excuses(),
             steps: ledger.steps(),
-            stored: runs.iter().filter(|run| nonces.contains(&run.nonce)).cloned().collect(),
+            stored: runs
+                .iter()
+                .filter(|run| nonces.contains(&run.nonce))
+                .cloned()
+                .collect(),
             overtaken_max,
             reclaimed,
             complaints: ledger.complaints(),
@@ -155,7 +185,10 @@ impl<'a> Books<'a> {
 
     fn order(&mut self, order: &Order, (records, runs): Found<'_>) {
         if let [one, other, ..] = records {
-            self.complain(format!("{} is there twice: {} and {}", order.key, one["id"], other["id"]));
+            self.complain(format!(
+                "{} is there twice: {} and {}",
+                order.key, one["id"], other["id"]
+            ));
         }
         let record = records.first();
         match order.answer {
@@ -165,14 +198,22 @@ impl<'a> Books<'a> {
         }
         let key = &order.key;
         match (order.answer, record) {
-            _ if record.is_none() && self.ledger.may_be_forgotten(order) => self.balance.forgotten += 1,
+            _ if record.is_none() && self.ledger.may_be_forgotten(order) => {
+                self.balance.forgotten += 1
+            }
             (Answer::Taken, None) => {
                 self.complain(format!("{key} was taken and is not there; {}", told(runs)))
             }
             (Answer::Refused, Some(record)) => {
-                self.complain(format!("{key} was refused and is {}; {}", record["state"], told(runs)));
+                self.complain(format!(
+                    "{key} was refused and is {}; {}",
+                    record["state"],
+                    told(runs)
+                ));
             }
-            (_, None) if !runs.is_empty() => self.complain(format!("{key} is not there, but {}", told(runs))),
+            (_, None) if !runs.is_empty() => {
+                self.complain(format!("{key} is not there, but {}", told(runs)))
+            }
             _ => {}
         }
         self.in_turn(order, key, runs);
@@ -184,18 +225,33 @@ impl<'a> Books<'a> {
 
     /// Each completion of a parent enqueues a child with an id of its own. So a parent whose completion the store has lost has
     /// another child, and the first one is there too if a runner had it in flight.
-    fn children(&mut self, order: &Order, (parents, parent_runs): Found<'_>, (records, runs): Found<'_>) {
+    fn children(
+        &mut self,
+        order: &Order,
+        (parents, parent_runs): Found<'_>,
+        (records, runs): Found<'_>,
+    ) {
         let key = format!("{}+", order.key);
-        match (parents.iter().any(|parent| parent["state"] == "completed"), records.is_empty()) {
-            (true, true) => self.complain(format!("{key}: its parent has completed, and it is not there")),
+        match (
+            parents.iter().any(|parent| parent["state"] == "completed"),
+            records.is_empty(),
+        ) {
+            (true, true) => self.complain(format!(
+                "{key}: its parent has completed, and it is not there"
+            )),
             // A runner had the child in flight when the store forgot both, and brought it back.
             (false, false) if parents.is_empty() && self.ledger.may_be_forgotten(order) => {}
-            (false, false) => self.complain(format!("{key} is there, and its parent has not completed")),
+            (false, false) => {
+                self.complain(format!("{key} is there, and its parent has not completed"))
+            }
             _ => {}
         }
         let mut children: BTreeMap<&str, (Option<&Value>, Vec<Run>)> = BTreeMap::new();
         for record in records {
-            children.entry(record["id"].as_str().unwrap_or_default()).or_default().0 = Some(record);
+            children
+                .entry(record["id"].as_str().unwrap_or_default())
+                .or_default()
+                .0 = Some(record);
         }
         for run in runs {
             children.entry(&run.id).or_default().1.push(run.clone());
@@ -225,30 +281,46 @@ impl<'a> Books<'a> {
         if let Some(other) = runs.iter().find(|run| record["id"] != run.id.as_str()) {
             self.complain(format!("{key} is {} and ran as {}", record["id"], other.id));
         }
-        let ended = |how: &str| runs.iter().any(|run| run.end.as_ref().is_some_and(|(_, end)| end == how));
+        let ended = |how: &str| {
+            runs.iter()
+                .any(|run| run.end.as_ref().is_some_and(|(_, end)| end == how))
+        };
         match record["state"].as_str().unwrap_or_default() {
             "completed" => {
                 self.balance.completed += 1;
                 let result = json_in(&record["result"]);
                 let of_this = |run: &Run| result["nonce"] == run.nonce.as_str() && is_done(run);
                 if dies || !runs.iter().any(of_this) {
-                    self.complain(format!("{key} is completed with {result}, but {}", told(runs)));
+                    self.complain(format!(
+                        "{key} is completed with {result}, but {}",
+                        told(runs)
+                    ));
                 }
             }
             "dead" if record["error"]["reason"] == "lost" => {
                 self.balance.dead += 1;
                 self.balance.lost += 1;
                 if record["crashes"].as_u64().unwrap_or(0) < 3 {
-                    self.complain(format!("{key} is given up as lost after {} crashes", record["crashes"]));
+                    self.complain(format!(
+                        "{key} is given up as lost after {} crashes",
+                        record["crashes"]
+                    ));
                 }
             }
             "dead" => {
                 self.balance.dead += 1;
                 if !dies || !ended("dies") {
-                    self.complain(format!("{key} is dead ({}), but {}", record["error"], told(runs)));
+                    self.complain(format!(
+                        "{key} is dead ({}), but {}",
+                        record["error"],
+                        told(runs)
+                    ));
                 }
             }
-            other => self.complain(format!("{key} is {other}, and nothing goes on; {}", told(runs))),
+            other => self.complain(format!(
+                "{key} is {other}, and nothing goes on; {}",
+                told(runs)
+            )),
         }
     }
 
@@ -256,7 +328,10 @@ impl<'a> Books<'a> {
     fn in_turn(&mut self, order: &Order, key: &str, runs: &[Run]) {
         for pair in runs.windows(2) {
             let [before, after] = pair else { continue };
-            let failed = before.end.as_ref().is_some_and(|(at, how)| how == "fails" && *at <= after.start_us);
+            let failed = before
+                .end
+                .as_ref()
+                .is_some_and(|(at, how)| how == "fails" && *at <= after.start_us);
             // Attempts in between may have been lost before their guests began.
             if failed && after.attempt > before.attempt {
                 continue;
@@ -292,7 +367,9 @@ impl<'a> Books<'a> {
     }
 
     fn faults(&self, runner: &str) -> impl Iterator<Item = &Excuse> {
-        self.excuses.iter().filter(move |fault| fault.runner == runner)
+        self.excuses
+            .iter()
+            .filter(move |fault| fault.runner == runner)
     }
 
     /// Whether the outcome of a run still waited for its turn when a fault hit its runner: the store took this attempt back, and the
@@ -307,35 +384,55 @@ impl<'a> Books<'a> {
     }
 
     fn was_reclaimed(&self, run: &Run) -> bool {
-        self.reclaimed.contains(&(run.key.clone(), run.attempt.into()))
+        self.reclaimed
+            .contains(&(run.key.clone(), run.attempt.into()))
     }
 
     /// By the store's clock, which is this process's but for the steps that were made.
     fn never_early(&mut self, order: &Order, runs: &[Run]) {
         let slack = if self.ledger.by_files { TICK_US } else { 0 };
         let due = order.asked_us as i64
-            + self.offsets(order.asked_us, order.answered_us).map(|(_, offset)| offset).min().unwrap_or(0)
+            + self
+                .offsets(order.asked_us, order.answered_us)
+                .map(|(_, offset)| offset)
+                .min()
+                .unwrap_or(0)
             + order.delay_ms as i64 * 1_000;
         // A retry is due when its attempt says so.
         let failed = |run: &Run| run.end.as_ref().is_some_and(|(_, how)| how == "fails");
-        for run in &runs[..runs.iter().position(failed).map_or(runs.len(), |first| first + 1)] {
+        for run in &runs[..runs
+            .iter()
+            .position(failed)
+            .map_or(runs.len(), |first| first + 1)]
+        {
             // The furthest that the clock has come before the run: a claim may be any time older than its start.
             let reached = |(to_us, offset): (u64, i64)| {
                 to_us.saturating_add(LOOKED_AHEAD_US).min(run.start_us) as i64 + offset
             };
-            let start = self.offsets(order.asked_us, run.start_us).map(reached).max().unwrap_or(0);
+            let start = self
+                .offsets(order.asked_us, run.start_us)
+                .map(reached)
+                .max()
+                .unwrap_or(0);
             if start + slack < due {
-                self.complain(format!("{} ran {} us early: {}", order.key, due - start, told(runs)));
+                self.complain(format!(
+                    "{} ran {} us early: {}",
+                    order.key,
+                    due - start,
+                    told(runs)
+                ));
             }
         }
     }
 
     /// Each offset that the store's clock may have had in a span, with the last moment at which it may have had it.
     fn offsets(&self, from_us: u64, to_us: u64) -> impl Iterator<Item = (u64, i64)> {
-        let begins =
-            std::iter::once((0, 0)).chain(self.steps.iter().map(|step| (step.from_us, step.offset_us)));
+        let begins = std::iter::once((0, 0))
+            .chain(self.steps.iter().map(|step| (step.from_us, step.offset_us)));
         let ends = self.steps.iter().map(|step| step.to_us).chain([u64::MAX]);
-        let within = begins.zip(ends).filter(move |((begin, _), end)| *begin <= to_us && from_us <= *end);
+        let within = begins
+            .zip(ends)
+            .filter(move |((begin, _), end)| *begin <= to_us && from_us <= *end);
         within.map(|((_, offset), end)| (end, offset))
     }
 }
@@ -355,7 +452,10 @@ fn told(runs: &[Run]) -> String {
                 at - run.start_us
             )
         }
-        None => format!("attempt {} by {} at {}, cut short", run.attempt, run.runner, run.start_us),
+        None => format!(
+            "attempt {} by {} at {}, cut short",
+            run.attempt, run.runner, run.start_us
+        ),
     });
     format!("it ran: {}", runs.collect::<Vec<_>>().join("; "))
 }

@@ -12,7 +12,9 @@ pub struct Draw(u64);
 impl Draw {
     /// Prints the seed, which `HOURHAND_TEST_SEED` sets.
     pub fn start() -> Self {
-        let given = std::env::var("HOURHAND_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
+        let given = std::env::var("HOURHAND_TEST_SEED")
+            .ok()
+            .and_then(|seed| seed.parse().ok());
         let seed = given.unwrap_or_else(|| getrandom::u64().expect("random numbers"));
         println!("HOURHAND_TEST_SEED={seed}");
         Self(seed)
@@ -39,8 +41,16 @@ pub struct Crew<'a> {
 impl<'a> Crew<'a> {
     /// So many runners with these arguments. Prints the seed, which `HOURHAND_TEST_SEED` sets.
     pub fn start(here: &'a Hourhand, count: usize, arguments: &[&str]) -> Self {
-        let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-        let mut crew = Self { here, arguments, runners: Vec::new(), dice: Dice::new(seed()) };
+        let arguments = arguments
+            .iter()
+            .map(|argument| (*argument).to_owned())
+            .collect();
+        let mut crew = Self {
+            here,
+            arguments,
+            runners: Vec::new(),
+            dice: Dice::new(seed()),
+        };
         for number in 0..count {
             let runner = crew.runner(number);
             crew.runners.push(runner);

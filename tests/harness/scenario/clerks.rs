@@ -65,7 +65,16 @@ impl<'a> Clerks<'a> {
     pub fn new(here: &'a Hourhand, ledger: &'a Ledger, work: Work) -> Self {
         let (given, commands, killed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
         let variables = Vec::new();
-        Self { here, ledger, work, variables, given, commands, killed, over: AtomicBool::new(false) }
+        Self {
+            here,
+            ledger,
+            work,
+            variables,
+            given,
+            commands,
+            killed,
+            over: AtomicBool::new(false),
+        }
     }
 
     /// With these variables in the environment of each command.
@@ -104,7 +113,11 @@ impl<'a> Clerks<'a> {
     /// Enqueues through the store at `url` until all is asked for, or it is over.
     fn work(&self, mut dice: Dice, url: &str) {
         while !self.over.load(SeqCst) {
-            let size = if dice.percent(40) { 1 } else { dice.of(2..=self.work.file_max.max(2)) };
+            let size = if dice.percent(40) {
+                1
+            } else {
+                dice.of(2..=self.work.file_max.max(2))
+            };
             let first = self.given.fetch_add(size, SeqCst);
             let last = (first + size).min(self.work.jobs);
             if first >= last {
@@ -126,15 +139,21 @@ impl<'a> Clerks<'a> {
         let file = format!("batch-{number}.ndjson");
         let mut command = if single {
             let words = orders[0].arguments();
-            self.here.command(&words.iter().map(String::as_str).collect::<Vec<_>>())
+            self.here
+                .command(&words.iter().map(String::as_str).collect::<Vec<_>>())
         } else {
             let lines: String = orders.iter().map(Order::line).collect();
             fs::write(self.here.dir.path().join(&file), lines).expect("a file of jobs");
             self.here.command(&["enqueue", "--ndjson", &file])
         };
-        command.arg("--json").env("HOURHAND_STORE", url).env("HOURHAND_LOG", "error");
+        command
+            .arg("--json")
+            .env("HOURHAND_STORE", url)
+            .env("HOURHAND_LOG", "error");
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
-        let kill = dice.percent(self.work.killed_percent).then(|| Duration::from_millis(dice.of(0..=150)));
+        let kill = dice
+            .percent(self.work.killed_percent)
+            .then(|| Duration::from_millis(dice.of(0..=150)));
         let asked_us = wall_us();
         let said = self.run(command, kill);
         let answered_us = wall_us();
@@ -151,7 +170,9 @@ impl<'a> Clerks<'a> {
     /// What became of each, by the command's own words.
     fn judge(&self, said: &Said, orders: &[Order]) -> Vec<Answer> {
         let first = &orders[0].key;
-        let Some(code) = said.code else { return vec![Answer::Unsure; orders.len()] };
+        let Some(code) = said.code else {
+            return vec![Answer::Unsure; orders.len()];
+        };
         if code == 0 {
             let answer: Value = serde_json::from_str(&said.stdout).unwrap_or_default();
             let right = match orders {
@@ -159,24 +180,46 @@ impl<'a> Clerks<'a> {
                 many => answer["created"] == many.len(),
             };
             if !right {
-                self.ledger.complain(format!("{} new jobs from {first} on: {}", orders.len(), said.stdout));
+                self.ledger.complain(format!(
+                    "{} new jobs from {first} on: {}",
+                    orders.len(),
+                    said.stdout
+                ));
             }
             return vec![Answer::Taken; orders.len()];
         }
         if code != 5 && !self.work.codes.contains(&code) {
-            self.ledger.complain(format!("{first}: exit {code}: {}", said.stderr));
+            self.ledger
+                .complain(format!("{first}: exit {code}: {}", said.stderr));
         }
         self.ledger.heard(&said.stderr);
         let unsure = said.stderr.contains("may or may not");
         if orders.len() == 1 {
-            return vec![if unsure { Answer::Unsure } else { Answer::Refused }];
+            return vec![if unsure {
+                Answer::Unsure
+            } else {
+                Answer::Refused
+            }];
         }
         // A file goes in batches, and may have been taken in part.
         let after = |mark: &str| said.stderr.lines().find_map(|line| line.strip_prefix(mark));
-        let number = |text: &str| text.split(|c: char| !c.is_ascii_digit()).next()?.parse::<usize>().ok();
+        let number = |text: &str| {
+            text.split(|c: char| !c.is_ascii_digit())
+                .next()?
+                .parse::<usize>()
+                .ok()
+        };
         let taken = after("error: line ").and_then(number).unwrap_or(0);
-        let last = || after("error: lines ")?.split_once(" to ").and_then(|(_, last)| number(last));
-        let unsure = if unsure { last().unwrap_or(orders.len()) } else { taken };
+        let last = || {
+            after("error: lines ")?
+                .split_once(" to ")
+                .and_then(|(_, last)| number(last))
+        };
+        let unsure = if unsure {
+            last().unwrap_or(orders.len())
+        } else {
+            taken
+        };
         let of = |line: usize| match line {
             _ if line <= taken => Answer::Taken,
             _ if line <= unsure => Answer::Unsure,
@@ -186,8 +229,11 @@ impl<'a> Clerks<'a> {
     }
 
     fn run(&self, mut command: Command, kill: Option<Duration>) -> Said {
-        let mut child =
-            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("start a command");
+        let mut child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("start a command");
         let started = monotonic();
         let killed = kill.is_some_and(|after| {
             while started.elapsed() < after {
@@ -203,7 +249,8 @@ impl<'a> Clerks<'a> {
         }
         while !ended(&mut child) {
             if started.elapsed() > PATIENCE {
-                self.ledger.complain(format!("a command hangs: {command:?}"));
+                self.ledger
+                    .complain(format!("a command hangs: {command:?}"));
                 let _ = child.kill();
                 break;
             }

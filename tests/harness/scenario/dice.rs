@@ -5,7 +5,9 @@ use std::ops::RangeInclusive;
 /// The seed of a scenario: `HOURHAND_TEST_SEED`, or a new one. Printed either way.
 #[allow(clippy::print_stdout, reason = "a test's seed")]
 pub fn seed() -> u64 {
-    let given = std::env::var("HOURHAND_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
+    let given = std::env::var("HOURHAND_TEST_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok());
     let seed = given.unwrap_or_else(|| getrandom::u64().expect("random numbers"));
     println!("HOURHAND_TEST_SEED={seed}");
     seed
@@ -13,7 +15,9 @@ pub fn seed() -> u64 {
 
 /// Runs a random test once, or with new seeds for `HOURHAND_SOAK_SECONDS`. `test` gets its seed, and whether this is such a soak.
 pub fn soaked(mut test: impl FnMut(u64, bool)) {
-    let seconds: Option<u64> = std::env::var("HOURHAND_SOAK_SECONDS").ok().and_then(|text| text.parse().ok());
+    let seconds: Option<u64> = std::env::var("HOURHAND_SOAK_SECONDS")
+        .ok()
+        .and_then(|text| text.parse().ok());
     let until = jiff::Timestamp::now() + std::time::Duration::from_secs(seconds.unwrap_or(0));
     let mut seeds = Dice::new(seed());
     loop {

@@ -29,14 +29,24 @@ impl<F: Debug> Plan<F> {
         pause_ms: RangeInclusive<u64>,
         mut fault: impl FnMut(&mut Dice) -> F,
     ) -> Self {
-        let steps: Vec<_> =
-            (0..count).map(|_| (Duration::from_millis(dice.of(pause_ms.clone())), fault(dice))).collect();
+        let steps: Vec<_> = (0..count)
+            .map(|_| {
+                (
+                    Duration::from_millis(dice.of(pause_ms.clone())),
+                    fault(dice),
+                )
+            })
+            .collect();
         let shown: Vec<String> = steps
             .iter()
             .take(12)
             .map(|(pause, fault)| format!("{} ms {fault:?}", pause.as_millis()))
             .collect();
-        println!("plan of {count} faults: {}{}", shown.join(", "), if count > 12 { ", …" } else { "" });
+        println!(
+            "plan of {count} faults: {}{}",
+            shown.join(", "),
+            if count > 12 { ", …" } else { "" }
+        );
         Self(steps)
     }
 

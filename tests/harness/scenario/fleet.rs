@@ -47,8 +47,18 @@ impl<'a> Fleet<'a> {
         arguments: &[&str],
         make: impl Fn(usize, &mut Command) + Send + Sync + 'a,
     ) -> Self {
-        let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-        let mut fleet = Self { here, ledger, arguments, make: Box::new(make), members: Vec::new(), kills: 0 };
+        let arguments = arguments
+            .iter()
+            .map(|argument| (*argument).to_owned())
+            .collect();
+        let mut fleet = Self {
+            here,
+            ledger,
+            arguments,
+            make: Box::new(make),
+            members: Vec::new(),
+            kills: 0,
+        };
         for number in 0..count {
             let member = fleet.member(number, 1);
             fleet.members.push(member);
@@ -72,10 +82,16 @@ impl<'a> Fleet<'a> {
         arguments.extend(self.arguments.iter().map(String::as_str));
         let runner = self.here.runner_made(&arguments, |command| {
             // Beside other tests, only a scenario that is about the lease has the usual one.
-            command.env("LEDGER_RUNNER", &name).env("HOURHAND_LEASE", sized("1m", "5s"));
+            command
+                .env("LEDGER_RUNNER", &name)
+                .env("HOURHAND_LEASE", sized("1m", "5s"));
             (self.make)(number, command);
         });
-        Member { runner, name, started }
+        Member {
+            runner,
+            name,
+            started,
+        }
     }
 
     /// How many there are.
@@ -117,7 +133,8 @@ impl<'a> Fleet<'a> {
         member.runner.signal(libc::SIGCONT);
         // A shorter stop excuses only the attempts that the store shows as reclaimed: a busy machine can add to it.
         let is_long = Duration::from_micros(wall_us() - before) > SURELY_KEPT;
-        self.ledger.excuse(&member.name, before, if is_long { wall_us() } else { 0 });
+        self.ledger
+            .excuse(&member.name, before, if is_long { wall_us() } else { 0 });
     }
 
     /// The name that a runner's guests write down.
@@ -138,7 +155,13 @@ impl<'a> Fleet<'a> {
     pub fn assert_alive(&mut self) {
         for member in &mut self.members {
             let ended = member.runner.child.try_wait().expect("wait for a runner");
-            assert_eq!(ended, None, "runner {} has ended by itself: {}", member.name, member.runner.log());
+            assert_eq!(
+                ended,
+                None,
+                "runner {} has ended by itself: {}",
+                member.name,
+                member.runner.log()
+            );
         }
     }
 }

@@ -63,7 +63,12 @@ pub struct Mix {
 
 impl Default for Mix {
     fn default() -> Self {
-        Self { delay_ms_max: sized(1_000, 2_000), ms_max: 100, varied: true, pad: 0 }
+        Self {
+            delay_ms_max: sized(1_000, 2_000),
+            ms_max: 100,
+            varied: true,
+            pad: 0,
+        }
     }
 }
 
@@ -76,7 +81,11 @@ impl Order {
             named: dice.percent(60),
             queue: QUEUES[dice.below(3) as usize],
             priority: ["high", "normal", "normal", "low"][dice.below(4) as usize],
-            delay_ms: if dice.percent(40) { 0 } else { dice.of(0..=mix.delay_ms_max) },
+            delay_ms: if dice.percent(40) {
+                0
+            } else {
+                dice.of(0..=mix.delay_ms_max)
+            },
             ms: dice.of(0..=mix.ms_max),
             spin: dice.percent(5),
             fails: u32::from(mix.varied && dice.percent(8)),
@@ -191,7 +200,10 @@ impl Ledger {
     /// The guests write into `dir`.
     pub fn new(dir: PathBuf) -> Self {
         fs::create_dir(&dir).expect("a directory for the ledger");
-        Self { dir, ..Self::default() }
+        Self {
+            dir,
+            ..Self::default()
+        }
     }
 
     pub fn dir(&self) -> &Path {
@@ -210,14 +222,22 @@ impl Ledger {
 
     /// A fault has hit this runner.
     pub fn excuse(&self, runner: &str, from_us: u64, to_us: u64) {
-        lock(&self.excuses).push(Excuse { runner: runner.to_owned(), from_us, to_us });
+        lock(&self.excuses).push(Excuse {
+            runner: runner.to_owned(),
+            from_us,
+            to_us,
+        });
     }
 
     /// Lets `set` put the store's clock so far from this process's.
     pub fn step(&self, offset_us: i64, set: impl FnOnce()) {
         let from_us = wall_us();
         set();
-        lock(&self.steps).push(Step { from_us, to_us: wall_us(), offset_us });
+        lock(&self.steps).push(Step {
+            from_us,
+            to_us: wall_us(),
+            offset_us,
+        });
     }
 
     /// The store had the end of this job at this moment.
@@ -246,12 +266,17 @@ impl Ledger {
     /// job was not seen to have ended in the part that this cut has left.
     pub fn may_have_lost_end(&self, order: &Order, id: &str) -> bool {
         let seen_us = lock(&self.seen_ended).get(id).copied().unwrap_or(u64::MAX);
-        lock(&self.cuts).iter().any(|(since, killed)| order.asked_us <= *killed && seen_us > *since)
+        lock(&self.cuts)
+            .iter()
+            .any(|(since, killed)| order.asked_us <= *killed && seen_us > *since)
     }
 
     /// How many orders have this answer so far.
     pub fn answered(&self, answer: Answer) -> usize {
-        lock(&self.orders).iter().filter(|order| order.answer == answer).count()
+        lock(&self.orders)
+            .iter()
+            .filter(|order| order.answer == answer)
+            .count()
     }
 
     /// What a command that failed has said.
@@ -283,7 +308,9 @@ impl Ledger {
     /// All runs, by their start.
     pub fn runs(&self) -> Vec<Run> {
         let entries = fs::read_dir(&self.dir).expect("the ledger's directory");
-        let mut runs: Vec<Run> = entries.map(|entry| self.run(&entry.expect("an entry"))).collect();
+        let mut runs: Vec<Run> = entries
+            .map(|entry| self.run(&entry.expect("an entry")))
+            .collect();
         runs.sort_by_key(|run| run.start_us);
         runs
     }
@@ -291,16 +318,22 @@ impl Ledger {
     fn run(&self, entry: &fs::DirEntry) -> Run {
         let name = entry.file_name().into_string().expect("a name of ours");
         let parts: Vec<&str> = name.splitn(6, '~').collect();
-        let [key, attempt, runner, start, nonce, id] = parts[..] else { panic!("{name}: no run") };
+        let [key, attempt, runner, start, nonce, id] = parts[..] else {
+            panic!("{name}: no run")
+        };
         let text = fs::read_to_string(entry.path()).expect("a run");
         let mut start_us = start.parse().expect("a number");
-        let mut end = text.split_once(' ').map(|(how, at)| (at.parse().expect("a number"), how.to_owned()));
+        let mut end = text
+            .split_once(' ')
+            .map(|(how, at)| (at.parse().expect("a number"), how.to_owned()));
         if self.by_files {
             let times = entry.metadata().expect("times");
             let us = |time: std::time::SystemTime| {
                 time.duration_since(UNIX_EPOCH).expect("now").as_micros() as u64
             };
-            start_us = us(times.created().expect("a file system that knows when a file was made"));
+            start_us = us(times
+                .created()
+                .expect("a file system that knows when a file was made"));
             let ended = us(times.modified().expect("a time"));
             end = end.map(|(_, how)| (ended, how));
         }

@@ -26,7 +26,13 @@ impl Site {
     /// A deployment on this store, and a ledger outside of it.
     pub fn new(store: &str) -> Self {
         let here = Hourhand::new(store, &[KIND]);
-        let ledger = Ledger::new(here.dir.path().canonicalize().expect("a path").join("ledger"));
+        let ledger = Ledger::new(
+            here.dir
+                .path()
+                .canonicalize()
+                .expect("a path")
+                .join("ledger"),
+        );
         let folder = ledger.dir().display();
         here.manifest(
             KIND,
@@ -37,7 +43,11 @@ impl Site {
         );
         let ceiling = format!("[ceiling]\nenv = ['LEDGER_RUNNER']\ndirs = ['{folder}']\n");
         fs::write(here.dir.path().join("hourhand.toml"), ceiling).expect("a file of settings");
-        Self { ledger, here, dice: Dice::new(seed()) }
+        Self {
+            ledger,
+            here,
+            dice: Dice::new(seed()),
+        }
     }
 
     /// Runners that share the site's own store.
@@ -63,7 +73,10 @@ impl Site {
     pub fn note_ended(&self) {
         let ended = self.here.all_jobs(&["--state", "completed,dead"]);
         let now_us = wall_us();
-        ended.iter().for_each(|job| self.ledger.saw_ended(job["id"].as_str().expect("an id"), now_us));
+        ended.iter().for_each(|job| {
+            self.ledger
+                .saw_ended(job["id"].as_str().expect("an id"), now_us)
+        });
     }
 
     /// Waits until nothing waits or runs any more, and closes the books. Says what they say, and how long the rest took.
@@ -76,12 +89,20 @@ impl Site {
         let started = monotonic();
         let mut last = Value::Null;
         let ended = poll(within, || self.all_ended(&mut last).then_some(()));
-        assert!(ended.is_some(), "{what}: something goes on after {within:?}: {last:#}");
+        assert!(
+            ended.is_some(),
+            "{what}: something goes on after {within:?}: {last:#}"
+        );
         let rest = started.elapsed();
-        let records: Vec<Value> =
-            QUEUES.iter().flat_map(|queue| self.here.all_jobs(&["--queue", queue])).collect();
+        let records: Vec<Value> = QUEUES
+            .iter()
+            .flat_map(|queue| self.here.all_jobs(&["--queue", queue]))
+            .collect();
         let balance = balance(&self.ledger, &records);
-        println!("{what}: {balance}; all ended {} ms after the last fault", rest.as_millis());
+        println!(
+            "{what}: {balance}; all ended {} ms after the last fault",
+            rest.as_millis()
+        );
         balance
     }
 
@@ -92,7 +113,11 @@ impl Site {
             return false;
         }
         *last = serde_json::from_slice(&output.stdout).expect("JSON");
-        let busy = |queue: &Value| ["scheduled", "ready", "running"].iter().any(|state| queue[state] != 0);
+        let busy = |queue: &Value| {
+            ["scheduled", "ready", "running"]
+                .iter()
+                .any(|state| queue[state] != 0)
+        };
         !last["queues"].as_array().expect("queues").iter().any(busy)
     }
 }

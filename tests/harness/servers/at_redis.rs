@@ -12,14 +12,18 @@ pub fn command(redis: &RedisServer, words: &[&str]) -> redis::Value {
     for word in &words[1..] {
         command.arg(*word);
     }
-    command.query(&mut redis.client()).unwrap_or_else(|error| panic!("{words:?}: {error}"))
+    command
+        .query(&mut redis.client())
+        .unwrap_or_else(|error| panic!("{words:?}: {error}"))
 }
 
 /// How many commands clients sent while nothing of the test's own ran.
 pub fn commands_during(redis: &RedisServer, span: Duration) -> u64 {
     let mut monitor = TcpStream::connect(("127.0.0.1", redis.port())).expect("a connection");
     monitor.write_all(b"MONITOR\r\n").expect("sent");
-    monitor.set_read_timeout(Some(Duration::from_millis(100))).expect("a time limit");
+    monitor
+        .set_read_timeout(Some(Duration::from_millis(100)))
+        .expect("a time limit");
     let (mut seen, mut part) = (Vec::new(), [0u8; 65_536]);
     #[allow(clippy::disallowed_methods, reason = "a test's own clock")]
     let began = Instant::now();
@@ -29,19 +33,28 @@ pub fn commands_during(redis: &RedisServer, span: Duration) -> u64 {
     }
     // A line each. Those from inside scripts are not round trips.
     let seen = String::from_utf8_lossy(&seen);
-    seen.lines().filter(|line| line.contains("] \"") && !line.contains(" lua] ")).count() as u64
+    seen.lines()
+        .filter(|line| line.contains("] \"") && !line.contains(" lua] "))
+        .count() as u64
 }
 
 /// Waits until the server has answered a command that contains this text.
 pub fn await_command(redis: &RedisServer, text: &str, within: Duration) {
     let mut monitor = TcpStream::connect(("127.0.0.1", redis.port())).expect("a connection");
     monitor.write_all(b"MONITOR\r\n").expect("sent");
-    monitor.set_read_timeout(Some(within)).expect("a time limit");
+    monitor
+        .set_read_timeout(Some(within))
+        .expect("a time limit");
     #[allow(clippy::disallowed_methods, reason = "a test's own clock")]
     let began = Instant::now();
-    let mut lines =
-        BufReader::new(monitor).lines().map_while(Result::ok).take_while(|_| began.elapsed() < within);
-    assert!(lines.any(|line| line.contains(text)), "no command with {text} within {within:?}");
+    let mut lines = BufReader::new(monitor)
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|_| began.elapsed() < within);
+    assert!(
+        lines.any(|line| line.contains(text)),
+        "no command with {text} within {within:?}"
+    );
     // The monitor may get its line before the client gets its reply.
     command(redis, &["PING"]);
 }

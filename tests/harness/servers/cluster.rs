@@ -41,8 +41,15 @@ impl Cluster {
             // Two with one epoch would have to settle which is older.
             node.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(place + 1).to_string()]);
             let (_, bus): (String, String) =
-                redis::from_redis_value(node.ask(&["CONFIG", "GET", "cluster-port"])).expect("a port");
-            nodes[0].ask(&["CLUSTER", "MEET", "127.0.0.1", &node.port().to_string(), &bus]);
+                redis::from_redis_value(node.ask(&["CONFIG", "GET", "cluster-port"]))
+                    .expect("a port");
+            nodes[0].ask(&[
+                "CLUSTER",
+                "MEET",
+                "127.0.0.1",
+                &node.port().to_string(),
+                &bus,
+            ]);
         }
         for node in &nodes {
             eventually("the nodes know each other", PATIENCE, || {
@@ -53,7 +60,9 @@ impl Cluster {
         let (primary, replica) = (&nodes[2], &nodes[3]);
         replica.ask(&["CLUSTER", "REPLICATE", &id(primary)]);
         eventually("the replica is in step", PATIENCE, || {
-            text(replica, &["INFO", "replication"]).contains("master_link_status:up").then_some(())
+            text(replica, &["INFO", "replication"])
+                .contains("master_link_status:up")
+                .then_some(())
         });
         nodes.iter().for_each(RedisServer::wait_for_slots);
         let cluster = Self { nodes };
@@ -74,13 +83,20 @@ impl Cluster {
 
     /// Names all nodes.
     pub fn url(&self) -> String {
-        let hosts: Vec<String> = self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
+        let hosts: Vec<String> = self
+            .nodes
+            .iter()
+            .map(|node| format!("127.0.0.1:{}", node.port()))
+            .collect();
         format!("redis+cluster://{}", hosts.join(","))
     }
 
     /// The primary that has our slot, by its own word.
     pub fn owner(&self) -> Option<&RedisServer> {
-        self.nodes.iter().filter(|node| node.pid() != 0).find(|node| has_slot_by(node, &id(node)))
+        self.nodes
+            .iter()
+            .filter(|node| node.pid() != 0)
+            .find(|node| has_slot_by(node, &id(node)))
     }
 
     /// Kills the primary that has a replica, once that has all writes so far, and all nodes know who has our slot.
@@ -89,7 +105,10 @@ impl Cluster {
         // Nodes gossip at the pace of this timeout.
         self.set_node_timeout(SHORT_MS);
         eventually("all know who has our slot", PATIENCE, || {
-            self.nodes.iter().all(|node| has_slot_by(node, &primary)).then_some(())
+            self.nodes
+                .iter()
+                .all(|node| has_slot_by(node, &primary))
+                .then_some(())
         });
 
         self.nodes[2].wait_for_replicas(1);
@@ -100,7 +119,9 @@ impl Cluster {
     pub fn wait_for_promotion(&self) {
         let replica = id(&self.nodes[3]);
         for node in self.nodes.iter().filter(|node| node.pid() != 0) {
-            eventually("the replica is promoted", PATIENCE, || has_slot_by(node, &replica).then_some(()));
+            eventually("the replica is promoted", PATIENCE, || {
+                has_slot_by(node, &replica).then_some(())
+            });
             node.wait_for_slots();
         }
         self.set_node_timeout(LONG_MS);
@@ -114,12 +135,20 @@ impl Cluster {
         let port = to.port().to_string();
         loop {
             let keys: Vec<Vec<u8>> =
-                redis::from_redis_value(from.ask(&["CLUSTER", "GETKEYSINSLOT", SLOT, KEYS])).expect("keys");
+                redis::from_redis_value(from.ask(&["CLUSTER", "GETKEYSINSLOT", SLOT, KEYS]))
+                    .expect("keys");
             if keys.is_empty() {
                 break;
             }
             let mut migrate = redis::cmd("MIGRATE");
-            migrate.arg("127.0.0.1").arg(&port).arg("").arg(0).arg(60_000).arg("KEYS").arg(keys);
+            migrate
+                .arg("127.0.0.1")
+                .arg(&port)
+                .arg("")
+                .arg(0)
+                .arg(60_000)
+                .arg("KEYS")
+                .arg(keys);
             let _: redis::Value = migrate.query(&mut from.client()).expect("moved");
         }
         for node in [to, from] {
@@ -131,7 +160,9 @@ impl Cluster {
 /// Whether the primary with this id has our slot, as far as `node` knows.
 fn has_slot_by(node: &RedisServer, id: &str) -> bool {
     let known = text(node, &["CLUSTER", "NODES"]);
-    known.lines().any(|line| line.starts_with(id) && line.split(' ').skip(8).any(has_our_slot))
+    known
+        .lines()
+        .any(|line| line.starts_with(id) && line.split(' ').skip(8).any(has_our_slot))
 }
 
 /// Whether a range of slots, as `CLUSTER NODES` has it, has ours. One that is moving stands in brackets.

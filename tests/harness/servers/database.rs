@@ -68,7 +68,10 @@ impl DatabaseKind {
         match self.dialect() {
             Dialect::Postgres => postgres::fill(&home),
             Dialect::Mysql => mariadb::fill(&home),
-            Dialect::Sqlite => drop(output_of(sqlite_client(&home), "pragma journal_mode = wal;")),
+            Dialect::Sqlite => drop(output_of(
+                sqlite_client(&home),
+                "pragma journal_mode = wal;",
+            )),
         }
         Database {
             kind: self,
@@ -129,24 +132,37 @@ impl Database {
     pub fn start(&mut self) {
         let (home, settings) = (&self.home, &self.server_settings);
         self.server = match self.kind.dialect() {
-            Dialect::Postgres => Some(on_port(&mut self.server_port, |p| postgres::start(home, p, settings))),
-            Dialect::Mysql => Some(on_port(&mut self.server_port, |p| mariadb::start(home, p, settings))),
+            Dialect::Postgres => Some(on_port(&mut self.server_port, |p| {
+                postgres::start(home, p, settings)
+            })),
+            Dialect::Mysql => Some(on_port(&mut self.server_port, |p| {
+                mariadb::start(home, p, settings)
+            })),
             Dialect::Sqlite => None,
         };
         if self.kind == DatabaseKind::PgBouncer && self.pooler.is_none() {
-            let start = |port| postgres::start_pooler(home, port, self.server_port, &self.pooler_settings);
+            let start =
+                |port| postgres::start_pooler(home, port, self.server_port, &self.pooler_settings);
             self.pooler = Some(on_port(&mut self.pooler_port, start));
         }
     }
 
     /// Ends the server at once, as a crash would. A PgBouncer before it stays.
     pub fn stop(&mut self) {
-        assert!(self.server.take().is_some(), "{:?} has no running server", self.kind);
+        assert!(
+            self.server.take().is_some(),
+            "{:?} has no running server",
+            self.kind
+        );
     }
 
     /// The port for clients.
     pub fn port(&self) -> u16 {
-        if self.kind == DatabaseKind::PgBouncer { self.pooler_port } else { self.server_port }
+        if self.kind == DatabaseKind::PgBouncer {
+            self.pooler_port
+        } else {
+            self.server_port
+        }
     }
 
     /// The directory that has the server's Unix socket.
@@ -176,9 +192,18 @@ impl Database {
     /// The same with another name or URL. The URL is in a file, which the next call with this name writes anew.
     pub fn settings_with(&self, name: &str, url: &str) -> String {
         let path = self.home.path(&format!("{name}.url"));
-        let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        file.and_then(|mut file| file.write_all(url.as_bytes())).expect("a file for the URL");
-        format!("[databases.{name}]\nurl = {{ file = \"{}\" }}\n", path.display())
+        let file = fs::File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&path);
+        file.and_then(|mut file| file.write_all(url.as_bytes()))
+            .expect("a file for the URL");
+        format!(
+            "[databases.{name}]\nurl = {{ file = \"{}\" }}\n",
+            path.display()
+        )
     }
 
     pub fn create_receipts(&self) {
@@ -203,14 +228,19 @@ impl Database {
     /// The rows of a query.
     #[track_caller]
     pub fn rows(&self, query: &str) -> Vec<Vec<String>> {
-        self.sql(query).lines().map(|row| row.split('\t').map(str::to_owned).collect()).collect()
+        self.sql(query)
+            .lines()
+            .map(|row| row.split('\t').map(str::to_owned).collect())
+            .collect()
     }
 
     /// The one value of a query.
     #[track_caller]
     pub fn number(&self, query: &str) -> i64 {
         let text = self.sql(query);
-        let Ok(number) = text.parse() else { panic!("{query}: no number: {text:?}") };
+        let Ok(number) = text.parse() else {
+            panic!("{query}: no number: {text:?}")
+        };
         number
     }
 
@@ -231,14 +261,28 @@ impl Database {
             Dialect::Sqlite => output_of(self.client(), ".dump"),
         };
         // pg_dump makes up a key for `\restrict`, and the statistics of SQLite depend on its build.
-        let skipped = ["hourhand_receipts", "restrict ", "sqlite_stat", "ANALYZE sqlite_schema"];
-        let lines = dump.lines().filter(|line| !skipped.iter().any(|part| line.contains(part)));
-        lines.collect::<Vec<_>>().join("\n").replace("`root`@`localhost`", "`shop`@`%`")
+        let skipped = [
+            "hourhand_receipts",
+            "restrict ",
+            "sqlite_stat",
+            "ANALYZE sqlite_schema",
+        ];
+        let lines = dump
+            .lines()
+            .filter(|line| !skipped.iter().any(|part| line.contains(part)));
+        lines
+            .collect::<Vec<_>>()
+            .join("\n")
+            .replace("`root`@`localhost`", "`shop`@`%`")
     }
 
     /// What its running servers have logged.
     pub fn log(&self) -> String {
-        self.server.iter().chain(&self.pooler).map(Process::log).collect()
+        self.server
+            .iter()
+            .chain(&self.pooler)
+            .map(Process::log)
+            .collect()
     }
 }
 
@@ -259,8 +303,19 @@ impl Drop for Database {
 
 fn sqlite_client(home: &Home) -> Command {
     let mut client = Command::new("sqlite3");
-    client.args(["-init", "/dev/null", "-batch", "-bail", "-separator", "\t", "-nullvalue", "NULL"]);
-    client.args(["-cmd", ".timeout 60000"]).arg(home.path("shop.db"));
+    client.args([
+        "-init",
+        "/dev/null",
+        "-batch",
+        "-bail",
+        "-separator",
+        "\t",
+        "-nullvalue",
+        "NULL",
+    ]);
+    client
+        .args(["-cmd", ".timeout 60000"])
+        .arg(home.path("shop.db"));
     client
 }
 
@@ -279,5 +334,7 @@ fn on_port(port: &mut u16, start: impl Fn(u16) -> Result<Process, String>) -> Pr
             started => Some(started),
         }
     });
-    found.unwrap_or(Err(log)).unwrap_or_else(|log| panic!("the database did not start:\n{log}"))
+    found
+        .unwrap_or(Err(log))
+        .unwrap_or_else(|log| panic!("the database did not start:\n{log}"))
 }

@@ -18,7 +18,9 @@ impl Links {
             .enable_all()
             .build()
             .expect("a runtime");
-        let links = (0..count).map(|_| runtime.block_on(Proxy::start(server_port))).collect();
+        let links = (0..count)
+            .map(|_| runtime.block_on(Proxy::start(server_port)))
+            .collect();
         Self { runtime, links }
     }
 

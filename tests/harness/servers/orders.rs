@@ -72,12 +72,20 @@ impl Orders {
     /// All orders, as they are now.
     pub fn all(&self) -> Vec<Order> {
         let client = open(&self.path());
-        let mut query =
-            client.prepare("SELECT id, state, closed_by, closings FROM orders ORDER BY id").expect("a query");
+        let mut query = client
+            .prepare("SELECT id, state, closed_by, closings FROM orders ORDER BY id")
+            .expect("a query");
         let rows = query.query_map([], |row| {
-            Ok(Order { id: row.get(0)?, state: row.get(1)?, closed_by: row.get(2)?, closings: row.get(3)? })
+            Ok(Order {
+                id: row.get(0)?,
+                state: row.get(1)?,
+                closed_by: row.get(2)?,
+                closings: row.get(3)?,
+            })
         });
-        rows.expect("rows").map(|row| row.expect("an order")).collect()
+        rows.expect("rows")
+            .map(|row| row.expect("an order"))
+            .collect()
     }
 
     fn path(&self) -> PathBuf {
@@ -95,7 +103,9 @@ impl Drop for Orders {
 
 fn open(path: &Path) -> Connection {
     let client = Connection::open(path).expect("open the orders");
-    client.busy_timeout(Duration::from_secs(30)).expect("patience");
+    client
+        .busy_timeout(Duration::from_secs(30))
+        .expect("patience");
     client
 }
 
@@ -138,7 +148,9 @@ fn answer(mut stream: TcpStream, path: &Path, seed: &AtomicU64) -> std::io::Resu
         }
     }
     let words: Vec<&str> = first.split(' ').collect();
-    let [method, target, ..] = words[..] else { return Ok(()) };
+    let [method, target, ..] = words[..] else {
+        return Ok(());
+    };
     let fate = percent(seed);
     if fate < 10 {
         return write!(
@@ -176,19 +188,29 @@ fn handled(client: &Connection, method: &str, target: &str, key: Option<&str>) -
 
 fn read(client: &Connection, id: &str) -> Option<Value> {
     client
-        .query_row("SELECT id, state, closed_by FROM orders WHERE id = ?", [id.parse::<u64>().ok()?], |row| {
-            let (id, state, by): (u64, String, Option<String>) = (row.get(0)?, row.get(1)?, row.get(2)?);
-            Ok(json!({"id": id, "state": state, "pay_by_ms": 0, "closed_by": by}))
-        })
+        .query_row(
+            "SELECT id, state, closed_by FROM orders WHERE id = ?",
+            [id.parse::<u64>().ok()?],
+            |row| {
+                let (id, state, by): (u64, String, Option<String>) =
+                    (row.get(0)?, row.get(1)?, row.get(2)?);
+                Ok(json!({"id": id, "state": state, "pay_by_ms": 0, "closed_by": by}))
+            },
+        )
         .optional()
         .expect("an order")
 }
 
 fn close(client: &Connection, id: &str, key: Option<&str>) -> (u16, Value) {
-    let Some(key) = key else { return (400, json!({"error": "expected an idempotency-key"})) };
+    let Some(key) = key else {
+        return (400, json!({"error": "expected an idempotency-key"}));
+    };
     // The customer pays at the last moment.
     client
-        .execute("UPDATE orders SET state = 'paid' WHERE id = ? AND state = 'unpaid' AND races", [id])
+        .execute(
+            "UPDATE orders SET state = 'paid' WHERE id = ? AND state = 'unpaid' AND races",
+            [id],
+        )
         .expect("a payment");
     client
         .execute(

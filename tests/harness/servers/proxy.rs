@@ -76,11 +76,22 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// A proxy in front of a port of the loopback address.
     pub(crate) async fn start(server_port: u16) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a free port");
+        let listener = TcpListener::bind(("127.0.0.1", 0))
+            .await
+            .expect("a free port");
         let port = listener.local_addr().expect("its address").port();
         let (orders, resets) = (Arc::new(Orders::default()), watch::Sender::new(0));
-        tokio::spawn(accept(listener, server_port, orders.clone(), resets.clone()));
-        Self { port, orders, resets }
+        tokio::spawn(accept(
+            listener,
+            server_port,
+            orders.clone(),
+            resets.clone(),
+        ));
+        Self {
+            port,
+            orders,
+            resets,
+        }
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -205,7 +216,13 @@ impl Orders {
     }
 
     fn notice(&self, request: &[u8], connection: usize) {
-        match self.decide.lock().expect("no panic").as_mut().map(|decide| decide(request)) {
+        match self
+            .decide
+            .lock()
+            .expect("no panic")
+            .as_mut()
+            .map(|decide| decide(request))
+        {
             Some(Fate::LosesReply) => self.doomed.lock().expect("no panic").push(connection),
             Some(Fate::IsHeld) => self.held[TO_SERVER].store(true, SeqCst),
             Some(Fate::Passes) | None => {}
@@ -213,13 +230,24 @@ impl Orders {
     }
 
     fn is_held(&self, direction: usize, connection: usize) -> bool {
-        let passes = self.others_pass.load(SeqCst) && connection != self.held_connection.load(SeqCst);
+        let passes =
+            self.others_pass.load(SeqCst) && connection != self.held_connection.load(SeqCst);
         self.held[direction].load(SeqCst) && !passes
     }
 
     fn notice_reply(&self, reply: &[u8], connection: usize) {
-        let is_in = |text: &mut &str| reply.windows(text.len()).any(|bytes| bytes == text.as_bytes());
-        if self.held_reply.lock().expect("no panic").take_if(is_in).is_some() {
+        let is_in = |text: &mut &str| {
+            reply
+                .windows(text.len())
+                .any(|bytes| bytes == text.as_bytes())
+        };
+        if self
+            .held_reply
+            .lock()
+            .expect("no panic")
+            .take_if(is_in)
+            .is_some()
+        {
             self.held_connection.store(connection, SeqCst);
             self.held[FROM_SERVER].store(true, SeqCst);
         }
@@ -242,13 +270,24 @@ impl Orders {
     }
 }
 
-async fn accept(listener: TcpListener, server_port: u16, orders: Arc<Orders>, resets: watch::Sender<u64>) {
+async fn accept(
+    listener: TcpListener,
+    server_port: u16,
+    orders: Arc<Orders>,
+    resets: watch::Sender<u64>,
+) {
     while let Ok((client, _)) = listener.accept().await {
         let number = orders.connections.fetch_add(1, SeqCst);
         if orders.refuse.load(SeqCst) {
             continue;
         }
-        tokio::spawn(link(client, server_port, number, orders.clone(), resets.subscribe()));
+        tokio::spawn(link(
+            client,
+            server_port,
+            number,
+            orders.clone(),
+            resets.subscribe(),
+        ));
     }
 }
 
@@ -260,7 +299,9 @@ async fn link(
     orders: Arc<Orders>,
     mut resets: watch::Receiver<u64>,
 ) {
-    let Ok(mut server) = TcpStream::connect(("127.0.0.1", server_port)).await else { return };
+    let Ok(mut server) = TcpStream::connect(("127.0.0.1", server_port)).await else {
+        return;
+    };
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (client_read, client_write) = client.split();
     let (server_read, server_write) = server.split();
@@ -297,7 +338,12 @@ async fn pass_on(
                 orders.notice_reply(&buffer[..size], number);
             }
             last = orders.arrival(size, last);
-            if size == 0 || under_way.send((last, buffer[..size].to_vec())).await.is_err() {
+            if size == 0
+                || under_way
+                    .send((last, buffer[..size].to_vec()))
+                    .await
+                    .is_err()
+            {
                 break;
             }
         }

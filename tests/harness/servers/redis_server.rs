@@ -49,13 +49,19 @@ impl RedisServer {
 
     /// A server that wants this password.
     pub(crate) fn start_with_password(password: &str) -> Self {
-        let args = ["--save", "", "--requirepass", password].map(str::to_owned).to_vec();
+        let args = ["--save", "", "--requirepass", password]
+            .map(str::to_owned)
+            .to_vec();
         Self::launch(args, Vec::new(), Some(password.to_owned()))
     }
 
     /// As [`start_with`](Self::start_with), for whoever has set a password among the options.
     pub(crate) fn start_with_secret(args: &[&str], password: Option<&str>) -> Self {
-        let all = ["--save", ""].iter().chain(args).map(|arg| (*arg).to_owned()).collect();
+        let all = ["--save", ""]
+            .iter()
+            .chain(args)
+            .map(|arg| (*arg).to_owned())
+            .collect();
         Self::launch(all, Vec::new(), password.map(str::to_owned))
     }
 
@@ -64,8 +70,14 @@ impl RedisServer {
         Self::start_with(&["--appendonly", "yes", "--appendfsync", "always"])
     }
 
-    fn launch(mut args: Vec<String>, variables: Vec<(String, String)>, password: Option<String>) -> Self {
-        let is_alone = !args.iter().any(|arg| ["--replicaof", "--cluster-enabled"].contains(&&**arg));
+    fn launch(
+        mut args: Vec<String>,
+        variables: Vec<(String, String)>,
+        password: Option<String>,
+    ) -> Self {
+        let is_alone = !args
+            .iter()
+            .any(|arg| ["--replicaof", "--cluster-enabled"].contains(&&**arg));
         if is_alone && std::env::var_os("HOURHAND_TEST_CLUSTER").is_some() {
             args.extend(["--cluster-enabled", "yes", "--cluster-port", ""].map(str::to_owned));
             let server = Self::launch(args, variables, password);
@@ -79,7 +91,14 @@ impl RedisServer {
             return server;
         }
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut server = Self { child: None, dir, port: 0, args, variables, password };
+        let mut server = Self {
+            child: None,
+            dir,
+            port: 0,
+            args,
+            variables,
+            password,
+        };
         // Somebody else may take the port between our looking and Redis's binding: then try another.
         for _ in 0..10 {
             server.port = free_port();
@@ -98,7 +117,13 @@ impl RedisServer {
     fn spawn(&mut self) {
         let log = fs::File::create(self.dir.path().join("redis.log")).expect("a log file");
         let child = Command::new("redis-server")
-            .args(["--port", &self.port.to_string(), "--bind", "127.0.0.1", "--dir"])
+            .args([
+                "--port",
+                &self.port.to_string(),
+                "--bind",
+                "127.0.0.1",
+                "--dir",
+            ])
             .arg(self.dir.path())
             .args(&self.args)
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
@@ -113,7 +138,10 @@ impl RedisServer {
     fn wait_until_ready(&mut self) -> bool {
         let until = monotonic() + START_PATIENCE;
         while monotonic() < until {
-            let ended = self.child.as_mut().is_none_or(|c| matches!(c.try_wait(), Ok(Some(_)) | Err(_)));
+            let ended = self
+                .child
+                .as_mut()
+                .is_none_or(|c| matches!(c.try_wait(), Ok(Some(_)) | Err(_)));
             if ended {
                 return false;
             }
@@ -128,7 +156,9 @@ impl RedisServer {
 
     /// True when a PING is answered, be it by a wish for a password.
     fn answers(&self) -> bool {
-        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port)) else { return false };
+        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port)) else {
+            return false;
+        };
         let _ = stream.set_read_timeout(Some(Duration::from_secs(1)));
         let mut answer = [0u8; 7];
         stream.write_all(b"PING\r\n").is_ok()
@@ -148,7 +178,9 @@ impl RedisServer {
     pub(crate) fn ask(&self, words: &[&str]) -> redis::Value {
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);
-        command.query(&mut self.client()).unwrap_or_else(|error| panic!("{words:?}: {error}"))
+        command
+            .query(&mut self.client())
+            .unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }
 
     fn count_keys(&self, slot: &str) -> u64 {
@@ -159,7 +191,8 @@ impl RedisServer {
     pub(crate) fn wait_for_slots(&self) {
         let until = monotonic() + START_PATIENCE;
         while monotonic() < until {
-            let state: String = redis::from_redis_value(self.ask(&["CLUSTER", "INFO"])).expect("text");
+            let state: String =
+                redis::from_redis_value(self.ask(&["CLUSTER", "INFO"])).expect("text");
             if state.contains("cluster_state:ok") {
                 return;
             }
@@ -180,7 +213,10 @@ impl RedisServer {
             .cmd("WAIT")
             .arg(count)
             .arg(120_000);
-        assert_eq!(calls.query::<(u32,)>(&mut self.client()).expect("replicas"), (count,));
+        assert_eq!(
+            calls.query::<(u32,)>(&mut self.client()).expect("replicas"),
+            (count,)
+        );
     }
 
     /// Where the jobs are: its database 0, or the cluster that it is a node of.
@@ -222,7 +258,11 @@ impl RedisServer {
     /// Ends it and starts it again on the same port and directory.
     pub(crate) fn restart(&mut self) {
         self.respawn();
-        assert!(self.wait_until_ready(), "redis-server did not come back: {}", self.log());
+        assert!(
+            self.wait_until_ready(),
+            "redis-server did not come back: {}",
+            self.log()
+        );
         if self.is_in_cluster() {
             self.wait_for_slots();
         }
@@ -237,7 +277,10 @@ impl RedisServer {
     pub(crate) fn signal(&self, signal: i32) {
         let pid = self.child.as_ref().expect("it runs").id();
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
-        #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library sends no signals but SIGKILL"
+        )]
         let sent = unsafe { libc::kill(pid as i32, signal) };
         assert_eq!(sent, 0, "send signal {signal}");
     }

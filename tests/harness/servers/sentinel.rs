@@ -40,8 +40,9 @@ impl Watched {
         if let Some(password) = &password {
             args.extend(["--requirepass", password, "--masterauth", password]);
         }
-        let start =
-            |more: &[&str]| RedisServer::start_with_secret(&[&args[..], more].concat(), password.as_deref());
+        let start = |more: &[&str]| {
+            RedisServer::start_with_secret(&[&args[..], more].concat(), password.as_deref())
+        };
         let primary = start(&[]);
         let port = primary.port().to_string();
         let mut servers = vec![primary];
@@ -50,17 +51,29 @@ impl Watched {
         }
         for replica in &servers[1..] {
             eventually("a replica is in step", PATIENCE, || {
-                info(replica, "replication").contains("master_link_status:up").then_some(())
+                info(replica, "replication")
+                    .contains("master_link_status:up")
+                    .then_some(())
             });
         }
         let lines = passwords.as_ref().map_or(String::new(), |all| {
-            format!("requirepass {}\nsentinel auth-pass {MASTER} {}\n", all.sentinel, all.servers)
+            format!(
+                "requirepass {}\nsentinel auth-pass {MASTER} {}\n",
+                all.sentinel, all.servers
+            )
         });
         let own = passwords.map(|all| all.sentinel.to_owned());
         let sentinel = Sentinel::start(servers[0].port(), &lines, own);
-        let watched = Self { servers, sentinel, password };
+        let watched = Self {
+            servers,
+            sentinel,
+            password,
+        };
         eventually("the sentinel knows the replicas", PATIENCE, || {
-            let text = format!("{:?}", watched.sentinel.ask(&["SENTINEL", "REPLICAS", MASTER]));
+            let text = format!(
+                "{:?}",
+                watched.sentinel.ask(&["SENTINEL", "REPLICAS", MASTER])
+            );
             let well = text.matches("\"ok\"").count();
             (well == replicas).then_some(())
         });
@@ -69,11 +82,23 @@ impl Watched {
 
     /// Where the jobs are; `dead` is a sentinel that is named first and is not there.
     pub fn url(&self, dead: Option<u16>) -> String {
-        let user = self.password.as_ref().map(|password| format!(":{password}@")).unwrap_or_default();
-        let dead = dead.map(|port| format!("127.0.0.1:{port},")).unwrap_or_default();
+        let user = self
+            .password
+            .as_ref()
+            .map(|password| format!(":{password}@"))
+            .unwrap_or_default();
+        let dead = dead
+            .map(|port| format!("127.0.0.1:{port},"))
+            .unwrap_or_default();
         let own = &self.sentinel.password;
-        let query = own.as_ref().map(|own| format!("?sentinel_password={own}")).unwrap_or_default();
-        format!("redis+sentinel://{user}{dead}127.0.0.1:{}/{MASTER}{query}", self.sentinel.port)
+        let query = own
+            .as_ref()
+            .map(|own| format!("?sentinel_password={own}"))
+            .unwrap_or_default();
+        format!(
+            "redis+sentinel://{user}{dead}127.0.0.1:{}/{MASTER}{query}",
+            self.sentinel.port
+        )
     }
 
     /// The sentinel's port.
@@ -83,18 +108,25 @@ impl Watched {
 
     /// The server that the sentinel takes for the primary.
     pub fn primary(&self) -> Option<&RedisServer> {
-        let named = self.sentinel.ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER]);
+        let named = self
+            .sentinel
+            .ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER]);
         let (_, port): (String, u16) = redis::from_redis_value(named).ok()?;
         self.servers.iter().find(|server| server.port() == port)
     }
 
     /// Waits until the sentinel has another primary than `before`, and that takes writes.
     pub fn wait_for_another(&self, before: u16) -> &RedisServer {
-        let down_after = |ms| self.sentinel.ask(&["SENTINEL", "SET", MASTER, "down-after-milliseconds", ms]);
+        let down_after = |ms| {
+            self.sentinel
+                .ask(&["SENTINEL", "SET", MASTER, "down-after-milliseconds", ms])
+        };
         down_after(SHORT_MS);
         let primary = eventually("the sentinel promotes a replica", PATIENCE, || {
             let primary = self.primary().filter(|primary| primary.port() != before)?;
-            info(primary, "replication").contains("role:master").then_some(primary)
+            info(primary, "replication")
+                .contains("role:master")
+                .then_some(primary)
         });
         down_after(LONG_MS);
         primary
@@ -146,14 +178,24 @@ impl Sentinel {
             .stderr(log)
             .spawn()
             .expect("redis-server is installed");
-        let this = Self { child, port, password, dir };
+        let this = Self {
+            child,
+            port,
+            password,
+            dir,
+        };
         eventually("the sentinel answers", PATIENCE, || this.client().map(drop));
         this
     }
 
     fn client(&self) -> Option<redis::Connection> {
-        let user = self.password.as_ref().map(|password| format!(":{password}@")).unwrap_or_default();
-        let client = redis::Client::open(format!("redis://{user}127.0.0.1:{}", self.port)).expect("a URL");
+        let user = self
+            .password
+            .as_ref()
+            .map(|password| format!(":{password}@"))
+            .unwrap_or_default();
+        let client =
+            redis::Client::open(format!("redis://{user}127.0.0.1:{}", self.port)).expect("a URL");
         client.get_connection().ok()
     }
 
@@ -161,7 +203,9 @@ impl Sentinel {
     fn ask(&self, words: &[&str]) -> redis::Value {
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);
-        let mut client = self.client().unwrap_or_else(|| panic!("no answer: {}", self.log()));
+        let mut client = self
+            .client()
+            .unwrap_or_else(|| panic!("no answer: {}", self.log()));
         command.query(&mut client).unwrap_or(redis::Value::Nil)
     }
 

@@ -41,11 +41,14 @@ impl StandIn {
     /// Passes each command on to the Redis at this port, as `rewrite` changes it.
     pub fn rewriting(port: u16, rewrite: fn(Words) -> Words) -> Self {
         Self::start(move |client| {
-            let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else { return };
+            let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else {
+                return;
+            };
             let _ = (client.set_nodelay(true), server.set_nodelay(true));
             std::thread::scope(|scope| {
-                scope
-                    .spawn(|| std::io::copy(&mut &server, &mut &client).and(client.shutdown(Shutdown::Both)));
+                scope.spawn(|| {
+                    std::io::copy(&mut &server, &mut &client).and(client.shutdown(Shutdown::Both))
+                });
                 let mut requests = BufReader::new(&client);
                 while let Some(words) = words(&mut requests) {
                     let mut command = redis::Cmd::new();

@@ -14,7 +14,10 @@ pub struct Tunnel {
 impl Tunnel {
     /// A proxy whose tunnels lead to this port.
     pub fn to(port: u16) -> Self {
-        Self::launch("HTTP/1.1 200 Connection established\r\nVia: 1.1 test\r\n\r\n".to_owned(), Some(port))
+        Self::launch(
+            "HTTP/1.1 200 Connection established\r\nVia: 1.1 test\r\n\r\n".to_owned(),
+            Some(port),
+        )
     }
 
     /// A proxy that sends this answer, and closes the connection.
@@ -24,7 +27,10 @@ impl Tunnel {
 
     fn launch(answer: String, to: Option<u16>) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-        let tunnel = Self { port: listener.local_addr().expect("its address").port(), heads: Arc::default() };
+        let tunnel = Self {
+            port: listener.local_addr().expect("its address").port(),
+            heads: Arc::default(),
+        };
         let heads = Arc::clone(&tunnel.heads);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -47,12 +53,21 @@ impl Tunnel {
 
     /// The targets that it was asked for.
     pub fn targets(&self) -> Vec<String> {
-        let target = |head: &String| Some(head.strip_prefix("CONNECT ")?.split(' ').next()?.to_owned());
-        self.heads().iter().map(|head| target(head).expect("a CONNECT request")).collect()
+        let target =
+            |head: &String| Some(head.strip_prefix("CONNECT ")?.split(' ').next()?.to_owned());
+        self.heads()
+            .iter()
+            .map(|head| target(head).expect("a CONNECT request"))
+            .collect()
     }
 }
 
-fn serve(mut client: TcpStream, answer: &str, to: Option<u16>, heads: &Mutex<Vec<String>>) -> io::Result<()> {
+fn serve(
+    mut client: TcpStream,
+    answer: &str,
+    to: Option<u16>,
+    heads: &Mutex<Vec<String>>,
+) -> io::Result<()> {
     let (mut reader, mut head) = (BufReader::new(client.try_clone()?), String::new());
     while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head)? > 0 {}
     heads.lock().expect("no thread has panicked").push(head);
@@ -60,6 +75,8 @@ fn serve(mut client: TcpStream, answer: &str, to: Option<u16>, heads: &Mutex<Vec
     let Some(port) = to else { return Ok(()) };
     let mut server = TcpStream::connect(("127.0.0.1", port))?;
     let mut upstream = server.try_clone()?;
-    thread::spawn(move || io::copy(&mut reader, &mut upstream).and(upstream.shutdown(Shutdown::Write)));
+    thread::spawn(move || {
+        io::copy(&mut reader, &mut upstream).and(upstream.shutdown(Shutdown::Write))
+    });
     io::copy(&mut server, &mut client).and(client.shutdown(Shutdown::Write))
 }

@@ -26,7 +26,10 @@ pub struct Seen {
 impl Seen {
     /// The first field of this name.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.headers
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
     }
 }
 
@@ -92,7 +95,9 @@ impl Web {
         answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
     ) -> Self {
         let certificates = CertificateDer::pem_file_iter(certificate).expect("a certificate");
-        let certificates: Vec<_> = certificates.map(|found| found.expect("a certificate")).collect();
+        let certificates: Vec<_> = certificates
+            .map(|found| found.expect("a certificate"))
+            .collect();
         let key = PrivateKeyDer::from_pem_file(key).expect("a key");
         let provider = hourhand_core::tls::provider();
         let config = rustls::ServerConfig::builder_with_provider(provider)
@@ -114,7 +119,10 @@ impl Web {
     }
 
     /// A server at this address, as when it comes back after an outage.
-    pub fn start_at(address: &str, answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
+    pub fn start_at(
+        address: &str,
+        answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
+    ) -> Self {
         Self::launch_at(address, Box::new(answers), None, false)
     }
 
@@ -141,7 +149,9 @@ impl Web {
                 if serving.ended.load(SeqCst) {
                     return;
                 }
-                let (Ok(stream), shared) = (stream, Arc::clone(&serving)) else { continue };
+                let (Ok(stream), shared) = (stream, Arc::clone(&serving)) else {
+                    continue;
+                };
                 shared.connections.fetch_add(1, SeqCst);
                 shared.open.fetch_add(1, SeqCst);
                 thread::spawn(move || {
@@ -166,7 +176,11 @@ impl Web {
 
     /// What it was asked, in order.
     pub fn seen(&self) -> Vec<Seen> {
-        self.shared.seen.lock().expect("no thread has panicked").clone()
+        self.shared
+            .seen
+            .lock()
+            .expect("no thread has panicked")
+            .clone()
     }
 
     /// Connections that it has taken so far.
@@ -176,17 +190,23 @@ impl Web {
 
     /// Waits until it has been asked so often.
     pub fn wait_for_requests(&self, count: usize) {
-        self.wait("requests", |shared| shared.seen.lock().expect("no thread has panicked").len() >= count);
+        self.wait("requests", |shared| {
+            shared.seen.lock().expect("no thread has panicked").len() >= count
+        });
     }
 
     /// Waits until nobody holds a connection to it.
     pub fn wait_until_left(&self) {
-        self.wait("the end of all connections", |shared| shared.open.load(SeqCst) == 0);
+        self.wait("the end of all connections", |shared| {
+            shared.open.load(SeqCst) == 0
+        });
     }
 
     #[track_caller]
     fn wait(&self, what: &str, done: impl Fn(&Shared) -> bool) {
-        super::waiting::eventually(what, Duration::from_secs(60), || done(&self.shared).then_some(()));
+        super::waiting::eventually(what, Duration::from_secs(60), || {
+            done(&self.shared).then_some(())
+        });
     }
 }
 
@@ -207,17 +227,27 @@ fn serve(stream: &TcpStream, shared: &Shared) -> std::io::Result<()> {
     }
     let mut wire: Box<dyn Wire + '_> = match &shared.tls {
         Some(config) => {
-            let tls = rustls::ServerConnection::new(Arc::clone(config)).map_err(std::io::Error::other)?;
+            let tls =
+                rustls::ServerConnection::new(Arc::clone(config)).map_err(std::io::Error::other)?;
             Box::new(rustls::StreamOwned::new(tls, plain))
         }
         None => Box::new(plain),
     };
-    let Some(seen) = read_request(&mut wire)? else { return Ok(()) };
+    let Some(seen) = read_request(&mut wire)? else {
+        return Ok(());
+    };
     let reply = (shared.answers)(&seen);
-    shared.seen.lock().expect("no thread has panicked").push(seen);
+    shared
+        .seen
+        .lock()
+        .expect("no thread has panicked")
+        .push(seen);
     match reply {
         Reply::Plain(status, headers, body) => {
-            let mut head = format!("HTTP/1.1 {status} Said\r\nContent-Length: {}\r\n", body.len());
+            let mut head = format!(
+                "HTTP/1.1 {status} Said\r\nContent-Length: {}\r\n",
+                body.len()
+            );
             for (name, value) in headers {
                 head.push_str(&format!("{name}: {value}\r\n"));
             }
@@ -258,13 +288,24 @@ pub fn read_request(wire: &mut dyn Read) -> std::io::Result<Option<Seen>> {
         return Ok(None);
     }
     let mut words = line.split_whitespace().map(str::to_owned);
-    let (method, target) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let mut seen = Seen { method, target, headers: Vec::new(), body: Vec::new() };
+    let (method, target) = (
+        words.next().unwrap_or_default(),
+        words.next().unwrap_or_default(),
+    );
+    let mut seen = Seen {
+        method,
+        target,
+        headers: Vec::new(),
+        body: Vec::new(),
+    };
     loop {
         let mut line = String::new();
         reader.read_line(&mut line)?;
-        let Some((name, value)) = line.trim_end().split_once(':') else { break };
-        seen.headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
+        let Some((name, value)) = line.trim_end().split_once(':') else {
+            break;
+        };
+        seen.headers
+            .push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
     if let Some(length) = seen.header("content-length") {
         let length = length.parse().map_err(std::io::Error::other)?;

@@ -17,10 +17,17 @@ pub fn open(url: &str) -> Result<Arc<dyn Store>, Box<dyn std::error::Error>> {
     let namespace = Name::new("hourhand")?;
     Ok(match url.strip_prefix("sqlite://") {
         Some(path) => {
-            let options = SqliteOptions { durability: Durability::Normal, ..SqliteOptions::default() };
+            let options = SqliteOptions {
+                durability: Durability::Normal,
+                ..SqliteOptions::default()
+            };
             Arc::new(SqliteStore::open(Path::new(path), &namespace, options)?)
         }
-        None => Arc::new(RedisStore::connect(url, &namespace, RedisOptions::default())?),
+        None => Arc::new(RedisStore::connect(
+            url,
+            &namespace,
+            RedisOptions::default(),
+        )?),
     })
 }
 
@@ -44,21 +51,42 @@ pub async fn enqueue(store: Arc<dyn Store>, spool: &Path) -> Result<JobId, Enque
     };
     match &client.enqueue(&[job]).await?[0] {
         Accepted::Stored(answer) => {
-            assert_eq!((answer.disposition, answer.state), (Disposition::Created, State::Scheduled));
+            assert_eq!(
+                (answer.disposition, answer.state),
+                (Disposition::Created, State::Scheduled)
+            );
             Ok(answer.id.clone())
         }
-        Accepted::Spooled(spooled) => panic!("{} waits on this machine: {}", spooled.id, spooled.why),
+        Accepted::Spooled(spooled) => {
+            panic!("{} waits on this machine: {}", spooled.id, spooled.why)
+        }
     }
 }
 
 /// Looks at it, and takes it back.
 pub async fn take_back(store: &dyn Store, id: &JobId) -> Result<JobView, StoreError> {
-    let job = JobRef { queue: Name::new("programs").expect("a name"), id: id.clone() };
-    let listed =
-        store.list(&ListQuery { queue: Some(job.queue.clone()), limit: 10, ..ListQuery::default() }).await?;
+    let job = JobRef {
+        queue: Name::new("programs").expect("a name"),
+        id: id.clone(),
+    };
+    let listed = store
+        .list(&ListQuery {
+            queue: Some(job.queue.clone()),
+            limit: 10,
+            ..ListQuery::default()
+        })
+        .await?;
     assert_eq!(listed.items.len(), 1);
-    assert_eq!(store.cancel(std::slice::from_ref(&job), Retention::FINISHED).await?, [Verdict::Done]);
+    assert_eq!(
+        store
+            .cancel(std::slice::from_ref(&job), Retention::FINISHED)
+            .await?,
+        [Verdict::Done]
+    );
     let view = store.find(Some(&job.queue), id).await?.remove(0);
-    assert_eq!(view.error.as_ref().map(|error| error.reason), Some(Reason::Cancelled));
+    assert_eq!(
+        view.error.as_ref().map(|error| error.reason),
+        Some(Reason::Cancelled)
+    );
     Ok(view)
 }

@@ -4,7 +4,11 @@
 //! **If it doesn't compile, change the library and not this file.** A new field or variant breaks programs. Add a method or a new
 //! type instead.
 
-#![allow(clippy::type_complexity, clippy::let_unit_value, reason = "types are written out to check them")]
+#![allow(
+    clippy::type_complexity,
+    clippy::let_unit_value,
+    reason = "types are written out to check them"
+)]
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,11 +24,11 @@ use hourhand::queue::copy::ExportedJob;
 use hourhand::queue::operate::keys::{FirstJob, HeldKeys, LongestKeys};
 use hourhand::queue::redis::is_cluster;
 use hourhand::queue::{
-    Backlog, Backlogs, BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, ChangeJobs, CountJobs,
-    Counted, Counts, Edit, ExportJobs, FindJobs, HELD_KEYS_MAX, JobKeys, JobRef, KeyRef, KeySeen, KeyWait,
-    LAST_JOBS_SHOWN, LEASE_DEFAULT, LEASE_MIN, Lane, Life, Maintain, ManageQueues, Operate, Page, Pile,
-    Pulse, Records, Registered, Reports, RunnerInfo, RunnerSessions, SessionId, SessionSeen, Store,
-    StoreError, Verdict, Work, served_kind,
+    Backlog, Backlogs, BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, ChangeJobs,
+    CountJobs, Counted, Counts, Edit, ExportJobs, FindJobs, HELD_KEYS_MAX, JobKeys, JobRef, KeyRef,
+    KeySeen, KeyWait, LAST_JOBS_SHOWN, LEASE_DEFAULT, LEASE_MIN, Lane, Life, Maintain,
+    ManageQueues, Operate, Page, Pile, Pulse, Records, Registered, Reports, RunnerInfo,
+    RunnerSessions, SessionId, SessionSeen, Store, StoreError, Verdict, Work, served_kind,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -155,7 +159,8 @@ functions! {
 const _: &[usize] = &[LAST_JOBS_SHOWN, HELD_KEYS_MAX];
 const _: &[Duration] = &[LEASE_DEFAULT, LEASE_MIN];
 
-const _: fn(Backlogs) -> Backlogs = |Backlogs(lanes)| Backlogs(identity::<BTreeMap<Lane, Backlog>>(lanes));
+const _: fn(Backlogs) -> Backlogs =
+    |Backlogs(lanes)| Backlogs(identity::<BTreeMap<Lane, Backlog>>(lanes));
 const _: fn(Reports) -> BTreeMap<SessionId, Box<RawValue>> = identity;
 const _: fn(&dyn Store) -> (&dyn Work, &dyn Operate, &dyn Records, &dyn Maintain) =
     |store| (store, store, store, store);

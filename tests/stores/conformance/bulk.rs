@@ -15,24 +15,36 @@ pub(crate) async fn a_backlog_of_many_batches_is_claimed_in_order<B: Fixture>(fi
     while got.len() < jobs {
         let claimed = hand.claim(&["a"], BATCH_MAX).await;
         assert_eq!(claimed.len(), BATCH_MAX);
-        let settlements: Vec<Settlement> = claimed.iter().map(|c| settlement(c, completed(b""))).collect();
+        let settlements: Vec<Settlement> = claimed
+            .iter()
+            .map(|c| settlement(c, completed(b"")))
+            .collect();
         hand.settle_all(&settlements).await;
         got.extend(claimed.into_iter().map(|c| c.job.id));
     }
     assert!(got == expected, "in the order of their enqueue");
     let counts = store.counts().await.expect("counts");
     assert_eq!(
-        (counts.queues[0].completed, counts.queues[0].running, counts.queues[0].ready),
+        (
+            counts.queues[0].completed,
+            counts.queues[0].running,
+            counts.queues[0].ready
+        ),
         (jobs as u64, 0, 0)
     );
 }
 
 pub(crate) async fn operators_verbs_take_thousands_at_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let jobs: Vec<NewJob> = (0..5_000).map(|i| job_with_id("a", &format!("{i}"))).collect();
+    let jobs: Vec<NewJob> = (0..5_000)
+        .map(|i| job_with_id("a", &format!("{i}")))
+        .collect();
     enqueue_all(store, &jobs).await;
     let refs: Vec<JobRef> = (0..5_000).map(|i| job_ref("a", &format!("{i}"))).collect();
-    assert_eq!(store.cancel(&refs, KEEP).await, Ok(vec![Verdict::Done; 5_000]));
+    assert_eq!(
+        store.cancel(&refs, KEEP).await,
+        Ok(vec![Verdict::Done; 5_000])
+    );
     assert_eq!(store.requeue(&refs).await, Ok(vec![Verdict::Done; 5_000]));
     assert_eq!(store.counts().await.expect("counts").queues[0].ready, 5_000);
     assert_eq!(store.delete(&refs).await, Ok(vec![Verdict::Done; 5_000]));
@@ -47,12 +59,20 @@ pub(crate) async fn a_lost_runner_with_thousands_of_jobs_is_no_burden<B: Fixture
     let seen = leases(store).await;
     assert_eq!(seen.len(), 3_000);
     for batch in seen.chunks(BATCH_MAX) {
-        assert_eq!(store.reclaim(batch, KEEP).await.map(|r| r.ready), Ok(BATCH_MAX as u64));
+        assert_eq!(
+            store.reclaim(batch, KEEP).await.map(|r| r.ready),
+            Ok(BATCH_MAX as u64)
+        );
     }
     let mut hand = Hand::new(store, "s");
     let mut order = Vec::new();
     for _ in 0..expected.len().div_ceil(BATCH_MAX) {
-        order.extend(hand.claim(&["a"], BATCH_MAX).await.into_iter().map(|c| c.job.id));
+        order.extend(
+            hand.claim(&["a"], BATCH_MAX)
+                .await
+                .into_iter()
+                .map(|c| c.job.id),
+        );
     }
     assert!(order == expected);
     assert_eq!(tally(store, "a").await.get(&State::Running), Some(&3_000));

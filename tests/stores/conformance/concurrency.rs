@@ -2,7 +2,9 @@
 
 use hourhand_core::job::{Due, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{ClaimRequest, ClaimedJob, IdMemory, JobRef, Retention, Settled, Settlement, Store};
+use hourhand_store::{
+    ClaimRequest, ClaimedJob, IdMemory, JobRef, Retention, Settled, Settlement, Store,
+};
 
 use crate::conformance::fixture::*;
 use crate::conformance::random::Random;
@@ -38,8 +40,14 @@ fn outcome(random: &mut Random) -> Outcome {
         0 | 1 => completed(b"result"),
         2 | 3 => retry(random.below(20) as u64),
         4 => dead(),
-        5 => Outcome::Snoozed { delay_ms: random.below(20) as u64 },
-        6 => Outcome::Released { message: random.pick(&[None, Some(())]).map(|()| "stopping".to_owned()) },
+        5 => Outcome::Snoozed {
+            delay_ms: random.below(20) as u64,
+        },
+        6 => Outcome::Released {
+            message: random
+                .pick(&[None, Some(())])
+                .map(|()| "stopping".to_owned()),
+        },
         _ => Outcome::Cancelled,
     }
 }
@@ -47,7 +55,11 @@ fn outcome(random: &mut Random) -> Outcome {
 fn retention(random: &mut Random) -> Retention {
     let age_ms = random.pick(&[None, Some(0), Some(1), Some(20), Some(60_000)]);
     let count = random.pick(&[None, None, Some(3), Some(10)]);
-    Retention { age_ms, count, bytes: random.pick(&[None, Some(5_000)]) }
+    Retention {
+        age_ms,
+        count,
+        bytes: random.pick(&[None, Some(5_000)]),
+    }
 }
 
 /// One step of a runner.
@@ -69,7 +81,10 @@ async fn work(random: &mut Random, hand: &mut Hand<'_>, claimed: &mut Vec<Claime
             break;
         }
         let job = claimed.swap_remove(random.below(claimed.len()));
-        let id_memory = IdMemory { age_ms: random.pick(&[0, 1, 60_000]), bytes: 3_000 };
+        let id_memory = IdMemory {
+            age_ms: random.pick(&[0, 1, 60_000]),
+            bytes: 3_000,
+        };
         batch.push(Settlement {
             retention: retention(random),
             id_memory,
@@ -80,20 +95,37 @@ async fn work(random: &mut Random, hand: &mut Hand<'_>, claimed: &mut Vec<Claime
     assert_eq!(settled.len(), batch.len());
     if random.below(4) == 0 && batch.iter().all(|s| s.retention == KEEP) {
         let again = hand.settle_all(&batch).await;
-        assert!(again.iter().zip(&settled).all(|(a, b)| a == b || *a == Settled::Done));
+        assert!(
+            again
+                .iter()
+                .zip(&settled)
+                .all(|(a, b)| a == b || *a == Settled::Done)
+        );
     }
 }
 
 /// One step of an operator or of the upkeep.
 async fn operate(random: &mut Random, store: &dyn Store) {
-    let refs = [any_job_ref(random), any_job_ref(random), any_job_ref(random)];
+    let refs = [
+        any_job_ref(random),
+        any_job_ref(random),
+        any_job_ref(random),
+    ];
     let queue = name(random.pick(&KINDS));
     match random.below(12) {
-        0 | 1 => drop(store.cancel(&refs, retention(random)).await.expect("cancel")),
+        0 | 1 => drop(
+            store
+                .cancel(&refs, retention(random))
+                .await
+                .expect("cancel"),
+        ),
         2..=4 => drop(store.requeue(&refs).await.expect("requeue")),
         5 => drop(store.delete(&refs).await.expect("delete")),
         6 | 7 => {
-            store.reschedule(&refs[0], Due::In(random.below(30) as u64)).await.expect("reschedule");
+            store
+                .reschedule(&refs[0], Due::In(random.below(30) as u64))
+                .await
+                .expect("reschedule");
         }
         8 => store.pause(&queue).await.expect("pause"),
         9 => store.resume(&queue).await.expect("resume"),
@@ -101,7 +133,10 @@ async fn operate(random: &mut Random, store: &dyn Store) {
         10 => {
             let mut some = leases(store).await;
             some.truncate(random.below(4));
-            store.reclaim(&some, retention(random)).await.expect("reclaim");
+            store
+                .reclaim(&some, retention(random))
+                .await
+                .expect("reclaim");
         }
         _ => drop(store.prune().await.expect("prune")),
     }

@@ -11,8 +11,8 @@ use hourhand_core::job::{JobView, NewJob, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, Claimed, ClaimedJob, IdMemory, JobRef, Lane, LaneClaim, Lease, ListQuery, Retention,
-    RunFacts, RunnerInfo, SessionId, Settled, Settlement, Store,
+    ClaimRequest, Claimed, ClaimedJob, IdMemory, JobRef, Lane, LaneClaim, Lease, ListQuery,
+    Retention, RunFacts, RunnerInfo, SessionId, Settled, Settlement, Store,
 };
 
 /// The namespace of a fixture's first store.
@@ -84,7 +84,11 @@ pub(crate) trait Fixture: Sized + Send + Sync {
 }
 
 /// Keeps everything.
-pub(crate) const KEEP: Retention = Retention { age_ms: None, count: None, bytes: None };
+pub(crate) const KEEP: Retention = Retention {
+    age_ms: None,
+    count: None,
+    bytes: None,
+};
 
 /// How far [`Hand::hold`] looks ahead. A job that is due in an hour is out of reach.
 pub(crate) const REACH_MS: u64 = 1_800_000;
@@ -105,7 +109,10 @@ pub(crate) fn id(text: &str) -> JobId {
 
 /// The lane of a kind on its own queue.
 pub(crate) fn lane(kind: &str) -> Lane {
-    Lane { queue: name(kind), kind: name(kind) }
+    Lane {
+        queue: name(kind),
+        kind: name(kind),
+    }
 }
 
 /// A job of a kind on its own queue, due now.
@@ -115,12 +122,18 @@ pub(crate) fn job(kind: &str) -> NewJob {
 
 /// The same with an id.
 pub(crate) fn job_with_id(kind: &str, text: &str) -> NewJob {
-    NewJob { id: Some(id(text)), ..job(kind) }
+    NewJob {
+        id: Some(id(text)),
+        ..job(kind)
+    }
 }
 
 /// The place of a job on its kind's own queue.
 pub(crate) fn job_ref(kind: &str, text: &str) -> JobRef {
-    JobRef { queue: name(kind), id: id(text) }
+    JobRef {
+        queue: name(kind),
+        id: id(text),
+    }
 }
 
 /// Enqueues any number of jobs in batches. Returns their ids in order.
@@ -135,7 +148,9 @@ pub(crate) async fn enqueue_all(store: &dyn Store, jobs: &[NewJob]) -> Vec<JobId
 
 /// Enqueues one job. Returns its id.
 pub(crate) async fn enqueue_one(store: &dyn Store, job: &NewJob) -> JobId {
-    enqueue_all(store, std::slice::from_ref(job)).await.remove(0)
+    enqueue_all(store, std::slice::from_ref(job))
+        .await
+        .remove(0)
 }
 
 /// Waits for this time by the store's clock, in milliseconds.
@@ -162,9 +177,14 @@ pub(crate) async fn list_all(store: &dyn Store, query: &ListQuery) -> Vec<JobVie
     let mut items = Vec::new();
     loop {
         let page = store.list(&query).await.expect("list answers");
-        assert!(page.items.len() <= query.limit, "a page holds at most what was asked for");
+        assert!(
+            page.items.len() <= query.limit,
+            "a page holds at most what was asked for"
+        );
         items.extend(page.items);
-        let Some(cursor) = page.cursor else { return items };
+        let Some(cursor) = page.cursor else {
+            return items;
+        };
         assert_ne!(query.cursor.as_ref(), Some(&cursor), "each page goes on");
         query.cursor = Some(cursor);
     }
@@ -172,7 +192,11 @@ pub(crate) async fn list_all(store: &dyn Store, query: &ListQuery) -> Vec<JobVie
 
 /// The number of jobs in each state, by their records.
 pub(crate) async fn tally(store: &dyn Store, queue: &str) -> std::collections::HashMap<State, u64> {
-    let query = ListQuery { queue: Some(name(queue)), limit: 1_000, ..ListQuery::default() };
+    let query = ListQuery {
+        queue: Some(name(queue)),
+        limit: 1_000,
+        ..ListQuery::default()
+    };
     let mut tally = std::collections::HashMap::new();
     for view in list_all(store, &query).await {
         *tally.entry(view.state).or_default() += 1;
@@ -189,12 +213,19 @@ pub(crate) struct Hand<'a> {
 
 impl<'a> Hand<'a> {
     pub(crate) fn new(store: &'a dyn Store, session: &str) -> Self {
-        Self { store, session: SessionId(session.into()), next_token: 1 }
+        Self {
+            store,
+            session: SessionId(session.into()),
+            next_token: 1,
+        }
     }
 
     /// A request for due jobs of some kinds' own queues.
     pub(crate) fn request(&mut self, kinds: &[&str], due_max: usize) -> ClaimRequest {
-        let lanes = kinds.iter().map(|kind| LaneClaim::new(lane(kind), 5)).collect();
+        let lanes = kinds
+            .iter()
+            .map(|kind| LaneClaim::new(lane(kind), 5))
+            .collect();
         ClaimRequest {
             session: self.session.clone(),
             lanes,
@@ -233,7 +264,9 @@ impl<'a> Hand<'a> {
             if let Some(job) = claimed.jobs.pop() {
                 return job;
             }
-            let due_ms = claimed.next_due_ms.expect("a job of this kind is scheduled");
+            let due_ms = claimed
+                .next_due_ms
+                .expect("a job of this kind is scheduled");
             let wait_us = (due_ms * 1_000).saturating_sub(claimed.now_us);
             assert!(wait_us < 10_000_000, "due within a test's patience");
             tokio::time::sleep(std::time::Duration::from_micros(wait_us)).await;
@@ -242,7 +275,11 @@ impl<'a> Hand<'a> {
 
     /// Prefetches up to `ahead_max` jobs that are due within [`REACH_MS`].
     pub(crate) async fn hold(&mut self, kinds: &[&str], ahead_max: usize) -> Vec<ClaimedJob> {
-        let request = ClaimRequest { ahead_max, look_ahead_ms: REACH_MS, ..self.request(kinds, 0) };
+        let request = ClaimRequest {
+            ahead_max,
+            look_ahead_ms: REACH_MS,
+            ..self.request(kinds, 0)
+        };
         self.send(request).await.jobs
     }
 
@@ -256,15 +293,26 @@ impl<'a> Hand<'a> {
         outcome: Outcome,
         retention: Retention,
     ) -> Settled {
-        self.settle_all(&[Settlement { retention, ..settlement(job, outcome) }]).await.remove(0)
+        self.settle_all(&[Settlement {
+            retention,
+            ..settlement(job, outcome)
+        }])
+        .await
+        .remove(0)
     }
 
     pub(crate) async fn settle_all(&self, settlements: &[Settlement]) -> Vec<Settled> {
-        self.store.settle(settlements).await.expect("settle answers")
+        self.store
+            .settle(settlements)
+            .await
+            .expect("settle answers")
     }
 
     pub(crate) async fn complete(&self, job: &ClaimedJob) {
-        assert_eq!(self.settle(job, Outcome::Completed { result: None }).await, Settled::Done);
+        assert_eq!(
+            self.settle(job, Outcome::Completed { result: None }).await,
+            Settled::Done
+        );
     }
 
     pub(crate) async fn beat(&self) -> hourhand_store::Pulse {
@@ -304,17 +352,26 @@ pub(crate) fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
 
 /// A failure that asks for another attempt after `delay_ms`.
 pub(crate) fn retry(delay_ms: u64) -> Outcome {
-    Outcome::Retry { reason: hourhand_core::outcome::Reason::Error, message: "not yet".to_owned(), delay_ms }
+    Outcome::Retry {
+        reason: hourhand_core::outcome::Reason::Error,
+        message: "not yet".to_owned(),
+        delay_ms,
+    }
 }
 
 /// The end of all attempts.
 pub(crate) fn dead() -> Outcome {
-    Outcome::Dead { reason: hourhand_core::outcome::Reason::Permanent, message: "no such order".to_owned() }
+    Outcome::Dead {
+        reason: hourhand_core::outcome::Reason::Permanent,
+        message: "no such order".to_owned(),
+    }
 }
 
 /// Success with a result.
 pub(crate) fn completed(result: &[u8]) -> Outcome {
-    Outcome::Completed { result: Some(Bytes::copy_from_slice(result)) }
+    Outcome::Completed {
+        result: Some(Bytes::copy_from_slice(result)),
+    }
 }
 
 /// What a runner tells of itself.
@@ -357,5 +414,8 @@ pub(crate) async fn leases(store: &dyn Store) -> Vec<hourhand_store::LeaseSeen> 
 
 /// A lease with another token.
 pub(crate) fn forged(lease: &Lease) -> Lease {
-    Lease { token: lease.token + 1_000_000, ..lease.clone() }
+    Lease {
+        token: lease.token + 1_000_000,
+        ..lease.clone()
+    }
 }

@@ -373,24 +373,40 @@ macro_rules! conformance {
     };
 }
 
-conformance!(redis, crate::conformance::on_redis::redis_fixture::RedisFixture);
-conformance!(sqlite, crate::conformance::on_sqlite::sqlite_fixture::SqliteFixture);
+conformance!(
+    redis,
+    crate::conformance::on_redis::redis_fixture::RedisFixture
+);
+conformance!(
+    sqlite,
+    crate::conformance::on_sqlite::sqlite_fixture::SqliteFixture
+);
 #[cfg(feature = "cluster")]
-conformance!(one_shard, crate::conformance::on_cluster::cluster_fixture::ClusterFixture<1>);
+conformance!(
+    one_shard,
+    crate::conformance::on_cluster::cluster_fixture::ClusterFixture<1>
+);
 #[cfg(feature = "cluster")]
-conformance!(three_shards, crate::conformance::on_cluster::cluster_fixture::ClusterFixture<3>);
+conformance!(
+    three_shards,
+    crate::conformance::on_cluster::cluster_fixture::ClusterFixture<3>
+);
 
 /// Runs of the model for as long as `make soak` asks.
 mod soak {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "it takes as long as it is told to: make soak"]
     async fn redis() {
-        super::model::soak::<crate::conformance::on_redis::redis_fixture::RedisFixture>("redis").await;
+        super::model::soak::<crate::conformance::on_redis::redis_fixture::RedisFixture>("redis")
+            .await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "it takes as long as it is told to: make soak"]
     async fn sqlite() {
-        super::model::soak::<crate::conformance::on_sqlite::sqlite_fixture::SqliteFixture>("sqlite").await;
+        super::model::soak::<crate::conformance::on_sqlite::sqlite_fixture::SqliteFixture>(
+            "sqlite",
+        )
+        .await;
     }
 }

@@ -54,12 +54,19 @@ async fn run<B: Fixture>(fixture: &B, seed: u64, mix: Mix, steps: u64) {
     let mut world = World::new(fixture, seed, mix).await;
     let mut step = 0;
     while step < steps || mix == Mix::Crossed && world.hits().iter().any(|(_, hits)| *hits == 0) {
-        assert!(step < STEPS_MAX, "seed {seed} does not reach each rule: {:?}", world.hits());
+        assert!(
+            step < STEPS_MAX,
+            "seed {seed} does not reach each rule: {:?}",
+            world.hits()
+        );
         world.step(step).await;
         step += 1;
     }
     world.end().await;
-    #[allow(clippy::print_stdout, reason = "it shows which rules a run tests rarely")]
+    #[allow(
+        clippy::print_stdout,
+        reason = "it shows which rules a run tests rarely"
+    )]
     if mix == Mix::Crossed {
         println!("seed {seed}: hits in {step} steps: {:?}", world.hits());
     }
@@ -106,7 +113,10 @@ async fn every_step_agrees_on_a_cluster_whose_slot_moves_and_whose_primary_dies(
 
 /// Tries new seeds for the given time.
 pub(crate) async fn soak<B: Fixture>(store: &str) {
-    let seconds = std::env::var(SOAK_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(60.0);
+    let seconds = std::env::var(SOAK_VARIABLE)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(60.0);
     let (begun, mut steps) = (monotonic(), 0);
     while begun.elapsed().as_secs_f64() < seconds {
         let seed = given_seed().unwrap_or_else(new_seed);
@@ -114,7 +124,10 @@ pub(crate) async fn soak<B: Fixture>(store: &str) {
             run(&B::start().await, seed, mix, STEPS).await;
             steps += STEPS;
         }
-        #[allow(clippy::print_stdout, reason = "whoever waits for it sees that it goes on")]
+        #[allow(
+            clippy::print_stdout,
+            reason = "whoever waits for it sees that it goes on"
+        )]
         {
             let passed = begun.elapsed().as_secs();
             println!("{store}: seed {seed}: all steps agree; {steps} in {passed} s");

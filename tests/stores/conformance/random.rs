@@ -5,7 +5,9 @@ pub(crate) const SEED_VARIABLE: &str = "HOURHAND_TEST_SEED";
 
 /// The given seed.
 pub(crate) fn given_seed() -> Option<u64> {
-    std::env::var(SEED_VARIABLE).ok().and_then(|seed| seed.parse().ok())
+    std::env::var(SEED_VARIABLE)
+        .ok()
+        .and_then(|seed| seed.parse().ok())
 }
 
 /// A new seed.
@@ -23,7 +25,10 @@ impl Random {
     /// A new seed, which is printed.
     pub(crate) fn seeded() -> Self {
         let seed = given_seed().unwrap_or_else(new_seed);
-        #[allow(clippy::print_stdout, reason = "whoever sees it fail repeats it with this")]
+        #[allow(
+            clippy::print_stdout,
+            reason = "whoever sees it fail repeats it with this"
+        )]
         {
             println!("{SEED_VARIABLE}={seed}");
         }

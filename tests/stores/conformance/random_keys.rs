@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use hourhand_core::job::{Due, Key, NewJob, Priority, State};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{Change, ClaimRequest, ClaimedJob, FleetLimits, JobRef, LaneClaim, ListQuery, Store};
+use hourhand_store::{
+    Change, ClaimRequest, ClaimedJob, FleetLimits, JobRef, LaneClaim, ListQuery, Store,
+};
 
 use crate::conformance::fixture::*;
 use crate::conformance::random::Random;
@@ -25,16 +27,31 @@ pub(crate) async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(f
     let store = fixture.store();
     let mut random = Random::seeded();
     let dead_keeps_key = random.once_in(2);
-    let mut run = Run { random, hand: Hand::new(store, "s"), held: Vec::new(), dead_keeps_key };
+    let mut run = Run {
+        random,
+        hand: Hand::new(store, "s"),
+        held: Vec::new(),
+        dead_keeps_key,
+    };
     for _ in 0..STEPS {
         run.step(store).await;
         run.check();
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
-    for job in
-        list_all(store, &ListQuery { states: vec![State::Dead], limit: 1_000, ..ListQuery::default() }).await
+    for job in list_all(
+        store,
+        &ListQuery {
+            states: vec![State::Dead],
+            limit: 1_000,
+            ..ListQuery::default()
+        },
+    )
+    .await
     {
-        store.change(&[reference(&job.job)], Change::Delete, "").await.expect("deleted");
+        store
+            .change(&[reference(&job.job)], Change::Delete, "")
+            .await
+            .expect("deleted");
     }
     loop {
         run.claim(50).await;
@@ -43,7 +60,8 @@ pub(crate) async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(f
             run.hand.settle(&job, completed(b"")).await;
         }
         let counts = store.counts().await.expect("counts");
-        let left = |of: fn(&hourhand_store::QueueCounts) -> u64| counts.queues.iter().map(of).sum::<u64>();
+        let left =
+            |of: fn(&hourhand_store::QueueCounts) -> u64| counts.queues.iter().map(of).sum::<u64>();
         if left(|queue| queue.scheduled + queue.ready + queue.blocked + queue.running) == 0 {
             break;
         }
@@ -56,7 +74,10 @@ pub(crate) async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(f
 }
 
 fn reference(job: &hourhand_core::job::Job) -> JobRef {
-    JobRef { queue: job.queue.clone(), id: job.id.clone() }
+    JobRef {
+        queue: job.queue.clone(),
+        id: job.id.clone(),
+    }
 }
 
 impl Run<'_> {
@@ -74,19 +95,33 @@ impl Run<'_> {
                 let place = self.random.below(self.held.len());
                 let job = self.held.swap_remove(place);
                 let snoozed = Outcome::Snoozed { delay_ms: 0 };
-                let end = [completed(b""), retry(0), dead(), snoozed, Outcome::Released { message: None }];
+                let end = [
+                    completed(b""),
+                    retry(0),
+                    dead(),
+                    snoozed,
+                    Outcome::Released { message: None },
+                ];
                 self.hand.settle(&job, self.random.pick(&end)).await;
             }
             10 => {
                 let all = leases(store).await;
                 if !all.is_empty() {
                     let lost = self.random.pick(&all);
-                    self.held.retain(|job| job.lease.record != lost.lease.record);
+                    self.held
+                        .retain(|job| job.lease.record != lost.lease.record);
                     store.reclaim(&[lost], KEEP).await.expect("taken back");
                 }
             }
             11 => {
-                let jobs = list_all(store, &ListQuery { limit: 1_000, ..ListQuery::default() }).await;
+                let jobs = list_all(
+                    store,
+                    &ListQuery {
+                        limit: 1_000,
+                        ..ListQuery::default()
+                    },
+                )
+                .await;
                 let at = Due::In(self.random.below(3) as u64);
                 let change = self.random.pick(&[
                     Change::Cancel(KEEP),
@@ -123,13 +158,29 @@ impl Run<'_> {
 
     async fn claim(&mut self, most: usize) {
         let lanes = ["a", "b"].map(|kind| {
-            let of_kind = if kind == "a" { at_once(MOST.0) } else { Default::default() };
-            let fleet =
-                FleetLimits { kind: of_kind, key: at_once(MOST.1), dead_keeps_key: self.dead_keeps_key };
-            let lane = hourhand_store::Lane { queue: name("a"), kind: name(kind) };
-            LaneClaim { fleet: Some(fleet), ..LaneClaim::new(lane, 4) }
+            let of_kind = if kind == "a" {
+                at_once(MOST.0)
+            } else {
+                Default::default()
+            };
+            let fleet = FleetLimits {
+                kind: of_kind,
+                key: at_once(MOST.1),
+                dead_keeps_key: self.dead_keeps_key,
+            };
+            let lane = hourhand_store::Lane {
+                queue: name("a"),
+                kind: name(kind),
+            };
+            LaneClaim {
+                fleet: Some(fleet),
+                ..LaneClaim::new(lane, 4)
+            }
         });
-        let request = ClaimRequest { lanes: lanes.to_vec(), ..self.hand.request(&[], most) };
+        let request = ClaimRequest {
+            lanes: lanes.to_vec(),
+            ..self.hand.request(&[], most)
+        };
         self.held.extend(self.hand.send(request).await.jobs);
     }
 
@@ -138,12 +189,19 @@ impl Run<'_> {
         for ClaimedJob { job, .. } in &self.held {
             of_a += u32::from(job.kind == name("a"));
             match job.key() {
-                Some(Key::Ordering(key)) => *keys.entry(format!("ordering {key}")).or_default() += MOST.1,
-                Some(Key::Limit(key)) => *keys.entry(format!("{} {key}", job.kind)).or_default() += 1,
+                Some(Key::Ordering(key)) => {
+                    *keys.entry(format!("ordering {key}")).or_default() += MOST.1
+                }
+                Some(Key::Limit(key)) => {
+                    *keys.entry(format!("{} {key}", job.kind)).or_default() += 1
+                }
                 _ => (),
             }
         }
-        assert!(of_a <= MOST.0 && keys.values().all(|held| *held <= MOST.1), "{keys:?}, {of_a} of a kind");
+        assert!(
+            of_a <= MOST.0 && keys.values().all(|held| *held <= MOST.1),
+            "{keys:?}, {of_a} of a kind"
+        );
     }
 
     /// Whether a job is there that only waits for its due time, or can be claimed now.

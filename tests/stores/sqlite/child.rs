@@ -25,7 +25,12 @@ impl Child {
     /// Starts this program in a role, on a file.
     pub(crate) fn start(role: &str, file: &Path) -> Self {
         let mut process = Command::new(std::env::current_exe().expect("this program"))
-            .args(["sqlite::child::role", "--exact", "--nocapture", "--test-threads=1"])
+            .args([
+                "sqlite::child::role",
+                "--exact",
+                "--nocapture",
+                "--test-threads=1",
+            ])
             .env(ROLE, role)
             .env(FILE, file)
             .stdin(Stdio::piped())
@@ -38,12 +43,19 @@ impl Child {
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             for line in errors.split(b'\n').map_while(Result::ok) {
-                if sender.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
+                if sender
+                    .send(String::from_utf8_lossy(&line).into_owned())
+                    .is_err()
+                {
                     return;
                 }
             }
         });
-        Self { process, input, lines }
+        Self {
+            process,
+            input,
+            lines,
+        }
     }
 
     /// The next line of its output; `None` when it has ended.
@@ -64,7 +76,11 @@ impl Child {
 
     /// Sends it an empty line.
     pub(crate) fn nudge(&mut self) {
-        self.input.as_mut().expect("not stopped yet").write_all(b"\n").expect("it listens");
+        self.input
+            .as_mut()
+            .expect("not stopped yet")
+            .write_all(b"\n")
+            .expect("it listens");
     }
 
     /// Tells it to end.
@@ -75,14 +91,22 @@ impl Child {
     /// Waits for its end, which must be a success.
     pub(crate) fn wait(&mut self) {
         let status = self.process.wait().expect("ended");
-        assert!(status.success(), "{status}: {:?}", self.ready_lines().collect::<Vec<_>>());
+        assert!(
+            status.success(),
+            "{status}: {:?}",
+            self.ready_lines().collect::<Vec<_>>()
+        );
     }
 
     /// kill -9.
     pub(crate) fn kill(&mut self) {
         self.process.kill().expect("killed");
         let status = self.process.wait().expect("ended");
-        assert_eq!(status.signal(), Some(libc::SIGKILL), "it was alive until then");
+        assert_eq!(
+            status.signal(),
+            Some(libc::SIGKILL),
+            "it was alive until then"
+        );
     }
 }
 
@@ -110,7 +134,9 @@ pub(crate) fn say(line: &str) {
 /// The role of a child. In the parent this test does nothing.
 #[test]
 fn role() {
-    let Ok(role) = std::env::var(ROLE) else { return };
+    let Ok(role) = std::env::var(ROLE) else {
+        return;
+    };
     let file = PathBuf::from(std::env::var_os(FILE).expect("a file"));
     let (nudge, nudges) = channel();
     std::thread::spawn(move || {

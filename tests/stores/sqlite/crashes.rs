@@ -21,15 +21,29 @@ pub(crate) fn worker(file: &Path) {
         let mut hand = Hand::new(&store, &format!("session-{}", std::process::id()));
         for round in 0_usize.. {
             let payload = Bytes::from(vec![b'x'; round * 977 % 30_000]);
-            let jobs = vec![NewJob { payload, ..job("crash") }; 1 + round % 7];
+            let jobs = vec![
+                NewJob {
+                    payload,
+                    ..job("crash")
+                };
+                1 + round % 7
+            ];
             let enqueued = store.enqueue(&jobs).await.expect("an enqueue is taken");
-            enqueued.iter().for_each(|e| say(&format!("enqueued {}", e.id)));
+            enqueued
+                .iter()
+                .for_each(|e| say(&format!("enqueued {}", e.id)));
             let claimed = hand.claim(&["crash"], 1 + round % 5).await;
-            claimed.iter().for_each(|job| say(&format!("claimed {}", job.job.id)));
-            let settlements: Vec<Settlement> =
-                claimed.iter().map(|job| settlement(job, Outcome::Completed { result: None })).collect();
+            claimed
+                .iter()
+                .for_each(|job| say(&format!("claimed {}", job.job.id)));
+            let settlements: Vec<Settlement> = claimed
+                .iter()
+                .map(|job| settlement(job, Outcome::Completed { result: None }))
+                .collect();
             store.settle(&settlements).await.expect("a settle is taken");
-            claimed.iter().for_each(|job| say(&format!("settled {}", job.job.id)));
+            claimed
+                .iter()
+                .for_each(|job| say(&format!("settled {}", job.job.id)));
         }
     });
 }
@@ -69,7 +83,9 @@ async fn twenty_kills_in_the_middle_of_the_work_lose_and_repeat_nothing_that_was
         while let Some(line) = child.line() {
             match line.split_once(' ') {
                 Some(("enqueued", id)) => assert!(enqueued.insert(id.to_owned()), "{id} is new"),
-                Some(("settled", id)) => assert!(settled.insert(id.to_owned()), "{id} is settled once"),
+                Some(("settled", id)) => {
+                    assert!(settled.insert(id.to_owned()), "{id} is settled once")
+                }
                 Some(("claimed", id)) => assert!(!before.contains(id), "{id} was settled before"),
                 _ => panic!("the child says: {line}"),
             }
@@ -79,15 +95,32 @@ async fn twenty_kills_in_the_middle_of_the_work_lose_and_repeat_nothing_that_was
             }
         }
         assert_whole(&file);
-        let lost: Vec<_> = enqueued.difference(&texts(&file, "SELECT id FROM jobs")).cloned().collect();
+        let lost: Vec<_> = enqueued
+            .difference(&texts(&file, "SELECT id FROM jobs"))
+            .cloned()
+            .collect();
         assert!(lost.is_empty(), "enqueued and lost: {lost:?}");
-        let done = texts(&file, "SELECT id FROM jobs JOIN past USING (record) WHERE state = 'c'");
+        let done = texts(
+            &file,
+            "SELECT id FROM jobs JOIN past USING (record) WHERE state = 'c'",
+        );
         let back: Vec<_> = settled.difference(&done).cloned().collect();
         assert!(back.is_empty(), "settled, and not done: {back:?}");
-        let leases = survivor.leases(None).await.expect("leases are listed").items;
-        survivor.reclaim(&leases, Retention::DEAD).await.expect("and taken back");
+        let leases = survivor
+            .leases(None)
+            .await
+            .expect("leases are listed")
+            .items;
+        survivor
+            .reclaim(&leases, Retention::DEAD)
+            .await
+            .expect("and taken back");
     }
-    tell(&format!("{} enqueued, {} settled, {KILLS} kills", enqueued.len(), settled.len()));
+    tell(&format!(
+        "{} enqueued, {} settled, {KILLS} kills",
+        enqueued.len(),
+        settled.len()
+    ));
     assert_whole(&file);
 }
 
@@ -103,7 +136,10 @@ async fn a_process_that_is_killed_while_it_has_the_write_lock_leaves_nothing_beh
         let log = bytes_of(&beside(&file, "-wal"));
         let mut child = Child::start("holder", &file);
         child.expect("held");
-        assert!(bytes_of(&beside(&file, "-wal")) > log, "some of it is in the log");
+        assert!(
+            bytes_of(&beside(&file, "-wal")) > log,
+            "some of it is in the log"
+        );
         child.kill();
         store.enqueue(&[job("a")]).await.expect("taken");
         assert_whole(&file);

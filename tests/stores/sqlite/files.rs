@@ -15,7 +15,10 @@ use crate::sqlite::support::{assert_whole, beside, close, quick_store, store, st
 async fn errors(store: &impl Store) -> Vec<StoreError> {
     let mut hand = Hand::new(store, "s");
     let request = hand.request(&["a"], 10);
-    let page = ListQuery { limit: 100, ..ListQuery::default() };
+    let page = ListQuery {
+        limit: 100,
+        ..ListQuery::default()
+    };
     let answers = [
         store.enqueue(&[job("a")]).await.map(drop),
         store.claim(&request).await.map(drop),
@@ -38,7 +41,10 @@ async fn assert_refused(file: &Path, word: &str) {
         for error in errors {
             assert!(matches!(error, StoreError::Refused(_)), "{error:?}");
             assert!(error.to_string().contains(word), "{error}");
-            assert!(error.to_string().contains(&*file.to_string_lossy()), "{error}");
+            assert!(
+                error.to_string().contains(&*file.to_string_lossy()),
+                "{error}"
+            );
         }
     }
     drop(store);
@@ -53,24 +59,46 @@ async fn what_is_no_store_is_refused_and_left_as_it_is() {
         std::fs::write(&file, content).expect("written");
         file
     };
-    for content in [&b"\n"[..], b"hello", &[0; 5_000], &b"{\"a\": 1}\n".repeat(2_000)] {
-        assert_refused(&file("notes.txt", content), "not an SQLite database: name another file").await;
+    for content in [
+        &b"\n"[..],
+        b"hello",
+        &[0; 5_000],
+        &b"{\"a\": 1}\n".repeat(2_000),
+    ] {
+        assert_refused(
+            &file("notes.txt", content),
+            "not an SQLite database: name another file",
+        )
+        .await;
     }
     // A header of a database without the rest.
-    assert_refused(&file("header.db", b"SQLite format 3\0 and then something"), "name another file").await;
+    assert_refused(
+        &file("header.db", b"SQLite format 3\0 and then something"),
+        "name another file",
+    )
+    .await;
 
     let foreign = folder.path().join("foreign.db");
-    Connection::open(&foreign).expect("made").execute_batch("CREATE TABLE songs (title)").expect("made");
+    Connection::open(&foreign)
+        .expect("made")
+        .execute_batch("CREATE TABLE songs (title)")
+        .expect("made");
     assert_refused(&foreign, "a database of another program: name another file").await;
     let marked = folder.path().join("marked.db");
-    Connection::open(&marked).expect("made").execute_batch("PRAGMA application_id = 77").expect("made");
+    Connection::open(&marked)
+        .expect("made")
+        .execute_batch("PRAGMA application_id = 77")
+        .expect("made");
     assert_refused(&marked, "a database of another program: name another file").await;
 
     let newer = folder.path().join("newer.db");
     let ours = quick_store(&newer);
     ours.enqueue(&[job("a")]).await.expect("taken");
     close(ours, &newer);
-    Connection::open(&newer).expect("opened").execute_batch("PRAGMA user_version = 99").expect("set");
+    Connection::open(&newer)
+        .expect("opened")
+        .execute_batch("PRAGMA user_version = 99")
+        .expect("set");
     assert_refused(&newer, "is of version 99").await;
     assert_refused(&newer, "use a newer Hourhand").await;
 }
@@ -80,7 +108,9 @@ async fn the_log_of_another_program_stays_as_it_is() {
     let folder = tempfile::tempdir().expect("a folder");
     let (live, dead) = (folder.path().join("live.db"), folder.path().join("dead.db"));
     let client = Connection::open(&live).expect("made");
-    client.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE songs (title);").expect("made");
+    client
+        .execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE songs (title);")
+        .expect("made");
     // What its program would leave behind if it was killed now.
     for suffix in ["", "-wal"] {
         std::fs::copy(beside(&live, suffix), beside(&dead, suffix)).expect("copied");
@@ -88,7 +118,11 @@ async fn the_log_of_another_program_stays_as_it_is() {
     let log = std::fs::read(beside(&dead, "-wal")).expect("its log");
     assert!(!log.is_empty());
     assert_refused(&dead, "a database of another program").await;
-    assert_eq!(std::fs::read(beside(&dead, "-wal")).expect("its log"), log, "unchanged");
+    assert_eq!(
+        std::fs::read(beside(&dead, "-wal")).expect("its log"),
+        log,
+        "unchanged"
+    );
 }
 
 #[test]
@@ -96,7 +130,10 @@ fn a_folder_and_a_file_in_no_folder_are_refused_at_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let none = folder.path().join("none yet").join("jobs.db");
     for (path, word) in [
-        (folder.path(), "is a directory: expected the path of a file, such as"),
+        (
+            folder.path(),
+            "is a directory: expected the path of a file, such as",
+        ),
         (&none, "none yet; create it first"),
     ] {
         match SqliteStore::open(path, &name("faults"), SqliteOptions::default()) {
@@ -120,7 +157,10 @@ async fn a_folder_that_goes_is_named_and_the_store_works_once_it_is_there_again(
         assert_eq!(errors.len(), 7);
         for error in errors {
             assert!(error.is_passing(), "{error:?}");
-            assert!(error.to_string().contains("inner; create it first"), "{error}");
+            assert!(
+                error.to_string().contains("inner; create it first"),
+                "{error}"
+            );
         }
         // The same if the directory is deleted while the store is open.
         std::fs::create_dir(&inner).expect("made");
@@ -138,24 +178,41 @@ async fn a_folder_that_goes_is_named_and_the_store_works_once_it_is_there_again(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_file_and_names_of_any_kind_are_a_store() {
     let folder = tempfile::tempdir().expect("a folder");
-    for name in ["empty.db", "with space.db", "zwölf% 小时.db", "file:a.db", ":memory:", "jobs"] {
+    for name in [
+        "empty.db",
+        "with space.db",
+        "zwölf% 小时.db",
+        "file:a.db",
+        ":memory:",
+        "jobs",
+    ] {
         let file = folder.path().join(name);
         if name == "empty.db" {
             std::fs::write(&file, b"").expect("made");
         }
         let store = quick_store(&file);
         store.enqueue(&[job("a")]).await.expect(name);
-        assert_eq!(Hand::new(&store, "s").claim(&["a"], 5).await.len(), 1, "{name}");
+        assert_eq!(
+            Hand::new(&store, "s").claim(&["a"], 5).await.len(),
+            1,
+            "{name}"
+        );
         assert!(file.exists(), "{name}");
         close(store, &file);
-        assert_eq!(quick_store(&file).counts().await.expect(name).queues[0].running, 1);
+        assert_eq!(
+            quick_store(&file).counts().await.expect(name).queues[0].running,
+            1
+        );
     }
     let link = folder.path().join("link.db");
     std::fs::create_dir(folder.path().join("far")).expect("made");
     std::os::unix::fs::symlink("far/jobs.db", &link).expect("made");
     let store = quick_store(&link);
     store.enqueue(&[job("a")]).await.expect("taken");
-    assert!(folder.path().join("far/jobs.db-wal").exists(), "its log is beside the file");
+    assert!(
+        folder.path().join("far/jobs.db-wal").exists(),
+        "its log is beside the file"
+    );
 }
 
 /// A user without special permissions tries the store.
@@ -201,10 +258,20 @@ async fn a_file_or_folder_that_may_not_be_written_is_refused_with_what_is_needed
         chmod(&file, file_mode);
         let child = Child::start("powerless", path);
         let said: Vec<String> = std::iter::from_fn(|| child.line()).collect();
-        let case = format!("{folder_mode:o} {file_mode:o} {}: {said:#?}", path.display());
+        let case = format!(
+            "{folder_mode:o} {file_mode:o} {}: {said:#?}",
+            path.display()
+        );
         assert_eq!(said.len(), errors, "{case}");
-        assert!(said.iter().all(|line| line.contains("this user needs ")), "{case}");
-        assert!(said.iter().all(|line| line.contains("the file and its directory")), "{case}");
+        assert!(
+            said.iter().all(|line| line.contains("this user needs ")),
+            "{case}"
+        );
+        assert!(
+            said.iter()
+                .all(|line| line.contains("the file and its directory")),
+            "{case}"
+        );
         chmod(&inner, 0o755);
         chmod(&file, 0o644);
         assert_eq!(std::fs::read(&file).expect("read"), before, "{case}");
@@ -241,13 +308,22 @@ async fn damage_within_the_file_is_an_error_that_says_so() {
         let store = quick_store(&bad);
         let mut errors = errors(&store).await;
         errors.extend(Hand::new(&store, "t").store.prune().await.err());
-        let query = ListQuery { limit: 1_000, ..ListQuery::default() };
+        let query = ListQuery {
+            limit: 1_000,
+            ..ListQuery::default()
+        };
         errors.extend(store.list(&query).await.err());
         assert!(!errors.is_empty(), "case {case} shows");
         for error in errors {
             let text = error.to_string();
-            assert!(matches!(error, StoreError::Refused(_)), "case {case}: {error:?}");
-            assert!(text.contains("is damaged") && text.contains("hourhand doctor"), "case {case}: {error}");
+            assert!(
+                matches!(error, StoreError::Refused(_)),
+                "case {case}: {error:?}"
+            );
+            assert!(
+                text.contains("is damaged") && text.contains("hourhand doctor"),
+                "case {case}: {error}"
+            );
         }
     }
 }
@@ -265,7 +341,9 @@ async fn a_log_that_is_taken_away_costs_what_it_held_and_no_more() {
         std::fs::remove_file(beside(&file, suffix)).expect("removed");
     }
     let client = stranger(&file);
-    let version: u32 = client.query_row("PRAGMA user_version", [], |row| row.get(0)).expect("a version");
+    let version: u32 = client
+        .query_row("PRAGMA user_version", [], |row| row.get(0))
+        .expect("a version");
     assert!(version > 0, "the file itself says what it is");
     drop(client);
     let store = store(&file);

@@ -13,12 +13,16 @@ use crate::conformance::fixture::{Hand, job, lane, settlement, state};
 use crate::disk::{Disk, on_a_disk};
 use crate::sqlite::support::{PATIENCE, assert_whole, store, tell};
 
-const TEST: &str = "sqlite::full_disk::a_full_disk_stops_enqueues_first_and_nothing_is_lost_or_done_falsely";
+const TEST: &str =
+    "sqlite::full_disk::a_full_disk_stops_enqueues_first_and_nothing_is_lost_or_done_falsely";
 
 #[test]
 fn a_full_disk_stops_enqueues_first_and_nothing_is_lost_or_done_falsely() {
     on_a_disk(TEST, |disk| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build();
         runtime.expect("a runtime").block_on(fill(disk));
     });
 }
@@ -31,13 +35,22 @@ async fn fill(disk: &Disk) {
     assert_eq!(wakes.recv().await, Some(Wake::Missed));
     let mut taken = 0;
     let refused = loop {
-        let jobs = vec![NewJob { payload: Bytes::from(vec![b'x'; 4_000]), ..job("a") }; 50];
+        let jobs = vec![
+            NewJob {
+                payload: Bytes::from(vec![b'x'; 4_000]),
+                ..job("a")
+            };
+            50
+        ];
         match store.enqueue(&jobs).await {
             Ok(enqueued) => taken += enqueued.len() as u64,
             Err(error) => break error,
         }
     };
-    tell(&format!("after {taken} jobs, with {} MiB free: {refused}", disk.free() >> 20));
+    tell(&format!(
+        "after {taken} jobs, with {} MiB free: {refused}",
+        disk.free() >> 20
+    ));
     assert!(matches!(refused, StoreError::Full(_)), "{refused:?}");
     assert!(disk.free() >= 16 << 20, "there is a reserve");
     // Existing jobs are claimed and settled all the same.
@@ -63,7 +76,13 @@ async fn fill(disk: &Disk) {
         let error = store.enqueue(&[job("a")]).await.expect_err("no room");
         assert!(matches!(error, StoreError::Full(_)), "{error:?}");
     }
-    let page = store.list(&ListQuery { limit: 10, ..ListQuery::default() }).await.expect("reads go on");
+    let page = store
+        .list(&ListQuery {
+            limit: 10,
+            ..ListQuery::default()
+        })
+        .await
+        .expect("reads go on");
     assert!(!page.items.is_empty());
     let counts = store.counts().await.expect("counted").queues.remove(0);
     assert_eq!(counts.completed, 100 + settled);
@@ -76,7 +95,12 @@ async fn fill(disk: &Disk) {
 
 /// A settlement that needs room.
 fn large(job: &ClaimedJob) -> hourhand_store::Settlement {
-    settlement(job, Outcome::Completed { result: Some(Bytes::from(vec![b'r'; 100_000])) })
+    settlement(
+        job,
+        Outcome::Completed {
+            result: Some(Bytes::from(vec![b'r'; 100_000])),
+        },
+    )
 }
 
 /// Settles until there is no space. Returns how many were settled, and the rest.
@@ -114,7 +138,9 @@ async fn go_on(
         }
         panic!("nobody listens any more");
     };
-    tokio::time::timeout(PATIENCE, woken).await.expect("the listener has survived");
+    tokio::time::timeout(PATIENCE, woken)
+        .await
+        .expect("the listener has survived");
     store.prune().await.expect("pruned");
     assert_whole(file);
 }

@@ -13,7 +13,13 @@ use crate::sqlite::support::{assert_whole, beside, bytes_of, quick_store, strang
 const MIB: u64 = 1 << 20;
 
 fn large_jobs() -> Vec<NewJob> {
-    vec![NewJob { payload: Bytes::from(vec![b'x'; 25_000]), ..job("a") }; 10]
+    vec![
+        NewJob {
+            payload: Bytes::from(vec![b'x'; 25_000]),
+            ..job("a")
+        };
+        10
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,7 +30,9 @@ async fn a_long_read_of_a_stranger_lets_the_log_grow_only_until_it_ends() {
     let store = quick_store(&file);
     store.enqueue(&[job("a")]).await.expect("taken");
     let client = stranger(&file);
-    client.execute_batch("BEGIN; SELECT count(*) FROM jobs;").expect("reads");
+    client
+        .execute_batch("BEGIN; SELECT count(*) FROM jobs;")
+        .expect("reads");
     while bytes_of(&log) < 48 * MIB {
         store.enqueue(&large_jobs()).await.expect("taken");
     }
@@ -34,7 +42,11 @@ async fn a_long_read_of_a_stranger_lets_the_log_grow_only_until_it_ends() {
         store.prune().await.expect("pruned");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    tell(&format!("the log: {} MiB during the read, {} MiB after it", long / MIB, bytes_of(&log) / MIB));
+    tell(&format!(
+        "the log: {} MiB during the read, {} MiB after it",
+        long / MIB,
+        bytes_of(&log) / MIB
+    ));
     assert_whole(&file);
 }
 
@@ -52,7 +64,10 @@ async fn reads_that_never_pause_do_not_let_the_log_grow() {
             tokio::spawn(async move {
                 let mut reads = 0;
                 while !stop.load(Relaxed) {
-                    let query = ListQuery { limit: 1_000, ..ListQuery::default() };
+                    let query = ListQuery {
+                        limit: 1_000,
+                        ..ListQuery::default()
+                    };
                     store.list(&query).await.expect("listed");
                     reads += 1;
                 }
@@ -70,6 +85,9 @@ async fn reads_that_never_pause_do_not_let_the_log_grow() {
     for reader in readers {
         reads += reader.await.expect("a reader");
     }
-    tell(&format!("100 MiB written during {reads} reads: the log had at most {} MiB", longest / MIB));
+    tell(&format!(
+        "100 MiB written during {reads} reads: the log had at most {} MiB",
+        longest / MIB
+    ));
     assert!(longest < 64 * MIB, "{longest}");
 }

@@ -7,7 +7,9 @@ use hourhand_core::job::{Due, NewJob, State};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, JobRef, ListQuery, LogWrite, Retention, Settlement, Store};
 
-use crate::conformance::fixture::{Hand, KEEP, SOON_MS, dead, job, job_with_id, name, retry, settlement};
+use crate::conformance::fixture::{
+    Hand, KEEP, SOON_MS, dead, job, job_with_id, name, retry, settlement,
+};
 use crate::size::small_or_full;
 use crate::sqlite::support::{quick_store, stranger, tell};
 use crate::sqlite::traces::{Cost, costs, total, trace};
@@ -40,22 +42,39 @@ async fn traced(file: &Path) -> hourhand_sqlite::SqliteStore {
 async fn every_verb(store: &dyn Store) {
     let mut hand = Hand::new(store, "s");
     let ids = ["i1", "i2", "i3", "i4", "i5", "i6"];
-    let jobs: Vec<NewJob> = ids.iter().map(|id| job_with_id("a", id)).chain(vec![job("a"); 40]).collect();
+    let jobs: Vec<NewJob> = ids
+        .iter()
+        .map(|id| job_with_id("a", id))
+        .chain(vec![job("a"); 40])
+        .collect();
     store.enqueue(&jobs).await.expect("taken");
     for on_conflict in [
         hourhand_core::job::OnConflict::Keep,
         hourhand_core::job::OnConflict::Replace,
         hourhand_core::job::OnConflict::Reschedule,
     ] {
-        store.enqueue(&[NewJob { on_conflict, ..job_with_id("a", "i6") }]).await.expect("taken");
+        store
+            .enqueue(&[NewJob {
+                on_conflict,
+                ..job_with_id("a", "i6")
+            }])
+            .await
+            .expect("taken");
     }
     let claimed = hand.claim(&["a"], 12).await;
-    let held = NewJob { due: Due::In(SOON_MS), ..job("a") };
+    let held = NewJob {
+        due: Due::In(SOON_MS),
+        ..job("a")
+    };
     store.enqueue(&[held]).await.expect("taken");
     hand.hold(&["a"], 5).await;
     hand.beat().await;
-    let log =
-        LogWrite { lease: claimed[0].lease.clone(), attempt: 1, text: "a line".to_owned(), progress: None };
+    let log = LogWrite {
+        lease: claimed[0].lease.clone(),
+        attempt: 1,
+        text: "a line".to_owned(),
+        progress: None,
+    };
     store.write_logs(&[log]).await.expect("written");
     let outcomes = [
         Outcome::Completed { result: None },
@@ -66,8 +85,16 @@ async fn every_verb(store: &dyn Store) {
         Outcome::Cancelled,
     ];
     for (job, outcome) in claimed.iter().zip(outcomes) {
-        hand.settle_kept(job, outcome.clone(), Retention { age_ms: Some(1), count: Some(1), bytes: Some(1) })
-            .await;
+        hand.settle_kept(
+            job,
+            outcome.clone(),
+            Retention {
+                age_ms: Some(1),
+                count: Some(1),
+                bytes: Some(1),
+            },
+        )
+        .await;
         // A repeat, and then one that is too late.
         hand.settle(job, outcome).await;
     }
@@ -80,22 +107,44 @@ async fn every_verb(store: &dyn Store) {
 
 async fn operators_verbs(store: &dyn Store) {
     let refs: Vec<JobRef> = store
-        .list(&ListQuery { limit: 20, ..ListQuery::default() })
+        .list(&ListQuery {
+            limit: 20,
+            ..ListQuery::default()
+        })
         .await
         .expect("listed")
         .items
         .iter()
-        .map(|view| JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() })
+        .map(|view| JobRef {
+            queue: view.job.queue.clone(),
+            id: view.job.id.clone(),
+        })
         .collect();
-    store.reschedule(&refs[0], Due::In(60_000)).await.expect("moved");
-    store.cancel(&refs[1..4], Retention::FINISHED).await.expect("cancelled");
+    store
+        .reschedule(&refs[0], Due::In(60_000))
+        .await
+        .expect("moved");
+    store
+        .cancel(&refs[1..4], Retention::FINISHED)
+        .await
+        .expect("cancelled");
     store.requeue(&refs[1..3]).await.expect("requeued");
     store.delete(&refs[3..6]).await.expect("deleted");
     store.logs(&refs[0]).await.expect("read");
     store.find(None, &refs[0].id).await.expect("found");
-    for state in [State::Scheduled, State::Ready, State::Running, State::Completed, State::Dead] {
-        let query =
-            ListQuery { states: vec![state], queue: Some(name("a")), limit: 10, ..ListQuery::default() };
+    for state in [
+        State::Scheduled,
+        State::Ready,
+        State::Running,
+        State::Completed,
+        State::Dead,
+    ] {
+        let query = ListQuery {
+            states: vec![state],
+            queue: Some(name("a")),
+            limit: 10,
+            ..ListQuery::default()
+        };
         store.list(&query).await.expect("listed");
     }
     store.pause(&name("a")).await.expect("paused");
@@ -108,7 +157,10 @@ async fn operators_verbs(store: &dyn Store) {
     for key in ["k", "n"] {
         store.set_state(&bucket, key, b"1").await.expect("set");
     }
-    store.read_state(&bucket, &["k".to_owned()]).await.expect("read");
+    store
+        .read_state(&bucket, &["k".to_owned()])
+        .await
+        .expect("read");
     store.buckets(None).await.expect("listed");
     store.state_page(&bucket, None).await.expect("listed");
     store.delete_state(&bucket, "k").await.expect("deleted");
@@ -129,10 +181,18 @@ async fn commit(store: &dyn Store) {
         ];
         let effects = Effects {
             children: vec![job_with_id("c", "child")],
-            state: Some(StateEffects { reads, changes, ..StateEffects::unbounded(name("b")) }),
+            state: Some(StateEffects {
+                reads,
+                changes,
+                ..StateEffects::unbounded(name("b"))
+            }),
         };
         let settlement = settlement(&claimed, Outcome::Completed { result: None });
-        hand.settle_all(&[Settlement { effects: Some(Box::new(effects)), ..settlement }]).await;
+        hand.settle_all(&[Settlement {
+            effects: Some(Box::new(effects)),
+            ..settlement
+        }])
+        .await;
     }
 }
 
@@ -145,15 +205,22 @@ async fn no_statement_scans_a_table_that_grows_with_the_jobs() {
     let client = stranger(&file);
     let (mut statements, mut wrong) = (0, Vec::new());
     for sql in costs(&file).into_keys() {
-        if !["SELECT", "INSERT", "UPDATE", "DELETE"].iter().any(|word| sql.starts_with(word)) {
+        if !["SELECT", "INSERT", "UPDATE", "DELETE"]
+            .iter()
+            .any(|word| sql.starts_with(word))
+        {
             continue;
         }
         statements += 1;
-        let mut plan = client.prepare(&format!("EXPLAIN QUERY PLAN {sql}")).expect("a statement");
+        let mut plan = client
+            .prepare(&format!("EXPLAIN QUERY PLAN {sql}"))
+            .expect("a statement");
         let mut rows = plan.raw_query();
         while let Some(row) = rows.next().expect("a step") {
             let step: String = row.get(3).expect("a text");
-            let scanned = step.strip_prefix("SCAN ").and_then(|rest| rest.split(' ').next());
+            let scanned = step
+                .strip_prefix("SCAN ")
+                .and_then(|rest| rest.split(' ').next());
             // A subquery has steps of its own.
             let scanned = scanned.filter(|table| !table.starts_with("(subquery"));
             let sorted = step.contains("TEMP B-TREE") && !sql.contains("FROM leases");
@@ -179,7 +246,11 @@ async fn hundred(store: &dyn Store, file: &Path) -> [Cost; 4] {
     let settlements: Vec<Settlement> = jobs
         .iter()
         .map(|job| Settlement {
-            retention: Retention { age_ms: Some(0), count: None, bytes: None },
+            retention: Retention {
+                age_ms: Some(0),
+                count: None,
+                bytes: None,
+            },
             ..settlement(job, Outcome::Completed { result: None })
         })
         .collect();
@@ -199,18 +270,36 @@ async fn a_backlog_of_scheduled_jobs_does_not_add_to_what_a_hundred_cost() {
     let before = hundred(&store, &file).await;
     for number in 0..scheduled / BATCH_MAX {
         let due = Due::In(3_600_000 + 977 * number as u64 % 100_000);
-        store.enqueue(&vec![NewJob { due, ..job("a") }; BATCH_MAX]).await.expect("taken");
+        store
+            .enqueue(&vec![NewJob { due, ..job("a") }; BATCH_MAX])
+            .await
+            .expect("taken");
     }
     hundred(&store, &file).await;
     let after = hundred(&store, &file).await;
-    for (what, (before, after)) in
-        ["enqueue", "claim", "settle", "prune"].iter().zip(before.iter().zip(&after))
+    for (what, (before, after)) in ["enqueue", "claim", "settle", "prune"]
+        .iter()
+        .zip(before.iter().zip(&after))
     {
-        tell(&format!("{what} of 100: {before:?}, behind {scheduled}: {after:?}"));
-        assert!(after.steps <= before.steps + before.steps / 50 + 50, "{what}: {before:?} {after:?}");
-        assert!(after.scanned <= before.scanned + 50, "{what}: {before:?} {after:?}");
+        tell(&format!(
+            "{what} of 100: {before:?}, behind {scheduled}: {after:?}"
+        ));
+        assert!(
+            after.steps <= before.steps + before.steps / 50 + 50,
+            "{what}: {before:?} {after:?}"
+        );
+        assert!(
+            after.scanned <= before.scanned + 50,
+            "{what}: {before:?} {after:?}"
+        );
         // The trees of the jobs are up to two levels higher, and a job is in several.
-        assert!(after.pages <= before.pages + 1_000, "{what}: {before:?} {after:?}");
+        assert!(
+            after.pages <= before.pages + 1_000,
+            "{what}: {before:?} {after:?}"
+        );
     }
-    assert_eq!(store.counts().await.expect("counted").queues[0].scheduled, scheduled as u64);
+    assert_eq!(
+        store.counts().await.expect("counted").queues[0].scheduled,
+        scheduled as u64
+    );
 }

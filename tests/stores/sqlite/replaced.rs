@@ -10,7 +10,10 @@ use crate::sqlite::support::{PATIENCE, assert_whole, beside, close, quick_store}
 
 /// A wake-up for this kind, at any time.
 fn due(kind: &str) -> Wake {
-    Wake::Due { lane: lane(kind), due_ms: 0 }
+    Wake::Due {
+        lane: lane(kind),
+        due_ms: 0,
+    }
 }
 
 /// Waits for this wake-up.
@@ -27,7 +30,9 @@ async fn woken_for(wakes: &mut Receiver<Wake>, wanted: &Wake) {
         }
         panic!("nobody listens any more");
     };
-    tokio::time::timeout(PATIENCE, woken).await.expect("a wake-up");
+    tokio::time::timeout(PATIENCE, woken)
+        .await
+        .expect("a wake-up");
 }
 
 fn remove(file: &Path, suffixes: &[&str]) {
@@ -49,11 +54,20 @@ async fn a_file_that_is_deleted_is_made_anew_and_its_listener_follows() {
         woken_for(&mut wakes, &due("old")).await;
         remove(&file, suffixes);
         // The first to notice is a read.
-        assert!(store.counts().await.expect("counted").queues.is_empty(), "the old jobs are gone");
+        assert!(
+            store.counts().await.expect("counted").queues.is_empty(),
+            "the old jobs are gone"
+        );
         woken_for(&mut wakes, &Wake::Missed).await;
         other.enqueue(&[job("new")]).await.expect("taken");
         woken_for(&mut wakes, &due("new")).await;
-        assert_eq!(Hand::new(&store, "s").claim(&["new", "old"], 10).await.len(), 1);
+        assert_eq!(
+            Hand::new(&store, "s")
+                .claim(&["new", "old"], 10)
+                .await
+                .len(),
+            1
+        );
         assert_whole(&file);
         // And then it is a write.
         remove(&file, suffixes);
@@ -69,9 +83,15 @@ async fn a_file_that_is_deleted_is_made_anew_and_its_listener_follows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_another_takes_the_place_of_is_left_for_it() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (file, backup) = (folder.path().join("jobs.db"), folder.path().join("backup.db"));
+    let (file, backup) = (
+        folder.path().join("jobs.db"),
+        folder.path().join("backup.db"),
+    );
     let newcomer = quick_store(&backup);
-    newcomer.enqueue(&vec![job("backup"); 7]).await.expect("taken");
+    newcomer
+        .enqueue(&vec![job("backup"); 7])
+        .await
+        .expect("taken");
     close(newcomer, &backup);
     let content = std::fs::read(&backup).expect("read");
     let store = quick_store(&file);
@@ -81,12 +101,21 @@ async fn a_file_that_another_takes_the_place_of_is_left_for_it() {
     for _ in 0..2 {
         let error = store.enqueue(&[job("new")]).await.expect_err("refused");
         assert!(matches!(error, StoreError::Refused(_)), "{error:?}");
-        assert!(error.to_string().contains("was replaced") && error.to_string().contains("move"), "{error}");
+        assert!(
+            error.to_string().contains("was replaced") && error.to_string().contains("move"),
+            "{error}"
+        );
         store.counts().await.expect_err("refused");
     }
     assert_eq!(std::fs::read(&file).expect("read"), content, "unchanged");
     remove(&file, &["-wal", "-shm"]);
     store.enqueue(&[job("new")]).await.expect("taken");
-    assert_eq!(Hand::new(&store, "s").claim(&["backup", "old", "new"], 20).await.len(), 8);
+    assert_eq!(
+        Hand::new(&store, "s")
+            .claim(&["backup", "old", "new"], 20)
+            .await
+            .len(),
+        8
+    );
     assert_whole(&file);
 }

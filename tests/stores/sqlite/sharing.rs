@@ -24,7 +24,9 @@ pub(crate) fn sharer(file: &Path) {
             for batch in 0..BATCHES {
                 let jobs = vec![job(KINDS[batch % 2]); BATCH];
                 match store.enqueue(&jobs).await {
-                    Ok(enqueued) => enqueued.iter().for_each(|e| say(&format!("enqueued {}", e.id))),
+                    Ok(enqueued) => enqueued
+                        .iter()
+                        .for_each(|e| say(&format!("enqueued {}", e.id))),
                     Err(error) => say(&format!("enqueue: {error}")),
                 }
             }
@@ -34,7 +36,10 @@ pub(crate) fn sharer(file: &Path) {
             let mut hand = Hand::new(&store, &format!("session-{}", std::process::id()));
             let mut token = 1;
             while !is_stopped() {
-                let request = ClaimRequest { first_token: token, ..hand.request(&KINDS, 10) };
+                let request = ClaimRequest {
+                    first_token: token,
+                    ..hand.request(&KINDS, 10)
+                };
                 token += 10;
                 let claimed = match store.claim(&request).await {
                     Ok(claimed) => claimed.jobs,
@@ -45,14 +50,18 @@ pub(crate) fn sharer(file: &Path) {
                     let _ = tokio::time::timeout(nap, wakes.recv()).await;
                     continue;
                 }
-                let settlements: Vec<Settlement> =
-                    claimed.iter().map(|job| settlement(job, Outcome::Completed { result: None })).collect();
+                let settlements: Vec<Settlement> = claimed
+                    .iter()
+                    .map(|job| settlement(job, Outcome::Completed { result: None }))
+                    .collect();
                 match store.settle(&settlements).await {
                     Err(error) => return say(&format!("settle: {error}")),
                     Ok(settled) if settled.iter().any(|s| *s != Settled::Done) => {
                         return say(&format!("settle: {settled:?}"));
                     }
-                    Ok(_) => claimed.iter().for_each(|job| say(&format!("settled {}", job.job.id))),
+                    Ok(_) => claimed
+                        .iter()
+                        .for_each(|job| say(&format!("settled {}", job.job.id))),
                 }
             }
         };
@@ -66,7 +75,9 @@ fn eight_processes_settle_every_job_exactly_once_and_no_error_reaches_anybody() 
     // There is no file yet: they create it together.
     let file = folder.path().join("jobs.db");
     let began = monotonic();
-    let mut children: Vec<Child> = (0..PROCESSES).map(|_| Child::start("sharer", &file)).collect();
+    let mut children: Vec<Child> = (0..PROCESSES)
+        .map(|_| Child::start("sharer", &file))
+        .collect();
     let total = PROCESSES * BATCHES * BATCH;
     let mut settled: HashMap<String, usize> = HashMap::new();
     let mut enqueued = 0;
@@ -82,11 +93,21 @@ fn eight_processes_settle_every_job_exactly_once_and_no_error_reaches_anybody() 
     });
     children.iter_mut().for_each(Child::stop);
     children.iter_mut().for_each(Child::wait);
-    tell(&format!("{total} jobs by {PROCESSES} processes in {:?}", began.elapsed()));
+    tell(&format!(
+        "{total} jobs by {PROCESSES} processes in {:?}",
+        began.elapsed()
+    ));
     assert!(settled.values().all(|times| *times == 1));
     let client = stranger(&file);
-    let count = |sql: &str| client.query_row(sql, [], |row| row.get::<_, usize>(0)).expect("a count");
-    assert_eq!(count("SELECT count(*) FROM past WHERE state = 'c' AND attempt = 1 AND events = 1"), total);
+    let count = |sql: &str| {
+        client
+            .query_row(sql, [], |row| row.get::<_, usize>(0))
+            .expect("a count")
+    };
+    assert_eq!(
+        count("SELECT count(*) FROM past WHERE state = 'c' AND attempt = 1 AND events = 1"),
+        total
+    );
     assert_eq!(count("SELECT sum(completed) FROM queues"), total);
     drop(client);
     assert_whole(&file);

@@ -18,7 +18,10 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
     let patient = || {
         store_with(
             &file,
-            SqliteOptions { call_timeout: Duration::from_secs(600), ..SqliteOptions::default() },
+            SqliteOptions {
+                call_timeout: Duration::from_secs(600),
+                ..SqliteOptions::default()
+            },
         )
     };
     let (store, other) = (patient(), patient());
@@ -26,7 +29,9 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
     let mut hand = Hand::new(&store, "s");
     let claimed = hand.claim(&["a"], 10).await;
     let client = stranger(&file);
-    client.execute_batch("BEGIN IMMEDIATE; DELETE FROM jobs;").expect("held");
+    client
+        .execute_batch("BEGIN IMMEDIATE; DELETE FROM jobs;")
+        .expect("held");
     let began = monotonic();
     let done = AtomicUsize::new(0);
     let writes = async {
@@ -49,7 +54,13 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
         let (mut reads, mut slowest) = (0, Duration::ZERO);
         while began.elapsed() < Duration::from_secs(4) {
             let start = monotonic();
-            let page = store.list(&ListQuery { limit: 100, ..ListQuery::default() }).await.expect("listed");
+            let page = store
+                .list(&ListQuery {
+                    limit: 100,
+                    ..ListQuery::default()
+                })
+                .await
+                .expect("listed");
             assert_eq!(page.items.len(), 10);
             assert_eq!(store.leases(None).await.expect("listed").items.len(), 10);
             assert_eq!(other.counts().await.expect("counted").queues[0].running, 10);
@@ -59,7 +70,9 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         client.execute_batch("ROLLBACK").expect("freed");
-        tell(&format!("{reads} times three reads while the lock was held, the slowest in {slowest:?}"));
+        tell(&format!(
+            "{reads} times three reads while the lock was held, the slowest in {slowest:?}"
+        ));
     };
     tokio::join!(writes, reads);
     assert_whole(&file);
@@ -69,7 +82,10 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
 async fn a_lock_that_is_held_for_too_long_fails_calls_clearly_and_nothing_is_half_done() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
-    let options = SqliteOptions { call_timeout: Duration::from_secs(2), ..SqliteOptions::default() };
+    let options = SqliteOptions {
+        call_timeout: Duration::from_secs(2),
+        ..SqliteOptions::default()
+    };
     let (store, impatient) = (store(&file), store_with(&file, options));
     store.enqueue(&[job("a"), job("a")]).await.expect("taken");
     while impatient.prune().await.is_err() {}
@@ -81,14 +97,27 @@ async fn a_lock_that_is_held_for_too_long_fails_calls_clearly_and_nothing_is_hal
     let settlement = settlement(&claimed, Outcome::Completed { result: None });
     let (enqueued, settled, more) = tokio::join!(
         async { impatient.enqueue(&[job("b")]).await.map(drop) },
-        async { impatient.settle(std::slice::from_ref(&settlement)).await.map(drop) },
+        async {
+            impatient
+                .settle(std::slice::from_ref(&settlement))
+                .await
+                .map(drop)
+        },
         async { impatient.claim(&request).await.map(drop) },
     );
     // The first waits for the lock, the others for it.
     let answers = [enqueued, settled, more].map(Result::unwrap_err);
-    assert!(answers.iter().any(|error| matches!(error, StoreError::NotReady(_))), "{answers:?}");
+    assert!(
+        answers
+            .iter()
+            .any(|error| matches!(error, StoreError::NotReady(_))),
+        "{answers:?}"
+    );
     for error in answers {
-        assert!(matches!(error, StoreError::NotReady(_) | StoreError::Unreachable(_)), "{error:?}");
+        assert!(
+            matches!(error, StoreError::NotReady(_) | StoreError::Unreachable(_)),
+            "{error:?}"
+        );
         assert!(error.to_string().contains("another program"), "{error}");
     }
     client.execute_batch("ROLLBACK").expect("freed");

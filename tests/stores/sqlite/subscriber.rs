@@ -27,7 +27,10 @@ pub(crate) fn enqueuer(file: &Path, nudges: &Receiver<()>) {
             if nudges.recv().is_err() {
                 return;
             }
-            store.enqueue(&[job(&format!("kind{number}"))]).await.expect("taken");
+            store
+                .enqueue(&[job(&format!("kind{number}"))])
+                .await
+                .expect("taken");
             say(&SystemClock.boot_us().to_string());
         }
     });
@@ -44,7 +47,9 @@ struct Signal {
 /// Whether two wake-ups came sooner than polling alone can bring them. The second job is enqueued after the first wake-up, so it
 /// would need the next poll.
 fn outran_polling(signals: &[Signal]) -> bool {
-    signals.windows(2).any(|pair| pair[1].arrived_us - pair[0].asked_us < POLL_EVERY_US)
+    signals
+        .windows(2)
+        .any(|pair| pair[1].arrived_us - pair[0].asked_us < POLL_EVERY_US)
 }
 
 /// Lets another process enqueue one job after the other: at least [`SIGNALS`], and until they are enough.
@@ -58,24 +63,43 @@ async fn signals(are_enough: impl Fn(&[Signal]) -> bool) -> Vec<Signal> {
     child.expect("ready");
     let (mut signals, until) = (Vec::new(), monotonic() + 4 * PATIENCE);
     while signals.len() < SIGNALS || !are_enough(&signals) {
-        assert!(monotonic() < until, "not enough after {} signals: {:?}", signals.len(), signals.last());
+        assert!(
+            monotonic() < until,
+            "not enough after {} signals: {:?}",
+            signals.len(),
+            signals.last()
+        );
         let asked_us = SystemClock.boot_us();
         child.nudge();
-        let wake = tokio::time::timeout(PATIENCE, wakes.recv()).await.expect("a wake-up");
+        let wake = tokio::time::timeout(PATIENCE, wakes.recv())
+            .await
+            .expect("a wake-up");
         let arrived_us = SystemClock.boot_us();
-        let Some(Wake::Due { lane, .. }) = wake else { panic!("{wake:?}") };
+        let Some(Wake::Due { lane, .. }) = wake else {
+            panic!("{wake:?}")
+        };
         assert_eq!(lane.kind.as_str(), format!("kind{}", signals.len()));
         let enqueued_us = child.line().expect("it says when").parse().expect("a time");
-        signals.push(Signal { asked_us, enqueued_us, arrived_us });
+        signals.push(Signal {
+            asked_us,
+            enqueued_us,
+            arrived_us,
+        });
     }
     signals
 }
 
 fn tell_delays(how: &str, signals: &[Signal]) {
-    let mut delays: Vec<u64> =
-        signals.iter().map(|it| it.arrived_us.saturating_sub(it.enqueued_us)).collect();
+    let mut delays: Vec<u64> = signals
+        .iter()
+        .map(|it| it.arrived_us.saturating_sub(it.enqueued_us))
+        .collect();
     delays.sort_unstable();
-    tell(&format!("{how}: median {} us, slowest {} us", delays[delays.len() / 2], delays[delays.len() - 1]));
+    tell(&format!(
+        "{how}: median {} us, slowest {} us",
+        delays[delays.len() / 2],
+        delays[delays.len() - 1]
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,22 +109,50 @@ async fn an_enqueue_by_another_process_wakes() {
 
 /// Disables inotify for this thread and those that it starts.
 fn without_inotify() {
-    const ALLOW: libc::sock_filter =
-        libc::sock_filter { code: 0x06, jt: 0, jf: 0, k: libc::SECCOMP_RET_ALLOW };
-    const REFUSE: libc::sock_filter =
-        libc::sock_filter { code: 0x06, jt: 0, jf: 0, k: libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32 };
+    const ALLOW: libc::sock_filter = libc::sock_filter {
+        code: 0x06,
+        jt: 0,
+        jf: 0,
+        k: libc::SECCOMP_RET_ALLOW,
+    };
+    const REFUSE: libc::sock_filter = libc::sock_filter {
+        code: 0x06,
+        jt: 0,
+        jf: 0,
+        k: libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32,
+    };
     // Loads the number of the system call, and refuses one of them.
     let mut filter = [
-        libc::sock_filter { code: 0x20, jt: 0, jf: 0, k: 0 },
-        libc::sock_filter { code: 0x15, jt: 0, jf: 1, k: libc::SYS_inotify_init1 as u32 },
+        libc::sock_filter {
+            code: 0x20,
+            jt: 0,
+            jf: 0,
+            k: 0,
+        },
+        libc::sock_filter {
+            code: 0x15,
+            jt: 0,
+            jf: 1,
+            k: libc::SYS_inotify_init1 as u32,
+        },
         REFUSE,
         ALLOW,
     ];
-    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    let program = libc::sock_fprog {
+        len: filter.len() as u16,
+        filter: filter.as_mut_ptr(),
+    };
     // SAFETY: the program outlives the calls, which affect this thread alone and those that it starts.
     unsafe {
         assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
-        assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program), 0);
+        assert_eq!(
+            libc::prctl(
+                libc::PR_SET_SECCOMP,
+                libc::SECCOMP_MODE_FILTER,
+                &raw const program
+            ),
+            0
+        );
         assert_eq!(libc::inotify_init1(0), -1, "there is no inotify");
     }
 }
@@ -137,7 +189,9 @@ pub(crate) fn idler(file: &Path) {
         let store = quick_store(file);
         let mut wakes = store.wakes();
         store.enqueue(&[job("a")]).await.expect("taken");
-        while let Ok(Some(_)) = tokio::time::timeout(Duration::from_millis(200), wakes.recv()).await {}
+        while let Ok(Some(_)) = tokio::time::timeout(Duration::from_millis(200), wakes.recv()).await
+        {
+        }
         let before = spent();
         tokio::time::sleep(WATCHED).await;
         say(&(spent() - before).to_string());
@@ -152,9 +206,16 @@ pub(crate) fn idler(file: &Path) {
 fn a_listener_of_an_idle_store_costs_next_to_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut child = Child::start("idler", &folder.path().join("jobs.db"));
-    let spent: u64 = child.line().expect("it measures").parse().expect("a number");
+    let spent: u64 = child
+        .line()
+        .expect("it measures")
+        .parse()
+        .expect("a number");
     child.stop();
     let part = spent as f64 / WATCHED.as_micros() as f64;
-    tell(&format!("an idle store with a listener: {:.2} % of a core", 100.0 * part));
+    tell(&format!(
+        "an idle store with a listener: {:.2} % of a core",
+        100.0 * part
+    ));
     assert!(part < 0.1, "{spent} us");
 }

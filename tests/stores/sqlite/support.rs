@@ -21,7 +21,13 @@ pub(crate) fn store(path: &Path) -> SqliteStore {
 
 /// The store in a file, without waiting for the disk, for tests that don't need it.
 pub(crate) fn quick_store(path: &Path) -> SqliteStore {
-    store_with(path, SqliteOptions { durability: Durability::Normal, ..SqliteOptions::default() })
+    store_with(
+        path,
+        SqliteOptions {
+            durability: Durability::Normal,
+            ..SqliteOptions::default()
+        },
+    )
 }
 
 pub(crate) fn store_with(path: &Path, options: SqliteOptions) -> SqliteStore {
@@ -38,8 +44,9 @@ pub(crate) fn stranger(path: &Path) -> Connection {
 /// Checks that the database and the store's data in it are intact.
 pub(crate) fn assert_whole(path: &Path) {
     let client = stranger(path);
-    let verdict: String =
-        client.query_row("PRAGMA integrity_check", [], |row| row.get(0)).expect("the check answers");
+    let verdict: String = client
+        .query_row("PRAGMA integrity_check", [], |row| row.get(0))
+        .expect("the check answers");
     assert_eq!(verdict, "ok");
     assert_eq!(audit(&client), Vec::<String>::new());
 }
@@ -69,11 +76,16 @@ pub(crate) fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
 /// Ends a store, and waits until its file is closed.
 pub(crate) fn close(store: SqliteStore, path: &Path) {
     drop(store);
-    eventually("the store closes its file", || !beside(path, "-wal").exists());
+    eventually("the store closes its file", || {
+        !beside(path, "-wal").exists()
+    });
 }
 
 /// Prints a line for people who read the output of the tests.
-#[allow(clippy::print_stdout, reason = "a measurement, for who wants to see it")]
+#[allow(
+    clippy::print_stdout,
+    reason = "a measurement, for who wants to see it"
+)]
 pub(crate) fn tell(text: &str) {
     println!("{text}");
 }

@@ -19,19 +19,32 @@ async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
     let store = quick_store(&file);
     let mut longest = 0;
     let mut look = || longest = longest.max(bytes_of(&log));
-    let small = NewJob { payload: Bytes::from(vec![b'x'; 1_000]), ..job("a") };
+    let small = NewJob {
+        payload: Bytes::from(vec![b'x'; 1_000]),
+        ..job("a")
+    };
     for _ in 0..JOBS / BATCH_MAX {
-        store.enqueue(&vec![small.clone(); BATCH_MAX]).await.expect("taken");
+        store
+            .enqueue(&vec![small.clone(); BATCH_MAX])
+            .await
+            .expect("taken");
         look();
     }
     let mut hand = Hand::new(&store, "s");
-    let keep = Retention { age_ms: Some(1), count: None, bytes: None };
+    let keep = Retention {
+        age_ms: Some(1),
+        count: None,
+        bytes: None,
+    };
     let mut done = 0;
     while done < JOBS {
         let claimed = hand.claim(&["a"], BATCH_MAX).await;
         let settlements: Vec<Settlement> = claimed
             .iter()
-            .map(|job| Settlement { retention: keep, ..settlement(job, Outcome::Completed { result: None }) })
+            .map(|job| Settlement {
+                retention: keep,
+                ..settlement(job, Outcome::Completed { result: None })
+            })
             .collect();
         hand.settle_all(&settlements).await;
         done += claimed.len();

@@ -3,7 +3,9 @@
 use hourhand_core::effects::{Effects, Progress, StateChange, StateEffects};
 use hourhand_core::job::State;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{Disposition, KindMinute, LogWrite, SessionId, Settled, Settlement, StoredToken};
+use hourhand_store::{
+    Disposition, KindMinute, LogWrite, SessionId, Settled, Settlement, StoredToken,
+};
 use rusqlite::Connection;
 
 use crate::conformance::fixture::{Hand, id, job_ref, job_with_id, name, settlement, view};
@@ -67,12 +69,17 @@ const COPIED_MEANWHILE: &str = "
 async fn the_manual_names_this_version() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
-    store(&file).enqueue(&[job_with_id("a", "a")]).await.expect("enqueued");
+    store(&file)
+        .enqueue(&[job_with_id("a", "a")])
+        .await
+        .expect("enqueued");
     let version: u32 = Connection::open(&file)
         .and_then(|client| client.query_row("PRAGMA user_version", [], |row| row.get(0)))
         .expect("a version");
-    let (formats, backup) =
-        (include_str!("../../../docs/operate/downgrade.md"), include_str!("../../../docs/operate/backup.md"));
+    let (formats, backup) = (
+        include_str!("../../../docs/operate/downgrade.md"),
+        include_str!("../../../docs/operate/backup.md"),
+    );
     assert!(formats.contains(&format!("| SQLite schema | {version} |")));
     assert!(backup.contains(&format!("`{version}` is the schema")));
     assert!(backup.contains(&format!("PRAGMA user_version = {version};")));
@@ -107,20 +114,48 @@ async fn open_and_go_on(version: usize) {
     // A program that has it open continues to work.
     let old = stranger(&file);
     let store_now = store(&file);
-    assert_eq!(store_now.doctor(false).await, Ok(vec![]), "before anything has made it a new one");
-    let kept = store_now.enqueue(&[job_with_id("a", "done")]).await.expect("taken");
+    assert_eq!(
+        store_now.doctor(false).await,
+        Ok(vec![]),
+        "before anything has made it a new one"
+    );
+    let kept = store_now
+        .enqueue(&[job_with_id("a", "done")])
+        .await
+        .expect("taken");
     assert_eq!(kept[0].disposition, Disposition::Kept);
-    let version: u32 = client.query_row("PRAGMA user_version", [], |row| row.get(0)).expect("a version");
+    let version: u32 = client
+        .query_row("PRAGMA user_version", [], |row| row.get(0))
+        .expect("a version");
     assert_eq!(version, 11);
-    let token = StoredToken { name: name("shop"), record: "{}".to_owned() };
+    let token = StoredToken {
+        name: name("shop"),
+        record: "{}".to_owned(),
+    };
     assert_eq!(store_now.add_token(&token).await, Ok(true));
     assert_eq!(store_now.tokens().await, Ok(vec![token]));
     let minute = store_now.counts().await.expect("counts").now_ms / 60_000;
-    let runs = [KindMinute { outcomes: [1; 7], ..KindMinute::new(minute, "a", "0123456789ab") }];
-    assert_eq!(store_now.count_runs(&SessionId("s".into()), 1, &runs).await, Ok(()));
+    let runs = [KindMinute {
+        outcomes: [1; 7],
+        ..KindMinute::new(minute, "a", "0123456789ab")
+    }];
+    assert_eq!(
+        store_now.count_runs(&SessionId("s".into()), 1, &runs).await,
+        Ok(())
+    );
     assert_eq!(store_now.runs_since(minute).await, Ok(runs.to_vec()));
-    assert_eq!(view(&store_now, &id("waits")).await.job.payload, &b"\x00\xff"[..]);
-    assert_eq!(store_now.logs(&job_ref("a", "retried")).await.expect("logs")[0].text, "the first attempt");
+    assert_eq!(
+        view(&store_now, &id("waits")).await.job.payload,
+        &b"\x00\xff"[..]
+    );
+    assert_eq!(
+        store_now
+            .logs(&job_ref("a", "retried"))
+            .await
+            .expect("logs")[0]
+            .text,
+        "the first attempt"
+    );
     old.execute_batch(ENDED_MEANWHILE).expect("written");
     assert_eq!(view(&store_now, &id("ended")).await.state, State::Dead);
     assert_eq!(store_now.counts().await.expect("counts").queues[0].dead, 1);
@@ -134,28 +169,55 @@ async fn open_and_go_on(version: usize) {
     let claimed = hand.claim(&["a"], 5).await;
     let got: Vec<&str> = claimed.iter().map(|c| c.job.id.as_str()).collect();
     assert_eq!(got, ["waits", "retried"]);
-    let progress = Some(Progress { percent: 50, message: "half".to_owned() });
+    let progress = Some(Progress {
+        percent: 50,
+        message: "half".to_owned(),
+    });
     let lease = claimed[1].lease.clone();
-    let write = LogWrite { lease, attempt: claimed[1].attempt, text: String::new(), progress };
-    assert_eq!(store_now.write_logs(&[write]).await, Ok(vec![Settled::Done]));
-    assert_eq!(view(&store_now, &id("retried")).await.progress.expect("progress").percent, 50);
+    let write = LogWrite {
+        lease,
+        attempt: claimed[1].attempt,
+        text: String::new(),
+        progress,
+    };
+    assert_eq!(
+        store_now.write_logs(&[write]).await,
+        Ok(vec![Settled::Done])
+    );
+    assert_eq!(
+        view(&store_now, &id("retried"))
+            .await
+            .progress
+            .expect("progress")
+            .percent,
+        50
+    );
     let state = StateEffects {
         reads: vec![("k".to_owned(), 0)],
         changes: vec![("k".to_owned(), StateChange::Add(1))],
         ..StateEffects::unbounded(name("b"))
     };
-    let effects = Effects { children: vec![job_with_id("a", "child")], state: Some(state) };
+    let effects = Effects {
+        children: vec![job_with_id("a", "child")],
+        state: Some(state),
+    };
     let committing = Settlement {
         effects: Some(Box::new(effects)),
         ..settlement(&claimed[0], Outcome::Completed { result: None })
     };
-    assert_eq!(store_now.settle(&[committing]).await, Ok(vec![Settled::Done]));
+    assert_eq!(
+        store_now.settle(&[committing]).await,
+        Ok(vec![Settled::Done])
+    );
     assert_eq!(view(&store_now, &id("child")).await.state, State::Ready);
     assert_eq!(store_now.doctor(false).await, Ok(vec![]));
     drop(hand);
     close(store_now, &file);
     let again = store(&file);
-    let found = again.read_state(&name("b"), &["k".to_owned()]).await.expect("read");
+    let found = again
+        .read_state(&name("b"), &["k".to_owned()])
+        .await
+        .expect("read");
     assert_eq!(found.values[0].as_ref().expect("an entry").value, &b"1"[..]);
     drop(again);
     assert_whole(&file);

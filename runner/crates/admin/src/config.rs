@@ -40,7 +40,9 @@ use machine::Machine;
 use reader::Reader;
 pub use spool::SpoolSettings;
 pub use store::{StoreSettings, StoreUrl};
-use values::{concurrency, dir, dir_or_off, memory_total, names, on_or_off, percent, runner_name, seconds};
+use values::{
+    concurrency, dir, dir_or_off, memory_total, names, on_or_off, percent, runner_name, seconds,
+};
 
 /// The default namespace.
 pub const NAMESPACE_DEFAULT: &str = "hourhand";
@@ -53,10 +55,18 @@ impl LogSettings {
     pub fn resolve(layers: &Layers, level: &str, format: LogFormat) -> Result<Self, Problems> {
         let mut reader = Reader::new(layers);
         // Directives have names of modules, and stay as they are.
-        let lower = |text: &str| if text.contains('=') { text.to_owned() } else { text.to_lowercase() };
+        let lower = |text: &str| {
+            if text.contains('=') {
+                text.to_owned()
+            } else {
+                text.to_lowercase()
+            }
+        };
         let filter = reader.given("log", |text| telemetry::checked_filter(&lower(text)));
         let filter = filter.unwrap_or_else(|| level.to_owned());
-        let format = reader.given("log_format", |text| lower(text).parse()).unwrap_or(format);
+        let format = reader
+            .given("log_format", |text| lower(text).parse())
+            .unwrap_or(format);
         reader.problems.or(Self { filter, format })
     }
 }
@@ -72,7 +82,10 @@ pub struct RetentionSettings {
 
 impl Default for RetentionSettings {
     fn default() -> Self {
-        Self { finished: Retention::FINISHED, dead: Retention::DEAD }
+        Self {
+            finished: Retention::FINISHED,
+            dead: Retention::DEAD,
+        }
     }
 }
 
@@ -139,10 +152,15 @@ impl RunSettings {
         let r = &mut reader;
         let lease = r.value("lease", |text| seconds(text, LEASE_MIN.as_secs()..=3_600));
         let state_dir = read_state_dir(r, machine);
-        let name = r.given("name", runner_name).unwrap_or_else(|| machine.runner_name());
+        let name = r
+            .given("name", runner_name)
+            .unwrap_or_else(|| machine.runner_name());
         let proxy = proxy::read(r);
         let settings = Self {
-            store: StoreSettings { lease: Some(lease), ..store::read(r) },
+            store: StoreSettings {
+                lease: Some(lease),
+                ..store::read(r)
+            },
             deploy: deploy::read_for_runner(r),
             handlers: r.value("handlers", dir),
             handlers_scan: r.value("handlers_scan", |text| seconds(text, 1..=3_600)),
@@ -160,7 +178,9 @@ impl RunSettings {
             share: r.value("share", percent),
             until_idle,
             retention: read_retention(r),
-            memory_bytes_total: r.given("memory_total", memory_total).unwrap_or(machine.memory_bytes / 2),
+            memory_bytes_total: r
+                .given("memory_total", memory_total)
+                .unwrap_or(machine.memory_bytes / 2),
             cache_dir: read_cache_dir(r, machine),
             spool: spool::read(r, &state_dir),
             http: http::read(r),
@@ -198,7 +218,10 @@ pub fn all_problems(layers: &Layers, machine: &Machine) -> Problems {
 ///
 /// # Errors
 /// When a setting is wrong.
-pub fn handlers(layers: &Layers, machine: &Machine) -> Result<(PathBuf, Option<PathBuf>), Problems> {
+pub fn handlers(
+    layers: &Layers,
+    machine: &Machine,
+) -> Result<(PathBuf, Option<PathBuf>), Problems> {
     let mut reader = Reader::new(layers);
     let handlers = reader.value("handlers", dir);
     let cache_dir = read_cache_dir(&mut reader, machine);
@@ -221,7 +244,9 @@ pub fn http(layers: &Layers, machine: &Machine) -> Result<(HttpSettings, PathBuf
 /// # Errors
 /// When this setting is wrong. Problems of other settings are left to those who read them.
 pub fn private_volumes(layers: &Layers) -> Result<bool, Problems> {
-    let Some(found) = layers.find("private_volumes") else { return Ok(false) };
+    let Some(found) = layers.find("private_volumes") else {
+        return Ok(false);
+    };
     on_or_off(&found.text).map_err(|why| Problems::one(format!("{}: {why}", found.origin)))
 }
 
@@ -236,11 +261,15 @@ pub fn retention(layers: &Layers) -> Result<RetentionSettings, Problems> {
 }
 
 fn read_cache_dir(reader: &mut Reader<'_>, machine: &Machine) -> Option<PathBuf> {
-    reader.given("cache_dir", dir_or_off).unwrap_or_else(|| Some(machine.cache_dir.clone()))
+    reader
+        .given("cache_dir", dir_or_off)
+        .unwrap_or_else(|| Some(machine.cache_dir.clone()))
 }
 
 fn read_state_dir(reader: &mut Reader<'_>, machine: &Machine) -> PathBuf {
-    reader.given("state_dir", dir).unwrap_or_else(|| machine.state_dir.clone())
+    reader
+        .given("state_dir", dir)
+        .unwrap_or_else(|| machine.state_dir.clone())
 }
 
 fn read_retention(reader: &mut Reader<'_>) -> RetentionSettings {

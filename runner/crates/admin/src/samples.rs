@@ -80,7 +80,10 @@ pub fn sample() -> JobView {
             enqueued_ms: 1_796_115_600_000,
             max_attempts: None,
             timeout_ms: None,
-            meta: vec![("b".to_owned(), "1".to_owned()), ("a".to_owned(), "2".to_owned())],
+            meta: vec![
+                ("b".to_owned(), "1".to_owned()),
+                ("a".to_owned(), "2".to_owned()),
+            ],
             traceparent: None,
             source: "cli:me@here".to_owned(),
             payload: Bytes::from_static(b" {\"a\": 1,\"a\":[]} \n"),

@@ -54,11 +54,18 @@ fn redis_options(settings: &StoreSettings) -> RedisOptions {
 fn open(settings: &StoreSettings, is_second: bool) -> Result<Arc<dyn Store>, StoreError> {
     let (url, namespace) = (&settings.url, &settings.namespace);
     let Some(file) = url.file() else {
-        let options = RedisOptions { is_second, ..redis_options(settings) };
+        let options = RedisOptions {
+            is_second,
+            ..redis_options(settings)
+        };
         if url.is_cluster() {
-            return Ok(Arc::new(ClusterStore::connect_to(&url.redis, namespace, options)?));
+            return Ok(Arc::new(ClusterStore::connect_to(
+                &url.redis, namespace, options,
+            )?));
         }
-        return Ok(Arc::new(RedisStore::connect_to(&url.redis, namespace, options)?));
+        return Ok(Arc::new(RedisStore::connect_to(
+            &url.redis, namespace, options,
+        )?));
     };
     let options = SqliteOptions {
         durability: settings.durability,
@@ -71,7 +78,11 @@ fn open(settings: &StoreSettings, is_second: bool) -> Result<Arc<dyn Store>, Sto
 
 /// The spool that the settings name. Touches nothing.
 pub fn spool(settings: &SpoolSettings) -> Spool {
-    let options = SpoolOptions { jobs: settings.jobs, bytes: settings.bytes, ..SpoolOptions::default() };
+    let options = SpoolOptions {
+        jobs: settings.jobs,
+        bytes: settings.bytes,
+        ..SpoolOptions::default()
+    };
     Spool::new(&settings.dir, options)
 }
 
@@ -81,7 +92,9 @@ pub fn spool(settings: &SpoolSettings) -> Spool {
 /// All secrets that cannot be read.
 pub fn operator(settings: &OperatorSettings) -> Result<Operator, Problems> {
     let variable = |name: &str| std::env::var(name).ok();
-    Ok(settings.resolve(variable, secret_source::read_file)?.with_real_dirs(|dir| std::fs::canonicalize(dir)))
+    Ok(settings
+        .resolve(variable, secret_source::read_file)?
+        .with_real_dirs(|dir| std::fs::canonicalize(dir)))
 }
 
 /// The same for a runner, which also needs the URL of each database.
@@ -98,7 +111,10 @@ pub fn operator_for_runner(settings: &OperatorSettings) -> Result<Operator, Prob
             Err(why) => problems.push(format!("databases.{name}.url: {why}")),
         }
     }
-    Ok(Operator { databases, ..problems.or(operator)?? })
+    Ok(Operator {
+        databases,
+        ..problems.or(operator)??
+    })
 }
 
 /// The same for tests of handlers: they need no database of the settings.
@@ -106,12 +122,18 @@ pub fn operator_for_runner(settings: &OperatorSettings) -> Result<Operator, Prob
 /// # Errors
 /// All secrets that cannot be read.
 pub fn operator_for_tests(settings: &OperatorSettings) -> Result<Operator, Problems> {
-    Ok(Operator { is_offline: true, ..operator(settings)? })
+    Ok(Operator {
+        is_offline: true,
+        ..operator(settings)?
+    })
 }
 
 /// The same for replays: they need no secret that is missing here.
 pub fn operator_for_replays(settings: &OperatorSettings) -> Operator {
-    Operator { stands_in: true, ..operator_with_known_secrets(settings) }
+    Operator {
+        stands_in: true,
+        ..operator_with_known_secrets(settings)
+    }
 }
 
 /// The same with the secrets that can be read here, so that one of the wrong form is found.
@@ -119,7 +141,11 @@ pub fn operator_with_known_secrets(settings: &OperatorSettings) -> Operator {
     let variable = |name: &str| std::env::var(name).ok();
     // A named pipe would block.
     let file = |path: &Path| {
-        if path.is_file() { secret_source::read_file(path) } else { Err(std::io::ErrorKind::NotFound.into()) }
+        if path.is_file() {
+            secret_source::read_file(path)
+        } else {
+            Err(std::io::ErrorKind::NotFound.into())
+        }
     };
     let (operator, _) = settings.resolve_some(variable, file);
     operator.with_real_dirs(|dir| std::fs::canonicalize(dir))
@@ -128,12 +154,17 @@ pub fn operator_with_known_secrets(settings: &OperatorSettings) -> Operator {
 /// The same without secrets, for a command that runs no jobs.
 pub fn operator_without_secrets(settings: &OperatorSettings) -> Operator {
     let variable = |name: &str| std::env::var(name).ok();
-    settings.without_secrets(variable).with_real_dirs(|dir| std::fs::canonicalize(dir))
+    settings
+        .without_secrets(variable)
+        .with_real_dirs(|dir| std::fs::canonicalize(dir))
 }
 
 /// The largest memory of a handler, in bytes, for which the sandbox's pool is made.
 pub fn memory_bytes_max(operator: &OperatorSettings) -> u64 {
-    operator.limits.memory_bytes.unwrap_or(hourhand_sandbox::Limits::default().memory_bytes)
+    operator
+        .limits
+        .memory_bytes
+        .unwrap_or(hourhand_sandbox::Limits::default().memory_bytes)
 }
 
 /// Checks that there is a handlers directory, for a clear message before anything starts.

@@ -17,14 +17,22 @@ pub fn cause(job: &NewJob, holder: Option<&JobView>) -> Option<&'static str> {
 
 /// The whole message.
 pub fn text(job: &NewJob, answer: &Enqueued, holder: Option<&JobView>) -> String {
-    let state =
-        holder.filter(|view| view.state == answer.state).map_or(answer.state.as_str(), JobView::state_word);
-    let other = holder.map(|view| &view.job.kind).filter(|kind| **kind != job.kind);
-    let kinds = other.map(|kind| format!(", of kind {kind} and not {}", job.kind)).unwrap_or_default();
+    let state = holder
+        .filter(|view| view.state == answer.state)
+        .map_or(answer.state.as_str(), JobView::state_word);
+    let other = holder
+        .map(|view| &view.job.kind)
+        .filter(|kind| **kind != job.kind);
+    let kinds = other
+        .map(|kind| format!(", of kind {kind} and not {}", job.kind))
+        .unwrap_or_default();
     let refused = match (cause(job, holder), job.on_conflict) {
         (Some(cause), _) => format!("not enqueued, because {cause}"),
         (None, OnConflict::Reject) => "not enqueued, because on_conflict is reject".to_owned(),
         (None, how) => format!("cannot {} it", how.as_str()),
     };
-    format!("{} exists in queue {} and is {state}{kinds}: {refused}", answer.id, job.queue)
+    format!(
+        "{} exists in queue {} and is {state}{kinds}: {refused}",
+        answer.id, job.queue
+    )
 }

@@ -55,19 +55,29 @@ impl EnqueueStore for Arc<dyn Store> {
     }
 
     async fn backdate(&self, jobs: &[&NewJob]) -> Result<(), StoreError> {
-        let (now_ms, mut late) = (self.counts_of(Counted::None).await?.now_ms, BTreeMap::<_, Vec<_>>::new());
+        let (now_ms, mut late) = (
+            self.counts_of(Counted::None).await?.now_ms,
+            BTreeMap::<_, Vec<_>>::new(),
+        );
         for (job, id) in jobs.iter().filter_map(|job| Some((job, job.id.as_ref()?))) {
-            let Some(view) = EnqueueStore::find(self, &job.queue, id).await? else { continue };
+            let Some(view) = EnqueueStore::find(self, &job.queue, id).await? else {
+                continue;
+            };
             let (accepted_ms, due_ms) = job.times(now_ms);
             let late_ms = view.job.enqueued_ms.saturating_sub(accepted_ms);
-            let is_as_sent =
-                view.history.len() == 1 && view.job.key() == job.key() && view.job.payload == job.payload;
+            let is_as_sent = view.history.len() == 1
+                && view.job.key() == job.key()
+                && view.job.payload == job.payload;
             if is_as_sent && late_ms > 0 && view.due_ms == due_ms + late_ms {
-                late.entry(due_ms).or_default().push(JobRef { queue: view.job.queue, id: view.job.id });
+                late.entry(due_ms).or_default().push(JobRef {
+                    queue: view.job.queue,
+                    id: view.job.id,
+                });
             }
         }
         for (due_ms, jobs) in late {
-            self.change(&jobs, Change::Reschedule(Due::At(due_ms)), "spool").await?;
+            self.change(&jobs, Change::Reschedule(Due::At(due_ms)), "spool")
+                .await?;
         }
         Ok(())
     }
@@ -90,14 +100,23 @@ pub(super) fn pending(jobs: &[NewJob]) -> Vec<PendingJob> {
     let later = |at: usize, job: &NewJob| {
         let same = |other: &&NewJob| other.queue == job.queue && other.id == job.id;
         let marked = |other: &&NewJob| other.on_conflict != OnConflict::Keep;
-        jobs[at + 1..].iter().filter(same).filter(marked).map(|other| other.source.clone()).collect()
+        jobs[at + 1..]
+            .iter()
+            .filter(same)
+            .filter(marked)
+            .map(|other| other.source.clone())
+            .collect()
     };
     jobs.iter()
         .enumerate()
         .map(|(at, job)| PendingJob {
             job: job.clone(),
             unsure: false,
-            later: if job.on_conflict == OnConflict::Keep { Vec::new() } else { later(at, job) },
+            later: if job.on_conflict == OnConflict::Keep {
+                Vec::new()
+            } else {
+                later(at, job)
+            },
         })
         .collect()
 }
@@ -114,7 +133,10 @@ pub(super) struct ReplyTime {
 impl ReplyTime {
     /// From now on.
     pub(super) fn of(silence: Duration) -> Self {
-        Self { until: monotonic() + silence, silence }
+        Self {
+            until: monotonic() + silence,
+            silence,
+        }
     }
 
     /// The result of `call`, or `None` after a timeout.
@@ -140,8 +162,13 @@ pub(super) async fn deliver(
     time: ReplyTime,
 ) -> Result<Vec<Enqueued>, StoreError> {
     let call = async {
-        let spooled = pending.iter().filter(|item| item.unsure && item.job.age_ms > 0).map(|item| &item.job);
-        let ordered: Vec<_> = spooled.filter(|job| matches!(job.key(), Some(Key::Ordering(_)))).collect();
+        let spooled = pending
+            .iter()
+            .filter(|item| item.unsure && item.job.age_ms > 0)
+            .map(|item| &item.job);
+        let ordered: Vec<_> = spooled
+            .filter(|job| matches!(job.key(), Some(Key::Ordering(_))))
+            .collect();
         // A user of Redis who may only enqueue must still get rid of the jobs.
         if !ordered.is_empty()
             && let Err(error) = store.backdate(&ordered).await
@@ -150,7 +177,10 @@ pub(super) async fn deliver(
             return Err(error);
         }
         let looks: Vec<_> = pending.iter().map(|item| is_there(store, item)).collect();
-        let looks: Vec<Look> = stream::iter(looks).buffered(FINDS_AT_ONCE).try_collect().await?;
+        let looks: Vec<Look> = stream::iter(looks)
+            .buffered(FINDS_AT_ONCE)
+            .try_collect()
+            .await?;
         let mut jobs: Vec<NewJob> = pending.iter().map(|item| item.job.clone()).collect();
         for (job, look) in jobs.iter_mut().zip(&looks) {
             match look {
@@ -163,14 +193,23 @@ pub(super) async fn deliver(
         }
         let mut answers = store.enqueue(&jobs).await?;
         if answers.len() != jobs.len() {
-            return Err(StoreError::Refused("the store answered for other jobs".to_owned()));
+            return Err(StoreError::Refused(
+                "the store answered for other jobs".to_owned(),
+            ));
         }
-        for (answer, _) in answers.iter_mut().zip(looks).filter(|(_, look)| *look == Look::There) {
+        for (answer, _) in answers
+            .iter_mut()
+            .zip(looks)
+            .filter(|(_, look)| *look == Look::There)
+        {
             answer.disposition = Disposition::Created;
         }
         Ok(answers)
     };
-    let sent = time.wait(store, call).await.unwrap_or_else(|| Err(no_answer(store, time.silence)));
+    let sent = time
+        .wait(store, call)
+        .await
+        .unwrap_or_else(|| Err(no_answer(store, time.silence)));
     sent.inspect_err(|error| {
         if error.is_unsure() {
             pending.iter_mut().for_each(|item| item.unsure = true);
@@ -204,7 +243,9 @@ async fn is_there(store: &dyn EnqueueStore, item: &PendingJob) -> Result<Look, S
     // The mark in its source is unique (`prepare`).
     let there = store.find(&job.queue, id).await?;
     Ok(match there {
-        Some(there) if there.job.source == job.source || later.contains(&there.job.source) => Look::There,
+        Some(there) if there.job.source == job.source || later.contains(&there.job.source) => {
+            Look::There
+        }
         Some(there) if !there.state.is_finished() => Look::New,
         _ if *unsure => Look::MayHaveRun,
         _ => Look::New,
@@ -213,5 +254,8 @@ async fn is_there(store: &dyn EnqueueStore, item: &PendingJob) -> Result<Look, S
 
 fn no_answer(store: &dyn EnqueueStore, within: Duration) -> StoreError {
     let seconds = (within.as_secs_f32() * 10.0).round() / 10.0;
-    StoreError::Unreachable(format!("no answer from {} within {seconds} s", store.address()))
+    StoreError::Unreachable(format!(
+        "no answer from {} within {seconds} s",
+        store.address()
+    ))
 }

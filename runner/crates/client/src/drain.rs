@@ -66,7 +66,15 @@ pub(super) async fn drain(
     });
     let drainer = Arc::new(drainer.await?.ok_or(DrainError::Busy)?);
     let (drained, refusals) = (Drained::default(), Refusals::default());
-    let mut drain = Drain { store, spool, drainer, until, reply_max, drained, refusals };
+    let mut drain = Drain {
+        store,
+        spool,
+        drainer,
+        until,
+        reply_max,
+        drained,
+        refusals,
+    };
     drain.run().await?;
     if drain.drained.sent > 0 {
         // The store answers again: forget its earlier failures.
@@ -125,9 +133,15 @@ impl Drain<'_> {
         let (mut size, mut size_max) = (1, BATCH_MAX);
         loop {
             let after = self.refusals.after;
-            let mut batch = self.on_spool(move |spool, drainer| spool.next(drainer, after, size_max)).await?;
+            let mut batch = self
+                .on_spool(move |spool, drainer| spool.next(drainer, after, size_max))
+                .await?;
             let has_timed_out = size == 1 && size_max < BATCH_MAX;
-            batch.truncate(if has_timed_out { 1 } else { size.max(inseparable(&batch)) });
+            batch.truncate(if has_timed_out {
+                1
+            } else {
+                size.max(inseparable(&batch))
+            });
             if batch.is_empty() {
                 return Ok(());
             }
@@ -160,9 +174,18 @@ impl Drain<'_> {
     /// Sends a batch, and records the result in the spool.
     async fn send(&mut self, batch: Vec<Waiting>) -> Result<Result<(), StoreError>, SpoolError> {
         let mut result = BatchResult::default();
-        let (mut keys, mut pending) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        let (mut keys, mut pending) = (
+            Vec::with_capacity(batch.len()),
+            Vec::with_capacity(batch.len()),
+        );
         let last = batch.last().map_or(0, |last| last.key.place());
-        for Waiting { key, job, unsure, later } in batch {
+        for Waiting {
+            key,
+            job,
+            unsure,
+            later,
+        } in batch
+        {
             match job {
                 // An earlier job of its queue is refused: the order stays.
                 Ok(job) if self.refusals.queues.contains(&job.queue) => {}
@@ -170,7 +193,9 @@ impl Drain<'_> {
                     keys.push(key);
                     pending.push(PendingJob { job, unsure, later });
                 }
-                Err(problem) => result.refused.push((key, format!("its row is damaged: {problem}"))),
+                Err(problem) => result
+                    .refused
+                    .push((key, format!("its row is damaged: {problem}"))),
             }
         }
         // Some jobs must not simply be sent twice. They are marked first, as this process may crash after the store has
@@ -184,12 +209,15 @@ impl Drain<'_> {
         if sent.is_ok() && both.all(|(key, item)| settled.contains(key) || is_refused(item)) {
             self.refusals.after = last;
         }
-        let not_taken = unmarked(&keys, &pending).filter(|key| !settled.contains(key)).collect();
+        let not_taken = unmarked(&keys, &pending)
+            .filter(|key| !settled.contains(key))
+            .collect();
         self.mark(not_taken, false).await?;
         self.drained.sent += result.done.len() as u64;
         self.drained.set_aside += result.refused.len() as u64;
         let BatchResult { done, refused } = result;
-        self.on_spool(move |spool, drainer| spool.settle(drainer, &done, &refused)).await?;
+        self.on_spool(move |spool, drainer| spool.settle(drainer, &done, &refused))
+            .await?;
         Ok(sent)
     }
 
@@ -198,7 +226,8 @@ impl Drain<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.on_spool(move |spool, drainer| spool.unsure(drainer, &keys, unsure)).await
+        self.on_spool(move |spool, drainer| spool.unsure(drainer, &keys, unsure))
+            .await
     }
 
     /// Delivers a batch. If the store refuses it, maybe because of a single job, its jobs go one by one while there is
@@ -252,7 +281,9 @@ fn inseparable(page: &[Waiting]) -> usize {
     for (at, row) in page.iter().enumerate() {
         let Ok(job) = &row.job else { continue };
         let due_ms = job.times(now_ms).1;
-        let Some(Key::Ordering(key)) = job.key().filter(|_| due_ms <= now_ms) else { continue };
+        let Some(Key::Ordering(key)) = job.key().filter(|_| due_ms <= now_ms) else {
+            continue;
+        };
         match latest.entry((&job.queue, key)).or_insert(0) {
             latest_ms if due_ms < *latest_ms => rows = at + 1,
             latest_ms => *latest_ms = due_ms,
@@ -287,7 +318,9 @@ async fn settle(
         return;
     }
     let holder = store.find(&job.queue, &answer.id).await.ok().flatten();
-    if *unsure && job.on_conflict == OnConflict::Reschedule && conflict::cause(job, holder.as_ref()).is_none()
+    if *unsure
+        && job.on_conflict == OnConflict::Reschedule
+        && conflict::cause(job, holder.as_ref()).is_none()
     {
         // A reschedule leaves no mark on the job. Most likely it was done, and the job started when it was due.
         tracing::warn!(

@@ -72,8 +72,11 @@ impl EnqueueStore for FakeStore {
             }
             Behaviour::RefusesSome => self.take(jobs),
             Behaviour::SlowAt(calls) => {
-                *self.behaviour.lock() =
-                    if calls == 1 { Behaviour::Up } else { Behaviour::SlowAt(calls - 1) };
+                *self.behaviour.lock() = if calls == 1 {
+                    Behaviour::Up
+                } else {
+                    Behaviour::SlowAt(calls - 1)
+                };
                 if calls == 1 {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
@@ -83,7 +86,10 @@ impl EnqueueStore for FakeStore {
             Behaviour::Silent => std::future::pending().await,
             Behaviour::Refuses => Err(StoreError::Refused("not you".to_owned())),
             Behaviour::Slow if jobs.len() == 1 => self.take(jobs),
-            Behaviour::LosesReply | Behaviour::LosesOne | Behaviour::LosesThenRefuses | Behaviour::Slow => {
+            Behaviour::LosesReply
+            | Behaviour::LosesOne
+            | Behaviour::LosesThenRefuses
+            | Behaviour::Slow => {
                 self.take(jobs)?;
                 *self.behaviour.lock() = match behaviour {
                     Behaviour::LosesOne => Behaviour::Up,
@@ -105,14 +111,20 @@ impl EnqueueStore for FakeStore {
             return Err(StoreError::Full("not now".to_owned()));
         }
         let jobs = self.jobs.lock();
-        let found = jobs.iter().find(|job| job.queue == *queue && job.id.as_ref() == Some(id));
+        let found = jobs
+            .iter()
+            .find(|job| job.queue == *queue && job.id.as_ref() == Some(id));
         Ok(found.map(view))
     }
 }
 
 impl FakeStore {
     pub(super) fn new(behaviour: Behaviour) -> Self {
-        Self { behaviour: Mutex::new(behaviour), jobs: Mutex::default(), calls: AtomicUsize::new(0) }
+        Self {
+            behaviour: Mutex::new(behaviour),
+            jobs: Mutex::default(),
+            calls: AtomicUsize::new(0),
+        }
     }
 
     pub(super) fn take(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
@@ -123,7 +135,9 @@ impl FakeStore {
         Ok(jobs
             .iter()
             .map(|job| {
-                let there = held.iter().position(|old| old.queue == job.queue && old.id == job.id);
+                let there = held
+                    .iter()
+                    .position(|old| old.queue == job.queue && old.id == job.id);
                 let disposition = match (there, job.on_conflict) {
                     (None, _) => {
                         held.push(job.clone());
@@ -142,7 +156,12 @@ impl FakeStore {
                     (Some(_), OnConflict::Reject) => Disposition::Conflict,
                 };
                 let id = job.id.clone().expect("an id before it is sent");
-                Enqueued { id, disposition, state: State::Ready, due_ms: 1 }
+                Enqueued {
+                    id,
+                    disposition,
+                    state: State::Ready,
+                    due_ms: 1,
+                }
             })
             .collect())
     }
@@ -152,7 +171,11 @@ impl FakeStore {
     }
 
     pub(super) fn payloads(&self) -> Vec<String> {
-        self.jobs.lock().iter().map(|job| String::from_utf8_lossy(&job.payload).into_owned()).collect()
+        self.jobs
+            .lock()
+            .iter()
+            .map(|job| String::from_utf8_lossy(&job.payload).into_owned())
+            .collect()
     }
 }
 

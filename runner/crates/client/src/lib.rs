@@ -11,7 +11,9 @@ use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::job::{NewJob, hidden, reserved};
 use hourhand_core::names::JobId;
 use hourhand_core::steps::event;
-pub use hourhand_sqlite::spool::{Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest};
+pub use hourhand_sqlite::spool::{
+    Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest,
+};
 use hourhand_store::checks::check_batch;
 use hourhand_store::{Disposition, Enqueued, Store, StoreError};
 use parking_lot::RwLock;
@@ -110,13 +112,21 @@ struct SpoolReason {
 impl SpoolReason {
     /// The store was not asked.
     fn not_asked(why: &str) -> Self {
-        Self { why: why.into(), unsure: false, failed: false }
+        Self {
+            why: why.into(),
+            unsure: false,
+            failed: false,
+        }
     }
 
     /// The store was asked, and failed.
     fn unavailable(error: &StoreError, unsure: bool) -> Self {
         let text = error.text();
-        Self { why: format!("the store is unavailable ({text})").into(), unsure, failed: true }
+        Self {
+            why: format!("the store is unavailable ({text})").into(),
+            unsure,
+            failed: true,
+        }
     }
 }
 
@@ -127,7 +137,10 @@ impl Client {
     }
 
     fn at(store: Arc<dyn EnqueueStore>) -> Self {
-        Self { store, spool: RwLock::new(None) }
+        Self {
+            store,
+            spool: RwLock::new(None),
+        }
     }
 
     /// Uses another spool, or none, from the next call on. Jobs in the old one stay there until it is drained.
@@ -158,8 +171,13 @@ impl Client {
             };
             let invalid = |error| StoreError::Invalid(format!("job {index}: {error}"));
             checked.map_err(invalid)?;
-            if job.meta.iter().any(|(key, _)| key == reserved::META_TO || key == reserved::META_EVENT) {
-                accepted.to_mut()[index] = event::from_meta(accepted[index].clone()).map_err(invalid)?;
+            if job
+                .meta
+                .iter()
+                .any(|(key, _)| key == reserved::META_TO || key == reserved::META_EVENT)
+            {
+                accepted.to_mut()[index] =
+                    event::from_meta(accepted[index].clone()).map_err(invalid)?;
             }
         }
         self.enqueue_checked(&accepted).await
@@ -179,7 +197,10 @@ impl Client {
         match self.send(&spool, &jobs).await? {
             Ok(mut answers) => {
                 // The store has an id that was made here from an earlier attempt of this call.
-                for answer in answers.iter_mut().zip(made).filter_map(|(answer, made)| made.then_some(answer))
+                for answer in answers
+                    .iter_mut()
+                    .zip(made)
+                    .filter_map(|(answer, made)| made.then_some(answer))
                 {
                     answer.disposition = Disposition::Created;
                 }
@@ -222,7 +243,9 @@ impl Client {
         loop {
             match drain::drain(&*self.store, spool, Some(until), ANSWER_WITHIN, false).await {
                 Ok((drained, _)) if drained.left => {
-                    return Ok(Some(SpoolReason::not_asked("jobs before it still wait in the spool")));
+                    return Ok(Some(SpoolReason::not_asked(
+                        "jobs before it still wait in the spool",
+                    )));
                 }
                 Ok(_) => return Ok(None),
                 Err(DrainError::Busy) => {
@@ -248,14 +271,26 @@ impl Client {
         let until = monotonic() + ANSWER_WITHIN;
         let mut pending = pending(jobs);
         loop {
-            match deliver(&*self.store, &mut pending, ReplyTime { until, silence: ANSWER_WITHIN }).await {
+            match deliver(
+                &*self.store,
+                &mut pending,
+                ReplyTime {
+                    until,
+                    silence: ANSWER_WITHIN,
+                },
+            )
+            .await
+            {
                 Ok(answers) => return Ok(Ok(answers)),
                 Err(error) if !error.is_passing() && pending.iter().any(|item| item.unsure) => {
                     return Err(error.after_lost_reply());
                 }
                 Err(error) if !error.is_passing() => return Err(error),
                 Err(error) if is_over(&error, until) => {
-                    return Ok(Err(SpoolReason::unavailable(&error, pending.iter().any(|item| item.unsure))));
+                    return Ok(Err(SpoolReason::unavailable(
+                        &error,
+                        pending.iter().any(|item| item.unsure),
+                    )));
                 }
                 Err(_) => tokio::time::sleep(TRY_EVERY).await,
             }
@@ -268,10 +303,21 @@ impl Client {
         jobs: Vec<NewJob>,
         reason: SpoolReason,
     ) -> Result<Vec<Accepted>, EnqueueError> {
-        let SpoolReason { why, unsure, failed } = reason;
+        let SpoolReason {
+            why,
+            unsure,
+            failed,
+        } = reason;
         let (address, batch) = (self.store.address(), jobs.clone());
-        let put = blocking(&spool, move |spool| spool.append(&address, &batch, unsure, failed)).await;
-        let waiting = put.map_err(|spool| EnqueueError::Neither { why: Arc::clone(&why), spool, unsure })?;
+        let put = blocking(&spool, move |spool| {
+            spool.append(&address, &batch, unsure, failed)
+        })
+        .await;
+        let waiting = put.map_err(|spool| EnqueueError::Neither {
+            why: Arc::clone(&why),
+            spool,
+            unsure,
+        })?;
         let now_ms = wall_ms();
         let first = (waiting + 1).saturating_sub(jobs.len() as u64);
         Ok(jobs
@@ -279,7 +325,12 @@ impl Client {
             .zip(first..)
             .filter_map(|(job, position)| {
                 let due_ms = job.times(now_ms).1;
-                Some(Accepted::Spooled(Spooled { id: job.id?, position, due_ms, why: Arc::clone(&why) }))
+                Some(Accepted::Spooled(Spooled {
+                    id: job.id?,
+                    position,
+                    due_ms,
+                    why: Arc::clone(&why),
+                }))
             })
             .collect())
     }
@@ -290,7 +341,11 @@ impl Client {
     /// # Errors
     /// When another process is draining, the store is unavailable or refuses some jobs for now, or the spool cannot be
     /// used. Jobs that were not sent are still in the spool.
-    pub async fn drain(&self, until: Option<Monotonic>, foreign: bool) -> Result<Drained, DrainError> {
+    pub async fn drain(
+        &self,
+        until: Option<Monotonic>,
+        foreign: bool,
+    ) -> Result<Drained, DrainError> {
         match self.drain_with_refusal(until, foreign).await? {
             (_, Some(refused)) => Err(refused.into()),
             (drained, None) => Ok(drained),
@@ -304,7 +359,9 @@ impl Client {
         foreign: bool,
     ) -> Result<(Drained, Option<StoreError>), DrainError> {
         match self.spool() {
-            Some(spool) => drain::drain(&*self.store, &spool, until, drain::REPLY_MAX, foreign).await,
+            Some(spool) => {
+                drain::drain(&*self.store, &spool, until, drain::REPLY_MAX, foreign).await
+            }
             None => Ok((Drained::default(), None)),
         }
     }
@@ -327,5 +384,9 @@ async fn blocking<T: Send + 'static>(
     let spool = spool.clone();
     tokio::task::spawn_blocking(move || work(&spool))
         .await
-        .unwrap_or_else(|error| Err(SpoolError::Busy(format!("the work on it was given up: {error}"))))
+        .unwrap_or_else(|error| {
+            Err(SpoolError::Busy(format!(
+                "the work on it was given up: {error}"
+            )))
+        })
 }

@@ -32,7 +32,10 @@ fn prepared(mut job: NewJob) -> Result<NewJob, StoreError> {
     }
     if job.on_conflict != OnConflict::Keep {
         let mark = format!("{MARK}{}", random_text(MARK_LENGTH)?);
-        let source = capped(std::mem::take(&mut job.source), SOURCE_BYTES_MAX - mark.len());
+        let source = capped(
+            std::mem::take(&mut job.source),
+            SOURCE_BYTES_MAX - mark.len(),
+        );
         job.source = source + &mark;
     }
     Ok(job)

@@ -40,12 +40,22 @@ impl World {
     fn new(behaviour: Behaviour, jobs: u64) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let clock = Arc::new(ManualClock::default());
-        let options = SpoolOptions { jobs, clock: clock.clone(), ..SpoolOptions::default() };
+        let options = SpoolOptions {
+            jobs,
+            clock: clock.clone(),
+            ..SpoolOptions::default()
+        };
         let spool = Spool::new(&dir.path().join("spool"), options);
         let store = Arc::new(FakeStore::new(behaviour));
         let client = Client::at(store.clone());
         client.set_spool(Some(spool.clone()));
-        Self { store, client, spool, clock, _dir: dir }
+        Self {
+            store,
+            client,
+            spool,
+            clock,
+            _dir: dir,
+        }
     }
 
     async fn spooled(&self, job: NewJob) -> Spooled {
@@ -68,11 +78,18 @@ impl World {
 }
 
 fn job(payload: &str) -> NewJob {
-    NewJob { payload: payload.to_owned().into(), ..NewJob::new(Name::new("k").expect("a name")) }
+    NewJob {
+        payload: payload.to_owned().into(),
+        ..NewJob::new(Name::new("k").expect("a name"))
+    }
 }
 
 fn with_id(payload: &str, id: &str, on_conflict: OnConflict) -> NewJob {
-    NewJob { id: Some(JobId::new(id).expect("an id")), on_conflict, ..job(payload) }
+    NewJob {
+        id: Some(JobId::new(id).expect("an id")),
+        on_conflict,
+        ..job(payload)
+    }
 }
 
 #[tokio::test]
@@ -81,8 +98,16 @@ async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age
     let mut ids = Vec::new();
     for (n, payload) in ["1", "2", "3"].into_iter().enumerate() {
         world.clock.0.store(n as u64 * 1_000, Relaxed);
-        let spooled = world.spooled(NewJob { due: Due::In(60_000), ..job(payload) }).await;
-        assert_eq!((spooled.position, &*spooled.why), (n as u64 + 1, "the store is unavailable (no room)"));
+        let spooled = world
+            .spooled(NewJob {
+                due: Due::In(60_000),
+                ..job(payload)
+            })
+            .await;
+        assert_eq!(
+            (spooled.position, &*spooled.why),
+            (n as u64 + 1, "the store is unavailable (no room)")
+        );
         ids.push(spooled.id);
     }
     world.store.set(Behaviour::Up);
@@ -91,9 +116,22 @@ async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age
     assert_eq!(stored.disposition, Disposition::Created);
     assert_eq!(world.store.payloads(), ["1", "2", "3", "4"]);
     let jobs = world.store.jobs.lock().clone();
-    assert_eq!(jobs[..3].iter().map(|job| job.id.clone().expect("an id")).collect::<Vec<_>>(), ids);
-    assert_eq!(jobs.iter().map(|job| job.age_ms).collect::<Vec<_>>(), [10_000, 9_000, 8_000, 0]);
-    assert_eq!(jobs[0].due, Due::In(60_000), "its delay counts from its acceptance");
+    assert_eq!(
+        jobs[..3]
+            .iter()
+            .map(|job| job.id.clone().expect("an id"))
+            .collect::<Vec<_>>(),
+        ids
+    );
+    assert_eq!(
+        jobs.iter().map(|job| job.age_ms).collect::<Vec<_>>(),
+        [10_000, 9_000, 8_000, 0]
+    );
+    assert_eq!(
+        jobs[0].due,
+        Due::In(60_000),
+        "its delay counts from its acceptance"
+    );
     assert_eq!(world.spool.list(0, 10).expect("a list"), []);
 }
 
@@ -101,14 +139,25 @@ async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age
 async fn the_hidden_keys_of_copied_metadata_are_dropped() {
     let world = World::new(Behaviour::Up, 100);
     let own = vec![("a".to_owned(), "b".to_owned())];
-    let mut copied = NewJob { meta: own.clone(), ..job("2") };
+    let mut copied = NewJob {
+        meta: own.clone(),
+        ..job("2")
+    };
     hidden::set_awaited(&mut copied);
     hidden::set_request(&mut copied, "1f.2e");
-    for key in [hidden::META_COMPLETED, hidden::META_UNSURE, hidden::META_UNKEPT] {
+    for key in [
+        hidden::META_COMPLETED,
+        hidden::META_UNSURE,
+        hidden::META_UNKEPT,
+    ] {
         copied.meta.push((key.to_owned(), "5".to_owned()));
     }
     assert_eq!(reserved::check_given(&copied.meta, &[]), Ok(()));
-    world.client.enqueue(&[job("1"), copied]).await.expect("taken");
+    world
+        .client
+        .enqueue(&[job("1"), copied])
+        .await
+        .expect("taken");
     let stored = Vec::from_iter(world.store.jobs.lock().iter().map(|job| job.meta.clone()));
     assert_eq!(stored, [Vec::new(), own]);
 }
@@ -116,7 +165,12 @@ async fn the_hidden_keys_of_copied_metadata_are_dropped() {
 #[tokio::test]
 async fn an_answer_ends_the_count_of_failures_though_nothing_was_drained() {
     let world = World::new(Behaviour::Full, 100);
-    world.spooled(NewJob { kind: Name::new("invalid").expect("a name"), ..job("bad") }).await;
+    world
+        .spooled(NewJob {
+            kind: Name::new("invalid").expect("a name"),
+            ..job("bad")
+        })
+        .await;
     world.store.set(Behaviour::Up);
     world.stored(job("x")).await;
     assert_eq!(world.spool.rest("fake").expect("counts").aside, 1);
@@ -131,22 +185,45 @@ async fn jobs_that_go_one_by_one_stop_when_the_time_is_over() {
     world.client.enqueue(&jobs).await.expect("spooled");
     // The first goes alone, and then two, of which one is bad: the time is over when the other is through.
     world.store.set(Behaviour::SlowAt(3));
-    let drained = world.client.drain(Some(monotonic() + Duration::from_millis(900)), false).await;
+    let drained = world
+        .client
+        .drain(Some(monotonic() + Duration::from_millis(900)), false)
+        .await;
     // On a busy machine, the time is over earlier.
-    let Drained { sent: sent @ 0..=2, set_aside: 0, left: true } = drained.expect("drained") else {
+    let Drained {
+        sent: sent @ 0..=2,
+        set_aside: 0,
+        left: true,
+    } = drained.expect("drained")
+    else {
         panic!("it went on after its time: {:?}", world.store.payloads());
     };
     assert_eq!(world.store.payloads(), ["1", "2"][..sent as usize]);
     world.store.set(Behaviour::Up);
-    assert_eq!(world.drain().await, Drained { sent: 6 - sent, set_aside: 1, left: false });
+    assert_eq!(
+        world.drain().await,
+        Drained {
+            sent: 6 - sent,
+            set_aside: 1,
+            left: false
+        }
+    );
 }
 
 #[tokio::test]
 async fn a_store_that_is_back_within_the_second_needs_no_spool() {
-    for job in [job("x"), with_id("x", "x", OnConflict::Reject), with_id("x", "x", OnConflict::Replace)] {
+    for job in [
+        job("x"),
+        with_id("x", "x", OnConflict::Reject),
+        with_id("x", "x", OnConflict::Replace),
+    ] {
         let world = World::new(Behaviour::LosesOne, 100);
         let stored = world.stored(job).await;
-        assert_eq!(stored.disposition, Disposition::Created, "it is no repeat of somebody else's");
+        assert_eq!(
+            stored.disposition,
+            Disposition::Created,
+            "it is no repeat of somebody else's"
+        );
         assert_eq!(world.store.payloads(), ["x"]);
         assert!(!world.spool.exists());
     }
@@ -155,22 +232,54 @@ async fn a_store_that_is_back_within_the_second_needs_no_spool() {
 #[tokio::test]
 async fn what_the_store_refuses_for_good_is_set_aside_and_keeps_nobody_waiting() {
     let world = World::new(Behaviour::Up, 100);
-    world.store.take(&[with_id("theirs", "x", OnConflict::Keep)]).expect("taken");
+    world
+        .store
+        .take(&[with_id("theirs", "x", OnConflict::Keep)])
+        .expect("taken");
     world.store.set(Behaviour::Full);
     world.spooled(job("1")).await;
-    world.spooled(with_id("mine", "x", OnConflict::Reject)).await;
-    world.spooled(NewJob { kind: Name::new("invalid").expect("a name"), ..job("bad") }).await;
+    world
+        .spooled(with_id("mine", "x", OnConflict::Reject))
+        .await;
+    world
+        .spooled(NewJob {
+            kind: Name::new("invalid").expect("a name"),
+            ..job("bad")
+        })
+        .await;
     world.spooled(job("2")).await;
     world.store.set(Behaviour::Up);
-    assert_eq!(world.drain().await, Drained { sent: 2, set_aside: 2, left: false });
+    assert_eq!(
+        world.drain().await,
+        Drained {
+            sent: 2,
+            set_aside: 2,
+            left: false
+        }
+    );
     assert_eq!(world.store.payloads(), ["theirs", "1", "2"]);
-    let aside: Vec<_> = world.spool.list(0, 10).expect("a list").into_iter().map(|e| e.aside).collect();
+    let aside: Vec<_> = world
+        .spool
+        .list(0, 10)
+        .expect("a list")
+        .into_iter()
+        .map(|e| e.aside)
+        .collect();
     let reject = "x exists in queue k and is ready: not enqueued, because on_conflict is reject";
-    assert_eq!(aside, [Some(reject.to_owned()), Some("not that".to_owned())]);
+    assert_eq!(
+        aside,
+        [Some(reject.to_owned()), Some("not that".to_owned())]
+    );
     assert_eq!(world.drain().await, Drained::default(), "they stay aside");
     assert_eq!(world.spool.rest("fake").expect("counts").aside, 2);
-    assert_eq!(world.spool.delete(None, "x", false), Ok(SpoolDeleted::Deleted(1)));
-    assert_eq!(world.spool.delete(None, "x", false), Ok(SpoolDeleted::NotFound));
+    assert_eq!(
+        world.spool.delete(None, "x", false),
+        Ok(SpoolDeleted::Deleted(1))
+    );
+    assert_eq!(
+        world.spool.delete(None, "x", false),
+        Ok(SpoolDeleted::NotFound)
+    );
 }
 
 #[tokio::test]
@@ -213,14 +322,29 @@ async fn after_five_failures_the_store_is_not_asked_for_half_a_minute() {
 #[tokio::test]
 async fn a_full_spool_takes_nothing_and_says_what_may_have_happened() {
     let world = World::new(Behaviour::Full, 2);
-    let error = world.client.enqueue(&[job("1"), job("2"), job("3")]).await.expect_err("all or none");
+    let error = world
+        .client
+        .enqueue(&[job("1"), job("2"), job("3")])
+        .await
+        .expect_err("all or none");
     assert!(
-        matches!(&error, EnqueueError::Neither { spool: SpoolError::Full(_), unsure: false, .. }),
+        matches!(
+            &error,
+            EnqueueError::Neither {
+                spool: SpoolError::Full(_),
+                unsure: false,
+                ..
+            }
+        ),
         "{error}"
     );
     assert!(error.to_string().contains("spool_jobs"), "{error}");
     assert_eq!(world.spool.list(0, 10).expect("a list"), []);
-    world.client.enqueue(&[job("1"), job("2")]).await.expect("room for two");
+    world
+        .client
+        .enqueue(&[job("1"), job("2")])
+        .await
+        .expect("room for two");
     world.store.set(Behaviour::Silent);
     let error = world.client.enqueue(&[job("3")]).await.expect_err("full");
     assert!(
@@ -243,7 +367,11 @@ async fn a_store_that_says_nothing_has_a_second() {
     let spooled = world.spooled(with_id("x", "x", OnConflict::Reject)).await;
     let waited = monotonic().duration_since(asked);
     assert!(waited >= Duration::from_millis(900), "{waited:?}");
-    assert!(spooled.why.contains("no answer from fake within 1 s"), "{}", spooled.why);
+    assert!(
+        spooled.why.contains("no answer from fake within 1 s"),
+        "{}",
+        spooled.why
+    );
     world.store.set(Behaviour::Up);
     world.drain().await;
     assert_eq!(world.store.payloads(), ["x"]);
@@ -252,21 +380,41 @@ async fn a_store_that_says_nothing_has_a_second() {
 #[tokio::test]
 async fn a_store_that_refuses_is_no_store_that_is_away() {
     let world = World::new(Behaviour::Refuses, 100);
-    let error = world.client.enqueue(&[job("1")]).await.expect_err("refused");
-    assert_eq!(error, EnqueueError::Store(StoreError::Refused("not you".to_owned())));
+    let error = world
+        .client
+        .enqueue(&[job("1")])
+        .await
+        .expect_err("refused");
+    assert_eq!(
+        error,
+        EnqueueError::Store(StoreError::Refused("not you".to_owned()))
+    );
     assert!(!world.spool.exists());
     world.store.set(Behaviour::Full);
     world.spooled(job("1")).await;
     world.store.set(Behaviour::Refuses);
-    let error = world.client.enqueue(&[job("2")]).await.expect_err("refused");
-    assert!(matches!(error, EnqueueError::Store(StoreError::Refused(_))), "{error}");
+    let error = world
+        .client
+        .enqueue(&[job("2")])
+        .await
+        .expect_err("refused");
+    assert!(
+        matches!(error, EnqueueError::Store(StoreError::Refused(_))),
+        "{error}"
+    );
     world.store.set(Behaviour::Up);
     world.stored(job("3")).await;
     assert_eq!(world.store.payloads(), ["1", "3"]);
-    let invalid = NewJob { max_attempts: Some(0), ..job("x") };
+    let invalid = NewJob {
+        max_attempts: Some(0),
+        ..job("x")
+    };
     world.store.set(Behaviour::Full);
     let error = world.client.enqueue(&[invalid]).await.expect_err("invalid");
-    assert!(matches!(error, EnqueueError::Store(StoreError::Invalid(_))), "{error}");
+    assert!(
+        matches!(error, EnqueueError::Store(StoreError::Invalid(_))),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -277,7 +425,10 @@ async fn while_another_drains_what_comes_goes_behind() {
     let other = world.spool.drainer("fake").expect("a lock").expect("free");
     assert_eq!(world.client.drain(None, false).await, Err(DrainError::Busy));
     let spooled = world.spooled(job("2")).await;
-    assert_eq!((spooled.position, &*spooled.why), (2, "another process is draining the jobs before it"));
+    assert_eq!(
+        (spooled.position, &*spooled.why),
+        (2, "another process is draining the jobs before it")
+    );
     drop(other);
     world.drain().await;
     assert_eq!(world.store.payloads(), ["1", "2"]);
@@ -286,17 +437,32 @@ async fn while_another_drains_what_comes_goes_behind() {
 #[tokio::test]
 async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
     let world = World::new(Behaviour::Full, 10_000);
-    let sent: Vec<String> =
-        (0..400).map(|n| format!("{n} {}", "x".repeat(if n % 40 == 0 { 200 << 10 } else { 10 }))).collect();
+    let sent: Vec<String> = (0..400)
+        .map(|n| {
+            format!(
+                "{n} {}",
+                "x".repeat(if n % 40 == 0 { 200 << 10 } else { 10 })
+            )
+        })
+        .collect();
     for some in sent.chunks(100) {
         let jobs: Vec<NewJob> = some.iter().map(|payload| job(payload)).collect();
         let ready = prepare::with_ids(&jobs).expect("ids");
-        world.spool.append("fake", &ready, false, false).expect("room");
+        world
+            .spool
+            .append("fake", &ready, false, false)
+            .expect("room");
     }
     world.store.set(Behaviour::Up);
     assert_eq!(world.drain().await.sent, 400);
     assert!(world.store.payloads() == sent, "in order, whole");
-    let ids: HashSet<_> = world.store.jobs.lock().iter().map(|job| job.id.clone()).collect();
+    let ids: HashSet<_> = world
+        .store
+        .jobs
+        .lock()
+        .iter()
+        .map(|job| job.id.clone())
+        .collect();
     assert_eq!(ids.len(), 400);
 }
 
@@ -304,8 +470,15 @@ async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
 async fn without_a_spool_the_store_has_the_word_and_a_job_keeps_what_it_has() {
     let world = World::new(Behaviour::Full, 100);
     world.client.set_spool(None);
-    let error = world.client.enqueue(&[with_id("1", "x", OnConflict::Keep)]).await.expect_err("full");
-    assert_eq!(error, EnqueueError::Store(StoreError::Full("no room".to_owned())));
+    let error = world
+        .client
+        .enqueue(&[with_id("1", "x", OnConflict::Keep)])
+        .await
+        .expect_err("full");
+    assert_eq!(
+        error,
+        EnqueueError::Store(StoreError::Full("no room".to_owned()))
+    );
     assert!(!world.spool.exists());
     assert_eq!(world.drain().await, Drained::default());
 }
@@ -314,15 +487,32 @@ async fn without_a_spool_the_store_has_the_word_and_a_job_keeps_what_it_has() {
 async fn jobs_for_another_store_wait_for_it_unless_it_is_the_same_by_another_name() {
     let world = World::new(Behaviour::Up, 100);
     let ready = prepare::with_ids(&[job("other")]).expect("ids");
-    world.spool.append("elsewhere", &ready, false, false).expect("room");
+    world
+        .spool
+        .append("elsewhere", &ready, false, false)
+        .expect("room");
     world.stored(job("mine")).await;
     assert_eq!(world.drain().await.sent, 0);
     let rest = world.spool.rest("fake").expect("counts");
-    assert_eq!((rest.waiting, rest.others), (0, vec![("elsewhere".to_owned(), 1)]));
-    let theirs = world.spool.drainer("elsewhere").expect("a lock").expect("free");
-    assert_eq!(world.client.drain(None, true).await, Err(DrainError::Busy), "its own drain is at it");
+    assert_eq!(
+        (rest.waiting, rest.others),
+        (0, vec![("elsewhere".to_owned(), 1)])
+    );
+    let theirs = world
+        .spool
+        .drainer("elsewhere")
+        .expect("a lock")
+        .expect("free");
+    assert_eq!(
+        world.client.drain(None, true).await,
+        Err(DrainError::Busy),
+        "its own drain is at it"
+    );
     drop(theirs);
-    assert_eq!(world.client.drain(None, true).await.expect("drained").sent, 1);
+    assert_eq!(
+        world.client.drain(None, true).await.expect("drained").sent,
+        1
+    );
     assert_eq!(world.store.payloads(), ["mine", "other"]);
 }
 
@@ -331,11 +521,19 @@ async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
     let world = World::new(Behaviour::Full, 100);
     let foreign = || {
         let name = Name::new("foreign").expect("a name");
-        NewJob { kind: name.clone(), queue: name, ..job("held") }
+        NewJob {
+            kind: name.clone(),
+            queue: name,
+            ..job("held")
+        }
     };
     world.spooled(job("1")).await;
     // In one call: after five in vain the store is not asked for a while.
-    world.client.enqueue(&vec![foreign(); 5]).await.expect("spooled");
+    world
+        .client
+        .enqueue(&vec![foreign(); 5])
+        .await
+        .expect("spooled");
     world.spooled(job("2")).await;
     world.store.set(Behaviour::RefusesSome);
     world.stored(job("3")).await;
@@ -359,5 +557,8 @@ async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
 async fn a_store_that_is_far_away_and_shows_that_it_is_there_has_its_time() {
     let world = World::new(Behaviour::Distant, 100);
     world.stored(job("1")).await;
-    assert_eq!((world.store.payloads(), world.spool.exists()), (vec!["1".to_owned()], false));
+    assert_eq!(
+        (world.store.payloads(), world.spool.exists()),
+        (vec!["1".to_owned()], false)
+    );
 }

@@ -35,14 +35,20 @@ impl Context {
         json: bool,
     ) -> Result<Self, CliError> {
         let layers = Layers::new(flags, std::env::vars_os())?.with_file(config, Path::new(""))?;
-        hourhand_util::own_dir::set_private_volumes(hourhand_admin::config::private_volumes(&layers)?);
+        hourhand_util::own_dir::set_private_volumes(hourhand_admin::config::private_volumes(
+            &layers,
+        )?);
         if let Some(error) = layers.cannot_look() {
             note(&format!(
                 "warning: a {FILE_DEFAULT} in the working directory would not count, because this user may not look into \
                  it: {error}"
             ));
         }
-        Ok(Self { layers, out: Out::stdout(json), machine: Machine::read() })
+        Ok(Self {
+            layers,
+            out: Out::stdout(json),
+            machine: Machine::read(),
+        })
     }
 
     /// Opens the store, for a command that works on existing data. A missing file of an embedded store is an error:
@@ -85,7 +91,11 @@ pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>,
 
 /// The flags with which other commands use the same store, from any working directory. A password is never shown.
 pub fn store_flags(store: &StoreSettings) -> String {
-    let url = match store.url.file().and_then(|file| std::path::absolute(file).ok()) {
+    let url = match store
+        .url
+        .file()
+        .and_then(|file| std::path::absolute(file).ok())
+    {
         Some(file) => format!("sqlite://{}", file.display()),
         None => store.url.to_string(),
     };
@@ -99,7 +109,11 @@ pub fn store_flags(store: &StoreSettings) -> String {
 /// A word that a shell takes as it is.
 fn for_shell(word: String) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "/:._-+@,=%".contains(c);
-    if word.chars().all(is_plain) { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    if word.chars().all(is_plain) {
+        word
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
 }
 
 /// A client of a store, with a spool if the settings turn it on.
@@ -119,7 +133,13 @@ mod tests {
 
     #[test]
     fn a_store_is_quoted_where_a_shell_would_split_it() {
-        assert_eq!(for_shell("sqlite:///a/dev.db".to_owned()), "sqlite:///a/dev.db");
-        assert_eq!(for_shell("sqlite:///ada's dir/dev.db".to_owned()), r"'sqlite:///ada'\''s dir/dev.db'");
+        assert_eq!(
+            for_shell("sqlite:///a/dev.db".to_owned()),
+            "sqlite:///a/dev.db"
+        );
+        assert_eq!(
+            for_shell("sqlite:///ada's dir/dev.db".to_owned()),
+            r"'sqlite:///ada'\''s dir/dev.db'"
+        );
     }
 }

@@ -26,13 +26,23 @@ pub fn brief(text: &str, max: usize) -> String {
 pub fn span(ms: u64) -> String {
     let mut rest = ms;
     let mut text = String::new();
-    for (unit, name) in [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")] {
+    for (unit, name) in [
+        (86_400_000, "d"),
+        (3_600_000, "h"),
+        (60_000, "m"),
+        (1_000, "s"),
+        (1, "ms"),
+    ] {
         if rest >= unit {
             text.push_str(&format!("{}{name}", rest / unit));
             rest %= unit;
         }
     }
-    if text.is_empty() { "0ms".to_owned() } else { text }
+    if text.is_empty() {
+        "0ms".to_owned()
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]
@@ -41,9 +51,13 @@ mod tests {
 
     #[test]
     fn a_duration_reads_back() {
-        for (ms, text) in
-            [(0, "0ms"), (250, "250ms"), (15_000, "15s"), (5_400_000, "1h30m"), (61_001, "1m1s1ms")]
-        {
+        for (ms, text) in [
+            (0, "0ms"),
+            (250, "250ms"),
+            (15_000, "15s"),
+            (5_400_000, "1h30m"),
+            (61_001, "1m1s1ms"),
+        ] {
             assert_eq!(span(ms), text);
             assert_eq!(hourhand_util::units::duration_ms(text), Ok(ms));
         }

@@ -29,10 +29,18 @@ impl OwnRunner {
         kind: Option<&Name>,
         events: Option<Arc<dyn RunnerEvents>>,
     ) -> Result<Self, CliError> {
-        let runner = Runner::new(settings).with_events(events).without_warnings().start();
-        let runner = runner
-            .map_err(|error| CliError::failed(format!("cannot make a runner for {what}: {error:#}")))?;
-        Ok(Self { what, kind: kind.cloned(), runner })
+        let runner = Runner::new(settings)
+            .with_events(events)
+            .without_warnings()
+            .start();
+        let runner = runner.map_err(|error| {
+            CliError::failed(format!("cannot make a runner for {what}: {error:#}"))
+        })?;
+        Ok(Self {
+            what,
+            kind: kind.cloned(),
+            runner,
+        })
     }
 
     /// Waits until the runner is ready and serves its kind. Returns its handler registry.
@@ -43,7 +51,9 @@ impl OwnRunner {
         let what = self.what;
         let Some(parts) = self.runner.ready().await else {
             // `end` returns the reason why it ended.
-            return Err(CliError::failed(format!("the runner for {what} ended before it served")));
+            return Err(CliError::failed(format!(
+                "the runner for {what} ended before it served"
+            )));
         };
         if let Some(kind) = &self.kind {
             let served = serves(&parts.registry, kind).await;
@@ -59,10 +69,13 @@ impl OwnRunner {
     /// # Errors
     /// When the runner failed.
     pub async fn end(self) -> Result<(), CliError> {
-        let Self { what, mut runner, .. } = self;
+        let Self {
+            what, mut runner, ..
+        } = self;
         runner.stop();
         let ended = tokio::task::spawn_blocking(move || runner.wait()).await;
-        code_of(ended.map_err(|error| CliError::failed(format!("the runner for {what}: {error}")))?).map(drop)
+        code_of(ended.map_err(|error| CliError::failed(format!("the runner for {what}: {error}")))?)
+            .map(drop)
     }
 }
 
@@ -70,7 +83,10 @@ impl OwnRunner {
 async fn serves(registry: &Registry, kind: &Name) -> Result<(), String> {
     registry.settled().await;
     let snapshot = registry.snapshot();
-    let file = snapshot.files.iter().find(|file| file.kind == kind.as_str());
+    let file = snapshot
+        .files
+        .iter()
+        .find(|file| file.kind == kind.as_str());
     match file.map(|file| (file.status, &file.error)) {
         Some((Status::Active, _)) => Ok(()),
         Some((_, Some(error))) => Err(error.clone()),

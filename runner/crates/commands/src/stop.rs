@@ -17,15 +17,26 @@ impl Stop {
     /// When a signal handler cannot be installed.
     pub fn new() -> Result<Self, CliError> {
         let of = |kind| {
-            signal(kind).map_err(|error| CliError::failed(format!("cannot listen to signals: {error}")))
+            signal(kind)
+                .map_err(|error| CliError::failed(format!("cannot listen to signals: {error}")))
         };
-        let hang_up = (!ignores_hang_up()).then(|| of(SignalKind::hangup())).transpose()?;
-        Ok(Self { interrupt: of(SignalKind::interrupt())?, terminate: of(SignalKind::terminate())?, hang_up })
+        let hang_up = (!ignores_hang_up())
+            .then(|| of(SignalKind::hangup()))
+            .transpose()?;
+        Ok(Self {
+            interrupt: of(SignalKind::interrupt())?,
+            terminate: of(SignalKind::terminate())?,
+            hang_up,
+        })
     }
 
     /// Waits for one of the signals.
     pub async fn requested(&mut self) {
-        let Self { interrupt, terminate, hang_up } = self;
+        let Self {
+            interrupt,
+            terminate,
+            hang_up,
+        } = self;
         let hung_up = async {
             match hang_up {
                 Some(hang_up) => _ = hang_up.recv().await,
@@ -41,7 +52,10 @@ impl Stop {
 }
 
 /// Whether the process was started with SIGHUP ignored, as `nohup` does.
-#[allow(unsafe_code, reason = "the standard library cannot ask for the handling of a signal")]
+#[allow(
+    unsafe_code,
+    reason = "the standard library cannot ask for the handling of a signal"
+)]
 fn ignores_hang_up() -> bool {
     // SAFETY: a zeroed sigaction is a valid one, and with a null pointer the call only fills it.
     let handling = unsafe {

@@ -15,7 +15,11 @@ pub struct Backoff {
 impl Default for Backoff {
     /// 15 s doubling to 1 h, ±20 %.
     fn default() -> Self {
-        Self { base_ms: 15_000, max_ms: 3_600_000, jitter: 0.2 }
+        Self {
+            base_ms: 15_000,
+            max_ms: 3_600_000,
+            jitter: 0.2,
+        }
     }
 }
 
@@ -46,17 +50,28 @@ mod tests {
 
     #[test]
     fn ninety_nine_delays_grow_to_the_cap_and_stay_there() {
-        let backoff = Backoff { base_ms: 1_000, max_ms: 3_600_000, jitter: 0.2 };
+        let backoff = Backoff {
+            base_ms: 1_000,
+            max_ms: 3_600_000,
+            jitter: 0.2,
+        };
         let delays: Vec<u64> = (1..100).map(|n| backoff.nominal_ms(n)).collect();
         assert_eq!(&delays[..4], &[1_000, 2_000, 4_000, 8_000]);
         assert!(delays.windows(2).all(|w| w[0] <= w[1]));
-        assert_eq!(delays[69], 3_600_000, "attempt 70 neither overflows nor goes negative");
+        assert_eq!(
+            delays[69], 3_600_000,
+            "attempt 70 neither overflows nor goes negative"
+        );
         assert_eq!(backoff.nominal_ms(u32::MAX), 3_600_000);
     }
 
     #[test]
     fn jitter_stays_inside_its_bounds() {
-        let backoff = Backoff { base_ms: 1_000, max_ms: 10_000, jitter: 0.2 };
+        let backoff = Backoff {
+            base_ms: 1_000,
+            max_ms: 10_000,
+            jitter: 0.2,
+        };
         assert_eq!(backoff.delay_ms(1, 0.0), 800);
         assert_eq!(backoff.delay_ms(1, 0.5), 1_000);
         assert_eq!(backoff.delay_ms(1, 1.0), 1_200);
@@ -64,9 +79,16 @@ mod tests {
 
     #[test]
     fn a_base_of_zero_retries_at_once_and_a_tiny_one_waits_a_millisecond() {
-        let none = Backoff { base_ms: 0, ..Backoff::default() };
+        let none = Backoff {
+            base_ms: 0,
+            ..Backoff::default()
+        };
         assert_eq!(none.delay_ms(40, 0.9), 0);
-        let tiny = Backoff { base_ms: 1, max_ms: 1, jitter: 1.0 };
+        let tiny = Backoff {
+            base_ms: 1,
+            max_ms: 1,
+            jitter: 1.0,
+        };
         assert_eq!(tiny.delay_ms(1, 0.0), 1);
     }
 }

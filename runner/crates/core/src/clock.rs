@@ -11,7 +11,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub type Monotonic = Instant;
 
 /// Now, on the monotonic clock.
-#[allow(clippy::disallowed_methods, reason = "the one reader of the monotonic clock")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the one reader of the monotonic clock"
+)]
 pub fn monotonic() -> Monotonic {
     Instant::now()
 }
@@ -25,7 +28,9 @@ pub struct BootTime {
 
 /// Now, on the clock that counts sleep.
 pub fn boot_time() -> BootTime {
-    BootTime { us: SystemClock.boot_us() }
+    BootTime {
+        us: SystemClock.boot_us(),
+    }
 }
 
 impl BootTime {
@@ -42,7 +47,9 @@ impl Add<Duration> for BootTime {
     type Output = Self;
 
     fn add(self, span: Duration) -> Self {
-        Self { us: self.us.saturating_add(span.as_micros() as u64) }
+        Self {
+            us: self.us.saturating_add(span.as_micros() as u64),
+        }
     }
 }
 
@@ -52,9 +59,14 @@ pub fn wall_us() -> u64 {
 }
 
 /// The same in nanoseconds.
-#[allow(clippy::disallowed_methods, reason = "the one reader of the wall clock")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the one reader of the wall clock"
+)]
 pub fn wall_ns() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64)
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |d| d.as_nanos() as u64)
 }
 
 /// Now, on this machine's wall clock, in milliseconds since 1970 (UTC).
@@ -86,7 +98,10 @@ impl HostClock for SystemClock {
     }
 
     fn boot_us(&self) -> u64 {
-        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        let mut time = libc::timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         // SAFETY: the pointer is to a timespec of ours, which the call fills.
         if unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) } != 0 {
             return 0;
@@ -117,14 +132,19 @@ pub struct StoreClock {
 impl StoreClock {
     /// `store_us` is a reading of the store's clock, in microseconds since 1970. `arrived` is when its reply arrived.
     pub fn new(store_us: u64, arrived: Monotonic) -> Self {
-        Self { store_us, at: arrived }
+        Self {
+            store_us,
+            at: arrived,
+        }
     }
 
     /// A lower bound of the store's clock at `instant`, in microseconds since 1970.
     pub fn us_at(&self, instant: Monotonic) -> u64 {
         match instant.checked_duration_since(self.at) {
             Some(after) => self.store_us.saturating_add(after.as_micros() as u64),
-            None => self.store_us.saturating_sub(self.at.duration_since(instant).as_micros() as u64),
+            None => self
+                .store_us
+                .saturating_sub(self.at.duration_since(instant).as_micros() as u64),
         }
     }
 
@@ -169,7 +189,9 @@ impl ClockTracker {
             StoreClock::new(best.us_at(arrived).saturating_sub(age_us / DRIFT), arrived)
         });
         let next = match mapped {
-            Some(mapped) if (store_us..=store_us + under_way_us).contains(&mapped.store_us) => mapped,
+            Some(mapped) if (store_us..=store_us + under_way_us).contains(&mapped.store_us) => {
+                mapped
+            }
             _ => reading,
         };
         self.best = Some(next);
@@ -187,7 +209,10 @@ mod tests {
     fn a_due_time_maps_to_the_instant_at_which_the_store_has_reached_it() {
         let arrived = monotonic();
         let clock = StoreClock::new(5_000_000, arrived);
-        assert_eq!(clock.instant_of(5_250), arrived + Duration::from_millis(250));
+        assert_eq!(
+            clock.instant_of(5_250),
+            arrived + Duration::from_millis(250)
+        );
         assert_eq!(clock.instant_of(4_000), arrived, "a past due time is now");
         assert_eq!(clock.us_at(arrived + Duration::from_micros(7)), 5_000_007);
         assert_eq!(clock.us_at(arrived), 5_000_000);
@@ -203,7 +228,11 @@ mod tests {
         let map = tracker.observe(1_001_000, at(900), at(9_000));
         assert_eq!(map.us_at(at(9_000)), 1_008_900);
         let map = tracker.observe(1_010_000, at(9_900), at(10_000));
-        assert_eq!(map.us_at(at(10_000)), 1_010_000, "a tighter reading moves it on");
+        assert_eq!(
+            map.us_at(at(10_000)),
+            1_010_000,
+            "a tighter reading moves it on"
+        );
         let map = tracker.observe(500_000, at(20_000), at(20_100));
         assert_eq!(map.us_at(at(20_100)), 500_000, "set back");
         let map = tracker.observe(9_000_000, at(30_000), at(30_100));
@@ -214,6 +243,9 @@ mod tests {
     fn a_due_time_a_century_ahead_does_not_overflow() {
         let arrived = monotonic();
         let clock = StoreClock::new(0, arrived);
-        assert_eq!(clock.instant_of(u64::MAX), arrived + Duration::from_secs(86_400));
+        assert_eq!(
+            clock.instant_of(u64::MAX),
+            arrived + Duration::from_secs(86_400)
+        );
     }
 }

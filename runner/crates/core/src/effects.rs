@@ -70,7 +70,13 @@ pub struct StateEffects {
 impl StateEffects {
     /// Nothing read and nothing changed, in a bucket without bounds.
     pub fn unbounded(bucket: Name) -> Self {
-        Self { bucket, entries_max: u64::MAX, bytes_max: u64::MAX, reads: Vec::new(), changes: Vec::new() }
+        Self {
+            bucket,
+            entries_max: u64::MAX,
+            bytes_max: u64::MAX,
+            reads: Vec::new(),
+            changes: Vec::new(),
+        }
     }
 
     /// True when nothing was read or changed.
@@ -151,7 +157,9 @@ impl Effects {
     pub fn validate(&self) -> Result<(), String> {
         let jobs = self.children.len();
         if jobs > CHILDREN_MAX {
-            return Err(format!("{jobs} jobs to enqueue: expected at most {CHILDREN_MAX}"));
+            return Err(format!(
+                "{jobs} jobs to enqueue: expected at most {CHILDREN_MAX}"
+            ));
         }
         let bytes: usize = self.children.iter().map(|child| child.payload.len()).sum();
         if bytes > CHILDREN_BYTES_MAX {
@@ -160,7 +168,9 @@ impl Effects {
             ));
         }
         for (index, child) in self.children.iter().enumerate() {
-            child.validate().map_err(|text| format!("job {index} to enqueue: {text}"))?;
+            child
+                .validate()
+                .map_err(|text| format!("job {index} to enqueue: {text}"))?;
             if child.id.is_none() || child.on_conflict != OnConflict::Keep || child.age_ms != 0 {
                 return Err(format!(
                     "job {index} to enqueue: expected an id, to keep what has it already, and no age"
@@ -178,7 +188,10 @@ impl StateEffects {
         for keys in [&mut reads, &mut changes] {
             keys.sort_unstable();
             if let Some(twice) = keys.windows(2).find(|pair| pair[0] == pair[1]) {
-                return Err(format!("state key {:?} twice: expected each once", twice[0]));
+                return Err(format!(
+                    "state key {:?} twice: expected each once",
+                    twice[0]
+                ));
             }
             check_keys(keys)?;
         }
@@ -197,12 +210,17 @@ impl StateEffects {
 /// A message that says what was expected and what was found.
 pub fn check_keys(keys: &[impl AsRef<str>]) -> Result<(), String> {
     if keys.len() > STATE_ENTRIES_MAX {
-        return Err(format!("{} state entries: expected at most {STATE_ENTRIES_MAX}", keys.len()));
+        return Err(format!(
+            "{} state entries: expected at most {STATE_ENTRIES_MAX}",
+            keys.len()
+        ));
     }
     for key in keys {
         let bytes = key.as_ref().len();
         if !(1..=STATE_KEY_BYTES_MAX).contains(&bytes) {
-            return Err(format!("state key of {bytes} bytes: expected 1 to {STATE_KEY_BYTES_MAX}"));
+            return Err(format!(
+                "state key of {bytes} bytes: expected 1 to {STATE_KEY_BYTES_MAX}"
+            ));
         }
     }
     Ok(())
@@ -263,7 +281,10 @@ mod tests {
     #[test]
     fn effects_against_the_rules_are_told() {
         let name = |text: &str| Name::new(text).expect("a name");
-        let child = NewJob { id: "x".parse().ok(), ..NewJob::new(name("k")) };
+        let child = NewJob {
+            id: "x".parse().ok(),
+            ..NewJob::new(name("k"))
+        };
         let state = |reads: &[&str], changes: Vec<(String, StateChange)>| Effects {
             state: Some(StateEffects {
                 reads: reads.iter().map(|key| ((*key).to_owned(), 0)).collect(),
@@ -272,21 +293,57 @@ mod tests {
             }),
             ..Effects::default()
         };
-        let children = |children: Vec<NewJob>| Effects { children, state: None };
+        let children = |children: Vec<NewJob>| Effects {
+            children,
+            state: None,
+        };
         for (effects, part) in [
             (children(vec![child.clone(); CHILDREN_MAX + 1]), "2001 jobs"),
-            (children(vec![NewJob { id: None, ..child.clone() }]), "expected an id"),
-            (children(vec![NewJob { on_conflict: OnConflict::Reject, ..child.clone() }]), "expected an id"),
-            (children(vec![NewJob { max_attempts: Some(0), ..child.clone() }]), "max_attempts of 0"),
             (
-                children(vec![NewJob { payload: vec![0; 1 << 20].into(), ..child.clone() }; 5]),
+                children(vec![NewJob {
+                    id: None,
+                    ..child.clone()
+                }]),
+                "expected an id",
+            ),
+            (
+                children(vec![NewJob {
+                    on_conflict: OnConflict::Reject,
+                    ..child.clone()
+                }]),
+                "expected an id",
+            ),
+            (
+                children(vec![NewJob {
+                    max_attempts: Some(0),
+                    ..child.clone()
+                }]),
+                "max_attempts of 0",
+            ),
+            (
+                children(vec![
+                    NewJob {
+                        payload: vec![0; 1 << 20].into(),
+                        ..child.clone()
+                    };
+                    5
+                ]),
                 "5242880 bytes of payload",
             ),
             (state(&["a", "b", "a"], Vec::new()), "\"a\" twice"),
             (state(&[""], Vec::new()), "key of 0 bytes"),
-            (state(&["x".repeat(257).as_str()], Vec::new()), "key of 257 bytes"),
             (
-                state(&[], vec![("k".to_owned(), StateChange::Set(vec![0; (64 << 10) + 1].into()))]),
+                state(&["x".repeat(257).as_str()], Vec::new()),
+                "key of 257 bytes",
+            ),
+            (
+                state(
+                    &[],
+                    vec![(
+                        "k".to_owned(),
+                        StateChange::Set(vec![0; (64 << 10) + 1].into()),
+                    )],
+                ),
                 "value of 65537 bytes",
             ),
         ] {

@@ -67,8 +67,12 @@ impl FromStr for Priority {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        words::named(&Self::ALL, Self::as_str, text)
-            .ok_or_else(|| format!("invalid priority {}: expected high, normal or low", shortened(text)))
+        words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| {
+            format!(
+                "invalid priority {}: expected high, normal or low",
+                shortened(text)
+            )
+        })
     }
 }
 
@@ -148,7 +152,10 @@ impl FromStr for OnConflict {
 
     fn from_str(text: &str) -> Result<Self, String> {
         words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| {
-            format!("invalid value {}: expected keep, replace, reschedule or reject", shortened(text))
+            format!(
+                "invalid value {}: expected keep, replace, reschedule or reject",
+                shortened(text)
+            )
         })
     }
 }
@@ -214,9 +221,15 @@ impl NewJob {
             // Redis takes the due time 0 for damage.
             Due::At(ms) => ms.max(1),
         };
-        let debounces = matches!(self.on_conflict, OnConflict::Replace | OnConflict::Reschedule);
+        let debounces = matches!(
+            self.on_conflict,
+            OnConflict::Replace | OnConflict::Reschedule
+        );
         let latest_ms = self.put_off_ms().filter(|_| debounces);
-        (accepted_ms, latest_ms.map_or(due_ms, |ms| due_ms.min(accepted_ms.saturating_add(ms))))
+        (
+            accepted_ms,
+            latest_ms.map_or(due_ms, |ms| due_ms.min(accepted_ms.saturating_add(ms))),
+        )
     }
 
     /// The same job, which ends as cancelled if it has not started so many milliseconds after it was accepted. `now_ms`
@@ -228,7 +241,9 @@ impl NewJob {
         let (accepted_ms, due_ms) = self.times(now_ms);
         let delay_ms = due_ms.saturating_sub(accepted_ms);
         if ms > DELAY_MS_MAX || ms <= delay_ms {
-            return Err("expected longer than until the job is due, and at most 100 years".to_owned());
+            return Err(
+                "expected longer than until the job is due, and at most 100 years".to_owned(),
+            );
         }
         reserved::set(&mut self.meta, META_EXPIRES, ms.to_string());
         Ok(self)
@@ -247,31 +262,43 @@ impl NewJob {
         }
         let payload = self.payload.len();
         if payload > PAYLOAD_BYTES_MAX {
-            return Err(format!("payload of {payload} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)"));
+            return Err(format!(
+                "payload of {payload} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)"
+            ));
         }
         if let Due::In(ms) = self.due
             && ms > DELAY_MS_MAX
         {
-            return Err(format!("delay of {ms} ms: expected at most 100 years ({DELAY_MS_MAX} ms)"));
+            return Err(format!(
+                "delay of {ms} ms: expected at most 100 years ({DELAY_MS_MAX} ms)"
+            ));
         }
         if let Due::At(ms) = self.due
             && ms > DUE_MS_MAX
         {
-            return Err(format!("due time of {ms} ms: expected at most {DUE_MS_MAX}, and 100 years ahead"));
+            return Err(format!(
+                "due time of {ms} ms: expected at most {DUE_MS_MAX}, and 100 years ahead"
+            ));
         }
         if let Some(n) = self.max_attempts
             && !(1..=MAX_ATTEMPTS_MAX).contains(&n)
         {
-            return Err(format!("max_attempts of {n}: expected 1 to {MAX_ATTEMPTS_MAX}"));
+            return Err(format!(
+                "max_attempts of {n}: expected 1 to {MAX_ATTEMPTS_MAX}"
+            ));
         }
         if let Some(ms) = self.timeout_ms
             && !(1..=TIMEOUT_MS_MAX).contains(&ms)
         {
-            return Err(format!("timeout of {ms} ms: expected 1 ms to 24 h ({TIMEOUT_MS_MAX} ms)"));
+            return Err(format!(
+                "timeout of {ms} ms: expected 1 ms to 24 h ({TIMEOUT_MS_MAX} ms)"
+            ));
         }
         let meta: usize = self.meta.iter().map(|(k, v)| k.len() + v.len()).sum();
         if meta > META_BYTES_MAX {
-            return Err(format!("meta of {meta} bytes: expected at most {META_BYTES_MAX}"));
+            return Err(format!(
+                "meta of {meta} bytes: expected at most {META_BYTES_MAX}"
+            ));
         }
         if self.meta.iter().any(|(k, _)| k.is_empty()) {
             return Err("empty meta key: expected a name before the value".to_owned());

@@ -50,12 +50,18 @@ impl Name {
     /// [`InvalidName::Name`] when it does not match.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
         let bytes = text.as_bytes();
-        let first_ok = bytes.first().is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
-        let rest_ok = bytes.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'));
+        let first_ok = bytes
+            .first()
+            .is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
+        let rest_ok = bytes
+            .iter()
+            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'));
         if first_ok && rest_ok && bytes.len() <= NAME_BYTES_MAX {
             Ok(Self(text.into()))
         } else {
-            Err(InvalidName::Name { got: shortened(text) })
+            Err(InvalidName::Name {
+                got: shortened(text),
+            })
         }
     }
 
@@ -75,7 +81,9 @@ impl JobId {
         if fits && text.trim() == text && !text.chars().any(char::is_control) {
             Ok(Self(text.into()))
         } else {
-            Err(InvalidName::Id { got: shortened(text) })
+            Err(InvalidName::Id {
+                got: shortened(text),
+            })
         }
     }
 
@@ -152,9 +160,21 @@ mod tests {
         for good in ["a", "order_close", "A-1.b", "_x", "0", &"k".repeat(128)] {
             assert!(Name::new(good).is_ok(), "{good}");
         }
-        for bad in
-            ["", "a b", "a*", "-a", ".a", "é", "e\u{301}", "😀", "a:b", "a/b", "{x}", "a\n", &"k".repeat(129)]
-        {
+        for bad in [
+            "",
+            "a b",
+            "a*",
+            "-a",
+            ".a",
+            "é",
+            "e\u{301}",
+            "😀",
+            "a:b",
+            "a/b",
+            "{x}",
+            "a\n",
+            &"k".repeat(129),
+        ] {
             assert!(Name::new(bad).is_err(), "{bad:?}");
         }
     }
@@ -164,7 +184,15 @@ mod tests {
         for good in ["1", "order 7", "Ünïcode/😀:{x}", &"i".repeat(200)] {
             assert!(JobId::new(good).is_ok(), "{good}");
         }
-        for bad in ["", " a", "a ", "a\tb", "a\u{85}b", "\u{2003}a", &"i".repeat(201)] {
+        for bad in [
+            "",
+            " a",
+            "a ",
+            "a\tb",
+            "a\u{85}b",
+            "\u{2003}a",
+            &"i".repeat(201),
+        ] {
             assert!(JobId::new(bad).is_err(), "{bad:?}");
         }
     }
@@ -172,6 +200,9 @@ mod tests {
     #[test]
     fn a_long_bad_name_is_shortened_in_the_message() {
         let message = Name::new(&"é".repeat(300)).unwrap_err().to_string();
-        assert!(message.contains("(600 bytes)") && message.len() < 400, "{message}");
+        assert!(
+            message.contains("(600 bytes)") && message.len() < 400,
+            "{message}"
+        );
     }
 }

@@ -56,7 +56,8 @@ impl FromStr for Reason {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| format!("unknown reason {text:?}"))
+        words::named(&Self::ALL, Self::as_str, text)
+            .ok_or_else(|| format!("unknown reason {text:?}"))
     }
 }
 

@@ -80,10 +80,19 @@ impl Step {
     /// The kind and name with which the note of a step begins, or the message of a failure inside it.
     pub fn named_in(text: &str) -> Option<Self> {
         let (word, rest) = text.split_once(" \"")?;
-        let kind = StepKind::ALL.into_iter().find(|kind| kind.as_str() == word.trim_end_matches(" for"))?;
-        let end = ["\": ", "\"; "].iter().filter_map(|end| rest.find(end)).min();
+        let kind = StepKind::ALL
+            .into_iter()
+            .find(|kind| kind.as_str() == word.trim_end_matches(" for"))?;
+        let end = ["\": ", "\"; "]
+            .iter()
+            .filter_map(|end| rest.find(end))
+            .min();
         let name = end.map(|end| &rest[..end]).or(rest.strip_suffix('"'))?;
-        Some(Self { kind, name: name.to_owned(), ..Self::default() })
+        Some(Self {
+            kind,
+            name: name.to_owned(),
+            ..Self::default()
+        })
     }
 
     /// Whether it is a wait for this event.
@@ -94,7 +103,11 @@ impl Step {
 
 impl std::fmt::Display for Step {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let word = if self.kind == StepKind::Wait { "wait for" } else { self.kind.as_str() };
+        let word = if self.kind == StepKind::Wait {
+            "wait for"
+        } else {
+            self.kind.as_str()
+        };
         write!(f, "{word} \"{}\"", self.name)
     }
 }
@@ -110,7 +123,8 @@ pub enum Answer {
 impl Answer {
     /// The answer of a child that has completed.
     pub fn of_result(result: &[u8]) -> Self {
-        let binary = || Self::Error("completed, but its result is not text: return JSON".to_owned());
+        let binary =
+            || Self::Error("completed, but its result is not text: return JSON".to_owned());
         Json::of_text(result).map_or_else(binary, Self::Result)
     }
 }
@@ -128,13 +142,19 @@ impl Json {
 
     /// A payload or a result: `null` if it is empty, and a string if it is no JSON. `None` unless it is UTF-8.
     pub fn of_text(bytes: &[u8]) -> Option<Self> {
-        let text = if bytes.is_empty() { "null" } else { std::str::from_utf8(bytes).ok()? };
+        let text = if bytes.is_empty() {
+            "null"
+        } else {
+            std::str::from_utf8(bytes).ok()?
+        };
         Some(serde_json::from_str(text).unwrap_or_else(|_| Self::of(&text)))
     }
 
     /// The value of an event. One without a payload is `true`, because the SDKs return `null` for a timeout.
     pub fn of_event(payload: &[u8]) -> Self {
-        Self::of_text(payload).filter(|json| json.as_str() != "null").unwrap_or_else(|| Self::of(&true))
+        Self::of_text(payload)
+            .filter(|json| json.as_str() != "null")
+            .unwrap_or_else(|| Self::of(&true))
     }
 
     pub fn as_str(&self) -> &str {
@@ -167,7 +187,11 @@ pub fn check_name(name: &str) -> Result<(), String> {
 /// # Errors
 /// A message with the numbers.
 pub fn check_size<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Result<(), String> {
-    match steps.into_iter().map(|step| Json::of(step).as_str().len() + 1).sum() {
+    match steps
+        .into_iter()
+        .map(|step| Json::of(step).as_str().len() + 1)
+        .sum()
+    {
         0..=RUN_BYTES_MAX => Ok(()),
         bytes => Err(format!(
             "the steps of this run would have {bytes} bytes: expected at most {RUN_BYTES_MAX}. Return ids instead of data"

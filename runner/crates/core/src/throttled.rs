@@ -26,12 +26,17 @@ impl Throttled {
 
     /// Lets the first message through.
     pub const fn new() -> Self {
-        Self { last: None, left_out: 0 }
+        Self {
+            last: None,
+            left_out: 0,
+        }
     }
 
     /// `None` if a message at `now` must be left out; otherwise how many were left out since the last one.
     pub fn admit(&mut self, now: Monotonic) -> Option<u64> {
-        let open = self.last.is_none_or(|last| now.saturating_duration_since(last) >= Self::PERIOD);
+        let open = self
+            .last
+            .is_none_or(|last| now.saturating_duration_since(last) >= Self::PERIOD);
         if !open {
             self.left_out += 1;
             return None;

@@ -65,7 +65,9 @@ async fn trust() -> Result<Trust, String> {
         }
     };
     let before = known().map(|(trust, _)| trust);
-    let found = spawn_blocking(|| read(before)).await.unwrap_or_else(|error| Err(error.to_string()));
+    let found = spawn_blocking(|| read(before))
+        .await
+        .unwrap_or_else(|error| Err(error.to_string()));
     // Keep the cached certificates after an error: the files may be missing briefly while they are replaced.
     let trust = found.or_else(|error| last.ok_or(error))?;
     *KNOWN.lock() = Some((trust.clone(), monotonic()));
@@ -92,7 +94,9 @@ pub fn remedy(why: &CertificateError) -> &'static str {
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
         | CertificateError::NotValidYet
-        | CertificateError::NotValidYetContext { .. } => "renew it, and look at this machine's clock",
+        | CertificateError::NotValidYetContext { .. } => {
+            "renew it, and look at this machine's clock"
+        }
         _ => "issue it again, as X.509 version 3 with the server's name in subjectAltName",
     }
 }
@@ -100,12 +104,18 @@ pub fn remedy(why: &CertificateError) -> &'static str {
 /// Reads the trusted certificates. Returns `last` if they are unchanged.
 fn read(last: Option<Trust>) -> Result<Trust, String> {
     let mut found = rustls_native_certs::load_native_certs();
-    found.certs.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
+    found
+        .certs
+        .sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
     if let Some(last) = last.filter(|last| *last.trusted.listed == *found.certs) {
         return Ok(last);
     }
     let Some(trusted) = Trusted::new(found.certs.into()) else {
-        let errors: String = found.errors.iter().map(|error| format!(" ({error})")).collect();
+        let errors: String = found
+            .errors
+            .iter()
+            .map(|error| format!(" ({error})"))
+            .collect();
         return Err(format!(
             "this machine has no CA certificates{errors}: install ca-certificates, or name a file of them in SSL_CERT_FILE"
         ));
@@ -113,11 +123,17 @@ fn read(last: Option<Trust>) -> Result<Trust, String> {
     let mut config = Policy::Web(trusted.clone()).client()?.with_no_client_auth();
     // Its users must not share sessions. Each of them that resumes has a copy with a session store of its own.
     config.resumption = Resumption::disabled();
-    Ok(Trust { trusted, config: Arc::new(config) })
+    Ok(Trust {
+        trusted,
+        config: Arc::new(config),
+    })
 }
 
 /// The cryptography of every TLS client and server.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc takes minutes to compile")]
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but aws-lc takes minutes to compile"
+)]
 pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
@@ -134,6 +150,9 @@ mod tests {
         assert!(Arc::ptr_eq(&first.config, &again.config));
         let mut fewer = first.clone();
         fewer.trusted.listed = first.trusted.listed[1..].into();
-        assert!(!Arc::ptr_eq(&first.config, &read(Some(fewer)).unwrap().config));
+        assert!(!Arc::ptr_eq(
+            &first.config,
+            &read(Some(fewer)).unwrap().config
+        ));
     }
 }

@@ -94,22 +94,47 @@ struct Entry {
 
 impl List {
     fn take(&mut self, trouble: Trouble, part: &str) -> Option<Entry> {
-        let index = self.0.iter().position(|entry| entry.trouble == trouble && entry.part == part)?;
+        let index = self
+            .0
+            .iter()
+            .position(|entry| entry.trouble == trouble && entry.part == part)?;
         Some(self.0.remove(index))
     }
 
-    fn put(&mut self, trouble: Trouble, part: &str, error: &dyn Display, recurs_at: Option<Monotonic>) {
+    fn put(
+        &mut self,
+        trouble: Trouble,
+        part: &str,
+        error: &dyn Display,
+        recurs_at: Option<Monotonic>,
+    ) {
         let before = self.take(trouble, part).and_then(|entry| entry.recurred);
         let recurred = recurs_at.map(|now| (before.map_or(now, |(first, _)| first), now));
         let error = capped(format!("{part}: {error}"), ERROR_BYTES_MAX);
-        self.0.push(Entry { trouble, part: part.to_owned(), error, recurred });
+        self.0.push(Entry {
+            trouble,
+            part: part.to_owned(),
+            error,
+            recurred,
+        });
     }
 
     fn at(&mut self, now: Monotonic) -> BTreeMap<String, String> {
-        self.0.retain(|entry| entry.recurred.is_none_or(|(_, latest)| now < latest + OVER_AFTER));
-        let counts =
-            |entry: &&Entry| entry.recurred.is_none_or(|(first, latest)| latest >= first + COUNTS_AFTER);
-        self.0.iter().filter(counts).map(|entry| (entry.trouble.to_string(), entry.error.clone())).collect()
+        self.0.retain(|entry| {
+            entry
+                .recurred
+                .is_none_or(|(_, latest)| now < latest + OVER_AFTER)
+        });
+        let counts = |entry: &&Entry| {
+            entry
+                .recurred
+                .is_none_or(|(first, latest)| latest >= first + COUNTS_AFTER)
+        };
+        self.0
+            .iter()
+            .filter(counts)
+            .map(|entry| (entry.trouble.to_string(), entry.error.clone()))
+            .collect()
     }
 }
 
@@ -132,7 +157,15 @@ mod tests {
     #[test]
     fn a_recurring_failure_counts_only_while_it_goes_on() {
         let (mut list, start) = (List(Vec::new()), monotonic());
-        let steps = [(0, true), (1, true), (59, false), (60, true), (179, false), (180, false), (181, true)];
+        let steps = [
+            (0, true),
+            (1, true),
+            (59, false),
+            (60, true),
+            (179, false),
+            (180, false),
+            (181, true),
+        ];
         let counts = steps.map(|(second, fails)| {
             let now = start + Duration::from_secs(second);
             if fails {

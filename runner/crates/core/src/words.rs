@@ -73,6 +73,9 @@ mod tests {
     fn a_variant_has_the_same_word_everywhere() {
         assert_eq!(Action::ALL.map(Action::as_str), ["retry", "run-now"]);
         assert_eq!(Action::RunNow.to_string(), "run-now");
-        assert_eq!(Action::deserialize(StrDeserializer::<Error>::new("run-now")), Ok(Action::RunNow));
+        assert_eq!(
+            Action::deserialize(StrDeserializer::<Error>::new("run-now")),
+            Ok(Action::RunNow)
+        );
     }
 }

@@ -95,31 +95,46 @@ impl Runner {
     /// Makes the runner reread its reloadable settings at SIGHUP.
     #[must_use]
     pub fn rereading(self, reread: Reread) -> Self {
-        Self { reread: Some(reread), ..self }
+        Self {
+            reread: Some(reread),
+            ..self
+        }
     }
 
     /// Whether the runner drains the outbox tables of its databases. A runner with a store for trials must not take their rows.
     #[must_use]
     pub fn draining_outboxes(self, drains_outboxes: bool) -> Self {
-        Self { drains_outboxes, ..self }
+        Self {
+            drains_outboxes,
+            ..self
+        }
     }
 
     /// Whether the runner leaves alone an outbox table with rows that were sent to another store.
     #[must_use]
     pub fn yielding_outboxes(self, yields_outboxes: bool) -> Self {
-        Self { yields_outboxes, ..self }
+        Self {
+            yields_outboxes,
+            ..self
+        }
     }
 
     /// Makes the runner export traces if the environment names a collector. The jobs of benchmarks and checks get none.
     #[must_use]
     pub fn tracing(self) -> Self {
-        Self { traces: true, ..self }
+        Self {
+            traces: true,
+            ..self
+        }
     }
 
     /// Turns off the warnings about the store's configuration.
     #[must_use]
     pub fn without_warnings(self) -> Self {
-        Self { warns: false, ..self }
+        Self {
+            warns: false,
+            ..self
+        }
     }
 
     /// The runner's status for observers. Available before the runner starts.
@@ -129,7 +144,11 @@ impl Runner {
 
     /// Blocks until the runner has ended. `parts` receives its parts once it claims jobs. The runner stops when the sender of
     /// `stop` is dropped.
-    fn run(self, parts: oneshot::Sender<Parts>, stop: oneshot::Receiver<()>) -> anyhow::Result<RunnerEnd> {
+    fn run(
+        self,
+        parts: oneshot::Sender<Parts>,
+        stop: oneshot::Receiver<()>,
+    ) -> anyhow::Result<RunnerEnd> {
         machine::tune_allocator();
         if let Err(error) = machine::raise_open_files() {
             tracing::warn!(%error, "cannot raise the number of files that may be open");
@@ -150,7 +169,16 @@ impl Runner {
         parts: oneshot::Sender<Parts>,
         stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<RunnerEnd> {
-        let Self { settings, events, reread, warns, drains_outboxes, yields_outboxes, traces, status } = self;
+        let Self {
+            settings,
+            events,
+            reread,
+            warns,
+            drains_outboxes,
+            yields_outboxes,
+            traces,
+            status,
+        } = self;
         let mut signals = StopSignals::new()?;
         let hang_up = hang_up()?;
         let operator = Arc::new(setup::operator_for_runner(&settings.operator)?);
@@ -161,8 +189,9 @@ impl Runner {
             tracing::info!(file = %file.display(), "there is no store yet: making it");
         }
         log_start(&settings, &*store);
-        let manager =
-            Arc::new(ServiceManager::find().context("cannot start the thread for the service manager")?);
+        let manager = Arc::new(
+            ServiceManager::find().context("cannot start the thread for the service manager")?,
+        );
         let loops = LoopMonitor::default();
         let mut stop = std::pin::pin!(async { _ = stop.await });
         // Before the first claim there is nothing to settle or release, so a stop returns at once.
@@ -172,14 +201,33 @@ impl Runner {
             () = &mut stop => return Ok(RunnerEnd::Clean),
         };
         if warns {
-            liveness::data_loss::compare_with_last_start(&settings, store.clone(), started.identity.clone());
+            liveness::data_loss::compare_with_last_start(
+                &settings,
+                store.clone(),
+                started.identity.clone(),
+            );
         }
         let (registry, io) = (started.registry.clone(), Handle::current());
         status.has_handlers(&registry);
-        let given = Parts { store: store.clone(), registry, io, loops: loops.clone() };
-        let (tracer, exporting) = traces.then(|| traces::start(&settings, &status.spans)).flatten().unzip();
-        let (core, outcomes) =
-            Core::new(&settings, started, store, guests, (events, tracer), &status, &loops)?;
+        let given = Parts {
+            store: store.clone(),
+            registry,
+            io,
+            loops: loops.clone(),
+        };
+        let (tracer, exporting) = traces
+            .then(|| traces::start(&settings, &status.spans))
+            .flatten()
+            .unzip();
+        let (core, outcomes) = Core::new(
+            &settings,
+            started,
+            store,
+            guests,
+            (events, tracer),
+            &status,
+            &loops,
+        )?;
         tokio::select! {
             () = known::read_first(&core.link, &core.executor.served) => {}
             () = signals.first() => return Ok(RunnerEnd::Clean),
@@ -187,21 +235,42 @@ impl Runner {
         }
         let (drains, spool_wanted) = watch::channel(reload::drained(&settings.spool));
         let (served, core) = (core.executor.served.clone(), Arc::new(core));
-        let mut drainers = drains_outboxes.then(|| Drainers::new(&settings, &core, &loops, yields_outboxes));
-        let outboxes =
-            drainers.iter_mut().flat_map(|it| it.follow(&served.registry.operator().databases)).collect();
-        let Loops { mut serving, mut completer, idle } =
-            core.start_loops(outcomes, spool_wanted, outboxes, &status, &loops);
+        let mut drainers =
+            drains_outboxes.then(|| Drainers::new(&settings, &core, &loops, yields_outboxes));
+        let outboxes = drainers
+            .iter_mut()
+            .flat_map(|it| it.follow(&served.registry.operator().databases))
+            .collect();
+        let Loops {
+            mut serving,
+            mut completer,
+            idle,
+        } = core.start_loops(outcomes, spool_wanted, outboxes, &status, &loops);
         if let Some(reloads) = core.executor.served.reloads.clone() {
             let (link, served) = (core.link.clone(), core.executor.served.clone());
             let keeper = ReleaseKeeper::new(&settings, link, core.heartbeat.clone(), served);
             serving.spawn(keeper.run(reloads, loops.enter("releases")));
         }
-        let (rotation, spool) = (Rotation::new(&settings, served.clone(), drainers), settings.spool.clone());
-        let reloader = Reloader { served, reread, rotation, spool, drains, status: status.clone() };
+        let (rotation, spool) = (
+            Rotation::new(&settings, served.clone(), drainers),
+            settings.spool.clone(),
+        );
+        let reloader = Reloader {
+            served,
+            reread,
+            rotation,
+            spool,
+            drains,
+            status: status.clone(),
+        };
         serving.spawn(reloader.run(hang_up, loops.enter("hang-up")));
         let reported = core.reported(&loops);
-        serving.spawn(report(reported, core.heartbeat.clone(), manager.clone(), status.clone()));
+        serving.spawn(report(
+            reported,
+            core.heartbeat.clone(),
+            manager.clone(),
+            status.clone(),
+        ));
         let _ = parts.send(given);
 
         let ended = tokio::select! {
@@ -213,18 +282,26 @@ impl Runner {
             _ = &mut completer => Err("settle"),
         };
         if let Err(name) = ended {
-            tracing::error!(name, "a loop of the runner ended, which none should: the runner ends with it");
+            tracing::error!(
+                name,
+                "a loop of the runner ended, which none should: the runner ends with it"
+            );
         }
         status.claims.stopping();
         manager.stopping(core.in_flight.counts().running);
-        let end = core.stopping(settings.grace).stop(completer, &mut signals).await;
+        let end = core
+            .stopping(settings.grace)
+            .stop(completer, &mut signals)
+            .await;
         if let Some(exporting) = exporting {
             exporting.flush().await;
         }
         manager.flush();
         match ended {
             Ok(()) => Ok(end),
-            Err(name) => Err(anyhow::anyhow!("a loop of the runner ended ({name}); the log has the reason")),
+            Err(name) => Err(anyhow::anyhow!(
+                "a loop of the runner ended ({name}); the log has the reason"
+            )),
         }
     }
 }
@@ -262,7 +339,12 @@ async fn report(
     }
     let served = Arc::clone(&runner.served);
     status.has_loaded(move || served.ready());
-    let kinds: Vec<String> = runner.served.kinds().iter().map(ToString::to_string).collect();
+    let kinds: Vec<String> = runner
+        .served
+        .kinds()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     tracing::info!(kinds = kinds.join(","), session = %heartbeat.session(), "the runner serves");
     manager.ready(&runner);
     manager.watch(&runner, true).await;
@@ -282,7 +364,9 @@ fn hang_up() -> anyhow::Result<Option<Signal>> {
     if std::fs::File::open("/dev/tty").is_ok() {
         return Ok(None);
     }
-    signal(SignalKind::hangup()).map(Some).context("cannot listen to signals")
+    signal(SignalKind::hangup())
+        .map(Some)
+        .context("cannot listen to signals")
 }
 
 /// A uniform number in 0.0..1.0, from the system's source; 0.5 should that fail.

@@ -102,7 +102,12 @@ impl OutboxDrainer {
         core: &Core,
         yields: bool,
     ) -> Self {
-        let (Core { link, heartbeat, .. }, name) = (core, database.name.clone());
+        let (
+            Core {
+                link, heartbeat, ..
+            },
+            name,
+        ) = (core, database.name.clone());
         Self {
             table: Table::new(Arc::clone(database)),
             link: Arc::clone(link),
@@ -130,7 +135,9 @@ impl OutboxDrainer {
             self.rules = rules.clone();
         }
         (self.batches, self.check_at) = (Batches::default(), monotonic());
-        std::mem::replace(&mut self.table, Table::new(database)).close().await;
+        std::mem::replace(&mut self.table, Table::new(database))
+            .close()
+            .await;
     }
 
     /// Runs until the runner is over, because other runners wait for the table while this one stops.
@@ -168,10 +175,20 @@ impl OutboxDrainer {
                     if is_database {
                         self.check_at = monotonic();
                     }
-                    self.watch
-                        .cannot_drain(if is_database { Culprit::Database } else { Culprit::Store }, &why);
+                    self.watch.cannot_drain(
+                        if is_database {
+                            Culprit::Database
+                        } else {
+                            Culprit::Store
+                        },
+                        &why,
+                    );
                     if logged.as_ref() != Some(&why) {
-                        tracing::warn!(database, why, "cannot drain the outbox table: its rows wait");
+                        tracing::warn!(
+                            database,
+                            why,
+                            "cannot drain the outbox table: its rows wait"
+                        );
                     }
                     logged = Some(why);
                     LOOK_EVERY + delay.after_failure()
@@ -184,8 +201,14 @@ impl OutboxDrainer {
 
     /// Looks at the table, and does what is due. True if there may be more to do at once.
     async fn round(&mut self) -> Result<bool, Stop> {
-        let (began_ms, is_time) = (self.link.now_ms().unwrap_or(0), monotonic() >= self.count_at);
-        let oldest = self.look().await.inspect_err(|error| self.watch.cannot_look(error))?;
+        let (began_ms, is_time) = (
+            self.link.now_ms().unwrap_or(0),
+            monotonic() >= self.count_at,
+        );
+        let oldest = self
+            .look()
+            .await
+            .inspect_err(|error| self.watch.cannot_look(error))?;
         if is_time {
             // Heartbeats and batches report a store that fails.
             drop(tokio::time::timeout(COUNT_EVERY / 3, self.record_terms()).await);
@@ -193,7 +216,9 @@ impl OutboxDrainer {
         self.losses.look(&self.link, &self.name).await;
         // A row without a valid time has the age 0.
         if !self.losses.is_in_doubt() && oldest != Some(Duration::ZERO) {
-            self.drained(began_ms.saturating_sub(oldest.map_or(0, |age| age.as_millis() as u64 + 1)));
+            self.drained(
+                began_ms.saturating_sub(oldest.map_or(0, |age| age.as_millis() as u64 + 1)),
+            );
         }
         if oldest.is_none() {
             self.batches = Batches::default();
@@ -237,14 +262,19 @@ impl OutboxDrainer {
 
     /// The store has the rows that were committed before this time of its clock.
     fn drained(&self, at_ms: u64) {
-        if self.link.holds.drained(&self.name, at_ms, self.link.now_ms().unwrap_or(0)) {
+        if self
+            .link
+            .holds
+            .drained(&self.name, at_ms, self.link.now_ms().unwrap_or(0))
+        {
             self.next_due.wake();
         }
     }
 
     /// Names the table to runners that start while no drainer is live.
     async fn record_terms(&self) -> Result<(), StoreError> {
-        let terms = serde_json::json!({"kinds": self.rules.kinds, "max_ms": self.rules.hold_ms}).to_string();
+        let terms = serde_json::json!({"kinds": self.rules.kinds, "max_ms": self.rules.hold_ms})
+            .to_string();
         match own::read_one(&*self.link.store, OutboxTerms(&self.name)).await? {
             Some(stored) if stored == terms => Ok(()),
             _ => own::write(&*self.link.store, OutboxTerms(&self.name), terms.as_bytes()).await,
@@ -258,7 +288,8 @@ impl OutboxDrainer {
             self.check_at = monotonic() + CHECK_EVERY;
         }
         if monotonic() >= self.count_at {
-            self.watch.has_refused(self.table.count(State::Refused).await?);
+            self.watch
+                .has_refused(self.table.count(State::Refused).await?);
             self.count_at = monotonic() + COUNT_EVERY;
         }
         let oldest = self.table.oldest().await?;
@@ -285,10 +316,17 @@ impl OutboxDrainer {
                 "the store may have lost rows of the outbox table: sending them again"
             );
             Trouble::SharedOutbox.recur(database, "this store keeps missing rows that were sent");
-            return Ok((RowCounts { resent, ..RowCounts::default() }, true));
+            return Ok((
+                RowCounts {
+                    resent,
+                    ..RowCounts::default()
+                },
+                true,
+            ));
         }
         let (rows, has_more) = self.batches.next(drain).await?;
-        let (Some(oldest_ms), Some(last)) = (rows.iter().map(Row::inserted_ms).min(), rows.last()) else {
+        let (Some(oldest_ms), Some(last)) = (rows.iter().map(Row::inserted_ms).min(), rows.last())
+        else {
             return Ok((RowCounts::default(), false));
         };
         let last_offset_ms = self.offset_ms(last.read_ms + last.read.elapsed().as_millis() as u64);
@@ -296,20 +334,33 @@ impl OutboxDrainer {
 
         let (mut requests, mut answers, mut newest_ms) = (Vec::new(), Answers::new(), 0);
         for row in &rows {
-            newest_ms = newest_ms.max(row.inserted_ms()).max(mark.earliest_ms(row.seq).min(row.read_ms));
+            newest_ms = newest_ms
+                .max(row.inserted_ms())
+                .max(mark.earliest_ms(row.seq).min(row.read_ms));
             match Request::read(row, newest_ms, &self.name, &self.rules) {
                 Ok(request) => requests.push(request),
                 Err(why) => _ = answers.insert(row.seq, Err(why)),
             }
         }
         let (retention, keeps_ids) = (self.retention, self.id_memory >= self.rules.keep);
-        let sender =
-            Sender { store, database: &self.name, rules: &self.rules, retention, keeps_ids, offset_ms };
+        let sender = Sender {
+            store,
+            database: &self.name,
+            rules: &self.rules,
+            retention,
+            keeps_ids,
+            offset_ms,
+        };
         answers.extend(sender.send(drain, &requests).await?);
 
         drain.hold().await?;
-        let sent_ms = mark.advance(store, drain.began_ms, offset_ms, (last.seq, newest_ms)).await?;
-        Ok((self.mark_rows(drain, &rows, &answers, sent_ms).await?, has_more))
+        let sent_ms = mark
+            .advance(store, drain.began_ms, offset_ms, (last.seq, newest_ms))
+            .await?;
+        Ok((
+            self.mark_rows(drain, &rows, &answers, sent_ms).await?,
+            has_more,
+        ))
     }
 
     /// Writes, counts and logs what became of the rows. Those that were sent before also get the new time: after a loss of data,
@@ -321,7 +372,8 @@ impl OutboxDrainer {
         answers: &Answers,
         sent_ms: u64,
     ) -> Result<RowCounts, Stop> {
-        let (mut counts, mut sent, mut refused) = (RowCounts::default(), BTreeMap::<_, Vec<_>>::new(), None);
+        let (mut counts, mut sent, mut refused) =
+            (RowCounts::default(), BTreeMap::<_, Vec<_>>::new(), None);
         for row in rows {
             let answer = answers[&row.seq].as_ref();
             if let (Err(why), true) = (answer, row.is_waiting) {
@@ -331,14 +383,19 @@ impl OutboxDrainer {
                 continue;
             }
             // A row keeps its first result, unless it has an effect only now.
-            let has_effect = |it: RowResult| it != RowResult::Superseded && it.why_ignored().is_none();
-            let result =
-                answer.ok().copied().filter(|it| !row.was_sent || row.error.is_some() && has_effect(*it));
+            let has_effect =
+                |it: RowResult| it != RowResult::Superseded && it.why_ignored().is_none();
+            let result = answer
+                .ok()
+                .copied()
+                .filter(|it| !row.was_sent || row.error.is_some() && has_effect(*it));
             sent.entry(result).or_default().push(row.seq);
             counts.sent += u64::from(row.is_waiting);
         }
         for (result, rows) in &sent {
-            drain.mark_sent(rows, sent_ms, *result, self.has_result_column).await?;
+            drain
+                .mark_sent(rows, sent_ms, *result, self.has_result_column)
+                .await?;
         }
         let database = self.name.as_str();
         if let Some((row, why)) = refused {
@@ -352,7 +409,9 @@ impl OutboxDrainer {
             self.count_at = monotonic();
         }
         for (place, result) in RowResult::IGNORED.into_iter().enumerate() {
-            let Some(rows) = sent.get(&Some(result)) else { continue };
+            let Some(rows) = sent.get(&Some(result)) else {
+                continue;
+            };
             counts.ignored[place] = rows.len() as u64;
             if let Some(left_out) = self.ignored_logged[place].admit(monotonic()) {
                 tracing::warn!(
@@ -371,7 +430,9 @@ impl OutboxDrainer {
 
     /// Deletes a page of old rows. True if there may be more.
     async fn delete_old(&self) -> Result<bool, hourhand_sql::Error> {
-        let Some(mut drain) = self.table.drain().await? else { return Ok(false) };
+        let Some(mut drain) = self.table.drain().await? else {
+            return Ok(false);
+        };
         let has_more = drain.delete_old(self.rules.keep).await?;
         drain.end().await.map(|()| has_more)
     }

@@ -80,14 +80,21 @@ impl Core {
     /// Creates the parts, and the channel on which the completer receives the executor's outcomes.
     pub(super) fn new(
         settings: &RunSettings,
-        Started { sandbox, registry, identity }: Started,
+        Started {
+            sandbox,
+            registry,
+            identity,
+        }: Started,
         store: Arc<dyn Store>,
         guests: Handle,
         (events, tracer): (Option<Arc<dyn RunnerEvents>>, Option<Tracer>),
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) -> anyhow::Result<(Self, OutcomeReceiver)> {
-        let session = Arc::new(Session::new(starting::new_session()?, Contact::new(settings.lease)));
+        let session = Arc::new(Session::new(
+            starting::new_session()?,
+            Contact::new(settings.lease),
+        ));
         let lock = Arc::new(SessionLock::new(&settings.state_dir, &session.id));
         lock.take(&identity);
         let link = Arc::new(StoreLink::new(store.clone(), status));
@@ -97,7 +104,10 @@ impl Core {
         status.metrics.watch_slots(move || counted.use_of_slots());
         let sampled = Arc::downgrade(&served);
         status.metrics.watch_databases(move || {
-            sampled.upgrade().map(|served| served.database_samples()).unwrap_or_default()
+            sampled
+                .upgrade()
+                .map(|served| served.database_samples())
+                .unwrap_or_default()
         });
         status.metrics.watch_sandbox(Arc::downgrade(&sandbox));
         let next_due = Arc::new(NextDue::new(served.clone()));
@@ -113,7 +123,8 @@ impl Core {
             status.reporter.clone(),
         ));
         let (outcomes, to_write) = Outcomes::new();
-        let shadows = Shadows::start(sandbox.clone()).context("cannot start the thread for shadows")?;
+        let shadows =
+            Shadows::start(sandbox.clone()).context("cannot start the thread for shadows")?;
         let of_pool = sandbox.clone();
         let guests_compute = move || of_pool.has_computing_guests();
         let executor = Executor {
@@ -127,22 +138,46 @@ impl Core {
             policy: RecordPolicy::new(settings),
             events,
             tracer,
-            state: StateReader { store: store.clone(), io: Handle::current() },
+            state: StateReader {
+                store: store.clone(),
+                io: Handle::current(),
+            },
             link: link.clone(),
-            start_check: StartCheck { store, io: Handle::current(), heartbeat: heartbeat.clone() },
+            start_check: StartCheck {
+                store,
+                io: Handle::current(),
+                heartbeat: heartbeat.clone(),
+            },
             memory: MemoryPressure::default(),
             store_name: heartbeat.store_names(),
             repeats: Repeats::default(),
             dead_letters: DeadLetterLog::default(),
-            pool: Arc::new(ExecutorPool::new(guests, hourhand_sandbox::guest_threads(), guests_compute)),
+            pool: Arc::new(ExecutorPool::new(
+                guests,
+                hourhand_sandbox::guest_threads(),
+                guests_compute,
+            )),
             recalled: parking_lot::Mutex::default(),
             timer: Mutex::new(None),
         };
-        let executor = executor.start(loops.enter("timer")).context("cannot start the timer")?;
-        let handlers =
-            settings.directory().map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()));
+        let executor = executor
+            .start(loops.enter("timer"))
+            .context("cannot start the timer")?;
+        let handlers = settings
+            .directory()
+            .map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()));
         Ok((
-            Self { link, session, lock, in_flight, next_due, heartbeat, executor, shutdown, handlers },
+            Self {
+                link,
+                session,
+                lock,
+                in_flight,
+                next_due,
+                heartbeat,
+                executor,
+                shutdown,
+                handlers,
+            },
             to_write,
         ))
     }
@@ -177,33 +212,98 @@ impl Core {
             (health, monitored("claims")),
         );
         serving.spawn(claimer.run());
-        serving.spawn(listen_to_store(link(), next_due(), heartbeat(), monitored("wakes")));
+        serving.spawn(listen_to_store(
+            link(),
+            next_due(),
+            heartbeat(),
+            monitored("wakes"),
+        ));
         let metrics = status.metrics.clone();
-        serving.spawn(follow_handlers(executor(), next_due(), heartbeat(), metrics, monitored("handlers")));
-        serving
-            .spawn(Rescuer::new(link(), heartbeat(), executor(), shutdown(), monitored("heartbeat")).run());
+        serving.spawn(follow_handlers(
+            executor(),
+            next_due(),
+            heartbeat(),
+            metrics,
+            monitored("handlers"),
+        ));
+        serving.spawn(
+            Rescuer::new(
+                link(),
+                heartbeat(),
+                executor(),
+                shutdown(),
+                monitored("heartbeat"),
+            )
+            .run(),
+        );
         serving.spawn(prune(link(), in_flight(), shutdown(), monitored("prune")));
         let (served, store) = (self.executor.served.clone(), self.link.store.clone());
         serving.spawn(super::steps::sweep::sweep(link(), served.clone()));
-        serving.spawn(keep_databases(served, store, shutdown(), monitored("databases")));
-        serving.spawn(follow_fleet(link(), self.heartbeat.share.clone(), shutdown(), monitored("share")));
-        serving.spawn(report_runs(link(), session(), shutdown(), monitored("counts")));
+        serving.spawn(keep_databases(
+            served,
+            store,
+            shutdown(),
+            monitored("databases"),
+        ));
+        serving.spawn(follow_fleet(
+            link(),
+            self.heartbeat.share.clone(),
+            shutdown(),
+            monitored("share"),
+        ));
+        serving.spawn(report_runs(
+            link(),
+            session(),
+            shutdown(),
+            monitored("counts"),
+        ));
         let (declared, retention) = (self.declared_schedules(), self.executor.policy.finished);
-        let keeper =
-            ScheduleKeeper::new(link(), heartbeat(), declared, retention, shutdown(), monitored("schedules"));
+        let keeper = ScheduleKeeper::new(
+            link(),
+            heartbeat(),
+            declared,
+            retention,
+            shutdown(),
+            monitored("schedules"),
+        );
         serving.spawn(keeper.run());
         let reporter = status.reporter.clone();
-        let keeper =
-            CanaryKeeper::new(&self.executor, &self.heartbeat, shutdown(), reporter, monitored("canaries"));
+        let keeper = CanaryKeeper::new(
+            &self.executor,
+            &self.heartbeat,
+            shutdown(),
+            reporter,
+            monitored("canaries"),
+        );
         serving.spawn(keeper.run());
-        serving.spawn(flush_logs(link(), in_flight(), shutdown(), monitored("logs")));
-        let drainer =
-            SpoolDrainer::new(link(), heartbeat(), shutdown(), spool_waits.clone(), monitored("spool"));
+        serving.spawn(flush_logs(
+            link(),
+            in_flight(),
+            shutdown(),
+            monitored("logs"),
+        ));
+        let drainer = SpoolDrainer::new(
+            link(),
+            heartbeat(),
+            shutdown(),
+            spool_waits.clone(),
+            monitored("spool"),
+        );
         serving.spawn(drainer.run(spool));
         let sources = outboxes.into_iter().chain([spool_waits]).collect();
-        serving.spawn(self.lock.clone().follow(self.heartbeat.store_names(), monitored("store-name")));
-        let completer =
-            Completer::new(link(), next_due(), heartbeat(), executor(), shutdown(), monitored("settle"));
+        serving.spawn(
+            self.lock
+                .clone()
+                .follow(self.heartbeat.store_names(), monitored("store-name")),
+        );
+        let completer = Completer::new(
+            link(),
+            next_due(),
+            heartbeat(),
+            executor(),
+            shutdown(),
+            monitored("settle"),
+        );
         Loops {
             serving,
             completer: tokio::spawn(completer.run(outcomes)),
@@ -219,11 +319,15 @@ impl Core {
 
     fn declared_schedules(&self) -> DeclaredSchedules {
         let about = &self.heartbeat.about;
-        let home = self
-            .handlers
-            .as_ref()
-            .map_or(RELEASES.to_owned(), |dir| format!("{}:{}", about.host, dir.display()));
-        DeclaredSchedules::new(self.executor.served.clone(), &self.session.id, &about.name, home)
+        let home = self.handlers.as_ref().map_or(RELEASES.to_owned(), |dir| {
+            format!("{}:{}", about.host, dir.display())
+        });
+        DeclaredSchedules::new(
+            self.executor.served.clone(),
+            &self.session.id,
+            &about.name,
+            home,
+        )
     }
 
     pub(super) fn reported(&self, loops: &LoopMonitor) -> Reported {
@@ -237,7 +341,13 @@ impl Core {
     }
 
     pub(super) fn stopping(&self, grace: Duration) -> Stopping {
-        let Self { link, lock, executor, shutdown, .. } = self;
+        let Self {
+            link,
+            lock,
+            executor,
+            shutdown,
+            ..
+        } = self;
         Stopping {
             link: link.clone(),
             lock: lock.clone(),

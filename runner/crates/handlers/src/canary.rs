@@ -48,7 +48,10 @@ pub struct Ramp {
 impl Ramp {
     /// One share that stays.
     pub fn fixed(percent: u8) -> Self {
-        Self { steps: vec![percent], dwell_ms: None }
+        Self {
+            steps: vec![percent],
+            dwell_ms: None,
+        }
     }
 }
 
@@ -161,12 +164,19 @@ impl Canary {
     /// Ends the canary without a verdict, because no runner has its candidate.
     pub fn end(&mut self, now_ms: u64) {
         (self.state, self.since_ms, self.is_gone) = (State::Aborted, now_ms, true);
-        self.note(What::Ended, now_ms, "no live runner has it as a candidate any more".to_owned());
+        self.note(
+            What::Ended,
+            now_ms,
+            "no live runner has it as a candidate any more".to_owned(),
+        );
     }
 
     /// Whether the candidate has run jobs and was aborted.
     pub fn is_given_up(&self) -> bool {
-        let last = self.events.iter().rfind(|event| matches!(event.what, What::Aborted | What::Ended));
+        let last = self
+            .events
+            .iter()
+            .rfind(|event| matches!(event.what, What::Aborted | What::Ended));
         self.state == State::Aborted && last.is_none_or(|last| last.what == What::Aborted)
     }
 
@@ -174,14 +184,24 @@ impl Canary {
     pub fn decide(&mut self, state: State, now_ms: u64, why: &str) {
         let was_shadow = std::mem::replace(&mut self.state, state) == State::Shadow;
         (self.since_ms, self.is_gone) = (now_ms, false);
-        let what = if was_shadow && state == State::Aborted { What::Ended } else { state.begun() };
+        let what = if was_shadow && state == State::Aborted {
+            What::Ended
+        } else {
+            state.begun()
+        };
         self.note(what, now_ms, why.to_owned());
     }
 
     /// The share of jobs that the candidate runs, in percent.
     pub fn percent(&self) -> u8 {
         match self.state {
-            State::Running => self.ramp.steps.get(self.step).copied().unwrap_or(0).min(100),
+            State::Running => self
+                .ramp
+                .steps
+                .get(self.step)
+                .copied()
+                .unwrap_or(0)
+                .min(100),
             State::Shadow | State::Aborted => 0,
             State::Promoted => 100,
         }
@@ -190,8 +210,14 @@ impl Canary {
     /// Whether a job belongs to the share of the candidate. The answer is the same on every runner, and stays the same
     /// while the share grows. Each candidate gets other jobs.
     pub fn has(&self, id: &JobId) -> bool {
-        let hash = Sha256::new().chain_update(&self.versions.candidate).chain_update(id.as_str()).finalize();
-        let number = hash.iter().take(8).fold(0_u64, |number, byte| number << 8 | u64::from(*byte));
+        let hash = Sha256::new()
+            .chain_update(&self.versions.candidate)
+            .chain_update(id.as_str())
+            .finalize();
+        let number = hash
+            .iter()
+            .take(8)
+            .fold(0_u64, |number, byte| number << 8 | u64::from(*byte));
         (u128::from(number) * 100) >> 64 < u128::from(self.percent())
     }
 
@@ -219,7 +245,14 @@ impl Canary {
         }
         let candidate = self.versions.candidate.clone();
         let candidate_manifest = self.versions.own_manifest().map(str::to_owned);
-        self.events.push(Event { at_ms, candidate, candidate_manifest, what, percent: self.percent(), why });
+        self.events.push(Event {
+            at_ms,
+            candidate,
+            candidate_manifest,
+            what,
+            percent: self.percent(),
+            why,
+        });
     }
 }
 
@@ -234,7 +267,9 @@ mod tests {
 
     #[test]
     fn the_share_is_as_asked_and_a_larger_one_keeps_its_jobs() {
-        let ids: Vec<JobId> = (0..20_000).map(|n| JobId::new(&format!("order-{n}")).unwrap()).collect();
+        let ids: Vec<JobId> = (0..20_000)
+            .map(|n| JobId::new(&format!("order-{n}")).unwrap())
+            .collect();
         let (ten, eleven) = (canary(10), canary(11));
         let of = |canary: &Canary| ids.iter().filter(|id| canary.has(id)).count();
         assert!((1_940..2_060).contains(&of(&ten)), "{}", of(&ten));
@@ -247,7 +282,11 @@ mod tests {
 
     #[test]
     fn examples_end_with_the_shadow_and_its_counts_stay() {
-        let example = Example { job: "q/1".to_owned(), enqueued_ms: 1, difference: "result".to_owned() };
+        let example = Example {
+            job: "q/1".to_owned(),
+            enqueued_ms: 1,
+            difference: "result".to_owned(),
+        };
         let run = || Shadow::of(Some(example.clone()), [1, 1], [1, 1]);
         let mut shadow = canary(0).in_state(State::Shadow);
         shadow.add_shadow(run());
@@ -257,13 +296,28 @@ mod tests {
             ended.decide(state, 2_000, "test");
             assert_eq!(ended.shadow.examples, []);
             ended.add_shadow(run());
-            assert_eq!((ended.shadow.different, ended.shadow.examples.len()), (2, 0));
+            assert_eq!(
+                (ended.shadow.different, ended.shadow.examples.len()),
+                (2, 0)
+            );
         }
         let (kind, mut all) = (Name::new("mail").unwrap(), Canaries::default());
         all.begin(std::slice::from_ref(&kind), shadow, "test");
         all.begin(std::slice::from_ref(&kind), canary(10), "test");
-        assert_eq!((all.kinds[&kind].shadow.different, all.kinds[&kind].shadow.examples.len()), (1, 0));
+        assert_eq!(
+            (
+                all.kinds[&kind].shadow.different,
+                all.kinds[&kind].shadow.examples.len()
+            ),
+            (1, 0)
+        );
         let of_0_2 = serde_json::from_str(r#"{"job":"q/1","difference":"result"}"#).unwrap();
-        assert_eq!(Example { enqueued_ms: 0, ..example }, of_0_2);
+        assert_eq!(
+            Example {
+                enqueued_ms: 0,
+                ..example
+            },
+            of_0_2
+        );
     }
 }

@@ -62,7 +62,9 @@ impl Directory {
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&PathBuf, &mut Entry)> {
-        self.by_stem.values_mut().map(|(path, entry)| (&*path, entry))
+        self.by_stem
+            .values_mut()
+            .map(|(path, entry)| (&*path, entry))
     }
 
     /// The entry of a name that has a module file or a pin.
@@ -72,12 +74,16 @@ impl Directory {
 
     /// The entry with the name of this module file.
     pub(crate) fn get_mut(&mut self, path: &Path) -> Option<&mut Entry> {
-        self.by_stem.get_mut(&file_check::stem_of(path)).map(|(_, entry)| entry)
+        self.by_stem
+            .get_mut(&file_check::stem_of(path))
+            .map(|(_, entry)| entry)
     }
 
     /// Whether every entry of the first scan serves, is broken or gone, or keeps changing.
     pub(crate) fn is_settled(&self, now: Monotonic) -> bool {
-        !self.iter().any(|(_, entry)| entry.keeps_the_start_waiting(now))
+        !self
+            .iter()
+            .any(|(_, entry)| entry.keeps_the_start_waiting(now))
     }
 
     /// Takes the promotions that an earlier runner has followed. Call it before the first scan is applied.
@@ -86,7 +92,12 @@ impl Directory {
     }
 
     /// Applies the result of a scan. Returns the modules to load.
-    pub(crate) fn take_in(&mut self, scan: Vec<ScannedName>, now: Monotonic, wall_ms: u64) -> Vec<LoadOrder> {
+    pub(crate) fn take_in(
+        &mut self,
+        scan: Vec<ScannedName>,
+        now: Monotonic,
+        wall_ms: u64,
+    ) -> Vec<LoadOrder> {
         let mut there = BTreeSet::new();
         for seen in scan {
             there.insert(seen.stem.clone());
@@ -107,7 +118,8 @@ impl Directory {
             !there.contains(stem) && entry.is_gone(path, now)
         };
         for (stem, (path, entry)) in self.by_stem.extract_if(.., is_gone) {
-            self.removed.extend((entry.last.is_some() && stable_stem(&stem).is_none()).then_some(path));
+            self.removed
+                .extend((entry.last.is_some() && stable_stem(&stem).is_none()).then_some(path));
             if entry.promoted.promotions != Promotions::default() {
                 self.parked.insert(stem, entry.promoted);
             }
@@ -121,7 +133,9 @@ impl Directory {
 
     pub(crate) fn restores_due(&mut self, now: Monotonic) -> Vec<RestoreOrder> {
         let stands_in = self.stands_in;
-        self.iter_mut().filter_map(|(path, entry)| entry.restore_order(path, stands_in, now)).collect()
+        self.iter_mut()
+            .filter_map(|(path, entry)| entry.restore_order(path, stands_in, now))
+            .collect()
     }
 
     /// Retries all files that failed to load, whether or not they have changed.
@@ -131,12 +145,16 @@ impl Directory {
 
     /// The manifests that are to be read now, by the path of their module.
     pub(crate) fn manifests_due(&self, now: Monotonic) -> Vec<(PathBuf, FileId)> {
-        self.iter().filter_map(|(path, entry)| Some((path.clone(), entry.manifest.due(now)?))).collect()
+        self.iter()
+            .filter_map(|(path, entry)| Some((path.clone(), entry.manifest.due(now)?)))
+            .collect()
     }
 
     /// The time until an entry needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.iter().filter_map(|(_, entry)| entry.next_check(self.follow, now)).min()
+        self.iter()
+            .filter_map(|(_, entry)| entry.next_check(self.follow, now))
+            .min()
     }
 }
 

@@ -22,7 +22,9 @@ use std::collections::BTreeSet;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
 use hourhand_sandbox::MEMORY_BYTES;
-use hourhand_sandbox::grants::{DirGrant, EnqueueRule, HttpRule, Injection, Origin, SqlRule, StateRule};
+use hourhand_sandbox::grants::{
+    DirGrant, EnqueueRule, HttpRule, Injection, Origin, SqlRule, StateRule,
+};
 use hourhand_store::Retention;
 use hourhand_util::document;
 use hourhand_util::document::{Document, Item, Keys};
@@ -189,7 +191,9 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
     let retention = keys.take("retention", read_retention).unwrap_or_default();
     let webhook = keys.take("webhook", webhook::read);
     let targets = webhook.as_ref().map(Webhook::targets);
-    let allow = keys.take("allow", |item| allow::read(item, targets.as_deref())).unwrap_or_default();
+    let allow = keys
+        .take("allow", |item| allow::read(item, targets.as_deref()))
+        .unwrap_or_default();
     let is_webhook = keys.item("webhook").is_some();
     let manifest = Manifest {
         file: shown.to_owned(),
@@ -206,8 +210,12 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
         retry: keys.take("retry", read_retry).unwrap_or_default(),
         fleet: keys.take("fleet", fleet::read).unwrap_or_default(),
         ramp: keys.take("canary", rollout::read_ramp),
-        record: keys.take("record", rollout::read_record).unwrap_or_default(),
-        record_without: keys.take("record_without", rollout::read_without).unwrap_or_default(),
+        record: keys
+            .take("record", rollout::read_record)
+            .unwrap_or_default(),
+        record_without: keys
+            .take("record_without", rollout::read_without)
+            .unwrap_or_default(),
         allow,
         webhook,
     };
@@ -217,7 +225,9 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
 
 fn read_kinds(item: Item<'_>, is_webhook: bool) -> Option<(Vec<Name>, String)> {
     let kinds = item.list("a list of kinds", |kind| {
-        kind.parsed("a kind in quotes", |text| crate::patterns::parse(text, is_webhook))
+        kind.parsed("a kind in quotes", |text| {
+            crate::patterns::parse(text, is_webhook)
+        })
     })?;
     if kinds.is_empty() {
         return item.wrong("expected one kind or more, got an empty list");
@@ -263,7 +273,11 @@ fn read_retention(item: Item<'_>) -> Option<RetentionRead> {
             count: count("completed_count"),
             bytes: bytes("completed_bytes"),
         },
-        dead: Keep { age_ms: age("dead_age"), count: count("dead_count"), bytes: bytes("dead_bytes") },
+        dead: Keep {
+            age_ms: age("dead_age"),
+            count: count("dead_count"),
+            bytes: bytes("dead_bytes"),
+        },
         results: keys.take("results", |item| item.boolean()),
     };
     keys.end();
@@ -284,7 +298,9 @@ fn read_retry(item: Item<'_>) -> Option<Retry> {
         && base > max
     {
         let (base, max) = (document::units_of_ms(base), document::units_of_ms(max));
-        return item.wrong(&format!("expected base not to be longer than max, got {base} and {max}"));
+        return item.wrong(&format!(
+            "expected base not to be longer than max, got {base} and {max}"
+        ));
     }
     Some(retry)
 }

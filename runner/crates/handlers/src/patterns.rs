@@ -40,20 +40,37 @@ impl Snapshot {
     /// The handler of the longest pattern that covers a kind. A kind whose own handler or pattern is broken waits for that.
     pub fn by_pattern(&self, kind: &Name) -> Option<&Arc<Handler>> {
         let text = kind.as_str();
-        let mut patterns = text.rmatch_indices('.').flat_map(|(dot, _)| Name::new(&text[..=dot]));
-        let longest = patterns.find(|it| self.handlers.contains_key(it) || self.reserved.contains(it))?;
-        self.handlers.get(&longest).filter(|it| it.grants.webhook.is_some() && !self.reserved.contains(kind))
+        let mut patterns = text
+            .rmatch_indices('.')
+            .flat_map(|(dot, _)| Name::new(&text[..=dot]));
+        let longest =
+            patterns.find(|it| self.handlers.contains_key(it) || self.reserved.contains(it))?;
+        self.handlers
+            .get(&longest)
+            .filter(|it| it.grants.webhook.is_some() && !self.reserved.contains(kind))
     }
 
     /// Adds the kinds that patterns cover.
     pub(crate) fn cover(&mut self, kinds: &BTreeSet<Name>) {
         for kind in kinds {
-            let handler = self.by_pattern(kind).filter(|_| !self.handlers.contains_key(kind));
-            let Some(handler) = handler.cloned() else { continue };
+            let handler = self
+                .by_pattern(kind)
+                .filter(|_| !self.handlers.contains_key(kind));
+            let Some(handler) = handler.cloned() else {
+                continue;
+            };
             let pattern = &handler.kind;
             self.sources.insert(kind.clone(), self.sources[pattern]);
-            self.candidates.extend(self.candidates.get(pattern).map(|it| (kind.clone(), Arc::clone(it))));
-            self.trials.extend(self.trials.get(pattern).map(|it| (kind.clone(), Arc::clone(it))));
+            self.candidates.extend(
+                self.candidates
+                    .get(pattern)
+                    .map(|it| (kind.clone(), Arc::clone(it))),
+            );
+            self.trials.extend(
+                self.trials
+                    .get(pattern)
+                    .map(|it| (kind.clone(), Arc::clone(it))),
+            );
             self.handlers.insert(kind.clone(), handler);
         }
     }

@@ -75,7 +75,12 @@ struct Retired {
 
 impl Serving {
     fn new(chosen: Chosen) -> Self {
-        let handlers = chosen.version.handlers.iter().map(|(handler, _)| Arc::new(handler.clone())).collect();
+        let handlers = chosen
+            .version
+            .handlers
+            .iter()
+            .map(|(handler, _)| Arc::new(handler.clone()))
+            .collect();
         Self { chosen, handlers }
     }
 
@@ -86,12 +91,29 @@ impl Serving {
 
     /// Its handlers, each with its status if it serves.
     fn each(&self) -> impl Iterator<Item = (&Arc<Handler>, HandlerStatus)> {
-        let Chosen { version, source, pin, note, .. } = &self.chosen;
-        self.handlers.iter().zip(&*version.handlers).map(move |(handler, (_, notes))| {
-            let (notes, pin) = (notes.iter().chain(note).cloned().collect(), pin.clone());
-            let active = HandlerStatus::active(handler, version.since_ms);
-            (handler, HandlerStatus { notes, pin, source: Some(*source), ..active })
-        })
+        let Chosen {
+            version,
+            source,
+            pin,
+            note,
+            ..
+        } = &self.chosen;
+        self.handlers
+            .iter()
+            .zip(&*version.handlers)
+            .map(move |(handler, (_, notes))| {
+                let (notes, pin) = (notes.iter().chain(note).cloned().collect(), pin.clone());
+                let active = HandlerStatus::active(handler, version.since_ms);
+                (
+                    handler,
+                    HandlerStatus {
+                        notes,
+                        pin,
+                        source: Some(*source),
+                        ..active
+                    },
+                )
+            })
     }
 }
 
@@ -106,7 +128,10 @@ impl Published {
         wall_ms: u64,
     ) -> Option<Snapshot> {
         self.take(choice, agree);
-        let mut next = Snapshot { generation: self.last.generation + 1, ..Snapshot::default() };
+        let mut next = Snapshot {
+            generation: self.last.generation + 1,
+            ..Snapshot::default()
+        };
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
         self.keep_steps(&mut next);
@@ -116,9 +141,11 @@ impl Published {
             next.cover(&self.covered);
         }
         self.retire(&next, wall_ms);
-        next.files.extend(self.retired.iter().map(|retired| retired.status.clone()));
         next.files
-            .sort_by(|a, b| (&a.kind, &a.file, a.status as u8).cmp(&(&b.kind, &b.file, b.status as u8)));
+            .extend(self.retired.iter().map(|retired| retired.status.clone()));
+        next.files.sort_by(|a, b| {
+            (&a.kind, &a.file, a.status as u8).cmp(&(&b.kind, &b.file, b.status as u8))
+        });
         if next.files == self.last.files
             && next.reserved == self.last.reserved
             && same_handlers(&next.handlers, &self.last.handlers)
@@ -134,7 +161,8 @@ impl Published {
     /// The serving versions with new handlers, or why one of them could not serve.
     pub(crate) fn renewed(&self, agree: Agree<'_>) -> Result<BTreeMap<String, Serving>, String> {
         let all = self.serving.iter();
-        all.map(|(stem, was)| Ok((stem.clone(), Serving::renewed(was.chosen.clone(), agree)?))).collect()
+        all.map(|(stem, was)| Ok((stem.clone(), Serving::renewed(was.chosen.clone(), agree)?)))
+            .collect()
     }
 
     /// Records the serving version of each name.
@@ -144,12 +172,21 @@ impl Published {
             let (stem, version) = (stem_of(&chosen.path), &chosen.version);
             let serving = match before.remove(&stem) {
                 // The same contents, loaded twice, are one version.
-                Some(was) if was.chosen.version.is(version) => {
-                    Serving { chosen: Chosen { version: was.chosen.version, ..chosen.clone() }, ..was }
-                }
+                Some(was) if was.chosen.version.is(version) => Serving {
+                    chosen: Chosen {
+                        version: was.chosen.version,
+                        ..chosen.clone()
+                    },
+                    ..was
+                },
                 was => {
                     if let Some(was) = was {
-                        log_replaced(&chosen.path, &version.key(), &was.chosen.version.key(), chosen.source);
+                        log_replaced(
+                            &chosen.path,
+                            &version.key(),
+                            &was.chosen.version.key(),
+                            chosen.source,
+                        );
                     }
                     let change = match chosen.source {
                         _ if stable_stem(&stem).is_some() => None,
@@ -159,8 +196,10 @@ impl Published {
                         }
                         Source::Last | Source::Release => None,
                     };
-                    self.updates.extend(change.map(|change| HistoryUpdate::new(&chosen.path, change)));
-                    Serving::renewed(chosen.clone(), agree).unwrap_or_else(|_| Serving::new(chosen.clone()))
+                    self.updates
+                        .extend(change.map(|change| HistoryUpdate::new(&chosen.path, change)));
+                    Serving::renewed(chosen.clone(), agree)
+                        .unwrap_or_else(|_| Serving::new(chosen.clone()))
                 }
             };
             self.serving.insert(stem, serving);
@@ -170,17 +209,26 @@ impl Published {
     /// Adds the handler of each kind, and the status of every handler that could serve one.
     fn add_handlers(&self, choice: &Choice, next: &mut Snapshot) {
         let path = |place: usize| choice.chosen[place].as_ref().map(|chosen| &chosen.path);
-        for (_, serving) in self.serving.iter().filter(|(stem, _)| stable_stem(stem).is_none()) {
+        for (_, serving) in self
+            .serving
+            .iter()
+            .filter(|(stem, _)| stable_stem(stem).is_none())
+        {
             for (handler, mut status) in serving.each() {
                 match choice.decision.server(&handler.kind).and_then(path) {
                     Some(server) if *server == serving.chosen.path => {
-                        next.handlers.insert(handler.kind.clone(), Arc::clone(handler));
-                        next.sources.insert(handler.kind.clone(), serving.chosen.source);
+                        next.handlers
+                            .insert(handler.kind.clone(), Arc::clone(handler));
+                        next.sources
+                            .insert(handler.kind.clone(), serving.chosen.source);
                     }
                     Some(server) => {
                         status.status = Status::Broken;
-                        status.error =
-                            Some(format!("kind {} is already served by {}", handler.kind, server.display()));
+                        status.error = Some(format!(
+                            "kind {} is already served by {}",
+                            handler.kind,
+                            server.display()
+                        ));
                         status.has_lost_kind = true;
                     }
                     // Another module that may take precedence for this kind is still loading.
@@ -194,27 +242,60 @@ impl Published {
     /// Adds the candidate of each kind, and the status of every candidate's handler.
     fn add_candidates(&self, next: &mut Snapshot) {
         for (stem, candidate) in &self.serving {
-            let Some(name) = stable_stem(stem) else { continue };
+            let Some(name) = stable_stem(stem) else {
+                continue;
+            };
             let stable = self.serving.get(name).map(|stable| &stable.chosen);
             let outline = candidate.chosen.version.outline();
             let versions = stable.and_then(|stable| outline.against(&stable.version.key()));
-            if versions.is_none() && stable.is_some_and(|stable| stable.source == Source::Promoted) {
+            if versions.is_none() && stable.is_some_and(|stable| stable.source == Source::Promoted)
+            {
                 continue;
             }
-            let of_stable = |kind: &Name| next.handlers.get(kind).filter(|serves| serves.name == name);
-            let kinds: Vec<Name> = outline.kinds.into_iter().filter(|it| of_stable(it).is_some()).collect();
-            let has_steps = |kind: &Name| candidate.handlers.iter().any(|it| it.steps && it.kind == *kind);
-            let had_steps = next.handlers.values().filter(|it| it.steps && it.name == name);
-            let drops_steps = had_steps.map(|it| it.kind.clone()).filter(|it| !has_steps(it)).collect();
+            let of_stable =
+                |kind: &Name| next.handlers.get(kind).filter(|serves| serves.name == name);
+            let kinds: Vec<Name> = outline
+                .kinds
+                .into_iter()
+                .filter(|it| of_stable(it).is_some())
+                .collect();
+            let has_steps = |kind: &Name| {
+                candidate
+                    .handlers
+                    .iter()
+                    .any(|it| it.steps && it.kind == *kind)
+            };
+            let had_steps = next
+                .handlers
+                .values()
+                .filter(|it| it.steps && it.name == name);
+            let drops_steps = had_steps
+                .map(|it| it.kind.clone())
+                .filter(|it| !has_steps(it))
+                .collect();
             let is_alone = kinds.is_empty();
             let is_sql = candidate.chosen.version.module.script().is_some();
-            let changes_sql = is_sql && versions.as_ref().is_some_and(|it| it.stable != it.candidate);
+            let changes_sql = is_sql
+                && versions
+                    .as_ref()
+                    .is_some_and(|it| it.stable != it.candidate);
             let trial = versions.map(|versions| {
-                Arc::new(Trial { module: name.to_owned(), kinds, versions, changes_sql, drops_steps })
+                Arc::new(Trial {
+                    module: name.to_owned(),
+                    kinds,
+                    versions,
+                    changes_sql,
+                    drops_steps,
+                })
             });
             for (handler, status) in candidate.each() {
-                let (kind, mut status) =
-                    (&handler.kind, HandlerStatus { status: Status::Candidate, ..status });
+                let (kind, mut status) = (
+                    &handler.kind,
+                    HandlerStatus {
+                        status: Status::Candidate,
+                        ..status
+                    },
+                );
                 match (of_stable(kind), &trial) {
                     (None, _) if is_alone => {
                         status.status = Status::Broken;
@@ -251,13 +332,25 @@ impl Published {
 
     /// Remembers the versions with steps, a stable one over a candidate. Adds a note to the kinds that have lost theirs.
     fn keep_steps(&mut self, next: &mut Snapshot) {
-        for (kind, handler) in next.candidates.iter().chain(&next.handlers).filter(|(_, it)| it.steps) {
-            let chosen = self.serving.get(&stem_of(&handler.file)).map(|it| it.chosen.clone());
-            self.with_steps.extend(chosen.map(|it| (kind.clone(), (it.path, it.version))));
+        for (kind, handler) in next
+            .candidates
+            .iter()
+            .chain(&next.handlers)
+            .filter(|(_, it)| it.steps)
+        {
+            let chosen = self
+                .serving
+                .get(&stem_of(&handler.file))
+                .map(|it| it.chosen.clone());
+            self.with_steps
+                .extend(chosen.map(|it| (kind.clone(), (it.path, it.version))));
         }
         for (kind, (_, version)) in &self.with_steps {
             let hash = &version.module.sha256()[..12];
-            let files = next.files.iter_mut().filter(|it| !it.steps && it.kind == kind.as_str());
+            let files = next
+                .files
+                .iter_mut()
+                .filter(|it| !it.steps && it.kind == kind.as_str());
             let note = format!("{kind} has a version without steps: open runs continue on {hash}");
             files.for_each(|file| file.notes.push(note.clone()));
         }
@@ -265,27 +358,41 @@ impl Published {
 
     fn retire(&mut self, next: &Snapshot, since_ms: u64) {
         let last = &self.last;
-        for (before, now) in [(&last.handlers, &next.handlers), (&last.candidates, &next.candidates)] {
+        for (before, now) in [
+            (&last.handlers, &next.handlers),
+            (&last.candidates, &next.candidates),
+        ] {
             for (kind, old) in before.iter().filter(|(kind, old)| old.kind == **kind) {
                 // A candidate that is pinned away or promoted stays loaded, so its count would never fall.
-                let is_kept = |serving: &Serving| serving.handlers.iter().any(|new| Arc::ptr_eq(old, new));
+                let is_kept =
+                    |serving: &Serving| serving.handlers.iter().any(|new| Arc::ptr_eq(old, new));
                 if !now.get(kind).is_some_and(|new| Arc::ptr_eq(old, new))
                     && !self.serving.values().any(is_kept)
                 {
-                    let status =
-                        HandlerStatus { status: Status::Draining, ..HandlerStatus::active(old, since_ms) };
-                    self.retired.push(Retired { handler: Arc::downgrade(old), status });
+                    let status = HandlerStatus {
+                        status: Status::Draining,
+                        ..HandlerStatus::active(old, since_ms)
+                    };
+                    self.retired.push(Retired {
+                        handler: Arc::downgrade(old),
+                        status,
+                    });
                 }
             }
         }
-        self.retired.retain(|retired| retired.handler.strong_count() > 0);
+        self.retired
+            .retain(|retired| retired.handler.strong_count() > 0);
     }
 
     /// Logs problems and notes that are new in the list, and are not logged elsewhere.
     fn log_news(&self, statuses: &[HandlerStatus]) {
         let errors = |of: &'_ [HandlerStatus]| -> BTreeSet<(PathBuf, String, bool)> {
             let error = |status: &HandlerStatus| {
-                Some((status.file.clone(), status.error.clone()?, status.has_lost_kind))
+                Some((
+                    status.file.clone(),
+                    status.error.clone()?,
+                    status.has_lost_kind,
+                ))
             };
             of.iter().filter_map(error).collect()
         };
@@ -293,11 +400,19 @@ impl Published {
         for (file, error, has_lost_kind) in errors(statuses).difference(&known) {
             if *has_lost_kind {
                 tracing::error!(file = %file.display(), error, "handler does not serve");
-            } else if file.extension().is_some_and(|extension| extension == "toml") {
+            } else if file
+                .extension()
+                .is_some_and(|extension| extension == "toml")
+            {
                 tracing::error!(file = %file.display(), error, "manifest rejected");
             }
         }
-        let known: BTreeSet<&String> = self.last.files.iter().flat_map(|status| &status.notes).collect();
+        let known: BTreeSet<&String> = self
+            .last
+            .files
+            .iter()
+            .flat_map(|status| &status.notes)
+            .collect();
         let notes: BTreeSet<&String> = statuses.iter().flat_map(|status| &status.notes).collect();
         for note in notes.difference(&known) {
             tracing::warn!("{note}");
@@ -318,7 +433,10 @@ fn log_replaced(path: &Path, new: &VersionKey, old: &VersionKey, source: Source)
 }
 
 fn same_handlers(a: &Served, b: &Served) -> bool {
-    a.len() == b.len() && a.iter().zip(b).all(|((ka, ha), (kb, hb))| ka == kb && Arc::ptr_eq(ha, hb))
+    a.len() == b.len()
+        && a.iter()
+            .zip(b)
+            .all(|((ka, ha), (kb, hb))| ka == kb && Arc::ptr_eq(ha, hb))
 }
 
 /// Gives the version in the file `path` its handlers, each with the notes on its limits and grants.
@@ -338,17 +456,24 @@ pub(crate) fn agree(
     // A stored version may have another format than the file in the directory.
     let path = &path.with_extension(format.extension());
     let kinds = manifest::kinds(served_stem(&stem), declared, manifest).map_err(said)?;
-    let effective =
-        file_check::effective_of(format, &stem, &kinds, declared, manifest, operator).map_err(said)?;
+    let effective = file_check::effective_of(format, &stem, &kinds, declared, manifest, operator)
+        .map_err(said)?;
     let name = path.file_name().unwrap_or_default().display();
-    file_check::review(version.module.script(), &effective).map_err(|why| format!("{name}: {why}"))?;
+    file_check::review(version.module.script(), &effective)
+        .map_err(|why| format!("{name}: {why}"))?;
     let handler = |(kind, mut effective): (Name, manifest::Effective)| {
         let notes = std::mem::take(&mut effective.notes);
-        effective.limits.memory_bytes = effective.limits.memory_bytes.min(sandbox.memory_bytes_max());
+        effective.limits.memory_bytes = effective
+            .limits
+            .memory_bytes
+            .min(sandbox.memory_bytes_max());
         (Handler::new(&kind, path, version, effective), notes)
     };
     let handlers: Vec<_> = effective.into_iter().map(handler).collect();
-    version.kinds = handlers.iter().map(|(handler, _)| handler.kind.clone()).collect();
+    version.kinds = handlers
+        .iter()
+        .map(|(handler, _)| handler.kind.clone())
+        .collect();
     version.handlers = handlers.into();
     Ok(())
 }

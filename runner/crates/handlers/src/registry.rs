@@ -111,9 +111,17 @@ impl Registry {
     pub fn start(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Result<Self, RegistryError> {
         let scanner = Scanner::default();
         let first = scanner
-            .scan(&config.dir, &|stem| was_webhook(config.versions.as_ref(), stem))
-            .map_err(|source| RegistryError::Folder { dir: config.dir.clone(), source })?;
-        let shared = Arc::new(Shared { scanner, ..Shared::new(config, sandbox) });
+            .scan(&config.dir, &|stem| {
+                was_webhook(config.versions.as_ref(), stem)
+            })
+            .map_err(|source| RegistryError::Folder {
+                dir: config.dir.clone(),
+                source,
+            })?;
+        let shared = Arc::new(Shared {
+            scanner,
+            ..Shared::new(config, sandbox)
+        });
         if let Some(versions) = &shared.config.versions {
             for stem in versions.stems().unwrap_or_default() {
                 let promotions = versions.promotions(&stem);
@@ -124,37 +132,67 @@ impl Registry {
         let (loads, to_load) = mpsc::channel();
         let (compiler, to_compile) = mpsc::channel();
         let (versions, tasks) = mpsc::channel();
-        let orders = Orders { loads, versions: versions.clone() };
+        let orders = Orders {
+            loads,
+            versions: versions.clone(),
+        };
         shared.take_in(first, &orders, None);
 
         shared.spawn(&hints, "handlers-load", move |shared, monitored, done| {
             loader::run(shared, monitored, &to_load, Some(&compiler), done);
         })?;
-        shared.spawn(&hints, "handlers-compile", move |shared, monitored, done| {
-            loader::run(shared, monitored, &to_compile, None, done);
-        })?;
-        shared.spawn(&hints, "handlers-versions", move |shared, monitored, done| {
-            loader::run_versions(shared, monitored, &tasks, done);
-        })?;
+        shared.spawn(
+            &hints,
+            "handlers-compile",
+            move |shared, monitored, done| {
+                loader::run(shared, monitored, &to_compile, None, done);
+            },
+        )?;
+        shared.spawn(
+            &hints,
+            "handlers-versions",
+            move |shared, monitored, done| {
+                loader::run_versions(shared, monitored, &tasks, done);
+            },
+        )?;
         shared.spawn(&hints, "handlers-scan", move |shared, monitored, hint| {
             shared.watch_directory(monitored, hint, &hinted, &orders);
         })?;
-        Ok(Self(Arc::new(Watching { shared, hints, versions })))
+        Ok(Self(Arc::new(Watching {
+            shared,
+            hints,
+            versions,
+        })))
     }
 
     /// A registry that serves what [`serve`](Self::serve) gives it. It is not settled before that.
     pub fn of_releases(mut config: RegistryConfig, sandbox: Arc<Sandbox>) -> Self {
         config.operator = Arc::new(config.operator.for_releases());
-        let shared = Arc::new(Shared { release: Some(Mutex::default()), ..Shared::new(config, sandbox) });
-        Self(Arc::new(Watching { shared, hints: mpsc::sync_channel(1).0, versions: mpsc::channel().0 }))
+        let shared = Arc::new(Shared {
+            release: Some(Mutex::default()),
+            ..Shared::new(config, sandbox)
+        });
+        Self(Arc::new(Watching {
+            shared,
+            hints: mpsc::sync_channel(1).0,
+            versions: mpsc::channel().0,
+        }))
     }
 
     /// Loads a release beside what serves. Only the problems of modules with a `wanted` kind count. Blocking.
     pub fn prepare(&self, contents: &Contents, wanted: &dyn Fn(&Name) -> bool) -> Prepared {
         let (shared, snapshot) = (&self.0.shared, self.snapshot());
-        let loaded = snapshot.handlers.values().chain(snapshot.candidates.values());
+        let loaded = snapshot
+            .handlers
+            .values()
+            .chain(snapshot.candidates.values());
         let loaded: Vec<_> = loaded.map(|handler| Arc::clone(&handler.module)).collect();
-        let prepared = prepare(contents, wanted, &loaded, (&shared.sandbox, &self.operator()));
+        let prepared = prepare(
+            contents,
+            wanted,
+            &loaded,
+            (&shared.sandbox, &self.operator()),
+        );
         shared.sandbox.trim_cache();
         prepared
     }
@@ -162,7 +200,9 @@ impl Registry {
     /// Puts a release into service: modules, candidates and schedules at once. Does nothing in a registry of a directory.
     pub fn serve(&self, prepared: &Prepared) {
         let shared = &self.0.shared;
-        let Some(release) = &shared.release else { return };
+        let Some(release) = &shared.release else {
+            return;
+        };
         *release.lock() = Some(prepared.choice.clone());
         // Whoever holds the schedules sees the snapshot that belongs to them.
         shared.schedules.send_modify(|schedules| {
@@ -186,13 +226,20 @@ impl Registry {
     /// Serves those of the store's kinds that a pattern covers. The snapshot has them when this returns.
     pub fn cover<'a>(&self, kinds: impl Iterator<Item = &'a Name>) {
         let snapshot = self.snapshot();
-        let all: BTreeSet<&Name> = kinds.filter(|kind| snapshot.by_pattern(kind).is_some()).collect();
+        let all: BTreeSet<&Name> = kinds
+            .filter(|kind| snapshot.by_pattern(kind).is_some())
+            .collect();
         // At the limit, the kinds that serve already stay.
-        let (known, new): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|kind| snapshot.handlers.contains_key(*kind));
+        let (known, new): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .partition(|kind| snapshot.handlers.contains_key(*kind));
         if !new.is_empty() {
-            self.0.shared.published.lock().covered =
-                known.into_iter().chain(new).take(COVERED_MAX).cloned().collect();
+            self.0.shared.published.lock().covered = known
+                .into_iter()
+                .chain(new)
+                .take(COVERED_MAX)
+                .cloned()
+                .collect();
             self.0.shared.publish();
         }
     }
@@ -286,7 +333,11 @@ impl Shared {
     fn new(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Self {
         Self {
             scanner: Scanner::default(),
-            directory: Mutex::new(Directory::new(config.module_bytes_max, config.follow, config.stands_in)),
+            directory: Mutex::new(Directory::new(
+                config.module_bytes_max,
+                config.follow,
+                config.stands_in,
+            )),
             operator: ArcSwap::new(Arc::clone(&config.operator)),
             config,
             sandbox,
@@ -311,14 +362,25 @@ impl Shared {
         name: &'static str,
         body: impl Fn(&Self, &MonitoredLoop, &SyncSender<()>) + Send + 'static,
     ) -> Result<(), RegistryError> {
-        let (shared, hint, monitored) = (Arc::clone(self), hints.clone(), self.config.loops.enter(name));
+        let (shared, hint, monitored) = (
+            Arc::clone(self),
+            hints.clone(),
+            self.config.loops.enter(name),
+        );
         let run = move || {
             while catch_unwind(AssertUnwindSafe(|| body(&shared, &monitored, &hint))).is_err() {
-                tracing::error!(thread = name, "a thread of the handlers directory panicked: restarting it");
+                tracing::error!(
+                    thread = name,
+                    "a thread of the handlers directory panicked: restarting it"
+                );
                 std::thread::sleep(AFTER_PANIC);
             }
         };
-        std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop).map_err(RegistryError::Thread)
+        std::thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(run)
+            .map(drop)
+            .map_err(RegistryError::Thread)
     }
 
     /// The scan thread: scans at intervals, on a hint, and when a file is due for a recheck.
@@ -329,24 +391,33 @@ impl Shared {
         hinted: &Receiver<()>,
         orders: &Orders,
     ) {
-        let mut watch = Watch::new(&self.config, hint.clone(), Arc::clone(&self.scanner.writers));
+        let mut watch = Watch::new(
+            &self.config,
+            hint.clone(),
+            Arc::clone(&self.scanner.writers),
+        );
         let mut is_readable = true;
         loop {
             let mut next_check = self.directory.lock().next_check(clock::monotonic());
             if self.schedules_file.lock().is_open() || self.scanner.writers.are_at_work() {
                 next_check = Some(next_check.unwrap_or(SOON).min(SOON));
             }
-            let wait = next_check.map_or(self.config.scan_every, |due| due.min(self.config.scan_every));
+            let wait = next_check.map_or(self.config.scan_every, |due| {
+                due.min(self.config.scan_every)
+            });
             let idle = monitored.idle();
             let woken = hinted.recv_timeout(wait);
             drop(idle);
-            if woken == Err(RecvTimeoutError::Disconnected) || self.stopping.load(Ordering::Acquire) {
+            if woken == Err(RecvTimeoutError::Disconnected) || self.stopping.load(Ordering::Acquire)
+            {
                 return;
             }
             // A network file system may block for any time.
             let blocked = monitored.blocked_on_os();
             watch.follow();
-            let scanned = self.scanner.scan(&self.config.dir, &|stem| self.was_webhook(stem));
+            let scanned = self
+                .scanner
+                .scan(&self.config.dir, &|stem| self.was_webhook(stem));
             drop(blocked);
             Trouble::HandlersDir.set(&self.config.dir.to_string_lossy(), scanned.as_ref().err());
             let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
@@ -368,13 +439,24 @@ impl Shared {
 
     /// Whether the version of a name that served last is a webhook, in this process or else before it.
     fn was_webhook(&self, stem: &str) -> bool {
-        let last =
-            self.directory.lock().get(stem).and_then(|entry| Some(entry.last.as_ref()?.module.format()));
-        last.map_or_else(|| was_webhook(self.config.versions.as_ref(), stem), |last| last == Format::Webhook)
+        let last = self
+            .directory
+            .lock()
+            .get(stem)
+            .and_then(|entry| Some(entry.last.as_ref()?.module.format()));
+        last.map_or_else(
+            || was_webhook(self.config.versions.as_ref(), stem),
+            |last| last == Format::Webhook,
+        )
     }
 
     /// Applies the result of a scan: queues loads, reads manifests, and publishes the changes.
-    fn take_in(&self, scanned: Vec<ScannedName>, orders: &Orders, monitored: Option<&MonitoredLoop>) {
+    fn take_in(
+        &self,
+        scanned: Vec<ScannedName>,
+        orders: &Orders,
+        monitored: Option<&MonitoredLoop>,
+    ) {
         let now = clock::monotonic();
         let mut directory = self.directory.lock();
         let loads = directory.take_in(scanned, now, clock::wall_ms());
@@ -392,12 +474,17 @@ impl Shared {
             let read = manifest_file::read(&path, &id);
             drop(blocked);
             if let Some(entry) = self.directory.lock().get_mut(&path) {
-                entry.manifest.read(id, read, clock::monotonic(), clock::wall_ms());
+                entry
+                    .manifest
+                    .read(id, read, clock::monotonic(), clock::wall_ms());
             }
         }
         let blocked = monitored.map(MonitoredLoop::blocked_on_os);
-        let schedules =
-            self.schedules_file.lock().look(&self.config.dir, &self.scanner.writers, clock::monotonic());
+        let schedules = self.schedules_file.lock().look(
+            &self.config.dir,
+            &self.scanner.writers,
+            clock::monotonic(),
+        );
         drop(blocked);
         if let Some(schedules) = schedules {
             self.schedules.send_replace(schedules);
@@ -417,16 +504,24 @@ impl Shared {
     pub(crate) fn publish(&self) {
         let mut published = self.published.lock();
         let (now, wall_ms) = (clock::monotonic(), clock::wall_ms());
-        let agree = |path: &_, version: &mut _| agree(path, version, &self.sandbox, &self.operator.load());
+        let agree =
+            |path: &_, version: &mut _| agree(path, version, &self.sandbox, &self.operator.load());
         let (choice, settled) = match &self.release {
             Some(release) => {
-                let Some(choice) = release.lock().clone() else { return };
+                let Some(choice) = release.lock().clone() else {
+                    return;
+                };
                 (choice, true)
             }
             None => {
-                let (mut directory, canaries) = (self.directory.lock(), self.canaries.lock().clone());
-                let choice =
-                    directory.choose(&agree, canaries.as_deref(), (now, wall_ms), &mut published.updates);
+                let (mut directory, canaries) =
+                    (self.directory.lock(), self.canaries.lock().clone());
+                let choice = directory.choose(
+                    &agree,
+                    canaries.as_deref(),
+                    (now, wall_ms),
+                    &mut published.updates,
+                );
                 (choice, directory.is_settled(now))
             }
         };

@@ -134,7 +134,9 @@ impl Schedule {
     /// Its first slot after a time, at most 100 years ahead.
     pub fn slot_after(&self, times: &Times, ms: u64) -> Option<u64> {
         let is_in_reach = |slot: &u64| slot.saturating_sub(ms) < DELAY_MS_MAX;
-        times.after(ms).filter(|slot| is_in_reach(slot) && self.until_ms.is_none_or(|until| *slot <= until))
+        times
+            .after(ms)
+            .filter(|slot| is_in_reach(slot) && self.until_ms.is_none_or(|until| *slot <= until))
     }
 
     /// The warning for settings that work against each other.
@@ -147,8 +149,14 @@ impl Schedule {
 
     /// All warnings: of its times, and of its settings.
     pub fn warnings(&self, now_ms: u64) -> Vec<String> {
-        let of_times = self.times().map(|times| times.surprises(now_ms, self.until_ms)).unwrap_or_default();
-        of_times.into_iter().chain(self.surprise().map(str::to_owned)).collect()
+        let of_times = self
+            .times()
+            .map(|times| times.surprises(now_ms, self.until_ms))
+            .unwrap_or_default();
+        of_times
+            .into_iter()
+            .chain(self.surprise().map(str::to_owned))
+            .collect()
     }
 
     /// Its first slot, if it is added now.
@@ -170,10 +178,15 @@ impl Schedule {
     fn job_of(&self, name: &Name, times: &Times, slot_ms: u64) -> Option<NewJob> {
         let mut job = self.job_now(name, times, slot_ms);
         if self.overlap == Overlap::Skip {
-            job.meta.push((META_OVERLAP.to_owned(), Overlap::Skip.as_str().to_owned()));
+            job.meta
+                .push((META_OVERLAP.to_owned(), Overlap::Skip.as_str().to_owned()));
         }
         let due = Due::At(self.due_ms(name, slot_ms));
-        Some(NewJob { id: Some(slot_id(name, slot_ms)?), due, ..job })
+        Some(NewJob {
+            id: Some(slot_id(name, slot_ms)?),
+            due,
+            ..job
+        })
     }
 
     /// A job outside the regular slots, due now, whose scheduled time is `at_ms`.
@@ -202,7 +215,10 @@ impl Schedule {
             return 0;
         }
         let hash = Sha256::digest(format!("{name}@{slot_ms}"));
-        let number = hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte));
+        let number = hash
+            .iter()
+            .take(8)
+            .fold(0, |number, byte| number << 8 | u64::from(*byte));
         number % (self.jitter_ms + 1)
     }
 }

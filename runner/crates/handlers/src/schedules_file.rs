@@ -46,7 +46,9 @@ impl FileSchedules {
         match PathState::at(path) {
             PathState::Missing => Self::unreadable("expected a file, found none"),
             PathState::Unreadable(why) => Self::unreadable(&why),
-            PathState::File(id) => read(path, &id).unwrap_or_else(|| Self::unreadable("it is being written")),
+            PathState::File(id) => {
+                read(path, &id).unwrap_or_else(|| Self::unreadable("it is being written"))
+            }
         }
     }
 
@@ -60,8 +62,14 @@ impl FileSchedules {
     }
 
     fn rejected(errors: Vec<String>) -> Self {
-        let errors = errors.into_iter().map(|error| (SCHEDULES_FILE.to_owned(), error)).collect();
-        Self { errors, ..Self::default() }
+        let errors = errors
+            .into_iter()
+            .map(|error| (SCHEDULES_FILE.to_owned(), error))
+            .collect();
+        Self {
+            errors,
+            ..Self::default()
+        }
     }
 }
 
@@ -75,7 +83,11 @@ pub(crate) struct SchedulesFile {
 
 impl SchedulesFile {
     pub(crate) fn new(now: Monotonic) -> Self {
-        Self { seen: None, since: now, read: None }
+        Self {
+            seen: None,
+            since: now,
+            read: None,
+        }
     }
 
     /// Forces another read even if the file has not changed.
@@ -99,12 +111,21 @@ impl SchedulesFile {
         }
         let is_written = matches!(&state, PathState::Unreadable(why) if why == BEING_WRITTEN);
         let at_start = at_start && !is_written;
-        let patience = if state == PathState::Missing || is_written { GONE_FOR } else { LEFT_ALONE };
-        if self.read.as_ref() == Some(&state) || !at_start && now.duration_since(self.since) < patience {
+        let patience = if state == PathState::Missing || is_written {
+            GONE_FOR
+        } else {
+            LEFT_ALONE
+        };
+        if self.read.as_ref() == Some(&state)
+            || !at_start && now.duration_since(self.since) < patience
+        {
             return None;
         }
         let said = match &state {
-            PathState::Missing => FileSchedules { is_whole: true, ..FileSchedules::default() },
+            PathState::Missing => FileSchedules {
+                is_whole: true,
+                ..FileSchedules::default()
+            },
             PathState::Unreadable(why) => FileSchedules::unreadable(why),
             PathState::File(id) => read(&path, id)?,
         };
@@ -129,7 +150,10 @@ impl SchedulesFile {
 /// Reads and parses the file; `None` if it has changed since the scan.
 fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
     let text = if id.len > MANIFEST_BYTES_MAX {
-        Err(format!("expected at most {MANIFEST_BYTES_MAX} bytes, got {}", id.len))
+        Err(format!(
+            "expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
+            id.len
+        ))
     } else {
         match crate::files::read::unchanged(path, id, FileId::eq) {
             Ok(bytes) => text::decoded(&bytes?),
@@ -137,7 +161,10 @@ fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
         }
     };
     Some(match text {
-        Ok(text) => FileSchedules { changed_ms: id.modified_ms(), ..parse(&text) },
+        Ok(text) => FileSchedules {
+            changed_ms: id.modified_ms(),
+            ..parse(&text)
+        },
         Err(why) => FileSchedules::unreadable(&why),
     })
 }
@@ -149,14 +176,18 @@ pub fn parse(text: &str) -> FileSchedules {
         Err(problems) => return FileSchedules::rejected(problems.0),
     };
     let document = Document::new(SCHEDULES_FILE, text);
-    let mut file = FileSchedules { is_whole: true, ..FileSchedules::default() };
+    let mut file = FileSchedules {
+        is_whole: true,
+        ..FileSchedules::default()
+    };
     let mut tables = Vec::from_iter(&table);
     tables.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in tables {
         // An error costs more than a valid schedule: it may search all zones for a similar name, or all years for a date.
         if file.errors.len() >= PROBLEMS_MAX {
-            let last =
-                format!("{SCHEDULES_FILE}: it has {PROBLEMS_MAX} errors or more: the rest is not read");
+            let last = format!(
+                "{SCHEDULES_FILE}: it has {PROBLEMS_MAX} errors or more: the rest is not read"
+            );
             return FileSchedules::rejected([file.problems(), vec![last]].concat());
         }
         match Name::new(key.get_ref()) {
@@ -166,22 +197,31 @@ pub fn parse(text: &str) -> FileSchedules {
             }
             Err(error) => document.stray(key, &error.to_string()),
         }
-        let errors = document.problems().0.into_iter().take(PROBLEMS_MAX - file.errors.len());
-        file.errors.extend(errors.map(|error| (key.get_ref().to_string(), error)));
+        let errors = document
+            .problems()
+            .0
+            .into_iter()
+            .take(PROBLEMS_MAX - file.errors.len());
+        file.errors
+            .extend(errors.map(|error| (key.get_ref().to_string(), error)));
     }
     file
 }
 
 fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
     let keys = item.keys("a table for each schedule, as in [nightly]")?;
-    if let Some(key) = Wanted::REFUSED.into_iter().find(|key| item.value().get(*key).is_some()) {
+    if let Some(key) = Wanted::REFUSED
+        .into_iter()
+        .find(|key| item.value().get(*key).is_some())
+    {
         return keys.take(key, |item| item.wrong(Wanted::WHY_REFUSED));
     }
     let mut is_fine = true;
     let mut wanted = Wanted::of(Wanted::KEYS.map(|key| {
         let value = keys.take(key, |item| {
             let read = match (key, item.value()) {
-                ("payload", _) | ("max_attempts" | "ordering_key" | "limit_key", DeValue::Integer(_)) => {
+                ("payload", _)
+                | ("max_attempts" | "ordering_key" | "limit_key", DeValue::Integer(_)) => {
                     payload(&item)
                 }
                 ("cron" | "until", DeValue::Datetime(time)) => Some(time.to_string()),
@@ -211,8 +251,9 @@ fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
 }
 
 fn meta(item: &Item<'_>) -> Option<Vec<(String, String)>> {
-    let pair =
-        |key: &str, value: Item<'_>| Some((key.to_owned(), value.text("a text in quotes")?.to_owned()));
+    let pair = |key: &str, value: Item<'_>| {
+        Some((key.to_owned(), value.text("a text in quotes")?.to_owned()))
+    };
     let pairs = item.keys("a table of texts")?.each(pair);
     (pairs.len() == item.value().as_table()?.len()).then_some(pairs)
 }
@@ -230,18 +271,30 @@ fn payload(item: &Item<'_>) -> Option<String> {
 fn json(value: &DeValue<'_>) -> Option<Value> {
     Some(match value {
         DeValue::String(text) => Value::String(text.to_string()),
-        DeValue::Integer(number) => Value::from(i64::from_str_radix(number.as_str(), number.radix()).ok()?),
-        DeValue::Float(number) => Value::from(number.as_str().parse::<f64>().ok().filter(|n| n.is_finite())?),
+        DeValue::Integer(number) => {
+            Value::from(i64::from_str_radix(number.as_str(), number.radix()).ok()?)
+        }
+        DeValue::Float(number) => Value::from(
+            number
+                .as_str()
+                .parse::<f64>()
+                .ok()
+                .filter(|n| n.is_finite())?,
+        ),
         DeValue::Boolean(value) => Value::from(*value),
         DeValue::Datetime(time) => Value::String(time.to_string()),
-        DeValue::Array(items) => {
-            Value::Array(items.iter().map(|item| json(item.get_ref())).collect::<Option<_>>()?)
-        }
+        DeValue::Array(items) => Value::Array(
+            items
+                .iter()
+                .map(|item| json(item.get_ref()))
+                .collect::<Option<_>>()?,
+        ),
         DeValue::Table(table) => {
             let entry =
-                |(key, value): (&toml::Spanned<toml::de::DeString<'_>>, &toml::Spanned<DeValue<'_>>)| {
-                    Some((key.get_ref().to_string(), json(value.get_ref())?))
-                };
+                |(key, value): (
+                    &toml::Spanned<toml::de::DeString<'_>>,
+                    &toml::Spanned<DeValue<'_>>,
+                )| { Some((key.get_ref().to_string(), json(value.get_ref())?)) };
             Value::Object(table.iter().map(entry).collect::<Option<_>>()?)
         }
     })
@@ -285,9 +338,17 @@ mod tests {
             cron = "@daily"
             payload = { rate = inf }
         "#;
-        let FileSchedules { schedules, errors, .. } = parse(text);
-        let of =
-            |name: &str| schedules.iter().find(|(known, _)| known.as_str() == name).expect(name).1.clone();
+        let FileSchedules {
+            schedules, errors, ..
+        } = parse(text);
+        let of = |name: &str| {
+            schedules
+                .iter()
+                .find(|(known, _)| known.as_str() == name)
+                .expect(name)
+                .1
+                .clone()
+        };
         let nightly = of("nightly").expect("valid");
         assert_eq!(
             (&*nightly.tz, nightly.kind.as_str(), nightly.queue.as_str()),
@@ -300,8 +361,14 @@ mod tests {
         );
         assert_eq!(nightly.until_ms, Some(1_893_452_400_000));
         let plain = of("plain").expect("valid");
-        assert_eq!((&*plain.payload, plain.kind.as_str(), &*plain.tz), (r#"{"a": 1}"#, "plain", "UTC"));
-        assert_eq!([of("wrong"), of("none"), of("typo"), of("inf")], [None, None, None, None]);
+        assert_eq!(
+            (&*plain.payload, plain.kind.as_str(), &*plain.tz),
+            (r#"{"a": 1}"#, "plain", "UTC")
+        );
+        assert_eq!(
+            [of("wrong"), of("none"), of("typo"), of("inf")],
+            [None, None, None, None]
+        );
         for ((_, problem), part) in errors.iter().zip([
             "schedules.toml:17: wrong.cron: minute: expected 0 to 59",
             "schedules.toml:19: none: cron: expected an expression",
@@ -318,9 +385,16 @@ mod tests {
 
     #[test]
     fn a_file_with_too_many_errors_is_refused_whole() {
-        let wrong = |count| (0..count).map(|n| format!("[s{n}]\ncron = 'x'\n")).collect::<String>();
+        let wrong = |count| {
+            (0..count)
+                .map(|n| format!("[s{n}]\ncron = 'x'\n"))
+                .collect::<String>()
+        };
         let all = parse(&wrong(PROBLEMS_MAX));
-        assert_eq!((all.is_whole, all.schedules.len(), all.errors.len()), (true, PROBLEMS_MAX, PROBLEMS_MAX));
+        assert_eq!(
+            (all.is_whole, all.schedules.len(), all.errors.len()),
+            (true, PROBLEMS_MAX, PROBLEMS_MAX)
+        );
         let refused = parse(&wrong(PROBLEMS_MAX + 1));
         assert!(!refused.is_whole && refused.schedules.is_empty());
         let refused = refused.problems().join("\n");
@@ -333,10 +407,18 @@ mod tests {
     #[test]
     fn a_file_over_the_limit_is_not_read() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let PathState::File(mut id) = PathState::at(file.path()) else { panic!("a file") };
+        let PathState::File(mut id) = PathState::at(file.path()) else {
+            panic!("a file")
+        };
         // A read would notice that the file has another size, and return `None`.
         id.len = MANIFEST_BYTES_MAX + 1;
-        let why = format!("expected at most {MANIFEST_BYTES_MAX} bytes, got {}", id.len);
-        assert_eq!(read(file.path(), &id), Some(FileSchedules::unreadable(&why)));
+        let why = format!(
+            "expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
+            id.len
+        );
+        assert_eq!(
+            read(file.path(), &id),
+            Some(FileSchedules::unreadable(&why))
+        );
     }
 }

@@ -73,7 +73,12 @@ pub struct Handler {
 
 impl Handler {
     /// The handler of `kind` in the module file `path`.
-    pub(crate) fn new(kind: &Name, path: &Path, version: &LoadedVersion, effective: Effective) -> Self {
+    pub(crate) fn new(
+        kind: &Name,
+        path: &Path,
+        version: &LoadedVersion,
+        effective: Effective,
+    ) -> Self {
         let module = &version.module;
         let sha256 = module.sha256().to_owned();
         Self {
@@ -193,8 +198,11 @@ impl HandlerStatus {
             ("attempts", candidate.max_attempts != stable.max_attempts),
             ("weight", candidate.weight != stable.weight),
         ];
-        let differing: Vec<&str> =
-            differences.iter().filter(|(_, differs)| *differs).map(|it| it.0).collect();
+        let differing: Vec<&str> = differences
+            .iter()
+            .filter(|(_, differs)| *differs)
+            .map(|it| it.0)
+            .collect();
         if !differing.is_empty() {
             self.notes.push(format!(
                 "{}: its candidate runs with the {} of the stable version until it is promoted",

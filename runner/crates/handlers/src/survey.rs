@@ -78,45 +78,83 @@ impl Survey {
     ///
     /// # Errors
     /// When the directory cannot be read.
-    pub fn of(dir: &Path, versions: Option<Versions>, canaries: Option<&Canaries>) -> io::Result<Self> {
+    pub fn of(
+        dir: &Path,
+        versions: Option<Versions>,
+        canaries: Option<&Canaries>,
+    ) -> io::Result<Self> {
         let mut stems = BTreeSet::new();
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
             // Most manifests are no handlers by themselves. A webhook that has served is among the kept versions.
-            let module = file_check::stem(&name)
-                .filter(|_| module_path::all(&dir.join(&*name), &|_| false).next().is_some());
+            let module = file_check::stem(&name).filter(|_| {
+                module_path::all(&dir.join(&*name), &|_| false)
+                    .next()
+                    .is_some()
+            });
             stems.extend(module.or_else(|| pins::stem(&name)).map(str::to_owned));
         }
         // An error is ignored here, because `kept` reports it.
-        stems.extend(versions.as_ref().and_then(|versions| versions.stems().ok()).unwrap_or_default());
+        stems.extend(
+            versions
+                .as_ref()
+                .and_then(|versions| versions.stems().ok())
+                .unwrap_or_default(),
+        );
         // A candidate serves nothing by itself.
         stems.retain(|stem| stable_stem(stem).is_none());
-        let mut survey = Self { dir: dir.to_owned(), versions, names: Vec::new() };
-        survey.names = stems.into_iter().map(|stem| survey.look_at(stem, canaries)).collect();
+        let mut survey = Self {
+            dir: dir.to_owned(),
+            versions,
+            names: Vec::new(),
+        };
+        survey.names = stems
+            .into_iter()
+            .map(|stem| survey.look_at(stem, canaries))
+            .collect();
         Ok(survey)
     }
 
     fn look_at(&self, stem: String, canaries: Option<&Canaries>) -> SurveyedName {
         let file = self.file(&stem);
-        let read =
-            || self.in_folder(&stem).map(|stored| self.found(&stem, &stored)).map_err(|e| e.to_string());
+        let read = || {
+            self.in_folder(&stem)
+                .map(|stored| self.found(&stem, &stored))
+                .map_err(|e| e.to_string())
+        };
         let folder = (PathState::at(&file) != PathState::Missing).then(read);
         let pin = pins::read(&self.dir, &stem);
         let wanted = pin.as_ref().and_then(|pin| pin.wanted.as_ref().ok());
         let pinned = wanted.and_then(|wanted| {
-            let stored = pins::find(&file, wanted, self.versions.as_ref(), MODULE_BYTES_MAX).ok()?;
+            let stored =
+                pins::find(&file, wanted, self.versions.as_ref(), MODULE_BYTES_MAX).ok()?;
             Some(self.found(&stem, &stored))
         });
-        let history =
-            self.versions.as_ref().and_then(|versions| versions.history(&stem).ok()).unwrap_or_default();
+        let history = self
+            .versions
+            .as_ref()
+            .and_then(|versions| versions.history(&stem).ok())
+            .unwrap_or_default();
         let last = history.newest().and_then(|last| {
-            let stored = self.versions.as_ref()?.stored(&stem, &last.version).ok()??;
+            let stored = self
+                .versions
+                .as_ref()?
+                .stored(&stem, &last.version)
+                .ok()??;
             Some(self.found(&stem, &stored))
         });
         let removed = history.last().is_none();
-        let mut name =
-            SurveyedName { stem, folder, pin, pinned, promoted: None, withdrawn: Vec::new(), last, removed };
+        let mut name = SurveyedName {
+            stem,
+            folder,
+            pin,
+            pinned,
+            promoted: None,
+            withdrawn: Vec::new(),
+            last,
+            removed,
+        };
         if name.folder.is_some() {
             self.follow_promotions(&mut name, canaries);
         }
@@ -126,19 +164,33 @@ impl Survey {
     fn follow_promotions(&self, name: &mut SurveyedName, canaries: Option<&Canaries>) {
         let (stem, versions) = (name.stem.as_str(), self.versions.as_ref());
         let next = candidate_stem(stem);
-        let mut promotions = versions.map(|versions| versions.promotions(stem)).unwrap_or_default();
+        let mut promotions = versions
+            .map(|versions| versions.promotions(stem))
+            .unwrap_or_default();
         let stored_next = self.in_folder(&next).ok();
-        let has_own_manifest = manifest_of(&self.file(&next)) == self.file(&next).with_extension("toml");
+        let has_own_manifest =
+            manifest_of(&self.file(&next)) == self.file(&next).with_extension("toml");
         let found = InDirectory {
             stable: name.in_folder().and_then(|found| found.outline(false)),
-            stand_in: name.last.as_ref().filter(|_| name.pin.is_none()).and_then(|last| last.outline(false)),
-            candidate: stored_next.as_ref().and_then(|it| self.found(&next, it).outline(has_own_manifest)),
+            stand_in: name
+                .last
+                .as_ref()
+                .filter(|_| name.pin.is_none())
+                .and_then(|last| last.outline(false)),
+            candidate: stored_next
+                .as_ref()
+                .and_then(|it| self.found(&next, it).outline(has_own_manifest)),
         };
         name.withdrawn = promotions.follow(&found, canaries);
         name.promoted = promotions.stable().map(|promoted| {
-            let beside = stored_next.map(|stored| stored.bytes).filter(|it| sha256_of(it) == promoted.sha256);
+            let beside = stored_next
+                .map(|stored| stored.bytes)
+                .filter(|it| sha256_of(it) == promoted.sha256);
             let bytes = beside.or_else(|| versions?.of_either(stem, &promoted.sha256))?;
-            let manifest = promoted.manifest.clone().map_or(StoredManifest::None, StoredManifest::Text);
+            let manifest = promoted
+                .manifest
+                .clone()
+                .map_or(StoredManifest::None, StoredManifest::Text);
             let stored = StoredVersion { bytes, manifest };
             Some((self.found(stem, &stored), stored))
         });
@@ -151,7 +203,9 @@ impl Survey {
 
     /// The module file of a name.
     pub fn file(&self, stem: &str) -> PathBuf {
-        module_path::first(&self.dir, stem, &|stem| was_webhook(self.versions.as_ref(), stem))
+        module_path::first(&self.dir, stem, &|stem| {
+            was_webhook(self.versions.as_ref(), stem)
+        })
     }
 
     /// The version in the directory.
@@ -160,7 +214,10 @@ impl Survey {
     /// When the module cannot be read, or is too large.
     pub fn in_folder(&self, stem: &str) -> io::Result<StoredVersion> {
         let bytes = read::whole(&self.file(stem), MODULE_BYTES_MAX)?;
-        Ok(StoredVersion { bytes, manifest: self.manifest_in_folder(stem) })
+        Ok(StoredVersion {
+            bytes,
+            manifest: self.manifest_in_folder(stem),
+        })
     }
 
     /// The manifest in the directory. One that cannot be read is `Unknown`: [`found`](Self::found) returns the error.
@@ -185,22 +242,36 @@ impl Survey {
             StoredManifest::Text(text) => {
                 manifest_file::parsed(&format!("{stem}.toml"), text.clone()).map(Some)
             }
-            StoredManifest::Unknown => manifest_file::manifest_beside(&self.file(stem)).map(|_| None),
+            StoredManifest::Unknown => {
+                manifest_file::manifest_beside(&self.file(stem)).map(|_| None)
+            }
         };
         let format = self.format_of(stem, &stored.bytes);
-        let kinds = parsed.map_err(|problems| problems.to_string()).and_then(|parsed| {
-            let manifest = parsed.as_ref().map(|parsed| &parsed.manifest);
-            file_check::check_early_reads(&stored.bytes, manifest)?;
-            file_check::kinds_of(format, stem, &stored.bytes, manifest)
-        });
+        let kinds = parsed
+            .map_err(|problems| problems.to_string())
+            .and_then(|parsed| {
+                let manifest = parsed.as_ref().map(|parsed| &parsed.manifest);
+                file_check::check_early_reads(&stored.bytes, manifest)?;
+                file_check::kinds_of(format, stem, &stored.bytes, manifest)
+            });
         let (key, manifest) = match manifest {
             StoredManifest::None => (ManifestKey::None, None),
             StoredManifest::Text(text) => (ManifestKey::of(Some(&text)), Some(text)),
             StoredManifest::Unknown => (ManifestKey::Directory, None),
         };
-        let version = VersionKey { sha256: sha256_of(&stored.bytes), manifest: key };
+        let version = VersionKey {
+            sha256: sha256_of(&stored.bytes),
+            manifest: key,
+        };
         let steps = file_check::kinds_with_steps(&stored.bytes);
-        FoundVersion { version, manifest, format, size_bytes: stored.bytes.len() as u64, kinds, steps }
+        FoundVersion {
+            version,
+            manifest,
+            format,
+            size_bytes: stored.bytes.len() as u64,
+            kinds,
+            steps,
+        }
     }
 
     /// The format of a version. The file in the directory may be broken, so only its name shows what it should be.
@@ -208,24 +279,37 @@ impl Survey {
         let file = self.file(stem);
         let (by_name, by_bytes) = (file_check::format_of(&file), Format::of_stored(bytes));
         let is_the_file = || read::whole(&file, MODULE_BYTES_MAX).is_ok_and(|there| there == bytes);
-        if by_name != by_bytes && is_the_file() { by_name } else { by_bytes }
+        if by_name != by_bytes && is_the_file() {
+            by_name
+        } else {
+            by_bytes
+        }
     }
 
     /// Which versions serve.
     pub fn decide(&self) -> Decision {
-        decide(&self.names.iter().map(SurveyedName::candidates).collect::<Vec<_>>())
+        decide(
+            &self
+                .names
+                .iter()
+                .map(SurveyedName::candidates)
+                .collect::<Vec<_>>(),
+        )
     }
 
     /// Which versions would serve if the name at index `place` were pinned to `pinned`, or unpinned for `None`.
     pub fn decide_with(&self, place: usize, pinned: Option<&FoundVersion>) -> Decision {
-        let mut candidates: Vec<Candidates<'_>> = self.names.iter().map(SurveyedName::candidates).collect();
+        let mut candidates: Vec<Candidates<'_>> =
+            self.names.iter().map(SurveyedName::candidates).collect();
         candidates[place].pinned = candidate(pinned.is_some(), pinned);
         decide(&candidates)
     }
 
     /// Whether any version in the history of `stem` served `kind`.
     pub fn has_served(&self, stem: &str, kind: &Name) -> bool {
-        let Some(versions) = &self.versions else { return false };
+        let Some(versions) = &self.versions else {
+            return false;
+        };
         let history = versions.history(stem).unwrap_or_default();
         history.served().iter().any(|served| {
             let stored = versions.stored(stem, &served.version).ok().flatten();
@@ -243,9 +327,13 @@ impl Survey {
     /// # Errors
     /// When they cannot be read.
     pub fn kept(&self, name: &SurveyedName) -> io::Result<(Vec<Version>, History)> {
-        let Some(versions) = &self.versions else { return Ok(Default::default()) };
+        let Some(versions) = &self.versions else {
+            return Ok(Default::default());
+        };
         let mut history = versions.history(&name.stem)?;
-        name.withdrawn.iter().for_each(|version| history.withdrawn(version));
+        name.withdrawn
+            .iter()
+            .for_each(|version| history.withdrawn(version));
         Ok((versions.list(&name.stem)?, history))
     }
 }
@@ -257,19 +345,31 @@ pub fn find_module(
     versions: Option<&Versions>,
     (kind, sha256): (&str, &str),
 ) -> Option<(String, Vec<u8>, Option<String>)> {
-    let mut stems: BTreeSet<String> =
-        versions.and_then(|it| it.stems().ok()).unwrap_or_default().into_iter().collect();
+    let mut stems: BTreeSet<String> = versions
+        .and_then(|it| it.stems().ok())
+        .unwrap_or_default()
+        .into_iter()
+        .collect();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         stems.extend(file_check::stem(&entry.file_name().to_string_lossy()).map(str::to_owned));
     }
-    let survey = Survey { dir: dir.to_owned(), versions: None, names: Vec::new() };
+    let survey = Survey {
+        dir: dir.to_owned(),
+        versions: None,
+        names: Vec::new(),
+    };
     let all = stems.into_iter().filter_map(|stem| {
         let stored = pins::find(&survey.file(&stem), sha256, versions, MODULE_BYTES_MAX).ok()?;
-        let FoundVersion { kinds, manifest, .. } = survey.found(&stem, &stored);
+        let FoundVersion {
+            kinds, manifest, ..
+        } = survey.found(&stem, &stored);
         let serves = kinds.is_ok_and(|kinds| kinds.iter().any(|it| it.as_str() == kind));
         // A name that is only among the kept versions may be the one that the module had before.
         let is_there = survey.file(&stem).exists();
-        Some(((!serves, !is_there), (served_stem(&stem).to_owned(), stored.bytes, manifest)))
+        Some((
+            (!serves, !is_there),
+            (served_stem(&stem).to_owned(), stored.bytes, manifest),
+        ))
     });
     all.min_by_key(|(rank, _)| *rank).map(|(_, module)| module)
 }
@@ -304,7 +404,10 @@ impl SurveyedName {
         Candidates {
             stem: &self.stem,
             pinned: candidate(self.pin.is_some(), self.pinned.as_ref()),
-            promoted: candidate(self.promoted.is_some(), self.promoted().map(|(found, _)| found)),
+            promoted: candidate(
+                self.promoted.is_some(),
+                self.promoted().map(|(found, _)| found),
+            ),
             directory: candidate(self.folder.is_some(), self.in_folder()),
             last: candidate(false, self.last.as_ref().filter(|_| !self.removed)),
             awaited: &[],
@@ -314,7 +417,12 @@ impl SurveyedName {
 
     /// Whether the pinned version, the stable one, the one in the directory or the one that served last has the kind.
     pub fn knows(&self, kind: &Name) -> bool {
-        let found = [self.pinned.as_ref(), self.stable(), self.in_folder(), self.last.as_ref()];
+        let found = [
+            self.pinned.as_ref(),
+            self.stable(),
+            self.in_folder(),
+            self.last.as_ref(),
+        ];
         found.into_iter().flatten().any(|found| found.serves(kind))
     }
 }
@@ -322,7 +430,12 @@ impl SurveyedName {
 impl FoundVersion {
     fn outline(&self, has_own_manifest: bool) -> Option<Outline> {
         let (sha256, manifest) = (self.version.sha256.clone(), self.manifest.clone());
-        Some(Outline { sha256, manifest, has_own_manifest, kinds: self.kinds.clone().ok()? })
+        Some(Outline {
+            sha256,
+            manifest,
+            has_own_manifest,
+            kinds: self.kinds.clone().ok()?,
+        })
     }
 
     /// Whether it has the kind.
@@ -332,5 +445,8 @@ impl FoundVersion {
 }
 
 fn candidate(is_there: bool, found: Option<&FoundVersion>) -> Candidate<'_> {
-    Candidate::of(is_there, found.and_then(|found| found.kinds.as_deref().ok()))
+    Candidate::of(
+        is_there,
+        found.and_then(|found| found.kinds.as_deref().ok()),
+    )
 }

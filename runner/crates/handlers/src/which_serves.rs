@@ -26,7 +26,14 @@ pub enum Candidate<'a> {
 impl<'a> Candidate<'a> {
     /// A version with these kinds, if it can serve.
     pub(crate) fn of(is_there: bool, kinds: Option<&'a [Name]>) -> Self {
-        kinds.map_or(if is_there { Self::Unusable } else { Self::Missing }, Self::Usable)
+        kinds.map_or(
+            if is_there {
+                Self::Unusable
+            } else {
+                Self::Missing
+            },
+            Self::Usable,
+        )
     }
 }
 
@@ -53,7 +60,15 @@ impl<'a> Candidates<'a> {
     /// A name without versions.
     pub(crate) fn of(stem: &'a str) -> Self {
         let none = Candidate::Missing;
-        Self { stem, pinned: none, promoted: none, directory: none, last: none, awaited: &[], unread: false }
+        Self {
+            stem,
+            pinned: none,
+            promoted: none,
+            directory: none,
+            last: none,
+            awaited: &[],
+            unread: false,
+        }
     }
 }
 
@@ -112,7 +127,11 @@ pub fn decide(known: &[Candidates<'_>]) -> Decision {
         let chosen = version_of(name);
         decision.sources.push(chosen.map(|(source, _)| source));
         for kind in chosen.map_or(name.awaited, |(_, kinds)| kinds) {
-            decision.by_kind.entry(kind.clone()).or_default().push(place);
+            decision
+                .by_kind
+                .entry(kind.clone())
+                .or_default()
+                .push(place);
         }
     }
     let unread: BTreeMap<&str, usize> = known
@@ -154,7 +173,9 @@ mod tests {
     use super::*;
 
     fn names(text: &str) -> Vec<Name> {
-        text.split_whitespace().map(|name| Name::new(name).unwrap()).collect()
+        text.split_whitespace()
+            .map(|name| Name::new(name).unwrap())
+            .collect()
     }
 
     #[test]
@@ -174,8 +195,17 @@ mod tests {
             (Missing, Unusable, Unusable, None),
             (Missing, Missing, old, None),
         ] {
-            let decision = decide(&[Candidates { pinned: pin, directory, last, ..Candidates::of("k") }]);
-            assert_eq!(decision.sources, [expected], "{pin:?} {directory:?} {last:?}");
+            let decision = decide(&[Candidates {
+                pinned: pin,
+                directory,
+                last,
+                ..Candidates::of("k")
+            }]);
+            assert_eq!(
+                decision.sources,
+                [expected],
+                "{pin:?} {directory:?} {last:?}"
+            );
             assert_eq!(decision.by_kind.len(), usize::from(expected.is_some()));
         }
     }
@@ -192,34 +222,73 @@ mod tests {
             (Missing, Unusable, usable, Some(Source::Last)),
             (Missing, Unusable, Missing, Some(Source::Directory)),
         ] {
-            let name = Candidates { pinned, promoted, directory: usable, last, ..Candidates::of("k") };
+            let name = Candidates {
+                pinned,
+                promoted,
+                directory: usable,
+                last,
+                ..Candidates::of("k")
+            };
             assert_eq!(decide(&[name]).sources, [expected], "{name:?}");
         }
     }
 
     #[test]
     fn a_kind_belongs_to_the_module_that_is_called_like_it_else_to_the_first() {
-        let (shop, store, refund) = (names("charge refund"), names("refund void"), names("refund"));
+        let (shop, store, refund) = (
+            names("charge refund"),
+            names("refund void"),
+            names("refund"),
+        );
         let charge = names("charge");
-        let known = |stem, kinds| Candidates { directory: Candidate::Usable(kinds), ..Candidates::of(stem) };
+        let known = |stem, kinds| Candidates {
+            directory: Candidate::Usable(kinds),
+            ..Candidates::of(stem)
+        };
         let server = |decision: &Decision, kind| decision.server(&Name::new(kind).unwrap());
         let two = decide(&[known("store", &store), known("shop", &shop)]);
         assert_eq!(
-            (server(&two, "refund"), server(&two, "void"), server(&two, "charge")),
+            (
+                server(&two, "refund"),
+                server(&two, "void"),
+                server(&two, "charge")
+            ),
             (Some(1), Some(0), Some(1))
         );
-        let three = decide(&[known("store", &store), known("shop", &shop), known("refund", &refund)]);
+        let three = decide(&[
+            known("store", &store),
+            known("shop", &shop),
+            known("refund", &refund),
+        ]);
         assert_eq!(three.by_kind[&Name::new("refund").unwrap()], [2, 1, 0]);
         assert_eq!(server(&three, "nobody"), None);
         // Until `refund` is loaded, no other module gets its kind.
-        let unread = Candidates { directory: Candidate::Unusable, awaited: &refund, ..known("refund", &[]) };
+        let unread = Candidates {
+            directory: Candidate::Unusable,
+            awaited: &refund,
+            ..known("refund", &[])
+        };
         let waiting = decide(&[known("store", &store), unread]);
-        assert_eq!((server(&waiting, "refund"), server(&waiting, "void")), (None, Some(0)));
+        assert_eq!(
+            (server(&waiting, "refund"), server(&waiting, "void")),
+            (None, Some(0))
+        );
         // An unread module might have any kind, so it blocks the kinds of the modules that it would precede.
-        let unread = Candidates { directory: Candidate::Unusable, unread: true, ..known("shop", &[]) };
-        let waiting =
-            decide(&[known("store", &store), unread, known("refund", &refund), known("a", &charge)]);
-        assert_eq!((server(&waiting, "void"), server(&waiting, "refund")), (None, Some(2)));
+        let unread = Candidates {
+            directory: Candidate::Unusable,
+            unread: true,
+            ..known("shop", &[])
+        };
+        let waiting = decide(&[
+            known("store", &store),
+            unread,
+            known("refund", &refund),
+            known("a", &charge),
+        ]);
+        assert_eq!(
+            (server(&waiting, "void"), server(&waiting, "refund")),
+            (None, Some(2))
+        );
         assert_eq!(server(&waiting, "charge"), Some(3));
     }
 }

@@ -165,8 +165,19 @@ impl SharedConnection {
 
     /// A second connection with the same settings.
     pub(super) fn beside(&self) -> Self {
-        let (target, place, keys) = (self.target.clone(), self.place.clone(), Arc::clone(&self.keys));
-        Self::new(target, place, keys, self.call_timeout, self.connect_timeout, false)
+        let (target, place, keys) = (
+            self.target.clone(),
+            self.place.clone(),
+            Arc::clone(&self.keys),
+        );
+        Self::new(
+            target,
+            place,
+            keys,
+            self.call_timeout,
+            self.connect_timeout,
+            false,
+        )
     }
 
     /// The deadline of a call that begins now.
@@ -178,15 +189,19 @@ impl SharedConnection {
     pub(super) async fn server(&self) -> Result<Arc<Endpoint>, StoreError> {
         match &self.target {
             Target::One(address) => Ok(Arc::clone(address)),
-            Target::Found(_) => {
-                self.within(self.connect_timeout, self.open()).await.map(|opened| opened.address)
-            }
+            Target::Found(_) => self
+                .within(self.connect_timeout, self.open())
+                .await
+                .map(|opened| opened.address),
         }
     }
 
     /// Marks a call as in flight on the connection with this number.
     pub(super) fn unanswered(&self, number: u64) -> Unanswered<'_> {
-        Unanswered { doubted: &self.doubted, number }
+        Unanswered {
+            doubted: &self.doubted,
+            number,
+        }
     }
 
     pub(super) fn connect_timeout(&self) -> Duration {
@@ -232,7 +247,9 @@ impl SharedConnection {
 
     /// A separate connection for the caller. It does not reconnect.
     pub(super) async fn apart(&self) -> Result<MultiplexedConnection, StoreError> {
-        self.within(self.connect_timeout, self.open()).await.map(|opened| opened.connection)
+        self.within(self.connect_timeout, self.open())
+            .await
+            .map(|opened| opened.connection)
     }
 
     async fn within<T>(
@@ -240,7 +257,12 @@ impl SharedConnection {
         patience: Duration,
         opening: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let opened = in_time(monotonic() + patience, || self.alive_until(patience), opening).await;
+        let opened = in_time(
+            monotonic() + patience,
+            || self.alive_until(patience),
+            opening,
+        )
+        .await;
         opened.unwrap_or_else(|| Err(self.no_connection(patience)))
     }
 
@@ -258,9 +280,15 @@ impl SharedConnection {
     /// Periodically asks a sentinel whether the primary has changed, and drops the connection if so. The check runs in the
     /// background, so no call waits for it.
     fn look_around(&self, live: &mut Live) {
-        let (Target::Found(finder), Some(server)) = (&self.target, &live.server) else { return };
+        let (Target::Found(finder), Some(server)) = (&self.target, &live.server) else {
+            return;
+        };
         let now = monotonic();
-        if !finder.may_be_behind() || live.asked.is_some_and(|asked| now.duration_since(asked) < ASK_EVERY) {
+        if !finder.may_be_behind()
+            || live
+                .asked
+                .is_some_and(|asked| now.duration_since(asked) < ASK_EVERY)
+        {
             return;
         }
         live.asked = Some(now);
@@ -280,11 +308,19 @@ impl SharedConnection {
             *self.newest.lock() = Arc::clone(&opening);
             match &self.target {
                 Target::One(address) => {
-                    let (connection, traffic) = dial(address, &self.keys, &self.place, &opening).await?;
-                    Ok(Opened { connection, traffic, address: Arc::clone(address), server: None })
+                    let (connection, traffic) =
+                        dial(address, &self.keys, &self.place, &opening).await?;
+                    Ok(Opened {
+                        connection,
+                        traffic,
+                        address: Arc::clone(address),
+                        server: None,
+                    })
                 }
                 Target::Found(finder) => {
-                    finder.open(&self.keys, &self.place, self.connect_timeout, &opening).await
+                    finder
+                        .open(&self.keys, &self.place, self.connect_timeout, &opening)
+                        .await
                 }
             }
         })

@@ -137,8 +137,18 @@ impl RedisStore {
 
     /// Like `connect`, with logins that can change.
     #[doc(hidden)]
-    pub fn connect_to(url: &RedisUrl, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
-        Self::open(url, namespace, &options, Arc::new(load_scripts(&options)?), None)
+    pub fn connect_to(
+        url: &RedisUrl,
+        namespace: &Name,
+        options: RedisOptions,
+    ) -> Result<Self, StoreError> {
+        Self::open(
+            url,
+            namespace,
+            &options,
+            Arc::new(load_scripts(&options)?),
+            None,
+        )
     }
 
     /// Like `connect`, but can also open one `shard` of the namespace, which needs [guarded](Scripts::guarded) scripts.
@@ -153,8 +163,12 @@ impl RedisStore {
             .map_err(|problem| StoreError::Invalid(format!("invalid Redis URL: {problem}")))?;
         let mut place = hosts.place().to_owned();
         let target = match hosts {
-            Hosts::One(address) => Target::One(Arc::new(Endpoint::new(kept_alive(address.info), url))),
-            Hosts::Several(guides) => Target::Found(Arc::new(Finder::new(guides, url, shard.unwrap_or(0)))),
+            Hosts::One(address) => {
+                Target::One(Arc::new(Endpoint::new(kept_alive(address.info), url)))
+            }
+            Hosts::Several(guides) => {
+                Target::Found(Arc::new(Finder::new(guides, url, shard.unwrap_or(0))))
+            }
         };
         if let Some(shard @ 1..) = shard {
             place = format!("{place} (shard {shard})");
@@ -199,13 +213,25 @@ impl Store for RedisStore {
 
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
         // Enqueues that wait for replicas have a connection of their own.
-        let replicas = self.replicas.iter().map(|replicas| replicas.alive_until(silence));
+        let replicas = self
+            .replicas
+            .iter()
+            .map(|replicas| replicas.alive_until(silence));
         replicas.chain([self.connection.alive_until(silence)]).max()
     }
 
     async fn identity(&self) -> Result<String, StoreError> {
         let args = [random_text(20)?];
-        text(self.connection.script(&self.scripts.identity, self.keys.globals(), &args, Repeat::Once).await?)
+        text(
+            self.connection
+                .script(
+                    &self.scripts.identity,
+                    self.keys.globals(),
+                    &args,
+                    Repeat::Once,
+                )
+                .await?,
+        )
     }
 }
 

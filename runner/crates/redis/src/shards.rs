@@ -97,7 +97,11 @@ impl ClusterStore {
 
     /// Like `connect`, with logins that can change.
     #[doc(hidden)]
-    pub fn connect_to(url: &RedisUrl, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
+    pub fn connect_to(
+        url: &RedisUrl,
+        namespace: &Name,
+        options: RedisOptions,
+    ) -> Result<Self, StoreError> {
         if !is_cluster(&url.text) {
             return Err(StoreError::Invalid(
                 "invalid URL of a cluster: expected redis+cluster://host:port".to_owned(),
@@ -106,7 +110,13 @@ impl ClusterStore {
         let scripts = Arc::new(load_scripts(&options)?.guarded());
         let open = |shard| {
             Ok(Shard {
-                store: RedisStore::open(url, namespace, &options, Arc::clone(&scripts), Some(shard))?,
+                store: RedisStore::open(
+                    url,
+                    namespace,
+                    &options,
+                    Arc::clone(&scripts),
+                    Some(shard),
+                )?,
                 has_map: AtomicU64::new(0),
                 heads: Mutex::default(),
                 relaying: tokio::sync::Mutex::default(),
@@ -114,7 +124,9 @@ impl ClusterStore {
             })
         };
         Ok(Self(Arc::new(Shared {
-            shards: (0..SHARDS_MAX).map(open).collect::<Result<_, StoreError>>()?,
+            shards: (0..SHARDS_MAX)
+                .map(open)
+                .collect::<Result<_, StoreError>>()?,
             url: url.clone(),
             options,
             map: watch::Sender::default(),
@@ -141,7 +153,10 @@ impl ClusterStore {
     }
 
     /// Makes a call in each shard that has ever had jobs. The results are in the order of the shards.
-    async fn in_all<'a, T, F>(&'a self, call: impl Fn(&'a RedisStore) -> F) -> Result<Vec<T>, StoreError>
+    async fn in_all<'a, T, F>(
+        &'a self,
+        call: impl Fn(&'a RedisStore) -> F,
+    ) -> Result<Vec<T>, StoreError>
     where
         F: Future<Output = Result<T, StoreError>>,
     {
@@ -158,7 +173,10 @@ async fn each<I, T, F>(
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    join_all(items.into_iter().map(call)).await.into_iter().collect()
+    join_all(items.into_iter().map(call))
+        .await
+        .into_iter()
+        .collect()
 }
 
 /// Makes one call for the items of each shard. The answers are in the order of the items.
@@ -173,15 +191,22 @@ where
     let groups = grouped(items);
     let shards: Vec<usize> = groups.keys().copied().collect();
     let answers = each(groups, |(shard, items)| call(shard, items)).await?;
-    let mut answers: BTreeMap<_, _> =
-        shards.into_iter().zip(answers.into_iter().map(Vec::into_iter)).collect();
-    Ok(order.iter().filter_map(|shard| answers.get_mut(shard)?.next()).collect())
+    let mut answers: BTreeMap<_, _> = shards
+        .into_iter()
+        .zip(answers.into_iter().map(Vec::into_iter))
+        .collect();
+    Ok(order
+        .iter()
+        .filter_map(|shard| answers.get_mut(shard)?.next())
+        .collect())
 }
 
 /// Groups items by shard, and keeps their order within each shard.
 fn grouped<I>(items: impl IntoIterator<Item = (usize, I)>) -> BTreeMap<usize, Vec<I>> {
     let mut groups: BTreeMap<usize, Vec<I>> = BTreeMap::new();
-    items.into_iter().for_each(|(shard, item)| groups.entry(shard).or_default().push(item));
+    items
+        .into_iter()
+        .for_each(|(shard, item)| groups.entry(shard).or_default().push(item));
     groups
 }
 
@@ -212,7 +237,11 @@ impl Store for ClusterStore {
     }
 
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
-        self.map().used().into_iter().filter_map(|shard| self.shard(shard).alive_until(silence)).max()
+        self.map()
+            .used()
+            .into_iter()
+            .filter_map(|shard| self.shard(shard).alive_until(silence))
+            .max()
     }
 
     async fn identity(&self) -> Result<String, StoreError> {

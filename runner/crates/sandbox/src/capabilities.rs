@@ -67,10 +67,23 @@ pub(crate) struct Capabilities {
 
 impl Capabilities {
     pub(crate) fn new(outside: Arc<Outside>, mut http: GuestHttp, job: &GuestJob) -> Self {
-        let jobs = outside.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
+        let jobs = outside
+            .grants
+            .enqueue
+            .as_ref()
+            .map(|_| Box::new(EnqueuedJobs::of(job)));
         let steps = job.steps.as_ref().map(steps::Position::at_the_top);
         http.hooks.refused_outside_step = steps.is_some().then_some(false);
-        Self { outside, calls: 0, denial: None, limit: None, http, jobs, state: None, steps }
+        Self {
+            outside,
+            calls: 0,
+            denial: None,
+            limit: None,
+            http,
+            jobs,
+            state: None,
+            steps,
+        }
     }
 
     pub(crate) fn grants(&self) -> &Grants {
@@ -102,7 +115,9 @@ impl Capabilities {
     pub(crate) fn take_effects(&mut self) -> Option<Box<Effects>> {
         let (enqueued_jobs, state_buffer) = (self.jobs.take(), self.state.take());
         let effects = Effects {
-            children: enqueued_jobs.map(|jobs| jobs.into_jobs()).unwrap_or_default(),
+            children: enqueued_jobs
+                .map(|jobs| jobs.into_jobs())
+                .unwrap_or_default(),
             state: state_buffer.map(|buffer| buffer.into_effects()),
         };
         (!effects.is_empty()).then(|| Box::new(effects))
@@ -113,6 +128,10 @@ impl Capabilities {
             steps.admit(interface, function)?;
         }
         self.calls += 1;
-        if self.calls > HOST_CALLS_MAX { Err(TooManyCalls.into()) } else { Ok(()) }
+        if self.calls > HOST_CALLS_MAX {
+            Err(TooManyCalls.into())
+        } else {
+            Ok(())
+        }
     }
 }

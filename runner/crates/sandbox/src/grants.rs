@@ -49,7 +49,9 @@ pub struct Grants {
 impl Grants {
     /// The manifest that a missing grant belongs into: the one that applies, or a new one for `module`.
     pub(crate) fn manifest_of(&self, module: &str) -> String {
-        self.manifest.clone().unwrap_or_else(|| format!("{module}.toml"))
+        self.manifest
+            .clone()
+            .unwrap_or_else(|| format!("{module}.toml"))
     }
 }
 

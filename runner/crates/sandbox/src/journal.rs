@@ -116,7 +116,10 @@ impl Journal {
             .map_err(|error| hourhand_util::problems::cut_short(error.to_string()))
             .map_err(|error| format!("the journal cannot be read by this version: {error}"))?;
         if journal.format != FORMAT {
-            return Err(format!("expected a journal of format {FORMAT}, got {}", journal.format));
+            return Err(format!(
+                "expected a journal of format {FORMAT}, got {}",
+                journal.format
+            ));
         }
         Ok(journal)
     }
@@ -163,15 +166,27 @@ impl Journal {
             meta: job.meta,
             facts: job.facts,
             payload: job.payload.bytes(),
-            run_id: RunId { record, session: session.into(), token },
-            steps: job.run_key.map(|key| RunSteps { key, done: done.collect(), has_expired: false }),
+            run_id: RunId {
+                record,
+                session: session.into(),
+                token,
+            },
+            steps: job.run_key.map(|key| RunSteps {
+                key,
+                done: done.collect(),
+                has_expired: false,
+            }),
         }
     }
 }
 
 impl RecordedJob {
     fn of(job: &GuestJob) -> Self {
-        let RunId { record, session, token } = &job.run_id;
+        let RunId {
+            record,
+            session,
+            token,
+        } = &job.run_id;
         Self {
             id: job.id.clone(),
             kind: job.kind.clone(),
@@ -185,7 +200,12 @@ impl RecordedJob {
             payload: Blob::of(&job.payload),
             run: (*record, session.to_string(), *token),
             run_key: job.steps.as_ref().map(|run| run.key.clone()),
-            steps: job.steps.iter().flat_map(|run| run.done.iter()).map(RecordedStep::of).collect(),
+            steps: job
+                .steps
+                .iter()
+                .flat_map(|run| run.done.iter())
+                .map(RecordedStep::of)
+                .collect(),
         }
     }
 }
@@ -226,7 +246,10 @@ mod tests {
         ]);
         for stored in [stored, with_sql] {
             let journal = Journal::read(stored.to_string().as_bytes()).unwrap();
-            assert_eq!(serde_json::from_slice::<Value>(&journal.bytes()).unwrap(), stored);
+            assert_eq!(
+                serde_json::from_slice::<Value>(&journal.bytes()).unwrap(),
+                stored
+            );
         }
     }
 }

@@ -173,18 +173,23 @@ impl Sandbox {
         let of_ticker = Arc::clone(&http);
         let ticker = Ticker::start(&engine, &config.loops, move || of_ticker.check_time())?;
         engine::check_interruption(&engine)?;
-        let cache = config.cache_dir.clone().and_then(|dir| match CodeCache::open(dir.clone(), &engine) {
-            Ok(cache) => Some(cache),
-            Err(error) => {
-                tracing::warn!(
-                    dir = %dir.display(), %error,
-                    "no cache for compiled code: each start compiles all handlers again"
-                );
-                Trouble::CacheDir.begin("compiled code", error);
-                None
-            }
-        });
-        let loader = Loader::new(&engine, settings, cache, &config, pooled).map_err(SandboxError::Engine)?;
+        let cache =
+            config
+                .cache_dir
+                .clone()
+                .and_then(|dir| match CodeCache::open(dir.clone(), &engine) {
+                    Ok(cache) => Some(cache),
+                    Err(error) => {
+                        tracing::warn!(
+                            dir = %dir.display(), %error,
+                            "no cache for compiled code: each start compiles all handlers again"
+                        );
+                        Trouble::CacheDir.begin("compiled code", error);
+                        None
+                    }
+                });
+        let loader =
+            Loader::new(&engine, settings, cache, &config, pooled).map_err(SandboxError::Engine)?;
         Ok(Arc::new(Self {
             shared: SharedEngine {
                 engine,
@@ -224,7 +229,11 @@ impl Sandbox {
     pub fn load_as(&self, format: Format, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
         match format {
             Format::Wasm => self.load(name, bytes),
-            Format::Sql => Ok(Module::native(name, bytes, Entry::Script(Script::parse(bytes)?))),
+            Format::Sql => Ok(Module::native(
+                name,
+                bytes,
+                Entry::Script(Script::parse(bytes)?),
+            )),
             Format::Webhook => Ok(Module::native(name, bytes, Entry::Webhook)),
         }
     }
@@ -281,7 +290,10 @@ impl Sandbox {
 
     /// Files that running jobs may still open.
     pub fn files_left(&self) -> u64 {
-        self.shared.files.cap().saturating_sub(self.shared.files.in_use())
+        self.shared
+            .files
+            .cap()
+            .saturating_sub(self.shared.files.in_use())
     }
 
     /// False when the address space is too small for a pool. Jobs are slower then.
@@ -296,9 +308,10 @@ impl Sandbox {
 }
 
 fn check_memory(config: &SandboxConfig) -> Result<(), SandboxError> {
-    for (what, bytes) in
-        [("memory of a handler", config.memory_bytes_max), ("memory of all jobs", config.memory_bytes_total)]
-    {
+    for (what, bytes) in [
+        ("memory of a handler", config.memory_bytes_max),
+        ("memory of all jobs", config.memory_bytes_total),
+    ] {
         if bytes < *MEMORY_BYTES.start() {
             return Err(SandboxError::Setting(format!(
                 "{what}: expected 64 KiB or more, got {}",
@@ -308,7 +321,9 @@ fn check_memory(config: &SandboxConfig) -> Result<(), SandboxError> {
     }
     if config.memory_bytes_max > *MEMORY_BYTES.end() {
         let got = exact_size(config.memory_bytes_max);
-        return Err(SandboxError::Setting(format!("memory of a handler: expected at most 4 GiB, got {got}")));
+        return Err(SandboxError::Setting(format!(
+            "memory of a handler: expected at most 4 GiB, got {got}"
+        )));
     }
     Ok(())
 }

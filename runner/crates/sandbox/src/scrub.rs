@@ -44,16 +44,28 @@ impl fmt::Debug for Scrub {
 impl Scrub {
     /// The scrubber for the secrets and the `record_without` of these handlers. Allocates nothing if they have neither.
     pub fn new(handlers: &[&Grants]) -> Self {
-        let tokens =
-            handlers.iter().flat_map(|grants| &grants.webhook).flat_map(|webhook| webhook.url.tokens());
-        let granted = handlers.iter().flat_map(|grants| grants.secrets.iter().chain(&grants.former_secrets));
+        let tokens = handlers
+            .iter()
+            .flat_map(|grants| &grants.webhook)
+            .flat_map(|webhook| webhook.url.tokens());
+        let granted = handlers
+            .iter()
+            .flat_map(|grants| grants.secrets.iter().chain(&grants.former_secrets));
         let secrets: Vec<SecretGrant> = granted.cloned().chain(tokens).collect();
-        let pointers: Vec<String> = handlers.iter().flat_map(|grants| &grants.hidden).cloned().collect();
+        let pointers: Vec<String> = handlers
+            .iter()
+            .flat_map(|grants| &grants.hidden)
+            .cloned()
+            .collect();
         if secrets.is_empty() && pointers.is_empty() {
             return Self(None);
         }
         let marks = RwLock::new(Marks::new(&secrets, !pointers.is_empty()));
-        Self(Some(Arc::new(Rules { secrets, pointers, marks })))
+        Self(Some(Arc::new(Rules {
+            secrets,
+            pointers,
+            marks,
+        })))
     }
 
     /// `text` with a mark in place of each secret and each hidden value. Marks that it has already stay.
@@ -87,16 +99,22 @@ impl Scrub {
 
     /// Learns the strings and numbers at and below the pointers, if `bytes` are JSON. From now on it hides them in all texts.
     pub(crate) fn learn(&self, bytes: &[u8]) {
-        let Some(mut json) = self.json(bytes) else { return };
+        let Some(mut json) = self.json(bytes) else {
+            return;
+        };
         self.hide(
-            self.pointers().iter().filter_map(|pointer| json.pointer_mut(pointer).map(Value::take)).collect(),
+            self.pointers()
+                .iter()
+                .filter_map(|pointer| json.pointer_mut(pointer).map(Value::take))
+                .collect(),
         );
     }
 
     /// Learns from the value of a step, and from each of its elements: a step may return rows.
     pub(crate) fn learn_step(&self, bytes: &[u8]) {
         self.learn(bytes);
-        let rows: Vec<&serde_json::value::RawValue> = serde_json::from_slice(bytes).unwrap_or_default();
+        let rows: Vec<&serde_json::value::RawValue> =
+            serde_json::from_slice(bytes).unwrap_or_default();
         rows.iter().for_each(|row| self.learn(row.get().as_bytes()));
     }
 
@@ -131,7 +149,11 @@ impl Scrub {
     }
 
     fn mark_text(&self, text: &mut String, parts: Parts) {
-        if let Some(marked) = self.0.as_ref().and_then(|it| it.marks.read().put(text.as_bytes(), parts)) {
+        if let Some(marked) = self
+            .0
+            .as_ref()
+            .and_then(|it| it.marks.read().put(text.as_bytes(), parts))
+        {
             *text = String::from_utf8_lossy(&marked).into_owned();
         }
     }
@@ -146,30 +168,47 @@ impl Scrub {
 
     /// Like [`Self::mark_message`], for output that may be no UTF-8.
     pub(crate) fn mark_output(&self, bytes: &mut Vec<u8>) {
-        if let Some(marked) = self.0.as_ref().and_then(|it| it.marks.read().put(bytes, Parts::AlsoCut)) {
+        if let Some(marked) = self
+            .0
+            .as_ref()
+            .and_then(|it| it.marks.read().put(bytes, Parts::AlsoCut))
+        {
             *bytes = marked;
         }
     }
 
     /// The marks that these bytes would get.
     pub(crate) fn marks_for(&self, bytes: &[u8]) -> Vec<Arc<str>> {
-        self.0.as_ref().map_or_else(Vec::new, |rules| rules.marks.read().wanted(bytes))
+        self.0
+            .as_ref()
+            .map_or_else(Vec::new, |rules| rules.marks.read().wanted(bytes))
     }
 
     /// The most bytes that one value can take up in a text.
     pub(crate) fn value_bytes_max(&self) -> usize {
-        self.0.as_ref().map_or(0, |rules| rules.marks.read().value_bytes_max())
+        self.0
+            .as_ref()
+            .map_or(0, |rules| rules.marks.read().value_bytes_max())
     }
 
     /// Replaces the mark of each secret with the secret.
     pub(crate) fn unmark(&self, text: &mut String) {
-        for SecretGrant { name, value: SecretText(value), .. } in self.secrets() {
+        for SecretGrant {
+            name,
+            value: SecretText(value),
+            ..
+        } in self.secrets()
+        {
             let mark = SecretText::stand_in(name).0;
             if value.len() >= BYTES_MIN && text.contains(&mark) {
                 let json = Value::from(value.as_str()).to_string();
                 let in_json = text.replace(&mark, &json[1..json.len() - 1]);
                 let is_json = serde_json::from_str::<serde::de::IgnoredAny>(&in_json).is_ok();
-                *text = if is_json { in_json } else { text.replace(&mark, value) };
+                *text = if is_json {
+                    in_json
+                } else {
+                    text.replace(&mark, value)
+                };
             }
         }
     }
@@ -185,7 +224,14 @@ impl Scrub {
             readable: true,
             injections: Vec::new(),
         };
-        let hidden = pointers.iter().map(|pointer| (*pointer).to_owned()).collect();
-        Self::new(&[&Grants { secrets: secrets.iter().map(grant).collect(), hidden, ..Grants::default() }])
+        let hidden = pointers
+            .iter()
+            .map(|pointer| (*pointer).to_owned())
+            .collect();
+        Self::new(&[&Grants {
+            secrets: secrets.iter().map(grant).collect(),
+            hidden,
+            ..Grants::default()
+        }])
     }
 }

@@ -35,8 +35,18 @@ impl TraceContext {
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
         let mut hex = |digits: usize| {
-            let is_hex = |part: &&str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-            u128::from_str_radix(parts.next().filter(|part| part.len() == digits).filter(is_hex)?, 16).ok()
+            let is_hex = |part: &&str| {
+                part.bytes()
+                    .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+            };
+            u128::from_str_radix(
+                parts
+                    .next()
+                    .filter(|part| part.len() == digits)
+                    .filter(is_hex)?,
+                16,
+            )
+            .ok()
         };
         let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)? as u64, hex(2)?);
         // Later versions may have more parts.
@@ -53,7 +63,11 @@ impl TraceContext {
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let flags = u8::from(self.is_sampled) | u8::from(self.is_random) << 1;
-        write!(f, "00-{:032x}-{:016x}-{flags:02x}", self.trace_id, self.span_id)
+        write!(
+            f,
+            "00-{:032x}-{:016x}-{flags:02x}",
+            self.trace_id, self.span_id
+        )
     }
 }
 
@@ -110,7 +124,12 @@ impl Trace {
     pub fn begin(mut context: TraceContext) -> Self {
         // With the highest bit, the id of no call can be 0.
         context.span_id |= 1 << 63;
-        Self { context, start_ns: clock::wall_ns(), began: clock::monotonic(), calls: Mutex::default() }
+        Self {
+            context,
+            start_ns: clock::wall_ns(),
+            began: clock::monotonic(),
+            calls: Mutex::default(),
+        }
     }
 
     /// Now, in nanoseconds since 1970.
@@ -135,11 +154,21 @@ impl Trace {
         }
         let ((name, attributes), id) = (describe(), self.context.span_id ^ (place as u64 + 1));
         let error = Some("unanswered".to_owned());
-        spans.push(Span { id, name, start_ns: self.now_ns(), end_ns: 0, attributes, error });
+        spans.push(Span {
+            id,
+            name,
+            start_ns: self.now_ns(),
+            end_ns: 0,
+            attributes,
+            error,
+        });
         Some(OpenSpan {
             trace: Arc::clone(self),
             place,
-            context: TraceContext { span_id: id, ..self.context },
+            context: TraceContext {
+                span_id: id,
+                ..self.context
+            },
         })
     }
 
@@ -194,7 +223,10 @@ mod tests {
     #[test]
     fn only_a_valid_traceparent_is_a_context() {
         let good = "00-0af7651916cd43dd8448eb211c80319c-00ad6b7169203331-01";
-        assert_eq!(TraceContext::parse(good).expect("a context").to_string(), good);
+        assert_eq!(
+            TraceContext::parse(good).expect("a context").to_string(),
+            good
+        );
         let later = format!("cc{}9-more", &good[2..54]);
         assert_eq!(TraceContext::parse(&later), TraceContext::parse(good));
         for bad in [

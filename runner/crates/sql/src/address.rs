@@ -59,13 +59,22 @@ impl Server {
             target => vec![target],
         };
         let with = |server: &Self, target| Self {
-            postgres: PostgresOptions { target, ..server.postgres.clone() },
+            postgres: PostgresOptions {
+                target,
+                ..server.postgres.clone()
+            },
             others: Vec::new(),
             ..server.clone()
         };
         targets
             .into_iter()
-            .map(|target| [self].into_iter().chain(&self.others).map(|it| with(it, target)).collect())
+            .map(|target| {
+                [self]
+                    .into_iter()
+                    .chain(&self.others)
+                    .map(|it| with(it, target))
+                    .collect()
+            })
             .collect()
     }
 
@@ -161,9 +170,15 @@ impl Target {
             Self::ReadWrite if is_read_only => {
                 Some("it is read-only, and target_session_attrs is read-write")
             }
-            Self::ReadOnly if !is_read_only => Some("it takes writes, and target_session_attrs is read-only"),
-            Self::Primary if is_standby => Some("it is a standby, and target_session_attrs is primary"),
-            Self::Standby if !is_standby => Some("it is no standby, and target_session_attrs asks for one"),
+            Self::ReadOnly if !is_read_only => {
+                Some("it takes writes, and target_session_attrs is read-only")
+            }
+            Self::Primary if is_standby => {
+                Some("it is a standby, and target_session_attrs is primary")
+            }
+            Self::Standby if !is_standby => {
+                Some("it is no standby, and target_session_attrs asks for one")
+            }
             _ => None,
         }
     }
@@ -185,12 +200,20 @@ impl Address {
     /// What was expected. The message does not quote the password.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let (scheme, rest) = text.strip_prefix("jdbc:").unwrap_or(text).split_once(':').unwrap_or_default();
+        let (scheme, rest) = text
+            .strip_prefix("jdbc:")
+            .unwrap_or(text)
+            .split_once(':')
+            .unwrap_or_default();
         let scheme = scheme.to_ascii_lowercase();
         // SQLAlchemy names its driver, and so does Doctrine.
-        let (scheme, has_driver) =
-            scheme.split_once('+').map_or((&*scheme, false), |(scheme, _)| (scheme, true));
-        let scheme = ["pdo-", "pdo_"].iter().find_map(|pdo| scheme.strip_prefix(pdo)).unwrap_or(scheme);
+        let (scheme, has_driver) = scheme
+            .split_once('+')
+            .map_or((&*scheme, false), |(scheme, _)| (scheme, true));
+        let scheme = ["pdo-", "pdo_"]
+            .iter()
+            .find_map(|pdo| scheme.strip_prefix(pdo))
+            .unwrap_or(scheme);
         let is_form = has_driver || text.starts_with("jdbc:");
         match (scheme, rest.strip_prefix("//")) {
             ("postgres" | "postgresql" | "postgis" | "pgsql", Some(rest)) => {
@@ -204,7 +227,10 @@ impl Address {
             }
             ("sqlite" | "sqlite3", path) => parse::file(path.unwrap_or(rest)).map(Self::Sqlite),
             ("file", path) => parse::file_of_prisma(path.unwrap_or(rest)).map(Self::Sqlite),
-            _ => Err("expected a URL that starts with postgres://, mysql://, mariadb:// or sqlite:".into()),
+            _ => Err(
+                "expected a URL that starts with postgres://, mysql://, mariadb:// or sqlite:"
+                    .into(),
+            ),
         }
     }
 
@@ -219,18 +245,26 @@ impl Address {
 
     /// Its server, or the first of a list. `None` for a file.
     pub fn server(&self) -> Option<&Server> {
-        if let Self::Postgres(server) | Self::Mysql(server) = self { Some(server) } else { None }
+        if let Self::Postgres(server) | Self::Mysql(server) = self {
+            Some(server)
+        } else {
+            None
+        }
     }
 
     /// The `sslmode` that applies, as libpq names it. `None` for a file.
     pub fn ssl_mode(&self) -> Option<&'static str> {
         let server = self.server()?;
-        SslMode::NAMES.iter().find(|(_, mode)| *mode == server.tls.mode).map(|(name, _)| *name)
+        SslMode::NAMES
+            .iter()
+            .find(|(_, mode)| *mode == server.tls.mode)
+            .map(|(name, _)| *name)
     }
 
     /// Whether the URL has a password.
     pub fn has_password(&self) -> bool {
-        self.server().is_some_and(|server| server.password.is_some())
+        self.server()
+            .is_some_and(|server| server.password.is_some())
     }
 }
 
@@ -242,7 +276,11 @@ impl fmt::Display for Address {
         };
         let (scheme, user) = (self.dialect().as_str(), &server.user);
         let database = server.database.as_deref().unwrap_or_default();
-        let others: String = server.others.iter().map(|other| format!(",{other}")).collect();
+        let others: String = server
+            .others
+            .iter()
+            .map(|other| format!(",{other}"))
+            .collect();
         match server.host {
             Host::Tcp(_) => write!(f, "{scheme}://{user}@{server}{others}/{database}"),
             Host::Socket(_) => write!(f, "{scheme}://{user}@/{database}?socket={server}{others}"),

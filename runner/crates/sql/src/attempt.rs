@@ -74,7 +74,9 @@ struct State {
 impl State {
     /// How long a statement waits for a connection: two attempts could each hold the one that the other one waits for.
     fn patience(&self) -> Option<Duration> {
-        self.transactions.first().map(|held| held.database.settings().idle_timeout / 2)
+        self.transactions
+            .first()
+            .map(|held| held.database.settings().idle_timeout / 2)
     }
 
     /// Resets the session, and ends a statement that was left running.
@@ -99,10 +101,17 @@ impl Attempt {
         listener: Listener,
         may_have_run: bool,
     ) -> Result<Self, Verdict> {
-        let attempt = Self { job: Some(job), ..Self::rehearsal(Arc::clone(databases), listener) };
+        let attempt = Self {
+            job: Some(job),
+            ..Self::rehearsal(Arc::clone(databases), listener)
+        };
         let mut state = State::default();
         for grant in grants {
-            let Some(database) = grant.settings.as_ref().map(|settings| databases.get(settings)) else {
+            let Some(database) = grant
+                .settings
+                .as_ref()
+                .map(|settings| databases.get(settings))
+            else {
                 continue;
             };
             if let Some(trouble) = database.trouble(grant.access) {
@@ -111,8 +120,9 @@ impl Attempt {
             if grant.access == Access::Write {
                 let Usage { waiting, max, .. } = database.usage();
                 let patience = (waiting >= max).then_some(START_WAIT_MAX);
-                let seat =
-                    attempt.connected(&database, grant.access, patience, &mut State::default()).await?;
+                let seat = attempt
+                    .connected(&database, grant.access, patience, &mut State::default())
+                    .await?;
                 let mut transaction = Transaction::new(database, seat, attempt.job.clone());
                 if may_have_run {
                     transaction.look_for_receipt().await?;
@@ -120,13 +130,23 @@ impl Attempt {
                 state.transactions.push(transaction);
             }
         }
-        Ok(Self { state: Mutex::new(state), ..attempt })
+        Ok(Self {
+            state: Mutex::new(state),
+            ..attempt
+        })
     }
 
     /// An attempt that can only roll back, for tests of a handler. It has no receipt, and `autocommit` doesn't commit.
     pub fn rehearsal(databases: Arc<Databases>, listener: Listener) -> Self {
         let (rank, has_committed) = (databases.next_rank(), AtomicBool::new(false));
-        Self { rank, databases, job: None, listener, has_committed, state: Mutex::default() }
+        Self {
+            rank,
+            databases,
+            job: None,
+            listener,
+            has_committed,
+            state: Mutex::default(),
+        }
     }
 
     /// Whether a statement with the grant `autocommit` may have written. A repetition of the job would write again.
@@ -140,7 +160,8 @@ impl Attempt {
         let (state, mut is_whole) = (&mut *self.state.lock().await, true);
         (state.statements, state.left) = (0, None);
         for open in &mut state.transactions {
-            let writes = |it: &Grant| it.access == Access::Write && it.name == open.database.settings().name;
+            let writes =
+                |it: &Grant| it.access == Access::Write && it.name == open.database.settings().name;
             is_whole &= open.end_step(undone.iter().any(writes)).await;
         }
         is_whole
@@ -151,7 +172,10 @@ impl Attempt {
         let state = &mut *self.state.lock().await;
         state.end_session().await;
         for transaction in &mut state.transactions {
-            state.verdict = state.verdict.take().or(transaction.try_commit().await.err());
+            state.verdict = state
+                .verdict
+                .take()
+                .or(transaction.try_commit().await.err());
         }
         match state.verdict.take()? {
             Verdict::Receipt(_) => None,
@@ -170,8 +194,14 @@ impl Attempt {
         for transaction in &mut state.transactions {
             if result.is_ok() {
                 result = match self.check_lease() {
-                    Ok(()) if outcome.len() + size_of::<crate::Value>() > receipts::OUTCOME_BYTES_MAX => {
-                        Err(Verdict::failed(&transaction.database, receipts::too_large(outcome.len())))
+                    Ok(())
+                        if outcome.len() + size_of::<crate::Value>()
+                            > receipts::OUTCOME_BYTES_MAX =>
+                    {
+                        Err(Verdict::failed(
+                            &transaction.database,
+                            receipts::too_large(outcome.len()),
+                        ))
                     }
                     Ok(()) => transaction.commit(outcome).await,
                     Err(lost) => Err(lost),
@@ -195,7 +225,13 @@ impl Attempt {
     /// Rolls back after the handler has failed or snoozed, and finds out whether that counts. `timeout` is the time
     /// that it has run out of, if it has.
     pub async fn fail(&self, timeout: Option<Duration>) -> Option<Verdict> {
-        let unanswered = self.state.lock().await.unanswered.take().filter(|_| timeout.is_some());
+        let unanswered = self
+            .state
+            .lock()
+            .await
+            .unanswered
+            .take()
+            .filter(|_| timeout.is_some());
         // A slow statement is the job's, a silent server is not. Only a look at this moment tells them apart.
         let examining = async {
             match &unanswered {
@@ -204,7 +240,12 @@ impl Attempt {
             }
         };
         let (verdict, takes_a_login) = tokio::join!(self.stop(), examining);
-        let State { transactions, waited, has_answers, .. } = std::mem::take(&mut *self.state.lock().await);
+        let State {
+            transactions,
+            waited,
+            has_answers,
+            ..
+        } = std::mem::take(&mut *self.state.lock().await);
         if let Some(verdict) = verdict.or(takes_a_login.clone().err()) {
             return Some(verdict);
         }
@@ -222,13 +263,19 @@ impl Attempt {
         let (database, since, before) = waited?;
         let waited = before + since.map_or(Duration::ZERO, |since| since.elapsed());
         // Jobs that are too long by themselves also make each other wait.
-        let verdict = if has_answers { Verdict::Again } else { Verdict::Wait };
+        let verdict = if has_answers {
+            Verdict::Again
+        } else {
+            Verdict::Wait
+        };
         (waited > timeout? / WAITING_PART).then(|| verdict(database.too_busy()))
     }
 
     fn check_lease(&self) -> Result<(), Verdict> {
         match &self.job {
-            Some(job) if !job.is_leased() => Err(Verdict::Wait("the runner had lost its lease".to_owned())),
+            Some(job) if !job.is_leased() => {
+                Err(Verdict::Wait("the runner had lost its lease".to_owned()))
+            }
             _ => Ok(()),
         }
     }
@@ -242,8 +289,13 @@ impl Attempt {
         state: &mut State,
     ) -> Result<Seat, Verdict> {
         loop {
-            let (since, before) =
-                (monotonic(), state.waited.take().map_or(Duration::ZERO, |waited| waited.2));
+            let (since, before) = (
+                monotonic(),
+                state
+                    .waited
+                    .take()
+                    .map_or(Duration::ZERO, |waited| waited.2),
+            );
             state.waited = Some((Arc::clone(database), Some(since), before));
             let mut seat = match patience {
                 Some(most) => tokio::time::timeout(most, database.seat(self.rank))

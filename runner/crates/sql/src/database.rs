@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 
 use crate::driver::{self, CONNECT_TIME_MAX, Query};
 use crate::pool::{Pool, Seat, Usage};
-use crate::{Access, Address, Bounds, Dialect, Error, Excess, Rows, Settings, Trouble, Value, Verdict};
+use crate::{
+    Access, Address, Bounds, Dialect, Error, Excess, Rows, Settings, Trouble, Value, Verdict,
+};
 
 /// The connections to a server, unless the operator sets another number. A SQLite file has one writer at a time.
 const CONNECTIONS_DEFAULT: usize = 10;
@@ -56,7 +58,10 @@ impl Databases {
 
     /// Whether an attempt waits for a connection.
     pub fn have_a_queue(&self) -> bool {
-        self.all.lock().iter().any(|database| database.usage().waiting > 0)
+        self.all
+            .lock()
+            .iter()
+            .any(|database| database.usage().waiting > 0)
     }
 
     /// The place of a new attempt in the queues of all pools.
@@ -92,10 +97,19 @@ struct Health {
 impl Database {
     pub(crate) fn new(settings: Arc<Settings>) -> Self {
         let address = settings.address().map(Arc::new).map_err(Trouble::down);
-        let default =
-            if matches!(address.as_deref(), Ok(Address::Sqlite(_))) { 1 } else { CONNECTIONS_DEFAULT };
+        let default = if matches!(address.as_deref(), Ok(Address::Sqlite(_))) {
+            1
+        } else {
+            CONNECTIONS_DEFAULT
+        };
         let pool = Pool::new(settings.connections.map_or(default, |count| count as usize));
-        Self { settings, address, pool, health: Mutex::default(), host: AtomicUsize::new(0) }
+        Self {
+            settings,
+            address,
+            pool,
+            health: Mutex::default(),
+            host: AtomicUsize::new(0),
+        }
     }
 
     /// Its name in the operator's settings.
@@ -116,7 +130,9 @@ impl Database {
     /// Why jobs with this access must wait, if they must.
     pub fn trouble(&self, access: Access) -> Option<Trouble> {
         let known = self.health.lock().trouble.clone();
-        known.filter(|trouble| trouble.from <= access).or_else(|| self.pool.stuck())
+        known
+            .filter(|trouble| trouble.from <= access)
+            .or_else(|| self.pool.stuck())
     }
 
     /// The kind of database.
@@ -162,32 +178,38 @@ impl Database {
         let receipts = access == Access::Write && self.settings.receipts;
         loop {
             let is_new = self.connect(&mut seat).await?;
-            let error = match tokio::time::timeout(CONNECT_TIME_MAX, probe(&mut seat, access, receipts)).await
-            {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(Error::Unavailable(trouble))) if trouble.from > access => return Ok(()),
-                Ok(Err(Error::Unavailable(trouble))) => {
-                    // After a failover, only a new connection reaches the new primary.
-                    seat.disconnect().await;
-                    return Err(trouble);
-                }
-                Ok(Err(Error::Broken(_))) if !is_new => continue,
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("no answer within {} s", CONNECT_TIME_MAX.as_secs()),
-            };
+            let error =
+                match tokio::time::timeout(CONNECT_TIME_MAX, probe(&mut seat, access, receipts))
+                    .await
+                {
+                    Ok(Ok(())) => return Ok(()),
+                    Ok(Err(Error::Unavailable(trouble))) if trouble.from > access => return Ok(()),
+                    Ok(Err(Error::Unavailable(trouble))) => {
+                        // After a failover, only a new connection reaches the new primary.
+                        seat.disconnect().await;
+                        return Err(trouble);
+                    }
+                    Ok(Err(Error::Broken(_))) if !is_new => continue,
+                    Ok(Err(error)) => error.to_string(),
+                    Err(_) => format!("no answer within {} s", CONNECT_TIME_MAX.as_secs()),
+                };
             return Err(Trouble::down(error));
         }
     }
 
     /// Like [`Self::check`], and jobs wait if it fails.
     pub async fn examine(self: &Arc<Self>, access: Access) -> Option<Trouble> {
-        self.check(access).await.err().inspect(|trouble| self.report(trouble))
+        self.check(access)
+            .await
+            .err()
+            .inspect(|trouble| self.report(trouble))
     }
 
     /// After an attempt has run out of time without an answer: whether the server takes a login, or why the attempt
     /// doesn't count. This connects beside the pool, whose connections may all wait for the same server.
     pub(crate) async fn takes_a_login(self: &Arc<Self>) -> Result<bool, Verdict> {
-        let connecting = async { driver::connect(&*self.known_address()?, &self.settings, &self.host).await };
+        let connecting =
+            async { driver::connect(&*self.known_address()?, &self.settings, &self.host).await };
         match tokio::time::timeout(SILENCE_MAX, connecting).await {
             Ok(Ok(connection)) => {
                 tokio::spawn(connection.close());
@@ -195,9 +217,13 @@ impl Database {
             }
             Ok(Err(_)) => Ok(false),
             Err(_) => {
-                let trouble = Trouble::down(format!("no answer within {} s", SILENCE_MAX.as_secs()));
+                let trouble =
+                    Trouble::down(format!("no answer within {} s", SILENCE_MAX.as_secs()));
                 self.report(&trouble);
-                Err(Verdict::Again(format!("database {} is unavailable: {trouble}", self.name())))
+                Err(Verdict::Again(format!(
+                    "database {} is unavailable: {trouble}",
+                    self.name()
+                )))
             }
         }
     }
@@ -205,7 +231,9 @@ impl Database {
     /// Why an attempt that has waited for a connection is released.
     pub(crate) fn too_busy(&self) -> String {
         let (name, connections) = (self.name(), self.usage().max);
-        format!("database {name} is busy: the job waited too long for one of its {connections} connections")
+        format!(
+            "database {name} is busy: the job waited too long for one of its {connections} connections"
+        )
     }
 
     /// Runs a statement of the runner itself, in a transaction of its own. It waits behind all attempts that have begun.
@@ -233,7 +261,8 @@ impl Database {
         if seat.reuse().await {
             return Ok(false);
         }
-        let connection = driver::connect(&*self.known_address()?, &self.settings, &self.host).await?;
+        let connection =
+            driver::connect(&*self.known_address()?, &self.settings, &self.host).await?;
         let mut health = self.health.lock();
         (health.caveat, health.is_pooled) = (connection.caveat(), Some(connection.is_pooled()));
         seat.put(connection);
@@ -257,7 +286,11 @@ impl Database {
         if health.trouble.is_none() {
             tokio::spawn(recheck(Arc::downgrade(self)));
         }
-        if health.trouble.as_ref().is_none_or(|known| trouble.from < known.from) {
+        if health
+            .trouble
+            .as_ref()
+            .is_none_or(|known| trouble.from < known.from)
+        {
             health.set(self.name(), Some(trouble.clone()));
         }
     }
@@ -266,9 +299,12 @@ impl Database {
 impl Health {
     fn set(&mut self, database: &Name, trouble: Option<Trouble>) {
         let (database, (first, longest)) = (database.as_str(), RECHECK_AFTER);
-        let outage = self.outage.filter(|(seen, _)| seen.elapsed() < SAME_OUTAGE_WITHIN);
+        let outage = self
+            .outage
+            .filter(|(seen, _)| seen.elapsed() < SAME_OUTAGE_WITHIN);
         match (&trouble, &mut self.logged) {
-            (Some(trouble), Some((logged, _))) if outage.is_some() && *logged == trouble.message => {}
+            (Some(trouble), Some((logged, _)))
+                if outage.is_some() && *logged == trouble.message => {}
             (Some(trouble), logged) => {
                 tracing::warn!(database, why = %trouble, "database unavailable: its jobs wait");
                 *logged = Some((trouble.message.clone(), false));
@@ -280,7 +316,10 @@ impl Health {
             (None, _) => {}
         }
         if trouble.is_some() {
-            self.outage = Some((monotonic(), outage.map_or(first, |(_, pause)| longest.min(2 * pause))));
+            self.outage = Some((
+                monotonic(),
+                outage.map_or(first, |(_, pause)| longest.min(2 * pause)),
+            ));
         }
         self.trouble = trouble;
     }
@@ -289,12 +328,22 @@ impl Health {
 /// Checks a database until it has no trouble, or is forgotten.
 async fn recheck(database: Weak<Database>) {
     loop {
-        let Some(outage) = database.upgrade().map(|database| database.health.lock().outage) else { return };
+        let Some(outage) = database
+            .upgrade()
+            .map(|database| database.health.lock().outage)
+        else {
+            return;
+        };
         tokio::time::sleep(outage.map_or(RECHECK_AFTER.0, |(_, pause)| pause)).await;
-        let Some(database) = database.upgrade() else { return };
+        let Some(database) = database.upgrade() else {
+            return;
+        };
         let wanted = database.health.lock().wanted.unwrap_or(Access::Read);
         let trouble = database.check(wanted).await.err();
-        if trouble.as_ref().is_some_and(|trouble| trouble.from < Access::Write) {
+        if trouble
+            .as_ref()
+            .is_some_and(|trouble| trouble.from < Access::Write)
+        {
             // The others would fail too, each after its own timeout.
             database.pool.close_idle(true);
         }
@@ -307,7 +356,11 @@ async fn recheck(database: Weak<Database>) {
 }
 
 async fn probe(seat: &mut Seat, access: Access, receipts: bool) -> Result<(), Error> {
-    let query = Query { text: "select 1", parameters: &[], bounds: own_bounds() };
+    let query = Query {
+        text: "select 1",
+        parameters: &[],
+        bounds: own_bounds(),
+    };
     seat.alone(query, true).await?;
     seat.check(receipts).await?;
     if access == Access::Read {
@@ -333,7 +386,11 @@ pub(crate) async fn own(
     parameters: &[Value],
     is_read_only: bool,
 ) -> Result<Rows, Error> {
-    let query = Query { text, parameters, bounds: own_bounds() };
+    let query = Query {
+        text,
+        parameters,
+        bounds: own_bounds(),
+    };
     in_time(seat.alone(query, is_read_only)).await
 }
 
@@ -357,5 +414,7 @@ pub(crate) async fn in_time_after<T>(
 ) -> Result<T, Error> {
     let most = deadline.saturating_duration_since(monotonic()) + OWN_STATEMENT_TIME_MAX;
     let silent = || Error::Broken(format!("no answer within {} s", most.as_secs()));
-    tokio::time::timeout(most, call).await.unwrap_or_else(|_| Err(silent()))
+    tokio::time::timeout(most, call)
+        .await
+        .unwrap_or_else(|_| Err(silent()))
 }

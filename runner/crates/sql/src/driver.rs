@@ -7,7 +7,8 @@ use async_trait::async_trait;
 
 use crate::receipts::Receipt;
 use crate::{
-    Address, Bounds, Dialect, Error, Listener, Rows, Settings, Trouble, Value, mysql, postgres, sqlite,
+    Address, Bounds, Dialect, Error, Listener, Rows, Settings, Trouble, Value, mysql, postgres,
+    sqlite,
 };
 
 /// How long connecting and logging in may take, and how long ending a connection may take.
@@ -84,7 +85,11 @@ pub trait Connection: Send {
     ///
     /// After [`Error::Failed`], [`Error::Invalid`] and [`Error::Limit`], which are those of the first statement, the
     /// caller rolls back. After any other error no transaction is open, or the connection is not usable.
-    async fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error>;
+    async fn begin(
+        &mut self,
+        receipt: Option<Receipt<'_>>,
+        first: Query<'_>,
+    ) -> Result<Rows, Error>;
 
     /// Runs a further statement of the transaction. If the transaction has ended with it, that is an error, and the
     /// connection is not usable. After [`Error::Failed`], a rollback to a savepoint may follow.
@@ -122,14 +127,19 @@ pub async fn connect(
     settings: &Settings,
     first_tried: &AtomicUsize,
 ) -> Result<Box<dyn Connection>, Trouble> {
-    let Some(first) = address.server() else { return connect_once(address, settings).await };
+    let Some(first) = address.server() else {
+        return connect_once(address, settings).await;
+    };
     let mut failures = Vec::new();
     for group in first.groups() {
         // A host that is down costs its timeout, so the next connection begins with the one that has answered.
         let start = first_tried.load(Relaxed) % group.len();
         for index in (start..group.len()).chain(0..start) {
-            let of_dialect =
-                if address.dialect() == Dialect::Mysql { Address::Mysql } else { Address::Postgres };
+            let of_dialect = if address.dialect() == Dialect::Mysql {
+                Address::Mysql
+            } else {
+                Address::Postgres
+            };
             match connect_once(&of_dialect(group[index].clone()), settings).await {
                 Ok(connection) => {
                     first_tried.store(index, Relaxed);
@@ -141,13 +151,15 @@ pub async fn connect(
     }
     let mut message = failures.join("; ");
     if first.tls.is_default && message.contains("TLS") {
-        message +=
-            " (the URL has no sslmode: here that means verify-full, while other clients default to prefer)";
+        message += " (the URL has no sslmode: here that means verify-full, while other clients default to prefer)";
     }
     Err(Trouble::down(message))
 }
 
-async fn connect_once(address: &Address, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
+async fn connect_once(
+    address: &Address,
+    settings: &Settings,
+) -> Result<Box<dyn Connection>, Trouble> {
     let connecting = async {
         match address {
             Address::Postgres(server) => postgres::connect(server, settings).await,
@@ -155,8 +167,16 @@ async fn connect_once(address: &Address, settings: &Settings) -> Result<Box<dyn 
             Address::Sqlite(path) => sqlite::connect(path, settings).await,
         }
     };
-    let most = address.server().and_then(|server| server.connect_timeout).unwrap_or(CONNECT_TIME_MAX);
-    let to = address.server().map(|server| format!(" to {server}")).unwrap_or_default();
+    let most = address
+        .server()
+        .and_then(|server| server.connect_timeout)
+        .unwrap_or(CONNECT_TIME_MAX);
+    let to = address
+        .server()
+        .map(|server| format!(" to {server}"))
+        .unwrap_or_default();
     let silent = || format!("cannot connect{to}: no answer within {} s", most.as_secs());
-    tokio::time::timeout(most, connecting).await.unwrap_or_else(|_| Err(Trouble::down(silent())))
+    tokio::time::timeout(most, connecting)
+        .await
+        .unwrap_or_else(|_| Err(Trouble::down(silent())))
 }

@@ -32,7 +32,10 @@ pub struct Trouble {
 impl Trouble {
     /// Nothing works.
     pub fn down(message: impl Into<String>) -> Self {
-        Self { from: Access::Read, message: message.into() }
+        Self {
+            from: Access::Read,
+            message: message.into(),
+        }
     }
 }
 

@@ -45,5 +45,10 @@ pub trait Peer: Send + Sync {
     ///
     /// # Errors
     /// See [`CallError`].
-    async fn run(&self, grant: &Grant, statement: Statement<'_>, bounds: Bounds) -> Result<Rows, CallError>;
+    async fn run(
+        &self,
+        grant: &Grant,
+        statement: Statement<'_>,
+        bounds: Bounds,
+    ) -> Result<Rows, CallError>;
 }

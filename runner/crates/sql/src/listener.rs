@@ -28,6 +28,8 @@ impl Listener {
 
     /// Logs a message about a statement with these parameters.
     pub(crate) fn log(&self, level: Level, message: &str, parameters: &[Value]) {
-        self.0.iter().for_each(|log| log(level, &masked(message, parameters)));
+        self.0
+            .iter()
+            .for_each(|log| log(level, &masked(message, parameters)));
     }
 }

@@ -34,7 +34,9 @@ pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
             Value::Json(text) => {
                 find(text);
                 // The server may quote one element of it.
-                text.split(['"', ',', '[', ']', '{', '}', ':']).take(10_000).for_each(find);
+                text.split(['"', ',', '[', ']', '{', '}', ':'])
+                    .take(10_000)
+                    .for_each(find);
             }
             Value::Bytes(bytes) => {
                 let bytes = &bytes[..bytes.len().min(MESSAGE_BYTES_MAX)];
@@ -59,12 +61,19 @@ pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
 fn places<'a>(message: &'a str, text: &'a str) -> impl Iterator<Item = (usize, usize)> + 'a {
     let beginning = &text[..text.ceil_char_boundary(BEGINNING_BYTES)];
     let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-    message.match_indices(beginning).filter(|_| !text.is_empty()).filter_map(move |(start, _)| {
-        let same = message[start..].chars().zip(text.chars()).take_while(|(a, b)| a == b);
-        let end = start + same.map(|(c, _)| c.len_utf8()).sum::<usize>();
-        let is_alone = !message[..start].ends_with(is_word) && !message[end..].starts_with(is_word);
-        (is_alone || beginning.len() >= BEGINNING_BYTES).then_some((start, end))
-    })
+    message
+        .match_indices(beginning)
+        .filter(|_| !text.is_empty())
+        .filter_map(move |(start, _)| {
+            let same = message[start..]
+                .chars()
+                .zip(text.chars())
+                .take_while(|(a, b)| a == b);
+            let end = start + same.map(|(c, _)| c.len_utf8()).sum::<usize>();
+            let is_alone =
+                !message[..start].ends_with(is_word) && !message[end..].starts_with(is_word);
+            (is_alone || beginning.len() >= BEGINNING_BYTES).then_some((start, end))
+        })
 }
 
 #[cfg(test)]
@@ -85,14 +94,26 @@ mod tests {
                 vec![text(&"é".repeat(99))],
                 "value '(parameter 1)...' is long",
             ),
-            ("invalid integer: \"x y\"", vec![text("x"), text("x y")], "invalid integer: \"(parameter 2)\""),
+            (
+                "invalid integer: \"x y\"",
+                vec![text("x"), text("x y")],
+                "invalid integer: \"(parameter 2)\"",
+            ),
             (
                 "invalid uuid: \"b\"",
                 vec![Value::Json("[\"a\",\"b\"]".to_owned())],
                 "invalid uuid: \"(parameter 1)\"",
             ),
-            ("value: 'pass?word-secret'", vec![text("pass😀word-secret")], "value: '(parameter 1)'"),
-            ("no type for $1", vec![text(""), text("e"), Value::Integer(1)], "no type for $1"),
+            (
+                "value: 'pass?word-secret'",
+                vec![text("pass😀word-secret")],
+                "value: '(parameter 1)'",
+            ),
+            (
+                "no type for $1",
+                vec![text(""), text("e"), Value::Integer(1)],
+                "no type for $1",
+            ),
         ] {
             assert_eq!(masked(message, &parameters), expected);
         }

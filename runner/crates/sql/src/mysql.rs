@@ -22,7 +22,9 @@ use mysql_async::{Conn, Row};
 use tokio::time::{timeout, timeout_at};
 
 pub(crate) use self::errors::NO_LOCAL_FILES;
-use self::errors::{DUPLICATE, NO_SAVEPOINT, ended, of_outcome, of_receipts, of_setup, past_deadline};
+use self::errors::{
+    DUPLICATE, NO_SAVEPOINT, ended, of_outcome, of_receipts, of_setup, past_deadline,
+};
 use self::setup::{Commits, Facts};
 pub(crate) use self::times::is_in_rfc3339;
 pub(crate) use self::words::fits_in_transaction;
@@ -75,7 +77,10 @@ struct Mysql {
     is_polling: bool,
 }
 
-pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
+pub(crate) async fn connect(
+    server: &Server,
+    settings: &Settings,
+) -> Result<Box<dyn Connection>, Trouble> {
     let mut conn = login::login(server, false).await?;
     let cannot = |error| Trouble::down(format!("cannot connect to {server}: {error}"));
     let id = conn.id();
@@ -106,12 +111,16 @@ pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<
 async fn strings(conn: &mut Conn, text: &str) -> Result<Vec<String>, Error> {
     let rows: Vec<Row> = conn.query(text).await?;
     let values = rows.into_iter().flat_map(Row::unwrap_raw).flatten();
-    Ok(values.map(|value| mysql_async::from_value_opt(value).unwrap_or_default()).collect())
+    Ok(values
+        .map(|value| mysql_async::from_value_opt(value).unwrap_or_default())
+        .collect())
 }
 
 /// Empty if the session is gone, or if a proxy does not show it.
 async fn mark(conn: &mut Conn, id: u32) -> Vec<String> {
-    let text = format!("select @@hostname, @@port, host from information_schema.processlist where id = {id}");
+    let text = format!(
+        "select @@hostname, @@port, host from information_schema.processlist where id = {id}"
+    );
     strings(conn, &text).await.unwrap_or_default()
 }
 
@@ -159,13 +168,17 @@ impl Mysql {
         // The library closes its socket after an error of its own, which leaves the server at work.
         let is_cut = self.conn.as_ref().is_some_and(Conn::is_disconnected);
         self.is_running |= is_cut && !matches!(result, Err(Error::Broken(_)));
-        let ends =
-            ends || !self.is_in_session && matches!(result, Err(Error::Conflict(_) | Error::HasReceipt));
+        let ends = ends
+            || !self.is_in_session && matches!(result, Err(Error::Conflict(_) | Error::HasReceipt));
         if self.is_running || self.is_spent || ends && self.has_traces {
             self.disconnect().await;
         } else if ends {
-            (self.is_open, self.is_in_session, self.is_read_only, self.is_polling) =
-                (false, false, false, false);
+            (
+                self.is_open,
+                self.is_in_session,
+                self.is_read_only,
+                self.is_polling,
+            ) = (false, false, false, false);
             (self.lost, self.unread) = (None, None);
             let reset = timeout(CONNECT_TIME_MAX, self.conn()?.reset()).await;
             if !matches!(reset, Ok(Ok(true))) {
@@ -183,30 +196,53 @@ impl Mysql {
         let _ = timeout(Duration::ZERO, conn.disconnect()).await;
         if self.is_running {
             // In a task, so that it goes on if this future is dropped.
-            let kill =
-                timeout(CONNECT_TIME_MAX, kill(self.server.clone(), id, std::mem::take(&mut self.mark)));
+            let kill = timeout(
+                CONNECT_TIME_MAX,
+                kill(self.server.clone(), id, std::mem::take(&mut self.mark)),
+            );
             let _ = tokio::spawn(kill).await;
         }
     }
 
-    async fn open(&mut self, receipt: Option<Receipt<'_>>, deadline: Monotonic) -> Result<(), Error> {
-        let trial =
-            || format!(" {BEGIN_TRIAL} {}; savepoint hourhand", hex_literal(&receipts::key_of_a_check()));
+    async fn open(
+        &mut self,
+        receipt: Option<Receipt<'_>>,
+        deadline: Monotonic,
+    ) -> Result<(), Error> {
+        let trial = || {
+            format!(
+                " {BEGIN_TRIAL} {}; savepoint hourhand",
+                hex_literal(&receipts::key_of_a_check())
+            )
+        };
         // A compatible server may lack XA.
-        if self.caller.is_trial && self.set_up(deadline, Commits::Together, &trial()).await.is_ok() {
+        if self.caller.is_trial
+            && self
+                .set_up(deadline, Commits::Together, &trial())
+                .await
+                .is_ok()
+        {
             return Ok(());
         }
         // The savepoint ends with the transaction, also if a procedure then begins another.
         let Some(receipt) = receipt else {
             let begin = "; start transaction; savepoint hourhand";
-            return self.set_up(deadline, Commits::Together, begin).await.map_err(of_setup);
+            return self
+                .set_up(deadline, Commits::Together, begin)
+                .await
+                .map_err(of_setup);
         };
-        let begin = format!("; start transaction; {}; savepoint hourhand", insert(receipt));
+        let begin = format!(
+            "; start transaction; {}; savepoint hourhand",
+            insert(receipt)
+        );
         loop {
             match self.set_up(deadline, Commits::Together, &begin).await {
                 // If an attempt rolls back while two others wait for its key, these deadlock.
                 Err(Error::Conflict(_)) => {}
-                Err(Error::Failed(error)) if error.code == DUPLICATE => return Err(Error::HasReceipt),
+                Err(Error::Failed(error)) if error.code == DUPLICATE => {
+                    return Err(Error::HasReceipt);
+                }
                 result => return result.map_err(of_receipts),
             }
         }
@@ -214,10 +250,14 @@ impl Mysql {
 
     async fn write_outcome(&mut self, key: &Key, outcome: &[u8]) -> Result<(), Error> {
         let update = |value: &str| {
-            format!("update hourhand_receipts set outcome = {value} where job_key = {}", hex_literal(key))
+            format!(
+                "update hourhand_receipts set outcome = {value} where job_key = {}",
+                hex_literal(key)
+            )
         };
         if let (true, Some(database)) = (self.has_traces, &self.server.database) {
-            self.send(&format!("use `{}`", database.replace('`', "``"))).await?;
+            self.send(&format!("use `{}`", database.replace('`', "``")))
+                .await?;
         }
         if outcome.len() + PACKET_BYTES_SPARE > self.facts.packet_max {
             return Err(Error::Limit(format!(
@@ -227,7 +267,9 @@ impl Mysql {
                 self.facts.packet_max.saturating_sub(PACKET_BYTES_SPARE)
             )));
         } else if outcome.len() <= LITERAL_BYTES_MAX.min(self.facts.packet_max / 4) {
-            self.send(&update(&hex_literal(outcome))).await.map_err(of_outcome)?;
+            self.send(&update(&hex_literal(outcome)))
+                .await
+                .map_err(of_outcome)?;
         } else {
             self.conn()?
                 .exec_drop(update("?"), (outcome,))
@@ -245,18 +287,22 @@ impl Mysql {
 
     /// `before` is empty, or a statement with its semicolon. The reset that follows makes `completion_type` harmless.
     async fn send_commit(&mut self, before: &str) -> Result<(), Error> {
-        self.send(&format!("{before}commit")).await.map_err(|error| match error {
-            Error::Failed(error) if error.code == NO_SAVEPOINT => ended(),
-            // MySQL defers no constraint. So it was interrupted or has failed inside, and may have committed.
-            Error::Failed(error) => Error::Broken(format!("the commit has no result: {error}")),
-            other => other,
-        })
+        self.send(&format!("{before}commit"))
+            .await
+            .map_err(|error| match error {
+                Error::Failed(error) if error.code == NO_SAVEPOINT => ended(),
+                // MySQL defers no constraint. So it was interrupted or has failed inside, and may have committed.
+                Error::Failed(error) => Error::Broken(format!("the commit has no result: {error}")),
+                other => other,
+            })
     }
 }
 
 /// Ends a session from a second connection. The server would notice a closed socket only when it has an answer.
 async fn kill(server: Server, id: u32, expected: Vec<String>) {
-    let Ok(mut conn) = login::login(&server, false).await else { return };
+    let Ok(mut conn) = login::login(&server, false).await else {
+        return;
+    };
     if mark(&mut conn, id).await == expected {
         let _ = conn.query_drop(format!("kill {id}")).await;
     }
@@ -286,7 +332,8 @@ impl Connection for Mysql {
         let work = async {
             if !self.is_in_session {
                 self.is_read_only = is_read_only;
-                self.set_up(query.bounds.deadline, Commits::Each, "").await?;
+                self.set_up(query.bounds.deadline, Commits::Each, "")
+                    .await?;
                 self.is_in_session = true;
             }
             self.answer(query).await
@@ -299,7 +346,8 @@ impl Connection for Mysql {
         self.enter(false)?;
         self.is_read_only = is_read_only;
         let work = async {
-            self.set_up(query.bounds.deadline, Commits::Together, "").await?;
+            self.set_up(query.bounds.deadline, Commits::Together, "")
+                .await?;
             let rows = self.answer(query).await?;
             self.log_warnings("").await.map(|()| rows)
         };
@@ -324,19 +372,29 @@ impl Connection for Mysql {
         self.enter(false)?;
         let work = async {
             if !self.is_polling {
-                self.send("set autocommit = 1, time_zone = '+00:00'").await?;
+                self.send("set autocommit = 1, time_zone = '+00:00'")
+                    .await?;
                 self.is_polling = true;
             }
-            Ok(strings(self.conn()?, query.text).await?.first().and_then(|text| text.parse().ok()))
+            Ok(strings(self.conn()?, query.text)
+                .await?
+                .first()
+                .and_then(|text| text.parse().ok()))
         };
         let result = timeout_at(query.bounds.deadline.into(), work).await.ok();
         self.leave(result, false).await
     }
 
-    async fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {
+    async fn begin(
+        &mut self,
+        receipt: Option<Receipt<'_>>,
+        first: Query<'_>,
+    ) -> Result<Rows, Error> {
         self.enter(false)?;
         let deadline = first.bounds.deadline;
-        let opened = timeout_at(deadline.into(), self.open(receipt, deadline)).await.ok();
+        let opened = timeout_at(deadline.into(), self.open(receipt, deadline))
+            .await
+            .ok();
         self.leave(opened, false).await?;
         self.is_open = true;
         self.run(first).await
@@ -344,7 +402,9 @@ impl Connection for Mysql {
 
     async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
         self.enter(true)?;
-        let result = timeout_at(query.bounds.deadline.into(), self.answer(query)).await.ok();
+        let result = timeout_at(query.bounds.deadline.into(), self.answer(query))
+            .await
+            .ok();
         self.leave(result, false).await
     }
 

@@ -80,12 +80,17 @@ pub struct Row {
 impl Row {
     /// When it was inserted. If a program has written no valid time, or one in the future, the row counts as new.
     pub fn inserted_ms(&self) -> u64 {
-        if self.created_ms == 0 { self.read_ms } else { self.created_ms.min(self.read_ms) }
+        if self.created_ms == 0 {
+            self.read_ms
+        } else {
+            self.created_ms.min(self.read_ms)
+        }
     }
 
     /// The time since its insert. Never too long, although both times are cut to milliseconds.
     pub fn age(&self) -> Duration {
-        Duration::from_millis(self.read_ms.saturating_sub(self.inserted_ms() + 1)) + self.read.elapsed()
+        Duration::from_millis(self.read_ms.saturating_sub(self.inserted_ms() + 1))
+            + self.read.elapsed()
     }
 }
 
@@ -96,7 +101,10 @@ impl Table {
     /// The table of this database. It connects when it is used.
     pub fn new(settings: Arc<Settings>) -> Self {
         // In a zone with summer time, MySQL's conversions of times are ambiguous for an hour.
-        Self(Database::new(Arc::new(Settings { time_zone: None, ..Arc::unwrap_or_clone(settings) })))
+        Self(Database::new(Arc::new(Settings {
+            time_zone: None,
+            ..Arc::unwrap_or_clone(settings)
+        })))
     }
 
     /// The settings of its database.
@@ -117,9 +125,16 @@ impl Table {
 
     async fn connect(&self) -> Result<Session, Error> {
         let mut seat = self.0.seat(0).await;
-        self.0.connect(&mut seat).await.map_err(Error::Unavailable)?;
+        self.0
+            .connect(&mut seat)
+            .await
+            .map_err(Error::Unavailable)?;
         let text = Text(self.0.dialect().map_err(Error::Unavailable)?);
-        Ok(Session { seat, text, used: None })
+        Ok(Session {
+            seat,
+            text,
+            used: None,
+        })
     }
 
     /// Checks the table's columns, and the user's rights. Changes nothing. Returns whether it has the column `result`.
@@ -163,29 +178,48 @@ impl Table {
 
     /// The number of rows in a state, up to [`COUNT_MAX`].
     pub async fn count(&self, state: State) -> Result<u64, Error> {
-        Ok(self.poll(|_| text::count(state)).await?.map_or(0, i64::unsigned_abs))
+        Ok(self
+            .poll(|_| text::count(state))
+            .await?
+            .map_or(0, i64::unsigned_abs))
     }
 
     async fn poll(&self, text: impl Fn(Text) -> String) -> Result<Option<i64>, Error> {
         let mut session = self.connect().await?;
-        let query = Query { text: &text(session.text), parameters: &[], bounds: own_bounds() };
+        let query = Query {
+            text: &text(session.text),
+            parameters: &[],
+            bounds: own_bounds(),
+        };
         in_time(session.seat.poll(query)).await
     }
 
     /// Up to `limit` rows in a state, in order, after the row `after`.
-    pub async fn list(&self, state: State, after: Option<i64>, limit: usize) -> Result<Vec<Row>, Error> {
-        self.connect().await?.rows(&text::in_state(state, after), limit).await
+    pub async fn list(
+        &self,
+        state: State,
+        after: Option<i64>,
+        limit: usize,
+    ) -> Result<Vec<Row>, Error> {
+        self.connect()
+            .await?
+            .rows(&text::in_state(state, after), limit)
+            .await
     }
 
     /// The same for the sent rows that had no effect.
     pub async fn list_ignored(&self, after: Option<i64>, limit: usize) -> Result<Vec<Row>, Error> {
-        let which = text::after(after.unwrap_or(-i64::MAX), "state in (1, 3) and error is not null");
+        let which = text::after(
+            after.unwrap_or(-i64::MAX),
+            "state in (1, 3) and error is not null",
+        );
         self.connect().await?.rows(&which, limit).await
     }
 
     /// Lets these refused rows wait again. Returns how many of them were refused.
     pub async fn retry(&self, rows: &[i64]) -> Result<u64, Error> {
-        self.change_refused(rows, |text| text.update("state = 0, error = null", rows)).await
+        self.change_refused(rows, |text| text.update("state = 0, error = null", rows))
+            .await
     }
 
     /// Deletes these refused rows. Returns how many of them were refused.
@@ -193,12 +227,19 @@ impl Table {
         self.change_refused(rows, |text| text.delete(rows)).await
     }
 
-    async fn change_refused(&self, rows: &[i64], change: impl Fn(Text) -> String) -> Result<u64, Error> {
+    async fn change_refused(
+        &self,
+        rows: &[i64],
+        change: impl Fn(Text) -> String,
+    ) -> Result<u64, Error> {
         if rows.is_empty() {
             return Ok(0);
         }
         let mut session = self.connect().await?;
-        let changed = session.write(&format!("{} and state = 2", change(session.text)), &[]).await?.changed;
+        let changed = session
+            .write(&format!("{} and state = 2", change(session.text)), &[])
+            .await?
+            .changed;
         session.commit().await.map(|()| changed)
     }
 
@@ -228,8 +269,14 @@ impl Session {
     /// Runs a statement in the transaction, which the first one begins.
     async fn write(&mut self, text: &str, parameters: &[Value]) -> Result<Rows, Error> {
         // SQLite writes a whole row again, however long its job is.
-        let query =
-            Query { text, parameters, bounds: Bounds { bytes_max: i32::MAX as usize, ..own_bounds() } };
+        let query = Query {
+            text,
+            parameters,
+            bounds: Bounds {
+                bytes_max: i32::MAX as usize,
+                ..own_bounds()
+            },
+        };
         match self.used.replace(monotonic()) {
             Some(_) => in_time(self.seat.run(query)).await,
             None => in_time(self.seat.begin(None, query)).await,
@@ -250,17 +297,42 @@ impl Session {
     }
 
     async fn rows(&mut self, which: &str, limit: usize) -> Result<Vec<Row>, Error> {
-        let answer = self.read(&self.text.rows(which, START_BYTES + 1, limit)).await?;
+        let answer = self
+            .read(&self.text.rows(which, START_BYTES + 1, limit))
+            .await?;
         let (read, mut values) = (monotonic(), answer.values.into_iter());
         let text = |value| String::from_utf8_lossy(&bytes(value)).into_owned();
         let mut next = || {
-            let (seq, action, job) = (number(&values.next()?), text(values.next()?), bytes(values.next()?));
-            let mut time = || values.next().map(|ms| u64::try_from(number(&ms)).unwrap_or(0));
+            let (seq, action, job) = (
+                number(&values.next()?),
+                text(values.next()?),
+                bytes(values.next()?),
+            );
+            let mut time = || {
+                values
+                    .next()
+                    .map(|ms| u64::try_from(number(&ms)).unwrap_or(0))
+            };
             let (created_ms, read_ms) = (time()?, time()?);
-            let error = values.next().filter(|error| *error != Value::Null).map(text);
-            let (is_waiting, was_sent) = (number(&values.next()?) == 1, number(&values.next()?) == 1);
+            let error = values
+                .next()
+                .filter(|error| *error != Value::Null)
+                .map(text);
+            let (is_waiting, was_sent) =
+                (number(&values.next()?) == 1, number(&values.next()?) == 1);
             let is_cut = job.len() > START_BYTES;
-            Some(Row { seq, action, is_cut, job, created_ms, read_ms, read, error, is_waiting, was_sent })
+            Some(Row {
+                seq,
+                action,
+                is_cut,
+                job,
+                created_ms,
+                read_ms,
+                read,
+                error,
+                is_waiting,
+                was_sent,
+            })
         };
         Ok(std::iter::from_fn(&mut next).collect())
     }

@@ -58,7 +58,11 @@ struct State {
 
 impl State {
     fn pace(&mut self, now: Monotonic) -> usize {
-        while self.returns.pop_front_if(|at| now.saturating_duration_since(*at) > PACE_TIME).is_some() {}
+        while self
+            .returns
+            .pop_front_if(|at| now.saturating_duration_since(*at) > PACE_TIME)
+            .is_some()
+        {}
         self.returns.len()
     }
 
@@ -68,7 +72,9 @@ impl State {
     }
 
     fn max(&self) -> usize {
-        self.shrunk.filter(|(_, until)| monotonic() < *until).map_or(self.max, |(max, _)| max)
+        self.shrunk
+            .filter(|(_, until)| monotonic() < *until)
+            .map_or(self.max, |(max, _)| max)
     }
 }
 
@@ -91,7 +97,13 @@ impl Pool {
     pub(crate) fn usage(&self) -> Usage {
         let mut state = self.0.lock();
         let pace = state.pace(monotonic());
-        Usage { open: state.open, busy: state.busy, waiting: state.waiting.len(), max: state.max(), pace }
+        Usage {
+            open: state.open,
+            busy: state.busy,
+            waiting: state.waiting.len(),
+            max: state.max(),
+            pace,
+        }
     }
 
     /// Limits the pool to the connections that it has, for a while. Returns their number; 0 changes nothing.
@@ -108,7 +120,10 @@ impl Pool {
     /// pooler whose server is down.
     pub(crate) fn stuck(&self) -> Option<Trouble> {
         let state = self.0.lock();
-        let (why, since) = state.refused.as_ref().filter(|_| state.open > state.idle.len())?;
+        let (why, since) = state
+            .refused
+            .as_ref()
+            .filter(|_| state.open > state.idle.len())?;
         (since.elapsed() > CONNECT_TIME_MAX).then(|| why.clone())
     }
 
@@ -130,7 +145,9 @@ impl Pool {
             Waiting(self, key)
         };
         self.serve();
-        receiver.await.expect("a sender leaves the queue with a seat, or with its receiver")
+        receiver
+            .await
+            .expect("a sender leaves the queue with a seat, or with its receiver")
     }
 
     /// Gives free seats to those who wait.
@@ -138,7 +155,9 @@ impl Pool {
         loop {
             let mut state = self.0.lock();
             let is_free = state.busy < state.max();
-            let Some((_, sender)) = is_free.then(|| state.waiting.pop_first()).flatten() else { return };
+            let Some((_, sender)) = is_free.then(|| state.waiting.pop_first()).flatten() else {
+                return;
+            };
             state.busy += 1;
             drop(state);
             // If the receiver is gone, the dropped seat goes to the next one.
@@ -149,7 +168,9 @@ impl Pool {
     /// Disconnects the connections that have been unused for too long, or `all` unused ones.
     pub(crate) fn close_idle(&self, all: bool) {
         let mut state = self.0.lock();
-        let count = state.idle.partition_point(|(_, since)| all || since.elapsed() > IDLE_MAX);
+        let count = state
+            .idle
+            .partition_point(|(_, since)| all || since.elapsed() > IDLE_MAX);
         state.open -= count;
         for (connection, _) in state.idle.drain(..count) {
             tokio::spawn(close(connection));
@@ -172,19 +193,28 @@ pub(crate) struct Seat {
 
 impl Seat {
     fn empty(pool: Arc<Pool>) -> Self {
-        Self { pool, connection: None, is_clean: true, caller: Caller::default() }
+        Self {
+            pool,
+            connection: None,
+            is_clean: true,
+            caller: Caller::default(),
+        }
     }
 
     /// See [`Connection::has_sent`].
     pub(crate) fn has_sent(&self) -> bool {
-        self.connection.as_ref().is_some_and(|connection| connection.has_sent())
+        self.connection
+            .as_ref()
+            .is_some_and(|connection| connection.has_sent())
     }
 
     /// Makes sure that it has a clean connection, if it or the pool has one.
     pub(crate) async fn reuse(&mut self) -> bool {
         while !(self.is_clean && self.is_usable()) {
             self.disconnect().await;
-            let Some((connection, _)) = self.pool.0.lock().idle.pop() else { return false };
+            let Some((connection, _)) = self.pool.0.lock().idle.pop() else {
+                return false;
+            };
             self.connection = Some(connection);
         }
         true
@@ -197,7 +227,9 @@ impl Seat {
     }
 
     pub(crate) fn is_usable(&mut self) -> bool {
-        self.connection.as_mut().is_some_and(|connection| connection.is_usable())
+        self.connection
+            .as_mut()
+            .is_some_and(|connection| connection.is_usable())
     }
 
     /// The connection, for a call after which it is not clean.
@@ -205,12 +237,20 @@ impl Seat {
         self.is_clean = false;
         let is_usable = self.is_usable();
         let closed = || Error::Broken("the connection was closed".to_owned());
-        let connection = self.connection.as_mut().filter(|_| is_usable).ok_or_else(closed)?;
+        let connection = self
+            .connection
+            .as_mut()
+            .filter(|_| is_usable)
+            .ok_or_else(closed)?;
         connection.serve(&self.caller);
         Ok(connection)
     }
 
-    pub(crate) async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+    pub(crate) async fn in_session(
+        &mut self,
+        query: Query<'_>,
+        is_read_only: bool,
+    ) -> Result<Rows, Error> {
         let answer = self.connection()?.in_session(query, is_read_only).await;
         self.note(answer)
     }
@@ -219,7 +259,11 @@ impl Seat {
         self.connection()?.try_commit().await
     }
 
-    pub(crate) async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+    pub(crate) async fn alone(
+        &mut self,
+        query: Query<'_>,
+        is_read_only: bool,
+    ) -> Result<Rows, Error> {
         let answer = self.connection()?.alone(query, is_read_only).await;
         self.is_clean = true;
         self.note(answer)
@@ -244,7 +288,10 @@ impl Seat {
         self.connection()?.run(query).await
     }
 
-    pub(crate) async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {
+    pub(crate) async fn commit(
+        &mut self,
+        outcome: Option<(Receipt<'_>, &[u8])>,
+    ) -> Result<(), Error> {
         let answer = self.connection()?.commit(outcome).await;
         self.is_clean = true;
         answer
@@ -325,18 +372,41 @@ mod tests {
     #[test]
     fn the_lowest_rank_gets_the_next_seat_and_a_dropped_wait_loses_none() {
         let (pool, mut cx) = (Pool::new(1), Context::from_waker(Waker::noop()));
-        let Poll::Ready(first) = pin!(pool.seat(5)).poll(&mut cx) else { panic!("a seat is free") };
-        let (mut late, mut gone, mut early) =
-            (pin!(pool.seat(9)), Box::pin(pool.seat(1)), pin!(pool.seat(2)));
+        let Poll::Ready(first) = pin!(pool.seat(5)).poll(&mut cx) else {
+            panic!("a seat is free")
+        };
+        let (mut late, mut gone, mut early) = (
+            pin!(pool.seat(9)),
+            Box::pin(pool.seat(1)),
+            pin!(pool.seat(2)),
+        );
         for wait in [late.as_mut(), gone.as_mut(), early.as_mut()] {
             assert!(wait.poll(&mut cx).is_pending());
         }
-        assert_eq!(pool.usage(), Usage { open: 0, busy: 1, waiting: 3, max: 1, pace: 0 });
+        assert_eq!(
+            pool.usage(),
+            Usage {
+                open: 0,
+                busy: 1,
+                waiting: 3,
+                max: 1,
+                pace: 0
+            }
+        );
         drop(first);
         drop(gone);
         assert!(late.as_mut().poll(&mut cx).is_pending());
         assert!(early.poll(&mut cx).is_ready());
         assert!(late.poll(&mut cx).is_ready());
-        assert_eq!(pool.usage(), Usage { open: 0, busy: 0, waiting: 0, max: 1, pace: 0 });
+        assert_eq!(
+            pool.usage(),
+            Usage {
+                open: 0,
+                busy: 0,
+                waiting: 0,
+                max: 1,
+                pace: 0
+            }
+        );
     }
 }

@@ -28,7 +28,8 @@ use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Receipt};
 use crate::{
-    ANSWER_BYTES_MAX, Bounds, Dialect, Error, Excess, Rows, Settings, Statement, TimeZone, Trouble, Value,
+    ANSWER_BYTES_MAX, Bounds, Dialect, Error, Excess, Rows, Settings, Statement, TimeZone, Trouble,
+    Value,
 };
 
 /// The first words of statements that may need to run outside a transaction block.
@@ -60,18 +61,27 @@ struct Postgres {
     is_retired: bool,
 }
 
-pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
+pub(crate) async fn connect(
+    server: &Server,
+    settings: &Settings,
+) -> Result<Box<dyn Connection>, Trouble> {
     let down = |why: String| Trouble::down(format!("cannot connect to {server}: {why}"));
     let (wire, backend) = login::log_in(server).await.map_err(down)?;
     let mut session = Session::new(wire);
     // This also shows whether a pooler can reach its server.
     let step = Step::unnamed(Role::Statement, PROBE, &[]);
-    let reply = session.fly(&[step], Some(own_bounds())).await.map_err(|error| down(error.to_string()))?;
+    let reply = session
+        .fly(&[step], Some(own_bounds()))
+        .await
+        .map_err(|error| down(error.to_string()))?;
     if let Some(failure) = reply.failure {
         return Err(down(failure.error.to_string()));
     }
-    let is_pooled =
-        server.postgres.is_pooled || !reply.rows.values.contains(&Value::Integer(backend.process.into()));
+    let is_pooled = server.postgres.is_pooled
+        || !reply
+            .rows
+            .values
+            .contains(&Value::Integer(backend.process.into()));
     session.prepared.is_allowed = !is_pooled;
     let is = |index: usize| reply.rows.values.get(index) == Some(&Value::Boolean(true));
     if let Some(why) = server.postgres.target.refusal(is(3), is(4)) {
@@ -95,10 +105,17 @@ pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<
         types: Types::default(),
         is_pooled,
         can_watch_client: is(2),
-        is_read_committed: reply.rows.values.contains(&Value::Text("read committed".to_owned())),
+        is_read_committed: reply
+            .rows
+            .values
+            .contains(&Value::Text("read committed".to_owned())),
         is_one_statement: false,
         idle_timeout: settings.idle_timeout,
-        search_path: server.postgres.search_path.clone().map_or(Value::Null, Value::Text),
+        search_path: server
+            .postgres
+            .search_path
+            .clone()
+            .map_or(Value::Null, Value::Text),
         time_zone,
         is_in_session: false,
         application_name: Value::Text(login::application_name(server).to_owned()),
@@ -109,7 +126,11 @@ pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<
 }
 
 fn own_bounds() -> Bounds {
-    Bounds { deadline: monotonic() + CONNECT_TIME_MAX, bytes_max: ANSWER_BYTES_MAX, excess: Excess::Refused }
+    Bounds {
+        deadline: monotonic() + CONNECT_TIME_MAX,
+        bytes_max: ANSWER_BYTES_MAX,
+        excess: Excess::Refused,
+    }
 }
 
 fn starts_with(text: &str, words: &str) -> bool {
@@ -119,7 +140,10 @@ fn starts_with(text: &str, words: &str) -> bool {
 /// Whether a statement surely returns no rows. Then no limit can fail it, so the commit need not wait for its answer.
 fn returns_nothing(text: &str) -> bool {
     starts_with(text, "insert update delete merge")
-        && !text.as_bytes().windows(9).any(|word| word.eq_ignore_ascii_case(b"returning"))
+        && !text
+            .as_bytes()
+            .windows(9)
+            .any(|word| word.eq_ignore_ascii_case(b"returning"))
 }
 
 fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
@@ -145,15 +169,24 @@ fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
 impl Postgres {
     /// Fails with the error of a flight.
     fn accept(&mut self, mut reply: Reply) -> Result<Reply, Error> {
-        if matches!(reply.command.split(' ').next(), Some("DEALLOCATE" | "DO" | "CALL")) {
+        if matches!(
+            reply.command.split(' ').next(),
+            Some("DEALLOCATE" | "DO" | "CALL")
+        ) {
             self.session.prepared.forget();
         }
-        reply.failure.take().map_or(Ok(reply), |failure| Err(self.classify(failure)))
+        reply
+            .failure
+            .take()
+            .map_or(Ok(reply), |failure| Err(self.classify(failure)))
     }
 
     /// Call it after a flight that ends with the reset. A failure of the reset only costs the connection.
     fn note_reset(&mut self, reply: &mut Reply) {
-        self.is_retired |= reply.failure.take_if(|failure| failure.role == Role::Reset).is_some();
+        self.is_retired |= reply
+            .failure
+            .take_if(|failure| failure.role == Role::Reset)
+            .is_some();
         self.needs_reset = reply.failure.is_some();
     }
 
@@ -165,7 +198,10 @@ impl Postgres {
         let steps = [Step::unnamed(Role::Described, query.text, query.parameters)];
         let reply = self.session.fly(&steps, None).await?;
         let types = self.accept(reply)?.parameter_types;
-        let adapted = self.types.adapt(&mut self.session, (query.parameters, &types), query.bounds).await?;
+        let adapted = self
+            .types
+            .adapt(&mut self.session, (query.parameters, &types), query.bounds)
+            .await?;
         refuse_unsendable(query.text, &adapted)?;
         Ok(adapted.into())
     }
@@ -239,7 +275,9 @@ impl Postgres {
             let restored = self.session.fly(&[step], None).await?;
             self.accept(restored)?;
         }
-        self.types.complete(&mut self.session, reply, query.bounds).await
+        self.types
+            .complete(&mut self.session, reply, query.bounds)
+            .await
     }
 
     /// Runs a statement outside a transaction block, as `VACUUM` and procedures that commit need it. Its settings are
@@ -264,7 +302,9 @@ impl Postgres {
             self.rows(reply, query).await
         };
         rows.await.map_err(|error| match error {
-            Error::Limit(why) => Error::Invalid(format!("the statement may have committed, but {why}")),
+            Error::Limit(why) => {
+                Error::Invalid(format!("the statement may have committed, but {why}"))
+            }
             other => other,
         })
     }
@@ -308,14 +348,20 @@ impl Connection for Postgres {
             self.session.prepared.forget();
             self.is_in_session = true;
         }
-        let mut steps = vec![Step::unnamed(Role::Statement, query.text, self.parameters(query).await?)];
+        let mut steps = vec![Step::unnamed(
+            Role::Statement,
+            query.text,
+            self.parameters(query).await?,
+        )];
         if is_read_only {
             steps.insert(0, Step::unnamed(Role::Own, "begin read only", &[]));
             steps.push(Step::unnamed(Role::Commit, "commit", &[]));
         }
         let reply = self.session.fly(&steps, Some(query.bounds)).await?;
         if self.session.status != Status::Idle {
-            self.session.fly(&[Step::unnamed(Role::Reset, "rollback", &[])], None).await?;
+            self.session
+                .fly(&[Step::unnamed(Role::Reset, "rollback", &[])], None)
+                .await?;
         }
         self.rows(reply, query).await
     }
@@ -335,7 +381,10 @@ impl Connection for Postgres {
     async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
         let described = || Step::unnamed(Role::Described, query.text, query.parameters);
         let mut steps = self.opening(is_read_only, Scope::Transaction, query.bounds.deadline);
-        steps.extend([Step::unnamed(Role::Own, "set local lock_timeout = '250ms'", &[]), described()]);
+        steps.extend([
+            Step::unnamed(Role::Own, "set local lock_timeout = '250ms'", &[]),
+            described(),
+        ]);
         let Some(failure) = self.session.fly(&steps, None).await?.failure else {
             return self.rollback().await;
         };
@@ -343,7 +392,9 @@ impl Connection for Postgres {
         let again = self.session.fly(&[described()], None).await?.failure;
         self.rollback().await?;
         Err(match again {
-            Some(again) if again.error.sqlstate == SYNTAX_ERROR => Error::Invalid(again.error.to_string()),
+            Some(again) if again.error.sqlstate == SYNTAX_ERROR => {
+                Error::Invalid(again.error.to_string())
+            }
             _ => self.classify(failure),
         })
     }
@@ -352,12 +403,21 @@ impl Connection for Postgres {
         if !self.is_read_committed || self.search_path != Value::Null {
             return Ok(self.alone(query, true).await?.number());
         }
-        let reply =
-            self.session.fly(&[Step::unnamed(Role::Statement, query.text, &[])], Some(query.bounds)).await?;
+        let reply = self
+            .session
+            .fly(
+                &[Step::unnamed(Role::Statement, query.text, &[])],
+                Some(query.bounds),
+            )
+            .await?;
         Ok(self.accept(reply)?.rows.number())
     }
 
-    async fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {
+    async fn begin(
+        &mut self,
+        receipt: Option<Receipt<'_>>,
+        first: Query<'_>,
+    ) -> Result<Rows, Error> {
         let result = self.first((false, false), receipt, first).await;
         self.or_roll_back(result).await
     }
@@ -374,7 +434,10 @@ impl Connection for Postgres {
         let steps = self.closing(outcome);
         let mut reply = self.session.fly(&steps, None).await?;
         self.note_reset(&mut reply);
-        let is_outcome = reply.failure.as_ref().is_some_and(|failure| failure.role == Role::Outcome);
+        let is_outcome = reply
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.role == Role::Outcome);
         let result = self.accept(reply).map(drop);
         let result = self.or_roll_back(result).await;
         // The cause is either the table, or something that the handler has done.
@@ -385,8 +448,15 @@ impl Connection for Postgres {
     }
 
     async fn try_commit(&mut self) -> Result<(), Error> {
-        let steps = ["savepoint hourhand", "set constraints all immediate", "rollback to savepoint hourhand"];
-        let reply = self.session.fly(&steps.map(|text| Step::unnamed(Role::Own, text, &[])), None).await?;
+        let steps = [
+            "savepoint hourhand",
+            "set constraints all immediate",
+            "rollback to savepoint hourhand",
+        ];
+        let reply = self
+            .session
+            .fly(&steps.map(|text| Step::unnamed(Role::Own, text, &[])), None)
+            .await?;
         self.accept(reply).map(drop)
     }
 
@@ -413,7 +483,11 @@ impl Connection for Postgres {
         let failure = self.session.fly(&steps, None).await?.failure;
         self.rollback().await?;
         let Some(failure) = failure else {
-            return if self.session.is_read_only { Err(self.read_only()) } else { Ok(()) };
+            return if self.session.is_read_only {
+                Err(self.read_only())
+            } else {
+                Ok(())
+            };
         };
         let role = failure.role;
         Err(match self.classify(failure) {

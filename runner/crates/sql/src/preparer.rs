@@ -21,7 +21,10 @@ impl Preparer {
     pub async fn connect(settings: &Settings) -> Result<Self, Trouble> {
         let address = settings.address().map_err(Trouble::down)?;
         let connection = driver::connect(&address, settings, &AtomicUsize::new(0)).await?;
-        Ok(Self { connection, dialect: address.dialect() })
+        Ok(Self {
+            connection,
+            dialect: address.dialect(),
+        })
     }
 
     /// Prepares a statement of a `.sql` handler. The `earlier` statements of its file have not run, so an error that they
@@ -38,10 +41,19 @@ impl Preparer {
         if earlier.iter().any(Statement::may_change_syntax) {
             return Ok(());
         }
-        let (text, parameters) = (statement.text_for(self.dialect), vec![Value::Null; statement.names.len()]);
-        let query = Query { text: &text, parameters: &parameters, bounds: own_bounds() };
+        let (text, parameters) = (
+            statement.text_for(self.dialect),
+            vec![Value::Null; statement.names.len()],
+        );
+        let query = Query {
+            text: &text,
+            parameters: &parameters,
+            bounds: own_bounds(),
+        };
         match self.connection.prepare(query, access == Access::Read).await {
-            Err(Error::Failed(_)) if earlier.iter().any(|it| it.may_change_names(self.dialect)) => Ok(()),
+            Err(Error::Failed(_)) if earlier.iter().any(|it| it.may_change_names(self.dialect)) => {
+                Ok(())
+            }
             prepared => prepared,
         }
     }

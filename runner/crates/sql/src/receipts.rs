@@ -23,7 +23,9 @@ pub struct Receipt<'a> {
 
 /// A random key, so that checks do not wait for each other.
 pub(crate) fn key_of_a_check() -> Key {
-    ring::rand::generate(&ring::rand::SystemRandom::new()).map(|key| key.expose()).unwrap_or_default()
+    ring::rand::generate(&ring::rand::SystemRandom::new())
+        .map(|key| key.expose())
+        .unwrap_or_default()
 }
 
 /// The statements that create the table.
@@ -68,7 +70,10 @@ pub(crate) fn unusable(why: impl std::fmt::Display) -> Trouble {
         "cannot use the table hourhand_receipts: {why}: create it as `hourhand database schema NAME` prints it; the \
          runner must be allowed to select, insert, update and delete"
     );
-    Trouble { from: Access::Write, message }
+    Trouble {
+        from: Access::Write,
+        message,
+    }
 }
 
 pub(crate) fn too_large(bytes: usize) -> String {
@@ -79,12 +84,19 @@ pub(crate) fn too_large(bytes: usize) -> String {
 }
 
 fn placeholder(dialect: Dialect, number: usize) -> String {
-    if dialect == Dialect::Postgres { format!("${number}") } else { "?".to_owned() }
+    if dialect == Dialect::Postgres {
+        format!("${number}")
+    } else {
+        "?".to_owned()
+    }
 }
 
 /// Reads the outcome for a key.
 pub(crate) fn select(dialect: Dialect) -> String {
-    format!("select outcome from hourhand_receipts where job_key = {}", placeholder(dialect, 1))
+    format!(
+        "select outcome from hourhand_receipts where job_key = {}",
+        placeholder(dialect, 1)
+    )
 }
 
 /// Deletes the receipt with a key and an outcome. Another attempt may have replaced it meanwhile.
@@ -107,17 +119,29 @@ pub async fn first_key(
     if let Some(trouble) = database.trouble(Access::Write) {
         return Err(Verdict::waits(database, &trouble));
     }
-    let dialect = database.dialect().map_err(|trouble| Verdict::unavailable(database, &trouble))?;
+    let dialect = database
+        .dialect()
+        .map_err(|trouble| Verdict::unavailable(database, &trouble))?;
     let insert = match dialect {
         Dialect::Postgres => "values ($1, $2, $3) on conflict do nothing",
         Dialect::Mysql => "values (?, ?, ?) on duplicate key update job = job",
         Dialect::Sqlite => "values (?, ?, ?) on conflict do nothing",
     };
     let insert = format!("insert into hourhand_receipts (job_key, job, outcome) {insert}");
-    let row = [Value::Bytes(alias.to_vec()), Value::Text(now.job.to_owned()), Value::Bytes(now.key.to_vec())];
+    let row = [
+        Value::Bytes(alias.to_vec()),
+        Value::Text(now.job.to_owned()),
+        Value::Bytes(now.key.to_vec()),
+    ];
     let failed = |error| Verdict::of_receipt(database, error);
-    database.query(databases, &insert, &row, false).await.map_err(failed)?;
-    let mut rows = database.query(databases, &select(dialect), &row[..1], true).await.map_err(failed)?;
+    database
+        .query(databases, &insert, &row, false)
+        .await
+        .map_err(failed)?;
+    let mut rows = database
+        .query(databases, &select(dialect), &row[..1], true)
+        .await
+        .map_err(failed)?;
     Ok(if let Some(Value::Bytes(key)) = rows.values.pop() {
         key.try_into().unwrap_or(*now.key)
     } else {
@@ -147,14 +171,23 @@ impl<'a> Old<'a> {
             Dialect::Mysql => format!("written_at < now() - interval {seconds} second"),
             Dialect::Sqlite => format!("written_at < datetime('now', '-{seconds} seconds')"),
         };
-        Ok(Self { databases, database, dialect, is_old })
+        Ok(Self {
+            databases,
+            database,
+            dialect,
+            is_old,
+        })
     }
 
     /// Key and `job` of the oldest ones whose `job` begins with `prefix`, after `skipped` of them.
     ///
     /// # Errors
     /// Those of a driver.
-    pub async fn page(&self, prefix: &str, skipped: usize) -> Result<Vec<(Vec<u8>, String)>, Error> {
+    pub async fn page(
+        &self,
+        prefix: &str,
+        skipped: usize,
+    ) -> Result<Vec<(Vec<u8>, String)>, Error> {
         let text = format!(
             "select job_key, job from hourhand_receipts where {} and substr(job, 1, {}) = {} \
              order by written_at, job_key limit {PAGE} offset {skipped}",
@@ -162,11 +195,20 @@ impl<'a> Old<'a> {
             prefix.chars().count(),
             placeholder(self.dialect, 1)
         );
-        let rows =
-            self.database.query(self.databases, &text, &[Value::Text(prefix.to_owned())], true).await?;
+        let rows = self
+            .database
+            .query(
+                self.databases,
+                &text,
+                &[Value::Text(prefix.to_owned())],
+                true,
+            )
+            .await?;
         let receipt = |row: &[Value]| match row {
             [Value::Bytes(key), Value::Text(job)] => Ok((key.clone(), job.clone())),
-            _ => Err(Error::Unavailable(unusable("job_key or job has another type"))),
+            _ => Err(Error::Unavailable(unusable(
+                "job_key or job has another type",
+            ))),
         };
         rows.values.chunks(2).map(receipt).collect()
     }
@@ -176,13 +218,19 @@ impl<'a> Old<'a> {
     /// # Errors
     /// Those of a driver.
     pub async fn delete(&self, keys: Vec<Vec<u8>>) -> Result<u64, Error> {
-        let list: Vec<String> = (1..=keys.len()).map(|number| placeholder(self.dialect, number)).collect();
+        let list: Vec<String> = (1..=keys.len())
+            .map(|number| placeholder(self.dialect, number))
+            .collect();
         let text = format!(
             "delete from hourhand_receipts where job_key in ({}) and {}",
             list.join(", "),
             self.is_old
         );
         let keys: Vec<Value> = keys.into_iter().map(Value::Bytes).collect();
-        Ok(self.database.query(self.databases, &text, &keys, false).await?.changed)
+        Ok(self
+            .database
+            .query(self.databases, &text, &keys, false)
+            .await?
+            .changed)
     }
 }

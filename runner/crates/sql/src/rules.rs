@@ -13,7 +13,9 @@ pub fn too_many_statements() -> String {
 
 /// Refuses a statement of a transaction in which one has failed with `error`.
 pub fn after_failure(error: &str) -> String {
-    format!("an earlier statement has failed: {error}: return that error, or roll back to a savepoint")
+    format!(
+        "an earlier statement has failed: {error}: return that error, or roll back to a savepoint"
+    )
 }
 
 /// Refuses the commit of such a transaction.

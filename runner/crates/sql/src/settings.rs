@@ -57,9 +57,14 @@ impl TimeZone {
         match text.to_ascii_lowercase().as_bytes() {
             b"server" => Ok(Self::Server),
             b"utc" => Ok(Self::utc()),
-            [b'+' | b'-', b'0' | b'1', b'0'..=b'9', b':', b'0'..=b'5', b'0'..=b'9'] => {
-                Ok(Self::Offset(text.into()))
-            }
+            [
+                b'+' | b'-',
+                b'0' | b'1',
+                b'0'..=b'9',
+                b':',
+                b'0'..=b'5',
+                b'0'..=b'9',
+            ] => Ok(Self::Offset(text.into())),
             [b'a'..=b'z', ..] if text.contains('/') && text.chars().all(is_in_name) => {
                 Ok(Self::Named(text.into()))
             }
@@ -118,7 +123,10 @@ impl Settings {
     /// # Errors
     /// As [`address`](Self::address).
     pub fn resolved(&self) -> Result<Arc<Self>, String> {
-        Ok(Arc::new(Self { url: UrlSource::Given(Box::new(self.address()?)), ..self.clone() }))
+        Ok(Arc::new(Self {
+            url: UrlSource::Given(Box::new(self.address()?)),
+            ..self.clone()
+        }))
     }
 
     /// Reads the URL.
@@ -130,7 +138,9 @@ impl Settings {
             UrlSource::Given(address) => return Ok((**address).clone()),
             UrlSource::Secret(source) => source,
         };
-        let text = source.read().map_err(|why| format!("cannot get the URL: {why}"))?;
+        let text = source
+            .read()
+            .map_err(|why| format!("cannot get the URL: {why}"))?;
         Address::parse(text.trim()).map_err(|why| match source {
             SecretSource::Variable(name) => format!("the variable {name}: {why}"),
             SecretSource::File(path) => format!("{}: {why}", path.display()),

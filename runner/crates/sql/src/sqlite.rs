@@ -32,9 +32,18 @@ struct Sqlite {
     ended: Option<oneshot::Receiver<()>>,
 }
 
-pub(crate) async fn connect(path: &Path, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
-    if settings.time_zone.as_ref().is_some_and(|zone| ![TimeZone::Server, TimeZone::utc()].contains(zone)) {
-        return Err(Trouble::down("SQLite computes in UTC: set time_zone to \"server\", or remove it"));
+pub(crate) async fn connect(
+    path: &Path,
+    settings: &Settings,
+) -> Result<Box<dyn Connection>, Trouble> {
+    if settings
+        .time_zone
+        .as_ref()
+        .is_some_and(|zone| ![TimeZone::Server, TimeZone::utc()].contains(zone))
+    {
+        return Err(Trouble::down(
+            "SQLite computes in UTC: set time_zone to \"server\", or remove it",
+        ));
     }
     let guard = Guard::new(monotonic() + SHORT_LOCK_WAIT);
     let (calls, inbox) = mpsc::channel();
@@ -55,7 +64,12 @@ pub(crate) async fn connect(path: &Path, settings: &Settings) -> Result<Box<dyn 
         .spawn(work)
         .map_err(|error| Trouble::down(format!("cannot start a thread: {error}")))?;
     opened.await.map_err(|_| Trouble::down(THREAD_ENDED))??;
-    Ok(Box::new(Sqlite { calls, guard, is_usable: true, ended: Some(ended) }))
+    Ok(Box::new(Sqlite {
+        calls,
+        guard,
+        is_usable: true,
+        ended: Some(ended),
+    }))
 }
 
 const THREAD_ENDED: &str = "the thread of the connection has ended";
@@ -63,10 +77,16 @@ const THREAD_ENDED: &str = "the thread of the connection has ended";
 /// Answers calls until the connection is dropped. Closing the file rolls back.
 fn serve(mut session: Session, inbox: &mpsc::Receiver<Call>, idle_timeout: Duration) {
     loop {
-        match inbox.recv_timeout(if session.is_in_transaction() { idle_timeout } else { Duration::MAX }) {
+        match inbox.recv_timeout(if session.is_in_transaction() {
+            idle_timeout
+        } else {
+            Duration::MAX
+        }) {
             Ok(call) => call(&mut session),
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                session.end_with(Error::Broken("the transaction was idle for too long".into()));
+                session.end_with(Error::Broken(
+                    "the transaction was idle for too long".into(),
+                ));
             }
             Err(mpsc::RecvTimeoutError::Disconnected) => return,
         }
@@ -80,10 +100,13 @@ impl Sqlite {
     ) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();
         self.is_usable = false;
-        let _ =
-            self.calls.send(Box::new(move |session| drop(reply.send((work(session), session.is_usable())))));
+        let _ = self.calls.send(Box::new(move |session| {
+            drop(reply.send((work(session), session.is_usable())))
+        }));
         let result;
-        (result, self.is_usable) = answer.await.map_err(|_| Error::Broken(THREAD_ENDED.into()))?;
+        (result, self.is_usable) = answer
+            .await
+            .map_err(|_| Error::Broken(THREAD_ENDED.into()))?;
         result
     }
 
@@ -93,8 +116,22 @@ impl Sqlite {
         query: Query<'_>,
         work: impl FnOnce(&mut Session, Query<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (text, parameters, bounds) = (query.text.to_owned(), query.parameters.to_vec(), query.bounds);
-        self.call(move |session| work(session, Query { text: &text, parameters: &parameters, bounds })).await
+        let (text, parameters, bounds) = (
+            query.text.to_owned(),
+            query.parameters.to_vec(),
+            query.bounds,
+        );
+        self.call(move |session| {
+            work(
+                session,
+                Query {
+                    text: &text,
+                    parameters: &parameters,
+                    bounds,
+                },
+            )
+        })
+        .await
     }
 }
 
@@ -111,21 +148,37 @@ impl Connection for Sqlite {
     }
 
     async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.query(query, move |session, query| session.in_session(query, is_read_only)).await
+        self.query(query, move |session, query| {
+            session.in_session(query, is_read_only)
+        })
+        .await
     }
 
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.query(query, move |session, query| session.alone(query, is_read_only)).await
+        self.query(query, move |session, query| {
+            session.alone(query, is_read_only)
+        })
+        .await
     }
 
     async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
-        self.query(query, move |session, query| session.prepare(query, is_read_only)).await
+        self.query(query, move |session, query| {
+            session.prepare(query, is_read_only)
+        })
+        .await
     }
 
-    async fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {
+    async fn begin(
+        &mut self,
+        receipt: Option<Receipt<'_>>,
+        first: Query<'_>,
+    ) -> Result<Rows, Error> {
         let receipt = receipt.map(|receipt| (*receipt.key, receipt.job.to_owned()));
         self.query(first, move |session, first| {
-            session.begin(receipt.as_ref().map(|(key, job)| Receipt { key, job }), first)
+            session.begin(
+                receipt.as_ref().map(|(key, job)| Receipt { key, job }),
+                first,
+            )
         })
         .await
     }
@@ -136,7 +189,10 @@ impl Connection for Sqlite {
 
     async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {
         let outcome = outcome.map(|(receipt, outcome)| (*receipt.key, outcome.to_vec()));
-        self.call(move |session| session.commit(outcome.as_ref().map(|(key, bytes)| (key, &bytes[..])))).await
+        self.call(move |session| {
+            session.commit(outcome.as_ref().map(|(key, bytes)| (key, &bytes[..])))
+        })
+        .await
     }
 
     async fn try_commit(&mut self) -> Result<(), Error> {

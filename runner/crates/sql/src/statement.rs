@@ -29,7 +29,12 @@ pub struct Statement<'a> {
 impl<'a> Statement<'a> {
     /// A statement of a module, without parameters.
     pub fn of(text: &'a str) -> Self {
-        Self { text, parameters: &[], names: &[], file: &[] }
+        Self {
+            text,
+            parameters: &[],
+            names: &[],
+            file: &[],
+        }
     }
 
     /// The text with the placeholders of this dialect.
@@ -43,11 +48,17 @@ impl<'a> Statement<'a> {
         }
         let (mut text, mut from, mut all) = (String::with_capacity(self.text.len()), 0, None);
         let is_compared_with_next = |index: usize| {
-            let (name, Some(next)) = (&names[index], names.get(index + 1)) else { return false };
+            let (name, Some(next)) = (&names[index], names.get(index + 1)) else {
+                return false;
+            };
             let is_operator = |c: char| c.is_ascii_punctuation() && !"(),;_".contains(c);
-            matches!(self.text[name.end..next.start].trim(), "<" | ">" | "<=" | ">=")
-                && matches!(self.parameters.get(index + 1), Some(Value::Integer(_) | Value::Decimal(_)))
-                && !self.text[..name.start].trim_end().ends_with(is_operator)
+            matches!(
+                self.text[name.end..next.start].trim(),
+                "<" | ">" | "<=" | ">="
+            ) && matches!(
+                self.parameters.get(index + 1),
+                Some(Value::Integer(_) | Value::Decimal(_))
+            ) && !self.text[..name.start].trim_end().ends_with(is_operator)
                 && !self.text[next.end..].trim_start().starts_with(is_operator)
         };
         for (index, name) in names.iter().enumerate() {
@@ -89,18 +100,25 @@ impl<'a> Statement<'a> {
                 return Ok(Control::RollbackToSavepoint);
             }
             ["BEGIN", "NOT", "ATOMIC"] => return Ok(Control::None),
-            [word @ ("BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "ABORT" | "XA"), ..]
+            [
+                word @ ("BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "ABORT" | "XA"),
+                ..,
+            ]
             | [word @ "PREPARE", "TRANSACTION", ..] => word,
             [word @ ("SAVEPOINT" | "RELEASE"), ..] if access != Access::Write => word,
             _ => return Ok(Control::None),
         };
         let rule = match access {
-            Access::Write => "the attempt is one transaction, which commits if the handler succeeds",
+            Access::Write => {
+                "the attempt is one transaction, which commits if the handler succeeds"
+            }
             Access::Read | Access::Autocommit => {
                 "each statement is a transaction; for a longer one, grant \"write\""
             }
         };
-        Err(format!("expected a statement that leaves transactions to the runner, got {word}: {rule}"))
+        Err(format!(
+            "expected a statement that leaves transactions to the runner, got {word}: {rule}"
+        ))
     }
 }
 
@@ -117,7 +135,9 @@ pub enum Control {
 /// comment that MySQL executes counts as words.
 pub(crate) fn first_words(dialect: Dialect, text: &str) -> impl Iterator<Item = Token<'_>> {
     let is_word = |token: &Token<'_>| token.text.starts_with(char::is_alphabetic) && !token.is_open;
-    tokens(dialect, text).filter(|token| token.text != ";" && !token.is_mark()).take_while(is_word)
+    tokens(dialect, text)
+        .filter(|token| token.text != ";" && !token.is_mark())
+        .take_while(is_word)
 }
 
 #[cfg(test)]
@@ -142,7 +162,11 @@ mod tests {
             (Sqlite, "\u{feff}ROLLBACK TO a", savepoint),
             (Sqlite, "committee", Some(Control::None)),
         ] {
-            assert_eq!(Statement::of(text).control(dialect, Access::Write).ok(), expected, "{text}");
+            assert_eq!(
+                Statement::of(text).control(dialect, Access::Write).ok(),
+                expected,
+                "{text}"
+            );
         }
     }
 }

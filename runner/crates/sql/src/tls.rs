@@ -33,10 +33,18 @@ impl Connector {
         let checks_name = settings.mode == SslMode::VerifyFull;
         let policy = match &settings.authorities {
             Some(path) => {
-                let trusted = Trusted::new(read("sslrootcert", path).await?.into()).ok_or_else(|| {
-                    format!("cannot use sslrootcert {}: it has no usable certificate", path.display())
-                })?;
-                if checks_name { Policy::NameOrSubject(trusted) } else { Policy::AnyName(trusted) }
+                let trusted =
+                    Trusted::new(read("sslrootcert", path).await?.into()).ok_or_else(|| {
+                        format!(
+                            "cannot use sslrootcert {}: it has no usable certificate",
+                            path.display()
+                        )
+                    })?;
+                if checks_name {
+                    Policy::NameOrSubject(trusted)
+                } else {
+                    Policy::AnyName(trusted)
+                }
             }
             None if checks_name => Policy::NameOrSubject(tls::trusted().await?),
             None => Policy::Any,
@@ -47,7 +55,11 @@ impl Connector {
             Some((certificate, key)) => {
                 let key = read::<PrivateKeyDer>("sslkey", key).await?.swap_remove(0);
                 let unusable = |why| format!("cannot use sslcert with sslkey: {why}");
-                let key = builder.crypto_provider().key_provider.load_private_key(key).map_err(unusable)?;
+                let key = builder
+                    .crypto_provider()
+                    .key_provider
+                    .load_private_key(key)
+                    .map_err(unusable)?;
                 let identity = CertifiedKey::new(read("sslcert", certificate).await?, key);
                 // Only the server must be able to read the certificate, which may be of X.509 version 1.
                 if let Err(why @ Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) =
@@ -58,9 +70,16 @@ impl Connector {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
         };
-        config.alpn_protocols.extend(settings.is_direct.then(|| b"postgresql".to_vec()));
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| "the host has no valid name for TLS")?;
-        Ok(Self { inner: Arc::new(config).into(), name, is_direct: settings.is_direct })
+        config
+            .alpn_protocols
+            .extend(settings.is_direct.then(|| b"postgresql".to_vec()));
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|_| "the host has no valid name for TLS")?;
+        Ok(Self {
+            inner: Arc::new(config).into(),
+            name,
+            is_direct: settings.is_direct,
+        })
     }
 
     /// Does the handshake. The error has the remedy.
@@ -80,21 +99,33 @@ impl Connector {
 
 /// The items of a PEM file: at least one.
 async fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
-    let (file, unusable) =
-        (path.to_owned(), |why| format!("cannot use {parameter} {}: {why}", path.display()));
-    let bytes = tokio::task::spawn_blocking(move || hourhand_util::file::read(&file, FILE_BYTES_MAX)).await;
+    let (file, unusable) = (path.to_owned(), |why| {
+        format!("cannot use {parameter} {}: {why}", path.display())
+    });
     let bytes =
-        bytes.unwrap_or_else(|error| Err(error.into())).map_err(|error| unusable(error.to_string()))?;
-    let items =
-        T::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>().ok().filter(|items| !items.is_empty());
+        tokio::task::spawn_blocking(move || hourhand_util::file::read(&file, FILE_BYTES_MAX)).await;
+    let bytes = bytes
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(|error| unusable(error.to_string()))?;
+    let items = T::pem_slice_iter(&bytes)
+        .collect::<Result<Vec<_>, _>>()
+        .ok()
+        .filter(|items| !items.is_empty());
     items.ok_or_else(|| unusable("expected PEM without a passphrase".to_owned()))
 }
 
 /// The hash of the server's certificate for channel binding (RFC 5929), if its signature names a known hash.
 pub(crate) fn end_point(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
-    let certificate = stream.get_ref().1.peer_certificates()?.first().filter(|it| tls::is_readable(it))?;
-    let rsa = tls::signature_algorithm(certificate)?.strip_prefix(b"\x2a\x86\x48\x86\xf7\x0d\x01\x01");
-    let ecdsa = tls::signature_algorithm(certificate)?.strip_prefix(b"\x2a\x86\x48\xce\x3d\x04\x03");
+    let certificate = stream
+        .get_ref()
+        .1
+        .peer_certificates()?
+        .first()
+        .filter(|it| tls::is_readable(it))?;
+    let rsa =
+        tls::signature_algorithm(certificate)?.strip_prefix(b"\x2a\x86\x48\x86\xf7\x0d\x01\x01");
+    let ecdsa =
+        tls::signature_algorithm(certificate)?.strip_prefix(b"\x2a\x86\x48\xce\x3d\x04\x03");
     let hash = match (rsa, ecdsa) {
         (Some([4 | 5 | 11]), _) | (_, Some([2])) => &digest::SHA256,
         (Some([12]), _) | (_, Some([3])) => &digest::SHA384,

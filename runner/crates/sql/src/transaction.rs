@@ -69,7 +69,8 @@ impl Transaction {
         let mut error = Error::HasReceipt;
         for _ in 0..TRIES {
             let connected = self.database.connect(&mut self.seat).await;
-            let is_new = connected.map_err(|trouble| Verdict::unavailable(&self.database, &trouble))?;
+            let is_new =
+                connected.map_err(|trouble| Verdict::unavailable(&self.database, &trouble))?;
             let receipt = self.job.as_ref().map(|job| job.receipt());
             error = match self.seat.begin(receipt, first).await {
                 Ok(rows) => {
@@ -92,10 +93,19 @@ impl Transaction {
 
     /// Ends the attempt with the job's receipt. Returns `Ok` if that is gone, or belongs to a completed run.
     async fn read_receipt(&mut self) -> Result<(), Verdict> {
-        let (Some(job), Ok(dialect)) = (&self.job, self.database.dialect()) else { return Ok(()) };
+        let (Some(job), Ok(dialect)) = (&self.job, self.database.dialect()) else {
+            return Ok(());
+        };
         let failed = |error| Verdict::of_receipt(&self.database, error);
         let mut parameters = vec![Value::Bytes(job.receipt().key.to_vec())];
-        let outcome = match own(&mut self.seat, &receipts::select(dialect), &parameters, true).await {
+        let outcome = match own(
+            &mut self.seat,
+            &receipts::select(dialect),
+            &parameters,
+            true,
+        )
+        .await
+        {
             Ok(mut rows) => match rows.values.pop() {
                 None => return Ok(()),
                 Some(Value::Bytes(outcome)) => outcome,
@@ -104,11 +114,23 @@ impl Transaction {
             Err(Error::Limit(_)) => Vec::new(),
             Err(error) => return Err(failed(error)),
         };
-        if !job.has_completed_with(&outcome).await.map_err(Verdict::Wait)? {
+        if !job
+            .has_completed_with(&outcome)
+            .await
+            .map_err(Verdict::Wait)?
+        {
             return Err(Verdict::Receipt(outcome));
         }
         parameters.push(Value::Bytes(outcome));
-        own(&mut self.seat, &receipts::delete(dialect), &parameters, false).await.map(drop).map_err(failed)
+        own(
+            &mut self.seat,
+            &receipts::delete(dialect),
+            &parameters,
+            false,
+        )
+        .await
+        .map(drop)
+        .map_err(failed)
     }
 
     /// Ends the attempt with the job's receipt, if there is one. Waits for any other attempt whose transaction is open.
@@ -123,10 +145,16 @@ impl Transaction {
 
     /// Begins without a statement of the handler.
     async fn begin_with_receipt(&mut self) -> Result<(), Verdict> {
-        let query = Query { text: "select 1", parameters: &[], bounds: own_bounds() };
+        let query = Query {
+            text: "select 1",
+            parameters: &[],
+            bounds: own_bounds(),
+        };
         let answer = in_time(async { Ok(self.begin(query).await) }).await;
         let answer = answer.unwrap_or_else(|silent| Ok(Err(silent)))?;
-        answer.map(drop).map_err(|error| Verdict::of_receipt(&self.database, error))
+        answer
+            .map(drop)
+            .map_err(|error| Verdict::of_receipt(&self.database, error))
     }
 
     /// Commits, with the outcome in the receipt. A job without statements gets one too, for the keys of its children.
@@ -152,9 +180,14 @@ impl Transaction {
     /// For a rehearsal: fails as a commit would, and stays open.
     pub(crate) async fn try_commit(&mut self) -> Result<(), Verdict> {
         self.check()?;
-        let answer =
-            if self.is_open() { in_time_after(self.deadline, self.seat.try_commit()).await } else { Ok(()) };
-        answer.map_err(|error| Verdict::failed(&self.database, format!("the commit would fail: {error}")))
+        let answer = if self.is_open() {
+            in_time_after(self.deadline, self.seat.try_commit()).await
+        } else {
+            Ok(())
+        };
+        answer.map_err(|error| {
+            Verdict::failed(&self.database, format!("the commit would fail: {error}"))
+        })
     }
 
     /// For a rehearsal: keeps or undoes the writes of a step. False if those of earlier steps are lost.
@@ -164,22 +197,36 @@ impl Transaction {
             self.roll_back().await;
             return true;
         }
-        let text = if is_undone { "rollback to savepoint hourhand_step" } else { "savepoint hourhand_step" };
-        let query = Query { text, parameters: &[], bounds: own_bounds() };
+        let text = if is_undone {
+            "rollback to savepoint hourhand_step"
+        } else {
+            "savepoint hourhand_step"
+        };
+        let query = Query {
+            text,
+            parameters: &[],
+            bounds: own_bounds(),
+        };
         self.is_open() && matches!(self.run(query).await, Ok(Ok(_)))
     }
 
     /// Whether it may commit.
     fn check(&self) -> Result<(), Verdict> {
-        let Some(error) = &self.spoiled_by else { return self.check_idle() };
+        let Some(error) = &self.spoiled_by else {
+            return self.check_idle();
+        };
         Err(Verdict::failed(&self.database, ignored_failure(error)))
     }
 
     /// The server has ended a transaction that was idle for too long, or soon will.
     fn check_idle(&self) -> Result<(), Verdict> {
-        let (idle, most) =
-            (self.idle_since.map(|since| since.elapsed()), self.database.settings().idle_timeout);
-        let Some(idle) = idle.filter(|idle| *idle >= most) else { return Ok(()) };
+        let (idle, most) = (
+            self.idle_since.map(|since| since.elapsed()),
+            self.database.settings().idle_timeout,
+        );
+        let Some(idle) = idle.filter(|idle| *idle >= most) else {
+            return Ok(());
+        };
         let why = format!(
             "nothing was written, because the transaction waited {} ms for the handler, and idle_timeout is {} ms: do \
              slow work before the first statement",

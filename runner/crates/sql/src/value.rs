@@ -38,11 +38,15 @@ pub enum Value {
 impl Value {
     /// The memory that it uses, in bytes.
     pub fn bytes(&self) -> usize {
-        let text = |text: &Option<String>| size_of::<Option<String>>() + text.as_ref().map_or(0, String::len);
+        let text = |text: &Option<String>| {
+            size_of::<Option<String>>() + text.as_ref().map_or(0, String::len)
+        };
         size_of::<Self>()
             + match self {
                 Self::Null | Self::Boolean(_) | Self::Integer(_) | Self::Real(_) => 0,
-                Self::Text(text) | Self::Json(text) | Self::Decimal(text) | Self::Time(text) => text.len(),
+                Self::Text(text) | Self::Json(text) | Self::Decimal(text) | Self::Time(text) => {
+                    text.len()
+                }
                 Self::Bytes(bytes) => bytes.len(),
                 Self::Texts(texts) => texts.iter().map(text).sum(),
             }
@@ -67,7 +71,11 @@ pub struct Rows {
 impl Rows {
     /// The first value, if it is an integer.
     pub(crate) fn number(&self) -> Option<i64> {
-        if let Value::Integer(number) = self.values.first()? { Some(*number) } else { None }
+        if let Value::Integer(number) = self.values.first()? {
+            Some(*number)
+        } else {
+            None
+        }
     }
 }
 
@@ -95,11 +103,18 @@ pub enum Excess {
 
 impl Bounds {
     /// Like [`Self::check`], and returns whether the driver keeps further values of this answer.
-    pub(crate) fn keeps(&self, answer: &mut Rows, rows: usize, bytes: usize) -> Result<bool, Error> {
+    pub(crate) fn keeps(
+        &self,
+        answer: &mut Rows,
+        rows: usize,
+        bytes: usize,
+    ) -> Result<bool, Error> {
         match self.excess {
             Excess::Refused => self.check(rows, bytes)?,
             Excess::Dropped if rows <= ROWS_MAX && bytes <= self.bytes_max => {}
-            Excess::Dropped | Excess::Unwanted => (answer.values, answer.is_dropped) = (Vec::new(), true),
+            Excess::Dropped | Excess::Unwanted => {
+                (answer.values, answer.is_dropped) = (Vec::new(), true)
+            }
         }
         Ok(!answer.is_dropped)
     }

@@ -25,7 +25,10 @@ impl Verdict {
     }
 
     pub(crate) fn waits(database: &Database, trouble: &Trouble) -> Self {
-        Self::Wait(format!("database {} is unavailable: {trouble}", database.name()))
+        Self::Wait(format!(
+            "database {} is unavailable: {trouble}",
+            database.name()
+        ))
     }
 
     pub(crate) fn failed(database: &Database, why: String) -> Self {
@@ -36,7 +39,10 @@ impl Verdict {
     pub(crate) fn of_receipt(database: &Arc<Database>, error: Error) -> Self {
         match error {
             Error::Unavailable(trouble) => Self::unavailable(database, &trouble),
-            error => Self::Again(format!("database {}: cannot read the receipt: {error}", database.name())),
+            error => Self::Again(format!(
+                "database {}: cannot read the receipt: {error}",
+                database.name()
+            )),
         }
     }
 

@@ -131,7 +131,10 @@ impl SqliteStore {
     pub fn open(path: &Path, namespace: &Name, options: SqliteOptions) -> Result<Self, StoreError> {
         errors::check_place(path)?;
         let database = Database::new(path.to_owned(), namespace.clone(), options);
-        Ok(Self { database: Arc::new(database), prune_round: Arc::default() })
+        Ok(Self {
+            database: Arc::new(database),
+            prune_round: Arc::default(),
+        })
     }
 }
 
@@ -149,7 +152,11 @@ impl Store for SqliteStore {
 
     fn address(&self) -> String {
         let shared = &self.database.shared;
-        format!("sqlite://{} (namespace {})", files::settled(&shared.path).display(), shared.namespace)
+        format!(
+            "sqlite://{} (namespace {})",
+            files::settled(&shared.path).display(),
+            shared.namespace
+        )
     }
 
     async fn identity(&self) -> Result<String, StoreError> {
@@ -160,9 +167,14 @@ impl Store for SqliteStore {
                     "UPDATE namespaces SET identity = ifnull(identity, ?2) WHERE ns = ?1",
                     (tx.ns, name),
                 )?;
-                let id =
-                    tx.row("SELECT identity FROM namespaces WHERE ns = ?1", [tx.ns], |row| row.get(0))?;
-                id.ok_or_else(|| StoreError::Refused("a name that was made is not there".to_owned()))
+                let id = tx.row(
+                    "SELECT identity FROM namespaces WHERE ns = ?1",
+                    [tx.ns],
+                    |row| row.get(0),
+                )?;
+                id.ok_or_else(|| {
+                    StoreError::Refused("a name that was made is not there".to_owned())
+                })
             })
             .await
     }

@@ -55,7 +55,11 @@ pub struct SpoolOptions {
 impl Default for SpoolOptions {
     /// 100,000 jobs, 256 MiB.
     fn default() -> Self {
-        Self { jobs: 100_000, bytes: 256 << 20, clock: Arc::new(SystemClock) }
+        Self {
+            jobs: 100_000,
+            bytes: 256 << 20,
+            clock: Arc::new(SystemClock),
+        }
     }
 }
 
@@ -88,7 +92,10 @@ pub struct Drainer {
 impl Spool {
     /// The spool in this directory. Directory and file are created with the first job.
     pub fn new(dir: &Path, options: SpoolOptions) -> Self {
-        Self { dir: dir.to_owned(), options }
+        Self {
+            dir: dir.to_owned(),
+            options,
+        }
     }
 
     /// Its file.
@@ -113,7 +120,9 @@ impl Spool {
     ) -> Result<u64, SpoolError> {
         self.write(true, |tx| {
             let (held, bytes): (u64, u64) = tx
-                .query_row("SELECT jobs, bytes FROM totals", [], |row| Ok((row.get(0)?, row.get(1)?)))
+                .query_row("SELECT jobs, bytes FROM totals", [], |row| {
+                    Ok((row.get(0)?, row.get(1)?))
+                })
                 .map_err(sql(self))?;
             let more: u64 = jobs.iter().map(rows::cost).sum();
             let options = &self.options;
@@ -126,9 +135,11 @@ impl Spool {
             if failed {
                 self.count_failure(tx, store).map_err(sql(self))?;
             }
-            tx.query_row("SELECT count(*) FROM jobs WHERE store = ?1 AND aside IS NULL", [store], |row| {
-                row.get(0)
-            })
+            tx.query_row(
+                "SELECT count(*) FROM jobs WHERE store = ?1 AND aside IS NULL",
+                [store],
+                |row| row.get(0),
+            )
             .map_err(sql(self))
         })
         .map(Option::unwrap_or_default)
@@ -145,21 +156,36 @@ impl Spool {
                 )
                 .map_err(sql(self))?;
             let failures = tx
-                .query_row("SELECT count, boot, boot_us FROM failures WHERE store = ?1", [store], |row| {
-                    Ok((row.get::<_, u64>(0)?, row.get::<_, String>(1)?, row.get::<_, u64>(2)?))
-                })
+                .query_row(
+                    "SELECT count, boot, boot_us FROM failures WHERE store = ?1",
+                    [store],
+                    |row| {
+                        Ok((
+                            row.get::<_, u64>(0)?,
+                            row.get::<_, String>(1)?,
+                            row.get::<_, u64>(2)?,
+                        ))
+                    },
+                )
                 .optional()
                 .map_err(sql(self))?;
             let clock = &self.options.clock;
             let (failures, resting) = match failures {
                 Some((count, boot, at_us)) => {
-                    let since_us = clock.boot_us().checked_sub(at_us).filter(|_| boot == clock.boot_id());
+                    let since_us = clock
+                        .boot_us()
+                        .checked_sub(at_us)
+                        .filter(|_| boot == clock.boot_id());
                     let recent = since_us.is_some_and(|us| Duration::from_micros(us) < REST);
                     (count, recent && count >= FAILURES_MAX)
                 }
                 None => (0, false),
             };
-            Ok(Outlook { waiting, failures, resting })
+            Ok(Outlook {
+                waiting,
+                failures,
+                resting,
+            })
         });
         found.map(Option::unwrap_or_default)
     }
@@ -167,7 +193,9 @@ impl Spool {
     /// Resets a store's failure count after it has answered.
     pub fn answered(&self, store: &str) -> Result<(), SpoolError> {
         let forget = |tx: &Transaction<'_>| {
-            tx.execute("DELETE FROM failures WHERE store = ?1", [store]).map_err(sql(self)).map(drop)
+            tx.execute("DELETE FROM failures WHERE store = ?1", [store])
+                .map_err(sql(self))
+                .map(drop)
         };
         self.write(false, forget).map(drop)
     }
@@ -189,7 +217,12 @@ impl Spool {
 
     /// Like `drainer`, for this store and all others with waiting jobs; `None` while another process drains one of them.
     pub fn drainer_of_all(&self, store: &str) -> Result<Option<Drainer>, SpoolError> {
-        let mut stores: BTreeSet<String> = self.rest(store)?.others.into_iter().map(|(of, _)| of).collect();
+        let mut stores: BTreeSet<String> = self
+            .rest(store)?
+            .others
+            .into_iter()
+            .map(|(of, _)| of)
+            .collect();
         stores.insert(store.to_owned());
         self.drainer_of(stores.into_iter().collect())
     }
@@ -208,7 +241,8 @@ impl Spool {
     fn lock(&self, store: &str) -> Result<Option<File>, SpoolError> {
         let name = hex::encode(&Sha256::digest(store)[..6]);
         let path = self.dir.join(format!("spool-{name}.lock"));
-        let failed = |error: io::Error| SpoolError::Unusable(format!("{}: {error}", path.display()));
+        let failed =
+            |error: io::Error| SpoolError::Unusable(format!("{}: {error}", path.display()));
         // A lock needs no permission to write, so another user's file is fine.
         let file = match OpenOptions::new().read(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => OpenOptions::new()
@@ -229,9 +263,15 @@ impl Spool {
     }
 
     /// The next jobs after a position, in order: at most `most`, and no more than fit into one store call.
-    pub fn next(&self, drainer: &Drainer, after: u64, most: usize) -> Result<Vec<Waiting>, SpoolError> {
+    pub fn next(
+        &self,
+        drainer: &Drainer,
+        after: u64,
+        most: usize,
+    ) -> Result<Vec<Waiting>, SpoolError> {
         let clock = &*self.options.clock;
-        let found = self.read(|tx| rows::next(tx, &drainer.stores, after, most, clock).map_err(sql(self)));
+        let found =
+            self.read(|tx| rows::next(tx, &drainer.stores, after, most, clock).map_err(sql(self)));
         found.map(Option::unwrap_or_default)
     }
 
@@ -271,7 +311,10 @@ impl Spool {
                 )
                 .map_err(sql(self))?;
             }
-            let last = done.iter().chain(refused.iter().map(|(key, _)| key)).max_by_key(|key| key.place());
+            let last = done
+                .iter()
+                .chain(refused.iter().map(|(key, _)| key))
+                .max_by_key(|key| key.place());
             let Some(last) = last else { return Ok(()) };
             rows::follow(tx, &drainer.stores, last, &*self.options.clock).map_err(sql(self))
         };
@@ -279,7 +322,11 @@ impl Spool {
     }
 
     fn full(&self, jobs: u64, bytes: u64) -> SpoolError {
-        let SpoolOptions { jobs: jobs_max, bytes: bytes_max, .. } = self.options;
+        let SpoolOptions {
+            jobs: jobs_max,
+            bytes: bytes_max,
+            ..
+        } = self.options;
         SpoolError::Full(format!(
             "{} has no room: it holds {jobs} jobs of at most {jobs_max}, and {bytes} bytes of at most {bytes_max}; try again \
              when the store is back, or raise spool_jobs or spool_bytes",
@@ -322,7 +369,9 @@ impl Spool {
             return Ok(None);
         }
         let mut connection: Connection = file::open(&self.path())?;
-        let tx = connection.transaction_with_behavior(behavior).map_err(sql(self))?;
+        let tx = connection
+            .transaction_with_behavior(behavior)
+            .map_err(sql(self))?;
         let done = work(&tx)?;
         tx.commit().map_err(sql(self))?;
         Ok(Some(done))
@@ -330,12 +379,16 @@ impl Spool {
 
     /// Creates the directory, closed to other users, unless it exists.
     fn make_dir(&self) -> Result<(), SpoolError> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(|error| {
-            let text = format!("cannot make the directory {}: {error}", self.dir.display());
-            match error.kind() {
-                io::ErrorKind::StorageFull => SpoolError::Full(text),
-                _ => SpoolError::Unusable(text),
-            }
-        })
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.dir)
+            .map_err(|error| {
+                let text = format!("cannot make the directory {}: {error}", self.dir.display());
+                match error.kind() {
+                    io::ErrorKind::StorageFull => SpoolError::Full(text),
+                    _ => SpoolError::Unusable(text),
+                }
+            })
     }
 }

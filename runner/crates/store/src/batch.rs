@@ -36,7 +36,10 @@ pub fn calls<T>(items: impl IntoIterator<Item = T>, bytes: impl Fn(&T) -> usize)
         match calls.last_mut() {
             Some(last) if size.add(1, its_bytes) => last.push(item),
             _ => {
-                size = CallSize { items: 1, bytes: its_bytes };
+                size = CallSize {
+                    items: 1,
+                    bytes: its_bytes,
+                };
                 calls.push(vec![item]);
             }
         }

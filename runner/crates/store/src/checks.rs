@@ -6,8 +6,8 @@ use hourhand_core::job::reserved::{META_OUTBOX_ROW, value};
 use hourhand_core::names::{ID_BYTES_MAX, JobId};
 
 use super::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, CLAIM_LANES_MAX, ClaimRequest, ClaimedJob, Lane, LogWrite, SessionId,
-    Settlement, StoreError,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, CLAIM_LANES_MAX, ClaimRequest, ClaimedJob, Lane, LogWrite,
+    SessionId, Settlement, StoreError,
 };
 
 /// Largest lease token. An `f64` represents it exactly, even after adding a batch of tokens.
@@ -30,7 +30,8 @@ pub fn check_batch(jobs: &[NewJob]) -> Result<(), StoreError> {
         )));
     }
     for (index, job) in jobs.iter().enumerate() {
-        job.validate().map_err(|text| StoreError::Invalid(format!("job {index}: {text}")))?;
+        job.validate()
+            .map_err(|text| StoreError::Invalid(format!("job {index}: {text}")))?;
     }
     check_bytes(jobs.len(), jobs.iter().map(|job| job.payload.len()).sum())
 }
@@ -71,9 +72,9 @@ pub fn check_settlements(settlements: &[Settlement]) -> Result<(), StoreError> {
     }
     for (index, settlement) in settlements.iter().enumerate() {
         if let Some(effects) = settlement.commits() {
-            effects
-                .validate()
-                .map_err(|text| StoreError::Invalid(format!("effects of settlement {index}: {text}")))?;
+            effects.validate().map_err(|text| {
+                StoreError::Invalid(format!("effects of settlement {index}: {text}"))
+            })?;
         }
     }
     Ok(())
@@ -84,7 +85,10 @@ pub fn check_logs(logs: &[LogWrite]) -> Result<(), StoreError> {
     if logs.len() > BATCH_MAX {
         return Err(too_many(logs.len()));
     }
-    for (index, progress) in logs.iter().enumerate().filter_map(|(i, log)| Some((i, log.progress.as_ref()?)))
+    for (index, progress) in logs
+        .iter()
+        .enumerate()
+        .filter_map(|(i, log)| Some((i, log.progress.as_ref()?)))
     {
         let (percent, bytes) = (progress.percent, progress.message.len());
         if percent > 100 || bytes > PROGRESS_BYTES_MAX {
@@ -103,7 +107,9 @@ pub fn check_state_keys(keys: &[impl AsRef<str>]) -> Result<(), StoreError> {
 
 /// Checks an entry of state.
 pub fn check_state_entry(key: &str, value: &[u8]) -> Result<(), StoreError> {
-    check_keys(&[key]).and_then(|()| check_value(key, value)).map_err(StoreError::Invalid)
+    check_keys(&[key])
+        .and_then(|()| check_value(key, value))
+        .map_err(StoreError::Invalid)
 }
 
 /// The error for more than [`BATCH_MAX`] items.
@@ -157,9 +163,13 @@ fn check_lanes(what: &str, lanes: usize) -> Result<(), StoreError> {
 /// Random letters and digits.
 pub fn random_text(length: usize) -> Result<String, StoreError> {
     let mut bytes = vec![0u8; length];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| StoreError::NotReady(format!("the system gives no random numbers: {error}")))?;
-    Ok(bytes.iter().map(|b| char::from(ALPHABET[usize::from(*b) % ALPHABET.len()])).collect())
+    getrandom::fill(&mut bytes).map_err(|error| {
+        StoreError::NotReady(format!("the system gives no random numbers: {error}"))
+    })?;
+    Ok(bytes
+        .iter()
+        .map(|b| char::from(ALPHABET[usize::from(*b) % ALPHABET.len()]))
+        .collect())
 }
 
 /// An id that no other job has: `prefix` and 103 random bits.
@@ -185,7 +195,9 @@ pub fn lasting_name(id: &JobId, record: u64) -> JobId {
 /// The record in a [`lasting_name`].
 pub fn lasting_record(name: &JobId) -> Option<u64> {
     let (_, record) = name.as_str().rsplit_once('~')?;
-    let plain = !record.starts_with('0') && record.len() <= 16 && record.bytes().all(|b| b.is_ascii_digit());
+    let plain = !record.starts_with('0')
+        && record.len() <= 16
+        && record.bytes().all(|b| b.is_ascii_digit());
     plain.then(|| record.parse().ok()).flatten()
 }
 
@@ -202,8 +214,9 @@ pub fn named_record(name: &JobId) -> Option<u64> {
 /// The record id in a generated id: `<sequence without leading zeros>-<5 characters>`.
 pub fn generated_record(id: &JobId) -> Option<u64> {
     let (sequence, random) = id.as_str().split_once('-')?;
-    let plain =
-        !sequence.starts_with('0') && sequence.len() <= 14 && sequence.bytes().all(|b| b.is_ascii_digit());
+    let plain = !sequence.starts_with('0')
+        && sequence.len() <= 14
+        && sequence.bytes().all(|b| b.is_ascii_digit());
     let made = random.len() == 5 && random.bytes().all(|b| b.is_ascii_alphanumeric());
     (plain && made).then(|| sequence.parse().ok()).flatten()
 }
@@ -218,7 +231,10 @@ mod tests {
         assert_eq!(lasting_name(&id("nightly"), 17), id("nightly~17"));
         let long = lasting_name(&id(&format!("a{}", "é".repeat(99))), 12_345);
         assert_eq!(long, id(&format!("a{}~12345", "é".repeat(96))));
-        assert_eq!((named_record(&long), named_record(&id("42-abcde"))), (Some(12_345), Some(42)));
+        assert_eq!(
+            (named_record(&long), named_record(&id("42-abcde"))),
+            (Some(12_345), Some(42))
+        );
         assert_eq!(
             named_record(&id("2026-12~10")),
             Some(10),
@@ -227,8 +243,14 @@ mod tests {
         for (name, of) in [("a~1", "a"), ("a~1~2", "a~1")] {
             assert!(is_lasting_name_of(&id(name), &id(of)));
         }
-        for (name, of) in [("a", "a"), ("a~1", "b"), ("a~01", "a"), ("a~x", "a"), ("a~", "a"), ("a~1", "a~1")]
-        {
+        for (name, of) in [
+            ("a", "a"),
+            ("a~1", "b"),
+            ("a~01", "a"),
+            ("a~x", "a"),
+            ("a~", "a"),
+            ("a~1", "a~1"),
+        ] {
             assert!(!is_lasting_name_of(&id(name), &id(of)), "{name} of {of}");
         }
     }

@@ -65,7 +65,10 @@ impl StoreError {
     /// An error of this variant, such as `StoreError::Refused`, with a cause.
     #[doc(hidden)]
     pub fn caused_by(cause: Cause, variant: fn(String) -> Self, message: &str) -> Self {
-        let code = CODES.iter().find(|(known, _)| *known == cause).map_or("", |(_, code)| code);
+        let code = CODES
+            .iter()
+            .find(|(known, _)| *known == cause)
+            .map_or("", |(_, code)| code);
         variant(format!("{code}{message}"))
     }
 
@@ -87,13 +90,16 @@ impl StoreError {
         | Self::NotReady(text)
         | Self::Full(text)
         | Self::Refused(text)) = self;
-        let coded = CODES.iter().find_map(|(cause, code)| Some((Some(*cause), text.strip_prefix(code)?)));
+        let coded = CODES
+            .iter()
+            .find_map(|(cause, code)| Some((Some(*cause), text.strip_prefix(code)?)));
         coded.unwrap_or((None, text))
     }
 
     /// Whether the call may have been done although it failed.
     pub fn is_unsure(&self) -> bool {
-        matches!(self, Self::Unreachable(_) | Self::Unreplicated(_)) || self.is_caused_by(Cause::AfterWrite)
+        matches!(self, Self::Unreachable(_) | Self::Unreplicated(_))
+            || self.is_caused_by(Cause::AfterWrite)
     }
 
     /// Whether the store refused the login, or its certificate is invalid.
@@ -103,7 +109,10 @@ impl StoreError {
 
     /// Whether the same call may succeed later.
     pub fn is_passing(&self) -> bool {
-        matches!(self, Self::Unreachable(_) | Self::Unreplicated(_) | Self::NotReady(_) | Self::Full(_))
+        matches!(
+            self,
+            Self::Unreachable(_) | Self::Unreplicated(_) | Self::NotReady(_) | Self::Full(_)
+        )
     }
 }
 
@@ -117,13 +126,20 @@ mod tests {
             let error = StoreError::caused_by(cause, StoreError::NotReady, "why");
             assert_eq!(error.parts(), (Some(cause), "why"));
             assert_eq!(error.to_string(), "store unavailable: why");
-            assert_eq!(error.after_lost_reply().text(), "an answer was lost, and now: why");
+            assert_eq!(
+                error.after_lost_reply().text(),
+                "an answer was lost, and now: why"
+            );
         }
     }
 
     #[test]
     fn the_words_of_a_message_decide_nothing() {
-        for text in ["h wants a password", "h has taken it, but no", "h: key [login] holds a string"] {
+        for text in [
+            "h wants a password",
+            "h has taken it, but no",
+            "h: key [login] holds a string",
+        ] {
             let error = StoreError::Refused(text.to_owned());
             assert!(!error.is_locked_out() && !error.is_unsure(), "{error}");
         }

@@ -137,7 +137,17 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
     let (letter, rest) = text.split_at_checked(1)?;
     if letter == "R" {
         let parts: Vec<&str> = rest.splitn(9, UNIT).collect();
-        let [attempt, started, duration, lateness, runner, handler, outcome, reason, message] = parts[..]
+        let [
+            attempt,
+            started,
+            duration,
+            lateness,
+            runner,
+            handler,
+            outcome,
+            reason,
+            message,
+        ] = parts[..]
         else {
             return None;
         };
@@ -153,13 +163,16 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
             reason: reason.parse().ok(),
             message: some(message),
             // Version 0.3 writes no reason, only the note.
-            is_unkept: outcome == "completed" && (reason == UNKEPT || message.starts_with("its result of ")),
+            is_unkept: outcome == "completed"
+                && (reason == UNKEPT || message.starts_with("its result of ")),
             is_step: reason == STEP,
             summary: summary.map(str::to_owned),
         });
     }
     let parts: Vec<&str> = rest.splitn(6, UNIT).collect();
-    let [attempt, at, event, runner, reason, message] = parts[..] else { return None };
+    let [attempt, at, event, runner, reason, message] = parts[..] else {
+        return None;
+    };
     Some(Event::Other {
         attempt: attempt.parse().ok()?,
         at_us: at.parse().ok()?,
@@ -192,7 +205,9 @@ pub fn letter_of(state: State) -> &'static str {
 
 /// The finished state with this letter.
 pub fn finished_state(letter: &str) -> Option<State> {
-    [State::Completed, State::Cancelled, State::Dead].into_iter().find(|state| letter_of(*state) == letter)
+    [State::Completed, State::Cancelled, State::Dead]
+        .into_iter()
+        .find(|state| letter_of(*state) == letter)
 }
 
 /// Appends an event to a history. A full history keeps the first 10 and the last 40 events, so the eleventh is dropped.
@@ -214,7 +229,14 @@ pub fn add_event(history: &mut Vec<u8>, events: &mut u32, event: &str) {
 
 /// A job as it is at `now_ms`.
 pub fn view(stored: StoredJob<'_>, now_ms: u64) -> JobView {
-    let StoredJob { job, due_ms: enqueued_due_ms, past, lease, runner, reported } = stored;
+    let StoredJob {
+        job,
+        due_ms: enqueued_due_ms,
+        past,
+        lease,
+        runner,
+        reported,
+    } = stored;
     let mut view = JobView {
         state: State::Scheduled,
         attempt: 0,
@@ -260,11 +282,17 @@ pub fn view(stored: StoredJob<'_>, now_ms: u64) -> JobView {
         view.started_us = Some(lease.claimed_ms.max(lease.due_ms).saturating_mul(1_000));
         (view.ended_us, view.lateness_us, view.handler) = (None, None, None);
         view.runner = some(runner);
-        view.progress = reported.and_then(|reported| reported.shown(view.attempt, Some(&lease.owner), None));
+        view.progress =
+            reported.and_then(|reported| reported.shown(view.attempt, Some(&lease.owner), None));
         return view;
     }
-    view.progress = reported.and_then(|reported| reported.shown(view.attempt, None, settled.as_ref()));
-    let waits = if view.due_ms <= now_ms { State::Ready } else { State::Scheduled };
+    view.progress =
+        reported.and_then(|reported| reported.shown(view.attempt, None, settled.as_ref()));
+    let waits = if view.due_ms <= now_ms {
+        State::Ready
+    } else {
+        State::Scheduled
+    };
     view.state = end.unwrap_or(waits);
     view
 }
@@ -286,7 +314,15 @@ fn add_history(view: &mut JobView, past: &History) {
     let mut last_summary = None;
     for event in &past.events {
         match event {
-            Event::Run { started_us, duration_us, lateness_us, runner, handler, summary, .. } => {
+            Event::Run {
+                started_us,
+                duration_us,
+                lateness_us,
+                runner,
+                handler,
+                summary,
+                ..
+            } => {
                 add_run(view, event);
                 last_summary = summary.as_ref();
                 view.started_us = Some(*started_us);
@@ -307,8 +343,17 @@ fn add_history(view: &mut JobView, past: &History) {
 }
 
 fn add_run(view: &mut JobView, event: &Event) {
-    let Event::Run { attempt, started_us, duration_us, runner, handler, outcome, reason, message, .. } =
-        event
+    let Event::Run {
+        attempt,
+        started_us,
+        duration_us,
+        runner,
+        handler,
+        outcome,
+        reason,
+        message,
+        ..
+    } = event
     else {
         return;
     };
@@ -323,15 +368,33 @@ fn add_run(view: &mut JobView, event: &Event) {
     };
     // A cancel request during the run is stored before the run's own event. Show the start before that request.
     let asked = |event: &&HistoryEvent| event.event == CANCELLING && event.at_us >= *started_us;
-    let later = view.history.iter().rev().take(EVENTS_KEPT).take_while(asked).count();
-    view.history.insert(view.history.len() - later, entry(*started_us, "started", None, None));
+    let later = view
+        .history
+        .iter()
+        .rev()
+        .take(EVENTS_KEPT)
+        .take_while(asked)
+        .count();
+    view.history.insert(
+        view.history.len() - later,
+        entry(*started_us, "started", None, None),
+    );
     if outcome.is_empty() {
         return;
     }
     let ended_us = started_us.saturating_add(*duration_us);
-    view.history.push(entry(ended_us, outcome, *reason, message.clone()));
-    if matches!(event, Event::Run { is_unkept: true, .. }) {
-        view.job.meta.push((META_UNKEPT.to_owned(), ended_us.to_string()));
+    view.history
+        .push(entry(ended_us, outcome, *reason, message.clone()));
+    if matches!(
+        event,
+        Event::Run {
+            is_unkept: true,
+            ..
+        }
+    ) {
+        view.job
+            .meta
+            .push((META_UNKEPT.to_owned(), ended_us.to_string()));
     }
     match (outcome.as_str(), reason) {
         ("completed", _) => view.error = None,
@@ -344,7 +407,17 @@ fn add_run(view: &mut JobView, event: &Event) {
 }
 
 fn add_other(view: &mut JobView, event: &Event) {
-    let Event::Other { attempt, at_us, event, runner, reason, message } = event else { return };
+    let Event::Other {
+        attempt,
+        at_us,
+        event,
+        runner,
+        reason,
+        message,
+    } = event
+    else {
+        return;
+    };
     view.history.push(HistoryEvent {
         at_us: *at_us,
         event: event.clone(),
@@ -361,7 +434,12 @@ fn add_other(view: &mut JobView, event: &Event) {
             (view.runner, view.handler) = (None, None);
         }
         "cancelled" => {
-            view.error = Some(failure(reason.unwrap_or(Reason::Cancelled), message, *attempt, *at_us));
+            view.error = Some(failure(
+                reason.unwrap_or(Reason::Cancelled),
+                message,
+                *attempt,
+                *at_us,
+            ));
             view.ended_us = Some(*at_us);
         }
         "reclaimed" => {
@@ -380,7 +458,12 @@ fn add_other(view: &mut JobView, event: &Event) {
 }
 
 fn failure(reason: Reason, message: &Option<String>, attempt: u32, at_us: u64) -> Failure {
-    Failure { reason, message: message.clone().unwrap_or_default(), attempt, at_us }
+    Failure {
+        reason,
+        message: message.clone().unwrap_or_default(),
+        attempt,
+        at_us,
+    }
 }
 
 /// The event text of a settlement: `R` or `E`, then the fields after the attempt. The store inserts the attempt and,
@@ -390,13 +473,16 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
     let whole = run.and_then(|run| run.note.as_deref()).unwrap_or_default();
     let (mut summary, note) = ("", split_summary(whole).1);
     let (reason, message) = match outcome {
-        Outcome::Retry { reason, message, .. }
+        Outcome::Retry {
+            reason, message, ..
+        }
         | Outcome::Dead { reason, message }
         | Outcome::NotStarted { reason, message } => (reason.as_str(), message.as_str()),
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
         Outcome::Completed { result } => {
             summary = &whole[..whole.len() - note.len()];
-            let is_unkept = result.is_none() && !note.is_empty() && !note.starts_with(WARNINGS_NOTE);
+            let is_unkept =
+                result.is_none() && !note.is_empty() && !note.starts_with(WARNINGS_NOTE);
             (if is_unkept { UNKEPT } else { "" }, note)
         }
         _ => (if settlement.is_step() { STEP } else { "" }, note),

@@ -19,15 +19,22 @@ pub struct Lane {
 
 impl Lane {
     fn of(queue: &Name, kind: &Name, key: Option<Key<'_>>) -> Self {
-        let lane = Self { queue: queue.clone(), kind: kind.clone() };
+        let lane = Self {
+            queue: queue.clone(),
+            kind: kind.clone(),
+        };
         if key.is_some() { lane.for_keys() } else { lane }
     }
 
     /// The corresponding lane for jobs with a key.
     pub fn for_keys(&self) -> Self {
         // Jobs with a key have a kind that is short enough: see `NewJob::validate`.
-        let kind = Name::new(&format!("{}{KEYED}", self.kind)).unwrap_or_else(|_| self.kind.clone());
-        Self { queue: self.queue.clone(), kind }
+        let kind =
+            Name::new(&format!("{}{KEYED}", self.kind)).unwrap_or_else(|_| self.kind.clone());
+        Self {
+            queue: self.queue.clone(),
+            kind,
+        }
     }
 
     /// Whether it is for jobs with a key.
@@ -43,7 +50,10 @@ impl Lane {
     /// The lane that a runner requests in order to get this lane's jobs: the lane without the suffix for keys.
     pub fn served(self) -> Self {
         if self.is_for_keys() {
-            return Self { kind: self.served_kind().into_owned(), queue: self.queue };
+            return Self {
+                kind: self.served_kind().into_owned(),
+                queue: self.queue,
+            };
         }
         self
     }
@@ -63,6 +73,9 @@ impl From<&Job> for Lane {
 
 /// The kind without the mark of a lane for jobs with a key.
 pub fn served_kind(kind: &Name) -> Cow<'_, Name> {
-    let served = kind.as_str().strip_suffix(KEYED).and_then(|kind| Name::new(kind).ok());
+    let served = kind
+        .as_str()
+        .strip_suffix(KEYED)
+        .and_then(|kind| Name::new(kind).ok());
     served.map_or(Cow::Borrowed(kind), Cow::Owned)
 }

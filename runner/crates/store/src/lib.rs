@@ -16,9 +16,13 @@ pub use self::maintain::copy::{Exported, Imported, Source};
 pub use self::maintain::examination::Examination;
 pub use self::maintain::finding::{Finding, SetAside, Severity};
 pub use self::maintain::{ExamineStore, ExportJobs, ImportJobs, Maintain, RepairStore};
-pub use self::operate::batches::{BatchDeleted, BatchQuery, BatchSeen, BatchState, LAST_JOBS_SHOWN};
+pub use self::operate::batches::{
+    BatchDeleted, BatchQuery, BatchSeen, BatchState, LAST_JOBS_SHOWN,
+};
 pub use self::operate::change::Change;
-pub use self::operate::counts::{Backlog, Backlogs, Counted, Counts, LISTED_MAX, Pile, QueueCounts};
+pub use self::operate::counts::{
+    Backlog, Backlogs, Counted, Counts, LISTED_MAX, Pile, QueueCounts,
+};
 pub use self::operate::edit::{Amendment, Edit};
 pub use self::operate::keys::{HELD_KEYS_MAX, JobKeys, KeyRef, KeySeen, KeyWait};
 pub use self::operate::listing::{ListQuery, Page};
@@ -27,26 +31,30 @@ pub use self::operate::{Batches, ChangeJobs, CountJobs, FindJobs, JobIds, Manage
 pub use self::records::canaries::StoredCanaries;
 pub use self::records::journals::{JournalWrite, StoredJournal};
 pub use self::records::minutes::{KindMinute, MINUTES_KEPT, quantile_us};
-pub use self::records::schedules::{Away, ScheduleChange, ScheduleChanged, ScheduleText, StoredSchedule};
+pub use self::records::schedules::{
+    Away, ScheduleChange, ScheduleChanged, ScheduleText, StoredSchedule,
+};
 pub use self::records::tokens::{StoredToken, TOKENS_MAX};
-pub use self::records::{ApiTokens, Canaries, HandlerState, Journals, MinuteCounts, Records, Schedules};
+pub use self::records::{
+    ApiTokens, Canaries, HandlerState, Journals, MinuteCounts, Records, Schedules,
+};
 pub use self::work::claim::{
-    CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, FleetLimits, GetsKey, LaneClaim, LaneHead, Lease,
-    Limits, Rate,
+    CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, FleetLimits, GetsKey, LaneClaim, LaneHead,
+    Lease, Limits, Rate,
 };
 pub use self::work::enqueued::{Disposition, Enqueued};
 pub use self::work::logs::{AttemptLog, LogWrite};
 pub use self::work::recovery::{LeaseSeen, Offered, Reclaimed};
 pub use self::work::retention::{IdMemory, KeptId, Pruned, Retention};
 pub use self::work::session::{
-    BrokenModule, CandidateSeen, LEASE_DEFAULT, LEASE_MIN, Pulse, Recall, RecallAction, Registered, Reports,
-    RunnerInfo, SessionId, SessionSeen,
+    BrokenModule, CandidateSeen, LEASE_DEFAULT, LEASE_MIN, Pulse, Recall, RecallAction, Registered,
+    Reports, RunnerInfo, SessionId, SessionSeen,
 };
 pub use self::work::settlement::{RunFacts, Settled, Settlement};
 pub use self::work::wake::Wake;
 pub use self::work::{
-    ClaimJobs, EnqueueJobs, JobLogs, PruneJobs, ReclaimJobs, RestoreJobs, RunnerSessions, SettleJobs,
-    WakeSignals, Work,
+    ClaimJobs, EnqueueJobs, JobLogs, PruneJobs, ReclaimJobs, RestoreJobs, RunnerSessions,
+    SettleJobs, WakeSignals, Work,
 };
 
 pub mod batch;

@@ -24,7 +24,12 @@ pub trait ExamineStore: Send + Sync {
 
     /// The same as lines, which a runner logs when it starts.
     async fn warnings(&self) -> Result<Vec<String>, StoreError> {
-        Ok(self.quick_findings().await?.iter().map(Finding::line).collect())
+        Ok(self
+            .quick_findings()
+            .await?
+            .iter()
+            .map(Finding::line)
+            .collect())
     }
 
     /// Reports the store's configuration and health, its clock offset from this machine, and the latency of calls and
@@ -73,8 +78,14 @@ pub trait ImportJobs: CopyNotes {
     /// the source's earlier marks in `before` belongs to, or starts a new line.
     async fn import_begin(&self, mark: &str, before: &[String]) -> Result<Line, StoreError> {
         let found = Line::find(self, before).await?;
-        let replaced = found.as_ref().map(|(old, _)| *old).filter(|old| *old != mark);
-        let new = || Line { name: format!("line {mark}"), stretches: Default::default() };
+        let replaced = found
+            .as_ref()
+            .map(|(old, _)| *old)
+            .filter(|old| *old != mark);
+        let new = || Line {
+            name: format!("line {mark}"),
+            stretches: Default::default(),
+        };
         let line = found.map_or_else(new, |(_, line)| line);
         self.set_copy_note(mark, MARK, Some(&line.name)).await?;
         if let Some(old) = replaced {
@@ -97,7 +108,11 @@ pub trait ImportJobs: CopyNotes {
 
     /// Takes up to [`BATCH_MAX`](crate::BATCH_MAX) items of at most [`copy::IMPORT_BYTES_MAX`] bytes from another store, and
     /// answers for each in order. Safe to repeat. Every store does this with [`copy::import`].
-    async fn import(&self, source: &Source, items: &[Exported]) -> Result<Vec<Imported>, StoreError>;
+    async fn import(
+        &self,
+        source: &Source,
+        items: &[Exported],
+    ) -> Result<Vec<Imported>, StoreError>;
 
     /// Records that the source was copied completely, so that a later copy does not restore items that were removed here since.
     async fn import_done(&self, source: &Source) -> Result<(), StoreError> {

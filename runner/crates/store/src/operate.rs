@@ -13,8 +13,9 @@ use hourhand_core::job::{Due, JobView};
 use hourhand_core::names::{JobId, Name};
 
 use crate::{
-    Amendment, Backlogs, BatchDeleted, BatchQuery, BatchSeen, Change, Counted, Counts, Edit, JobKeys, JobRef,
-    KeptId, Life, ListQuery, Page, Purged, Retention, RunnerSessions, StoreError, Verdict,
+    Amendment, Backlogs, BatchDeleted, BatchQuery, BatchSeen, Change, Counted, Counts, Edit,
+    JobKeys, JobRef, KeptId, Life, ListQuery, Page, Purged, Retention, RunnerSessions, StoreError,
+    Verdict,
 };
 
 /// The role of a store for operators: it finds, counts and changes jobs, and lists runners.
@@ -23,8 +24,9 @@ pub trait Operate:
 {
 }
 
-impl<T: FindJobs + JobIds + ChangeJobs + ManageQueues + Batches + JobKeys + CountJobs + RunnerSessions>
-    Operate for T
+impl<
+    T: FindJobs + JobIds + ChangeJobs + ManageQueues + Batches + JobKeys + CountJobs + RunnerSessions,
+> Operate for T
 {
 }
 
@@ -60,7 +62,12 @@ pub trait ChangeJobs: Send + Sync {
     /// Applies a change to each job, and returns a verdict for each in order. `by` names the actor for the job's
     /// history, such as `http:shop` or `cli:ada@web-1`. It has at most 256 bytes without control characters, and may be
     /// empty.
-    async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError>;
+    async fn change(
+        &self,
+        jobs: &[JobRef],
+        change: Change,
+        by: &str,
+    ) -> Result<Vec<Verdict>, StoreError>;
 
     /// Gives a waiting or finished job another payload or metadata, and adds the event `edited`. The job keeps its id, state, due time,
     /// attempts, key, batch and place. An edit that changes nothing adds no event, so a caller may repeat it.
@@ -75,7 +82,16 @@ pub trait ChangeJobs: Send + Sync {
     /// [Amends](Self::amend) the payload of a job.
     async fn edit(&self, job: &JobRef, edit: &Edit, by: &str) -> Result<Verdict, StoreError> {
         let (payload, meta) = (Some(edit.payload.clone()), Vec::from_iter(edit.meta_pair()));
-        self.amend(job, &Amendment { payload, meta, requeue: edit.requeue }, by).await
+        self.amend(
+            job,
+            &Amendment {
+                payload,
+                meta,
+                requeue: edit.requeue,
+            },
+            by,
+        )
+        .await
     }
 
     /// Asks the runner that has prefetched a job to release it. A job without a lease is [`Verdict::Done`], and a running job
@@ -83,14 +99,23 @@ pub trait ChangeJobs: Send + Sync {
     async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError>;
 
     /// Makes the change [`Change::Cancel`].
-    async fn cancel(&self, jobs: &[JobRef], retention: Retention) -> Result<Vec<Verdict>, StoreError> {
+    async fn cancel(
+        &self,
+        jobs: &[JobRef],
+        retention: Retention,
+    ) -> Result<Vec<Verdict>, StoreError> {
         self.change(jobs, Change::Cancel(retention), "").await
     }
 
     /// Makes the change [`Change::Reschedule`].
     async fn reschedule(&self, job: &JobRef, due: Due) -> Result<Verdict, StoreError> {
-        let verdicts = self.change(std::slice::from_ref(job), Change::Reschedule(due), "").await?;
-        verdicts.first().copied().ok_or_else(|| StoreError::Refused("no verdict".to_owned()))
+        let verdicts = self
+            .change(std::slice::from_ref(job), Change::Reschedule(due), "")
+            .await?;
+        verdicts
+            .first()
+            .copied()
+            .ok_or_else(|| StoreError::Refused("no verdict".to_owned()))
     }
 
     /// Makes the change [`Change::Requeue`].
@@ -99,7 +124,11 @@ pub trait ChangeJobs: Send + Sync {
     }
 
     /// Makes the change [`Change::RequeueDead`].
-    async fn requeue_dead(&self, jobs: &[JobRef], until_ms: u64) -> Result<Vec<Verdict>, StoreError> {
+    async fn requeue_dead(
+        &self,
+        jobs: &[JobRef],
+        until_ms: u64,
+    ) -> Result<Vec<Verdict>, StoreError> {
         self.change(jobs, Change::RequeueDead(until_ms), "").await
     }
 
@@ -109,7 +138,11 @@ pub trait ChangeJobs: Send + Sync {
     }
 
     /// Makes the change [`Change::DeleteDead`].
-    async fn delete_dead(&self, jobs: &[JobRef], until_ms: u64) -> Result<Vec<Verdict>, StoreError> {
+    async fn delete_dead(
+        &self,
+        jobs: &[JobRef],
+        until_ms: u64,
+    ) -> Result<Vec<Verdict>, StoreError> {
         self.change(jobs, Change::DeleteDead(until_ms), "").await
     }
 }

@@ -12,8 +12,8 @@ use hourhand_core::effects::{BucketSeen, StateEntry, StateFound};
 use hourhand_core::names::Name;
 
 use crate::{
-    CountJobs, JobRef, JournalWrite, KindMinute, Page, ScheduleChange, ScheduleChanged, SessionId, Settled,
-    StoreError, StoredCanaries, StoredJournal, StoredSchedule, StoredToken,
+    CountJobs, JobRef, JournalWrite, KindMinute, Page, ScheduleChange, ScheduleChanged, SessionId,
+    Settled, StoreError, StoredCanaries, StoredJournal, StoredSchedule, StoredToken,
 };
 
 /// The role of a store for what it keeps beside jobs.
@@ -22,7 +22,10 @@ pub trait Records:
 {
 }
 
-impl<T: HandlerState + ApiTokens + Schedules + Canaries + Journals + MinuteCounts + CountJobs> Records for T {}
+impl<T: HandlerState + ApiTokens + Schedules + Canaries + Journals + MinuteCounts + CountJobs>
+    Records for T
+{
+}
 
 /// The state that handlers keep in buckets.
 #[async_trait]
@@ -39,8 +42,11 @@ pub trait HandlerState: Send + Sync {
 
     /// A page of a bucket's entries, in no order. Each entry that exists during the whole iteration comes at least
     /// once.
-    async fn state_page(&self, bucket: &Name, cursor: Option<String>)
-    -> Result<Page<StateEntry>, StoreError>;
+    async fn state_page(
+        &self,
+        bucket: &Name,
+        cursor: Option<String>,
+    ) -> Result<Page<StateEntry>, StoreError>;
 
     /// Sets an entry of a bucket, and returns its version.
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError>;
@@ -82,7 +88,10 @@ pub trait Schedules: Send + Sync {
     /// [`SCHEDULES_MAX`](schedules::SCHEDULES_MAX) schedules, the whole call is rejected.
     ///
     /// After a lost reply a repeat may answer [`ScheduleChanged::Stale`] for a change that was made.
-    async fn change_schedules(&self, changes: &[ScheduleChange]) -> Result<Vec<ScheduleChanged>, StoreError>;
+    async fn change_schedules(
+        &self,
+        changes: &[ScheduleChange],
+    ) -> Result<Vec<ScheduleChanged>, StoreError>;
 }
 
 /// Stores the canaries of handlers. The module `canary` interprets their record.
@@ -105,10 +114,15 @@ pub trait Journals: Send + Sync {
     async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError>;
 
     /// Adds a journal from another store to a job that was copied from there. False without such a job.
-    async fn copy_journal(&self, job: &JobRef, journal: &StoredJournal) -> Result<bool, StoreError>;
+    async fn copy_journal(&self, job: &JobRef, journal: &StoredJournal)
+    -> Result<bool, StoreError>;
 
     /// The journal of this attempt of a job, or of the last one that has any.
-    async fn journal(&self, job: &JobRef, attempt: Option<u32>) -> Result<Option<StoredJournal>, StoreError>;
+    async fn journal(
+        &self,
+        job: &JobRef,
+        attempt: Option<u32>,
+    ) -> Result<Option<StoredJournal>, StoreError>;
 }
 
 /// Counts runs by minute, for charts.

@@ -36,7 +36,11 @@ impl Run {
     ///
     /// # Errors
     /// [`StoreError::Invalid`] if its steps are damaged, or of a newer version.
-    pub async fn read(store: &dyn HandlerState, key: RunKey, head: Head) -> Result<Self, StoreError> {
+    pub async fn read(
+        store: &dyn HandlerState,
+        key: RunKey,
+        head: Head,
+    ) -> Result<Self, StoreError> {
         Ok(Self::read_with_event(store, key, head, None).await?.0)
     }
 
@@ -54,14 +58,29 @@ impl Run {
         keys.extend(name.map(|name| key.event(name)));
         let mut pages = store.read_state(&bucket(), &keys).await?.values;
         let event = event(name.and_then(|_| pages.pop()?))?;
-        let text = pages.iter().flatten().map(|page| &page.value[..]).collect::<Vec<_>>().concat();
+        let text = pages
+            .iter()
+            .flatten()
+            .map(|page| &page.value[..])
+            .collect::<Vec<_>>()
+            .concat();
         let (head, steps) = match text.is_empty() {
             true => (head, Vec::new()),
             false => Head::split(&text)
                 .and_then(|(head, steps)| Some((head, serde_json::from_slice(steps).ok()?)))
                 .ok_or_else(unreadable)?,
         };
-        Ok((Self { key, head, steps, pages, events: BTreeMap::new(), undone: None }, event))
+        Ok((
+            Self {
+                key,
+                head,
+                steps,
+                pages,
+                events: BTreeMap::new(),
+                undone: None,
+            },
+            event,
+        ))
     }
 
     /// The sleep, wait or call at which the run is parked.
@@ -74,14 +93,24 @@ impl Run {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn catch_up(&mut self, store: &dyn HandlerState, now_ms: u64) -> Result<(), StoreError> {
-        let Some(mut step) = self.steps.pop_if(|step| step.ended_ms.is_none()) else { return Ok(()) };
+    pub async fn catch_up(
+        &mut self,
+        store: &dyn HandlerState,
+        now_ms: u64,
+    ) -> Result<(), StoreError> {
+        let Some(mut step) = self.steps.pop_if(|step| step.ended_ms.is_none()) else {
+            return Ok(());
+        };
         if step.kind == StepKind::Sleep && step.until_ms() <= now_ms {
             step.ended_ms = Some(step.until_ms());
         } else if step.kind == StepKind::Wait
-            && let Some(Some(event)) = self.take_events(store, std::slice::from_ref(&step.name)).await?.pop()
+            && let Some(Some(event)) = self
+                .take_events(store, std::slice::from_ref(&step.name))
+                .await?
+                .pop()
         {
-            (step.value, step.sent_ms) = (Some(Json::of_event(&event.payload)), Some(event.sent_ms));
+            (step.value, step.sent_ms) =
+                (Some(Json::of_event(&event.payload)), Some(event.sent_ms));
             step.ended_ms = Some(event.sent_ms.max(step.started_ms));
         }
         self.steps.push(step);
@@ -99,39 +128,59 @@ impl Run {
     ) -> Result<Vec<Option<StoredEvent>>, StoreError> {
         let keys: Vec<String> = names.iter().map(|name| self.key.event(name)).collect();
         let values = store.read_state(&bucket(), &keys).await?.values;
-        self.events.extend(keys.into_iter().zip(values.iter().map(version)));
+        self.events
+            .extend(keys.into_iter().zip(values.iter().map(version)));
         values.into_iter().map(event).collect()
     }
 
     /// Gives the last step the end that it had before a loss of data. If it had timed out, its event is left for a later wait.
     pub fn restore_last(&mut self, earlier: Step) {
-        self.undone = self.steps.pop().filter(|now| now.sent_ms.is_some() && earlier.sent_ms.is_none());
+        self.undone = self
+            .steps
+            .pop()
+            .filter(|now| now.sent_ms.is_some() && earlier.sent_ms.is_none());
         self.steps.push(earlier);
     }
 
     /// Writes the pages that have changed, unless another writer has changed one. A run without steps has no pages.
     pub fn into_effects(mut self) -> StateEffects {
-        let text =
-            (!self.steps.is_empty()).then(|| self.head.with(Json::of(&self.steps).as_str().as_bytes()));
+        let text = (!self.steps.is_empty())
+            .then(|| self.head.with(Json::of(&self.steps).as_str().as_bytes()));
         let text = text.unwrap_or_default();
-        let mut pages = text.chunks(STATE_VALUE_BYTES_MAX).map(|page| text.slice_ref(page));
+        let mut pages = text
+            .chunks(STATE_VALUE_BYTES_MAX)
+            .map(|page| text.slice_ref(page));
         let taken = self.events.iter().filter(|(_, version)| **version > 0);
-        let mut changes = BTreeMap::from_iter(taken.map(|(key, _)| (key.clone(), StateChange::Delete)));
-        if let Some(Step { name, value: Some(value), sent_ms, .. }) = self.undone {
+        let mut changes =
+            BTreeMap::from_iter(taken.map(|(key, _)| (key.clone(), StateChange::Delete)));
+        if let Some(Step {
+            name,
+            value: Some(value),
+            sent_ms,
+            ..
+        }) = self.undone
+        {
             self.head.sent_ms = sent_ms;
-            changes
-                .insert(self.key.event(&name), StateChange::Set(self.head.with(value.as_str().as_bytes())));
+            changes.insert(
+                self.key.event(&name),
+                StateChange::Set(self.head.with(value.as_str().as_bytes())),
+            );
         }
         let changes = Vec::from_iter(changes);
-        let mut effects =
-            StateEffects { reads: Vec::from_iter(self.events), changes, ..StateEffects::unbounded(bucket()) };
+        let mut effects = StateEffects {
+            reads: Vec::from_iter(self.events),
+            changes,
+            ..StateEffects::unbounded(bucket())
+        };
         for (key, old) in self.key.pages().into_iter().zip(self.pages) {
             let new = pages.next();
             if old.is_some() || new.is_some() {
                 effects.reads.push((key.clone(), version(&old)));
             }
             if old.map(|old| old.value) != new {
-                effects.changes.push((key, new.map_or(StateChange::Delete, StateChange::Set)));
+                effects
+                    .changes
+                    .push((key, new.map_or(StateChange::Delete, StateChange::Set)));
             }
         }
         effects
@@ -149,9 +198,17 @@ pub async fn find_job(
 ) -> Result<Option<JobView>, StoreError> {
     for name in [head.id.clone(), lasting_name(&head.id, head.record)] {
         let is_its = |view: &JobView| {
-            RunKey::of(&hourhand_core::job::Job { id: head.id.clone(), ..view.job.clone() }) == *key
+            RunKey::of(&hourhand_core::job::Job {
+                id: head.id.clone(),
+                ..view.job.clone()
+            }) == *key
         };
-        if let Some(view) = store.find(Some(&head.queue), &name).await?.into_iter().find(is_its) {
+        if let Some(view) = store
+            .find(Some(&head.queue), &name)
+            .await?
+            .into_iter()
+            .find(is_its)
+        {
             return Ok(Some(view));
         }
     }
@@ -161,7 +218,10 @@ pub async fn find_job(
 fn event(entry: Option<StateValue>) -> Result<Option<StoredEvent>, StoreError> {
     let Some(entry) = entry else { return Ok(None) };
     let (head, payload) = Head::split(&entry.value).ok_or_else(unreadable)?;
-    Ok(Some(StoredEvent { sent_ms: head.sent_ms.unwrap_or(0), payload: payload.to_vec() }))
+    Ok(Some(StoredEvent {
+        sent_ms: head.sent_ms.unwrap_or(0),
+        payload: payload.to_vec(),
+    }))
 }
 
 fn version(entry: &Option<StateValue>) -> u64 {

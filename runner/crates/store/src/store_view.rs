@@ -9,7 +9,8 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use tokio::sync::Mutex;
 
 use crate::{
-    Backlogs, Counted, Counts, KindMinute, Operate, Registered, Reports, SessionSeen, Store, StoreError,
+    Backlogs, Counted, Counts, KindMinute, Operate, Registered, Reports, SessionSeen, Store,
+    StoreError,
 };
 
 /// The shortest time between two readings.
@@ -67,7 +68,11 @@ pub struct StoreView {
 impl StoreView {
     /// Reads nothing yet.
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self { store, last: Mutex::default(), hour: Mutex::default() }
+        Self {
+            store,
+            last: Mutex::default(),
+            hour: Mutex::default(),
+        }
     }
 
     /// The store itself.
@@ -89,7 +94,8 @@ impl StoreView {
         let began = monotonic();
         let seen = read(&*self.store, began).await.map(Arc::new);
         // One slow reading is a hiccup, and no reason to look away.
-        let took = |seen: &Result<Arc<Seen>, _>| seen.as_ref().map_or(Duration::ZERO, |seen| seen.took);
+        let took =
+            |seen: &Result<Arc<Seen>, _>| seen.as_ref().map_or(Duration::ZERO, |seen| seen.took);
         let before = last.as_ref().map_or(Duration::ZERO, |(_, seen)| took(seen));
         let pause = (took(&seen).min(before) * 100).clamp(READ_EVERY, READ_AT_LEAST_EVERY);
         *last = Some((monotonic() + pause, seen.clone()));
@@ -124,12 +130,23 @@ impl StoreView {
         let now = self.look().await?.counts.now_ms / 60_000;
         // After a correction of the store's clock, the known minutes may be others.
         let is_ahead = known.minute > now + 1;
-        let closed = if is_ahead { 0 } else { (known.minute + 1).saturating_sub(MINUTES_OPEN) };
-        let new = self.store.runs_since(closed.max((now + 1).saturating_sub(HOUR))).await?;
+        let closed = if is_ahead {
+            0
+        } else {
+            (known.minute + 1).saturating_sub(MINUTES_OPEN)
+        };
+        let new = self
+            .store
+            .runs_since(closed.max((now + 1).saturating_sub(HOUR)))
+            .await?;
         // The look may be from a minute ago.
         let minute = new.last().map_or(now, |last| last.minute.max(now));
         let first = (minute + 1).saturating_sub(HOUR);
-        let kept = known.counts.iter().filter(|kind| kind.minute < closed).cloned();
+        let kept = known
+            .counts
+            .iter()
+            .filter(|kind| kind.minute < closed)
+            .cloned();
         let is_shown = |kind: &KindMinute| kind.minute >= first && !kind.is_of_canary();
         let counts = kept.chain(new).filter(is_shown).collect();
         Ok(LastHour { minute, counts })
@@ -139,5 +156,11 @@ impl StoreView {
 async fn read(store: &dyn Operate, began: Monotonic) -> Result<Seen, StoreError> {
     let Registered { sessions, reports } = store.registered().await?;
     let (counts, backlogs) = store.counts_by_lane(Counted::Busy).await?;
-    Ok(Seen { counts, backlogs, sessions, reports, took: monotonic().saturating_duration_since(began) })
+    Ok(Seen {
+        counts,
+        backlogs,
+        sessions,
+        reports,
+        took: monotonic().saturating_duration_since(began),
+    })
 }

@@ -18,9 +18,9 @@ use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
 use crate::{
-    AttemptLog, ClaimRequest, Claimed, ClaimedJob, CountJobs, Enqueued, GetsKey, JobRef, Lane, LeaseSeen,
-    LogWrite, Offered, Page, Pruned, Pulse, Reclaimed, Registered, Reports, Retention, RunnerInfo, SessionId,
-    SessionSeen, Settled, Settlement, StoreError, Wake,
+    AttemptLog, ClaimRequest, Claimed, ClaimedJob, CountJobs, Enqueued, GetsKey, JobRef, Lane,
+    LeaseSeen, LogWrite, Offered, Page, Pruned, Pulse, Reclaimed, Registered, Reports, Retention,
+    RunnerInfo, SessionId, SessionSeen, Settled, Settlement, StoreError, Wake,
 };
 
 /// The role of a store for runners and programs that enqueue: the way of a job.
@@ -120,7 +120,8 @@ pub trait RunnerSessions: Send + Sync {
         known_beat: u64,
         lanes: &[Lane],
     ) -> Result<Pulse, StoreError> {
-        self.heartbeat_with(session, (info, None), known_beat, lanes).await
+        self.heartbeat_with(session, (info, None), known_beat, lanes)
+            .await
     }
 
     /// Like `heartbeat`, and keeps `report` with the session until its next heartbeat. Each claim rewrites the session,
@@ -132,7 +133,10 @@ pub trait RunnerSessions: Send + Sync {
         known_beat: u64,
         lanes: &[Lane],
     ) -> Result<Pulse, StoreError> {
-        Ok(self.exchange_reports(session, (info, report), known_beat, lanes).await?.0)
+        Ok(self
+            .exchange_reports(session, (info, report), known_beat, lanes)
+            .await?
+            .0)
     }
 
     /// Like `heartbeat_with`, and also returns the reports of the reply's sessions.
@@ -152,7 +156,10 @@ pub trait RunnerSessions: Send + Sync {
 
     /// Like `sessions`, with their reports.
     async fn registered(&self) -> Result<Registered, StoreError> {
-        Ok(Registered { sessions: self.sessions().await?, ..Registered::default() })
+        Ok(Registered {
+            sessions: self.sessions().await?,
+            ..Registered::default()
+        })
     }
 }
 
@@ -164,7 +171,11 @@ pub trait ReclaimJobs: Send + Sync {
 
     /// Reclaims up to [`BATCH_MAX`](crate::BATCH_MAX) leases of a lost session. Records a crash for each job, and returns the job to its
     /// position in its lane or makes it a dead letter. The caller must have verified that the session is lost.
-    async fn reclaim(&self, leases: &[LeaseSeen], dead: Retention) -> Result<Reclaimed, StoreError> {
+    async fn reclaim(
+        &self,
+        leases: &[LeaseSeen],
+        dead: Retention,
+    ) -> Result<Reclaimed, StoreError> {
         self.reclaim_silent(leases, None, dead).await
     }
 

@@ -49,9 +49,20 @@ struct Bench {
 }
 
 /// Runs `bench`.
-pub fn run(context: &mut Context, args: &BenchArgs, config: Option<&str>) -> Result<ExitCode, CliError> {
-    let Done { plan, facts, concurrency, measured, ended } =
-        measure(context, config, async |context| Plan::new(context, args).await)?;
+pub fn run(
+    context: &mut Context,
+    args: &BenchArgs,
+    config: Option<&str>,
+) -> Result<ExitCode, CliError> {
+    let Done {
+        plan,
+        facts,
+        concurrency,
+        measured,
+        ended,
+    } = measure(context, config, async |context| {
+        Plan::new(context, args).await
+    })?;
     // Prints the finished parts even if a later one failed or was interrupted.
     if !measured.is_empty() {
         let settings = report::Settings::new(&plan, concurrency);
@@ -69,7 +80,10 @@ pub(crate) fn cost(
 ) -> Result<Measurement, CliError> {
     let done = measure(context, config, async |_| Plan::of_cost(sizes, per_second))?;
     done.ended?;
-    done.measured.into_iter().next().ok_or_else(|| CliError::failed("nothing was measured"))
+    done.measured
+        .into_iter()
+        .next()
+        .ok_or_else(|| CliError::failed("nothing was measured"))
 }
 
 /// The result of a run of the benchmark.
@@ -101,7 +115,13 @@ fn measure(
         };
         let bar = progress(&plan);
         let config = config.map(PathBuf::from);
-        let bench = Bench { plan, site, bar, config, rate: Cell::new(None) };
+        let bench = Bench {
+            plan,
+            site,
+            bar,
+            config,
+            rate: Cell::new(None),
+        };
         let mut measured = Vec::new();
         let ended = tokio::select! {
             ended = bench.all(&mut measured) => ended,
@@ -117,7 +137,13 @@ fn measure(
             }
             (ended, cleared) => ended.and(cleared),
         };
-        Ok(Done { plan, facts, concurrency, measured, ended })
+        Ok(Done {
+            plan,
+            facts,
+            concurrency,
+            measured,
+            ended,
+        })
     });
     runtime.shutdown_background();
     done
@@ -129,7 +155,11 @@ fn code(measured: &[Measurement]) -> ExitCode {
     let found = measured
         .iter()
         .filter(|measurement| measurement.part == Part::Duplicates)
-        .any(|measurement| wrong.iter().any(|name| measurement.max(name).is_some_and(|count| count > 0.0)));
+        .any(|measurement| {
+            wrong
+                .iter()
+                .any(|name| measurement.max(name).is_some_and(|count| count > 0.0))
+        });
     if found {
         note("error: jobs ran twice, or got lost");
         return ExitCode::Failed;
@@ -153,7 +183,8 @@ fn progress(plan: &Plan) -> ProgressBar {
 impl Bench {
     async fn all(&self, measured: &mut Vec<Measurement>) -> Result<(), CliError> {
         for (at, part) in self.plan.parts.iter().copied().enumerate() {
-            self.bar.set_position(at as u64 * u64::from(self.plan.rounds));
+            self.bar
+                .set_position(at as u64 * u64::from(self.plan.rounds));
             let rounds = match part {
                 Part::Throughput => throughput::run(self).await,
                 Part::Lateness => lateness::run(self).await,
@@ -175,7 +206,11 @@ impl Bench {
 
     /// Shows the current step beside the progress bar.
     fn say(&self, part: &'static str, round: u32, what: &str) {
-        self.bar.set_message(format!("{part}, round {} of {}: {what}", round + 1, self.plan.rounds));
+        self.bar.set_message(format!(
+            "{part}, round {} of {}: {what}",
+            round + 1,
+            self.plan.rounds
+        ));
     }
 
     /// Advances the progress bar by one round.
@@ -185,7 +220,11 @@ impl Bench {
 
     /// A load generator for the measured handler.
     fn load(&self) -> Load<'_> {
-        Load { plan: &self.plan, kind: &self.plan.handler.kind, named: false }
+        Load {
+            plan: &self.plan,
+            kind: &self.plan.handler.kind,
+            named: false,
+        }
     }
 
     /// The `--config` file, if any.

@@ -57,8 +57,12 @@ pub async fn run(context: &mut Context, command: &DatabaseCommand) -> Result<Exi
     let DatabaseCommand::Schema { name, table } = command;
     config::all_problems(&context.layers, &context.machine).or(())?;
     let dialect = dialect(context, name)?;
-    let settings =
-        context.layers.operator().databases.values().find(|settings| settings.name.as_str() == name);
+    let settings = context
+        .layers
+        .operator()
+        .databases
+        .values()
+        .find(|settings| settings.name.as_str() == name);
     let has_outbox = settings.is_some_and(|settings| settings.outbox.is_some());
     if dialect == Dialect::Mysql && settings.is_none_or(|settings| settings.time_zone.is_none()) {
         let (databases, mut caveat) = (Databases::default(), Some(UNKNOWN_ZONE.to_owned()));
@@ -68,7 +72,9 @@ pub async fn run(context: &mut Context, command: &DatabaseCommand) -> Result<Exi
             caveat = database.caveat();
         }
         databases.tidy();
-        caveat.into_iter().for_each(|caveat| note(&format!("warning: database {name}: {caveat}")));
+        caveat
+            .into_iter()
+            .for_each(|caveat| note(&format!("warning: database {name}: {caveat}")));
     }
     let sql = match table {
         Some(Table::Outbox) => outbox::schema(dialect).to_owned(),
@@ -77,7 +83,9 @@ pub async fn run(context: &mut Context, command: &DatabaseCommand) -> Result<Exi
         Some(Table::Receipts) | None => receipts::schema(dialect).to_owned(),
     };
     if context.out.json() {
-        context.out.value(&json!({"dialect": dialect.as_str(), "sql": sql}));
+        context
+            .out
+            .value(&json!({"dialect": dialect.as_str(), "sql": sql}));
     } else {
         context.out.bytes(sql.as_bytes());
     }
@@ -90,17 +98,35 @@ fn dialect(context: &Context, name: &str) -> Result<Dialect, CliError> {
     let databases = &context.layers.operator().databases;
     let valid = Name::new(name).ok();
     if let Some(settings) = valid.as_ref().and_then(|name| databases.get(name)) {
-        let wrong =
-            |why| CliError::usage(format!("databases.{name}.url: {why}; correct that, or name {OR_DIALECT}"));
-        return settings.address().map(|address| address.dialect()).map_err(wrong);
+        let wrong = |why| {
+            CliError::usage(format!(
+                "databases.{name}.url: {why}; correct that, or name {OR_DIALECT}"
+            ))
+        };
+        return settings
+            .address()
+            .map(|address| address.dialect())
+            .map_err(wrong);
     }
-    DIALECTS.iter().find(|(word, _)| *word == name).map(|(_, dialect)| *dialect).ok_or_else(|| {
-        let there: Vec<&str> = databases.keys().map(Name::as_str).collect();
-        let there = if there.is_empty() { "it has none".to_owned() } else { there.join(", ") };
-        // An invalid name is not quoted: it may be a URL with its password.
-        let got = if valid.is_some() { name } else { "another text" };
-        CliError::usage(format!(
-            "expected a database of the settings file ({there}) or {OR_DIALECT}, got {got}"
-        ))
-    })
+    DIALECTS
+        .iter()
+        .find(|(word, _)| *word == name)
+        .map(|(_, dialect)| *dialect)
+        .ok_or_else(|| {
+            let there: Vec<&str> = databases.keys().map(Name::as_str).collect();
+            let there = if there.is_empty() {
+                "it has none".to_owned()
+            } else {
+                there.join(", ")
+            };
+            // An invalid name is not quoted: it may be a URL with its password.
+            let got = if valid.is_some() {
+                name
+            } else {
+                "another text"
+            };
+            CliError::usage(format!(
+                "expected a database of the settings file ({there}) or {OR_DIALECT}, got {got}"
+            ))
+        })
 }

@@ -119,7 +119,9 @@ fn within_ms(text: &str) -> Result<u64, String> {
 pub async fn run(context: &mut Context, args: &DeployArgs) -> Result<ExitCode, CliError> {
     match (&args.command, &args.set.dir) {
         (None, Some(dir)) => deploy(context, dir, &args.set).await?,
-        (Some(command), _) if args.set == SetArgs::default() => run_command(context, command).await?,
+        (Some(command), _) if args.set == SetArgs::default() => {
+            run_command(context, command).await?
+        }
         _ => {
             return Err(CliError::usage(
                 "expected list, promote, abort, rollback or key before its options: for a directory with such a name, write ./NAME",
@@ -132,16 +134,25 @@ pub async fn run(context: &mut Context, args: &DeployArgs) -> Result<ExitCode, C
 async fn run_command(context: &mut Context, command: &DeployCommand) -> Result<(), CliError> {
     match command {
         DeployCommand::List(target) => {
-            let listing = Steps::new(context, target.url.as_deref(), false)?.list().await?;
+            let listing = Steps::new(context, target.url.as_deref(), false)?
+                .list()
+                .await?;
             answers::print_list(&mut context.out, &listing);
         }
-        DeployCommand::Promote(switch) => {
-            switch.make(context, Change::Promote {}).await?.print(&mut context.out)
-        }
-        DeployCommand::Abort(switch) => switch.make(context, Change::Abort {}).await?.print(&mut context.out),
+        DeployCommand::Promote(switch) => switch
+            .make(context, Change::Promote {})
+            .await?
+            .print(&mut context.out),
+        DeployCommand::Abort(switch) => switch
+            .make(context, Change::Abort {})
+            .await?
+            .print(&mut context.out),
         DeployCommand::Rollback { to, from, switch } => {
             let steps = Steps::new(context, switch.target.url.as_deref(), false)?;
-            let order = Order { from: *from, ..switch.order(Begin::new(Change::Rollback { to: *to })?) };
+            let order = Order {
+                from: *from,
+                ..switch.order(Begin::new(Change::Rollback { to: *to })?)
+            };
             drive(context, &steps, order).await?.print(&mut context.out);
         }
         DeployCommand::Key { file } => key::create(&mut context.out, file)?,
@@ -155,14 +166,19 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
     let upload = Upload::read(dir)?;
     let mut alone = upload.contents();
     // Such a candidate gets its database from the manifest of the stable version.
-    alone.modules.retain(|it| !(is_trial && it.format == Format::Sql && it.manifest.is_none()));
+    alone
+        .modules
+        .retain(|it| !(is_trial && it.format == Format::Sql && it.manifest.is_none()));
     let problems = release::check(&alone);
     if !problems.is_empty() {
         return Err(CliError::usage(problems.join("\n")));
     }
     let (index, signature) = (upload.index.clone(), key.map(|key| key.sign(&upload.id)));
-    let change =
-        if is_trial { Change::Candidate { index, signature } } else { Change::Deploy { index, signature } };
+    let change = if is_trial {
+        Change::Candidate { index, signature }
+    } else {
+        Change::Deploy { index, signature }
+    };
     // A missing default store most likely means that --url or --store was forgotten.
     let may_create = !is_trial && !args.review.dry_run && context.layers.find("store").is_some();
     let steps = Steps::new(context, args.switch.target.url.as_deref(), may_create)?;
@@ -172,15 +188,29 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
         dry_run: args.review.dry_run,
         ..Begin::new(change)?
     };
-    let canaries = upload.set.modules.keys().filter_map(|name| Some((name.clone(), args.canary?))).collect();
-    let order = Order { upload: Some(&upload), review: args.review, canaries, ..args.switch.order(request) };
+    let canaries = upload
+        .set
+        .modules
+        .keys()
+        .filter_map(|name| Some((name.clone(), args.canary?)))
+        .collect();
+    let order = Order {
+        upload: Some(&upload),
+        review: args.review,
+        canaries,
+        ..args.switch.order(request)
+    };
     drive(context, &steps, order).await?.print(&mut context.out);
     if is_trial && !args.review.dry_run {
         let jobs = match args.canary {
             Some(percent) => format!("{percent} % of their jobs"),
-            None => "jobs from the ramp in their manifest, or from `hourhand handler canary`".to_owned(),
+            None => {
+                "jobs from the ramp in their manifest, or from `hourhand handler canary`".to_owned()
+            }
         };
-        note(&format!("note: the changed modules get {jobs}. Next: `hourhand deploy promote` or `abort`"));
+        note(&format!(
+            "note: the changed modules get {jobs}. Next: `hourhand deploy promote` or `abort`"
+        ));
     }
     Ok(())
 }

@@ -51,8 +51,14 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The store of `dev`: from `--store`, from `HOURHAND_DEV_STORE`, or its own file. It ignores the store that a variable or
 /// the settings file configures for all commands, so that real jobs never run on handlers in development.
 pub fn store(flag: Option<&String>) -> String {
-    let variable = || std::env::var(STORE_VARIABLE).ok().filter(|url| !url.is_empty());
-    flag.cloned().or_else(variable).unwrap_or_else(|| format!("sqlite://{FOLDER}/dev.db"))
+    let variable = || {
+        std::env::var(STORE_VARIABLE)
+            .ok()
+            .filter(|url| !url.is_empty())
+    };
+    flag.cloned()
+        .or_else(variable)
+        .unwrap_or_else(|| format!("sqlite://{FOLDER}/dev.db"))
 }
 
 /// Runs `dev` until SIGTERM or SIGINT.
@@ -62,7 +68,14 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
     let projects = projects(&args.dirs, &settings.handlers)?;
     let (handlers, lock) = make_folder(folder)
         .map_err(|error| CliError::failed(format!("cannot make {}: {error}", folder.display())))?;
-    settings.use_directory(if projects.is_empty() { &settings.handlers } else { &handlers }.clone());
+    settings.use_directory(
+        if projects.is_empty() {
+            &settings.handlers
+        } else {
+            &handlers
+        }
+        .clone(),
+    );
     // Ctrl-C should end `dev` quickly, even while a job runs.
     settings.grace = settings.grace.min(GRACE);
     // `dev` installs module and manifest together, so a short wait is enough.
@@ -73,15 +86,24 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
     // Alerts and the usual port are for unattended runners.
     settings.alerts.after = None;
     settings.http.address = settings.http.address.map(|_| ANY_PORT);
-    let certificate =
-        settings.http.tls.as_ref().map(Certificate::load).transpose().map_err(CliError::usage)?;
+    let certificate = settings
+        .http
+        .tls
+        .as_ref()
+        .map(Certificate::load)
+        .transpose()
+        .map_err(CliError::usage)?;
 
     let (news, heard) = mpsc::channel();
     let (stop, said) = (BuildStop::default(), Said::default());
     let installed = HandlersFolder::new(handlers, lock, projects.len());
     let events = Arc::new(Reporter(news.clone()));
-    let runner = Runner::new(settings.clone()).with_events(Some(events)).tracing();
-    let runner = runner.draining_outboxes(drains).yielding_outboxes(!args.take_outbox);
+    let runner = Runner::new(settings.clone())
+        .with_events(Some(events))
+        .tracing();
+    let runner = runner
+        .draining_outboxes(drains)
+        .yielding_outboxes(!args.take_outbox);
     let status = runner.status();
     let _beside = beside(status, settings, certificate, true)?;
     let runner = runner.start();
@@ -117,7 +139,9 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
     while let Ok(news) = heard.try_recv() {
         screen.show(news);
     }
-    let end = runner.join().map_err(|_| CliError::failed("the runner panicked"))?;
+    let end = runner
+        .join()
+        .map_err(|_| CliError::failed("the runner panicked"))?;
     joined.map_err(|_| CliError::failed("the thread that builds panicked"))?;
     code_of(end)
 }
@@ -126,15 +150,18 @@ fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<std::thread::JoinHandle<T>, CliError> {
-    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(body);
+    let thread = std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(body);
     thread.map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))
 }
 
 /// None in an application, whose `handlers` directory serves as it is. The application's own build makes no handler.
 fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, CliError> {
     let here = [PathBuf::from(".")];
-    let is_application =
-        Path::new(VARIABLES).exists() || is_webhook(Path::new(MANIFEST)) || Project::find(&here[0]).is_none();
+    let is_application = Path::new(VARIABLES).exists()
+        || is_webhook(Path::new(MANIFEST))
+        || Project::find(&here[0]).is_none();
     if dirs.is_empty() && is_application && Project::find(handlers).is_some() {
         return Ok(Vec::new());
     }
@@ -168,20 +195,45 @@ fn make_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
 /// Prints usage hints to stderr.
 fn introduce(projects: &[Project], settings: &RunSettings, drains: bool) {
     let names: Vec<String> = projects.iter().map(Project::name).collect();
-    let names = if names.is_empty() { settings.handlers.display().to_string() } else { names.join(", ") };
+    let names = if names.is_empty() {
+        settings.handlers.display().to_string()
+    } else {
+        names.join(", ")
+    };
     note(&format!("working on {names}; Ctrl-C ends it"));
-    for database in settings.operator.databases.values().filter(|database| database.outbox.is_some()) {
-        let verb = if drains { "draining" } else { "without --take-outbox, dev doesn't drain" };
-        note(&format!("{verb} the outbox table of the database {}", database.name));
+    for database in settings
+        .operator
+        .databases
+        .values()
+        .filter(|database| database.outbox.is_some())
+    {
+        let verb = if drains {
+            "draining"
+        } else {
+            "without --take-outbox, dev doesn't drain"
+        };
+        note(&format!(
+            "{verb} the outbox table of the database {}",
+            database.name
+        ));
     }
     note("to enqueue a job, type KIND PAYLOAD here, or in another terminal:");
-    note(&format!("  hourhand enqueue KIND PAYLOAD {}", store_flags(&settings.store)));
+    note(&format!(
+        "  hourhand enqueue KIND PAYLOAD {}",
+        store_flags(&settings.store)
+    ));
 }
 
 /// Reports the runner's handlers and enqueues typed jobs, until the runner has ended.
-fn accompany(mut runner: RunnerHandle, news: &Sender<News>, source: String) -> anyhow::Result<RunnerEnd> {
+fn accompany(
+    mut runner: RunnerHandle,
+    news: &Sender<News>,
+    source: String,
+) -> anyhow::Result<RunnerEnd> {
     if let Some(parts) = runner.wait_ready() {
-        parts.io.spawn(report_handlers(parts.registry.clone(), news.clone()));
+        parts
+            .io
+            .spawn(report_handlers(parts.registry.clone(), news.clone()));
         let reader = std::thread::Builder::new().name("dev-typed".to_owned());
         let of_reader = news.clone();
         if let Err(error) = reader.spawn(move || typed::run(&parts, &source, &of_reader)) {
@@ -202,11 +254,20 @@ async fn report_handlers(registry: hourhand_handlers::Registry, news: Sender<New
 }
 
 fn served(snapshot: &Snapshot) -> Vec<Served> {
-    let current = snapshot.files.iter().filter(|file| matches!(file.status, Status::Active | Status::Broken));
+    let current = snapshot
+        .files
+        .iter()
+        .filter(|file| matches!(file.status, Status::Active | Status::Broken));
     current
         .map(|file| Served {
             kind: file.kind.clone(),
-            handler: file.sha256.as_deref().unwrap_or_default().chars().take(12).collect(),
+            handler: file
+                .sha256
+                .as_deref()
+                .unwrap_or_default()
+                .chars()
+                .take(12)
+                .collect(),
             error: file.error.clone(),
         })
         .collect()

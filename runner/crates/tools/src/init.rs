@@ -41,7 +41,11 @@ pub struct InitArgs {
 
 /// Runs `init` in the working directory.
 pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError> {
-    let mut files = if args.client_only { Vec::new() } else { settings(args)? };
+    let mut files = if args.client_only {
+        Vec::new()
+    } else {
+        settings(args)?
+    };
     files.extend(vendored(args.lang));
     if args.client_only && fs::symlink_metadata(DIRECTORY).is_ok() {
         replace_package(args.lang, &files)?;
@@ -53,7 +57,10 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError>
             );
         }
         files.retain(|(path, text)| !fs::read(path).is_ok_and(|there| there == text.as_bytes()));
-        if let Some((path, _)) = files.iter().find(|(path, _)| fs::symlink_metadata(path).is_ok()) {
+        if let Some((path, _)) = files
+            .iter()
+            .find(|(path, _)| fs::symlink_metadata(path).is_ok())
+        {
             return Err(CliError::conflict(format!(
                 "{path} exists, so nothing was written: move it away, or refresh only the package with --client-only"
             )));
@@ -64,24 +71,41 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError>
         }
         new.keep();
     }
-    let mut written: Vec<&str> =
-        files.iter().map(|(path, _)| if path.starts_with(DIRECTORY) { DIRECTORY } else { path }).collect();
+    let mut written: Vec<&str> = files
+        .iter()
+        .map(|(path, _)| {
+            if path.starts_with(DIRECTORY) {
+                DIRECTORY
+            } else {
+                path
+            }
+        })
+        .collect();
     written.dedup();
     if context.out.json() {
-        context.out.value(&json!({"files": written, "next": next_steps(args)}));
+        context
+            .out
+            .value(&json!({"files": written, "next": next_steps(args)}));
     } else {
         written.iter().for_each(|path| context.out.line(path));
         context.out.flush();
         note("next:");
-        next_steps(args).iter().for_each(|step| note(&format!("  {step}")));
+        next_steps(args)
+            .iter()
+            .for_each(|step| note(&format!("  {step}")));
     }
     Ok(ExitCode::Done)
 }
 
 /// Whether only the variables are missing. The other files may have been edited.
 fn is_fresh_clone() -> bool {
-    ["hourhand.toml", DIRECTORY, VARIABLES].map(|path| Path::new(path).exists()) == [true, true, false]
-        && fs::read_dir("handlers").into_iter().flatten().flatten().any(|file| is_webhook(&file.path()))
+    ["hourhand.toml", DIRECTORY, VARIABLES].map(|path| Path::new(path).exists())
+        == [true, true, false]
+        && fs::read_dir("handlers")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|file| is_webhook(&file.path()))
 }
 
 /// The paths and texts of all files but the package's.
@@ -90,27 +114,43 @@ fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, CliError> {
         patterns::parse(kind, true).map_err(|why| CliError::usage(format!("--kinds: {why}")))?;
     }
     let mut key = [0; 32];
-    getrandom::fill(&mut key).map_err(|error| CliError::failed(format!("cannot make a secret: {error}")))?;
-    let mut variables = format!("export HOURHAND_WEBHOOK_SECRET=whsec_{}\n", BASE64_STANDARD.encode(key));
+    getrandom::fill(&mut key)
+        .map_err(|error| CliError::failed(format!("cannot make a secret: {error}")))?;
+    let mut variables = format!(
+        "export HOURHAND_WEBHOOK_SECRET=whsec_{}\n",
+        BASE64_STANDARD.encode(key)
+    );
     variables += "export HOURHAND_WEBHOOK_URL=http://127.0.0.1:7677\n";
     let mut settings = include_str!("../templates/init/hourhand.toml.txt").to_owned();
     if let Some(url) = args.database.as_deref().map(str::trim) {
         Address::parse(url).map_err(|why| CliError::usage(format!("--database: {why}")))?;
-        variables += &format!("export HOURHAND_DATABASE_URL='{}'\n", url.replace('\'', r"'\''"));
+        variables += &format!(
+            "export HOURHAND_DATABASE_URL='{}'\n",
+            url.replace('\'', r"'\''")
+        );
         settings += include_str!("../templates/init/database.toml.txt");
     }
     let filled = |text: &str| text.replace("{{kinds}}", &format!("{:?}", args.kinds));
     Ok(vec![
         ("hourhand.toml".to_owned(), filled(&settings)),
-        (MANIFEST.to_owned(), filled(include_str!("../templates/init/app.toml.txt"))),
+        (
+            MANIFEST.to_owned(),
+            filled(include_str!("../templates/init/app.toml.txt")),
+        ),
         (VARIABLES.to_owned(), variables),
     ])
 }
 
 /// Swaps the whole directory, so that no module of an older version stays.
 fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), CliError> {
-    let mark = if lang == Lang::Python { "pyproject.toml" } else { "package.json" };
-    if !fs::read_to_string(Path::new(DIRECTORY).join(mark)).is_ok_and(|text| text.contains("\"hourhand\"")) {
+    let mark = if lang == Lang::Python {
+        "pyproject.toml"
+    } else {
+        "package.json"
+    };
+    if !fs::read_to_string(Path::new(DIRECTORY).join(mark))
+        .is_ok_and(|text| text.contains("\"hourhand\""))
+    {
         return Err(CliError::conflict(format!(
             "{DIRECTORY}: expected the package hourhand with its {mark}, got other files: check --lang, or move them away"
         )));
@@ -119,18 +159,33 @@ fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), CliErro
     NewFiles::write(staged.path(), files)?.keep();
     let (old, new) = (staged.path().join("old"), staged.path().join(DIRECTORY));
     fs::rename(DIRECTORY, &old)
-        .and_then(|()| fs::rename(new, DIRECTORY).inspect_err(|_| drop(fs::rename(&old, DIRECTORY))))
+        .and_then(|()| {
+            fs::rename(new, DIRECTORY).inspect_err(|_| drop(fs::rename(&old, DIRECTORY)))
+        })
         .map_err(|error| cannot_write(DIRECTORY, &error))
 }
 
 fn ignore_local_files() -> io::Result<()> {
     let before = fs::read(".gitignore").unwrap_or_default();
-    if String::from_utf8_lossy(&before).lines().any(|line| line == VARIABLES) {
+    if String::from_utf8_lossy(&before)
+        .lines()
+        .any(|line| line == VARIABLES)
+    {
         return Ok(());
     }
-    let gap = if before.last().is_some_and(|last| *last != b'\n') { "\n" } else { "" };
-    let mut file = File::options().append(true).create(true).open(".gitignore")?;
-    writeln!(file, "{gap}{VARIABLES}\nhourhand.db*\n.hourhand/\n*-outbox-lock")
+    let gap = if before.last().is_some_and(|last| *last != b'\n') {
+        "\n"
+    } else {
+        ""
+    };
+    let mut file = File::options()
+        .append(true)
+        .create(true)
+        .open(".gitignore")?;
+    writeln!(
+        file,
+        "{gap}{VARIABLES}\nhourhand.db*\n.hourhand/\n*-outbox-lock"
+    )
 }
 
 fn next_steps(args: &InitArgs) -> Vec<&'static str> {
@@ -146,9 +201,16 @@ fn next_steps(args: &InitArgs) -> Vec<&'static str> {
     };
     let mut steps = vec![install];
     if !args.client_only {
-        let table = "hourhand database schema app --table outbox   # prints the SQL for your migrations";
+        let table =
+            "hourhand database schema app --table outbox   # prints the SQL for your migrations";
         steps.push(". ./hourhand.env   # in each terminal");
-        steps.extend(args.database.as_ref().map(|_| table).into_iter().chain([serve, "hourhand run"]));
+        steps.extend(
+            args.database
+                .as_ref()
+                .map(|_| table)
+                .into_iter()
+                .chain([serve, "hourhand run"]),
+        );
     }
     steps
 }

@@ -57,7 +57,10 @@ pub struct PlanArgs {
 }
 
 fn factor(text: &str) -> Result<f64, String> {
-    let number = text.parse().ok().filter(|number| (1.0..=1_000.0).contains(number));
+    let number = text
+        .parse()
+        .ok()
+        .filter(|number| (1.0..=1_000.0).contains(number));
     number.ok_or_else(|| format!("expected a number from 1 to 1000, got {text:?}"))
 }
 
@@ -70,7 +73,11 @@ struct Answer<'a> {
 }
 
 /// Measures the cost of a job, and prints what the load needs.
-pub fn run(context: &mut Context, args: &PlanArgs, config: Option<&str>) -> Result<ExitCode, CliError> {
+pub fn run(
+    context: &mut Context,
+    args: &PlanArgs,
+    config: Option<&str>,
+) -> Result<ExitCode, CliError> {
     let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
     let (finished, dead) = (settings.retention.finished, settings.retention.dead);
     let is_forever = |kept: Retention| kept.age_ms.or(kept.count).or(kept.bytes).is_none();
@@ -107,7 +114,11 @@ pub fn run(context: &mut Context, args: &PlanArgs, config: Option<&str>) -> Resu
         run_ms: args.run_time.max(args.run_cpu),
         run_cpu_ms: args.run_cpu,
     };
-    let sizes = Sizes { payload: args.payload, log: args.log_bytes, journal: args.journal_bytes };
+    let sizes = Sizes {
+        payload: args.payload,
+        log: args.log_bytes,
+        journal: args.journal_bytes,
+    };
     let measured = bench::cost(context, sizes, load.peak_per_second(), config)?;
     let costs = costs(&measured);
     let set = Setting {
@@ -120,12 +131,20 @@ pub fn run(context: &mut Context, args: &PlanArgs, config: Option<&str>) -> Resu
     };
     let needs = needs(&load, &costs, &set);
     if context.out.json() {
-        context.out.value(&Answer { load: &load, costs: &costs, needs: &needs });
+        context.out.value(&Answer {
+            load: &load,
+            costs: &costs,
+            needs: &needs,
+        });
         return Ok(ExitCode::Done);
     }
     let mut table = Table::new(&["what", "needed", "because"]);
     for need in &needs {
-        table.row([bench::words(need.name), bench::shown(need.name, need.value), need.because.clone()]);
+        table.row([
+            bench::words(need.name),
+            bench::shown(need.name, need.value),
+            need.because.clone(),
+        ]);
     }
     table.print(&mut context.out, "");
     if cfg!(debug_assertions) {

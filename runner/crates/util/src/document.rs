@@ -49,7 +49,12 @@ pub struct Keys<'a> {
 impl<'a> Document<'a> {
     /// `shown` is the name of the file in messages.
     pub fn new(shown: &'a str, text: &'a str) -> Self {
-        Self { shown, text, line_ends: OnceCell::new(), problems: RefCell::default() }
+        Self {
+            shown,
+            text,
+            line_ends: OnceCell::new(),
+            problems: RefCell::default(),
+        }
     }
 
     /// Parses the file.
@@ -64,15 +69,25 @@ impl<'a> Document<'a> {
             return Err(Problems::one(format!("{shown}:{line}: {message}")));
         }
         // The library's own message quotes the line, which may contain a password.
-        DeTable::parse(text).map(Spanned::into_inner).map_err(|error| {
-            let at = error.span().map_or(0, |span| span.start);
-            let (line, pasted) = (line_of(at), pasted_at(text, at));
-            Problems::one(format!("{shown}:{line}: not valid TOML: {}{pasted}", error.message()))
-        })
+        DeTable::parse(text)
+            .map(Spanned::into_inner)
+            .map_err(|error| {
+                let at = error.span().map_or(0, |span| span.start);
+                let (line, pasted) = (line_of(at), pasted_at(text, at));
+                Problems::one(format!(
+                    "{shown}:{line}: not valid TOML: {}{pasted}",
+                    error.message()
+                ))
+            })
     }
 
     pub fn keys(&'a self, table: &'a DeTable<'a>) -> Keys<'a> {
-        Keys { document: self, path: String::new(), table, known: RefCell::default() }
+        Keys {
+            document: self,
+            path: String::new(),
+            table,
+            known: RefCell::default(),
+        }
     }
 
     /// Wraps a value that is not read through [`Self::keys`].
@@ -82,7 +97,12 @@ impl<'a> Document<'a> {
         key: &Spanned<DeString<'_>>,
         value: &'a Spanned<DeValue<'a>>,
     ) -> Item<'a> {
-        Item { document: self, path, at: key.span().start, value: value.get_ref() }
+        Item {
+            document: self,
+            path,
+            at: key.span().start,
+            value: value.get_ref(),
+        }
     }
 
     /// The errors, in the order of the file.
@@ -108,13 +128,20 @@ impl<'a> Document<'a> {
 
     fn note(&self, at: usize, message: &str) {
         if !self.is_full() {
-            let message = format!("{}:{}: {}", self.shown, self.line_of(at), cut_short(message));
+            let message = format!(
+                "{}:{}: {}",
+                self.shown,
+                self.line_of(at),
+                cut_short(message)
+            );
             self.problems.borrow_mut().push((at, message));
         }
     }
 
     fn line_of(&self, at: usize) -> usize {
-        let ends = self.line_ends.get_or_init(|| self.text.match_indices('\n').map(|(at, _)| at).collect());
+        let ends = self
+            .line_ends
+            .get_or_init(|| self.text.match_indices('\n').map(|(at, _)| at).collect());
         ends.partition_point(|end| *end < at) + 1
     }
 }
@@ -140,23 +167,43 @@ impl<'a> Keys<'a> {
     }
 
     /// Reads the value of an optional key. `read` reports errors in it.
-    pub fn take<T>(&self, key: &'static str, read: impl FnOnce(Item<'_>) -> Option<T>) -> Option<T> {
+    pub fn take<T>(
+        &self,
+        key: &'static str,
+        read: impl FnOnce(Item<'_>) -> Option<T>,
+    ) -> Option<T> {
         let (path, value, at) = self.item(key)?;
-        read(Item { document: self.document, path: &path, at, value: value.get_ref() })
+        read(Item {
+            document: self.document,
+            path: &path,
+            at,
+            value: value.get_ref(),
+        })
     }
 
     /// Reads all entries of a table whose keys are names. `read` reports errors in an entry.
     pub fn each<T>(self, mut read: impl FnMut(&str, Item<'_>) -> Option<T>) -> Vec<T> {
         if self.table.len() > ENTRIES_MAX {
             // Report the error at the first key, because the table itself may have no line.
-            let at = self.table.keys().map(|key| key.span().start).min().unwrap_or(0);
-            self.document.report(at, &self.path, &too_many(self.table.len()));
+            let at = self
+                .table
+                .keys()
+                .map(|key| key.span().start)
+                .min()
+                .unwrap_or(0);
+            self.document
+                .report(at, &self.path, &too_many(self.table.len()));
             return Vec::new();
         }
         let entries = self.table.iter().filter_map(|(key, value)| {
             let path = self.path_of(key.get_ref());
             let at = key.span().start;
-            let item = Item { document: self.document, path: &path, at, value: value.get_ref() };
+            let item = Item {
+                document: self.document,
+                path: &path,
+                at,
+                value: value.get_ref(),
+            };
             read(key.get_ref(), item)
         });
         entries.collect()
@@ -168,9 +215,14 @@ impl<'a> Keys<'a> {
         known.sort_unstable();
         known.dedup();
         let mut found = false;
-        for key in self.table.keys().filter(|key| !known.contains(&key.get_ref().as_ref())) {
+        for key in self
+            .table
+            .keys()
+            .filter(|key| !known.contains(&key.get_ref().as_ref()))
+        {
             let message = format!("unknown key: expected one of {}", known.join(", "));
-            self.document.report(key.span().start, &self.path_of(key.get_ref()), &message);
+            self.document
+                .report(key.span().start, &self.path_of(key.get_ref()), &message);
             found = true;
         }
         found
@@ -178,13 +230,20 @@ impl<'a> Keys<'a> {
 
     fn path_of(&self, key: &str) -> String {
         // Show the key as TOML does. A key that isn't bare may contain anything, so it is quoted.
-        let bare = !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b));
+        let bare = !key.is_empty()
+            && key
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b));
         let key = if bare {
             key.to_owned()
         } else {
             format!("{:?}", hourhand_core::outcome::capped(key.to_owned(), 100))
         };
-        if self.path.is_empty() { key } else { format!("{}.{key}", self.path) }
+        if self.path.is_empty() {
+            key
+        } else {
+            format!("{}.{key}", self.path)
+        }
     }
 }
 
@@ -237,7 +296,11 @@ impl<'a> Item<'a> {
     }
 
     /// A text that `parse` accepts. The message of `parse` may quote it.
-    pub fn parsed<T>(&self, what: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
+    pub fn parsed<T>(
+        &self,
+        what: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Option<T> {
         match parse(self.text(what)?) {
             Ok(value) => Some(value),
             Err(message) => self.wrong(&message),
@@ -259,9 +322,10 @@ impl<'a> Item<'a> {
     pub fn whole(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
         let what = format!("a whole number from {} to {}", bounds.start(), bounds.end());
         let (value, number) = match self.value {
-            DeValue::Integer(number) => {
-                (u64::from_str_radix(number.as_str(), number.radix()).ok(), number.to_string())
-            }
+            DeValue::Integer(number) => (
+                u64::from_str_radix(number.as_str(), number.radix()).ok(),
+                number.to_string(),
+            ),
             DeValue::Float(number) => (units::whole(number.as_str()).ok(), number.to_string()),
             DeValue::String(text) if units::whole(text).is_ok() => {
                 (units::whole(text).ok(), text.to_string())
@@ -286,13 +350,17 @@ impl<'a> Item<'a> {
         let (value, shown) = match self.value {
             DeValue::Float(number) => (number.as_str().parse::<f64>().ok(), number.to_string()),
             DeValue::Integer(number) => (
-                i64::from_str_radix(number.as_str(), number.radix()).ok().map(|n| n as f64),
+                i64::from_str_radix(number.as_str(), number.radix())
+                    .ok()
+                    .map(|n| n as f64),
                 number.to_string(),
             ),
             DeValue::String(text) => {
                 let digits = text.strip_suffix('%').map(str::trim);
                 (
-                    digits.and_then(|d| d.parse::<u32>().ok()).map(|n| f64::from(n) / 100.0),
+                    digits
+                        .and_then(|d| d.parse::<u32>().ok())
+                        .map(|n| f64::from(n) / 100.0),
                     format!("{text:?}"),
                 )
             }
@@ -305,11 +373,21 @@ impl<'a> Item<'a> {
     }
 
     pub fn duration_ms(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
-        self.within(&bounds, "a duration such as \"3s\"", units::duration_ms, units_of_ms)
+        self.within(
+            &bounds,
+            "a duration such as \"3s\"",
+            units::duration_ms,
+            units_of_ms,
+        )
     }
 
     pub fn size_bytes(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
-        self.within(&bounds, "a size such as \"64MiB\"", units::size_bytes, units_of_bytes)
+        self.within(
+            &bounds,
+            "a size such as \"64MiB\"",
+            units::size_bytes,
+            units_of_bytes,
+        )
     }
 
     fn within(
@@ -342,8 +420,14 @@ impl<'a> Item<'a> {
     }
 
     /// A list. `read` reports errors in an item, each at its own line.
-    pub fn list<T>(&self, what: &str, mut read: impl FnMut(Item<'_>) -> Option<T>) -> Option<Vec<T>> {
-        let DeValue::Array(items) = self.value else { return self.expected(what) };
+    pub fn list<T>(
+        &self,
+        what: &str,
+        mut read: impl FnMut(Item<'_>) -> Option<T>,
+    ) -> Option<Vec<T>> {
+        let DeValue::Array(items) = self.value else {
+            return self.expected(what);
+        };
         if items.len() > ENTRIES_MAX {
             return self.wrong(&too_many(items.len()));
         }
@@ -363,7 +447,12 @@ impl<'a> Item<'a> {
         match self.value {
             DeValue::Table(table) => {
                 let path = self.path.to_owned();
-                Some(Keys { document: self.document, path, table, known: RefCell::default() })
+                Some(Keys {
+                    document: self.document,
+                    path,
+                    table,
+                    known: RefCell::default(),
+                })
             }
             _ => self.expected(what),
         }
@@ -375,7 +464,12 @@ fn too_many(entries: usize) -> String {
 }
 
 pub fn units_of_ms(ms: u64) -> String {
-    for (unit, name) in [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")] {
+    for (unit, name) in [
+        (86_400_000, "d"),
+        (3_600_000, "h"),
+        (60_000, "m"),
+        (1_000, "s"),
+    ] {
         if ms >= unit && ms.is_multiple_of(unit) {
             return format!("{}{name}", ms / unit);
         }

@@ -27,7 +27,11 @@ pub fn read_open(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
     }
     let mut bytes = Vec::with_capacity(size as usize);
     file.take(bytes_max + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > bytes_max { too_large("more") } else { Ok(bytes) }
+    if bytes.len() as u64 > bytes_max {
+        too_large("more")
+    } else {
+        Ok(bytes)
+    }
 }
 
 /// Whether a process of this machine has the file open for writing. `None` if that can't be seen: it needs Linux, and a
@@ -38,7 +42,11 @@ pub fn is_open_for_writing(path: &Path) -> Option<bool> {
         use std::os::fd::AsRawFd;
         use std::os::unix::fs::OpenOptionsExt;
         const F_SETSIG: libc::c_int = 10;
-        let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).ok()?;
+        let file = File::options()
+            .read(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open(path)
+            .ok()?;
         // A lease for reading is refused while there is a writer. It ends with `file`. A writer that comes before that
         // sends a signal: SIGURG is ignored, while the default would end this process.
         // SAFETY: the descriptor is open, and both calls take a number.
@@ -63,7 +71,13 @@ mod tests {
         std::fs::write(&file, "four").unwrap();
         let message = |path: &Path| read(path, 3).unwrap_err().to_string();
         assert_eq!(read(file.path(), 4).unwrap(), b"four");
-        assert_eq!(message(file.path()), "too large: expected at most 3 bytes, got 4");
-        assert_eq!(message(Path::new("/dev/zero")), "too large: expected at most 3 bytes, got more");
+        assert_eq!(
+            message(file.path()),
+            "too large: expected at most 3 bytes, got 4"
+        );
+        assert_eq!(
+            message(Path::new("/dev/zero")),
+            "too large: expected at most 3 bytes, got more"
+        );
     }
 }

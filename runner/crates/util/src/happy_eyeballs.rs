@@ -30,7 +30,8 @@ pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
             return Err(failure);
         }
         let ended = poll_fn(|cx| {
-            let mut polled = (0..open.len()).map(|at| open[at].as_mut().poll(cx).map(|end| (at, end)));
+            let mut polled =
+                (0..open.len()).map(|at| open[at].as_mut().poll(cx).map(|end| (at, end)));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
         });
         match tokio::time::timeout(head_start, ended).await {
@@ -42,9 +43,14 @@ pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
 }
 
 fn interleaved(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let (first, other): (Vec<_>, Vec<_>) =
-        addresses.iter().partition(|it| it.is_ipv6() == addresses[0].is_ipv6());
-    (0..addresses.len()).flat_map(|at| [first.get(at), other.get(at)]).flatten().copied().collect()
+    let (first, other): (Vec<_>, Vec<_>) = addresses
+        .iter()
+        .partition(|it| it.is_ipv6() == addresses[0].is_ipv6());
+    (0..addresses.len())
+        .flat_map(|at| [first.get(at), other.get(at)])
+        .flatten()
+        .copied()
+        .collect()
 }
 
 #[cfg(test)]
@@ -57,7 +63,9 @@ mod tests {
     /// IPv6 addresses with the ports 1 to 10, then IPv4 addresses with 11 and 12. No test connects to them.
     fn addresses() -> Vec<SocketAddr> {
         let host = |port| if port <= 10 { "[::1]" } else { "127.0.0.1" };
-        (1..=12).map(|port| format!("{}:{port}", host(port)).parse().unwrap()).collect()
+        (1..=12)
+            .map(|port| format!("{}:{port}", host(port)).parse().unwrap())
+            .collect()
     }
 
     #[tokio::test]
@@ -82,6 +90,9 @@ mod tests {
             }
             Ok::<_, ()>(Rc::strong_count(&socket) - 1)
         };
-        assert_eq!(first(addresses(), Duration::from_millis(1), connect).await, Ok(OPEN_MAX));
+        assert_eq!(
+            first(addresses(), Duration::from_millis(1), connect).await,
+            Ok(OPEN_MAX)
+        );
     }
 }

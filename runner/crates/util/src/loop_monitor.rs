@@ -63,15 +63,27 @@ pub enum Fault {
 impl LoopMonitor {
     /// Adds a loop.
     pub fn enter(&self, name: &'static str) -> MonitoredLoop {
-        let entry =
-            Arc::new(Loop { name, steps: 0.into(), state: AtomicU8::new(GOING), fault: AtomicU8::new(0) });
+        let entry = Arc::new(Loop {
+            name,
+            steps: 0.into(),
+            state: AtomicU8::new(GOING),
+            fault: AtomicU8::new(0),
+        });
         self.0.loops.lock().push(Arc::clone(&entry));
-        MonitoredLoop { list: self.clone(), entry }
+        MonitoredLoop {
+            list: self.clone(),
+            entry,
+        }
     }
 
     /// The name and current state of each loop.
     pub fn signs(&self) -> Vec<(&'static str, Sign)> {
-        self.0.loops.lock().iter().map(|entry| (entry.name, entry.sign())).collect()
+        self.0
+            .loops
+            .lock()
+            .iter()
+            .map(|entry| (entry.name, entry.sign()))
+            .collect()
     }
 
     /// Resolves when a loop has broken, with its name.
@@ -93,7 +105,13 @@ impl LoopMonitor {
     /// Makes a loop fail at its next step, for tests.
     #[doc(hidden)]
     pub fn inject(&self, name: &str, fault: Fault) {
-        for entry in self.0.loops.lock().iter().filter(|entry| entry.name == name) {
+        for entry in self
+            .0
+            .loops
+            .lock()
+            .iter()
+            .filter(|entry| entry.name == name)
+        {
             entry.fault.store(fault as u8, Relaxed);
         }
     }
@@ -119,7 +137,11 @@ impl Loop {
     #[cold]
     fn fail(&self) {
         let fault = self.fault.swap(0, Relaxed);
-        assert!(fault != Fault::Panic as u8, "the loop {} was made to fail", self.name);
+        assert!(
+            fault != Fault::Panic as u8,
+            "the loop {} was made to fail",
+            self.name
+        );
         if fault == Fault::Hang as u8 {
             loop {
                 std::thread::sleep(Duration::from_secs(1));
@@ -160,7 +182,11 @@ impl MonitoredLoop {
 
 impl Drop for MonitoredLoop {
     fn drop(&mut self) {
-        self.list.0.loops.lock().retain(|entry| !Arc::ptr_eq(entry, &self.entry));
+        self.list
+            .0
+            .loops
+            .lock()
+            .retain(|entry| !Arc::ptr_eq(entry, &self.entry));
         if std::thread::panicking() {
             self.list.0.broken.send_replace(Some(self.entry.name));
         }
@@ -192,7 +218,11 @@ mod tests {
         let blocked = b.blocked_on_os();
         assert_eq!(loops.signs(), [("a", Idle), ("b", Blocked(0))]);
         drop((idle, blocked));
-        assert_eq!(loops.signs(), [("a", Steps(3)), ("b", Steps(1))], "new work, a moment ago");
+        assert_eq!(
+            loops.signs(),
+            [("a", Steps(3)), ("b", Steps(1))],
+            "new work, a moment ago"
+        );
         drop(a);
         assert_eq!(loops.signs(), [("b", Steps(1))]);
         drop(b);

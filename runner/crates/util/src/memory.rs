@@ -14,8 +14,12 @@ pub struct CgroupLimit {
 
 /// The smaller one of the machine's memory and the limits of cgroups, or 1 GiB if none can be read.
 pub fn total_bytes() -> u64 {
-    let machine = read_to_string("/proc/meminfo").ok().and_then(|text| meminfo_total(&text));
-    let limits = cgroup_files().into_iter().filter_map(|file| limit_in(&file));
+    let machine = read_to_string("/proc/meminfo")
+        .ok()
+        .and_then(|text| meminfo_total(&text));
+    let limits = cgroup_files()
+        .into_iter()
+        .filter_map(|file| limit_in(&file));
     machine.into_iter().chain(limits).min().unwrap_or(1 << 30)
 }
 
@@ -24,18 +28,29 @@ pub fn tightest_limit() -> Option<CgroupLimit> {
     let limits = cgroup_files().into_iter().filter_map(|file| {
         let bytes = limit_in(&file)?;
         let stat = read_to_string(file.with_file_name("memory.stat")).unwrap_or_default();
-        Some(CgroupLimit { bytes, free_bytes: bytes.saturating_sub(used_bytes(&stat)) })
+        Some(CgroupLimit {
+            bytes,
+            free_bytes: bytes.saturating_sub(used_bytes(&stat)),
+        })
     });
     limits.min_by_key(|limit| limit.free_bytes)
 }
 
 fn limit_in(file: &Path) -> Option<u64> {
-    read_to_string(file).ok()?.trim().parse().ok().filter(|bytes| *bytes > 0)
+    read_to_string(file)
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+        .filter(|bytes| *bytes > 0)
 }
 
 /// The memory in a `memory.stat` that the kernel can't drop.
 fn used_bytes(stat: &str) -> u64 {
-    let of = |key: &str| stat.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok());
+    let of = |key: &str| {
+        stat.lines()
+            .find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok())
+    };
     // Version 1 of cgroups has the first name, and version 2 the second.
     let either = |first, second| of(first).or_else(|| of(second)).unwrap_or(0);
     either("total_rss ", "anon ") + either("total_shmem ", "shmem ")
@@ -60,7 +75,9 @@ fn limit_files(own: &str) -> Vec<PathBuf> {
     ];
     for line in own.lines() {
         let mut parts = line.splitn(3, ':').skip(1);
-        let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
+        let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
+            continue;
+        };
         let (root, file) = match controllers {
             "" => ("/sys/fs/cgroup", "memory.max"),
             "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
@@ -85,7 +102,10 @@ mod tests {
 
     #[test]
     fn memory_is_read_in_bytes() {
-        assert_eq!(meminfo_total("MemTotal:       16 kB\nMemFree: 1 kB\n"), Some(16_384));
+        assert_eq!(
+            meminfo_total("MemTotal:       16 kB\nMemFree: 1 kB\n"),
+            Some(16_384)
+        );
         assert_eq!(meminfo_total("nothing"), None);
         assert!(total_bytes() > 0);
     }
@@ -93,20 +113,26 @@ mod tests {
     #[test]
     fn every_cgroup_above_the_process_counts() {
         let files = limit_files("0::/system.slice/hourhand.service\n");
-        assert!(files.contains(&PathBuf::from("/sys/fs/cgroup/system.slice/hourhand.service/memory.max")));
+        assert!(files.contains(&PathBuf::from(
+            "/sys/fs/cgroup/system.slice/hourhand.service/memory.max"
+        )));
         assert!(files.contains(&PathBuf::from("/sys/fs/cgroup/system.slice/memory.max")));
         assert_eq!(limit_files("0::/../../other\n").len(), 2);
-        assert!(
-            limit_files("9:memory:/a\n")
-                .contains(&PathBuf::from("/sys/fs/cgroup/memory/a/memory.limit_in_bytes"))
-        );
+        assert!(limit_files("9:memory:/a\n").contains(&PathBuf::from(
+            "/sys/fs/cgroup/memory/a/memory.limit_in_bytes"
+        )));
     }
 
     #[test]
     fn cached_files_are_not_used_memory() {
-        assert_eq!(used_bytes("anon 100\nfile 5000\nshmem 20\nanon_thp 7\nshmem_thp 3\n"), 120);
         assert_eq!(
-            used_bytes("cache 5000\nrss 1\nshmem 2\ntotal_rss 100\ntotal_rss_huge 7\ntotal_shmem 20\n"),
+            used_bytes("anon 100\nfile 5000\nshmem 20\nanon_thp 7\nshmem_thp 3\n"),
+            120
+        );
+        assert_eq!(
+            used_bytes(
+                "cache 5000\nrss 1\nshmem 2\ntotal_rss 100\ntotal_rss_huge 7\ntotal_shmem 20\n"
+            ),
             120
         );
     }

@@ -13,7 +13,8 @@ const OTHERS_WRITE: u32 = 0o022;
 const STICKY: u32 = 0o1000;
 
 /// The fix where no mode lasts: Kubernetes opens a volume to all users, or to a group, at each mount.
-pub const IN_A_POD: &str = "on a volume that no other user can reach, as in a pod, set private_volumes to on";
+pub const IN_A_POD: &str =
+    "on a volume that no other user can reach, as in a pod, set private_volumes to on";
 
 static PRIVATE_VOLUMES: AtomicBool = AtomicBool::new(false);
 
@@ -55,7 +56,11 @@ pub fn check(dir: &Path) -> io::Result<PathBuf> {
 /// What the runner would get.
 pub fn foresee(dir: &Path) -> io::Result<()> {
     let (real, exists) = writable_part(dir)?;
-    let us = if own_user() == 0 { fs::metadata(&real)?.uid() } else { own_user() };
+    let us = if own_user() == 0 {
+        fs::metadata(&real)?.uid()
+    } else {
+        own_user()
+    };
     guard(&real, exists, us)
 }
 
@@ -71,7 +76,10 @@ pub fn writable_part(dir: &Path) -> io::Result<(PathBuf, bool)> {
     // SAFETY: the call only reads the name, which ends with a zero.
     if unsafe { libc::access(name.as_ptr(), libc::W_OK | libc::X_OK) } != 0 {
         let error = io::Error::last_os_error();
-        return Err(io::Error::new(error.kind(), format!("cannot write {}: {error}", existing.display())));
+        return Err(io::Error::new(
+            error.kind(),
+            format!("cannot write {}: {error}", existing.display()),
+        ));
     }
     Ok((fs::canonicalize(existing)?, existing == dir))
 }
@@ -94,7 +102,11 @@ fn guard(real: &Path, is_own: bool, us: u32) -> io::Result<()> {
         let metadata = fs::metadata(above)?;
         if let Some(why) = distrust(&metadata, us) {
             let above = above.display();
-            let fix = if metadata.uid() == us { format!("`chmod go-w {above}`, or ") } else { String::new() };
+            let fix = if metadata.uid() == us {
+                format!("`chmod go-w {above}`, or ")
+            } else {
+                String::new()
+            };
             return Err(denied(format!(
                 "{above} {why}, so that another user could replace what is kept below it: {fix}choose another cache \
                  directory; {IN_A_POD}"
@@ -117,10 +129,15 @@ pub fn write_whole(
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     // A random number, because runners in containers may share a process id. No other user can have planted a link under this name.
     let number = getrandom::u64().map_err(io::Error::other)?;
-    let temporary = path.with_file_name(format!(".{}.{number:016x}.tmp", name.trim_start_matches('.')));
+    let temporary = path.with_file_name(format!(
+        ".{}.{number:016x}.tmp",
+        name.trim_start_matches('.')
+    ));
     let mut file = File::create_new(&temporary)?;
-    let written =
-        file.write_all(bytes).and_then(|()| finish(&file)).and_then(|()| fs::rename(&temporary, path));
+    let written = file
+        .write_all(bytes)
+        .and_then(|()| finish(&file))
+        .and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
         // If this fails too, the file stays until its directory is trimmed.
         let _ = fs::remove_file(&temporary);
@@ -132,7 +149,9 @@ pub fn write_whole(
 fn distrust(metadata: &Metadata, us: u32) -> Option<String> {
     let (owner, mode) = (metadata.uid(), metadata.mode());
     if owner != 0 && owner != us {
-        return Some(format!("belongs to user {owner}, who is neither root nor the runner's user {us}"));
+        return Some(format!(
+            "belongs to user {owner}, who is neither root nor the runner's user {us}"
+        ));
     }
     (mode & OTHERS_WRITE != 0 && mode & STICKY == 0)
         .then(|| format!("may be written by others (mode {:03o})", mode & 0o777))
@@ -158,14 +177,19 @@ mod tests {
     fn what_others_may_put_in_its_place_is_not_trusted() {
         let root = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(root.path()).unwrap();
-        let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        let set = |path: &Path, mode| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap()
+        };
         let code = root.join("a/b/code");
         assert_eq!(make(&code).unwrap(), code);
         for mode in [0o777, 0o775, 0o757] {
             set(&root.join("a"), mode);
             let error = make(&code).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
-            let named = format!("{} may be written by others (mode {mode:03o})", root.join("a").display());
+            let named = format!(
+                "{} may be written by others (mode {mode:03o})",
+                root.join("a").display()
+            );
             assert!(error.to_string().contains(&named), "{error}");
         }
         // Like the system's directory for temporary files.
@@ -189,7 +213,10 @@ mod tests {
         assert_eq!(distrust(&metadata, metadata.uid()), None);
         if metadata.uid() != 0 {
             let why = distrust(&metadata, metadata.uid() + 1).unwrap();
-            assert!(why.contains(&format!("belongs to user {}", metadata.uid())), "{why}");
+            assert!(
+                why.contains(&format!("belongs to user {}", metadata.uid())),
+                "{why}"
+            );
         }
     }
 }

@@ -13,9 +13,16 @@ pub fn cut_short(message: impl Into<String>) -> String {
     if message.len() <= HEAD_BYTES + TAIL_BYTES {
         return message;
     }
-    let (from, to) =
-        (message.floor_char_boundary(HEAD_BYTES), message.ceil_char_boundary(message.len() - TAIL_BYTES));
-    format!("{}... ({} bytes cut) ...{}", &message[..from], to - from, &message[to..])
+    let (from, to) = (
+        message.floor_char_boundary(HEAD_BYTES),
+        message.ceil_char_boundary(message.len() - TAIL_BYTES),
+    );
+    format!(
+        "{}... ({} bytes cut) ...{}",
+        &message[..from],
+        to - from,
+        &message[to..]
+    )
 }
 
 /// All problems of a file or of settings.
@@ -38,7 +45,11 @@ impl Problems {
     /// # Errors
     /// The problems, if there are any.
     pub fn or<T>(self, value: T) -> Result<T, Self> {
-        if self.0.is_empty() { Ok(value) } else { Err(self) }
+        if self.0.is_empty() {
+            Ok(value)
+        } else {
+            Err(self)
+        }
     }
 }
 
@@ -58,6 +69,9 @@ mod tests {
     fn a_long_message_keeps_its_start_and_its_end() {
         assert_eq!(cut_short("short"), "short");
         let cut = cut_short(format!("got a{}: write less", "é".repeat(10_000)));
-        assert!(cut.starts_with("got aé") && cut.ends_with("é: write less") && cut.len() < 1_100, "{cut}");
+        assert!(
+            cut.starts_with("got aé") && cut.ends_with("é: write less") && cut.len() < 1_100,
+            "{cut}"
+        );
     }
 }

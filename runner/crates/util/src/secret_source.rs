@@ -8,7 +8,8 @@ use std::path::{Component, Path, PathBuf};
 use crate::document::Item;
 use crate::{file, text};
 
-const EXPECTED_PATH: &str = "expected an absolute path without . and .. in it, such as /run/secrets/key";
+const EXPECTED_PATH: &str =
+    "expected an absolute path without . and .. in it, such as /run/secrets/key";
 /// The longest name of a variable, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 /// The largest secret, in bytes.
@@ -30,11 +31,18 @@ impl SecretSource {
     pub fn parse(item: Item<'_>) -> Option<Self> {
         const WHAT: &str = "{ env = \"VARIABLE\" } or { file = \"/path\" }";
         let keys = item.keys(WHAT)?;
-        let env = keys.take("env", |item| variable(&item, item.text("the name of a variable in quotes")?));
-        let file = keys.take("file", |item| {
-            item.parsed("an absolute path", |text| absolute(text).map_err(|_| EXPECTED_PATH.to_owned()))
+        let env = keys.take("env", |item| {
+            variable(&item, item.text("the name of a variable in quotes")?)
         });
-        let given = ["env", "file"].into_iter().filter(|key| keys.item(key).is_some()).count();
+        let file = keys.take("file", |item| {
+            item.parsed("an absolute path", |text| {
+                absolute(text).map_err(|_| EXPECTED_PATH.to_owned())
+            })
+        });
+        let given = ["env", "file"]
+            .into_iter()
+            .filter(|key| keys.item(key).is_some())
+            .count();
         keys.end();
         if given != 1 {
             let got = if given == 0 { "neither" } else { "both" };
@@ -68,17 +76,17 @@ impl SecretSource {
                 Ok(bytes) => text::decoded(&bytes)
                     .map(without_line_end)
                     .map_err(|message| format!("{}: {message}", path.display())),
-                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-                    Err(format!("it is too large, expected at most {SECRET_BYTES_MAX} bytes"))
-                }
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(format!(
+                    "it is too large, expected at most {SECRET_BYTES_MAX} bytes"
+                )),
                 Err(error) => Err(format!("cannot read {}: {error}", path.display())),
             },
         }?;
         match text.len() {
             0 => Err("it is empty".to_owned()),
-            len if len > SECRET_BYTES_MAX => {
-                Err(format!("it has {len} bytes, expected at most {SECRET_BYTES_MAX}"))
-            }
+            len if len > SECRET_BYTES_MAX => Err(format!(
+                "it has {len} bytes, expected at most {SECRET_BYTES_MAX}"
+            )),
             _ => Ok(text),
         }
     }
@@ -119,10 +127,14 @@ pub fn variable(item: &Item<'_>, text: &str) -> Option<String> {
 /// What was expected. Unlike the other messages, this one quotes the text.
 pub fn absolute(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
-    let plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
+    let plain = path
+        .components()
+        .all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
     let up = text.split('/').any(|part| part == ".." || part == ".");
     if !path.is_absolute() || !plain || up || text.contains('\0') {
-        return Err(format!("expected an absolute path without .. and ., got {text:?}"));
+        return Err(format!(
+            "expected an absolute path without .. and ., got {text:?}"
+        ));
     }
     Ok(path.components().collect())
 }

@@ -19,7 +19,11 @@ fn escape_with(text: &str, escape: impl Fn(char) -> String) -> Cow<'_, str> {
     }
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
-        if is_unsafe(c) { safe.push_str(&escape(c)) } else { safe.push(c) }
+        if is_unsafe(c) {
+            safe.push_str(&escape(c))
+        } else {
+            safe.push(c)
+        }
     }
     Cow::Owned(safe)
 }
@@ -35,7 +39,10 @@ mod tests {
 
     #[test]
     fn control_characters_are_shown_and_lines_stay_lines() {
-        assert_eq!(escaped("a\u{1b}]0;x\u{7}\r\u{9b}é\n\tb"), "a\\u{1b}]0;x\\u{7}\\r\\u{9b}é\n\tb");
+        assert_eq!(
+            escaped("a\u{1b}]0;x\u{7}\r\u{9b}é\n\tb"),
+            "a\\u{1b}]0;x\\u{7}\\r\\u{9b}é\n\tb"
+        );
         assert!(matches!(escaped("é\n\t"), Cow::Borrowed(_)));
     }
 
@@ -44,7 +51,13 @@ mod tests {
         let value = serde_json::json!({"a\u{9b}": "\u{1b}[2J\u{7f}\n\\"});
         let text = serde_json::to_string_pretty(&value).unwrap();
         let escaped = escaped_json(&text);
-        assert!(!escaped.chars().any(is_unsafe) && escaped != text, "{escaped}");
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&escaped).unwrap(), value);
+        assert!(
+            !escaped.chars().any(is_unsafe) && escaped != text,
+            "{escaped}"
+        );
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(&escaped).unwrap(),
+            value
+        );
     }
 }

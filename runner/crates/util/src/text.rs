@@ -30,7 +30,13 @@ enum Encoding {
 
 impl<R: Read> TextReader<R> {
     pub fn new(input: R) -> Self {
-        Self { input, encoding: None, raw: Vec::new(), text: Vec::new(), used: 0 }
+        Self {
+            input,
+            encoding: None,
+            raw: Vec::new(),
+            text: Vec::new(),
+            used: 0,
+        }
     }
 
     /// Reads the first bytes and detects the encoding.
@@ -38,7 +44,9 @@ impl<R: Read> TextReader<R> {
         while self.raw.len() < HEAD_BYTES && read_some(&mut self.input, &mut self.raw)? > 0 {}
         let (encoding, mark) = match self.raw[..] {
             [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-                return Err(invalid("expected UTF-8, got UTF-32: save the file as UTF-8"));
+                return Err(invalid(
+                    "expected UTF-8, got UTF-32: save the file as UTF-8",
+                ));
             }
             // Not guessed: a secret may be any bytes.
             [_, 0, ..] | [0, _, ..] => {
@@ -64,22 +72,36 @@ impl<R: Read> TextReader<R> {
         self.text.clear();
         self.used = 0;
         while self.text.is_empty() {
-            let mut units: Vec<u16> = self.raw.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-            if units.last().is_some_and(|last| (0xd800..0xdc00).contains(last)) {
+            let mut units: Vec<u16> = self
+                .raw
+                .chunks_exact(2)
+                .map(|pair| unit([pair[0], pair[1]]))
+                .collect();
+            if units
+                .last()
+                .is_some_and(|last| (0xd800..0xdc00).contains(last))
+            {
                 units.pop();
             }
             if units.is_empty() {
-                match (read_some(&mut self.input, &mut self.raw)?, self.raw.is_empty()) {
+                match (
+                    read_some(&mut self.input, &mut self.raw)?,
+                    self.raw.is_empty(),
+                ) {
                     (0, true) => return Ok(()),
                     (0, false) => {
-                        return Err(invalid("expected UTF-16, got a file that ends within a character"));
+                        return Err(invalid(
+                            "expected UTF-16, got a file that ends within a character",
+                        ));
                     }
                     _ => continue,
                 }
             }
             self.raw.drain(..units.len() * 2);
             let text = String::from_utf16(&units);
-            self.text = text.map_err(|_| invalid("expected UTF-16, got half a character"))?.into_bytes();
+            self.text = text
+                .map_err(|_| invalid("expected UTF-16, got half a character"))?
+                .into_bytes();
         }
         Ok(())
     }
@@ -128,7 +150,9 @@ fn invalid(message: &str) -> io::Error {
 /// The encoding, when it is neither UTF-8 nor UTF-16, and the first line that shows it.
 pub fn decoded(bytes: &[u8]) -> Result<String, String> {
     let mut text = Vec::with_capacity(bytes.len());
-    TextReader::new(bytes).read_to_end(&mut text).map_err(|error| error.to_string())?;
+    TextReader::new(bytes)
+        .read_to_end(&mut text)
+        .map_err(|error| error.to_string())?;
     String::from_utf8(text).map_err(|error| {
         let (bytes, valid) = (error.as_bytes(), error.utf8_error().valid_up_to());
         let line = bytes[..valid].iter().filter(|byte| **byte == b'\n').count() + 1;
@@ -155,10 +179,16 @@ pub fn pasted(text: &str) -> &'static str {
             Some(": write plain quotation marks (\") instead of curly ones")
         }
         '\u{200b}' | '\u{feff}' => Some(": delete the invisible character"),
-        _ if !c.is_ascii() && c.is_whitespace() => Some(": replace the no-break space with a plain one"),
+        _ if !c.is_ascii() && c.is_whitespace() => {
+            Some(": replace the no-break space with a plain one")
+        }
         _ => None,
     };
-    let mut bare = text.split('"').step_by(2).flat_map(str::chars).take_while(|c| *c != '#');
+    let mut bare = text
+        .split('"')
+        .step_by(2)
+        .flat_map(str::chars)
+        .take_while(|c| *c != '#');
     bare.find_map(cause).unwrap_or_default()
 }
 
@@ -201,11 +231,16 @@ mod tests {
         ] {
             assert_eq!(decoded(&bytes).as_deref(), Ok(TEXT), "{bytes:?}");
             let mut slowly = String::new();
-            TextReader::new(Slow(&bytes)).read_to_string(&mut slowly).expect("text");
+            TextReader::new(Slow(&bytes))
+                .read_to_string(&mut slowly)
+                .expect("text");
             assert_eq!(slowly, TEXT, "{bytes:?}");
         }
         let long = "é😀".repeat(3 * CHUNK_BYTES);
-        assert_eq!(decoded(&utf16(&format!("\u{feff}{long}"), u16::to_le_bytes)), Ok(long));
+        assert_eq!(
+            decoded(&utf16(&format!("\u{feff}{long}"), u16::to_le_bytes)),
+            Ok(long)
+        );
         for short in ["", "a", "ab"] {
             assert_eq!(decoded(short.as_bytes()).as_deref(), Ok(short));
             let marked = utf16(&format!("\u{feff}{short}"), u16::to_le_bytes);
@@ -232,17 +267,29 @@ mod tests {
     fn another_encoding_is_named_and_its_text_is_not_quoted() {
         let half = [&utf16("\u{feff}secret", u16::to_le_bytes)[..], &[0x3d]].concat();
         for (bytes, part) in [
-            (&b"a = 1\nb = 'secr\xe9t'\n"[..], "line 2: expected UTF-8, got Windows-1252"),
+            (
+                &b"a = 1\nb = 'secr\xe9t'\n"[..],
+                "line 2: expected UTF-8, got Windows-1252",
+            ),
             (b"\x1f\x8b\x08\x00\xffsecret", "gzip"),
             (b"PK\x03\x04\xffsecret", "ZIP"),
             (b"\xff\xfe\0\0s\0\0\0", "UTF-32"),
-            (&utf16("secret", u16::to_le_bytes), "UTF-16 without a byte order mark"),
-            (&utf16("secret", u16::to_be_bytes), "UTF-16 without a byte order mark"),
+            (
+                &utf16("secret", u16::to_le_bytes),
+                "UTF-16 without a byte order mark",
+            ),
+            (
+                &utf16("secret", u16::to_be_bytes),
+                "UTF-16 without a byte order mark",
+            ),
             (&half, "ends within a character"),
             (b"\xff\xfe\x00\xdcs\0", "half a character"),
         ] {
             let message = decoded(bytes).expect_err(part);
-            assert!(message.contains(part) && !message.contains("secr"), "{message}");
+            assert!(
+                message.contains(part) && !message.contains("secr"),
+                "{message}"
+            );
         }
     }
 }

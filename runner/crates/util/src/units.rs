@@ -38,7 +38,9 @@ const SIZE_UNITS: [(&str, u64); 9] = [
 /// When the text is not a size.
 pub fn size_bytes(text: &str) -> Result<u64, String> {
     let fail = |hint: &str| {
-        Err(cut_short(format!("expected a size such as 512KiB, 64MiB or 2GiB, got {text:?}{hint}")))
+        Err(cut_short(format!(
+            "expected a size such as 512KiB, 64MiB or 2GiB, got {text:?}{hint}"
+        )))
     };
     if text == "0" {
         return Ok(0);
@@ -46,7 +48,9 @@ pub fn size_bytes(text: &str) -> Result<u64, String> {
     if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) {
         return fail(&format!(": it needs a unit, as in {text}B or {text}MiB"));
     }
-    let Some((number, unit)) = split_number(text) else { return fail("") };
+    let Some((number, unit)) = split_number(text) else {
+        return fail("");
+    };
     let Some((_, bytes)) = SIZE_UNITS.iter().find(|(name, _)| *name == unit) else {
         return fail(": units are B KiB MiB GiB TiB KB MB GB TB");
     };
@@ -58,17 +62,26 @@ pub fn size_bytes(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a limit. `none` and `off` mean no limit.
-pub fn limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<Option<u64>, String> {
+pub fn limit(
+    text: &str,
+    parse: impl Fn(&str) -> Result<u64, String>,
+) -> Result<Option<u64>, String> {
     if words::is(text, "none") || words::is(text, "off") {
         return Ok(None);
     }
-    parse(text).map(Some).map_err(|e| format!("{e} (or none for no limit)"))
+    parse(text)
+        .map(Some)
+        .map_err(|e| format!("{e} (or none for no limit)"))
 }
 
 /// Parses a whole number, also one such as `3.0`.
 pub fn whole(text: &str) -> Result<u64, String> {
     let number = whole_digits(text).and_then(|digits| digits.parse().ok());
-    number.ok_or_else(|| cut_short(format!("expected a whole number of 0 or more, got {text:?}")))
+    number.ok_or_else(|| {
+        cut_short(format!(
+            "expected a whole number of 0 or more, got {text:?}"
+        ))
+    })
 }
 
 /// The digits of a whole number of any length, without a fraction of zeros.
@@ -86,7 +99,9 @@ pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
     let too_far = |ms: Option<u64>| {
         let date = ms.and_then(|ms| now_ms.checked_add(ms)).and_then(date_of);
         let date = date.unwrap_or_else(|| BEYOND.to_owned());
-        cut_short(format!("expected a delay of at most 100 years, got {text:?}: that is {date}"))
+        cut_short(format!(
+            "expected a delay of at most 100 years, got {text:?}: that is {date}"
+        ))
     };
     match rounded_ms(text) {
         Ok(ms) if ms > DELAY_MS_MAX => Err(too_far(Some(ms))),
@@ -105,7 +120,9 @@ pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
 /// When the text is not RFC 3339 with an offset, before 1970, or over 100 years after `now_ms`.
 pub fn due_instant_ms(text: &str, now_ms: u64) -> Result<u64, String> {
     let too_far = |date: &str| {
-        cut_short(format!("expected an instant at most 100 years ahead, got {text:?}: that is {date}"))
+        cut_short(format!(
+            "expected an instant at most 100 years ahead, got {text:?}: that is {date}"
+        ))
     };
     if is_beyond(text) {
         return Err(too_far(BEYOND));
@@ -140,9 +157,16 @@ fn is_beyond(text: &str) -> bool {
 
 /// Whether the time is a leap second, which system clocks do not have.
 fn is_leap_second(text: &str) -> bool {
-    let Some((_, time)) = text.split_once(['T', 't', ' ']) else { return false };
-    let digits: String =
-        time.chars().filter(|c| *c != ':').take_while(char::is_ascii_digit).skip(4).take(2).collect();
+    let Some((_, time)) = text.split_once(['T', 't', ' ']) else {
+        return false;
+    };
+    let digits: String = time
+        .chars()
+        .filter(|c| *c != ':')
+        .take_while(char::is_ascii_digit)
+        .skip(4)
+        .take(2)
+        .collect();
     digits == "60"
 }
 
@@ -152,7 +176,9 @@ fn is_leap_second(text: &str) -> bool {
 /// When the text is not RFC 3339 with an offset, or before 1970.
 pub fn instant_ms(text: &str) -> Result<u64, String> {
     let fail = |hint: &str| {
-        Err(cut_short(format!("expected an instant such as 2026-12-01T09:00:00Z, got {text:?}{hint}")))
+        Err(cut_short(format!(
+            "expected an instant such as 2026-12-01T09:00:00Z, got {text:?}{hint}"
+        )))
     };
     if let Some(hint) = epoch_hint(text) {
         return fail(&hint);
@@ -161,7 +187,10 @@ pub fn instant_ms(text: &str) -> Result<u64, String> {
         return fail(": it is a leap second: write the second before or after it");
     }
     // jiff also takes Java's `…+01:00[Europe/Paris]`, where the offset counts.
-    if let Ok(stamp) = text.parse::<jiff::Timestamp>().or_else(|error| joined(text).ok_or(error)?.parse()) {
+    if let Ok(stamp) = text
+        .parse::<jiff::Timestamp>()
+        .or_else(|error| joined(text).ok_or(error)?.parse())
+    {
         let ns = stamp.as_nanosecond();
         if ns < 0 {
             return fail(": it is before 1970");
@@ -205,7 +234,11 @@ fn epoch_hint(text: &str) -> Option<String> {
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    let seconds = text.strip_prefix(['+', '@']).unwrap_or(text).parse::<u64>().ok()?;
+    let seconds = text
+        .strip_prefix(['+', '@'])
+        .unwrap_or(text)
+        .parse::<u64>()
+        .ok()?;
     let (unit, ms) = if seconds < 100_000_000_000 {
         ("seconds", seconds.saturating_mul(1_000))
     } else {
@@ -231,7 +264,10 @@ enum Unfit {
 impl Decimal {
     /// The exact product, if it is a whole number that fits.
     fn times(&self, unit: u64) -> Result<u64, Unfit> {
-        let product = self.digits.checked_mul(u128::from(unit)).ok_or(Unfit::TooLarge)?;
+        let product = self
+            .digits
+            .checked_mul(u128::from(unit))
+            .ok_or(Unfit::TooLarge)?;
         let scale = 10u128.pow(self.places);
         if product % scale != 0 {
             return Err(Unfit::TooFine);
@@ -243,7 +279,9 @@ impl Decimal {
 /// Splits off the number at the start of `text`. It gets at most 18 digits, so that later products do not overflow:
 /// a longer fraction is rounded up.
 fn split_number(text: &str) -> Option<(Decimal, &str)> {
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let end = text
+        .find(|c: char| !c.is_ascii_digit() && c != '.')
+        .unwrap_or(text.len());
     let (number, rest) = text.split_at(end);
     let (whole, part) = match number.split_once('.') {
         Some((_, "")) => return None,
@@ -254,8 +292,15 @@ fn split_number(text: &str) -> Option<(Decimal, &str)> {
         return None;
     }
     let (part, more) = part.split_at(part.len().min(18 - whole.len()));
-    let digits = format!("{whole}{part}").parse::<u128>().ok()? + u128::from(more.bytes().any(|b| b != b'0'));
-    Some((Decimal { digits, places: part.len() as u32 }, rest))
+    let digits = format!("{whole}{part}").parse::<u128>().ok()?
+        + u128::from(more.bytes().any(|b| b != b'0'));
+    Some((
+        Decimal {
+            digits,
+            places: part.len() as u32,
+        },
+        rest,
+    ))
 }
 
 #[cfg(test)]
@@ -276,7 +321,17 @@ mod tests {
         ] {
             assert_eq!(size_bytes(text), Ok(bytes), "{text}");
         }
-        for text in ["", "64", "64Mb", "-1B", "0.3B", "1e3B", "99999999999TiB", "MiB", "1MiB1KiB"] {
+        for text in [
+            "",
+            "64",
+            "64Mb",
+            "-1B",
+            "0.3B",
+            "1e3B",
+            "99999999999TiB",
+            "MiB",
+            "1MiB1KiB",
+        ] {
             assert!(size_bytes(text).is_err(), "{text}");
         }
     }
@@ -285,15 +340,41 @@ mod tests {
     fn a_delay_beyond_the_horizon_names_the_date() {
         assert_eq!(delay_ms("100y", NOW), Ok(DELAY_MS_MAX));
         let message = delay_ms("36526d", NOW).expect_err("over 100 years");
-        assert!(message.contains("100 years") && message.contains("2126-"), "{message}");
-        assert!(delay_ms("99999999y", NOW).expect_err("too far").contains("beyond all calendars"));
-        for text in ["1e18s", "1E300y", "99999999999999999y", "9999999999999999999s", "1e999d"] {
+        assert!(
+            message.contains("100 years") && message.contains("2126-"),
+            "{message}"
+        );
+        assert!(
+            delay_ms("99999999y", NOW)
+                .expect_err("too far")
+                .contains("beyond all calendars")
+        );
+        for text in [
+            "1e18s",
+            "1E300y",
+            "99999999999999999y",
+            "9999999999999999999s",
+            "1e999d",
+        ] {
             let message = delay_ms(text, NOW).expect_err(text);
-            assert!(message.contains("100 years") && message.contains("beyond all calendars"), "{message}");
+            assert!(
+                message.contains("100 years") && message.contains("beyond all calendars"),
+                "{message}"
+            );
         }
-        assert!(delay_ms("1e10s", NOW).expect_err("exponent").contains("2343-"), "the date of it");
+        assert!(
+            delay_ms("1e10s", NOW)
+                .expect_err("exponent")
+                .contains("2343-"),
+            "the date of it"
+        );
         for text in ["1e3s", "infs", "NaNs", "1e18", "-1e18s"] {
-            assert!(delay_ms(text, NOW).expect_err(text).contains("expected a duration"), "{text}");
+            assert!(
+                delay_ms(text, NOW)
+                    .expect_err(text)
+                    .contains("expected a duration"),
+                "{text}"
+            );
         }
     }
 

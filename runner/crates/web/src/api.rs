@@ -133,7 +133,13 @@ impl Api {
         self.tokens.read_ahead(&store);
         let verdicts = Verdicts::new(Arc::clone(&view), Some(Arc::clone(&self.status.claims)));
         let metrics = MetricsPage::new(self.status.clone(), verdicts.clone());
-        *self.opened.write() = Some(Arc::new(OpenedStore { store, view, verdicts, client, metrics }));
+        *self.opened.write() = Some(Arc::new(OpenedStore {
+            store,
+            view,
+            verdicts,
+            client,
+            metrics,
+        }));
     }
 
     /// Uses another spool, or none.

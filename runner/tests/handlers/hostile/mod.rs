@@ -39,7 +39,9 @@ struct Call {
 
 impl Call {
     fn of(wit: &Wit, interface: &str, function: &Function) -> Self {
-        let signature = wit.resolve.wasm_signature(AbiVariant::GuestImport, function);
+        let signature = wit
+            .resolve
+            .wasm_signature(AbiVariant::GuestImport, function);
         Self {
             name: format!("{interface}.{}", function.name),
             module: interface.to_owned().leak(),
@@ -67,8 +69,12 @@ impl Call {
 
     /// Calls function 0 with these, and forgets what it returned.
     fn code(&self, arguments: &[i32]) -> Vec<I<'static>> {
-        let mut body: Vec<I<'static>> =
-            self.params.iter().zip(arguments).map(|(ty, value)| constant(*ty, *value)).collect();
+        let mut body: Vec<I<'static>> = self
+            .params
+            .iter()
+            .zip(arguments)
+            .map(|(ty, value)| constant(*ty, *value))
+            .collect();
         body.push(I::Call(0));
         body.extend(self.results.iter().map(|_| I::Drop));
         body
@@ -77,8 +83,15 @@ impl Call {
     /// A guest whose handler runs this, and completes if it gets that far.
     fn guest(&self, code: Vec<I<'static>>) -> Guest {
         let params: Vec<ValType> = self.params.iter().map(|ty| val(*ty)).collect();
-        let body = [store(STEP_NAME as u64, b'a'.into()).to_vec(), code, ok(0, 0)].concat();
-        guest(body).text(NONSENSE).import(self.module, self.function, &params, &self.results)
+        let body = [
+            store(STEP_NAME as u64, b'a'.into()).to_vec(),
+            code,
+            ok(0, 0),
+        ]
+        .concat();
+        guest(body)
+            .text(NONSENSE)
+            .import(self.module, self.function, &params, &self.results)
     }
 }
 
@@ -92,24 +105,55 @@ async fn must_fail(what: &str, hostile: &Guest) {
 /// Runs a module, which must fail by itself with a reason, and then a good one.
 async fn module_must_fail(what: &str, hostile: &[u8]) {
     static GOOD: LazyLock<Module> = LazyLock::new(|| load(&echo()));
-    let module = sandbox().load("hostile", hostile).unwrap_or_else(|error| panic!("{what}: {error}"));
+    let module = sandbox()
+        .load("hostile", hostile)
+        .unwrap_or_else(|error| panic!("{what}: {error}"));
     let log = || Arc::new(JobLog::new(1_000));
-    let done = StepKind::ALL.map(|kind| Step { kind, name: "a".to_owned(), ..Step::default() }).into();
-    let steps = what.contains(STEPS).then(|| RunSteps { done, ..RunSteps::default() });
+    let done = StepKind::ALL
+        .map(|kind| Step {
+            kind,
+            name: "a".to_owned(),
+            ..Step::default()
+        })
+        .into();
+    let steps = what.contains(STEPS).then(|| RunSteps {
+        done,
+        ..RunSteps::default()
+    });
     let report = sandbox()
-        .run(&module, GuestJob { steps, ..job("x") }, &limits(60_000), StopSignal::new(), log())
+        .run(
+            &module,
+            GuestJob { steps, ..job("x") },
+            &limits(60_000),
+            StopSignal::new(),
+            log(),
+        )
         .await;
     match &report.end {
-        RunEnd::Failed { reason, message, .. } => {
+        RunEnd::Failed {
+            reason, message, ..
+        } => {
             // Some lack a grant before they lie.
             let denied = *reason == Reason::Denied && message.contains(" (after: ");
-            assert!(*reason == Reason::Trap || denied, "{what}: {reason}: {message}");
-            assert!(!message.is_empty() && !message.contains("the sandbox itself"), "{what}: {message}");
+            assert!(
+                *reason == Reason::Trap || denied,
+                "{what}: {reason}: {message}"
+            );
+            assert!(
+                !message.is_empty() && !message.contains("the sandbox itself"),
+                "{what}: {message}"
+            );
         }
         other => panic!("{what}: {other:?}"),
     }
-    let report = sandbox().run(&GOOD, job("y"), &limits(60_000), StopSignal::new(), log()).await;
-    assert_eq!(report.end, RunEnd::Completed(Bytes::from("y")), "after {what}");
+    let report = sandbox()
+        .run(&GOOD, job("y"), &limits(60_000), StopSignal::new(), log())
+        .await;
+    assert_eq!(
+        report.end,
+        RunEnd::Completed(Bytes::from("y")),
+        "after {what}"
+    );
 }
 
 #[test]
@@ -119,16 +163,35 @@ fn every_import_withstands_bad_addresses_lengths_cases_and_texts() {
         let mut tried = BTreeSet::new();
         for (interface, function) in wit.functions(true) {
             let call = Call::of(&wit, &interface, &function);
-            let by_address = wit.resolve.wasm_signature(AbiVariant::GuestImport, &function).indirect_params;
+            let by_address = wit
+                .resolve
+                .wasm_signature(AbiVariant::GuestImport, &function)
+                .indirect_params;
             let types: Vec<Type> = function.params.iter().map(|param| param.ty).collect();
-            let placed = if by_address { wit.fields(&types, 0, &[]) } else { Vec::new() };
+            let placed = if by_address {
+                wit.fields(&types, 0, &[])
+            } else {
+                Vec::new()
+            };
             for placed in &placed {
                 for lie in lies(placed.spot) {
-                    let code = [put_lie(placed, ARGUMENTS, lie), call.code(&call.arguments(true))].concat();
-                    must_fail(&format!("{}: {} at {placed:?}", call.name, lie.0), &call.guest(code)).await;
+                    let code = [
+                        put_lie(placed, ARGUMENTS, lie),
+                        call.code(&call.arguments(true)),
+                    ]
+                    .concat();
+                    must_fail(
+                        &format!("{}: {} at {placed:?}", call.name, lie.0),
+                        &call.guest(code),
+                    )
+                    .await;
                 }
             }
-            let by_value = if by_address { Vec::new() } else { wit.by_value(&function) };
+            let by_value = if by_address {
+                Vec::new()
+            } else {
+                wit.by_value(&function)
+            };
             for (position, spot) in &by_value {
                 for (words, first, second) in lies(*spot) {
                     let mut arguments = call.arguments(false);
@@ -172,10 +235,19 @@ fn every_import_withstands_bad_addresses_lengths_cases_and_texts() {
 fn bad_allocators() -> Vec<(&'static str, Vec<I<'static>>)> {
     vec![
         ("memory beyond the memory", vec![I::I32Const(-16)]),
-        ("memory that ends beyond the memory", vec![I::I32Const((2 << 16) - 1)]),
+        (
+            "memory that ends beyond the memory",
+            vec![I::I32Const((2 << 16) - 1)],
+        ),
         (
             "memory that is not aligned",
-            vec![I::I32Const(ANSWER), I::LocalGet(2), I::I32Add, I::I32Const(1), I::I32Sub],
+            vec![
+                I::I32Const(ANSWER),
+                I::LocalGet(2),
+                I::I32Add,
+                I::I32Const(1),
+                I::I32Sub,
+            ],
         ),
         ("a trap instead of memory", vec![I::Unreachable]),
     ]
@@ -189,7 +261,9 @@ fn every_answer_withstands_a_module_that_gives_bad_memory_for_it() {
         for (interface, function) in wit.functions(true) {
             // Only what answers with texts or lists wants memory.
             let answers = function.result.as_ref().is_some_and(|ty| {
-                wit.placed(ty, 0, &[]).iter().any(|placed| matches!(placed.spot, Spot::List { .. }))
+                wit.placed(ty, 0, &[])
+                    .iter()
+                    .any(|placed| matches!(placed.spot, Spot::List { .. }))
             });
             // Without an open request, `wait` answers nothing.
             if !answers || function.name == "wait" {
@@ -197,17 +271,28 @@ fn every_answer_withstands_a_module_that_gives_bad_memory_for_it() {
             }
             tried += 1;
             let call = Call::of(&wit, &interface, &function);
-            let by_address = wit.resolve.wasm_signature(AbiVariant::GuestImport, &function).indirect_params;
+            let by_address = wit
+                .resolve
+                .wasm_signature(AbiVariant::GuestImport, &function)
+                .indirect_params;
             let mut allocators = bad_allocators();
             // For a text, any address is aligned.
             allocators.remove(2);
             allocators.push((
                 "a call of the host instead of memory",
-                [call.code(&call.arguments(by_address)), vec![I::I32Const(ANSWER)]].concat(),
+                [
+                    call.code(&call.arguments(by_address)),
+                    vec![I::I32Const(ANSWER)],
+                ]
+                .concat(),
             ));
             for (words, realloc) in allocators {
                 // The job itself comes into memory before the handler runs: only then the allocator turns bad.
-                let turned = [store_byte(100, 1).to_vec(), call.code(&call.arguments(by_address))].concat();
+                let turned = [
+                    store_byte(100, 1).to_vec(),
+                    call.code(&call.arguments(by_address)),
+                ]
+                .concat();
                 let hostile = call.guest(turned).realloc(once_turned(realloc));
                 must_fail(&format!("{}: {words} for its answer", call.name), &hostile).await;
             }
@@ -218,7 +303,11 @@ fn every_answer_withstands_a_module_that_gives_bad_memory_for_it() {
 
 /// An allocator that is a good one until the byte at 100 is set.
 fn once_turned(bad: Vec<I<'static>>) -> Vec<I<'static>> {
-    let mut body = vec![I::I32Const(0), I::I32Load8U(at(100)), I::If(wasm_encoder::BlockType::Empty)];
+    let mut body = vec![
+        I::I32Const(0),
+        I::I32Load8U(at(100)),
+        I::If(wasm_encoder::BlockType::Empty),
+    ];
     body.extend(bad);
     body.extend([I::Return, I::End]);
     // Rooms of 256 bytes, one after the other: the job has no larger part.
@@ -242,13 +331,21 @@ fn every_export_withstands_what_a_module_returns_and_gives() {
     let wit = wit();
     in_a_guest_runtime(async {
         let exports = wit.functions(false);
-        assert_eq!(exports.len(), 1, "another export: the guests here are made for `handle`");
+        assert_eq!(
+            exports.len(),
+            1,
+            "another export: the guests here are made for `handle`"
+        );
         let (interface, handle) = &exports[0];
         let name = format!("{interface}.{}", handle.name);
         let result = handle.result.expect("it returns something");
         for placed in wit.placed(&result, 0, &[]) {
             for lie in lies(placed.spot) {
-                let body = [put_lie(&placed, RESULT as u64, lie), vec![I::I32Const(RESULT)]].concat();
+                let body = [
+                    put_lie(&placed, RESULT as u64, lie),
+                    vec![I::I32Const(RESULT)],
+                ]
+                .concat();
                 let too_large = matches!(placed.spot, Spot::List { .. }) && lie.2 == i32::MAX;
                 let hostile = guest(body).text(NONSENSE);
                 if too_large {
@@ -259,7 +356,11 @@ fn every_export_withstands_what_a_module_returns_and_gives() {
             }
         }
         for address in [-16, RESULT + 1] {
-            must_fail(&format!("{name}: a result at {address}"), &guest([I::I32Const(address)])).await;
+            must_fail(
+                &format!("{name}: a result at {address}"),
+                &guest([I::I32Const(address)]),
+            )
+            .await;
         }
         must_fail(
             &format!("{name}: a trap after the result"),
@@ -267,21 +368,36 @@ fn every_export_withstands_what_a_module_returns_and_gives() {
         )
         .await;
         for (words, realloc) in bad_allocators() {
-            must_fail(&format!("{name}: {words} for the job"), &guest(ok(0, 0)).realloc(realloc)).await;
+            must_fail(
+                &format!("{name}: {words} for the job"),
+                &guest(ok(0, 0)).realloc(realloc),
+            )
+            .await;
         }
     });
 }
 
 /// A length that no result may have is over a limit before it is out of bounds.
 async fn must_end(what: &str, hostile: &Guest) {
-    let module =
-        sandbox().load("hostile", &hostile.build()).unwrap_or_else(|error| panic!("{what}: {error}"));
+    let module = sandbox()
+        .load("hostile", &hostile.build())
+        .unwrap_or_else(|error| panic!("{what}: {error}"));
     let log = Arc::new(JobLog::new(1_000));
-    let report = sandbox().run(&module, job("x"), &limits(60_000), StopSignal::new(), log).await;
-    let RunEnd::Failed { reason: Reason::Trap | Reason::Output, message, .. } = &report.end else {
+    let report = sandbox()
+        .run(&module, job("x"), &limits(60_000), StopSignal::new(), log)
+        .await;
+    let RunEnd::Failed {
+        reason: Reason::Trap | Reason::Output,
+        message,
+        ..
+    } = &report.end
+    else {
         panic!("{what}: {:?}", report.end);
     };
-    assert!(!message.is_empty() && !message.contains("the sandbox itself"), "{what}: {message}");
+    assert!(
+        !message.is_empty() && !message.contains("the sandbox itself"),
+        "{what}: {message}"
+    );
 }
 
 #[test]
@@ -290,14 +406,23 @@ fn nothing_can_be_called_while_the_host_is_at_work_on_the_module() {
     in_a_guest_runtime(async {
         for (interface, function) in wit.functions(true) {
             let call = Call::of(&wit, &interface, &function);
-            let by_address = wit.resolve.wasm_signature(AbiVariant::GuestImport, &function).indirect_params;
+            let by_address = wit
+                .resolve
+                .wasm_signature(AbiVariant::GuestImport, &function)
+                .indirect_params;
             let code = call.code(&call.arguments(by_address));
             // While the job is put into its memory, and when its result has been taken.
             let realloc = [code.clone(), vec![I::I32Const(ANSWER)]].concat();
-            must_fail(&format!("{} from the allocator", call.name), &call.guest(Vec::new()).realloc(realloc))
-                .await;
-            must_fail(&format!("{} after the result", call.name), &call.guest(Vec::new()).post_return(code))
-                .await;
+            must_fail(
+                &format!("{} from the allocator", call.name),
+                &call.guest(Vec::new()).realloc(realloc),
+            )
+            .await;
+            must_fail(
+                &format!("{} after the result", call.name),
+                &call.guest(Vec::new()).post_return(code),
+            )
+            .await;
         }
     });
 }

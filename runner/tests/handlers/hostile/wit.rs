@@ -23,17 +23,27 @@ pub struct Wit {
 pub fn wit() -> Wit {
     let mut resolve = Resolve::default();
     let package = resolve.push_str("job.wit", WIT).expect("valid WIT");
-    let world = resolve.select_world(&[package], Some("interpreter")).expect("the world is there");
+    let world = resolve
+        .select_world(&[package], Some("interpreter"))
+        .expect("the world is there");
     let mut sizes = SizeAlign::default();
     sizes.fill(&resolve);
-    Wit { resolve, world, sizes }
+    Wit {
+        resolve,
+        world,
+        sizes,
+    }
 }
 
 impl Wit {
     /// Every function on one side of the world, with its interface as core modules name it.
     pub fn functions(&self, imported: bool) -> Vec<(String, Function)> {
         let world = &self.resolve.worlds[self.world];
-        let items = if imported { &world.imports } else { &world.exports };
+        let items = if imported {
+            &world.imports
+        } else {
+            &world.exports
+        };
         let mut all = Vec::new();
         for item in items.values() {
             let WorldItem::Interface { id, .. } = item else {
@@ -67,24 +77,41 @@ pub struct Placed {
 
 impl Wit {
     fn list(&self, element: &Type) -> Spot {
-        Spot::List { text: false, deep: !self.placed(element, 0, &[]).is_empty() }
+        Spot::List {
+            text: false,
+            deep: !self.placed(element, 0, &[]).is_empty(),
+        }
     }
 
     /// The spots of a value of this type that lies at `offset`.
     pub fn placed(&self, ty: &Type, offset: u64, cases: &[(u64, u8)]) -> Vec<Placed> {
-        let here = |spot| Placed { spot, offset, cases: cases.to_vec() };
+        let here = |spot| Placed {
+            spot,
+            offset,
+            cases: cases.to_vec(),
+        };
         let id = match ty {
-            Type::String => return vec![here(Spot::List { text: true, deep: false })],
+            Type::String => {
+                return vec![here(Spot::List {
+                    text: true,
+                    deep: false,
+                })];
+            }
             Type::Id(id) => *id,
             _ => return Vec::new(),
         };
         let variant = |types: Vec<Option<Type>>| {
             let tag = wit_parser::Int::U8;
             let inside = offset
-                + self.sizes.payload_offset(tag, types.iter().map(Option::as_ref)).size_wasm32() as u64;
+                + self
+                    .sizes
+                    .payload_offset(tag, types.iter().map(Option::as_ref))
+                    .size_wasm32() as u64;
             let mut all = vec![here(Spot::Case(types.len() as u32))];
-            for (case, ty) in
-                types.iter().enumerate().filter_map(|(case, ty)| Some((case as u8, ty.as_ref()?)))
+            for (case, ty) in types
+                .iter()
+                .enumerate()
+                .filter_map(|(case, ty)| Some((case as u8, ty.as_ref()?)))
             {
                 let cases = [cases, &[(offset, case)]].concat();
                 all.extend(self.placed(ty, inside, &cases));
@@ -94,16 +121,27 @@ impl Wit {
         match &self.resolve.types[id].kind {
             TypeDefKind::Type(ty) => self.placed(ty, offset, cases),
             TypeDefKind::List(element) => vec![here(self.list(element))],
-            TypeDefKind::Record(record) => {
-                self.fields(&record.fields.iter().map(|field| field.ty).collect::<Vec<_>>(), offset, cases)
-            }
+            TypeDefKind::Record(record) => self.fields(
+                &record
+                    .fields
+                    .iter()
+                    .map(|field| field.ty)
+                    .collect::<Vec<_>>(),
+                offset,
+                cases,
+            ),
             TypeDefKind::Tuple(tuple) => self.fields(&tuple.types, offset, cases),
             TypeDefKind::Enum(cases) => vec![here(Spot::Case(cases.cases.len() as u32))],
-            TypeDefKind::Variant(cases) => variant(cases.cases.iter().map(|case| case.ty).collect()),
+            TypeDefKind::Variant(cases) => {
+                variant(cases.cases.iter().map(|case| case.ty).collect())
+            }
             TypeDefKind::Option(ty) => variant(vec![None, Some(*ty)]),
             TypeDefKind::Result(result) => variant(vec![result.ok, result.err]),
             other => {
-                panic!("wit/ has a {} now: try here what a hostile module can do with it", other.as_str())
+                panic!(
+                    "wit/ has a {} now: try here what a hostile module can do with it",
+                    other.as_str()
+                )
             }
         }
     }
@@ -120,26 +158,52 @@ impl Wit {
     pub fn by_value(&self, function: &Function) -> Vec<(usize, Spot)> {
         let mut spots = Vec::new();
         let mut position = 0;
-        let named =
-            |ty: &Type| if let Type::Id(id) = ty { Some(&self.resolve.types[*id].kind) } else { None };
+        let named = |ty: &Type| {
+            if let Type::Id(id) = ty {
+                Some(&self.resolve.types[*id].kind)
+            } else {
+                None
+            }
+        };
         let kind = |ty: &Type| match named(ty) {
             Some(TypeDefKind::Type(used)) => named(used),
             kind => kind,
         };
         // Each field of a record is an argument of its own.
-        let types = function.params.iter().flat_map(|param| match kind(&param.ty) {
-            Some(TypeDefKind::Record(record)) => record.fields.iter().map(|field| field.ty).collect(),
-            _ => vec![param.ty],
-        });
+        let types = function
+            .params
+            .iter()
+            .flat_map(|param| match kind(&param.ty) {
+                Some(TypeDefKind::Record(record)) => {
+                    record.fields.iter().map(|field| field.ty).collect()
+                }
+                _ => vec![param.ty],
+            });
         for ty in types {
             let placed = self.placed(&ty, 0, &[]);
             match (kind(&ty), placed.as_slice()) {
                 (_, []) => position += 1,
-                (_, [Placed { spot: spot @ Spot::List { .. }, .. }]) => {
+                (
+                    _,
+                    [
+                        Placed {
+                            spot: spot @ Spot::List { .. },
+                            ..
+                        },
+                    ],
+                ) => {
                     spots.push((position, *spot));
                     position += 2;
                 }
-                (kind, [Placed { spot: spot @ Spot::Case(_), .. }]) => {
+                (
+                    kind,
+                    [
+                        Placed {
+                            spot: spot @ Spot::Case(_),
+                            ..
+                        },
+                    ],
+                ) => {
                     spots.push((position, *spot));
                     position += 1 + usize::from(matches!(kind, Some(TypeDefKind::Option(_))));
                 }
@@ -177,7 +241,10 @@ pub fn lies(spot: Spot) -> Vec<(&'static str, i32, i32)> {
             lies
         }
         Spot::Case(cases) => {
-            vec![("a case too many", cases as i32, 0), ("no case at all", 0xff, 0)]
+            vec![
+                ("a case too many", cases as i32, 0),
+                ("no case at all", 0xff, 0),
+            ]
         }
     }
 }
@@ -187,13 +254,24 @@ pub fn store(offset: u64, value: i32) -> [I<'static>; 3] {
 }
 
 pub fn store_byte(offset: u64, value: u8) -> [I<'static>; 3] {
-    [I::I32Const(0), I::I32Const(value.into()), I::I32Store8(at(offset))]
+    [
+        I::I32Const(0),
+        I::I32Const(value.into()),
+        I::I32Store8(at(offset)),
+    ]
 }
 
 /// Puts a lie where it counts.
-pub fn put_lie(placed: &Placed, base: u64, (_, first, second): (&str, i32, i32)) -> Vec<I<'static>> {
-    let mut body: Vec<I<'static>> =
-        placed.cases.iter().flat_map(|(offset, case)| store_byte(base + offset, *case)).collect();
+pub fn put_lie(
+    placed: &Placed,
+    base: u64,
+    (_, first, second): (&str, i32, i32),
+) -> Vec<I<'static>> {
+    let mut body: Vec<I<'static>> = placed
+        .cases
+        .iter()
+        .flat_map(|(offset, case)| store_byte(base + offset, *case))
+        .collect();
     match placed.spot {
         Spot::List { .. } => {
             body.extend(store(base + placed.offset, first));

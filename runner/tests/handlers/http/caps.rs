@@ -15,8 +15,14 @@ async fn so_many_requests_and_no_more() {
     grants.http.requests_max = 2;
     let ran = run(&grants, json!([{"url": at}, {"url": at}, {"url": at}])).await;
     let got = ran.got();
-    assert_eq!((&got[1]["status"], &got[2]["error"]), (&json!(200), &json!("Limit")));
-    assert!(got[2]["text"].as_str().unwrap().contains("2 requests"), "{got:#}");
+    assert_eq!(
+        (&got[1]["status"], &got[2]["error"]),
+        (&json!(200), &json!("Limit"))
+    );
+    assert!(
+        got[2]["text"].as_str().unwrap().contains("2 requests"),
+        "{got:#}"
+    );
     assert_eq!(server.seen().len(), 2);
 }
 
@@ -31,9 +37,17 @@ async fn requests_beyond_the_limit_are_told_a_few_times_only() {
     let got = ran.got();
     for refused in &got.as_array().unwrap()[2..] {
         assert_eq!(refused["error"], "Limit", "{got:#}");
-        assert!(refused["text"].as_str().unwrap().contains("2 requests"), "{got:#}");
+        assert!(
+            refused["text"].as_str().unwrap().contains("2 requests"),
+            "{got:#}"
+        );
     }
-    assert_eq!((ran.log.matches("2 requests").count(), server.seen().len()), (16, 2), "{}", ran.log);
+    assert_eq!(
+        (ran.log.matches("2 requests").count(), server.seen().len()),
+        (16, 2),
+        "{}",
+        ran.log
+    );
 }
 
 #[tokio::test]
@@ -45,7 +59,11 @@ async fn what_a_request_keeps_of_the_host_s_memory_has_a_length() {
     let longest = json!([{"url": at, "method": "A".repeat(64)}, {"url": path(16 << 10)}]);
     let ran = run(&grants, longest).await;
     let got = ran.got();
-    assert_eq!((&got[0]["status"], &got[1]["status"]), (&json!(200), &json!(200)), "{got:#}");
+    assert_eq!(
+        (&got[0]["status"], &got[1]["status"]),
+        (&json!(200), &json!(200)),
+        "{got:#}"
+    );
     let seen = server.seen();
     assert_eq!((seen[0].method.len(), seen[1].target.len()), (64, 16 << 10));
     for ask in [
@@ -71,7 +89,10 @@ async fn so_many_bytes_sent_by_all_requests_together() {
     grants.http.sent_bytes_max = 100_000;
     let ask = |bytes: usize| json!({"method": "POST", "url": at, "body_bytes": bytes});
     let ran = run(&grants, json!([ask(60_000), ask(60_000)])).await;
-    assert_eq!((&ran.got()[0]["status"], &ran.got()[1]["error"]), (&json!(200), &json!("Limit")));
+    assert_eq!(
+        (&ran.got()[0]["status"], &ran.got()[1]["error"]),
+        (&json!(200), &json!("Limit"))
+    );
     assert!(ran.log.contains("100000 bytes"), "{}", ran.log);
     let whole: usize = server.seen().iter().map(|seen| seen.body.len()).sum();
     assert!(whole <= 100_000, "{whole}");
@@ -100,14 +121,20 @@ async fn so_many_bytes_received_and_an_endless_body_ends() {
 #[tokio::test]
 async fn a_head_that_is_too_large_or_no_http_is_no_response() {
     let server = Web::start(|seen| match seen.target.as_str() {
-        "/large" => Reply::Raw(format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "y".repeat(200_000)).into_bytes()),
-        "/many" => Reply::Raw(format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(1_000)).into_bytes()),
-        "/ssh" => Reply::Raw(b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()),
-        "/two" => {
-            Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nContent-Length: 4\r\n\r\nabcd".to_vec())
+        "/large" => Reply::Raw(
+            format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "y".repeat(200_000)).into_bytes(),
+        ),
+        "/many" => {
+            Reply::Raw(format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(1_000)).into_bytes())
         }
+        "/ssh" => Reply::Raw(b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()),
+        "/two" => Reply::Raw(
+            b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nContent-Length: 4\r\n\r\nabcd".to_vec(),
+        ),
         "/short" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
-        "/cut" => Reply::Raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab".to_vec()),
+        "/cut" => {
+            Reply::Raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab".to_vec())
+        }
         _ => Reply::Close,
     });
     let at = server.url("");
@@ -134,10 +161,19 @@ async fn servers_that_are_silent_at_any_step_are_given_up() {
         "/body" => Reply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
         _ => Reply::Stall(Vec::new()),
     });
-    let (a, b, tls) = (server.url(""), deaf.url(""), format!("https://127.0.0.1:{}", deaf.port()));
+    let (a, b, tls) = (
+        server.url(""),
+        deaf.url(""),
+        format!("https://127.0.0.1:{}", deaf.port()),
+    );
     let mut grants = grants(&[&a, &b, &tls], LOOPBACK);
-    let urls =
-        [format!("{a}/"), format!("{a}/head"), format!("{a}/body"), format!("{b}/"), format!("{tls}/")];
+    let urls = [
+        format!("{a}/"),
+        format!("{a}/head"),
+        format!("{a}/body"),
+        format!("{b}/"),
+        format!("{tls}/"),
+    ];
     // The timeout of the guest, and that of the grant.
     for url in &urls {
         let ran = run(&grants, json!([{"url": url, "timeout_ms": 150}])).await;
@@ -145,8 +181,11 @@ async fn servers_that_are_silent_at_any_step_are_given_up() {
     }
     grants.http.timeout_ms = 150;
     for url in &urls {
-        let ran =
-            run(&grants, json!([{"url": url, "method": "POST", "body": "x", "timeout_ms": 600_000}])).await;
+        let ran = run(
+            &grants,
+            json!([{"url": url, "method": "POST", "body": "x", "timeout_ms": 600_000}]),
+        )
+        .await;
         assert_eq!(ran.error(), "TimedOut", "{url}: {}", ran.log);
         assert!(ran.log.contains("150 ms"), "{}", ran.log);
     }
@@ -161,28 +200,56 @@ async fn servers_that_are_silent_at_any_step_are_given_up() {
 async fn a_timeout_bounds_a_request_with_all_its_redirects() {
     let server = Web::start(|seen| {
         std::thread::sleep(std::time::Duration::from_millis(400));
-        let step: u32 = seen.target.trim_start_matches('/').parse().expect("a number");
-        if step == 5 { Reply::text("arrived") } else { Reply::redirect(format!("/{}", step + 1)) }
+        let step: u32 = seen
+            .target
+            .trim_start_matches('/')
+            .parse()
+            .expect("a number");
+        if step == 5 {
+            Reply::text("arrived")
+        } else {
+            Reply::redirect(format!("/{}", step + 1))
+        }
     });
     let at = server.url("");
     let ask = |timeout_ms: u32| json!([{"url": format!("{at}/0"), "redirects": 5, "timeout_ms": timeout_ms}]);
     let ran = run(&grants(&[&at], LOOPBACK), ask(600)).await;
     assert_eq!(ran.error(), "TimedOut", "{}", ran.log);
-    assert!(ran.got()[0]["text"].as_str().unwrap().contains("600 ms"), "{}", ran.got());
-    assert_eq!(run(&grants(&[&at], LOOPBACK), ask(30_000)).await.got()[0]["body"], "arrived");
+    assert!(
+        ran.got()[0]["text"].as_str().unwrap().contains("600 ms"),
+        "{}",
+        ran.got()
+    );
+    assert_eq!(
+        run(&grants(&[&at], LOOPBACK), ask(30_000)).await.got()[0]["body"],
+        "arrived"
+    );
     // The timeout ends a redirected request in the middle: this one hangs until the client leaves.
-    let hangs =
-        Web::start(|seen| if seen.target == "/0" { Reply::redirect("/1") } else { Reply::Stall(Vec::new()) });
+    let hangs = Web::start(|seen| {
+        if seen.target == "/0" {
+            Reply::redirect("/1")
+        } else {
+            Reply::Stall(Vec::new())
+        }
+    });
     let asks = json!([{"url": hangs.url("/0"), "redirects": 5, "timeout_ms": 600}]);
     let ran = run(&grants(&[&hangs.url("")], LOOPBACK), asks).await;
     assert_eq!(ran.error(), "TimedOut", "{}", ran.log);
-    assert!(ran.got()[0]["text"].as_str().unwrap().contains("600 ms"), "{}", ran.got());
+    assert!(
+        ran.got()[0]["text"].as_str().unwrap().contains("600 ms"),
+        "{}",
+        ran.got()
+    );
     hangs.wait_until_left();
 }
 
 #[tokio::test]
 async fn no_time_at_all_is_refused_and_nobody_is_at_the_other_end() {
-    let closed = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port();
+    let closed = std::net::TcpListener::bind(("127.0.0.1", 0))
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let at = format!("http://127.0.0.1:{closed}");
     name("empty.test", &[&[]]);
     let grants = grants(&[&at, "http://nowhere.test", "http://empty.test"], LOOPBACK);
@@ -192,7 +259,10 @@ async fn no_time_at_all_is_refused_and_nobody_is_at_the_other_end() {
     let unknown = get(&grants, "http://nowhere.test/").await;
     assert_eq!(unknown.error(), "Connection");
     assert!(unknown.log.contains("does not resolve"), "{}", unknown.log);
-    assert_eq!(get(&grants, "http://empty.test/").await.error(), "Connection");
+    assert_eq!(
+        get(&grants, "http://empty.test/").await.error(),
+        "Connection"
+    );
 }
 
 #[tokio::test]
@@ -209,7 +279,9 @@ async fn a_server_that_answers_before_it_has_read_all_is_heard() {
             stream.read_exact(&mut read).unwrap();
             head.push(read[0]);
         }
-        stream.write_all(b"HTTP/1.1 413 Too Large\r\nContent-Length: 8\r\n\r\ntoo much").unwrap();
+        stream
+            .write_all(b"HTTP/1.1 413 Too Large\r\nContent-Length: 8\r\n\r\ntoo much")
+            .unwrap();
         // Reads no more, and stays.
         let _ = done.recv();
     });

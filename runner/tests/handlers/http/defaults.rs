@@ -15,7 +15,10 @@ fn packed(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn in_gzip(body: &[u8]) -> Vec<u8> {
-    let head = format!("HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: {}\r\n\r\n", body.len());
+    let head = format!(
+        "HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
     [head.as_bytes(), body].concat()
 }
 
@@ -24,7 +27,9 @@ async fn a_request_names_the_runner_unless_the_handler_names_itself() {
     for module in both() {
         let server = Server::first(OK);
         server.ask(&module, json!({})).await;
-        server.ask(&module, json!({"headers": [["User-Agent", "shop/1"]]})).await;
+        server
+            .ask(&module, json!({"headers": [["User-Agent", "shop/1"]]}))
+            .await;
         assert_eq!(
             server.seen(0).header("user-agent"),
             Some(concat!("hourhand/", env!("CARGO_PKG_VERSION")))
@@ -35,23 +40,41 @@ async fn a_request_names_the_runner_unless_the_handler_names_itself() {
 
 #[tokio::test]
 async fn gzip_is_unpacked_and_the_connection_serves_again() {
-    let long: Vec<u8> = (0..200_000_u32).flat_map(|n| n.to_string().into_bytes()).collect();
+    let long: Vec<u8> = (0..200_000_u32)
+        .flat_map(|n| n.to_string().into_bytes())
+        .collect();
     let cases = [
         (packed(b"hello"), 5, "hello"),
-        ([packed(b"two "), packed(b"members")].concat(), 11, "two members"),
+        (
+            [packed(b"two "), packed(b"members")].concat(),
+            11,
+            "two members",
+        ),
         (packed(b""), 0, ""),
-        ([packed(b"padded"), b"\n\0\0".to_vec()].concat(), 6, "padded"),
+        (
+            [packed(b"padded"), b"\n\0\0".to_vec()].concat(),
+            6,
+            "padded",
+        ),
         (packed(&long), long.len(), "0123456789101112"),
     ];
     for module in both() {
         for (body, bytes, begins) in &cases {
             let server = Server::first(in_gzip(body));
             let got = server.ask(&module, json!({})).await;
-            assert_eq!((&got["bytes"], &got["headers"]), (&json!(bytes), &json!([])), "{}", got["text"]);
+            assert_eq!(
+                (&got["bytes"], &got["headers"]),
+                (&json!(bytes), &json!([])),
+                "{}",
+                got["text"]
+            );
             assert!(got["body"].as_str().unwrap().starts_with(begins));
             server.ask(&module, json!({})).await;
             assert_eq!(
-                (server.seen(0).header("accept-encoding"), server.connections()),
+                (
+                    server.seen(0).header("accept-encoding"),
+                    server.connections()
+                ),
                 (Some("gzip"), vec![0, 0])
             );
         }
@@ -62,8 +85,9 @@ async fn gzip_is_unpacked_and_the_connection_serves_again() {
 async fn a_handler_that_names_an_encoding_or_a_range_gets_the_bytes_as_they_come() {
     for module in both() {
         for header in [["accept-encoding", "gzip"], ["range", "bytes=0-"]] {
-            let got =
-                Server::first(in_gzip(&packed(b"hello"))).ask(&module, json!({"headers": [header]})).await;
+            let got = Server::first(in_gzip(&packed(b"hello")))
+                .ask(&module, json!({"headers": [header]}))
+                .await;
             assert_eq!(got["bytes"], packed(b"hello").len());
             assert_eq!(got["headers"][0], json!(["content-encoding", "gzip"]));
         }
@@ -73,8 +97,9 @@ async fn a_handler_that_names_an_encoding_or_a_range_gets_the_bytes_as_they_come
 #[tokio::test]
 async fn the_limit_counts_unpacked_bytes_or_packed_ones_if_they_are_more() {
     // Both headers count too.
-    let head_bytes =
-        |body: &[u8]| "content-encodinggzipcontent-length".len() + body.len().to_string().len() + 128;
+    let head_bytes = |body: &[u8]| {
+        "content-encodinggzipcontent-length".len() + body.len().to_string().len() + 128
+    };
     let (zeros, nothing) = (packed(&vec![0; 1 << 20]), packed(b"").repeat(100));
     for module in both() {
         for (body, counted) in [(&zeros, 1 << 20), (&nothing, nothing.len())] {
@@ -82,7 +107,9 @@ async fn the_limit_counts_unpacked_bytes_or_packed_ones_if_they_are_more() {
                 let server = Server::first(in_gzip(body));
                 let mut grants = server.grants();
                 grants.http.received_bytes_max = (head_bytes(body) + spare) as u64;
-                let got = run(&module, &grants, &json!([{"url": server.url()}])).await.got();
+                let got = run(&module, &grants, &json!([{"url": server.url()}]))
+                    .await
+                    .got();
                 assert_eq!(got[0]["error"].as_str(), error, "{spare}");
             }
         }
@@ -95,7 +122,13 @@ async fn damaged_gzip_is_no_response() {
     let mut changed = whole.clone();
     changed[whole.len() - 6] ^= 1;
     for module in both() {
-        for body in [&whole[..whole.len() - 4], &whole[..14], &whole[..5], &changed, b"plain text, no gzip"] {
+        for body in [
+            &whole[..whole.len() - 4],
+            &whole[..14],
+            &whole[..5],
+            &changed,
+            b"plain text, no gzip",
+        ] {
             let server = Server::first(in_gzip(body));
             let ran = run(&module, &server.grants(), &json!([{"url": server.url()}])).await;
             assert_eq!(ran.error(), "Response", "{body:?}");
@@ -106,7 +139,8 @@ async fn damaged_gzip_is_no_response() {
 
 #[tokio::test]
 async fn both_kinds_of_modules_get_the_same_answers_and_errors() {
-    let answer = "HTTP/1.1 201 Made\r\nX-A: 1\r\nKeep-Alive: timeout=5\r\nContent-Length: 2\r\n\r\nok";
+    let answer =
+        "HTTP/1.1 201 Made\r\nX-A: 1\r\nKeep-Alive: timeout=5\r\nContent-Length: 2\r\n\r\nok";
     let server = Server::start(move |_, _, stream| super::script::say(stream, answer));
     let url = server.url();
     let asks = json!([

@@ -43,7 +43,10 @@ fn generous(port: u16) -> Vec<String> {
         "mixed.test",
         "unspecified.test",
     ];
-    hosts.iter().map(|host| format!("http://{host}:{port}")).collect()
+    hosts
+        .iter()
+        .map(|host| format!("http://{host}:{port}"))
+        .collect()
 }
 
 /// One named case a URL (`{}` is the port) that is denied for its address, although the manifest allows its origin.
@@ -159,22 +162,41 @@ elsewhere! {
 async fn without_a_manifest_nothing_is_reached_and_the_missing_line_is_named() {
     let server = untouched();
     let url = server.url("/secret-path?token=hush");
-    let ran = run(&grants(&[], &["127.0.0.0/8"]), json!([{"url": url, "must": true}])).await;
-    let line = format!("fetch.toml: [allow] http = [\"http://127.0.0.1:{}\"]", server.port());
+    let ran = run(
+        &grants(&[], &["127.0.0.0/8"]),
+        json!([{"url": url, "must": true}]),
+    )
+    .await;
+    let line = format!(
+        "fetch.toml: [allow] http = [\"http://127.0.0.1:{}\"]",
+        server.port()
+    );
     match &ran.end {
-        RunEnd::Failed { reason: Reason::Denied, message, .. } => {
+        RunEnd::Failed {
+            reason: Reason::Denied,
+            message,
+            ..
+        } => {
             assert!(message.contains(&line), "{message}");
         }
         other => panic!("{other:?}"),
     }
     assert!(ran.log.contains(&line), "{}", ran.log);
-    assert!(!ran.log.contains("hush"), "paths and queries are nobody's business: {}", ran.log);
+    assert!(
+        !ran.log.contains("hush"),
+        "paths and queries are nobody's business: {}",
+        ran.log
+    );
     assert_eq!(server.connections(), 0);
 }
 
 #[tokio::test]
 async fn the_missing_line_keeps_what_is_allowed_already() {
-    let ran = get(&grants(&["https://a.test", "http://b.test:81"], &[]), "https://c.test:8443/").await;
+    let ran = get(
+        &grants(&["https://a.test", "http://b.test:81"], &[]),
+        "https://c.test:8443/",
+    )
+    .await;
     let line = r#"http = ["https://a.test", "http://b.test:81", "https://c.test:8443"]"#;
     assert!(ran.log.contains(line), "{}", ran.log);
 }
@@ -200,14 +222,21 @@ async fn a_name_that_changes_its_address_after_the_look_is_connected_to_as_it_wa
         "one look-up a request"
     );
     let second = get(&grants, &origin).await;
-    assert_eq!((second.error().as_str(), lookups("rebinding.test")), ("Denied", 2), "looked at again");
+    assert_eq!(
+        (second.error().as_str(), lookups("rebinding.test")),
+        ("Denied", 2),
+        "looked at again"
+    );
     assert_eq!(server.connections(), 1);
 }
 
 #[tokio::test]
 async fn of_several_addresses_only_the_allowed_ones_are_tried() {
     let server = Web::start(|_| Reply::text("hello"));
-    name("several.test", &[&["10.0.0.1", "169.254.169.254", "127.0.0.1"]]);
+    name(
+        "several.test",
+        &[&["10.0.0.1", "169.254.169.254", "127.0.0.1"]],
+    );
     let origin = format!("http://several.test:{}", server.port());
     let ran = get(&grants(&[&origin], &["127.0.0.1/32"]), &origin).await;
     assert_eq!(ran.got()[0]["body"], "hello");
@@ -218,7 +247,10 @@ async fn a_redirect_is_looked_at_like_a_request() {
     let inside = untouched();
     for (to, error) in [
         (inside.url("/"), "Denied"),
-        ("http://169.254.169.254/latest/meta-data/".to_owned(), "Denied"),
+        (
+            "http://169.254.169.254/latest/meta-data/".to_owned(),
+            "Denied",
+        ),
         ("http://metadata.test/".to_owned(), "Denied"),
         ("file:///etc/passwd".to_owned(), "Invalid"),
         ("gopher://127.0.0.1/".to_owned(), "Invalid"),
@@ -227,7 +259,10 @@ async fn a_redirect_is_looked_at_like_a_request() {
         let location = to.clone();
         let server = Web::start(move |_| Reply::redirect(location.clone()));
         let origin = format!("http://127.0.0.1:{}", server.port());
-        let grants = grants(&[&origin, "http://169.254.169.254", "http://metadata.test"], &["127.0.0.0/8"]);
+        let grants = grants(
+            &[&origin, "http://169.254.169.254", "http://metadata.test"],
+            &["127.0.0.0/8"],
+        );
         let ran = run(&grants, json!([{"url": origin, "redirects": 3}])).await;
         assert_eq!(ran.error(), error, "{to}: {}", ran.log);
         assert_eq!(server.seen().len(), 1);
@@ -251,10 +286,19 @@ async fn headers_that_are_the_host_s_to_say_are_refused() {
         ("X-A: b\r\nHost", "evil.test"),
         ("", "nothing"),
     ] {
-        let ran = run(&grants, json!([{"url": origin, "headers": [[header, value]]}])).await;
+        let ran = run(
+            &grants,
+            json!([{"url": origin, "headers": [[header, value]]}]),
+        )
+        .await;
         assert_eq!(ran.error(), "Invalid", "{header:?}: {value:?}");
     }
-    for method in ["CONNECT", "TRACE", "GET / HTTP/1.1\r\nHost: evil.test\r\n\r\nGET", ""] {
+    for method in [
+        "CONNECT",
+        "TRACE",
+        "GET / HTTP/1.1\r\nHost: evil.test\r\n\r\nGET",
+        "",
+    ] {
         let ran = run(&grants, json!([{"url": origin, "method": method}])).await;
         assert_eq!(ran.error(), "Invalid", "{method:?}");
     }

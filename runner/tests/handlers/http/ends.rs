@@ -36,10 +36,20 @@ async fn a_stop_ends_a_call_and_closes_its_connection() {
 async fn a_job_s_time_out_ends_its_calls() {
     let server = stalling();
     let grants = grants(&[&server.url("")], LOOPBACK);
-    let ran = start(&grants, &json!([{"url": server.url("/body"), "must": true}]), 300).end().await;
+    let ran = start(
+        &grants,
+        &json!([{"url": server.url("/body"), "must": true}]),
+        300,
+    )
+    .end()
+    .await;
     // The request may see the end of the job's time before the job does.
     let reasons = [Reason::Timeout, Reason::Error];
-    assert!(matches!(&ran.end, RunEnd::Failed { reason, .. } if reasons.contains(reason)), "{:?}", ran.end);
+    assert!(
+        matches!(&ran.end, RunEnd::Failed { reason, .. } if reasons.contains(reason)),
+        "{:?}",
+        ran.end
+    );
     server.wait_until_left();
 }
 
@@ -48,7 +58,9 @@ async fn a_job_s_time_out_ends_its_calls() {
 fn a_runner_that_is_out_of_touch_stops_calls_and_lets_them_be_made_again() {
     let test = "http::ends::a_runner_that_is_out_of_touch_stops_calls_and_lets_them_be_made_again";
     in_its_own_process(test, || {
-        tokio::runtime::Runtime::new().expect("a runtime").block_on(calls_stop_and_go_on());
+        tokio::runtime::Runtime::new()
+            .expect("a runtime")
+            .block_on(calls_stop_and_go_on());
     });
 }
 
@@ -63,10 +75,17 @@ async fn calls_stop_and_go_on() {
         assert_eq!(ran.error(), "Connection");
         assert!(ran.log.contains("out of touch"), "{}", ran.log);
         server.wait_until_left();
-        assert_eq!(get(&grants, &server.url("/quick")).await.error(), "Connection", "nor are new ones made");
+        assert_eq!(
+            get(&grants, &server.url("/quick")).await.error(),
+            "Connection",
+            "nor are new ones made"
+        );
         sandbox().allow_calls_until(BootTime::NEVER);
     }
-    assert_eq!(get(&grants, &server.url("/quick")).await.got()[0]["body"], "ok");
+    assert_eq!(
+        get(&grants, &server.url("/quick")).await.got()[0]["body"],
+        "ok"
+    );
     assert_eq!(server.seen().len(), 3);
 }
 
@@ -74,7 +93,8 @@ async fn calls_stop_and_go_on() {
 async fn nothing_is_left_open_between_requests() {
     let server = Web::start(|_| Reply::text("ok"));
     let grants = grants(&[&server.url("")], LOOPBACK);
-    let asks = json!([{"url": server.url("/")}, {"url": server.url("/")}, {"url": server.url("/")}]);
+    let asks =
+        json!([{"url": server.url("/")}, {"url": server.url("/")}, {"url": server.url("/")}]);
     assert_eq!(run(&grants, asks).await.got()[2]["status"], 200);
     assert_eq!(server.connections(), 3, "each request has its own");
     server.wait_until_left();
@@ -84,7 +104,10 @@ async fn nothing_is_left_open_between_requests() {
 async fn hidden_values_of_a_request_without_a_response_get_marks() {
     const CARD: &str = "5555 6666 7777 8888";
     let silent = super::script::Server::first("");
-    let closed = std::net::TcpListener::bind("127.0.0.2:0").unwrap().local_addr().unwrap();
+    let closed = std::net::TcpListener::bind("127.0.0.2:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
     for url in [silent.url(), format!("http://{closed}")] {
         let mut grants = grants(&[&url], &["127.0.0.0/8"]);
         grants.hidden = vec!["/card".to_owned()];

@@ -17,16 +17,31 @@ async fn jobs_of_a_handler_share_a_connection_and_two_handlers_do_not() {
             "DELETE" => say(stream, "HTTP/1.1 204 No Content\r\n\r\n"),
             "PUT" => say(
                 stream,
-                format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{body}\r\n0\r\n\r\n"),
+                format!(
+                    "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{body}\r\n0\r\n\r\n"
+                ),
             ),
-            _ => say(stream, format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())),
+            _ => say(
+                stream,
+                format!(
+                    "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+                    body.len()
+                ),
+            ),
         }
     });
-    let asks =
-        [("POST", Some("a")), ("DELETE", None), ("PUT", Some("b")), ("GET", None), ("POST", Some("c"))];
+    let asks = [
+        ("POST", Some("a")),
+        ("DELETE", None),
+        ("PUT", Some("b")),
+        ("GET", None),
+        ("POST", Some("c")),
+    ];
     for module in both() {
         for (method, body) in asks {
-            let got = server.ask(&module, json!({"method": method, "body": body})).await;
+            let got = server
+                .ask(&module, json!({"method": method, "body": body}))
+                .await;
             assert_eq!(got["body"], body.unwrap_or_default(), "{got}");
         }
     }
@@ -43,8 +58,16 @@ async fn a_changed_grant_applies_to_the_next_request() {
         let asks = json!([{"url": url}]);
         let allowed = grants(&[&url], &["127.0.0.0/8"]);
         assert_eq!(run(&module, &allowed, &asks).await.got()[0]["status"], 200);
-        assert_eq!(run(&module, &grants(&[], &["127.0.0.0/8"]), &asks).await.error(), "Denied");
-        assert_eq!(run(&module, &grants(&[&url], &[]), &asks).await.error(), "Denied");
+        assert_eq!(
+            run(&module, &grants(&[], &["127.0.0.0/8"]), &asks)
+                .await
+                .error(),
+            "Denied"
+        );
+        assert_eq!(
+            run(&module, &grants(&[&url], &[]), &asks).await.error(),
+            "Denied"
+        );
         assert_eq!(run(&module, &allowed, &asks).await.got()[0]["status"], 200);
         assert_eq!(server.connections(), [0, 0]);
     }
@@ -72,8 +95,17 @@ async fn without_keep_alive_each_request_has_its_own_connection() {
         let server = Server::first(OK);
         let mut grants = server.grants();
         grants.http.keep_alive_ms = 0;
-        run(&module, &grants, &json!([{"url": server.url()}, {"url": server.url()}])).await.got();
-        assert_eq!((server.connections(), server.seen(0).header("connection")), (vec![0, 1], Some("close")));
+        run(
+            &module,
+            &grants,
+            &json!([{"url": server.url()}, {"url": server.url()}]),
+        )
+        .await
+        .got();
+        assert_eq!(
+            (server.connections(), server.seen(0).header("connection")),
+            (vec![0, 1], Some("close"))
+        );
     }
 }
 
@@ -85,20 +117,52 @@ async fn a_connection_that_could_carry_something_to_the_next_job_is_not_reused()
             json!({"timeout_ms": 500}),
             "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nsec".to_owned(),
         ),
-        ("no answer in time", json!({"timeout_ms": 500}), String::new()),
-        ("two answers", json!({}), format!("{OK}HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nsecret")),
+        (
+            "no answer in time",
+            json!({"timeout_ms": 500}),
+            String::new(),
+        ),
+        (
+            "two answers",
+            json!({}),
+            format!("{OK}HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nsecret"),
+        ),
         ("more than the length", json!({}), format!("{OK}secret")),
-        ("a refused body", post(), "HTTP/1.1 401 No\r\nContent-Length: 0\r\n\r\n".to_owned()),
-        ("a body with GET", json!({"body": "GET /secret HTTP/1.1\r\n\r\n"}), OK.to_owned()),
+        (
+            "a refused body",
+            post(),
+            "HTTP/1.1 401 No\r\nContent-Length: 0\r\n\r\n".to_owned(),
+        ),
+        (
+            "a body with GET",
+            json!({"body": "GET /secret HTTP/1.1\r\n\r\n"}),
+            OK.to_owned(),
+        ),
         (
             "a length after HEAD",
             json!({"method": "HEAD"}),
             "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n".to_owned(),
         ),
-        ("a length with 204", json!({}), "HTTP/1.1 204 No Content\r\nContent-Length: 6\r\n\r\n".to_owned()),
-        ("a sign-in of the connection", json!({"headers": [["authorization", "NTLM abc"]]}), OK.to_owned()),
-        ("an announced close", json!({}), OK.replace("OK\r\n", "OK\r\nConnection: close\r\n")),
-        ("a short keep-alive", json!({}), OK.replace("OK\r\n", "OK\r\nKeep-Alive: max=9, timeout=1\r\n")),
+        (
+            "a length with 204",
+            json!({}),
+            "HTTP/1.1 204 No Content\r\nContent-Length: 6\r\n\r\n".to_owned(),
+        ),
+        (
+            "a sign-in of the connection",
+            json!({"headers": [["authorization", "NTLM abc"]]}),
+            OK.to_owned(),
+        ),
+        (
+            "an announced close",
+            json!({}),
+            OK.replace("OK\r\n", "OK\r\nConnection: close\r\n"),
+        ),
+        (
+            "a short keep-alive",
+            json!({}),
+            OK.replace("OK\r\n", "OK\r\nKeep-Alive: max=9, timeout=1\r\n"),
+        ),
     ];
     for module in both() {
         for (what, ask, answer) in &cases {
@@ -108,7 +172,11 @@ async fn a_connection_that_could_carry_something_to_the_next_job_is_not_reused()
             // On a busy machine, the first request may time out before it is sent.
             if !server.connections().is_empty() {
                 let next = server.ask(&module, post()).await;
-                assert_eq!((&next["body"], server.connections()), (&json!("ok"), vec![0, 1]), "{what}");
+                assert_eq!(
+                    (&next["body"], server.connections()),
+                    (&json!("ok"), vec![0, 1]),
+                    "{what}"
+                );
             }
         }
     }
@@ -137,7 +205,11 @@ async fn after_a_close_without_an_answer_only_a_reading_request_is_sent_again() 
             let server = Server::start(|_, earlier, stream| earlier != 1 && say(stream, OK));
             server.ask(&module, json!({})).await;
             let got = server.ask(&module, json!({"method": method})).await;
-            assert_eq!((&got["error"], server.connections()), (&error, connections), "{method}");
+            assert_eq!(
+                (&got["error"], server.connections()),
+                (&error, connections),
+                "{method}"
+            );
         }
     }
 }
@@ -156,7 +228,11 @@ async fn a_refusal_that_quotes_the_body_of_the_last_job_reaches_no_job() {
             });
             server.ask(&module, post()).await;
             let got = server.ask(&module, post()).await;
-            assert_eq!((&got["body"], server.connections()), (&json!("ok"), vec![0, 0, 1]), "{reason}");
+            assert_eq!(
+                (&got["body"], server.connections()),
+                (&json!("ok"), vec![0, 0, 1]),
+                "{reason}"
+            );
         }
     }
 }
@@ -165,11 +241,18 @@ async fn a_refusal_that_quotes_the_body_of_the_last_job_reaches_no_job() {
 async fn large_bodies_arrive_whole_in_both_directions() {
     for module in both() {
         let server = Server::start(|seen, _, stream| {
-            say(stream, format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", seen.body.len()))
-                && say(stream, &seen.body)
+            say(
+                stream,
+                format!(
+                    "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n",
+                    seen.body.len()
+                ),
+            ) && say(stream, &seen.body)
         });
         for bytes in [65_535, 65_536, 65_537, 131_072, 3_000_000, 1] {
-            let got = server.ask(&module, json!({"method": "POST", "body_bytes": bytes})).await;
+            let got = server
+                .ask(&module, json!({"method": "POST", "body_bytes": bytes}))
+                .await;
             assert_eq!(got["bytes"], bytes, "{}", got["text"]);
         }
         // The largest one could not be sent again, so it risks no idle connection.

@@ -17,7 +17,10 @@ const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 #[tokio::test]
 async fn a_request_arrives_as_it_was_meant_and_its_response_comes_back() {
     let server = Web::start(|seen| {
-        let headers = vec![("X-Answer", "yes".to_owned()), ("Keep-Alive", "timeout=5".to_owned())];
+        let headers = vec![
+            ("X-Answer", "yes".to_owned()),
+            ("Keep-Alive", "timeout=5".to_owned()),
+        ];
         Reply::Plain(201, headers, seen.body.iter().rev().copied().collect())
     });
     name("api.test", &[&["127.0.0.1"]]);
@@ -30,7 +33,10 @@ async fn a_request_arrives_as_it_was_meant_and_its_response_comes_back() {
     }]);
     let ran = run(&grants(&[&at], LOOPBACK), asks).await;
     let got = ran.got();
-    assert_eq!((&got[0]["status"], &got[0]["body"]), (&json!(201), &json!("cba")));
+    assert_eq!(
+        (&got[0]["status"], &got[0]["body"]),
+        (&json!(201), &json!("cba"))
+    );
     let headers = got[0]["headers"].as_array().unwrap();
     assert!(headers.contains(&json!(["x-answer", "yes"])));
     assert!(
@@ -38,13 +44,25 @@ async fn a_request_arrives_as_it_was_meant_and_its_response_comes_back() {
         "of the connection, and not the guest's: {headers:?}"
     );
     let seen = &server.seen()[0];
-    assert_eq!((seen.method.as_str(), seen.body.as_slice()), ("PATCH", &b"abc"[..]));
-    assert_eq!(seen.target, "/a%20b/http://other.test/?q=%C3%BC", "in origin form");
-    assert_eq!(seen.header("host"), Some(format!("api.test:{}", server.port()).as_str()));
+    assert_eq!(
+        (seen.method.as_str(), seen.body.as_slice()),
+        ("PATCH", &b"abc"[..])
+    );
+    assert_eq!(
+        seen.target, "/a%20b/http://other.test/?q=%C3%BC",
+        "in origin form"
+    );
+    assert_eq!(
+        seen.header("host"),
+        Some(format!("api.test:{}", server.port()).as_str())
+    );
     assert_eq!(seen.header("x-one"), Some("1"));
     assert_eq!(seen.header("content-length"), Some("3"));
     assert_eq!(seen.header("connection"), None);
-    assert_eq!(seen.headers.iter().filter(|(key, _)| key == "host").count(), 1);
+    assert_eq!(
+        seen.headers.iter().filter(|(key, _)| key == "host").count(),
+        1
+    );
     assert_eq!(ran.log, "");
 }
 
@@ -66,8 +84,13 @@ async fn methods_bodies_and_sizes() {
         {"method": "HEAD", "url": at}, {"method": "DELETE", "url": at}, {"method": "PUT", "url": at, "body_bytes": 2_000_000},
         {"method": "POST", "url": at, "body": ""}, {"url": at}, {"method": "PURGE", "url": at},
     ]);
-    let got = run(&grants(&[at.trim_end_matches('/')], LOOPBACK), asks).await.got();
-    assert_eq!((&got[0]["status"], &got[0]["bytes"]), (&json!(200), &json!(0)));
+    let got = run(&grants(&[at.trim_end_matches('/')], LOOPBACK), asks)
+        .await
+        .got();
+    assert_eq!(
+        (&got[0]["status"], &got[0]["bytes"]),
+        (&json!(200), &json!(0))
+    );
     assert_eq!(got[1]["status"], 204);
     assert_eq!(got[2]["body"], "2000000");
     assert_eq!(got[3]["body"], "abc");
@@ -82,7 +105,11 @@ async fn redirects_are_the_guest_s_to_follow_and_credentials_stay_with_their_tar
     let first = Web::start(move |seen| match seen.target.as_str() {
         "/loop" => Reply::redirect("/loop"),
         "/see" => Reply::Plain(303, vec![("Location", "/auth".to_owned())], Vec::new()),
-        "/auth" => Reply::text(format!("{} {}", seen.method, seen.header("authorization").unwrap_or("none"))),
+        "/auth" => Reply::text(format!(
+            "{} {}",
+            seen.method,
+            seen.header("authorization").unwrap_or("none")
+        )),
         _ => Reply::redirect(to.clone()),
     });
     let (a, b) = (first.url(""), last.url(""));
@@ -97,7 +124,14 @@ async fn redirects_are_the_guest_s_to_follow_and_credentials_stay_with_their_tar
     assert_eq!(last.seen()[0].body, b"x", "method and body stay");
     assert_eq!(got[2]["body"], "GET Bearer mine", "to the same target");
     assert_eq!(got[3]["error"], "Response");
-    assert_eq!(first.seen().iter().filter(|seen| seen.target == "/loop").count(), 5);
+    assert_eq!(
+        first
+            .seen()
+            .iter()
+            .filter(|seen| seen.target == "/loop")
+            .count(),
+        5
+    );
 }
 
 #[tokio::test]
@@ -133,28 +167,45 @@ async fn a_secret_goes_into_its_header_for_its_target_and_nowhere_else() {
         .filter(|(key, _)| key == "authorization")
         .map(|(_, value)| value.as_str())
         .collect();
-    assert_eq!(said, ["Bearer s3cret"], "in place of what the guest has put there");
+    assert_eq!(
+        said,
+        ["Bearer s3cret"],
+        "in place of what the guest has put there"
+    );
     assert_eq!(seen[1].header("authorization"), Some("Bearer s3cret"));
     assert_eq!(other.seen()[0].header("authorization"), Some("mine"));
-    assert_eq!(other.seen()[1].header("authorization"), None, "not along with a redirect");
+    assert_eq!(
+        other.seen()[1].header("authorization"),
+        None,
+        "not along with a redirect"
+    );
     assert!(!ran.got().to_string().contains("s3cret") && !ran.log.contains("s3cret"));
 
     // A secret that does not fit into a header is named, but not shown.
     grants.secrets[0].value = SecretText("two\nlines".to_owned());
     let ran = get(&grants, &a).await;
     assert_eq!(ran.error(), "Invalid");
-    assert!(ran.log.contains("the secret api_key") && !ran.log.contains("lines"), "{}", ran.log);
+    assert!(
+        ran.log.contains("the secret api_key") && !ran.log.contains("lines"),
+        "{}",
+        ran.log
+    );
 }
 
 #[test]
 fn a_module_that_sends_no_requests_imports_nothing_for_it() {
     let imports_http = |example: &str| {
         let module = std::fs::read(crate::built::guest(example)).unwrap();
-        let mut imports = wasmparser::Parser::new(0).parse_all(&module).filter_map(|payload| match payload {
-            Ok(wasmparser::Payload::ImportSection(imports)) => Some(imports.into_imports()),
-            _ => None,
-        });
-        imports.next().unwrap().any(|import| import.unwrap().module.contains("http"))
+        let mut imports = wasmparser::Parser::new(0)
+            .parse_all(&module)
+            .filter_map(|payload| match payload {
+                Ok(wasmparser::Payload::ImportSection(imports)) => Some(imports.into_imports()),
+                _ => None,
+            });
+        imports
+            .next()
+            .unwrap()
+            .any(|import| import.unwrap().module.contains("http"))
     };
     assert!(imports_http("fetch") && !imports_http("echo"));
 }
@@ -167,7 +218,9 @@ struct Fixture(Mutex<Vec<String>>);
 impl HttpAnswers for Fixture {
     async fn answer(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String> {
         let text = String::from_utf8_lossy(request.body()).into_owned();
-        self.0.lock().push(format!("{} {} {text}", request.method(), request.uri()));
+        self.0
+            .lock()
+            .push(format!("{} {} {text}", request.method(), request.uri()));
         match request.uri().path() {
             "/none" => Err("the fixture has no answer for /none".to_owned()),
             _ => Ok(http::Response::builder()
@@ -184,15 +237,32 @@ async fn answers_in_place_of_the_network_are_for_what_is_allowed() {
     let fixture = Arc::new(Fixture::default());
     let answers: Arc<dyn HttpAnswers> = fixture.clone();
     let grants = Arc::new(grants(&["https://api.test"], &[]));
-    let offer = HostAccess { grants, http_answers: Some(answers), ..HostAccess::default() };
+    let offer = HostAccess {
+        grants,
+        http_answers: Some(answers),
+        ..HostAccess::default()
+    };
     let asks = json!([
         {"method": "PUT", "url": "https://API.test/x?y", "body": "abc"}, {"url": "https://api.test/none"},
         {"url": "https://other.test/"},
     ]);
     let ran = start_with(offer, &asks, 20_000).end().await;
     let got = ran.got();
-    assert_eq!((&got[0]["status"], &got[0]["body"]), (&json!(203), &json!("hi")));
-    assert_eq!((&got[1]["error"], &got[2]["error"]), (&json!("Connection"), &json!("Denied")));
-    assert!(ran.log.contains("the fixture has no answer for /none"), "{}", ran.log);
-    assert_eq!(*fixture.0.lock(), ["PUT https://api.test/x?y abc", "GET https://api.test/none "]);
+    assert_eq!(
+        (&got[0]["status"], &got[0]["body"]),
+        (&json!(203), &json!("hi"))
+    );
+    assert_eq!(
+        (&got[1]["error"], &got[2]["error"]),
+        (&json!("Connection"), &json!("Denied"))
+    );
+    assert!(
+        ran.log.contains("the fixture has no answer for /none"),
+        "{}",
+        ran.log
+    );
+    assert_eq!(
+        *fixture.0.lock(),
+        ["PUT https://api.test/x?y abc", "GET https://api.test/none "]
+    );
 }

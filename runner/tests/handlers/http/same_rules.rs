@@ -24,9 +24,14 @@ struct Always;
 #[async_trait]
 impl HttpAnswers for Always {
     async fn answer(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String> {
-        let response =
-            FIELDS.iter().fold(http::Response::builder(), |response, (k, v)| response.header(*k, *v));
-        response.body(request.into_body()).map_err(|error| error.to_string())
+        let response = FIELDS
+            .iter()
+            .fold(http::Response::builder(), |response, (k, v)| {
+                response.header(*k, *v)
+            });
+        response
+            .body(request.into_body())
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -42,7 +47,9 @@ async fn both_say_the_same(asks: Vec<(Value, bool)>) {
     let all: Vec<&Value> = asks.iter().map(|(ask, _)| ask).collect();
     let ran = start_with(offer, &json!(all), 20_000).end().await;
     let host = TestHost::new().http(|request| {
-        let answer = FIELDS.iter().fold(Answer::new(200), |answer, (k, v)| answer.header(*k, *v));
+        let answer = FIELDS
+            .iter()
+            .fold(Answer::new(200), |answer, (k, v)| answer.header(*k, *v));
         answer.body(request.body.clone())
     });
     let natively: Value = host.run::<native::fetch>(json!(all).to_string()).result();
@@ -54,7 +61,11 @@ async fn both_say_the_same(asks: Vec<(Value, bool)>) {
             got
         });
         assert_eq!(in_sandbox, natively, "{ask}: {}", ran.log);
-        let end = if *is_taken { ("status", json!(200)) } else { ("error", json!("Invalid")) };
+        let end = if *is_taken {
+            ("status", json!(200))
+        } else {
+            ("error", json!("Invalid"))
+        };
         assert_eq!(natively[end.0], end.1, "{ask}: {natively}");
     }
 }
@@ -78,7 +89,10 @@ async fn header_fields_are_refused_alike() {
     ];
     let mut asks: Vec<(Value, bool)> = runners.map(|name| (with_field(name, "x"), false)).into();
     let length = |lengths: &[&str], body: Option<&str>| {
-        let fields: Vec<_> = lengths.iter().map(|length| ["Content-Length", length]).collect();
+        let fields: Vec<_> = lengths
+            .iter()
+            .map(|length| ["Content-Length", length])
+            .collect();
         json!({"method": "POST", "url": "http://a.example/", "headers": fields, "body": body})
     };
     // A field costs a runner 72 bytes beside its text.
@@ -149,8 +163,14 @@ async fn methods_and_urls_are_refused_alike() {
         (url("http://user:hunter2@a.example/"), false),
         (url("user:hunter2@a.example/"), false),
         (url("ftp://a.example/"), false),
-        (url(&format!("http://a.example/{}", "p".repeat((16 << 10) - 1))), true),
-        (url(&format!("http://a.example/{}", "p".repeat(16 << 10))), false),
+        (
+            url(&format!("http://a.example/{}", "p".repeat((16 << 10) - 1))),
+            true,
+        ),
+        (
+            url(&format!("http://a.example/{}", "p".repeat(16 << 10))),
+            false,
+        ),
         (json!({"url": "http://a.example/", "timeout_ms": 0}), false),
     ])
     .await;

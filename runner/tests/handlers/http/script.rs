@@ -20,16 +20,46 @@ pub(super) const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
 /// The example `fetch` as the SDK builds it now, and as it was released.
 pub(super) fn both() -> [Module; 2] {
-    [module(), sandbox().load("released", &released_fetch()).expect("loads")]
+    [
+        module(),
+        sandbox()
+            .load("released", &released_fetch())
+            .expect("loads"),
+    ]
 }
 
 /// Runs one job of `fetch` with these requests.
 pub(super) async fn run(module: &Module, grants: &Grants, asks: &Value) -> Ran {
-    let job = GuestJob { kind: "fetch".to_owned(), payload: asks.to_string().into(), ..GuestJob::default() };
-    let access = HostAccess { grants: Arc::new(grants.clone()), ..HostAccess::default() };
-    let (limits, log) = (Limits { timeout_ms: 60_000, ..Limits::default() }, Arc::new(JobLog::new(10_000)));
-    let report = sandbox().run_with(module, job, &limits, access, StopSignal::new(), Arc::clone(&log)).await;
-    Ran { end: report.end, log: log.text() }
+    let job = GuestJob {
+        kind: "fetch".to_owned(),
+        payload: asks.to_string().into(),
+        ..GuestJob::default()
+    };
+    let access = HostAccess {
+        grants: Arc::new(grants.clone()),
+        ..HostAccess::default()
+    };
+    let (limits, log) = (
+        Limits {
+            timeout_ms: 60_000,
+            ..Limits::default()
+        },
+        Arc::new(JobLog::new(10_000)),
+    );
+    let report = sandbox()
+        .run_with(
+            module,
+            job,
+            &limits,
+            access,
+            StopSignal::new(),
+            Arc::clone(&log),
+        )
+        .await;
+    Ran {
+        end: report.end,
+        log: log.text(),
+    }
 }
 
 #[derive(Default)]
@@ -46,10 +76,14 @@ pub(super) struct Server {
 
 impl Server {
     /// `answer` gets each request with the number of earlier ones. It closes the connection by returning false.
-    pub(super) fn start(answer: impl Fn(&Seen, usize, &TcpStream) -> bool + Send + Sync + 'static) -> Self {
+    pub(super) fn start(
+        answer: impl Fn(&Seen, usize, &TcpStream) -> bool + Send + Sync + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let server =
-            Self { port: listener.local_addr().expect("its address").port(), record: Arc::default() };
+        let server = Self {
+            port: listener.local_addr().expect("its address").port(),
+            record: Arc::default(),
+        };
         let (record, answer) = (Arc::clone(&server.record), Arc::new(answer));
         thread::spawn(move || {
             for (number, stream) in listener.incoming().flatten().enumerate() {
@@ -77,7 +111,9 @@ impl Server {
     /// Answers the first request with these bytes, and all others with [`OK`].
     pub(super) fn first(bytes: impl Into<Vec<u8>>) -> Self {
         let first = bytes.into();
-        Self::start(move |_, earlier, stream| say(stream, if earlier == 0 { &first } else { OK.as_bytes() }))
+        Self::start(move |_, earlier, stream| {
+            say(stream, if earlier == 0 { &first } else { OK.as_bytes() })
+        })
     }
 
     pub(super) fn url(&self) -> String {
@@ -100,7 +136,12 @@ impl Server {
 
     /// The connection of each request.
     pub(super) fn connections(&self) -> Vec<usize> {
-        self.record.lock().requests.iter().map(|(number, _)| *number).collect()
+        self.record
+            .lock()
+            .requests
+            .iter()
+            .map(|(number, _)| *number)
+            .collect()
     }
 
     pub(super) fn seen(&self, number: usize) -> Seen {
@@ -111,7 +152,13 @@ impl Server {
     pub(super) async fn left(&self) {
         let record = Arc::clone(&self.record);
         let is_left = move || (record.lock().open == 0).then_some(());
-        let left = move || eventually("the end of all connections", Duration::from_secs(50), is_left);
+        let left = move || {
+            eventually(
+                "the end of all connections",
+                Duration::from_secs(50),
+                is_left,
+            )
+        };
         tokio::task::spawn_blocking(left).await.expect("in time");
     }
 }

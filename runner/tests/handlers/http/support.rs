@@ -26,7 +26,10 @@ static NAMES: LazyLock<Arc<Names>> = LazyLock::new(Arc::default);
 
 /// Lets `name` resolve to these addresses, with one list for each lookup.
 pub(crate) fn name(name: &str, lookups: &[&[&str]]) {
-    let lookups = lookups.iter().map(|list| list.iter().map(|ip| ip.parse().unwrap()).collect()).collect();
+    let lookups = lookups
+        .iter()
+        .map(|list| list.iter().map(|ip| ip.parse().unwrap()).collect())
+        .collect();
     NAMES.0.lock().insert(name.to_owned(), (lookups, 0));
 }
 
@@ -40,7 +43,10 @@ impl Resolver for Names {
     async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut names = self.0.lock();
         let Some((lists, count)) = names.get_mut(host) else {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "no such name in this test"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "no such name in this test",
+            ));
         };
         let list = lists[(*count as usize).min(lists.len() - 1)].clone();
         *count += 1;
@@ -55,7 +61,11 @@ pub(crate) fn resolver() -> Arc<dyn Resolver> {
 /// One pool for all tests of this file, with threads of its own for input and output.
 pub(crate) fn sandbox() -> Arc<Sandbox> {
     static IO: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
+        tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .expect("a runtime")
     });
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
     let config = SandboxConfig {
@@ -82,22 +92,36 @@ fn guests_fetch() -> std::path::PathBuf {
 /// An origin, as a manifest would say it.
 pub(crate) fn origin(text: &str) -> Origin {
     let (scheme, rest) = text.split_once("://").expect("a scheme");
-    let scheme = if scheme == "https" { Scheme::Https } else { Scheme::Http };
+    let scheme = if scheme == "https" {
+        Scheme::Https
+    } else {
+        Scheme::Http
+    };
     let (host, port) = match rest.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, port.parse().expect("a port")),
         _ => (rest, scheme.port()),
     };
-    Origin { scheme, host: host.trim_matches(['[', ']']).to_owned(), port }
+    Origin {
+        scheme,
+        host: host.trim_matches(['[', ']']).to_owned(),
+        port,
+    }
 }
 
 /// Grants for these origins; the private networks are the operator's.
 pub(crate) fn grants(allow: &[&str], private: &[&str]) -> Grants {
     let http = HttpGrant {
         allow: allow.iter().map(|text| origin(text)).collect(),
-        private: private.iter().map(|net| net.parse().expect("a network")).collect(),
+        private: private
+            .iter()
+            .map(|net| net.parse().expect("a network"))
+            .collect(),
         ..HttpGrant::default()
     };
-    Grants { http, ..Grants::default() }
+    Grants {
+        http,
+        ..Grants::default()
+    }
 }
 
 /// The end of a run, and its log.
@@ -120,7 +144,10 @@ impl Ran {
     #[track_caller]
     pub(crate) fn error(&self) -> String {
         let got = self.got();
-        got[0]["error"].as_str().unwrap_or_else(|| panic!("no error: {got:#}")).to_owned()
+        got[0]["error"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no error: {got:#}"))
+            .to_owned()
     }
 }
 
@@ -134,22 +161,43 @@ pub(crate) struct Running {
 impl Running {
     pub(crate) async fn end(self) -> Ran {
         let end = self.task.await.expect("a run does not panic");
-        Ran { end, log: self.log.text() }
+        Ran {
+            end,
+            log: self.log.text(),
+        }
     }
 }
 
 /// Starts a run that sends these requests.
 pub(crate) fn start(grants: &Grants, asks: &Value, timeout_ms: u64) -> Running {
-    start_with(HostAccess { grants: Arc::new(grants.clone()), ..HostAccess::default() }, asks, timeout_ms)
+    start_with(
+        HostAccess {
+            grants: Arc::new(grants.clone()),
+            ..HostAccess::default()
+        },
+        asks,
+        timeout_ms,
+    )
 }
 
 pub(crate) fn start_with(offer: HostAccess, asks: &Value, timeout_ms: u64) -> Running {
-    let job = GuestJob { kind: "fetch".to_owned(), payload: asks.to_string().into(), ..GuestJob::default() };
-    let limits = Limits { timeout_ms, ..Limits::default() };
+    let job = GuestJob {
+        kind: "fetch".to_owned(),
+        payload: asks.to_string().into(),
+        ..GuestJob::default()
+    };
+    let limits = Limits {
+        timeout_ms,
+        ..Limits::default()
+    };
     let (stop, log) = (StopSignal::new(), Arc::new(JobLog::new(limits.log_bytes)));
     let (until, kept, module) = (stop.clone(), Arc::clone(&log), module());
-    let task =
-        tokio::spawn(async move { sandbox().run_with(&module, job, &limits, offer, until, kept).await.end });
+    let task = tokio::spawn(async move {
+        sandbox()
+            .run_with(&module, job, &limits, offer, until, kept)
+            .await
+            .end
+    });
     Running { stop, task, log }
 }
 

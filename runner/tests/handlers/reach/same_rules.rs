@@ -40,8 +40,16 @@ fn one(step: Value, refusal: Option<&'static str>) -> Case {
 fn all_granted() -> Grants {
     let bucket = Name::new("shop").expect("a name");
     Grants {
-        enqueue: Some(EnqueueGrant { kinds: vec!["*".to_owned()], jobs_max: u32::MAX, depth_max: 100 }),
-        state: Some(StateGrant { bucket, entries_max: u64::MAX, bytes_max: u64::MAX }),
+        enqueue: Some(EnqueueGrant {
+            kinds: vec!["*".to_owned()],
+            jobs_max: u32::MAX,
+            depth_max: 100,
+        }),
+        state: Some(StateGrant {
+            bucket,
+            entries_max: u64::MAX,
+            bytes_max: u64::MAX,
+        }),
         ..Grants::default()
     }
 }
@@ -51,8 +59,13 @@ fn both_say_the_same(cases: Vec<Case>) {
     let mut fixture = super::fixture(&FOUND);
     fixture.grants = all_granted();
     fixture.meta = vec![(INHERITED.0.to_owned(), INHERITED.1.to_owned())];
-    let host = TestHost::new().id("j1").queue("q1").meta(INHERITED.0, INHERITED.1);
-    let found = FOUND.iter().fold(host, |host, (key, value)| host.state_bytes(*key, value.as_bytes()));
+    let host = TestHost::new()
+        .id("j1")
+        .queue("q1")
+        .meta(INHERITED.0, INHERITED.1);
+    let found = FOUND.iter().fold(host, |host, (key, value)| {
+        host.state_bytes(*key, value.as_bytes())
+    });
     for (steps, refusal) in cases {
         let script = json!({"steps": steps});
         let in_sandbox = super::completed(fixture.run(&script)).0;
@@ -65,20 +78,29 @@ fn both_say_the_same(cases: Vec<Case>) {
                 Some(part) => {
                     let (kind, words) = part.split_once(": ").expect("a kind and words");
                     let said = said.unwrap_or_else(|| panic!("{case}: taken"));
-                    assert!(said.starts_with(kind) && said.contains(words), "{case}: {said}");
+                    assert!(
+                        said.starts_with(kind) && said.contains(words),
+                        "{case}: {said}"
+                    );
                 }
                 None => assert_eq!(said, None, "{case}"),
             }
         }
-        let comparable =
-            |answers: Vec<Value>| answers.into_iter().map(without_texts_and_ids).collect::<Vec<_>>();
+        let comparable = |answers: Vec<Value>| {
+            answers
+                .into_iter()
+                .map(without_texts_and_ids)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(comparable(in_sandbox), comparable(natively), "{case}");
     }
 }
 
 fn is_refusal(answer: &Value) -> bool {
     let kinds = ["Denied(", "Limit(", "Invalid(", "Unavailable("];
-    answer.as_str().is_some_and(|text| kinds.iter().any(|kind| text.starts_with(kind)))
+    answer
+        .as_str()
+        .is_some_and(|text| kinds.iter().any(|kind| text.starts_with(kind)))
 }
 
 /// Made ids differ, and so may the texts of refusals: their kinds and the number of jobs remain.
@@ -93,7 +115,9 @@ fn without_texts_and_ids(answer: Value) -> Value {
 /// A job with these keys.
 fn job(keys: Value) -> Value {
     let mut step = json!({"do": "enqueue", "kind": "part"});
-    step.as_object_mut().expect("an object").extend(keys.as_object().expect("an object").clone());
+    step.as_object_mut()
+        .expect("an object")
+        .extend(keys.as_object().expect("an object").clone());
     step
 }
 
@@ -108,7 +132,10 @@ fn names_and_ids_are_refused_alike() {
         one(job(json!({"kind": "a b"})), NAME),
         one(job(json!({"kind": "-a"})), NAME),
         one(job(json!({"kind": "\u{e9}"})), NAME),
-        one(job(json!({"kind": "a.-"})), Some("Invalid: no kind ends with .-")),
+        one(
+            job(json!({"kind": "a.-"})),
+            Some("Invalid: no kind ends with .-"),
+        ),
         one(job(json!({"queue": "_a.b-c"})), None),
         one(job(json!({"queue": ""})), NAME),
         one(job(json!({"queue": ".a"})), NAME),
@@ -126,15 +153,30 @@ fn times_and_attempts_of_jobs_are_refused_alike() {
     let century = wall_ms() + DELAY_MS_MAX;
     both_say_the_same(vec![
         one(job(json!({"delay_ms": DELAY_MS_MAX})), None),
-        one(job(json!({"delay_ms": DELAY_MS_MAX + 1})), Some("Invalid: at most 100 years")),
+        one(
+            job(json!({"delay_ms": DELAY_MS_MAX + 1})),
+            Some("Invalid: at most 100 years"),
+        ),
         one(job(json!({"at_ms": 0})), None),
         one(job(json!({"at_ms": century - 2 * DAY_MS})), None),
-        one(job(json!({"at_ms": century})), Some("Invalid: 100 years ahead")),
+        one(
+            job(json!({"at_ms": century})),
+            Some("Invalid: 100 years ahead"),
+        ),
         one(job(json!({"max_attempts": 1_000})), None),
-        one(job(json!({"max_attempts": 1_001})), Some("Invalid: max_attempts")),
-        one(job(json!({"max_attempts": 0})), Some("Invalid: max_attempts")),
+        one(
+            job(json!({"max_attempts": 1_001})),
+            Some("Invalid: max_attempts"),
+        ),
+        one(
+            job(json!({"max_attempts": 0})),
+            Some("Invalid: max_attempts"),
+        ),
         one(job(json!({"timeout_ms": DAY_MS})), None),
-        one(job(json!({"timeout_ms": DAY_MS + 1})), Some("Invalid: timeout")),
+        one(
+            job(json!({"timeout_ms": DAY_MS + 1})),
+            Some("Invalid: timeout"),
+        ),
         one(job(json!({"timeout_ms": 0})), Some("Invalid: timeout")),
     ]);
 }
@@ -145,11 +187,16 @@ fn sizes_and_numbers_of_jobs_are_refused_alike() {
     let mib = payload(1 << 20);
     // The runner adds 35 bytes: `hourhand.depth`, `1`, `hourhand.parent` and `q1/j1`.
     let meta = |key: &str, bytes: usize| job(json!({"meta": [[key, "x".repeat(bytes)]]}));
-    let lanes: Vec<Value> = (0..64).map(|n| job(json!({"kind": format!("k{n}")}))).collect();
+    let lanes: Vec<Value> = (0..64)
+        .map(|n| job(json!({"kind": format!("k{n}")})))
+        .collect();
     let with = |steps: &[Value], last: Value| [steps, &[last]].concat();
     both_say_the_same(vec![
         one(mib.clone(), None),
-        one(payload((1 << 20) + 1), Some("Invalid: payload of 1048577 bytes")),
+        one(
+            payload((1 << 20) + 1),
+            Some("Invalid: payload of 1048577 bytes"),
+        ),
         one(payload((4 << 20) + 1), Some("Limit: 4194304")),
         (vec![mib.clone(); 4], None),
         (with(&vec![mib; 4], payload(1)), Some("Limit: 4194304")),
@@ -158,7 +205,10 @@ fn sizes_and_numbers_of_jobs_are_refused_alike() {
         one(meta("hourhand.parent", 5_000), None),
         one(meta("", 1), Some("Invalid: empty meta key")),
         one(job(json!({"times": 2_000})), None),
-        (with(&[job(json!({"times": 2_000}))], job(json!({}))), Some("Limit: at most 2000 jobs")),
+        (
+            with(&[job(json!({"times": 2_000}))], job(json!({}))),
+            Some("Limit: at most 2000 jobs"),
+        ),
         (with(&lanes, job(json!({"kind": "k0"}))), None),
         (
             with(&lanes, job(json!({"kind": "k0", "queue": "other"}))),
@@ -172,7 +222,9 @@ fn sizes_and_numbers_of_jobs_are_refused_alike() {
 fn reserved_metadata_is_refused_alike() {
     let long = [194, 195, 200, 201].map(|bytes| "x".repeat(bytes));
     let numbers = [DELAY_MS_MAX, DELAY_MS_MAX + 1, u64::MAX].map(|number| number.to_string());
-    let words = ["", "0", "-1", "10m", "started", "ended", " a", "a\"b", "a\\b", "a\nb", "\u{e9}"];
+    let words = [
+        "", "0", "-1", "10m", "started", "ended", " a", "a\"b", "a\\b", "a\nb", "\u{e9}",
+    ];
     let times = [
         "2026-12-25T02:00:00+01:00",
         "2028-02-29 23:59:60.5z",
@@ -185,34 +237,70 @@ fn reserved_metadata_is_refused_alike() {
         "2026-1-1T00:00:00Z",
         "2026-12-25T24:00:00Z",
     ];
-    let values: Vec<&str> =
-        long.iter().chain(&numbers).map(String::as_str).chain(words).chain(times).collect();
-    let cases = reserved::keys().chain(["hourhand.batsh", "hourhand"]).map(|key| {
-        let steps = values.iter().map(|value| job(json!({"text": "", "meta": [[key, value]]})));
-        (steps.chain([job(json!({}))]).collect(), None)
-    });
+    let values: Vec<&str> = long
+        .iter()
+        .chain(&numbers)
+        .map(String::as_str)
+        .chain(words)
+        .chain(times)
+        .collect();
+    let cases = reserved::keys()
+        .chain(["hourhand.batsh", "hourhand"])
+        .map(|key| {
+            let steps = values
+                .iter()
+                .map(|value| job(json!({"text": "", "meta": [[key, value]]})));
+            (steps.chain([job(json!({}))]).collect(), None)
+        });
     both_say_the_same(cases.collect());
 }
 
 #[test]
 fn keys_and_batches_of_jobs_are_refused_alike() {
-    let (ordering, after) = ([reserved::META_ORDERING_KEY, "a"], [reserved::META_AFTER_BATCH, "a"]);
+    let (ordering, after) = (
+        [reserved::META_ORDERING_KEY, "a"],
+        [reserved::META_AFTER_BATCH, "a"],
+    );
     let meta = |meta: Value| job(json!({"text": "", "meta": meta}));
     both_say_the_same(vec![
         one(meta(json!([INHERITED])), None),
-        one(meta(json!([[INHERITED.0, "other"]])), Some("Invalid: hourhand.schedule: only Hourhand sets")),
-        one(meta(json!([["hourhand.batsh", "a"]])), Some("Invalid: are reserved")),
+        one(
+            meta(json!([[INHERITED.0, "other"]])),
+            Some("Invalid: hourhand.schedule: only Hourhand sets"),
+        ),
+        one(
+            meta(json!([["hourhand.batsh", "a"]])),
+            Some("Invalid: are reserved"),
+        ),
         one(
             meta(json!([[reserved::META_EXPIRES, "10m"]])),
             Some("Invalid: expires_in: expected milliseconds"),
         ),
-        one(meta(json!([ordering, [reserved::META_LIMIT_KEY, "a"]])), Some("Invalid: one of them")),
-        one(meta(json!([ordering, ordering])), Some("Invalid: one of them")),
+        one(
+            meta(json!([ordering, [reserved::META_LIMIT_KEY, "a"]])),
+            Some("Invalid: one of them"),
+        ),
+        one(
+            meta(json!([ordering, ordering])),
+            Some("Invalid: one of them"),
+        ),
         one(meta(json!([after, [reserved::META_BATCH, "b"]])), None),
-        one(meta(json!([after, [reserved::META_BATCH, "a"]])), Some("Invalid: after its own batch")),
-        one(job(json!({"text": "x", "meta": [after]})), Some("Invalid: comes after a batch")),
-        one(job(json!({"kind": "k".repeat(126), "meta": [ordering]})), None),
-        one(job(json!({"kind": "k".repeat(127), "meta": [ordering]})), Some("Invalid: kind of 127 bytes")),
+        one(
+            meta(json!([after, [reserved::META_BATCH, "a"]])),
+            Some("Invalid: after its own batch"),
+        ),
+        one(
+            job(json!({"text": "x", "meta": [after]})),
+            Some("Invalid: comes after a batch"),
+        ),
+        one(
+            job(json!({"kind": "k".repeat(126), "meta": [ordering]})),
+            None,
+        ),
+        one(
+            job(json!({"kind": "k".repeat(127), "meta": [ordering]})),
+            Some("Invalid: kind of 127 bytes"),
+        ),
     ]);
 }
 
@@ -220,8 +308,13 @@ fn keys_and_batches_of_jobs_are_refused_alike() {
 fn keys_and_values_of_state_are_refused_alike() {
     let get = |key: &str| json!({"do": "get", "key": key});
     // Two bytes are its quotation marks.
-    let set = |key: &str, bytes: usize| json!({"do": "set", "key": key, "value": "x".repeat(bytes - 2)});
-    let many = |count: usize| (0..count).map(|n| get(&format!("k{n}"))).collect::<Vec<_>>();
+    let set =
+        |key: &str, bytes: usize| json!({"do": "set", "key": key, "value": "x".repeat(bytes - 2)});
+    let many = |count: usize| {
+        (0..count)
+            .map(|n| get(&format!("k{n}")))
+            .collect::<Vec<_>>()
+    };
     let full: Vec<Value> = (0..64).map(|n| set(&format!("k{n}"), 64 << 10)).collect();
     let with = |steps: &[Value], last: &[Value]| [steps, last].concat();
     both_say_the_same(vec![
@@ -235,12 +328,30 @@ fn keys_and_values_of_state_are_refused_alike() {
         (many(200), None),
         (many(201), Some("Limit: at most 200 entries")),
         (with(&many(200), &[set("k7", 9)]), None),
-        (with(&many(200), &[json!({"do": "delete", "key": "other"})]), Some("Limit: at most 200 entries")),
+        (
+            with(&many(200), &[json!({"do": "delete", "key": "other"})]),
+            Some("Limit: at most 200 entries"),
+        ),
         (full.clone(), None),
-        (with(&full, &[set("other", 2)]), Some("Limit: 4194304 bytes of state")),
-        (with(&full, &[get("max")]), Some("Limit: 4194304 bytes of state")),
-        (with(&full, &[json!({"do": "increment", "key": "n", "by": 1})]), None),
-        (with(&full, &[json!({"do": "delete", "key": "k0"}), set("other", 65_536)]), None),
+        (
+            with(&full, &[set("other", 2)]),
+            Some("Limit: 4194304 bytes of state"),
+        ),
+        (
+            with(&full, &[get("max")]),
+            Some("Limit: 4194304 bytes of state"),
+        ),
+        (
+            with(&full, &[json!({"do": "increment", "key": "n", "by": 1})]),
+            None,
+        ),
+        (
+            with(
+                &full,
+                &[json!({"do": "delete", "key": "k0"}), set("other", 65_536)],
+            ),
+            None,
+        ),
     ]);
 }
 
@@ -250,9 +361,16 @@ fn whole_numbers_of_state_are_refused_alike() {
     const LARGE: Option<&str> = Some("Invalid: would not fit into 64 bits");
     let add = |key: &str, by: i64| json!({"do": "increment", "key": key, "by": by});
     let set = |key: &str, value: i64| json!({"do": "set", "key": key, "value": value});
-    let mut cases: Vec<Case> = ["plus", "twenty digits", "fraction", "space", "minus", "empty"]
-        .map(|key| one(add(key, 1), NUMBER))
-        .into();
+    let mut cases: Vec<Case> = [
+        "plus",
+        "twenty digits",
+        "fraction",
+        "space",
+        "minus",
+        "empty",
+    ]
+    .map(|key| one(add(key, 1), NUMBER))
+    .into();
     cases.extend([
         one(add("zeros", 1), None),
         one(add("none", i64::MIN), None),
@@ -260,9 +378,25 @@ fn whole_numbers_of_state_are_refused_alike() {
         (vec![add("max", -1), add("max", 1)], None),
         // Together they are too much for the runner, which keeps the sum of what is added.
         (vec![add("min10", i64::MAX), add("min10", 5)], LARGE),
-        (vec![set("min10", -10), add("min10", i64::MAX), add("min10", 5)], None),
-        (vec![json!({"do": "delete", "key": "max"}), add("max", 1), add("max", 1)], None),
-        (vec![json!({"do": "set", "key": "max", "value": "x"}), add("max", 1)], NUMBER),
+        (
+            vec![set("min10", -10), add("min10", i64::MAX), add("min10", 5)],
+            None,
+        ),
+        (
+            vec![
+                json!({"do": "delete", "key": "max"}),
+                add("max", 1),
+                add("max", 1),
+            ],
+            None,
+        ),
+        (
+            vec![
+                json!({"do": "set", "key": "max", "value": "x"}),
+                add("max", 1),
+            ],
+            NUMBER,
+        ),
     ]);
     both_say_the_same(cases);
 }

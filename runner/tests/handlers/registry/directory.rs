@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hourhand::names::Name;
-use hourhand_handlers::{HandlerStatus, Registry, RegistryConfig, Snapshot, Status, sha256_of as hash};
+use hourhand_handlers::{
+    HandlerStatus, Registry, RegistryConfig, Snapshot, Status, sha256_of as hash,
+};
 use hourhand_sandbox::{Sandbox, SandboxConfig};
 
 use crate::guests::{self, guest, ok};
@@ -15,7 +17,10 @@ use crate::guests::{self, guest, ok};
 /// Shared by all tests of this program: a pool for each would cost time.
 pub fn sandbox() -> Arc<Sandbox> {
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
-    let config = SandboxConfig { concurrency: 4, ..SandboxConfig::default() };
+    let config = SandboxConfig {
+        concurrency: 4,
+        ..SandboxConfig::default()
+    };
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
 }
 
@@ -25,7 +30,9 @@ pub fn registry(dir: &Path) -> Registry {
 
 /// A module whose code differs with `text`.
 pub fn version(text: &str) -> Vec<u8> {
-    guest(ok(guests::TEXT, text.len() as i32)).text(text).build()
+    guest(ok(guests::TEXT, text.len() as i32))
+        .text(text)
+        .build()
 }
 
 pub fn hash_of(bytes: &[u8]) -> String {
@@ -34,7 +41,10 @@ pub fn hash_of(bytes: &[u8]) -> String {
 
 /// The hash of the module that serves a kind.
 pub fn sha256_of(snapshot: &Snapshot, kind: &str) -> Option<String> {
-    snapshot.handlers.get(&Name::new(kind).unwrap()).map(|handler| handler.sha256.clone())
+    snapshot
+        .handlers
+        .get(&Name::new(kind).unwrap())
+        .map(|handler| handler.sha256.clone())
 }
 
 /// The first snapshot that `wanted` accepts. The limit only ends a failed test.
@@ -67,6 +77,13 @@ pub fn serves(kind: &str) -> impl Fn(&Snapshot) -> bool + '_ {
     move |snapshot| sha256_of(snapshot, kind).is_some()
 }
 
-pub fn status_of<'a>(snapshot: &'a Snapshot, file: &str, status: Status) -> Option<&'a HandlerStatus> {
-    snapshot.files.iter().find(|s| s.status == status && s.file.ends_with(file))
+pub fn status_of<'a>(
+    snapshot: &'a Snapshot,
+    file: &str,
+    status: Status,
+) -> Option<&'a HandlerStatus> {
+    snapshot
+        .files
+        .iter()
+        .find(|s| s.status == status && s.file.ends_with(file))
 }

@@ -14,7 +14,9 @@ use crate::registry::directory::*;
 
 /// A directory on another file system than that of temporary files, if there is one.
 fn elsewhere() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a folder")
+    tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .expect("a folder")
 }
 
 /// A valid module of 8 MB.
@@ -32,9 +34,17 @@ async fn copy_slowly(registry: &Registry, file: &Path, bytes: &[u8], old: Option
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let snapshot = registry.snapshot();
         if n + 1 < pieces.len() {
-            assert_eq!(sha256_of(&snapshot, "k").as_deref(), old, "after {n} pieces");
+            assert_eq!(
+                sha256_of(&snapshot, "k").as_deref(),
+                old,
+                "after {n} pieces"
+            );
         }
-        assert_eq!(status_of(&snapshot, "k.wasm", Status::Broken), None, "after {n} pieces");
+        assert_eq!(
+            status_of(&snapshot, "k.wasm", Status::Broken),
+            None,
+            "after {n} pieces"
+        );
     }
 }
 
@@ -62,7 +72,8 @@ async fn a_slow_copy_from_a_clock_that_is_behind_is_not_reported_either() {
     let old = until_hash(&registry, "k", &old).await;
     let new = guest(ok(0, 0)).text(vec![7_u8; 60_000]).build();
     let behind = || {
-        std::time::UNIX_EPOCH + Duration::from_micros(hourhand::clock::wall_us()) - Duration::from_secs(3_600)
+        std::time::UNIX_EPOCH + Duration::from_micros(hourhand::clock::wall_us())
+            - Duration::from_secs(3_600)
     };
     fs::write(&file, b"").unwrap();
     for piece in new.chunks(8_000) {
@@ -83,15 +94,26 @@ async fn a_file_comes_by_rename_from_here_and_from_another_file_system_and_by_re
     let other = elsewhere();
     let registry = registry(dir.path());
     let file = dir.path().join("k.wasm");
-    for (n, from) in [dir.path(), other.path(), dir.path(), other.path()].into_iter().enumerate() {
+    for (n, from) in [dir.path(), other.path(), dir.path(), other.path()]
+        .into_iter()
+        .enumerate()
+    {
         let bytes = version(&format!("renamed {n}"));
         let staged = from.join("staged");
         fs::write(&staged, &bytes).unwrap();
-        let moved = std::process::Command::new("mv").arg(&staged).arg(&file).status().unwrap();
+        let moved = std::process::Command::new("mv")
+            .arg(&staged)
+            .arg(&file)
+            .status()
+            .unwrap();
         assert!(moved.success());
         until_hash(&registry, "k", &bytes).await;
         let bytes = version(&format!("rewritten {n}"));
-        let mut out = fs::OpenOptions::new().write(true).truncate(true).open(&file).unwrap();
+        let mut out = fs::OpenOptions::new()
+            .write(true)
+            .truncate(true)
+            .open(&file)
+            .unwrap();
         out.write_all(&bytes).unwrap();
         until_hash(&registry, "k", &bytes).await;
     }
@@ -126,7 +148,14 @@ async fn what_editors_and_tools_leave_beside_a_module_is_not_looked_at() {
     fs::rename(dir.path().join("k.wasm"), dir.path().join("k.wasm~")).unwrap();
     fs::write(dir.path().join("k.wasm"), &better).unwrap();
     let snapshot = until(&registry, |s| sha256_of(s, "k") == Some(hash_of(&better))).await;
-    assert_eq!(snapshot.files.iter().filter(|f| f.status == Status::Broken).count(), 0);
+    assert_eq!(
+        snapshot
+            .files
+            .iter()
+            .filter(|f| f.status == Status::Broken)
+            .count(),
+        0
+    );
 }
 
 /// As Kubernetes mounts a ConfigMap: files are links through `..data`, which is exchanged as a whole.
@@ -153,7 +182,14 @@ async fn a_config_map_is_followed_through_many_flips() {
         until_hash(&registry, "k", &bytes).await;
     }
     let snapshot = registry.snapshot();
-    assert!(snapshot.files.iter().all(|file| file.status != Status::Broken), "{:#?}", snapshot.files);
+    assert!(
+        snapshot
+            .files
+            .iter()
+            .all(|file| file.status != Status::Broken),
+        "{:#?}",
+        snapshot.files
+    );
 }
 
 /// Two folders with a version of `k` each, and the link or the name that leads to one of them.
@@ -186,8 +222,10 @@ async fn a_link_to_the_folder_is_followed_when_it_is_flipped() {
 async fn a_folder_that_is_replaced_is_followed_and_meanwhile_nothing_is_unloaded() {
     let (root, handlers) = two_releases();
     fs::rename(root.path().join("release1"), &handlers).unwrap();
-    let config =
-        RegistryConfig { scan_every: Duration::from_millis(400), ..RegistryConfig::new(handlers.clone()) };
+    let config = RegistryConfig {
+        scan_every: Duration::from_millis(400),
+        ..RegistryConfig::new(handlers.clone())
+    };
     let registry = Registry::start(config, sandbox()).unwrap();
     let first = until_hash(&registry, "k", &version("release 1")).await;
     fs::rename(&handlers, root.path().join("old")).unwrap();
@@ -231,14 +269,22 @@ async fn a_reload_tries_once_more_what_did_not_load() {
         ..RegistryConfig::new(dir.path().to_owned())
     };
     fs::write(dir.path().join("k.wasm"), "(module)").unwrap();
-    fs::File::open(dir.path().join("k.wasm")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    fs::File::open(dir.path().join("k.wasm"))
+        .unwrap()
+        .set_modified(std::time::UNIX_EPOCH)
+        .unwrap();
     let registry = Registry::start(config, sandbox()).unwrap();
     registry.settled().await;
-    let before = status_of(&registry.snapshot(), "k.wasm", Status::Broken).expect("broken").since_ms;
+    let before = status_of(&registry.snapshot(), "k.wasm", Status::Broken)
+        .expect("broken")
+        .since_ms;
     // Times are milliseconds: the second try is to have one of its own.
     tokio::time::sleep(Duration::from_millis(5)).await;
     registry.reload();
-    until(&registry, |s| status_of(s, "k.wasm", Status::Broken).is_some_and(|b| b.since_ms > before)).await;
+    until(&registry, |s| {
+        status_of(s, "k.wasm", Status::Broken).is_some_and(|b| b.since_ms > before)
+    })
+    .await;
     // And it is a scan: nothing else would find this within the hour.
     fs::write(dir.path().join("k.wasm"), version("good")).unwrap();
     registry.reload();

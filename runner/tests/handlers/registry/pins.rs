@@ -15,7 +15,14 @@ use crate::registry::directory::*;
 /// A registry that keeps versions in a cache of its own.
 fn with_cache(dir: &Path, cache: &Path) -> Registry {
     let versions = Some(Versions::of_folder(cache, dir));
-    Registry::start(RegistryConfig { versions, ..RegistryConfig::new(dir.to_owned()) }, sandbox()).unwrap()
+    Registry::start(
+        RegistryConfig {
+            versions,
+            ..RegistryConfig::new(dir.to_owned())
+        },
+        sandbox(),
+    )
+    .unwrap()
 }
 
 fn pin_by_hand(dir: &Path, stem: &str, hash: &str) {
@@ -25,7 +32,10 @@ fn pin_by_hand(dir: &Path, stem: &str, hash: &str) {
 
 /// As `handler pin` does it.
 fn pin_to(dir: &Path, stem: &str, module: &[u8]) {
-    let version = StoredVersion { bytes: module.to_vec(), manifest: StoredManifest::None };
+    let version = StoredVersion {
+        bytes: module.to_vec(),
+        manifest: StoredManifest::None,
+    };
     pins::write(dir, stem, &version).unwrap();
 }
 
@@ -34,7 +44,10 @@ fn is_pinned<'a>(pinned: &'a str, folder: &'a str) -> impl Fn(&Snapshot) -> bool
     move |snapshot| {
         status_of(snapshot, "k.wasm", Status::Active).is_some_and(|active| {
             active.sha256.as_deref() == Some(pinned)
-                && active.pin.as_ref().is_some_and(|pin| pin.folder_sha256.as_deref() == Some(folder))
+                && active
+                    .pin
+                    .as_ref()
+                    .is_some_and(|pin| pin.folder_sha256.as_deref() == Some(folder))
         })
     }
 }
@@ -58,18 +71,30 @@ async fn an_old_version_serves_while_it_is_pinned_and_survives_a_restart() {
     fs::write(&file, &newer).unwrap();
     until(&registry, is_pinned(&old_hash, &hash_of(&newer))).await;
     fs::write(&file, "(module)").unwrap();
-    let broken = until(&registry, |s| status_of(s, "k.wasm", Status::Broken).is_some()).await;
+    let broken = until(&registry, |s| {
+        status_of(s, "k.wasm", Status::Broken).is_some()
+    })
+    .await;
     assert_eq!(sha256_of(&broken, "k").as_ref(), Some(&old_hash));
 
     drop(registry);
     fs::write(&file, &newer).unwrap();
     let registry = with_cache(dir.path(), cache.path());
     registry.settled().await;
-    assert_eq!(sha256_of(&registry.snapshot(), "k").as_ref(), Some(&old_hash), "after a restart");
+    assert_eq!(
+        sha256_of(&registry.snapshot(), "k").as_ref(),
+        Some(&old_hash),
+        "after a restart"
+    );
 
     fs::remove_file(pins::pin_file(dir.path(), "k")).unwrap();
     until_hash(&registry, "k", &newer).await;
-    assert!(status_of(&registry.snapshot(), "k.wasm", Status::Active).unwrap().pin.is_none());
+    assert!(
+        status_of(&registry.snapshot(), "k.wasm", Status::Active)
+            .unwrap()
+            .pin
+            .is_none()
+    );
 }
 
 #[tokio::test]
@@ -108,10 +133,14 @@ async fn what_cannot_be_found_leaves_what_serves_and_lets_nothing_new_in() {
     let running = with_cache(dir.path(), cache.path());
     let one_hash = until_hash(&running, "k", &one).await;
     let lost = "0123456789abcdef";
-    for (pin, said) in [(lost, "is in none of"), ("latest", "expected 12 to 64 hex digits")] {
+    for (pin, said) in [
+        (lost, "is in none of"),
+        ("latest", "expected 12 to 64 hex digits"),
+    ] {
         pin_by_hand(dir.path(), "k", pin);
         let said_so = |s: &Snapshot| {
-            let broken = status_of(s, "k.wasm", Status::Broken).and_then(|broken| broken.error.as_ref());
+            let broken =
+                status_of(s, "k.wasm", Status::Broken).and_then(|broken| broken.error.as_ref());
             broken.is_some_and(|error| error.contains(said))
         };
         let snapshot = until(&running, said_so).await;
@@ -130,7 +159,10 @@ async fn what_cannot_be_found_leaves_what_serves_and_lets_nothing_new_in() {
     fs::write(dir.path().join("k.wasm"), &one).unwrap();
     pin_by_hand(dir.path(), "k", &one_hash);
     until_hash(&started, "k", &one).await;
-    until(&running, |s| status_of(s, "k.wasm", Status::Broken).is_none()).await;
+    until(&running, |s| {
+        status_of(s, "k.wasm", Status::Broken).is_none()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -152,8 +184,12 @@ async fn a_copy_that_is_not_what_the_pin_says_is_not_run() {
 async fn a_pin_holds_all_kinds_of_a_module_and_jobs_that_run_drain() {
     let (dir, cache) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let file = dir.path().join("several.wasm");
-    let module =
-        |text: &str| guest(ok(0, 0)).text(text).handlers("{\"kind\":\"a\"}\n{\"kind\":\"b\"}").build();
+    let module = |text: &str| {
+        guest(ok(0, 0))
+            .text(text)
+            .handlers("{\"kind\":\"a\"}\n{\"kind\":\"b\"}")
+            .build()
+    };
     let registry = with_cache(dir.path(), cache.path());
     fs::write(&file, module("one")).unwrap();
     let one = until_hash(&registry, "a", &module("one")).await;
@@ -165,7 +201,10 @@ async fn a_pin_holds_all_kinds_of_a_module_and_jobs_that_run_drain() {
     assert_eq!(sha256_of(&snapshot, "b"), Some(one));
     assert!(status_of(&snapshot, "several.wasm", Status::Draining).is_some());
     drop((running, snapshot));
-    until(&registry, |s| status_of(s, "several.wasm", Status::Draining).is_none()).await;
+    until(&registry, |s| {
+        status_of(s, "several.wasm", Status::Draining).is_none()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -180,9 +219,17 @@ async fn the_last_versions_are_kept_as_they_come_and_broken_ones_are_not() {
         hashes.insert(0, until_hash(&registry, "k", &bytes).await);
     }
     fs::write(&file, echo().pages(9_000).build()).unwrap();
-    until(&registry, |s| status_of(s, "k.wasm", Status::Broken).is_some()).await;
-    let kept = Versions::of_folder(cache.path(), dir.path()).list("k").unwrap();
+    until(&registry, |s| {
+        status_of(s, "k.wasm", Status::Broken).is_some()
+    })
+    .await;
+    let kept = Versions::of_folder(cache.path(), dir.path())
+        .list("k")
+        .unwrap();
     let kept: Vec<&str> = kept.iter().map(|version| version.sha256.as_str()).collect();
     assert_eq!(kept[..VERSIONS_KEPT], hashes[..VERSIONS_KEPT]);
-    assert!(kept.len() <= VERSIONS_KEPT + 1, "one more, while the newest has not served: {kept:?}");
+    assert!(
+        kept.len() <= VERSIONS_KEPT + 1,
+        "one more, while the newest has not served: {kept:?}"
+    );
 }

@@ -17,12 +17,19 @@ fn code_mappings() -> usize {
 #[test]
 fn the_code_of_a_replaced_version_goes_with_it() {
     // Its mappings are counted.
-    in_its_own_process("registry::reloads::the_code_of_a_replaced_version_goes_with_it", replace_sixty_times);
+    in_its_own_process(
+        "registry::reloads::the_code_of_a_replaced_version_goes_with_it",
+        replace_sixty_times,
+    );
 }
 
 fn replace_sixty_times() {
     in_a_guest_runtime(async {
-        let sandbox = Sandbox::new(SandboxConfig { concurrency: 8, ..SandboxConfig::default() }).unwrap();
+        let sandbox = Sandbox::new(SandboxConfig {
+            concurrency: 8,
+            ..SandboxConfig::default()
+        })
+        .unwrap();
         let mut serving = None;
         let mut before = 0;
         for version in 0..60 {
@@ -34,15 +41,25 @@ fn replace_sixty_times() {
             let run = {
                 let sandbox = Arc::clone(&sandbox);
                 let log = Arc::new(JobLog::new(10));
-                async move { sandbox.run(&module, job("x"), &limits(60_000), StopSignal::new(), log).await }
+                async move {
+                    sandbox
+                        .run(&module, job("x"), &limits(60_000), StopSignal::new(), log)
+                        .await
+                }
             };
-            assert_eq!(tokio::spawn(run).await.unwrap().end, RunEnd::Completed(text.into()));
+            assert_eq!(
+                tokio::spawn(run).await.unwrap().end,
+                RunEnd::Completed(text.into())
+            );
             if version == 9 {
                 before = code_mappings();
             }
         }
         let after = code_mappings();
-        assert!(after <= before + 2, "{before} mappings of code after 10 versions, {after} after 60");
+        assert!(
+            after <= before + 2,
+            "{before} mappings of code after 10 versions, {after} after 60"
+        );
         drop(serving);
     });
 }

@@ -13,7 +13,14 @@ use crate::registry::directory::*;
 /// A registry that keeps versions in this cache.
 fn started(dir: &Path, cache: &Path) -> Registry {
     let versions = Some(Versions::of_folder(cache, dir));
-    Registry::start(RegistryConfig { versions, ..RegistryConfig::new(dir.to_owned()) }, sandbox()).unwrap()
+    Registry::start(
+        RegistryConfig {
+            versions,
+            ..RegistryConfig::new(dir.to_owned())
+        },
+        sandbox(),
+    )
+    .unwrap()
 }
 
 /// An old modification time, so that the file counts as complete.
@@ -29,7 +36,11 @@ fn put_old(dir: &Path, name: &str, bytes: &[u8]) {
 async fn noted(dir: &Path, cache: &Path, bytes: Option<&[u8]>) {
     let versions = Versions::of_folder(cache, dir);
     for _ in 0..3_000 {
-        let last = versions.history("k").unwrap().last().map(|last| last.version.sha256.clone());
+        let last = versions
+            .history("k")
+            .unwrap()
+            .last()
+            .map(|last| last.version.sha256.clone());
         if last == bytes.map(hash_of) {
             return;
         }
@@ -61,7 +72,10 @@ async fn the_last_good_version_serves_after_a_restart_and_not_once_its_module_wa
     registry.settled().await;
     noted(dir, cache, None).await;
     put_old(dir, "k.wasm", half);
-    until(&registry, |s| status_of(s, "k.wasm", Status::Broken).is_some()).await;
+    until(&registry, |s| {
+        status_of(s, "k.wasm", Status::Broken).is_some()
+    })
+    .await;
     assert!(registry.snapshot().handlers.is_empty());
 }
 
@@ -75,7 +89,13 @@ async fn what_was_loaded_and_has_never_served_is_no_last_version() {
     registry.settled().await;
     assert!(registry.snapshot().handlers.is_empty());
     let versions = Versions::of_folder(cache, dir);
-    assert_eq!((versions.list("k").unwrap().len(), versions.history("k").unwrap().last()), (1, None));
+    assert_eq!(
+        (
+            versions.list("k").unwrap().len(),
+            versions.history("k").unwrap().last()
+        ),
+        (1, None)
+    );
 }
 
 #[tokio::test]
@@ -101,7 +121,12 @@ async fn a_link_that_leads_to_a_bad_file_and_back_leaves_nothing_behind() {
     flip("k.toml", "good.toml");
     flip("k.wasm", "two.wasm");
     until_hash(&registry, "k", &two).await;
-    assert_eq!(registry.snapshot().handlers[&Name::new("k").unwrap()].limits.timeout_ms, 7_000);
+    assert_eq!(
+        registry.snapshot().handlers[&Name::new("k").unwrap()]
+            .limits
+            .timeout_ms,
+        7_000
+    );
 }
 
 #[tokio::test]

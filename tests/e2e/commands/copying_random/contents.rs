@@ -64,7 +64,10 @@ impl Job {
     }
 
     pub fn reference(&self) -> JobRef {
-        JobRef { queue: self.view.job.queue.clone(), id: self.view.job.id.clone() }
+        JobRef {
+            queue: self.view.job.queue.clone(),
+            id: self.view.job.id.clone(),
+        }
     }
 
     pub fn payload(&self) -> &str {
@@ -72,11 +75,19 @@ impl Job {
     }
 
     pub fn ordering_key(&self) -> Option<&str> {
-        if let Some(Key::Ordering(key)) = self.view.job.key() { Some(key) } else { None }
+        if let Some(Key::Ordering(key)) = self.view.job.key() {
+            Some(key)
+        } else {
+            None
+        }
     }
 
     pub fn awaited_batch(&self) -> Option<&str> {
-        if let Some(Key::AfterBatch(batch)) = self.view.job.key() { Some(batch) } else { None }
+        if let Some(Key::AfterBatch(batch)) = self.view.job.key() {
+            Some(batch)
+        } else {
+            None
+        }
     }
 
     /// The batch that it belongs to or waits for.
@@ -86,7 +97,14 @@ impl Job {
 
     /// The same job after a copy has ended it.
     pub fn ended_as(&self, state: State) -> Self {
-        let mut job = Self { change: 0, view: JobView { state, ..self.view.clone() }, ..self.clone() };
+        let mut job = Self {
+            change: 0,
+            view: JobView {
+                state,
+                ..self.view.clone()
+            },
+            ..self.clone()
+        };
         if job.awaited_batch().is_some() && job.view.attempt == 0 {
             job.view.job.payload.clear();
         }
@@ -109,10 +127,23 @@ impl Job {
 
 impl fmt::Display for Job {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JobView { job, due_ms, attempt, .. } = &self.view;
-        write!(f, "{} {:?} id {} due {due_ms}", self.view.state_word(), self.payload(), job.id)?;
+        let JobView {
+            job,
+            due_ms,
+            attempt,
+            ..
+        } = &self.view;
+        write!(
+            f,
+            "{} {:?} id {} due {due_ms}",
+            self.view.state_word(),
+            self.payload(),
+            job.id
+        )?;
         write!(f, " attempt {attempt} change {}", self.change)?;
-        job.meta.iter().try_for_each(|(key, value)| write!(f, " {key}={value}"))
+        job.meta
+            .iter()
+            .try_for_each(|(key, value)| write!(f, " {key}={value}"))
     }
 }
 
@@ -143,14 +174,21 @@ impl Contents {
     pub async fn read_kept_ids(&mut self, store: &dyn Store, ids: impl IntoIterator<Item = &str>) {
         self.kept_ids.clear();
         for id in ids {
-            let kept = store.kept_ids(None, &JobId::new(id).expect("an id")).await.expect("ids");
-            self.kept_ids.extend(kept.into_iter().map(|kept| (id.to_owned(), kept)));
+            let kept = store
+                .kept_ids(None, &JobId::new(id).expect("an id"))
+                .await
+                .expect("ids");
+            self.kept_ids
+                .extend(kept.into_iter().map(|kept| (id.to_owned(), kept)));
         }
     }
 
     /// Reads the jobs and the batches again.
     pub async fn read_jobs(&mut self, store: &dyn Store) {
-        let mut query = ListQuery { limit: 1_000, ..ListQuery::default() };
+        let mut query = ListQuery {
+            limit: 1_000,
+            ..ListQuery::default()
+        };
         let mut views = Vec::new();
         loop {
             let page = store.list(&query).await.expect("jobs");
@@ -162,16 +200,27 @@ impl Contents {
         }
         (self.jobs, self.slot_jobs) = Default::default();
         for (position, view) in views.into_iter().enumerate() {
-            let job = Job { change: 0, position, view };
+            let job = Job {
+                change: 0,
+                position,
+                view,
+            };
             let meta = &job.view.job.meta;
             if let Some(schedule) = value(meta, META_SCHEDULE) {
-                let slot_job = (schedule.to_owned(), job.view.due_ms, job.payload().to_owned());
+                let slot_job = (
+                    schedule.to_owned(),
+                    job.view.due_ms,
+                    job.payload().to_owned(),
+                );
                 self.slot_jobs.extend(job.waits().then_some(slot_job));
                 continue;
             }
             let serial = serial_of(&job.view.job);
             if let Some(twin) = self.jobs.insert(serial, job) {
-                panic!("job j{serial} is there twice:\n  {twin}\n  {}", self.jobs[&serial]);
+                panic!(
+                    "job j{serial} is there twice:\n  {twin}\n  {}",
+                    self.jobs[&serial]
+                );
             }
         }
         self.slot_jobs.sort();
@@ -179,19 +228,41 @@ impl Contents {
     }
 
     async fn read_batches(&mut self, store: &dyn Store) {
-        let page =
-            store.batches(&BatchQuery { limit: 1_000, ..BatchQuery::default() }).await.expect("batches");
+        let page = store
+            .batches(&BatchQuery {
+                limit: 1_000,
+                ..BatchQuery::default()
+            })
+            .await
+            .expect("batches");
         assert_eq!(page.cursor, None, "one page has all");
-        self.batches = page.items.into_iter().map(|batch| (batch.name.clone(), batch)).collect();
+        self.batches = page
+            .items
+            .into_iter()
+            .map(|batch| (batch.name.clone(), batch))
+            .collect();
         self.things.retain(|(what, _), _| *what != What::Batch);
         for batch in self.batches.values() {
             let numbers = [batch.open, batch.completed, batch.dead, batch.cancelled];
-            let text = format!("{} {numbers:?}, last jobs: {}", batch.state.as_str(), batch.last_jobs.len());
-            self.things.insert((What::Batch, batch.name.clone()), Thing { text, step: 0 });
+            let text = format!(
+                "{} {numbers:?}, last jobs: {}",
+                batch.state.as_str(),
+                batch.last_jobs.len()
+            );
+            self.things
+                .insert((What::Batch, batch.name.clone()), Thing { text, step: 0 });
         }
         // A last job that waits for its batch, or has never run, may carry earlier numbers. Those are replaced when it starts.
-        let unfreed: Vec<&JobRef> = self.batches.values().flat_map(|batch| &batch.last_jobs).collect();
-        for job in self.jobs.values_mut().filter(|job| job.awaited_batch().is_some()) {
+        let unfreed: Vec<&JobRef> = self
+            .batches
+            .values()
+            .flat_map(|batch| &batch.last_jobs)
+            .collect();
+        for job in self
+            .jobs
+            .values_mut()
+            .filter(|job| job.awaited_batch().is_some())
+        {
             if unfreed.contains(&&job.reference()) || !job.waits() && job.view.attempt == 0 {
                 job.view.job.payload.clear();
             }
@@ -203,31 +274,56 @@ impl Contents {
         self.things.retain(|(what, _), _| *what == What::Batch);
         self.slots.clear();
         let mut put = |what, name: &str, text: String, step| {
-            self.things.insert((what, name.to_owned()), Thing { text, step });
+            self.things
+                .insert((what, name.to_owned()), Thing { text, step });
         };
         let state = store.state_page(&name(BUCKET), None).await.expect("state");
         let schedules = store.schedules(None).await.expect("schedules");
-        assert_eq!([&state.cursor, &schedules.cursor], [&None; 2], "one page has all");
+        assert_eq!(
+            [&state.cursor, &schedules.cursor],
+            [&None; 2],
+            "one page has all"
+        );
         for entry in state.items {
-            put(What::State, &entry.key, String::from_utf8_lossy(&entry.found.value).into_owned(), 0);
+            put(
+                What::State,
+                &entry.key,
+                String::from_utf8_lossy(&entry.found.value).into_owned(),
+                0,
+            );
         }
         for token in store.tokens().await.expect("tokens") {
             put(What::Token, token.name.as_str(), token.record, 0);
         }
         for stored in schedules.items {
-            let Record { schedule, paused, .. } = Record::read(&stored).expect("a schedule");
+            let Record {
+                schedule, paused, ..
+            } = Record::read(&stored).expect("a schedule");
             let text = format!("{} {}, paused: {paused}", schedule.cron, schedule.payload);
             put(What::Schedule, stored.name.as_str(), text, 0);
-            let slot_ms = schedule.times().expect("times").after(0).expect("its only time");
-            self.slots.extend((!paused).then(|| (stored.name.to_string(), slot_ms, schedule.payload)));
+            let slot_ms = schedule
+                .times()
+                .expect("times")
+                .after(0)
+                .expect("its only time");
+            self.slots
+                .extend((!paused).then(|| (stored.name.to_string(), slot_ms, schedule.payload)));
         }
         self.slots.sort();
-        let canaries = Canaries::read(&store.canaries().await.expect("canaries").record).expect("canaries");
+        let canaries =
+            Canaries::read(&store.canaries().await.expect("canaries").record).expect("canaries");
         for (kind, canary) in canaries.kinds {
             let text = format!("{} {}", canary.versions.candidate, canary.state.as_str());
             put(What::Canary, kind.as_str(), text, canary.step);
         }
-        for queue in store.counts().await.expect("counts").queues.iter().filter(|queue| queue.paused) {
+        for queue in store
+            .counts()
+            .await
+            .expect("counts")
+            .queues
+            .iter()
+            .filter(|queue| queue.paused)
+        {
             put(What::Pause, queue.queue.as_str(), "paused".to_owned(), 0);
         }
     }
@@ -262,8 +358,10 @@ impl Contents {
 }
 
 pub fn serial_of(job: &hourhand::job::Job) -> u64 {
-    let word = value(&job.meta, META_SERIAL).or_else(|| str::from_utf8(&job.payload).ok()?.split(' ').next());
-    word.and_then(|word| word.strip_prefix('j')?.parse().ok()).expect("a serial number")
+    let word = value(&job.meta, META_SERIAL)
+        .or_else(|| str::from_utf8(&job.payload).ok()?.split(' ').next());
+    word.and_then(|word| word.strip_prefix('j')?.parse().ok())
+        .expect("a serial number")
 }
 
 /// The keys that any of the maps has.

@@ -22,7 +22,10 @@ impl Expected {
     /// Checks the target, and gives each of its jobs the `change` of the version that it has.
     pub fn check(&self, target: &mut Contents) {
         for serial in target.jobs.keys() {
-            assert!(self.jobs.contains_key(serial), "neither store had j{serial}");
+            assert!(
+                self.jobs.contains_key(serial),
+                "neither store had j{serial}"
+            );
         }
         for (serial, right) in &self.jobs {
             let job = target.jobs.get(serial);
@@ -31,18 +34,31 @@ impl Expected {
                 (version, job) => version.is_none() && job.is_none(),
             };
             let Some(version) = right.iter().find(is_it) else {
-                let right: Vec<String> = right.iter().map(|version| shown(version.as_ref())).collect();
-                panic!("j{serial} is: {}\n  expected: {}", shown(job), right.join("\n  or: "));
+                let right: Vec<String> = right
+                    .iter()
+                    .map(|version| shown(version.as_ref()))
+                    .collect();
+                panic!(
+                    "j{serial} is: {}\n  expected: {}",
+                    shown(job),
+                    right.join("\n  or: ")
+                );
             };
             if let (Some(version), Some(job)) = (version, target.jobs.get_mut(serial)) {
                 job.change = version.change;
             }
         }
-        for key in keys_of([&target.things]).into_iter().chain(keys_of([&self.things])) {
+        for key in keys_of([&target.things])
+            .into_iter()
+            .chain(keys_of([&self.things]))
+        {
             let (thing, right) = (target.things.get(&key).cloned(), self.things.get(&key));
             let is_right = right.is_some_and(|right| right.is_empty() || right.contains(&thing));
             assert!(is_right, "{key:?} is {thing:?}, expected one of {right:?}");
         }
-        assert_eq!(target.slot_jobs, target.slots, "each schedule has its job, and there is no other");
+        assert_eq!(
+            target.slot_jobs, target.slots,
+            "each schedule has its job, and there is no other"
+        );
     }
 }

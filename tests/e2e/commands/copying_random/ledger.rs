@@ -27,9 +27,14 @@ pub struct Ledger {
 impl Ledger {
     /// Notes a change that a store has acknowledged, or the decision of a conflict.
     pub fn note(&mut self, serial: u64, job: Option<&Job>) {
-        let waits =
-            |job: &Job| Latest::Waits { payload: job.payload().to_owned(), due_ms: vec![job.view.due_ms] };
-        self.jobs.insert(serial, job.filter(|job| job.waits()).map_or(Latest::Ended, waits));
+        let waits = |job: &Job| Latest::Waits {
+            payload: job.payload().to_owned(),
+            due_ms: vec![job.view.due_ms],
+        };
+        self.jobs.insert(
+            serial,
+            job.filter(|job| job.waits()).map_or(Latest::Ended, waits),
+        );
     }
 
     pub fn note_failed_attempt(&mut self, serial: u64, job: &Job) {
@@ -63,10 +68,21 @@ impl Ledger {
                 (Latest::Ended, None) => true,
                 _ => false,
             };
-            assert!(is_kept, "the latest of j{serial} is {latest:?}, and the target has: {}", shown(job));
+            assert!(
+                is_kept,
+                "the latest of j{serial} is {latest:?}, and the target has: {}",
+                shown(job)
+            );
         }
-        for (name, members) in self.members.iter().filter(|(name, _)| !self.uncounted.contains(*name)) {
-            let batch = target.batches.get(name).unwrap_or_else(|| panic!("the target has no batch {name}"));
+        for (name, members) in self
+            .members
+            .iter()
+            .filter(|(name, _)| !self.uncounted.contains(*name))
+        {
+            let batch = target
+                .batches
+                .get(name)
+                .unwrap_or_else(|| panic!("the target has no batch {name}"));
             let jobs = batch.open + batch.completed + batch.dead + batch.cancelled;
             assert_eq!(jobs, *members, "the jobs of {batch:?}");
             if batch.open < jobs {

@@ -59,13 +59,25 @@ impl<'a> Merge<'a> {
         prefer: Option<Prefer>,
     ) -> Self {
         let (conflict, leaves_out, disputed, expected) = Default::default();
-        let mut merge =
-            Self { source, target, completed, last, prefer, conflict, leaves_out, disputed, expected };
+        let mut merge = Self {
+            source,
+            target,
+            completed,
+            last,
+            prefer,
+            conflict,
+            leaves_out,
+            disputed,
+            expected,
+        };
         for key in keys_of([&source.things, &target.things]) {
             merge.decide_thing(key);
         }
         let mut by_id: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
-        for (serial, job) in [source, target, &last.source].into_iter().flat_map(|contents| &contents.jobs) {
+        for (serial, job) in [source, target, &last.source]
+            .into_iter()
+            .flat_map(|contents| &contents.jobs)
+        {
             by_id.entry(job.id()).or_default().insert(*serial);
         }
         for (id, serials) in by_id {
@@ -80,7 +92,10 @@ impl<'a> Merge<'a> {
             (_, Some(_)) => vec![0, 1],
         };
         if merge.leaves_out != Certainty::No && merge.expected.exit_codes.contains(&0) {
-            merge.expected.exit_codes.retain(|code| *code != 0 || merge.leaves_out == Certainty::Maybe);
+            merge
+                .expected
+                .exit_codes
+                .retain(|code| *code != 0 || merge.leaves_out == Certainty::Maybe);
             merge.expected.exit_codes.push(1);
         }
         merge
@@ -97,33 +112,53 @@ impl<'a> Merge<'a> {
                 && change(source) != change(after)
                 && (source.is_none() || had_own_end || self.last.ended_apart.contains(serial))
         };
-        let ended_apart = keys_of([&self.source.jobs, &after.jobs]).into_iter().filter(is_apart).collect();
-        let differs = |serial: &u64| change(self.source.jobs.get(serial)) != change(after.jobs.get(serial));
+        let ended_apart = keys_of([&self.source.jobs, &after.jobs])
+            .into_iter()
+            .filter(is_apart)
+            .collect();
+        let differs =
+            |serial: &u64| change(self.source.jobs.get(serial)) != change(after.jobs.get(serial));
         let restored = self.last.restored.iter().copied().filter(differs).collect();
-        LastCopy { source: self.source.clone(), ended_apart, restored }
+        LastCopy {
+            source: self.source.clone(),
+            ended_apart,
+            restored,
+        }
     }
 
     /// The ids that the source has begun to remember since the last copy, and that no job in the target has.
     pub fn ids_to_remember(&self) -> Vec<&'a str> {
         let is_new = |id: &&String| {
-            self.source.jobs.values().all(|job| job.change > 0 || job.id() != *id)
+            self.source
+                .jobs
+                .values()
+                .all(|job| job.change > 0 || job.id() != *id)
                 && !self.last.source.kept_ids.contains_key(*id)
                 && [self.target, &self.last.source]
                     .iter()
                     .flat_map(|it| it.jobs.values())
                     .all(|job| job.id() != *id)
         };
-        self.source.kept_ids.keys().filter(is_new).map(String::as_str).collect()
+        self.source
+            .kept_ids
+            .keys()
+            .filter(is_new)
+            .map(String::as_str)
+            .collect()
     }
 
     /// Whether the target has changed a job with this ordering key since the last copy.
     pub fn has_own_jobs(&self, key: &str) -> bool {
-        keys_of([&self.target.jobs, &self.last.source.jobs]).into_iter().any(|serial| {
-            let [_, target, last] = self.versions(serial);
-            let is_same = target.zip(last).is_some_and(|(target, last)| target.is_like(last));
-            let mut versions = target.into_iter().chain(last);
-            !is_same && versions.any(|job| job.waits() && job.ordering_key() == Some(key))
-        })
+        keys_of([&self.target.jobs, &self.last.source.jobs])
+            .into_iter()
+            .any(|serial| {
+                let [_, target, last] = self.versions(serial);
+                let is_same = target
+                    .zip(last)
+                    .is_some_and(|(target, last)| target.is_like(last));
+                let mut versions = target.into_iter().chain(last);
+                !is_same && versions.any(|job| job.waits() && job.ordering_key() == Some(key))
+            })
     }
 
     fn hit(&mut self, rule: Rule, what: What) {
@@ -148,26 +183,43 @@ impl<'a> Merge<'a> {
         let text = |thing: Option<&'a Thing>| thing.map(|thing| &thing.text);
         let step = |thing: Option<&Thing>| thing.map(|thing| thing.step);
         let (rule, right) = match (text(source) != text(last), text(target) != text(last)) {
-            (false, false) if step(source) > step(target) => (Some(Rule::FurtherInSource), vec![source]),
-            (false, false) => ((step(source) < step(target)).then_some(Rule::FurtherInTarget), vec![target]),
-            (true, false) => (Some(from_source(source.is_some(), last.is_some())), vec![source]),
+            (false, false) if step(source) > step(target) => {
+                (Some(Rule::FurtherInSource), vec![source])
+            }
+            (false, false) => (
+                (step(source) < step(target)).then_some(Rule::FurtherInTarget),
+                vec![target],
+            ),
+            (true, false) => (
+                Some(from_source(source.is_some(), last.is_some())),
+                vec![source],
+            ),
             (false, true) => (Some(from_target(target.is_some())), vec![target]),
             // The numbers of a batch may also be added up: the ledger checks them.
             (true, true) if key.0 == What::Batch => {
                 self.note_conflict(Certainty::Maybe, key.0, &key.1);
                 (None, vec![])
             }
-            (true, true) if text(source) == text(target) => (Some(Rule::SameInBoth), vec![source, target]),
+            (true, true) if text(source) == text(target) => {
+                (Some(Rule::SameInBoth), vec![source, target])
+            }
             (true, true) => {
                 self.note_conflict(Certainty::Yes, key.0, &key.1);
                 (
                     Some(Rule::Conflict),
-                    vec![if self.prefer == Some(Prefer::Source) { source } else { target }],
+                    vec![if self.prefer == Some(Prefer::Source) {
+                        source
+                    } else {
+                        target
+                    }],
                 )
             }
         };
         self.expected.rules.extend(rule.map(|rule| (rule, key.0)));
-        self.expected.things.insert(key, right.into_iter().map(Option::<&Thing>::cloned).collect());
+        self.expected.things.insert(
+            key,
+            right.into_iter().map(Option::<&Thing>::cloned).collect(),
+        );
     }
 
     /// A job in the source, in the target, and at the last copy. Only the target's counts if a copy has cancelled it.
@@ -180,27 +232,40 @@ impl<'a> Merge<'a> {
     fn decide_job(&mut self, serial: u64) {
         let [source, target, last] = self.versions(serial);
         let is_apart = self.last.ended_apart.contains(&serial);
-        let (in_source, in_target) = (change(source) != change(last), change(target) != change(last));
+        let (in_source, in_target) = (
+            change(source) != change(last),
+            change(target) != change(last),
+        );
         let either = || vec![source.cloned(), target.cloned()];
         let mut conflict = Certainty::No;
         let (rule, right) = match (in_source, in_target) {
             _ if source.is_none() && target.is_none() => (None, vec![None]),
-            _ if is_apart && !waits(source) && !waits(target) => (None, [either(), vec![None]].concat()),
+            _ if is_apart && !waits(source) && !waits(target) => {
+                (None, [either(), vec![None]].concat())
+            }
             _ if is_apart && waits(source) != waits(target) => {
                 conflict = Certainty::Maybe;
-                (None, vec![if waits(source) { source } else { target }.cloned()])
+                (
+                    None,
+                    vec![if waits(source) { source } else { target }.cloned()],
+                )
             }
             (false, false) => match progress(source).cmp(&progress(target)) {
                 std::cmp::Ordering::Greater => (Some(Rule::FurtherInSource), vec![source.cloned()]),
                 std::cmp::Ordering::Less => (Some(Rule::FurtherInTarget), vec![target.cloned()]),
                 std::cmp::Ordering::Equal => (None, either()),
             },
-            (true, false) => {
-                (Some(from_source(source.is_some(), last.is_some())), as_in_source(source, target))
-            }
+            (true, false) => (
+                Some(from_source(source.is_some(), last.is_some())),
+                as_in_source(source, target),
+            ),
             (false, true) => (Some(from_target(target.is_some())), vec![target.cloned()]),
             (true, true) if !waits(source) && !waits(target) => (Some(Rule::EndedInBoth), either()),
-            (true, true) if source.zip(target).is_some_and(|(source, target)| source.is_like(target)) => {
+            (true, true)
+                if source
+                    .zip(target)
+                    .is_some_and(|(source, target)| source.is_like(target)) =>
+            {
                 (Some(Rule::SameInBoth), either())
             }
             (true, true) => {
@@ -208,7 +273,9 @@ impl<'a> Merge<'a> {
                 (Some(Rule::Conflict), vec![])
             }
         };
-        self.expected.rules.extend(rule.map(|rule| (rule, What::Job)));
+        self.expected
+            .rules
+            .extend(rule.map(|rule| (rule, What::Job)));
         self.expected.jobs.insert(serial, right);
         // It is open whether a backup changes a job if it brings back an earlier version.
         let is_older = |job| change(job).is_some() && change(job) < change(last);
@@ -216,7 +283,11 @@ impl<'a> Merge<'a> {
             self.last.restored.contains(&serial) && change(source).and(change(target)).is_some();
         if is_older(source) || is_older(target) || meets_other {
             conflict = conflict.min(Certainty::Maybe);
-            self.expected.jobs.entry(serial).or_default().extend(either());
+            self.expected
+                .jobs
+                .entry(serial)
+                .or_default()
+                .extend(either());
         }
         // The manual doesn't say whether a last job changes when it gets its numbers.
         if let (Some(source), Some(target)) = (source, target)
@@ -247,18 +318,33 @@ impl<'a> Merge<'a> {
             return;
         }
         let is_deleted = !is_due && !self.target.knows_id(job.id());
-        self.hit(if is_deleted { Rule::DeletedInTarget } else { Rule::Open }, What::Job);
-        let certainty = if is_deleted { Certainty::Yes } else { Certainty::Maybe };
+        self.hit(
+            if is_deleted {
+                Rule::DeletedInTarget
+            } else {
+                Rule::Open
+            },
+            What::Job,
+        );
+        let certainty = if is_deleted {
+            Certainty::Yes
+        } else {
+            Certainty::Maybe
+        };
         if self.prefer == Some(Prefer::Source) {
             return self.follow_preference(serial, certainty);
         }
         self.leaves_out = self.leaves_out.max(certainty);
-        self.expected.named.extend(is_deleted.then(|| job.id().to_owned()));
+        self.expected
+            .named
+            .extend(is_deleted.then(|| job.id().to_owned()));
     }
 
     fn dispute(&mut self, serial: u64, conflict: Certainty) {
         let [source, target, _] = self.versions(serial);
-        let Some(job) = source.or(target).filter(|_| conflict != Certainty::No) else { return };
+        let Some(job) = source.or(target).filter(|_| conflict != Certainty::No) else {
+            return;
+        };
         self.note_conflict(conflict, What::Job, job.id());
         self.follow_preference(serial, conflict);
     }
@@ -279,7 +365,9 @@ impl<'a> Merge<'a> {
         self.disputed.insert(serial);
         // A job that waits again may count in its batch again.
         if let Some(batch) = source.or(target).and_then(Job::batch) {
-            self.expected.things.insert((What::Batch, batch.to_owned()), vec![]);
+            self.expected
+                .things
+                .insert((What::Batch, batch.to_owned()), vec![]);
         }
     }
 
@@ -287,13 +375,19 @@ impl<'a> Merge<'a> {
     fn decide_id(&mut self, id: &str, serials: &BTreeSet<u64>) {
         // The jobs that only one of the stores has, and that no copy has seen.
         let own = |side: usize| -> Vec<(u64, &'a Job)> {
-            let versions = serials.iter().map(|serial| (*serial, self.versions(*serial)));
+            let versions = serials
+                .iter()
+                .map(|serial| (*serial, self.versions(*serial)));
             let own = versions.filter(|(_, versions)| versions.iter().flatten().count() == 1);
-            own.filter_map(|(serial, versions)| Some((serial, versions[side].filter(|job| job.change > 0)?)))
-                .collect()
+            own.filter_map(|(serial, versions)| {
+                Some((serial, versions[side].filter(|job| job.change > 0)?))
+            })
+            .collect()
         };
         let (in_source, in_target) = (own(0), own(1));
-        let arrives = in_source.iter().find(|(_, job)| job.waits() && job.holds_id());
+        let arrives = in_source
+            .iter()
+            .find(|(_, job)| job.waits() && job.holds_id());
         let holder = in_target.iter().find(|(_, job)| job.holds_id());
         match (arrives, holder) {
             (Some((new, _)), Some((old, holder))) if holder.waits() => {
@@ -316,18 +410,28 @@ impl<'a> Merge<'a> {
         let has_used = |side: usize, contents: &Contents| {
             let kept = contents.kept_ids.get(id).filter(|kept| !kept.has_record);
             let known = self.last.source.kept_ids.get(id);
-            let for_another = kept.is_some_and(|kept| known.is_none_or(|known| known.due_ms != kept.due_ms));
+            let for_another =
+                kept.is_some_and(|kept| known.is_none_or(|known| known.due_ms != kept.due_ms));
             let mut versions = serials.iter().map(|serial| self.versions(*serial));
             (
                 for_another,
-                for_another || versions.any(|it| change(it[side]).unwrap_or(0) != change(it[2]).unwrap_or(0)),
+                for_another
+                    || versions
+                        .any(|it| change(it[side]).unwrap_or(0) != change(it[2]).unwrap_or(0)),
             )
         };
         let (by_source, by_target) = (has_used(0, self.source), has_used(1, self.target));
-        let any_waits =
-            serials.iter().any(|serial| self.versions(*serial)[..2].iter().any(|job| waits(*job)));
-        if by_source.1 && by_target.1 && any_waits && (serials.len() > 1 || by_source.0 || by_target.0) {
-            serials.iter().for_each(|serial| self.dispute(*serial, Certainty::Maybe));
+        let any_waits = serials
+            .iter()
+            .any(|serial| self.versions(*serial)[..2].iter().any(|job| waits(*job)));
+        if by_source.1
+            && by_target.1
+            && any_waits
+            && (serials.len() > 1 || by_source.0 || by_target.0)
+        {
+            serials
+                .iter()
+                .for_each(|serial| self.dispute(*serial, Certainty::Maybe));
         }
     }
 }
@@ -342,12 +446,15 @@ fn waits(job: Option<&Job>) -> bool {
 
 /// How far a waiting job has got: its attempts, and whether a last job has its numbers.
 fn progress(job: Option<&Job>) -> Option<(u32, bool)> {
-    job.filter(|job| job.waits()).map(|job| (job.view.attempt, !job.payload().is_empty()))
+    job.filter(|job| job.waits())
+        .map(|job| (job.view.attempt, !job.payload().is_empty()))
 }
 
 fn as_in_source(source: Option<&Job>, target: Option<&Job>) -> Vec<Option<Job>> {
     match (source, target) {
-        (None, Some(target)) if target.waits() => vec![Some(target.ended_as(State::Cancelled)), None],
+        (None, Some(target)) if target.waits() => {
+            vec![Some(target.ended_as(State::Cancelled)), None]
+        }
         (None, Some(target)) => vec![Some(target.clone()), None],
         _ => vec![source.cloned()],
     }
@@ -362,5 +469,9 @@ fn from_source(is_there: bool, was_there: bool) -> Rule {
 }
 
 fn from_target(is_there: bool) -> Rule {
-    if is_there { Rule::ChangedInTarget } else { Rule::RemovedFromTarget }
+    if is_there {
+        Rule::ChangedInTarget
+    } else {
+        Rule::RemovedFromTarget
+    }
 }

@@ -8,7 +8,10 @@ use super::contents::{Contents, Job};
 
 /// The waiting jobs with an ordering key, in the order of their line.
 fn line<'a>(contents: &'a Contents, key: &str) -> Vec<(u64, &'a Job)> {
-    let of_key = contents.jobs.iter().filter(|(_, job)| job.waits() && job.ordering_key() == Some(key));
+    let of_key = contents
+        .jobs
+        .iter()
+        .filter(|(_, job)| job.waits() && job.ordering_key() == Some(key));
     let mut line: Vec<_> = of_key.map(|(serial, job)| (*serial, job)).collect();
     line.sort_by_key(|(_, job)| job.position);
     line
@@ -17,18 +20,38 @@ fn line<'a>(contents: &'a Contents, key: &str) -> Vec<(u64, &'a Job)> {
 /// Checks a key whose jobs have changed in one store at a time. Returns whether two of its jobs have one due time.
 pub fn check_same_line(key: &str, source: &Contents, after: &Contents) -> bool {
     let seen = |contents| -> Vec<(u64, bool)> {
-        line(contents, key).iter().map(|(serial, job)| (*serial, job.view.blocked.is_some())).collect()
+        line(contents, key)
+            .iter()
+            .map(|(serial, job)| (*serial, job.view.blocked.is_some()))
+            .collect()
     };
-    assert_eq!(seen(after), seen(source), "the jobs of {key} in their order, and whether they are blocked");
-    line(after, key).windows(2).any(|pair| pair[0].1.view.due_ms == pair[1].1.view.due_ms)
+    assert_eq!(
+        seen(after),
+        seen(source),
+        "the jobs of {key} in their order, and whether they are blocked"
+    );
+    line(after, key)
+        .windows(2)
+        .any(|pair| pair[0].1.view.due_ms == pair[1].1.view.due_ms)
 }
 
 /// Checks any key. Only a waiting job blocks others. Of the jobs with one due time, those that were there keep their order, and the new ones follow in theirs.
 pub fn check_merged_line(key: &str, source: &Contents, before: &Contents, after: &Contents) {
     for (serial, job) in line(after, key) {
-        let by = job.view.blocked.as_ref().and_then(|blocked| blocked.by.as_ref());
-        let waits = |id: &JobId| line(after, key).iter().any(|(_, other)| other.view.job.id == *id);
-        assert!(by.is_none_or(waits), "j{serial} is blocked by {by:?}, which doesn't wait");
+        let by = job
+            .view
+            .blocked
+            .as_ref()
+            .and_then(|blocked| blocked.by.as_ref());
+        let waits = |id: &JobId| {
+            line(after, key)
+                .iter()
+                .any(|(_, other)| other.view.job.id == *id)
+        };
+        assert!(
+            by.is_none_or(waits),
+            "j{serial} is blocked by {by:?}, which doesn't wait"
+        );
     }
     let places = line(after, key).into_iter().filter_map(|(serial, job)| {
         let (is_new, position) = match before.jobs.get(&serial) {
@@ -48,9 +71,14 @@ pub fn check_merged_line(key: &str, source: &Contents, before: &Contents, after:
 /// Checks that a waiting job is still found by its id, unless another job had that id in its store.
 pub fn check_ids(source: &Contents, before: &Contents, after: &Contents) {
     let waiting = || after.jobs.iter().filter(|(_, job)| job.waits());
-    let held: BTreeSet<&str> = waiting().filter(|(_, job)| job.holds_id()).map(|(_, job)| job.id()).collect();
+    let held: BTreeSet<&str> = waiting()
+        .filter(|(_, job)| job.holds_id())
+        .map(|(_, job)| job.id())
+        .collect();
     for (serial, job) in waiting().filter(|(_, job)| !held.contains(job.id())) {
-        let versions = [source, before].into_iter().filter_map(|contents| contents.jobs.get(serial));
+        let versions = [source, before]
+            .into_iter()
+            .filter_map(|contents| contents.jobs.get(serial));
         let had_lost_it = versions.into_iter().any(|version| !version.holds_id());
         assert!(had_lost_it, "j{serial} waits, and has lost its id: {job}");
     }

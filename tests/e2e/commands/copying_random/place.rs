@@ -22,12 +22,20 @@ pub struct Place {
 impl Place {
     pub async fn start(kind: StoreKind) -> Self {
         let backing = match kind {
-            StoreKind::Redis => Backing::Redis(RedisServer::start_with(&["--enable-debug-command", "local"])),
+            StoreKind::Redis => Backing::Redis(RedisServer::start_with(&[
+                "--enable-debug-command",
+                "local",
+            ])),
             StoreKind::Sqlite => Backing::Sqlite(SqliteFile::new()),
         };
         let store = backing.open();
         store.identity().await.expect("a new store");
-        Self { store, contents: Contents::default(), completed: BTreeSet::new(), backing }
+        Self {
+            store,
+            contents: Contents::default(),
+            completed: BTreeSet::new(),
+            backing,
+        }
     }
 
     pub fn url(&self) -> String {
@@ -43,34 +51,56 @@ impl Place {
         let rows = |query: &str| -> Vec<Vec<Value>> {
             let mut statement = client.prepare(query).expect("a query");
             let columns = statement.column_count();
-            let rows = statement.query_map([], |row| (0..columns).map(|column| row.get(column)).collect());
+            let rows = statement.query_map([], |row| {
+                (0..columns).map(|column| row.get(column)).collect()
+            });
             rows.expect("rows").map(|row| row.expect("a row")).collect()
         };
         let mut lines = Vec::new();
         for table in rows("SELECT name FROM sqlite_master WHERE type = 'table'") {
-            let Value::Text(table) = &table[0] else { panic!("{table:?} is no name") };
-            lines
-                .extend(rows(&format!("SELECT * FROM {table}")).iter().map(|row| format!("{table} {row:?}")));
+            let Value::Text(table) = &table[0] else {
+                panic!("{table:?} is no name")
+            };
+            lines.extend(
+                rows(&format!("SELECT * FROM {table}"))
+                    .iter()
+                    .map(|row| format!("{table} {row:?}")),
+            );
         }
         lines
     }
 
     pub fn back_up(&self) -> Backup {
-        Backup { backing: self.backing.opened_backup(), contents: self.contents.clone() }
+        Backup {
+            backing: self.backing.opened_backup(),
+            contents: self.contents.clone(),
+        }
     }
 }
 
 /// A line for each key that doesn't expire.
 fn digests(server: &RedisServer) -> Vec<String> {
     let mut client = server.client();
-    let keys: Vec<String> = redis::cmd("KEYS").arg("*").query(&mut client).expect("keys");
+    let keys: Vec<String> = redis::cmd("KEYS")
+        .arg("*")
+        .query(&mut client)
+        .expect("keys");
     let mut pipe = redis::pipe();
     for key in &keys {
-        pipe.cmd("PTTL").arg(key).cmd("DEBUG").arg("DIGEST-VALUE").arg(key);
+        pipe.cmd("PTTL")
+            .arg(key)
+            .cmd("DEBUG")
+            .arg("DIGEST-VALUE")
+            .arg(key);
     }
     let answers: Vec<redis::Value> = pipe.query(&mut client).expect("digests");
-    let lasting = keys.iter().zip(answers.chunks(2)).filter(|(_, answer)| answer[0] == redis::Value::Int(-1));
-    lasting.map(|(key, answer)| format!("{key} {:?}", answer[1])).collect()
+    let lasting = keys
+        .iter()
+        .zip(answers.chunks(2))
+        .filter(|(_, answer)| answer[0] == redis::Value::Int(-1));
+    lasting
+        .map(|(key, answer)| format!("{key} {:?}", answer[1]))
+        .collect()
 }
 
 pub struct Backup {

@@ -16,7 +16,10 @@ pub fn expected(backup: &Contents, target: &Contents) -> Expected {
             (Some(job), Some(cancelled)) if cancelled.change == 0 => {
                 expected.rules.push((Rule::Open, What::Job));
                 may_leave_out = true;
-                vec![Some(cancelled.clone()), restored(job, target).1.pop().flatten()]
+                vec![
+                    Some(cancelled.clone()),
+                    restored(job, target).1.pop().flatten(),
+                ]
             }
             (Some(missing), None) => {
                 let (rule, right) = restored(missing, target);
@@ -36,8 +39,18 @@ pub fn expected(backup: &Contents, target: &Contents) -> Expected {
         }
         // The manual doesn't say whether a job from a backup joins its batch again.
         let is_of_it = |job: &Job| job.batch() == Some(&key.1);
-        let gets_jobs = backup.jobs.iter().any(|(serial, job)| is_of_it(job) && is_missing(*serial, target));
-        expected.things.insert(key, if gets_jobs { vec![] } else { vec![thing.cloned()] });
+        let gets_jobs = backup
+            .jobs
+            .iter()
+            .any(|(serial, job)| is_of_it(job) && is_missing(*serial, target));
+        expected.things.insert(
+            key,
+            if gets_jobs {
+                vec![]
+            } else {
+                vec![thing.cloned()]
+            },
+        );
     }
     expected.exit_codes = match (expected.named.is_empty(), may_leave_out) {
         (false, _) => vec![1],

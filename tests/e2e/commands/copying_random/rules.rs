@@ -39,10 +39,22 @@ fn required() -> impl Iterator<Item = (Rule, What)> {
     use Rule::*;
     use What::*;
     let table: [(Rule, &[What]); 23] = [
-        (NewInSource, &[Job, State, Token, Schedule, Canary, Pause, Batch]),
-        (ChangedInSource, &[Job, State, Token, Schedule, Canary, Batch]),
-        (RemovedFromSource, &[Job, State, Token, Schedule, Canary, Pause]),
-        (ChangedInTarget, &[Job, State, Token, Schedule, Canary, Pause, Batch]),
+        (
+            NewInSource,
+            &[Job, State, Token, Schedule, Canary, Pause, Batch],
+        ),
+        (
+            ChangedInSource,
+            &[Job, State, Token, Schedule, Canary, Batch],
+        ),
+        (
+            RemovedFromSource,
+            &[Job, State, Token, Schedule, Canary, Pause],
+        ),
+        (
+            ChangedInTarget,
+            &[Job, State, Token, Schedule, Canary, Pause, Batch],
+        ),
         (RemovedFromTarget, &[Job, State, Token, Schedule]),
         (DeletedInTarget, &[Job]),
         (SameInBoth, &[State]),
@@ -63,7 +75,9 @@ fn required() -> impl Iterator<Item = (Rule, What)> {
         (BackupHasEnded, &[Job]),
         (BackupIsLeftOut, &[Token, Schedule]),
     ];
-    table.into_iter().flat_map(|(rule, all)| all.iter().map(move |what| (rule, *what)))
+    table
+        .into_iter()
+        .flat_map(|(rule, all)| all.iter().map(move |what| (rule, *what)))
 }
 
 #[derive(Default)]
@@ -91,6 +105,8 @@ impl Hits {
 
 impl fmt::Display for Hits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(rule, counts)| writeln!(f, "{:20}{counts:?}", format!("{rule:?}")))
+        self.0
+            .iter()
+            .try_for_each(|(rule, counts)| writeln!(f, "{:20}{counts:?}", format!("{rule:?}")))
     }
 }

@@ -5,8 +5,8 @@ use hourhand::job::{Due, IdUntil, Key, NewJob, OnConflict, Priority, State};
 use hourhand::names::JobId;
 use hourhand::outcome::{Outcome, Reason};
 use hourhand::queue::{
-    Change, ClaimRequest, Disposition, Edit, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId,
-    Settled, Settlement, StoredToken,
+    Change, ClaimRequest, Disposition, Edit, IdMemory, Lane, LaneClaim, Retention, RunFacts,
+    SessionId, Settled, Settlement, StoredToken,
 };
 use hourhand_handlers::canary::{self, Canaries, Canary, Ramp, Versions};
 use serde_json::json;
@@ -16,7 +16,11 @@ use super::world::{Step, World};
 
 pub const KEYS: [&str; 2] = ["key-a", "key-b"];
 const KIND: &str = "work";
-const NO_RECORD: Retention = Retention { age_ms: Some(0), count: None, bytes: None };
+const NO_RECORD: Retention = Retention {
+    age_ms: Some(0),
+    count: None,
+    bytes: None,
+};
 const HOUR_MS: u64 = 3_600_000;
 /// 2090-01-01, so that no job becomes due by itself.
 const LATER_MS: u64 = 3_786_912_000_000;
@@ -47,7 +51,11 @@ impl World {
     }
 
     fn retention(&mut self) -> Retention {
-        if self.dice.percent(60) { Retention::FINISHED } else { NO_RECORD }
+        if self.dice.percent(60) {
+            Retention::FINISHED
+        } else {
+            NO_RECORD
+        }
     }
 
     /// The jobs of one round have the same due time, so that only their places decide their order.
@@ -57,14 +65,24 @@ impl World {
 
     fn new_job(&mut self, queue: &str) -> NewJob {
         self.serial += 1;
-        let due = if self.dice.percent(50) { Due::NOW } else { Due::At(self.later_ms()) };
+        let due = if self.dice.percent(50) {
+            Due::NOW
+        } else {
+            Due::At(self.later_ms())
+        };
         // No deadline comes during the test.
-        let due =
-            if due == Due::NOW && self.serial % 7 == 3 { Due::At(EARLIER_MS + self.serial) } else { due };
+        let due = if due == Due::NOW && self.serial % 7 == 3 {
+            Due::At(EARLIER_MS + self.serial)
+        } else {
+            due
+        };
         let deadline = (self.serial % 5 == 2).then(|| format!("@{}", LATER_MS + 100 * HOUR_MS));
         NewJob {
             queue: name(queue),
-            meta: deadline.map(|text| (META_DEADLINE.to_owned(), text)).into_iter().collect(),
+            meta: deadline
+                .map(|text| (META_DEADLINE.to_owned(), text))
+                .into_iter()
+                .collect(),
             due,
             payload: format!("j{}", self.serial).into(),
             ..NewJob::new(name(KIND))
@@ -75,26 +93,43 @@ impl World {
         let store = self.places[side].store.clone();
         if self.dice.percent(45) {
             let key = self.dice.percent(60).then(|| self.pick(&KEYS));
-            let queue = if key.is_some() { QUEUES[0] } else { self.pick(&QUEUES) };
-            let mut jobs: Vec<NewJob> = (0..self.dice.of(1..=3)).map(|_| self.new_job(queue)).collect();
+            let queue = if key.is_some() {
+                QUEUES[0]
+            } else {
+                self.pick(&QUEUES)
+            };
+            let mut jobs: Vec<NewJob> = (0..self.dice.of(1..=3))
+                .map(|_| self.new_job(queue))
+                .collect();
             if let Some(key) = key {
-                jobs.iter_mut().for_each(|job| Key::Ordering(key).put(&mut job.meta));
+                jobs.iter_mut()
+                    .for_each(|job| Key::Ordering(key).put(&mut job.meta));
             }
             store.enqueue(&jobs).await.expect("an enqueue");
             return "enqueue".to_owned();
         }
         let id = self.pick(&IDS);
-        let on_conflict =
-            self.pick(&[OnConflict::Keep, OnConflict::Replace, OnConflict::Replace, OnConflict::Reschedule]);
-        let mut job = NewJob { id: JobId::new(id).ok(), on_conflict, ..self.new_job(QUEUES[0]) };
-        if let Some(until) = self.pick(&[None, None, Some(IdUntil::Ended), Some(IdUntil::Started)]) {
+        let on_conflict = self.pick(&[
+            OnConflict::Keep,
+            OnConflict::Replace,
+            OnConflict::Replace,
+            OnConflict::Reschedule,
+        ]);
+        let mut job = NewJob {
+            id: JobId::new(id).ok(),
+            on_conflict,
+            ..self.new_job(QUEUES[0])
+        };
+        if let Some(until) = self.pick(&[None, None, Some(IdUntil::Ended), Some(IdUntil::Started)])
+        {
             job = job.id_until(until);
         }
         if self.dice.percent(20) {
             job = job.with_key(Key::Ordering(self.pick(&KEYS)));
         }
         let is_as_before = |old: &Job| old.id() == id && job.due == Due::At(old.view.due_ms);
-        if on_conflict == OnConflict::Reschedule && self.places[side].contents.jobs.values().any(is_as_before)
+        if on_conflict == OnConflict::Reschedule
+            && self.places[side].contents.jobs.values().any(is_as_before)
         {
             return "nothing".to_owned();
         }
@@ -111,10 +146,23 @@ impl World {
     pub async fn use_id_in_both(&mut self, first: usize) {
         let id = JobId::new(self.pick(&IDS)).expect("an id");
         for (side, priority) in [(first, Priority::Normal), (1 - first, Priority::High)] {
-            let job = NewJob { id: Some(id.clone()), priority, due: Due::NOW, ..self.new_job(QUEUES[0]) };
-            let job = NewJob { on_conflict: OnConflict::Replace, ..job };
-            self.places[side].store.enqueue(&[job]).await.expect("an enqueue");
-            self.note_step(side, &format!("enqueue {id}"), Step::Jobs).await;
+            let job = NewJob {
+                id: Some(id.clone()),
+                priority,
+                due: Due::NOW,
+                ..self.new_job(QUEUES[0])
+            };
+            let job = NewJob {
+                on_conflict: OnConflict::Replace,
+                ..job
+            };
+            self.places[side]
+                .store
+                .enqueue(&[job])
+                .await
+                .expect("an enqueue");
+            self.note_step(side, &format!("enqueue {id}"), Step::Jobs)
+                .await;
         }
         let done = self.run(1 - first, QUEUES[0]).await;
         self.note_step(1 - first, &done, Step::Run).await;
@@ -128,18 +176,35 @@ impl World {
         for _ in 0..self.dice.of(1..=3) {
             let (queue, is_due) = (self.pick(&QUEUES), self.dice.percent(70));
             let job = self.new_job(queue).in_batch(&batch);
-            jobs.push(NewJob { due: if is_due { Due::NOW } else { job.due }, ..job });
+            jobs.push(NewJob {
+                due: if is_due { Due::NOW } else { job.due },
+                ..job
+            });
             self.ledger.note_member(&batch);
         }
         for queue in &QUEUES[..self.pick(&[0, 1, 1, 2])] {
             let job = self.new_job(queue);
             let meta = vec![(META_SERIAL.to_owned(), format!("j{}", self.serial))];
             jobs.push(
-                NewJob { meta, due: Due::NOW, payload: "".into(), ..job }.with_key(Key::AfterBatch(&batch)),
+                NewJob {
+                    meta,
+                    due: Due::NOW,
+                    payload: "".into(),
+                    ..job
+                }
+                .with_key(Key::AfterBatch(&batch)),
             );
         }
-        let answers = self.places[side].store.enqueue(&jobs).await.expect("an enqueue");
-        assert!(answers.iter().all(|answer| answer.disposition == Disposition::Created));
+        let answers = self.places[side]
+            .store
+            .enqueue(&jobs)
+            .await
+            .expect("an enqueue");
+        assert!(
+            answers
+                .iter()
+                .all(|answer| answer.disposition == Disposition::Created)
+        );
         format!("enqueue in {batch}")
     }
 
@@ -147,7 +212,10 @@ impl World {
     async fn run(&mut self, side: usize, queue: &str) -> String {
         let store = self.places[side].store.clone();
         let session = SessionId(format!("session-{}", self.step).into());
-        let lane = Lane { queue: name(queue), kind: name(KIND) };
+        let lane = Lane {
+            queue: name(queue),
+            kind: name(KIND),
+        };
         let request = ClaimRequest {
             session: session.clone(),
             lanes: vec![LaneClaim::new(lane, 100)],
@@ -165,7 +233,11 @@ impl World {
             let outcome = match self.dice.below(10) {
                 0..5 => Outcome::Completed { result: None },
                 5..7 => Outcome::Dead { reason, message },
-                _ => Outcome::Retry { reason, message, delay_ms: self.pick(&[0, 0, 24 * HOUR_MS]) },
+                _ => Outcome::Retry {
+                    reason,
+                    message,
+                    delay_ms: self.pick(&[0, 0, 24 * HOUR_MS]),
+                },
             };
             if matches!(outcome, Outcome::Completed { .. }) {
                 self.places[side].completed.insert(serial_of(&job.job));
@@ -185,20 +257,36 @@ impl World {
                 outcome,
                 run: Some(run),
                 retention: self.retention(),
-                id_memory: self.pick(&[remembers, remembers, IdMemory { age_ms: 0, ..remembers }]),
+                id_memory: self.pick(&[
+                    remembers,
+                    remembers,
+                    IdMemory {
+                        age_ms: 0,
+                        ..remembers
+                    },
+                ]),
                 effects: None,
                 receipt: job.receipt,
             };
-            assert_eq!(store.settle(&[settlement]).await.expect("an outcome"), [Settled::Done]);
+            assert_eq!(
+                store.settle(&[settlement]).await.expect("an outcome"),
+                [Settled::Done]
+            );
         }
-        store.end_session(&session).await.expect("the end of a session");
+        store
+            .end_session(&session)
+            .await
+            .expect("the end of a session");
         "run".to_owned()
     }
 
     async fn change_job(&mut self, side: usize) -> String {
         let (store, waits) = (self.places[side].store.clone(), self.dice.percent(70));
         let jobs = self.places[side].contents.jobs.clone();
-        let jobs: Vec<_> = jobs.iter().filter(|(_, job)| job.waits() == waits).collect();
+        let jobs: Vec<_> = jobs
+            .iter()
+            .filter(|(_, job)| job.waits() == waits)
+            .collect();
         if jobs.is_empty() {
             return "nothing".to_owned();
         }
@@ -207,44 +295,77 @@ impl World {
             (_, 0..2) if job.awaited_batch().is_none() => {
                 let payload = format!("j{serial} edit {}", self.step).into();
                 store
-                    .edit(&job.reference(), &Edit { payload, ..Edit::default() }, "")
+                    .edit(
+                        &job.reference(),
+                        &Edit {
+                            payload,
+                            ..Edit::default()
+                        },
+                        "",
+                    )
                     .await
                     .expect("an edit");
                 return format!("edit j{serial}");
             }
             (_, 0..5) => Change::Delete,
             (false, _) => Change::Requeue,
-            (true, 5) if job.view.state == State::Scheduled && job.view.attempt > 0 => Change::Requeue,
+            (true, 5) if job.view.state == State::Scheduled && job.view.attempt > 0 => {
+                Change::Requeue
+            }
             (true, 5..7) => Change::Cancel(self.retention()),
             (true, 7..9) if job.view.due_ms != self.later_ms() => {
                 Change::Reschedule(Due::At(self.later_ms()))
             }
             (true, _) => Change::Reschedule(Due::NOW),
         };
-        store.change(&[job.reference()], change, "").await.expect("a change");
+        store
+            .change(&[job.reference()], change, "")
+            .await
+            .expect("a change");
         format!("j{serial} is {}", change.done())
     }
 
     fn has(&self, side: usize, what: What, name: &str) -> bool {
-        self.places[side].contents.things.contains_key(&(what, name.to_owned()))
+        self.places[side]
+            .contents
+            .things
+            .contains_key(&(what, name.to_owned()))
     }
 
     async fn change_state(&mut self, side: usize) -> String {
-        let (store, key) = (self.places[side].store.clone(), self.pick(&["entry-a", "entry-b"]));
+        let (store, key) = (
+            self.places[side].store.clone(),
+            self.pick(&["entry-a", "entry-b"]),
+        );
         match self.pick(&[None, Some(""), Some("value")]) {
-            Some(value) => drop(store.set_state(&name(BUCKET), key, value.as_bytes()).await.expect("state")),
+            Some(value) => drop(
+                store
+                    .set_state(&name(BUCKET), key, value.as_bytes())
+                    .await
+                    .expect("state"),
+            ),
             None => drop(store.delete_state(&name(BUCKET), key).await.expect("state")),
         }
         "state".to_owned()
     }
 
     async fn change_token(&mut self, side: usize) -> String {
-        let (store, token) = (self.places[side].store.clone(), name(self.pick(&["token-a", "token-b"])));
+        let (store, token) = (
+            self.places[side].store.clone(),
+            name(self.pick(&["token-a", "token-b"])),
+        );
         if !store.revoke_token(&token).await.expect("tokens") || self.dice.percent(35) {
             let hash = format!("{:064}", self.step);
-            let record = json!({"roles": ["admin"], "sha256": hash, "created_ms": 1, "created_by": "test"})
-                .to_string();
-            store.add_token(&StoredToken { name: token, record }).await.expect("tokens");
+            let record =
+                json!({"roles": ["admin"], "sha256": hash, "created_ms": 1, "created_by": "test"})
+                    .to_string();
+            store
+                .add_token(&StoredToken {
+                    name: token,
+                    record,
+                })
+                .await
+                .expect("tokens");
         }
         "token".to_owned()
     }
@@ -252,8 +373,15 @@ impl World {
     /// Uses the command, which changes a schedule together with its job. Each schedule has one time, far ahead.
     fn change_schedule(&mut self, side: usize) -> String {
         let schedule = self.pick(&["schedule-a", "schedule-b"]);
-        let (time, payload) = (self.pick(&["2091-01-01 00:00", "2092-01-01 00:00"]), self.step.to_string());
-        let is_paused = self.places[side].contents.slots.iter().all(|slot| slot.0 != schedule);
+        let (time, payload) = (
+            self.pick(&["2091-01-01 00:00", "2092-01-01 00:00"]),
+            self.step.to_string(),
+        );
+        let is_paused = self.places[side]
+            .contents
+            .slots
+            .iter()
+            .all(|slot| slot.0 != schedule);
         let args = match self.dice.below(10) {
             0..4 if self.has(side, What::Schedule, schedule) => vec!["cron", "remove", schedule],
             4..7 if self.has(side, What::Schedule, schedule) => {
@@ -261,12 +389,16 @@ impl World {
             }
             _ => vec!["cron", "add", schedule, time, "tick", &payload],
         };
-        self.here.ok(&[&args[..], &["--store", &self.places[side].url()]].concat());
+        self.here
+            .ok(&[&args[..], &["--store", &self.places[side].url()]].concat());
         args.join(" ")
     }
 
     async fn change_canary(&mut self, side: usize) -> String {
-        let (store, kind) = (self.places[side].store.clone(), name(self.pick(&["canary-a", "canary-b"])));
+        let (store, kind) = (
+            self.places[side].store.clone(),
+            name(self.pick(&["canary-a", "canary-b"])),
+        );
         let stored = store.canaries().await.expect("canaries");
         let mut canaries = Canaries::read(&stored.record).expect("canaries");
         let now_ms = hourhand::clock::wall_ms();
@@ -287,8 +419,15 @@ impl World {
             }
             _ => {
                 let versions = Versions::of_modules("0".repeat(12), format!("{:012}", self.step));
-                let ramp = Ramp { steps: vec![1, 10, 25, 50], dwell_ms: Some(HOUR_MS) };
-                canaries.begin(&[kind], Canary::new(versions, ramp, now_ms, stored.version + 1), "by hand");
+                let ramp = Ramp {
+                    steps: vec![1, 10, 25, 50],
+                    dwell_ms: Some(HOUR_MS),
+                };
+                canaries.begin(
+                    &[kind],
+                    Canary::new(versions, ramp, now_ms, stored.version + 1),
+                    "by hand",
+                );
             }
         }
         store
@@ -300,7 +439,10 @@ impl World {
     }
 
     async fn pause(&mut self, side: usize) -> String {
-        let (store, queue) = (self.places[side].store.clone(), self.pick(&[QUEUES[1], "empty"]));
+        let (store, queue) = (
+            self.places[side].store.clone(),
+            self.pick(&[QUEUES[1], "empty"]),
+        );
         match self.has(side, What::Pause, queue) {
             true => store.resume(&name(queue)).await.expect("a resume"),
             false => store.pause(&name(queue)).await.expect("a pause"),

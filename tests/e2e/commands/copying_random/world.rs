@@ -58,7 +58,10 @@ pub fn play(seed: u64) -> Hits {
     let kinds = [[Sqlite, Redis], [Redis, Redis], [Sqlite, Sqlite]][(seed % 3) as usize];
     let title = format!("HOURHAND_TEST_SEED={seed}: A and B are {kinds:?}");
     println!("{title}");
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build();
     runtime.expect("a runtime").block_on(async {
         let places = [Place::start(kinds[0]).await, Place::start(kinds[1]).await];
         let mut world = World {
@@ -136,7 +139,11 @@ impl World {
                 }
             }
         }
-        for batch in after.batches.values().filter(|batch| batch.state != BatchState::Open) {
+        for batch in after
+            .batches
+            .values()
+            .filter(|batch| batch.state != BatchState::Open)
+        {
             self.ledger.stop_counting(Some(&batch.name));
         }
         self.diary.push(format!("{}: {done}", SIDES[side]));
@@ -147,9 +154,15 @@ impl World {
 
     pub fn note_contents(&mut self, side: usize, contents: Contents) {
         let differences = self.places[side].contents.differences(&contents);
-        self.diary.extend(differences.iter().map(|line| format!("    {} {line}", SIDES[side])));
+        self.diary.extend(
+            differences
+                .iter()
+                .map(|line| format!("    {} {line}", SIDES[side])),
+        );
         let place = &mut self.places[side];
-        place.completed.retain(|serial| contents.jobs.get(serial).is_none_or(|job| !job.waits()));
+        place
+            .completed
+            .retain(|serial| contents.jobs.get(serial).is_none_or(|job| !job.waits()));
         place.contents = contents;
     }
 }

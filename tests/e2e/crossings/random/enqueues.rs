@@ -33,14 +33,25 @@ pub fn line_of(job: &Job) -> Value {
 fn over_us(setting: &Value) -> Option<u64> {
     Some(match setting.as_str()? {
         PASSED => 0,
-        text => wall_us() + (text.trim_end_matches("ms").parse::<u64>().expect("a number") + 1) * 1_000,
+        text => {
+            wall_us()
+                + (text
+                    .trim_end_matches("ms")
+                    .parse::<u64>()
+                    .expect("a number")
+                    + 1)
+                    * 1_000
+        }
     })
 }
 
 impl World {
     /// No delay, a short one, or one that doesn't end.
     pub fn draw_delay_ms(&mut self) -> u64 {
-        [40, PARKED_MS].get(self.dice.below(14) as usize).copied().unwrap_or(0)
+        [40, PARKED_MS]
+            .get(self.dice.below(14) as usize)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// `does` is for the handler.
@@ -50,14 +61,20 @@ impl World {
         let name = format!("j{line}");
         let kind = dice.below(self.book.rules.len() as u64) as usize;
         let queue = self.queues[dice.below(self.queues.len() as u64) as usize];
-        let priority = if dice.percent(20) { dice.below(3) as usize } else { 1 };
+        let priority = if dice.percent(20) {
+            dice.below(3) as usize
+        } else {
+            1
+        };
         let customer = dice.percent(75).then(|| format!("c{}", dice.below(2)));
         let payload = json!({ "name": name, "customer": customer, "does": does });
         let (mut key, mut gets_key) = (Key::None, false);
         match dice.below(10) {
             0..=3 => key = Key::Ordering(format!("o{}", dice.below(3))),
             4..=5 => key = Key::Limit(format!("c{}", dice.below(2))),
-            _ if self.book.rules[kind].from => (key, gets_key) = (customer.map_or(key, Key::Limit), true),
+            _ if self.book.rules[kind].from => {
+                (key, gets_key) = (customer.map_or(key, Key::Limit), true)
+            }
             _ => {}
         }
         let job = Job {
@@ -71,7 +88,11 @@ impl World {
             gets_key,
             batch: None,
             payload,
-            place: Place { step: self.book.step, delay_ms, line },
+            place: Place {
+                step: self.book.step,
+                delay_ms,
+                line,
+            },
             state: State::Waiting,
             attempts: 0,
             first_end: None,
@@ -90,15 +111,23 @@ impl World {
     fn draw_jobs(&mut self, count: u64) -> Vec<Drawn> {
         let draw = |_| {
             let chances = [("waits", 40), ("fails", 12), ("dies", 15)];
-            let does: Vec<&str> =
-                chances.iter().filter(|(_, share)| self.dice.percent(*share)).map(|c| c.0).collect();
+            let does: Vec<&str> = chances
+                .iter()
+                .filter(|(_, share)| self.dice.percent(*share))
+                .map(|c| c.0)
+                .collect();
             let delay_ms = self.draw_delay_ms();
             let (job, mut text) = self.draw_job(&does.join(" "), delay_ms);
             if self.dice.percent(20) && delay_ms == 0 {
-                text["expires_in"] = json!(if self.dice.percent(70) { "1ms" } else { "100ms" });
+                text["expires_in"] = json!(if self.dice.percent(70) {
+                    "1ms"
+                } else {
+                    "100ms"
+                });
             }
             if self.mixes_all && delay_ms == 0 && !job.does("dies") && self.dice.percent(25) {
-                text["deadline"] = json!([PASSED, "1ms", "100ms", "400ms"][self.dice.below(4) as usize]);
+                text["deadline"] =
+                    json!([PASSED, "1ms", "100ms", "400ms"][self.dice.below(4) as usize]);
             }
             (job, text)
         };
@@ -116,7 +145,10 @@ impl World {
     pub fn enqueued(&mut self, drawn: Vec<Drawn>) {
         for (mut job, text) in drawn {
             job.deadline_us = over_us(&text["deadline"]);
-            job.expires_us = over_us(&text["expires_in"]).into_iter().chain(job.deadline_us).min();
+            job.expires_us = over_us(&text["expires_in"])
+                .into_iter()
+                .chain(job.deadline_us)
+                .min();
             self.book.jobs.push(job);
         }
         self.rest();
@@ -156,7 +188,14 @@ impl World {
                 "kind": KINDS[job.kind], "queue": job.queue, "id": job.id, "priority": PRIORITIES[job.priority],
                 "after_batch": batch,
             });
-            drawn.push((Job { key: Key::AfterBatch(batch.clone()), gets_key: false, ..job }, text));
+            drawn.push((
+                Job {
+                    key: Key::AfterBatch(batch.clone()),
+                    gets_key: false,
+                    ..job
+                },
+                text,
+            ));
         }
         self.enqueue(drawn);
     }
@@ -166,7 +205,8 @@ impl World {
         let mut drawn: Vec<Drawn> = (0..16).map(|_| self.draw_job("", 0)).collect();
         if self.dice.percent(70) {
             for (job, text) in &mut drawn {
-                (job.queue, job.key, job.gets_key) = (self.queues[0], Key::Ordering("o0".to_owned()), false);
+                (job.queue, job.key, job.gets_key) =
+                    (self.queues[0], Key::Ordering("o0".to_owned()), false);
                 text["queue"] = json!(job.queue);
                 (text["ordering_key"], text["limit_key"]) = (json!("o0"), Value::Null);
             }
@@ -174,7 +214,14 @@ impl World {
         self.write(&drawn);
         let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = format!("redis://{}", silent.local_addr().expect("its address"));
-        self.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--spool", "--store", &address]);
+        self.ok(&[
+            "enqueue",
+            "--ndjson",
+            "jobs.ndjson",
+            "--spool",
+            "--store",
+            &address,
+        ]);
         self.ok(&["spool", "drain", "--all"]);
         self.enqueued(drawn);
     }

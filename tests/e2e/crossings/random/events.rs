@@ -14,11 +14,17 @@ impl World {
         self.write(std::slice::from_ref(drawn));
         let answer = self.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--json"]);
         let counts: Value = serde_json::from_str(&answer).expect("JSON");
-        self.must(ensure(counts[result] == 1, || format!("{} was not {result}: {answer}", drawn.0.id)));
+        self.must(ensure(counts[result] == 1, || {
+            format!("{} was not {result}: {answer}", drawn.0.id)
+        }));
     }
 
     pub fn debounce(&mut self) {
-        let delay_ms = if self.dice.percent(40) { PARKED_MS } else { self.draw_delay_ms() };
+        let delay_ms = if self.dice.percent(40) {
+            PARKED_MS
+        } else {
+            self.draw_delay_ms()
+        };
         let does = if self.dice.percent(40) { "waits" } else { "" };
         let (job, _) = self.draw_job(does, delay_ms);
         self.send_event(job);
@@ -30,7 +36,8 @@ impl World {
         let kind = first.kind;
         self.send_event(first);
         for _ in 0..self.dice.of(1..=2) {
-            let next = std::iter::repeat_with(|| self.draw_job("", 0).0).find(|job| job.kind == kind);
+            let next =
+                std::iter::repeat_with(|| self.draw_job("", 0).0).find(|job| job.kind == kind);
             self.send_event(next.expect("a job of this kind"));
         }
     }
@@ -38,8 +45,12 @@ impl World {
     /// Notes whom a new job follows, and keeps its place in an ordering key predictable.
     fn follow(&self, job: &mut Job) {
         // The store finds earlier jobs through the record of the last one.
-        let Some(last) =
-            self.book.jobs.iter().rfind(|old| old.id == job.id).filter(|old| old.state != State::Gone)
+        let Some(last) = self
+            .book
+            .jobs
+            .iter()
+            .rfind(|old| old.id == job.id)
+            .filter(|old| old.state != State::Gone)
         else {
             return;
         };
@@ -49,7 +60,9 @@ impl World {
         }
         let has_started = last.is_open() && last.attempts > 0;
         let earlier = self.book.jobs.iter().find(|old| old.is_followed_by(last));
-        let Some(earlier) = earlier.or(has_started.then_some(last)) else { return };
+        let Some(earlier) = earlier.or(has_started.then_some(last)) else {
+            return;
+        };
         job.follows.push(earlier.name.clone());
         if matches!(job.key, Key::Ordering(_)) {
             (job.key, job.gets_key) = (earlier.key.clone(), earlier.gets_key);
@@ -59,17 +72,23 @@ impl World {
 
     /// An event replaces or reschedules the job of its id, unless that job has started or expired.
     fn send_event(&mut self, mut job: Job) {
-        let how = if self.dice.percent(50) { "replace" } else { "reschedule" };
+        let how = if self.dice.percent(50) {
+            "replace"
+        } else {
+            "reschedule"
+        };
         (job.id, job.queue) = (format!("event-{}", KINDS[job.kind]), self.queues[0]);
-        let is_holder =
-            |old: &Job| old.id == job.id && old.waits() && old.attempts == 0 && old.expires_us.is_none();
+        let is_holder = |old: &Job| {
+            old.id == job.id && old.waits() && old.attempts == 0 && old.expires_us.is_none()
+        };
         let holder = self.book.jobs.iter().position(is_holder);
         self.follow(&mut job);
         let mut text = line_of(&job);
         (text["id_until"], text["on_conflict"]) = (json!("started"), json!(how));
         // Only its record shows that a job has expired whose id another one has.
-        let may_expire =
-            holder.is_none() && job.place.delay_ms == 0 && self.book.rules[job.kind].retention.is_none();
+        let may_expire = holder.is_none()
+            && job.place.delay_ms == 0
+            && self.book.rules[job.kind].retention.is_none();
         if self.mixes_all && may_expire && self.dice.percent(20) {
             text["deadline"] = json!(PASSED);
         }
@@ -90,7 +109,9 @@ impl World {
 
     /// Replaces a waiting job, and repeats its key but not its batch. The job keeps both.
     pub fn replace(&mut self) {
-        let fits = |job: &Job| job.waits() && !job.is_debounced() && !matches!(job.key, Key::AfterBatch(_));
+        let fits = |job: &Job| {
+            job.waits() && !job.is_debounced() && !matches!(job.key, Key::AfterBatch(_))
+        };
         let (any, holder) = (self.pick(fits), self.pick(|job| fits(job) && job.has_key));
         let Some(n) = holder.or(any) else { return };
         let delay_ms = [0, 40, PARKED_MS][self.dice.below(3) as usize];
@@ -105,9 +126,17 @@ impl World {
 
     /// The first job of a key and a batch fails, and is replaced before its retry. Sometimes a purge follows.
     pub fn replace_before_a_retry(&mut self) {
-        let (queue, key) = (self.draw_queue(), Key::Ordering(format!("r{}", self.book.step)));
+        let (queue, key) = (
+            self.draw_queue(),
+            Key::Ordering(format!("r{}", self.book.step)),
+        );
         let drawn = ["waits fails", "", ""].map(|does| {
-            let job = Job { queue, key: key.clone(), gets_key: false, ..self.draw_job(does, 0).0 };
+            let job = Job {
+                queue,
+                key: key.clone(),
+                gets_key: false,
+                ..self.draw_job(does, 0).0
+            };
             let text = line_of(&job);
             (job, text)
         });
@@ -129,7 +158,9 @@ impl World {
         text["deadline"] = json!("200ms");
         self.enqueue(vec![(job, text)]);
         self.until(|world| {
-            ensure(world.book.jobs[n].deadline_us < Some(wall_us()), || "the clock stands".to_owned())
+            ensure(world.book.jobs[n].deadline_us < Some(wall_us()), || {
+                "the clock stands".to_owned()
+            })
         });
         self.let_end(&[n]);
         self.rest();

@@ -93,7 +93,11 @@ impl Job {
     }
 
     pub fn run(&self) -> Option<&Run> {
-        if let State::Running(run) = &self.state { Some(run) } else { None }
+        if let State::Running(run) = &self.state {
+            Some(run)
+        } else {
+            None
+        }
     }
 
     pub fn is_parked(&self) -> bool {
@@ -124,7 +128,9 @@ impl Job {
     }
 
     pub fn does(&self, what: &str) -> bool {
-        self.payload["does"].as_str().is_some_and(|does| does.contains(what))
+        self.payload["does"]
+            .as_str()
+            .is_some_and(|does| does.contains(what))
     }
 
     /// Whether both have the same ordering key or limit key.
@@ -140,7 +146,11 @@ impl Job {
     /// Gives a waiting job another due time. A due job that stays due keeps its place.
     pub fn move_to(&mut self, step: usize, delay_ms: u64) {
         if delay_ms > 0 || self.is_parked() {
-            self.place = Place { step, delay_ms, ..self.place };
+            self.place = Place {
+                step,
+                delay_ms,
+                ..self.place
+            };
         }
     }
 

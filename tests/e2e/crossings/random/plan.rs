@@ -25,8 +25,12 @@ fn insert(run: &str, mark: &str) -> String {
 
 impl Plan {
     pub fn draw(number: usize, dice: &mut Dice) -> Self {
-        let mut plan = Self { id: format!("r{number}"), ..Self::default() };
-        let mut actions = Vec::from_iter((0..dice.of(3..=8)).map(|n| plan.action(&format!("a{n}"), dice)));
+        let mut plan = Self {
+            id: format!("r{number}"),
+            ..Self::default()
+        };
+        let mut actions =
+            Vec::from_iter((0..dice.of(3..=8)).map(|n| plan.action(&format!("a{n}"), dice)));
         actions.push(plan.wait("end", dice));
         plan.job = saga(&plan.id, actions);
         plan.job["max_attempts"] = json!(10);
@@ -56,7 +60,8 @@ impl Plan {
             3 => {
                 let numbers = 0..dice.below(4);
                 self.marks.extend(numbers.clone().map(|_| name.to_owned()));
-                self.values.push(numbers.clone().map(|n| json!({"result": n})).collect());
+                self.values
+                    .push(numbers.clone().map(|n| json!({"result": n})).collect());
                 let child = |n| json!({"payload": [{"sql": insert(&self.id, name), "value": n}]});
                 json!({"call": name, "children": Vec::from_iter(numbers.map(child))})
             }

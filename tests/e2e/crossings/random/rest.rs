@@ -11,7 +11,9 @@ impl Book {
     pub fn is_at_rest(&self) -> Checked {
         for job in &self.jobs {
             let name = &job.name;
-            ensure(job.run().is_none_or(|run| run.is_held), || format!("{name} does not end"))?;
+            ensure(job.run().is_none_or(|run| run.is_held), || {
+                format!("{name} does not end")
+            })?;
             let has_reason = || {
                 self.has_no_runner(job)
                     || self.is_kind_full(job)
@@ -22,16 +24,23 @@ impl Book {
                 format!("{name} waits, though its limits let it start")
             })?;
         }
-        self.ticks.as_ref().map_or(Ok(()), |ticks| ticks.is_at_rest())
+        self.ticks
+            .as_ref()
+            .map_or(Ok(()), |ticks| ticks.is_at_rest())
     }
 
     /// Whether no runner may claim it, not even to give it a key.
     fn has_no_runner(&self, job: &Job) -> bool {
-        let ticks = self.ticks.as_ref().map_or(0, |ticks| ticks.held().count() as u64);
+        let ticks = self
+            .ticks
+            .as_ref()
+            .map_or(0, |ticks| ticks.held().count() as u64);
         let of_kind = self.running(|other| other.kind == job.kind);
         self.paused.contains(&job.queue)
             || self.running(|_| true) + ticks >= self.slots * self.runners
-            || self.rules[job.kind].each_runner.is_some_and(|most| of_kind >= most * self.runners)
+            || self.rules[job.kind]
+                .each_runner
+                .is_some_and(|most| of_kind >= most * self.runners)
     }
 
     pub fn waits_for_id(&self, job: &Job) -> bool {
@@ -44,7 +53,9 @@ impl Book {
 
     /// Only real starts count: an expired job, or one that gets its key, uses up nothing.
     fn is_used_up(&self, limit: Limit, shares: impl Fn(&Job) -> bool) -> bool {
-        limit.concurrency.is_some_and(|most| self.running(&shares) >= most)
+        limit
+            .concurrency
+            .is_some_and(|most| self.running(&shares) >= most)
             || matches!(limit.rate, Rate::Slow { burst } if self.started_since(0, &shares) >= burst)
     }
 
@@ -53,16 +64,22 @@ impl Book {
         match &job.key {
             Key::None => false,
             Key::Ordering(_) => !job.has_key && self.has_others_before(job),
-            Key::Limit(_) => self.is_used_up(self.rules[job.kind].key, |other| job.shares_key_with(other)),
-            Key::AfterBatch(batch) => {
-                self.jobs.iter().any(|other| other.batch.as_ref() == Some(batch) && other.first_end.is_none())
+            Key::Limit(_) => {
+                self.is_used_up(self.rules[job.kind].key, |other| job.shares_key_with(other))
             }
+            Key::AfterBatch(batch) => self
+                .jobs
+                .iter()
+                .any(|other| other.batch.as_ref() == Some(batch) && other.first_end.is_none()),
         }
     }
 
     fn has_others_before(&self, job: &Job) -> bool {
-        let is_before = |other: &Job| other.has_key || other.is_in_line() && other.place < job.place;
-        self.jobs.iter().any(|other| other.name != job.name && job.shares_key_with(other) && is_before(other))
+        let is_before =
+            |other: &Job| other.has_key || other.is_in_line() && other.place < job.place;
+        self.jobs
+            .iter()
+            .any(|other| other.name != job.name && job.shares_key_with(other) && is_before(other))
     }
 
     /// The jobs that wait for nothing but their turn in their lane, by their due time.
@@ -77,7 +94,9 @@ impl Book {
                 && !is_late
                 && is_first
         };
-        (0..self.jobs.len()).filter(|n| waits_for_turn(&self.jobs[*n])).collect()
+        (0..self.jobs.len())
+            .filter(|n| waits_for_turn(&self.jobs[*n]))
+            .collect()
     }
 
     /// Checks that none of these jobs still waits while a job behind it in its lane has started since the last rest.
@@ -88,12 +107,22 @@ impl Book {
         };
         let started = self.starts[self.rested.0..].iter().map(|n| &self.jobs[*n]);
         let started: Vec<&Job> = started.filter(is_plain).collect();
-        for job in next.iter().map(|n| &self.jobs[*n]).filter(|job| job.waits() && job.attempts == 0) {
-            for other in started.iter().filter(|other| (other.queue, other.kind) == (job.queue, job.kind)) {
+        for job in next
+            .iter()
+            .map(|n| &self.jobs[*n])
+            .filter(|job| job.waits() && job.attempts == 0)
+        {
+            for other in started
+                .iter()
+                .filter(|other| (other.queue, other.kind) == (job.queue, job.kind))
+            {
                 let is_older = job.priority <= other.priority && job.place < other.place;
                 let is_higher = job.priority < other.priority && job.place.step < self.step;
                 ensure(!is_older && !is_higher, || {
-                    format!("{} waits, and was passed in its lane by {}", job.name, other.name)
+                    format!(
+                        "{} waits, and was passed in its lane by {}",
+                        job.name, other.name
+                    )
                 })?;
             }
         }
@@ -102,7 +131,9 @@ impl Book {
 
     /// Whether a job's record, or that it has none, fits what the logbook has.
     pub fn agrees_with(&self, job: &Job, record: Option<&Value>) -> Checked {
-        let state = record.and_then(|record| record["state"].as_str()).unwrap_or("gone");
+        let state = record
+            .and_then(|record| record["state"].as_str())
+            .unwrap_or("gone");
         let agrees = match job.state {
             State::Waiting if job.is_parked() => state == "scheduled",
             State::Waiting if state == "scheduled" => self.waits_for_id(job),
@@ -111,8 +142,11 @@ impl Book {
             State::Ended(how) => state == how || state == "gone" && self.may_be_dropped(job),
             State::Gone => state == "gone",
         };
-        ensure(agrees, || format!("{} is {:?}, but {state} in the store", job.name, job.state))?;
-        let needs_key = job.is_in_line() && job.gets_key && job.key != Key::None && !self.has_no_runner(job);
+        ensure(agrees, || {
+            format!("{} is {:?}, but {state} in the store", job.name, job.state)
+        })?;
+        let needs_key =
+            job.is_in_line() && job.gets_key && job.key != Key::None && !self.has_no_runner(job);
         let has_key = record.is_some_and(|record| record["meta"]["hourhand.limit_key"].is_string());
         ensure(!needs_key || has_key || self.waits_for_id(job), || {
             format!("{} waits for its key, which no limit delays", job.name)
@@ -128,8 +162,9 @@ impl Book {
     pub fn note_unspared(&mut self) {
         for n in 0..self.jobs.len() {
             let job = &self.jobs[n];
-            let is_behind =
-                |other: &Job| other.waits() && other.listed_as.is_some() && job.shares_key_with(other);
+            let is_behind = |other: &Job| {
+                other.waits() && other.listed_as.is_some() && job.shares_key_with(other)
+            };
             let may_drop = job.holds_as_dead() && self.rules[job.kind].retention.is_some();
             self.jobs[n].may_be_gone |= may_drop && !self.jobs.iter().any(is_behind);
         }

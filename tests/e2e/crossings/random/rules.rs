@@ -26,22 +26,34 @@ pub struct Limit {
 }
 
 impl Limit {
-    pub const NONE: Self = Self { concurrency: None, rate: Rate::None };
+    pub const NONE: Self = Self {
+        concurrency: None,
+        rate: Rate::None,
+    };
 
     fn draw(dice: &mut Dice, slow_burst_max: u64) -> Self {
         let rate = match dice.below(10) {
-            0..=3 => Rate::Slow { burst: dice.of(1..=slow_burst_max) },
-            4..=5 => Rate::Fast { burst: dice.of(1..=3) },
+            0..=3 => Rate::Slow {
+                burst: dice.of(1..=slow_burst_max),
+            },
+            4..=5 => Rate::Fast {
+                burst: dice.of(1..=3),
+            },
             _ => Rate::None,
         };
-        Self { concurrency: dice.percent(50).then(|| dice.of(1..=3)), rate }
+        Self {
+            concurrency: dice.percent(50).then(|| dice.of(1..=3)),
+            rate,
+        }
     }
 
     /// Other limits. Only a slow rate is followed by a slow one, so that all starts so far count against its burst.
     fn changed(self, dice: &mut Dice) -> Self {
         let new = Self::draw(dice, 6);
         let rate = match (self.rate, new.rate) {
-            (Rate::Slow { burst }, Rate::Slow { burst: more }) => Rate::Slow { burst: burst + more },
+            (Rate::Slow { burst }, Rate::Slow { burst: more }) => Rate::Slow {
+                burst: burst + more,
+            },
             (old, Rate::Slow { .. }) => old,
             (_, new) => new,
         };
@@ -54,8 +66,11 @@ impl Limit {
             Rate::Fast { burst } => Some((format!("{}/s", 1_000_000 / FAST_US), burst)),
             Rate::Slow { burst } => Some(("1/h".to_owned(), burst)),
         };
-        let rate = rate.map(|(rate, burst)| format!("{table}.rate = '{rate}'\n{table}.burst = {burst}\n"));
-        let concurrency = self.concurrency.map(|most| format!("{table}.concurrency = {most}\n"));
+        let rate =
+            rate.map(|(rate, burst)| format!("{table}.rate = '{rate}'\n{table}.burst = {burst}\n"));
+        let concurrency = self
+            .concurrency
+            .map(|most| format!("{table}.concurrency = {most}\n"));
         concurrency.into_iter().chain(rate).collect()
     }
 }
@@ -88,8 +103,16 @@ impl Rules {
     };
 
     pub fn draw(dice: &mut Dice) -> Self {
-        let key = if dice.percent(60) { Limit::draw(dice, 3) } else { Limit::NONE };
-        let retentions = ["completed_count = 1", "completed_age = '0'", "dead_count = 1"];
+        let key = if dice.percent(60) {
+            Limit::draw(dice, 3)
+        } else {
+            Limit::NONE
+        };
+        let retentions = [
+            "completed_count = 1",
+            "completed_age = '0'",
+            "dead_count = 1",
+        ];
         Self {
             kind: Limit::draw(dice, 16),
             key,
@@ -103,30 +126,53 @@ impl Rules {
 
     /// The manifest after an operator's change.
     pub fn changed(self, dice: &mut Dice) -> Self {
-        let key = if dice.percent(50) { self.key.changed(dice) } else { self.key };
+        let key = if dice.percent(50) {
+            self.key.changed(dice)
+        } else {
+            self.key
+        };
         let has_had_key_rate = self.has_had_key_rate || key.rate != Rate::None;
-        Self { kind: self.kind.changed(dice), key, has_had_key_rate, holds: dice.percent(50), ..self }
+        Self {
+            kind: self.kind.changed(dice),
+            key,
+            has_had_key_rate,
+            holds: dice.percent(50),
+            ..self
+        }
     }
 
     /// The manifest under which all jobs can end.
     pub fn opened(self) -> Self {
         let open = |limit: Limit| match limit.rate {
-            Rate::Slow { .. } => Limit { rate: Rate::Fast { burst: 3 }, ..limit },
+            Rate::Slow { .. } => Limit {
+                rate: Rate::Fast { burst: 3 },
+                ..limit
+            },
             _ => limit,
         };
-        Self { kind: open(self.kind), key: open(self.key), holds: false, ..self }
+        Self {
+            kind: open(self.kind),
+            key: open(self.key),
+            holds: false,
+            ..self
+        }
     }
 
     /// The lines of the manifest.
     pub fn text(&self) -> String {
         // `from` needs a limit for keys. No world reaches this one.
         let needs_limit = self.from && self.key.rate == Rate::None;
-        let key = Limit { concurrency: self.key.concurrency.or(needs_limit.then_some(1_000)), ..self.key };
+        let key = Limit {
+            concurrency: self.key.concurrency.or(needs_limit.then_some(1_000)),
+            ..self.key
+        };
         let lines = [
-            self.each_runner.map(|most| format!("concurrency = {most}\n")),
+            self.each_runner
+                .map(|most| format!("concurrency = {most}\n")),
             Some(self.kind.lines("fleet")),
             Some(key.lines("fleet.key")),
-            self.from.then(|| "fleet.key.from = '/customer'\n".to_owned()),
+            self.from
+                .then(|| "fleet.key.from = '/customer'\n".to_owned()),
             self.holds.then(|| "fleet.on_dead = 'hold'\n".to_owned()),
             self.retention.map(|line| format!("retention.{line}\n")),
         ];

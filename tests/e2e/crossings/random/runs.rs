@@ -14,7 +14,12 @@ use crate::steps::Sagas;
 
 /// With more, a child could become a dead letter.
 const KILLS: u64 = 2;
-const MANIFESTS: [&str; 4] = ["", "fleet.concurrency = 2", "concurrency = 1", "record = 'all'"];
+const MANIFESTS: [&str; 4] = [
+    "",
+    "fleet.concurrency = 2",
+    "concurrency = 1",
+    "record = 'all'",
+];
 
 struct World {
     dice: Dice,
@@ -30,10 +35,22 @@ pub fn play(on: StoreKind, seed: u64) {
     let (mut dice, db) = (Dice::new(seed), DatabaseKind::Sqlite.start());
     db.sql("create table marks (n integer primary key, run text, mark text)");
     let sagas = Sagas::on(on.start(), Some(&db));
-    sagas.manifest(&format!("allow.sql.shop = 'write'\n{}", MANIFESTS[dice.below(4) as usize]));
+    sagas.manifest(&format!(
+        "allow.sql.shop = 'write'\n{}",
+        MANIFESTS[dice.below(4) as usize]
+    ));
     let diary = format!("HOURHAND_TEST_SEED={seed} on {on:?}");
-    let mut world = World { dice, plans: Vec::new(), diary, runners: Vec::new(), sagas, db };
-    world.runners = (0..world.dice.of(1..=2) as usize).map(|n| world.runner(n)).collect();
+    let mut world = World {
+        dice,
+        plans: Vec::new(),
+        diary,
+        runners: Vec::new(),
+        sagas,
+        db,
+    };
+    world.runners = (0..world.dice.of(1..=2) as usize)
+        .map(|n| world.runner(n))
+        .collect();
     for _ in 0..KILLS {
         world.enqueue();
         let verbs = small_or_full(8, 20);
@@ -50,18 +67,25 @@ pub fn play(on: StoreKind, seed: u64) {
 
 impl World {
     fn runner(&self, n: usize) -> Runner {
-        self.sagas.here.runner(&["--state-dir", &format!("state-{n}"), "--alert-after", "off"])
+        self.sagas
+            .here
+            .runner(&["--state-dir", &format!("state-{n}"), "--alert-after", "off"])
     }
 
     fn enqueue(&mut self) {
         let first = self.plans.len();
-        self.plans.extend((first..first + small_or_full(6, 15)).map(|n| Plan::draw(n, &mut self.dice)));
-        self.sagas.enqueue(&Vec::from_iter(self.plans[first..].iter().map(|plan| plan.job.clone())));
+        self.plans
+            .extend((first..first + small_or_full(6, 15)).map(|n| Plan::draw(n, &mut self.dice)));
+        self.sagas.enqueue(&Vec::from_iter(
+            self.plans[first..].iter().map(|plan| plan.job.clone()),
+        ));
     }
 
     /// The run may be in any state but completed, so the store may refuse the verb.
     fn verb(&mut self) {
-        let Plan { id, job, events, .. } = &self.plans[self.dice.below(self.plans.len() as u64) as usize];
+        let Plan {
+            id, job, events, ..
+        } = &self.plans[self.dice.below(self.plans.len() as u64) as usize];
         let payload = job["payload"].to_string();
         let args: &[&str] = match self.dice.below(12) {
             0..=1 => &["job", "cancel", id],
@@ -76,42 +100,72 @@ impl World {
         let output = self.sagas.here.run(&[args, &["--json"]].concat());
         self.diary += &format!("\n{}: {}", args[..3].join(" "), output.status);
         let is_asked = String::from_utf8_lossy(&output.stdout).contains(r#""asked""#);
-        assert!(is_asked || matches!(output.status.code(), Some(0 | 4)), "{}\n{output:?}", self.diary);
+        assert!(
+            is_asked || matches!(output.status.code(), Some(0 | 4)),
+            "{}\n{output:?}",
+            self.diary
+        );
     }
 
     /// Lets all jobs end, and returns their records. Only a run that was cancelled gets its events again.
     fn drain(&self) -> Vec<Value> {
         let here = &self.sagas.here;
         here.ok(&["queue", "resume", "saga"]);
-        self.sagas.enqueue(&Vec::from_iter(self.plans.iter().flat_map(|plan| plan.events.clone())));
+        self.sagas.enqueue(&Vec::from_iter(
+            self.plans.iter().flat_map(|plan| plan.events.clone()),
+        ));
         let (mut jobs, mut retried) = (Vec::new(), Vec::new());
         let ended = poll(PATIENCE, || {
             jobs = here.all_jobs(&[]);
-            let is = |id: &str, state| jobs.iter().any(|job| job["id"] == id && job["state"] == state);
+            let is = |id: &str, state| {
+                jobs.iter()
+                    .any(|job| job["id"] == id && job["state"] == state)
+            };
             for plan in self.plans.iter().filter(|plan| is(&plan.id, "cancelled")) {
                 here.ok(&["job", "retry", &plan.id]);
                 retried.push(plan);
             }
             retried.retain(|plan| !is(&plan.id, "completed"));
-            retried.iter().for_each(|plan| self.sagas.enqueue(&plan.events));
-            let mut ids = self.plans.iter().flat_map(|plan| plan.follow_ups.iter().chain([&plan.id]));
+            retried
+                .iter()
+                .for_each(|plan| self.sagas.enqueue(&plan.events));
+            let mut ids = self
+                .plans
+                .iter()
+                .flat_map(|plan| plan.follow_ups.iter().chain([&plan.id]));
             ids.all(|id| is(id, "completed")).then_some(())
         });
-        assert!(ended.is_some(), "{}\nnot every run ends:\n{}", self.diary, here.ok(&["job", "list"]));
+        assert!(
+            ended.is_some(),
+            "{}\nnot every run ends:\n{}",
+            self.diary,
+            here.ok(&["job", "list"])
+        );
         jobs
     }
 
     fn judge(&self) {
-        let (jobs, rows) = (self.drain(), self.db.rows("select run, mark from marks order by n"));
-        let marks_of = |id: &str| Vec::from_iter(rows.iter().filter(|row| row[0] == id).map(|row| &*row[1]));
+        let (jobs, rows) = (
+            self.drain(),
+            self.db.rows("select run, mark from marks order by n"),
+        );
+        let marks_of =
+            |id: &str| Vec::from_iter(rows.iter().filter(|row| row[0] == id).map(|row| &*row[1]));
         for plan in &self.plans {
             // A list can have a job twice that has moved meanwhile.
-            let job = jobs.iter().find(|job| job["id"] == *plan.id && job["state"] == "completed");
+            let job = jobs
+                .iter()
+                .find(|job| job["id"] == *plan.id && job["state"] == "completed");
             let job = job.expect("its record");
             let what = format!("{}\n{}\n{job}", self.diary, plan.job);
             assert_eq!(marks_of(&plan.id), plan.marks, "{what}");
-            plan.follow_ups.iter().for_each(|id| assert_eq!(marks_of(id).len(), 1, "{id}: {what}"));
-            let result = job["result"].as_str().expect(&what).replace(r#""raced""#, "null");
+            plan.follow_ups
+                .iter()
+                .for_each(|id| assert_eq!(marks_of(id).len(), 1, "{id}: {what}"));
+            let result = job["result"]
+                .as_str()
+                .expect(&what)
+                .replace(r#""raced""#, "null");
             assert_eq!(result, json!(plan.values).to_string(), "{what}");
         }
     }

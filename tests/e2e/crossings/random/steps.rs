@@ -14,7 +14,11 @@ use crate::harness::scenario::dice::Dice;
 type Step = (fn(&mut World), u64);
 
 /// The steps of every world.
-const ALWAYS: [Step; 3] = [(World::enqueue_file, 10), (World::end_runs, 10), (World::resume, 5)];
+const ALWAYS: [Step; 3] = [
+    (World::enqueue_file, 10),
+    (World::end_runs, 10),
+    (World::resume, 5),
+];
 /// Each world has only some of these: a feature can hide the fault of another one.
 const SOMETIMES: [Step; 12] = [
     (World::enqueue_batch, 3),
@@ -44,7 +48,10 @@ const LATER: [Step; 8] = [
 
 pub fn play(on: StoreKind, seed: u64) {
     let mut world = World::draw(on, seed);
-    let some: Vec<Step> = SOMETIMES.into_iter().filter(|_| world.dice.percent(65)).collect();
+    let some: Vec<Step> = SOMETIMES
+        .into_iter()
+        .filter(|_| world.dice.percent(65))
+        .collect();
     let mut course = world.dice.apart();
     world.enqueue_file();
     world.take_steps(&[&ALWAYS[..], &some].concat(), 18..=30, &mut course);
@@ -61,14 +68,20 @@ pub fn play(on: StoreKind, seed: u64) {
     for runner in &mut world.runners {
         assert!(runner.stop().success(), "{}", runner.log());
     }
-    let (steps, jobs, starts) = (world.book.step, world.book.jobs.len(), world.book.starts.len());
+    let (steps, jobs, starts) = (
+        world.book.step,
+        world.book.jobs.len(),
+        world.book.starts.len(),
+    );
     println!("HOURHAND_TEST_SEED={seed} on {on:?}: {steps} steps, {jobs} jobs, {starts} starts");
 }
 
 impl World {
     fn take_steps(&mut self, steps: &[Step], count: RangeInclusive<u64>, course: &mut Dice) {
-        let weighted: Vec<_> =
-            steps.iter().flat_map(|(step, weight)| (0..*weight).map(move |_| step)).collect();
+        let weighted: Vec<_> = steps
+            .iter()
+            .flat_map(|(step, weight)| (0..*weight).map(move |_| step))
+            .collect();
         for _ in 0..course.of(count) {
             // Dice of its own, so that a step that goes another way leaves the later ones as they are.
             self.dice = course.apart();
@@ -80,7 +93,9 @@ impl World {
     pub fn let_some_end(&mut self) {
         let all = self.dice.percent(25);
         let one = self.pick(|job| job.run().is_some());
-        let jobs: Vec<usize> = (0..self.book.jobs.len()).filter(|n| all || one == Some(*n)).collect();
+        let jobs: Vec<usize> = (0..self.book.jobs.len())
+            .filter(|n| all || one == Some(*n))
+            .collect();
         self.let_end(&jobs);
         if all {
             self.let_tick_end();
@@ -113,7 +128,13 @@ impl World {
         while let Some(n) = self.pick(is_stuck) {
             self.retry(n);
         }
-        let open = self.book.jobs.iter().find(|job| job.waits() || job.run().is_some());
-        self.must(ensure(open.is_none(), || format!("every job ends once: not {open:?}")));
+        let open = self
+            .book
+            .jobs
+            .iter()
+            .find(|job| job.waits() || job.run().is_some());
+        self.must(ensure(open.is_none(), || {
+            format!("every job ends once: not {open:?}")
+        }));
     }
 }

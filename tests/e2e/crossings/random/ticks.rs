@@ -35,8 +35,17 @@ pub struct Tick {
 impl Ticks {
     pub fn draw(dice: &mut Dice) -> Self {
         let rules = match dice.below(3) {
-            0 => Rules { kind: Limit { concurrency: Some(1), ..Limit::NONE }, ..Rules::NONE },
-            1 => Rules { each_runner: Some(1), ..Rules::NONE },
+            0 => Rules {
+                kind: Limit {
+                    concurrency: Some(1),
+                    ..Limit::NONE
+                },
+                ..Rules::NONE
+            },
+            1 => Rules {
+                each_runner: Some(1),
+                ..Rules::NONE
+            },
             _ => Rules::NONE,
         };
         Self {
@@ -51,12 +60,20 @@ impl Ticks {
     }
 
     pub fn start(&mut self, run: &str, id: &str, start_us: u64) -> Checked {
-        let slot = id.split_once('@').filter(|_| self.retried.iter().all(|retried| retried != id));
+        let slot = id
+            .split_once('@')
+            .filter(|_| self.retried.iter().all(|retried| retried != id));
         let slot = slot.and_then(|(_, time)| time.parse::<jiff::Timestamp>().ok());
         let slot_us = slot.map(|slot| slot.as_microsecond() as u64);
         let came_in = |span: Range<u64>| slot_us.is_some_and(|slot_us| span.contains(&slot_us));
-        let mut pauses = self.pauses.iter().cloned().chain(self.paused_us.map(|since_us| since_us..u64::MAX));
-        ensure(!pauses.any(came_in), || format!("{id} started, though its schedule was paused at its time"))?;
+        let mut pauses = self
+            .pauses
+            .iter()
+            .cloned()
+            .chain(self.paused_us.map(|since_us| since_us..u64::MAX));
+        ensure(!pauses.any(came_in), || {
+            format!("{id} started, though its schedule was paused at its time")
+        })?;
         // The jobs of a removed schedule that are due already run as any other.
         let skips = self.skips && !self.is_removed;
         for before in &self.runs {
@@ -67,12 +84,23 @@ impl Ticks {
             ensure(!is_alone || before.end_us.is_some(), || {
                 format!("limit exceeded: {id} started while {} ran", before.run)
             })?;
-            let came_during = before.end_us.is_some_and(|end_us| came_in(before.start_us..end_us));
+            let came_during = before
+                .end_us
+                .is_some_and(|end_us| came_in(before.start_us..end_us));
             ensure(!skips || !came_during, || {
-                format!("overlap not skipped: {id} started, though its time came while {} ran", before.run)
+                format!(
+                    "overlap not skipped: {id} started, though its time came while {} ran",
+                    before.run
+                )
             })?;
         }
-        self.runs.push(Tick { run: run.to_owned(), is_held: self.skips, slot_us, start_us, end_us: None });
+        self.runs.push(Tick {
+            run: run.to_owned(),
+            is_held: self.skips,
+            slot_us,
+            start_us,
+            end_us: None,
+        });
         Ok(())
     }
 
@@ -81,7 +109,10 @@ impl Ticks {
     }
 
     pub fn is_at_rest(&self) -> Checked {
-        let open = self.runs.iter().find(|tick| !tick.is_held && tick.end_us.is_none());
+        let open = self
+            .runs
+            .iter()
+            .find(|tick| !tick.is_held && tick.end_us.is_none());
         open.map_or(Ok(()), |tick| Err(format!("{} does not end", tick.run)))
     }
 }

@@ -17,7 +17,9 @@ impl World {
     /// One of these jobs. Never one that may expire at any moment.
     pub fn pick(&mut self, which: impl Fn(&Job) -> bool) -> Option<usize> {
         let fits = |job: &Job| job.listed_as.is_some() && job.expires_us.is_none() && which(job);
-        let all: Vec<usize> = (0..self.book.jobs.len()).filter(|n| fits(&self.book.jobs[*n])).collect();
+        let all: Vec<usize> = (0..self.book.jobs.len())
+            .filter(|n| fits(&self.book.jobs[*n]))
+            .collect();
         // One throw in any case, so that the later steps of a seed stay the same.
         let throw = self.dice.below(1 << 32) as usize;
         all.get(throw % all.len().max(1)).copied()
@@ -27,12 +29,20 @@ impl World {
     fn command(&mut self, verb: &str, n: usize, more: &[&str]) -> bool {
         let job = self.book.jobs[n].clone();
         let id = job.listed_as.as_deref().expect("a listed job");
-        let args = [&["job", verb, id][..], more, &["--queue", job.queue, "--json"]].concat();
+        let args = [
+            &["job", verb, id][..],
+            more,
+            &["--queue", job.queue, "--json"],
+        ]
+        .concat();
         // A job has a lease for the moment in which it gets its key.
         let is_final = |code| code != Some(4) || !job.gets_key || !job.waits();
-        let output = poll(PATIENCE, || Some(self.run(&args)).filter(|output| is_final(output.status.code())));
+        let output = poll(PATIENCE, || {
+            Some(self.run(&args)).filter(|output| is_final(output.status.code()))
+        });
         let is_done = output.is_some_and(|output| {
-            output.status.success() || String::from_utf8_lossy(&output.stdout).contains(r#""asked""#)
+            output.status.success()
+                || String::from_utf8_lossy(&output.stdout).contains(r#""asked""#)
         });
         let may_be_gone = matches!(job.state, State::Ended(_)) && self.book.may_be_dropped(&job);
         self.must(ensure(is_done || may_be_gone, || {
@@ -51,7 +61,11 @@ impl World {
         if !job.waits() {
             (job.state, job.attempts) = (State::Waiting, 0);
         }
-        job.place = Place { step: self.book.step, delay_ms: 0, ..job.place };
+        job.place = Place {
+            step: self.book.step,
+            delay_ms: 0,
+            ..job.place
+        };
     }
 
     pub fn retry(&mut self, n: usize) {
@@ -74,9 +88,13 @@ impl World {
         let is_dead = |job: &Job| job.state == State::Ended("dead") && job.listed_as.is_some();
         let dead: Vec<usize> = (0..jobs.len()).filter(|n| is_dead(&jobs[*n])).collect();
         // The oldest goes first. That is clear only if the jobs of a key have died in the order of their enqueue.
-        let is_swapped = |a: &Job, b: &Job| a.place.line < b.place.line && a.last_start > b.last_start;
+        let is_swapped =
+            |a: &Job, b: &Job| a.place.line < b.place.line && a.last_start > b.last_start;
         let is_unclear = |a: &Job, b: &Job| a.shares_key_with(b) && is_swapped(a, b);
-        let mut ordered = dead.iter().map(|n| &jobs[*n]).filter(|job| matches!(job.key, Key::Ordering(_)));
+        let mut ordered = dead
+            .iter()
+            .map(|n| &jobs[*n])
+            .filter(|job| matches!(job.key, Key::Ordering(_)));
         if dead.is_empty() || ordered.any(|a| dead.iter().any(|b| is_unclear(a, &jobs[*b]))) {
             return;
         }
@@ -90,14 +108,27 @@ impl World {
 
     pub fn cancel(&mut self) {
         let runs = self.dice.percent(35);
-        let Some(n) = self.pick(|job| if runs { job.run().is_some() } else { job.waits() }) else { return };
+        let Some(n) = self.pick(|job| {
+            if runs {
+                job.run().is_some()
+            } else {
+                job.waits()
+            }
+        }) else {
+            return;
+        };
         // The slot of a running job is free before its key is.
         let next = self.book.next_in_lanes();
         self.command("cancel", n, &[]);
         let job = self.book.jobs[n].clone();
         let is_by_id = job.listed_as.as_ref() == Some(&job.id);
-        let is_meant = |other: &&mut Job| other.name == job.name || is_by_id && other.is_followed_by(&job);
-        self.book.jobs.iter_mut().filter(is_meant).for_each(|job| job.end("cancelled"));
+        let is_meant =
+            |other: &&mut Job| other.name == job.name || is_by_id && other.is_followed_by(&job);
+        self.book
+            .jobs
+            .iter_mut()
+            .filter(is_meant)
+            .for_each(|job| job.end("cancelled"));
         self.rest_after(&next);
     }
 
@@ -112,7 +143,9 @@ impl World {
 
     pub fn reschedule(&mut self) {
         let delay_ms = self.draw_delay_ms();
-        let Some(n) = self.pick(Job::waits) else { return };
+        let Some(n) = self.pick(Job::waits) else {
+            return;
+        };
         self.command("reschedule", n, &["--delay", &format!("{delay_ms}ms")]);
         self.book.jobs[n].move_to(self.book.step, delay_ms);
         self.rest();
@@ -125,7 +158,11 @@ impl World {
         let holder = self.pick(|job| job.has_key && job.run().is_none());
         let Some(n) = holder.or(any) else { return };
         let (mut payload, waits) = (self.book.jobs[n].payload.clone(), self.book.jobs[n].waits());
-        payload["does"] = json!(if self.dice.percent(50) { "waits" } else { "nothing" });
+        payload["does"] = json!(if self.dice.percent(50) {
+            "waits"
+        } else {
+            "nothing"
+        });
         let text = payload.to_string();
         let more: &[&str] = if waits { &[&text] } else { &[&text, "--retry"] };
         if self.command("edit", n, more) {
@@ -170,7 +207,11 @@ impl World {
     pub fn purge_queue(&mut self, queue: &str) {
         if self.book.jobs.iter().any(|job| job.queue == queue) {
             self.ok(&["queue", "purge", queue, "--yes"]);
-            self.book.jobs.iter_mut().filter(|job| job.queue == queue && job.waits()).for_each(Job::remove);
+            self.book
+                .jobs
+                .iter_mut()
+                .filter(|job| job.queue == queue && job.waits())
+                .for_each(Job::remove);
             self.rest();
         }
     }
@@ -185,7 +226,9 @@ impl World {
         let queues: Vec<&'static str> = self.queues.iter().copied().filter(must_pause).collect();
         queues.iter().for_each(|queue| self.set_paused(queue, true));
         self.redeploy(kind, rules);
-        queues.iter().for_each(|queue| self.set_paused(queue, false));
+        queues
+            .iter()
+            .for_each(|queue| self.set_paused(queue, false));
         self.rest();
     }
 

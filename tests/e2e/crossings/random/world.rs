@@ -52,7 +52,12 @@ impl Drop for World {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let jobs = self.here.run(&["job", "list", "--limit", "1000"]).stdout;
-            println!("--- {} ---\n{}\n{}", self.title, self.diary.join("\n"), String::from_utf8_lossy(&jobs));
+            println!(
+                "--- {} ---\n{}\n{}",
+                self.title,
+                self.diary.join("\n"),
+                String::from_utf8_lossy(&jobs)
+            );
         }
     }
 }
@@ -60,16 +65,34 @@ impl Drop for World {
 impl World {
     pub fn draw(on: StoreKind, seed: u64) -> Self {
         let mut dice = Dice::new(seed);
-        let (runners, slots) = (dice.of(1..=2), if dice.percent(25) { dice.of(2..=4) } else { AMPLE });
-        let mut rules: Vec<Rules> = (0..dice.of(1..=2)).map(|_| Rules::draw(&mut dice)).collect();
+        let (runners, slots) = (
+            dice.of(1..=2),
+            if dice.percent(25) {
+                dice.of(2..=4)
+            } else {
+                AMPLE
+            },
+        );
+        let mut rules: Vec<Rules> = (0..dice.of(1..=2))
+            .map(|_| Rules::draw(&mut dice))
+            .collect();
         if runners > 1 && slots < AMPLE {
             // The test doesn't follow which runner has a free slot, and which has room for the kind.
             rules.iter_mut().for_each(|rules| rules.each_runner = None);
         }
         let ticks = dice.percent(50).then(|| Ticks::draw(&mut dice));
         let (paused, jobs, starts) = (Vec::new(), Vec::new(), Vec::new());
-        let book =
-            Book { runners, slots, rules, paused, jobs, ticks, step: 0, starts, rested: (0, wall_us()) };
+        let book = Book {
+            runners,
+            slots,
+            rules,
+            paused,
+            jobs,
+            ticks,
+            step: 0,
+            starts,
+            rested: (0, wall_us()),
+        };
         let store = on.start();
         let here = Hourhand::new(&store.url(), &[]);
         let mut world = Self {
@@ -81,7 +104,12 @@ impl World {
             mixes_all: false,
             title: format!("HOURHAND_TEST_SEED={seed} on {on:?}"),
             diary: vec![format!("{runners} runners with {slots} slots")],
-            logbook: here.dir.path().canonicalize().expect("a path").join("logbook"),
+            logbook: here
+                .dir
+                .path()
+                .canonicalize()
+                .expect("a path")
+                .join("logbook"),
             read_bytes: 0,
             changes: 0,
             runners: Vec::new(),
@@ -103,19 +131,42 @@ impl World {
         }
         let slots = self.book.slots.to_string();
         // No runner is taken for lost, however busy the machine is.
-        let args = ["--lease", "10m", "--concurrency", &slots, "--alert-after", "off"];
-        self.runners = (0..self.book.runners).map(|_| self.here.runner(&args)).collect();
+        let args = [
+            "--lease",
+            "10m",
+            "--concurrency",
+            &slots,
+            "--alert-after",
+            "off",
+        ];
+        self.runners = (0..self.book.runners)
+            .map(|_| self.here.runner(&args))
+            .collect();
         let log = self.runners[0].log();
         self.must(ensure(!log.contains("manifest rejected"), || log.clone()));
         if let Some(ticks) = &self.book.ticks {
-            let (does, overlap) = if ticks.skips { ("tick waits", "skip") } else { (TICK, "allow") };
-            self.ok(&["cron", "add", TICK, "@every 1s", TICK, does, "--overlap", overlap]);
+            let (does, overlap) = if ticks.skips {
+                ("tick waits", "skip")
+            } else {
+                (TICK, "allow")
+            };
+            self.ok(&[
+                "cron",
+                "add",
+                TICK,
+                "@every 1s",
+                TICK,
+                does,
+                "--overlap",
+                overlap,
+            ]);
         }
     }
 
     /// Writes a manifest, and a module that differs by a custom section: a runner waits 5 s if only one of both changes.
     fn deploy(&mut self, kind: &str, rules: &Rules, version: usize) {
-        self.diary.push(format!("{kind}.toml: {}", rules.text().replace('\n', "; ")));
+        self.diary
+            .push(format!("{kind}.toml: {}", rules.text().replace('\n', "; ")));
         let manifest = format!(
             "{}timeout = '30m'\nretry = {{ base = '10ms', jitter = 0 }}\n\
              allow.dirs = [{{ host = '{}', guest = '/logbook', writable = true }}]\n",
@@ -127,7 +178,11 @@ impl World {
         let staged = self.here.dir.path().join("staged");
         for (ending, bytes) in [("toml", manifest.into_bytes()), ("wasm", module)] {
             fs::write(&staged, bytes).expect("a file");
-            fs::rename(&staged, self.here.handlers().join(format!("{kind}.{ending}"))).expect("its place");
+            fs::rename(
+                &staged,
+                self.here.handlers().join(format!("{kind}.{ending}")),
+            )
+            .expect("its place");
         }
     }
 
@@ -137,9 +192,12 @@ impl World {
         self.book.rules[kind] = rules;
         self.deploy(KINDS[kind], &rules, self.changes);
         self.until(|world| {
-            let has_it =
-                |runner: &Runner| runner.log().matches("another version serves").count() >= world.changes;
-            ensure(world.runners.iter().all(has_it), || "the new manifest does not serve".to_owned())
+            let has_it = |runner: &Runner| {
+                runner.log().matches("another version serves").count() >= world.changes
+            };
+            ensure(world.runners.iter().all(has_it), || {
+                "the new manifest does not serve".to_owned()
+            })
         });
     }
 
@@ -149,9 +207,14 @@ impl World {
 
     pub fn run(&mut self, args: &[&str]) -> Output {
         let output = self.here.run(args);
-        let (said, warned) =
-            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        let answer: String = format!("{} {}", said.trim(), warned.trim()).chars().take(200).collect();
+        let (said, warned) = (
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr),
+        );
+        let answer: String = format!("{} {}", said.trim(), warned.trim())
+            .chars()
+            .take(200)
+            .collect();
         self.diary.push(format!(
             "step {}: {}: {}",
             self.book.step,
@@ -164,7 +227,9 @@ impl World {
     /// Runs a command that must succeed; its stdout.
     pub fn ok(&mut self, args: &[&str]) -> String {
         let output = self.run(args);
-        self.must(ensure(output.status.success(), || format!("{}: {output:?}", args.join(" "))));
+        self.must(ensure(output.status.success(), || {
+            format!("{}: {output:?}", args.join(" "))
+        }));
         String::from_utf8(output.stdout).expect("UTF-8")
     }
 
@@ -191,7 +256,8 @@ impl World {
             if let State::Running(run) = &mut self.book.jobs[*n].state
                 && std::mem::take(&mut run.is_held)
             {
-                self.diary.push(format!("step {}: {} may end", self.book.step, run.name));
+                self.diary
+                    .push(format!("step {}: {} may end", self.book.step, run.name));
                 fs::write(self.logbook.join(&run.name), "").expect("a file");
             }
         }
@@ -201,7 +267,8 @@ impl World {
     pub fn let_tick_end(&mut self) {
         for tick in self.book.ticks.iter_mut().flat_map(|ticks| &mut ticks.runs) {
             if std::mem::take(&mut tick.is_held) {
-                self.diary.push(format!("step {}: {} may end", self.book.step, tick.run));
+                self.diary
+                    .push(format!("step {}: {} may end", self.book.step, tick.run));
                 fs::write(self.logbook.join(&tick.run), "").expect("a file");
             }
         }
@@ -210,7 +277,10 @@ impl World {
     /// Reads and checks the new lines of the logbook.
     pub fn read(&mut self) {
         let text = fs::read_to_string(self.logbook.join("lines")).expect("the logbook");
-        for line in text[self.read_bytes..].split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+        for line in text[self.read_bytes..]
+            .split_inclusive('\n')
+            .filter(|line| line.ends_with('\n'))
+        {
             self.read_bytes += line.len();
             self.diary.push(format!("    {}", line.trim_end()));
             let checked = self.book.read(line.trim_end());
@@ -244,23 +314,39 @@ impl World {
         self.must(self.book.were_not_passed(next));
         self.book.rested = (self.book.starts.len(), looked_us);
         self.book.step += 1;
-        self.book.jobs.iter_mut().for_each(|job| job.may_be_gone = false);
+        self.book
+            .jobs
+            .iter_mut()
+            .for_each(|job| job.may_be_gone = false);
         self.book.note_unspared();
     }
 
     /// Compares the store with the logbook.
     fn look(&mut self) -> Checked {
         let mut records = HashMap::new();
-        for record in self.here.all_jobs(&[]).into_iter().filter(|record| record["kind"] != TICK) {
-            let payload =
-                record["payload"].as_str().and_then(|text| serde_json::from_str::<Value>(text).ok());
-            let name = payload.as_ref().and_then(|payload| payload["name"].as_str());
-            records.insert(name.or(record["id"].as_str()).expect("an id").to_owned(), record);
+        for record in self
+            .here
+            .all_jobs(&[])
+            .into_iter()
+            .filter(|record| record["kind"] != TICK)
+        {
+            let payload = record["payload"]
+                .as_str()
+                .and_then(|text| serde_json::from_str::<Value>(text).ok());
+            let name = payload
+                .as_ref()
+                .and_then(|payload| payload["name"].as_str());
+            records.insert(
+                name.or(record["id"].as_str()).expect("an id").to_owned(),
+                record,
+            );
         }
         self.read();
         for job in &mut self.book.jobs {
             let record = records.get(&job.name);
-            job.listed_as = record.and_then(|record| record["id"].as_str()).map(str::to_owned);
+            job.listed_as = record
+                .and_then(|record| record["id"].as_str())
+                .map(str::to_owned);
             if record.is_some_and(|record| record["error"]["reason"] == "expired") {
                 job.end_unseen();
             }
@@ -268,9 +354,12 @@ impl World {
         self.look_for_unlisted();
         self.book.is_at_rest()?;
         for job in &self.book.jobs {
-            self.book.agrees_with(job, records.remove(&job.name).as_ref())?;
+            self.book
+                .agrees_with(job, records.remove(&job.name).as_ref())?;
         }
-        ensure(records.is_empty(), || format!("the store has jobs that no step enqueued: {records:?}"))
+        ensure(records.is_empty(), || {
+            format!("the store has jobs that no step enqueued: {records:?}")
+        })
     }
 
     /// Finds the jobs that retention has dropped without a run. A list alone can miss a job that moves.
@@ -279,7 +368,12 @@ impl World {
             let job = &self.book.jobs[n];
             if job.may_end_unseen()
                 && job.listed_as.is_none()
-                && self.here.run(&["job", "show", &job.id, "--queue", job.queue]).status.code() == Some(3)
+                && self
+                    .here
+                    .run(&["job", "show", &job.id, "--queue", job.queue])
+                    .status
+                    .code()
+                    == Some(3)
             {
                 self.read();
                 self.book.jobs[n].end_unseen();

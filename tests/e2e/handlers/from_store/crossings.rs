@@ -4,7 +4,9 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::{LONG, configure, fails, logs, machine, rows, runner, schedules, schedules_become, set};
+use super::{
+    LONG, configure, fails, logs, machine, rows, runner, schedules, schedules_become, set,
+};
 use crate::commands::cli::text;
 use crate::harness::api::api_of;
 use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
@@ -49,7 +51,12 @@ fn end_the_long_job(here: &Hourhand) {
 }
 
 fn causes(here: &Hourhand) -> Value {
-    here.json(&["stats"])["problems"].as_array().unwrap().iter().map(|one| one["cause"].clone()).collect()
+    here.json(&["stats"])["problems"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|one| one["cause"].clone())
+        .collect()
 }
 
 fn a_rollback_removes_a_schedule_while_a_runner_drains(on: StoreKind) {
@@ -78,8 +85,22 @@ fn a_copy_leaves_no_schedule_of_a_release_that_it_rejects(on: StoreKind) {
     let mut declaring = runner(&source, &[]);
     schedules_become(&source, &json!(YEARLY));
     assert!(declaring.stop().success());
-    let copy = ["store", "copy", "--from", &from.url(), "--to", &to.url(), "--prefer", "target"];
-    fails(&target, &copy, 1, "release list: the stores have different versions");
+    let copy = [
+        "store",
+        "copy",
+        "--from",
+        &from.url(),
+        "--to",
+        &to.url(),
+        "--prefer",
+        "target",
+    ];
+    fails(
+        &target,
+        &copy,
+        1,
+        "release list: the stores have different versions",
+    );
     schedules_become(&target, &json!(YEARLY));
     let _runner = runner(&target, &[]);
     schedules_become(&target, &json!([]));
@@ -92,7 +113,11 @@ fn a_raised_limit_is_no_longer_the_cause_on_a_full_runner(on: StoreKind) {
     let _runner = runner(&here, &["--concurrency", "1"]);
     start_a_long_job(&here);
     here.ok(&["enqueue", "nap", r#"{"ms":1}"#]);
-    let becomes = |cause| eventually(cause, LONG, || (causes(&here) == json!([cause])).then_some(()));
+    let becomes = |cause| {
+        eventually(cause, LONG, || {
+            (causes(&here) == json!([cause])).then_some(())
+        })
+    };
     becomes("fleet_limit");
     deploy(&here, &[("nap.toml", b"[fleet]\nconcurrency = 50")], &[]);
     becomes("full_runners");
@@ -116,7 +141,9 @@ fn a_runner_needs_neither_the_modules_of_other_kinds_nor_candidates(on: StoreKin
     let late = runner(&without, &["--kinds", "nap", "--http", "127.0.0.1:0"]);
     logs(&late, "candidate nap.toml:3: webhook.secret", 1);
     let api = api_of(&late, &without);
-    eventually("the runner is ready", LONG, || (api.get("/readyz").status == 200).then_some(()));
+    eventually("the runner is ready", LONG, || {
+        (api.get("/readyz").status == 200).then_some(())
+    });
     eventually("only the candidate is a problem", LONG, || {
         (causes(&without) == json!(["versions"])).then_some(())
     });
@@ -133,7 +160,10 @@ fn a_new_reporter_sends_a_recent_promotion_and_a_rollback_shows_in_the_canary(on
     let web = Web::start(|_| Reply::status(200));
     let _watch = here.watch(&["--alert-after", "1s", "--alert-webhook", &web.url("/")]);
     eventually("the promotion is sent", LONG, || {
-        web.seen().iter().any(|seen| text(&seen.body).contains("runs all jobs")).then_some(())
+        web.seen()
+            .iter()
+            .any(|seen| text(&seen.body).contains("runs all jobs"))
+            .then_some(())
     });
     here.ok(&["deploy", "rollback"]);
     let canary = here.ok(&["handler", "canary", "nap"]);

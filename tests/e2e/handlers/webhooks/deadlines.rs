@@ -9,7 +9,11 @@ on_both_stores! {
 }
 
 fn a_job_that_waits_holds_its_key_until_it_expires(on: StoreKind) {
-    let cases = [("retry", "deadline"), ("snooze", "deadline"), ("unavailable", "expires_in")];
+    let cases = [
+        ("retry", "deadline"),
+        ("snooze", "deadline"),
+        ("unavailable", "expires_in"),
+    ];
     with_enough_time(|ms| {
         let store = on.start();
         let here = Hourhand::patient(&store.url(), &[]);
@@ -19,12 +23,17 @@ fn a_job_that_waits_holds_its_key_until_it_expires(on: StoreKind) {
                 true => marked(503, kind),
                 false => Reply::status(204),
             });
-            put(&here, &format!("{kind}.toml"), format!("retry.base = '1h'\n{}", table(&web.url("/"))));
+            put(
+                &here,
+                &format!("{kind}.toml"),
+                format!("retry.base = '1h'\n{}", table(&web.url("/"))),
+            );
             web
         });
         let _runner = here.runner(&[]);
         let first = |(kind, key): (&str, &str)| json!({"kind": kind, "id": kind, "ordering_key": "k", key: format!("{ms}ms")});
-        let next = |(kind, _)| json!({"kind": kind, "id": format!("after-{kind}"), "ordering_key": "k"});
+        let next =
+            |(kind, _)| json!({"kind": kind, "id": format!("after-{kind}"), "ordering_key": "k"});
         enqueue(&here, [cases.map(first), cases.map(next)].concat());
         cases.iter().zip(&webs).all(|((kind, key), web)| {
             let next = here.job_in(&format!("after-{kind}"), "completed", LONG);

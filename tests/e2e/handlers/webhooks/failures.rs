@@ -24,15 +24,29 @@ fn stats_with(here: &Hourhand, words: &str) -> Option<String> {
 
 fn a_runner_that_fails_alone_is_named(on: StoreKind) {
     let store = on.start();
-    let web = Web::start(|seen| Reply::status(if job_of(seen)["queue"] == "b" { 401 } else { 204 }));
-    let here = machine(&store.url(), format!("retry.base = '1h'\n{}", table(&web.url("/"))));
-    let _runners =
-        [("r1", "a"), ("r2", "b")].map(|(name, queue)| here.runner(&["--name", name, "--queues", queue]));
+    let web = Web::start(|seen| {
+        Reply::status(if job_of(seen)["queue"] == "b" {
+            401
+        } else {
+            204
+        })
+    });
+    let here = machine(
+        &store.url(),
+        format!("retry.base = '1h'\n{}", table(&web.url("/"))),
+    );
+    let _runners = [("r1", "a"), ("r2", "b")]
+        .map(|(name, queue)| here.runner(&["--name", name, "--queues", queue]));
     // Too few fail for a problem of the whole fleet. Only a slow machine sees the later waves.
     let job = |n: u32| json!({"kind": "hook", "queue": if n % 10 < 3 { "b" } else { "a" }, "delay": format!("{}s", n / 10 * 50)});
     enqueue(&here, (0..50).map(job));
-    let text = eventually("r2 stands out", LONG, || stats_with(&here, "next step: stop r2, or compare"));
-    assert!(text.contains(": 100 % fail on r2\n") && !text.contains("All on time"), "{text}");
+    let text = eventually("r2 stands out", LONG, || {
+        stats_with(&here, "next step: stop r2, or compare")
+    });
+    assert!(
+        text.contains(": 100 % fail on r2\n") && !text.contains("All on time"),
+        "{text}"
+    );
     eventually("the list shows it", LONG, || {
         let runners = here.json(&["runner", "list"]);
         let failed = |at: usize| runners["items"][at]["work"]["runs"]["failed"].as_u64();
@@ -43,8 +57,14 @@ fn a_runner_that_fails_alone_is_named(on: StoreKind) {
 fn a_retry_behind_a_backlog_of_another_kind_is_counted(on: StoreKind) {
     let store = on.start();
     let web = Web::start(|_| Reply::status(500));
-    let here = machine(&store.url(), format!("retry.base = '1h'\n{}", table(&web.url("/"))));
-    enqueue(&here, vec![json!({"kind": "close", "queue": "hook", "delay": "20m"}); 2_100]);
+    let here = machine(
+        &store.url(),
+        format!("retry.base = '1h'\n{}", table(&web.url("/"))),
+    );
+    enqueue(
+        &here,
+        vec![json!({"kind": "close", "queue": "hook", "delay": "20m"}); 2_100],
+    );
     here.ok(&["enqueue", "hook"]);
     let _runner = here.runner(&[]);
     let is_counted = || here.json(&["stats"])["retrying"] == json!({"jobs": 1, "partial": false});
@@ -53,14 +73,27 @@ fn a_retry_behind_a_backlog_of_another_kind_is_counted(on: StoreKind) {
 
 fn a_job_that_retries_beyond_its_attempts_is_a_problem(on: StoreKind) {
     let store = on.start();
-    let web =
-        Web::start(|seen| if job_of(seen)["id"] == "crash" { page(502) } else { marked(200, "completed") });
+    let web = Web::start(|seen| {
+        if job_of(seen)["id"] == "crash" {
+            page(502)
+        } else {
+            marked(200, "completed")
+        }
+    });
     let retry = "retry = { attempts = 1, base = '1s' }";
-    let here = machine(&store.url(), format!("{retry}\n{}require_outcome = true", table(&web.url("/"))));
+    let here = machine(
+        &store.url(),
+        format!("{retry}\n{}require_outcome = true", table(&web.url("/"))),
+    );
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "hook", "--id", "crash"]);
-    enqueue(&here, (0..400).map(|n| json!({"kind": "hook", "delay": format!("{}ms", n * 300)})));
-    let text = eventually("it is a problem", LONG, || stats_with(&here, "hook: 1 job delayed by retries"));
+    enqueue(
+        &here,
+        (0..400).map(|n| json!({"kind": "hook", "delay": format!("{}ms", n * 300)})),
+    );
+    let text = eventually("it is a problem", LONG, || {
+        stats_with(&here, "hook: 1 job delayed by retries")
+    });
     assert!(text.contains("job crash has failed attempt "), "{text}");
 }
 
@@ -69,22 +102,40 @@ fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on
     let web = Web::start(|seen| {
         job_of(seen)["payload"]
             .as_u64()
-            .map_or(Reply::Stall(Vec::new()), |status| Reply::status(status as u16))
+            .map_or(Reply::Stall(Vec::new()), |status| {
+                Reply::status(status as u16)
+            })
     });
     let keys = "kinds = ['notify', 'close']\ntimeout = '1h'\nretry.base = '1h'";
-    let here = machine(&store.url(), format!("{keys}\n{}parallel = 8", table(&web.url("/"))));
+    let here = machine(
+        &store.url(),
+        format!("{keys}\n{}parallel = 8", table(&web.url("/"))),
+    );
     let _runner = here.runner(&["--concurrency", "2"]);
-    enqueue(&here, [204, 204, 500].map(|status| json!({"kind": "notify", "payload": status})));
-    eventually("one retry", LONG, || stats_with(&here, "\nAll on time, but 1 job is retrying\n"));
+    enqueue(
+        &here,
+        [204, 204, 500].map(|status| json!({"kind": "notify", "payload": status})),
+    );
+    eventually("one retry", LONG, || {
+        stats_with(&here, "\nAll on time, but 1 job is retrying\n")
+    });
     eventually("the doctor counts it", LONG, || {
-        String::from_utf8_lossy(&here.run(&["doctor"]).stdout).contains("1 job is retrying").then_some(())
+        String::from_utf8_lossy(&here.run(&["doctor"]).stdout)
+            .contains("1 job is retrying")
+            .then_some(())
     });
 
     enqueue(&here, vec![json!({"kind": "close"}); 2]);
     web.wait_for_requests(5);
     here.ok(&["enqueue", "notify", "204", "--id", "late"]);
     let words = "are busy, 2 of them with jobs of close, the oldest for ";
-    let stats = eventually("the advice", LONG, || stats_with(&here, "--state running --kind close` hang"));
+    let stats = eventually("the advice", LONG, || {
+        stats_with(&here, "--state running --kind close` hang")
+    });
     assert!(stats.contains(words), "{stats}");
-    eventually("the same cause", LONG, || here.ok(&["job", "show", "late"]).contains(words).then_some(()));
+    eventually("the same cause", LONG, || {
+        here.ok(&["job", "show", "late"])
+            .contains(words)
+            .then_some(())
+    });
 }

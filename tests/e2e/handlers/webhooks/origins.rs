@@ -16,16 +16,27 @@ on_both_stores! {
 }
 
 pub(super) fn marked(status: u16, outcome: &str) -> Reply {
-    let headers = vec![("Hourhand-Outcome", outcome.to_owned()), ("Retry-After", "120".to_owned())];
+    let headers = vec![
+        ("Hourhand-Outcome", outcome.to_owned()),
+        ("Retry-After", "120".to_owned()),
+    ];
     Reply::Plain(status, headers, outcome.into())
 }
 
 pub(super) fn page(status: u16) -> Reply {
-    Reply::Plain(status, vec![("Content-Type", "text/html".to_owned())], b"<b>Fatal error</b>".to_vec())
+    Reply::Plain(
+        status,
+        vec![("Content-Type", "text/html".to_owned())],
+        b"<b>Fatal error</b>".to_vec(),
+    )
 }
 
 pub(super) fn enqueue(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
-    fs::write(here.dir.path().join("jobs.json"), Value::from_iter(jobs).to_string()).unwrap();
+    fs::write(
+        here.dir.path().join("jobs.json"),
+        Value::from_iter(jobs).to_string(),
+    )
+    .unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.json"]);
 }
 
@@ -44,18 +55,43 @@ fn jobs_wait_for_an_application_that_is_down_and_use_no_attempt(on: StoreKind) {
     let reserved = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("127.0.0.2:{}", reserved.local_addr().unwrap().port());
     settings(&here, "");
-    put(&here, "hook.toml", format!("retry.attempts = 1\n{}", table(&format!("http://{address}/"))));
-    enqueue(&here, (0..20).map(|n| json!({"kind": "hook", "id": format!("j{n}")})));
+    put(
+        &here,
+        "hook.toml",
+        format!(
+            "retry.attempts = 1\n{}",
+            table(&format!("http://{address}/"))
+        ),
+    );
+    enqueue(
+        &here,
+        (0..20).map(|n| json!({"kind": "hook", "id": format!("j{n}")})),
+    );
     let runner = here.runner(&[]);
     runner.logs("application unavailable: its jobs wait");
     shows(&here, "j19", &["unavailable_origin", &address, "refused"]);
-    assert!(here.ok(&["runner", "list"]).contains(&format!("http://{address} is unavailable")));
+    assert!(
+        here.ok(&["runner", "list"])
+            .contains(&format!("http://{address} is unavailable"))
+    );
 
     let web = Web::start_at(&address, |_| Reply::status(204));
-    here.counts("hook", "all are done", LONG, |queue| queue["completed"] == 20);
-    assert_eq!(Vec::from_iter(web.seen().iter().map(|seen| job_of(seen)["attempt"].clone())), [1; 20]);
+    here.counts("hook", "all are done", LONG, |queue| {
+        queue["completed"] == 20
+    });
+    assert_eq!(
+        Vec::from_iter(
+            web.seen()
+                .iter()
+                .map(|seen| job_of(seen)["attempt"].clone())
+        ),
+        [1; 20]
+    );
     let history = here.job("j0")["history"].to_string();
-    assert!(history.contains("completed") && !history.contains("released"), "{history}");
+    assert!(
+        history.contains("completed") && !history.contains("released"),
+        "{history}"
+    );
     runner.logs("application available again");
 }
 
@@ -64,16 +100,27 @@ fn the_places_of_an_origin_go_by_priority_and_then_by_turns(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &[]);
     let web = Web::start(|_| Reply::status(204));
     settings(&here, "");
-    put(&here, "all.toml", format!("kinds = ['a', 'b', 'c']\n{}parallel = 1", table(&web.url("/"))));
+    put(
+        &here,
+        "all.toml",
+        format!(
+            "kinds = ['a', 'b', 'c']\n{}parallel = 1",
+            table(&web.url("/"))
+        ),
+    );
     let jobs = [("a", "low"), ("b", "low"), ("c", "high")];
     enqueue(
         &here,
-        jobs.iter().flat_map(|(kind, priority)| vec![json!({"kind": kind, "priority": priority}); 3]),
+        jobs.iter()
+            .flat_map(|(kind, priority)| vec![json!({"kind": kind, "priority": priority}); 3]),
     );
     let _runner = here.runner(&[]);
     web.wait_for_requests(9);
-    let order: String =
-        web.seen().iter().map(|seen| job_of(seen)["kind"].as_str().unwrap().to_owned()).collect();
+    let order: String = web
+        .seen()
+        .iter()
+        .map(|seen| job_of(seen)["kind"].as_str().unwrap().to_owned())
+        .collect();
     assert_eq!(order, "cccababab");
 }
 
@@ -81,7 +128,10 @@ fn the_places_of_an_origin_go_by_priority_and_then_by_turns(on: StoreKind) {
 fn kinds_share_a_small_limit_and_each_job_runs_once() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let (gate, arrived) = (Arc::new(Mutex::new(())), [0, 0].map(|_| Arc::new(AtomicU32::new(0))));
+    let (gate, arrived) = (
+        Arc::new(Mutex::new(())),
+        [0, 0].map(|_| Arc::new(AtomicU32::new(0))),
+    );
     let closed = gate.lock().unwrap();
     let [learnt, fixed] = arrived.clone().map(|arrived| {
         let gate = Arc::clone(&gate);
@@ -92,31 +142,65 @@ fn kinds_share_a_small_limit_and_each_job_runs_once() {
         })
     });
     settings(&here, "");
-    put(&here, "one.toml", format!("timeout = '1h'\nkinds = ['a', 'b', 'c']\n{}", table(&learnt.url("/"))));
-    put(&here, "d.toml", format!("timeout = '1h'\n{}", table(&learnt.url("/d"))));
-    put(&here, "e.toml", format!("timeout = '1h'\n{}parallel = 7", table(&fixed.url("/"))));
+    put(
+        &here,
+        "one.toml",
+        format!(
+            "timeout = '1h'\nkinds = ['a', 'b', 'c']\n{}",
+            table(&learnt.url("/"))
+        ),
+    );
+    put(
+        &here,
+        "d.toml",
+        format!("timeout = '1h'\n{}", table(&learnt.url("/d"))),
+    );
+    put(
+        &here,
+        "e.toml",
+        format!("timeout = '1h'\n{}parallel = 7", table(&fixed.url("/"))),
+    );
     let kinds = ["a", "b", "c", "d", "e"];
-    enqueue(&here, (0..200).map(|n| json!({"kind": kinds[n % 5], "queue": "q", "id": format!("j{n}")})));
+    enqueue(
+        &here,
+        (0..200).map(|n| json!({"kind": kinds[n % 5], "queue": "q", "id": format!("j{n}")})),
+    );
     let began_ms = wall_ms();
     let _runner = here.runner(&[]);
     // Two requests, and one of another kind beside them.
     let counts = || arrived.each_ref().map(|count| count.load(SeqCst));
-    eventually("the limits are reached", LONG, || (counts() == [3, 7]).then_some(()));
-    shows(&here, "j195", &["busy_origin", &learnt.url(""), "with 3 open"]);
+    eventually("the limits are reached", LONG, || {
+        (counts() == [3, 7]).then_some(())
+    });
+    shows(
+        &here,
+        "j195",
+        &["busy_origin", &learnt.url(""), "with 3 open"],
+    );
     assert_eq!(counts(), [3, 7]);
 
     drop(closed);
     here.counts("q", "all are done", LONG, |queue| queue["completed"] == 200);
     assert_eq!(counts(), [160, 40]);
-    let deadline: u64 = fixed.seen()[0].header("hourhand-deadline").unwrap().parse().unwrap();
-    assert!((began_ms..=wall_ms()).contains(&(deadline - 3_600_000)), "{deadline}");
+    let deadline: u64 = fixed.seen()[0]
+        .header("hourhand-deadline")
+        .unwrap()
+        .parse()
+        .unwrap();
+    assert!(
+        (began_ms..=wall_ms()).contains(&(deadline - 3_600_000)),
+        "{deadline}"
+    );
 }
 
 #[test]
 fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let (is_up, tried) = (Arc::new(AtomicBool::new(false)), Mutex::new(BTreeSet::new()));
+    let (is_up, tried) = (
+        Arc::new(AtomicBool::new(false)),
+        Mutex::new(BTreeSet::new()),
+    );
     let up = Arc::clone(&is_up);
     let web = Web::start(move |seen| match job_of(seen)["id"].as_str().unwrap() {
         "crash" | "unasked" => page(200),
@@ -129,7 +213,14 @@ fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
     });
     settings(&here, "");
     let retry = "retry = { attempts = 1, base = '1h', max = '1h' }";
-    put(&here, "hook.toml", format!("{retry}\n{}require_outcome = true", table(&web.url("/hush"))));
+    put(
+        &here,
+        "hook.toml",
+        format!(
+            "{retry}\n{}require_outcome = true",
+            table(&web.url("/hush"))
+        ),
+    );
     put(&here, "plain.toml", table(&web.url("/")));
     let ids = ["200", "400", "401", "405", "502", "closes"];
     enqueue(&here, ids.map(|id| json!({"kind": "hook", "id": id})));
@@ -139,25 +230,43 @@ fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
         Some(here.json(&["stats"]).to_string())
             .filter(|it| it.contains(&format!("{} is unavailable", web.url(""))))
     });
-    assert!(!problems.contains("Fatal") && !problems.contains("hush"), "{problems}");
+    assert!(
+        !problems.contains("Fatal") && !problems.contains("hush"),
+        "{problems}"
+    );
     is_up.store(true, SeqCst);
     for id in ids {
         assert_eq!(here.job_in(id, "completed", LONG)["attempt"], 1, "{id}");
     }
 
     let ids = ["busy", "retry", "permanent", "snooze", "completed"];
-    enqueue(&here, ids.map(|id| json!({"kind": "hook", "id": id, "max_attempts": 2})));
+    enqueue(
+        &here,
+        ids.map(|id| json!({"kind": "hook", "id": id, "max_attempts": 2})),
+    );
     assert_eq!(here.job_in("busy", "completed", LONG)["attempt"], 1);
     assert_eq!(here.job_in("permanent", "dead", LONG)["attempt"], 1);
-    assert_eq!(["retry", "completed"].map(|id| first_retry(&here, id).1), [120; 2]);
+    assert_eq!(
+        ["retry", "completed"].map(|id| first_retry(&here, id).1),
+        [120; 2]
+    );
     shows(&here, "snooze", &["snoozed"]);
 
     // While other jobs get through, the page is this job's own failure. It is retried beyond its attempts.
-    enqueue(&here, [json!({"kind": "hook", "id": "crash"}), json!({"kind": "plain", "id": "unasked"})]);
+    enqueue(
+        &here,
+        [
+            json!({"kind": "hook", "id": "crash"}),
+            json!({"kind": "plain", "id": "unasked"}),
+        ],
+    );
     let crash = eventually("the job is blamed", LONG, || {
         here.ok(&["enqueue", "hook", "--wait"]);
-        Some(here.job("crash"))
-            .filter(|job| job["error"].to_string().contains("without a valid Hourhand-Outcome"))
+        Some(here.job("crash")).filter(|job| {
+            job["error"]
+                .to_string()
+                .contains("without a valid Hourhand-Outcome")
+        })
     });
     assert_eq!(crash["state"], "scheduled");
     assert_eq!(here.job_in("unasked", "completed", LONG)["warnings"], 1);

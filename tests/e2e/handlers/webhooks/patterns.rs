@@ -9,16 +9,33 @@ on_both_stores! {
 fn a_pattern_serves_new_kinds_at_the_url_of_a_variable(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let web =
-        Web::start(|seen| Reply::text(format!("{} {}", seen.target, job_of(seen)["kind"].as_str().unwrap())));
-    let manifest =
-        |kinds: &str, path| format!("kinds = ['{kinds}']\nrecord = 'all'\n{}", table(&web.url(path)));
+    let web = Web::start(|seen| {
+        Reply::text(format!(
+            "{} {}",
+            seen.target,
+            job_of(seen)["kind"].as_str().unwrap()
+        ))
+    });
+    let manifest = |kinds: &str, path| {
+        format!(
+            "kinds = ['{kinds}']\nrecord = 'all'\n{}",
+            table(&web.url(path))
+        )
+    };
     settings(&here, "ceiling.env = ['SHOP_URL']");
-    put(&here, "shop.toml", "kinds = ['shop.*']\n[webhook]\nurl = { env = 'SHOP_URL' }\nsecret = 'key'");
+    put(
+        &here,
+        "shop.toml",
+        "kinds = ['shop.*']\n[webhook]\nurl = { env = 'SHOP_URL' }\nsecret = 'key'",
+    );
     put(&here, "mail.toml", manifest("shop.mail.*", "/mail"));
     put(&here, "exact.toml", manifest("shop.mail.bill", "/exact"));
     put(&here, "shop.broken.wasm", "no module");
-    put(&here, "pay.toml", manifest("shop.pay", "/pay").replace("'key'", "'lost'"));
+    put(
+        &here,
+        "pay.toml",
+        manifest("shop.pay", "/pay").replace("'key'", "'lost'"),
+    );
     for kind in ["shop.broken", "shop.pay", "shopping", "shop.early"] {
         here.ok(&["enqueue", kind, "--id", kind]);
     }
@@ -27,18 +44,42 @@ fn a_pattern_serves_new_kinds_at_the_url_of_a_variable(on: StoreKind) {
     unset.stop();
 
     let _runner = here.runner_with(&[], &[("SHOP_URL", &web.url("/shop"))]);
-    assert_eq!(here.job_in("shop.early", "completed", LONG)["result"], "/shop shop.early");
-    for (kind, path) in [("shop.a.b", "/shop"), ("shop.mail.news", "/mail"), ("shop.mail.bill", "/exact")] {
-        assert_eq!(here.json(&["enqueue", kind, "--id", kind, "--wait"])["result"], format!("{path} {kind}"));
+    assert_eq!(
+        here.job_in("shop.early", "completed", LONG)["result"],
+        "/shop shop.early"
+    );
+    for (kind, path) in [
+        ("shop.a.b", "/shop"),
+        ("shop.mail.news", "/mail"),
+        ("shop.mail.bill", "/exact"),
+    ] {
+        assert_eq!(
+            here.json(&["enqueue", kind, "--id", kind, "--wait"])["result"],
+            format!("{path} {kind}")
+        );
     }
-    assert_eq!(["shop.broken", "shop.pay", "shopping"].map(|id| here.job(id)["state"].clone()), ["ready"; 3]);
-    assert_eq!(here.json(&["job", "replay", "shop.mail.news"])["same"], true);
-    let run = here.json(&["handler", "run", "handlers/mail.toml", "--kind", "shop.mail.x"]);
+    assert_eq!(
+        ["shop.broken", "shop.pay", "shopping"].map(|id| here.job(id)["state"].clone()),
+        ["ready"; 3]
+    );
+    assert_eq!(
+        here.json(&["job", "replay", "shop.mail.news"])["same"],
+        true
+    );
+    let run = here.json(&[
+        "handler",
+        "run",
+        "handlers/mail.toml",
+        "--kind",
+        "shop.mail.x",
+    ]);
     assert_eq!(run["result"], "/mail shop.mail.x");
 
     put(&here, "mail.next.toml", manifest("shop.mail.*", "/next"));
     let canary = ["handler", "canary", "mail", "--percent", "100"];
-    eventually("the canary begins", LONG, || here.run(&canary).status.success().then_some(()));
+    eventually("the canary begins", LONG, || {
+        here.run(&canary).status.success().then_some(())
+    });
     eventually("the candidate serves", LONG, || {
         (here.json(&["enqueue", "shop.mail.news", "--wait"])["result"] == "/next shop.mail.news")
             .then_some(())

@@ -20,15 +20,28 @@ pub(super) fn serve_file(machine: &Machine) -> Hourhand {
 /// Fails unless the embedded store belongs to the service, and its group may enqueue.
 #[track_caller]
 pub(super) fn assert_file_is_shared(machine: &Machine) {
-    let [directory, file] = ["", "hourhand.db"]
-        .map(|name| machine.path("/var/lib/hourhand").join(name).metadata().expect("a file"));
-    assert_eq!((file.uid(), file.gid(), file.mode() & 0o777), (directory.uid(), directory.gid(), 0o660));
+    let [directory, file] = ["", "hourhand.db"].map(|name| {
+        machine
+            .path("/var/lib/hourhand")
+            .join(name)
+            .metadata()
+            .expect("a file")
+    });
+    assert_eq!(
+        (file.uid(), file.gid(), file.mode() & 0o777),
+        (directory.uid(), directory.gid(), 0o660)
+    );
 }
 
 #[track_caller]
 pub(super) fn assert_backups_are_private(machine: &Machine, count: usize) {
     let files = fs::read_dir(machine.path("/var/backups")).expect("a directory");
-    let modes = files.map(|file| file.and_then(|file| file.metadata()).expect("a file").mode() & 0o777);
+    let modes = files.map(|file| {
+        file.and_then(|file| file.metadata())
+            .expect("a file")
+            .mode()
+            & 0o777
+    });
     assert_eq!(Vec::from_iter(modes), vec![0o600; count]);
 }
 
@@ -38,7 +51,10 @@ pub(super) fn both_backups_of_a_file_restore_its_jobs(manual: &Manual) {
     let before = fill(&store);
     machine.follows("Back up");
     assert_backups_are_private(&machine, 2);
-    for choose_backup in [":", "mv /var/backups/hourhand-*.db /var/backups/hourhand.db"] {
+    for choose_backup in [
+        ":",
+        "mv /var/backups/hourhand-*.db /var/backups/hourhand.db",
+    ] {
         machine.types(choose_backup);
         enqueue(&store, "after", &["--delay", "1h"]);
         store.ok(&["job", "delete", LATER[0]]);
@@ -55,8 +71,17 @@ pub(super) fn most_jobs_of_a_damaged_file_are_saved(manual: &Manual) {
     let store = serve_file(&machine);
     let before = fill(&store);
     let job = |n| json!({"kind": "bulk", "id": format!("bulk-{n}"), "delay": "1h", "payload": format!("<{n}>{}", "x".repeat(500))});
-    machine.write("/root/bulk.ndjson", &(0..MANY).map(|n| format!("{}\n", job(n))).collect::<String>());
-    store.ok(&["enqueue", "--ndjson", machine.path("/root/bulk.ndjson").to_str().expect("a path")]);
+    machine.write(
+        "/root/bulk.ndjson",
+        &(0..MANY)
+            .map(|n| format!("{}\n", job(n)))
+            .collect::<String>(),
+    );
+    store.ok(&[
+        "enqueue",
+        "--ndjson",
+        machine.path("/root/bulk.ndjson").to_str().expect("a path"),
+    ]);
 
     // Overwrites the page that has the payload of a job in the middle.
     machine.types(
@@ -68,28 +93,44 @@ pub(super) fn most_jobs_of_a_damaged_file_are_saved(manual: &Manual) {
         .parse()
         .expect("a size");
     let path = machine.path("/var/lib/hourhand/hourhand.db");
-    let at =
-        fs::read(&path).expect("a file").windows(6).position(|bytes| bytes == b"<100>x").expect("a payload");
+    let at = fs::read(&path)
+        .expect("a file")
+        .windows(6)
+        .position(|bytes| bytes == b"<100>x")
+        .expect("a payload");
     let file = fs::File::options().write(true).open(path).expect("a file");
-    file.write_all_at(&vec![0xAB; page], (at - at % page) as u64).expect("damage");
+    file.write_all_at(&vec![0xAB; page], (at - at % page) as u64)
+        .expect("damage");
     let found = text(&store.run(&["doctor"]).stdout);
     assert!(found.contains("integrity"), "{found}");
 
     machine.follows("Save jobs from a damaged file");
     assert_file_is_shared(&machine);
     let mut saved = contents(&store);
-    saved.as_object_mut().expect("jobs").retain(|id, _| !id.starts_with("bulk-"));
+    saved
+        .as_object_mut()
+        .expect("jobs")
+        .retain(|id, _| !id.starts_with("bulk-"));
     assert_eq!(saved, before);
     let bulk = store.all_jobs(&["--kind", "bulk"]).len();
-    assert!((MANY - page / 500..MANY).contains(&bulk), "only the jobs of one page are lost: {bulk} are left");
+    assert!(
+        (MANY - page / 500..MANY).contains(&bulk),
+        "only the jobs of one page are lost: {bulk} are left"
+    );
     assert_each_runs_once(&store, &[&machine], &[]);
 }
 
 /// Follows the last two steps of a restore, which switch the append-only file on.
 pub(super) fn finish_restore_of_redis(machine: &Machine) {
-    machine.repeats("Restore Redis", 2, 1, |printed| printed.matches(":0").count() == 2);
+    machine.repeats("Restore Redis", 2, 1, |printed| {
+        printed.matches(":0").count() == 2
+    });
     machine.follows_block("Restore Redis", 3);
-    assert!(machine.read("/etc/redis/redis.conf").contains("\nappendonly yes\n"));
+    assert!(
+        machine
+            .read("/etc/redis/redis.conf")
+            .contains("\nappendonly yes\n")
+    );
 }
 
 pub(super) fn redis_is_restored_under_a_runner_and_keeps_the_jobs(manual: &Manual) {
@@ -142,7 +183,9 @@ pub(super) fn jobs_move_from_a_file_to_redis(manual: &Manual) {
     let file = serve_file(&machine);
     let redis = Hourhand::new(&machine.starts_redis(""), &[]);
     let before = fill(&file);
-    let [(copy, _)] = manual.take("Move to another store", 0) else { panic!("expected one command") };
+    let [(copy, _)] = manual.take("Move to another store", 0) else {
+        panic!("expected one command")
+    };
     check(&machine.tries(copy), 4, "runner");
 
     machine.types("systemctl stop hourhand");

@@ -14,7 +14,17 @@ pub(super) const HELD: [&str; 3] = ["held-1", "held-2", "held-3"];
 
 /// Enqueues a job of `ledger`, whose runs are written down under its id.
 pub(super) fn enqueue(store: &Hourhand, id: &str, flags: &[&str]) {
-    store.ok(&[&["enqueue", "ledger", &json!({"key": id}).to_string(), "--id", id], flags].concat());
+    store.ok(&[
+        &[
+            "enqueue",
+            "ledger",
+            &json!({"key": id}).to_string(),
+            "--id",
+            id,
+        ],
+        flags,
+    ]
+    .concat());
 }
 
 /// Lets the runner complete the job `done`, and adds [`LATER`], [`HELD`] and state. Returns the [`contents`].
@@ -25,11 +35,24 @@ pub(super) fn fill(store: &Hourhand) -> Value {
         enqueue(
             store,
             id,
-            &["--queue", "orders", "--delay", "1h", "--priority", "high", "--meta", "from=shop"],
+            &[
+                "--queue",
+                "orders",
+                "--delay",
+                "1h",
+                "--priority",
+                "high",
+                "--meta",
+                "from=shop",
+            ],
         );
     }
     // Only a queue that exists can be paused.
-    enqueue(store, HELD[0], &["--queue", "held", "--ordering-key", "k", "--delay", "1h"]);
+    enqueue(
+        store,
+        HELD[0],
+        &["--queue", "held", "--ordering-key", "k", "--delay", "1h"],
+    );
     store.ok(&["queue", "pause", "held"]);
     store.ok(&["job", "retry", HELD[0]]);
     for id in &HELD[1..] {
@@ -43,8 +66,16 @@ pub(super) fn fill(store: &Hourhand) -> Value {
 pub(super) fn contents(store: &Hourhand) -> Value {
     let mut all = json!({"state": store.ok(&["state", "get", "orders", "n"])});
     for job in store.all_jobs(&[]) {
-        let kept = ["queue", "state", "priority", "payload", "payload_base64", "due_at", "meta"]
-            .map(|key| job[key].clone());
+        let kept = [
+            "queue",
+            "state",
+            "priority",
+            "payload",
+            "payload_base64",
+            "due_at",
+            "meta",
+        ]
+        .map(|key| job[key].clone());
         all[job["id"].as_str().expect("an id")] = json!(kept);
     }
     all
@@ -52,8 +83,9 @@ pub(super) fn contents(store: &Hourhand) -> Value {
 
 /// The ids of all runs on these machines, in their order.
 pub(super) fn runs(machines: &[&Machine]) -> Vec<String> {
-    let files =
-        machines.iter().flat_map(|machine| fs::read_dir(machine.path("/srv/ledger")).expect("a ledger"));
+    let files = machines
+        .iter()
+        .flat_map(|machine| fs::read_dir(machine.path("/srv/ledger")).expect("a ledger"));
     let mut runs: Vec<(String, String)> = files
         .map(|file| {
             let name = file.expect("a file").file_name().display().to_string();
@@ -76,7 +108,11 @@ pub(super) fn assert_each_runs_once(store: &Hourhand, machines: &[&Machine], oth
         store.job_in(id, "completed", SOON);
     }
     let mut ran = runs(machines);
-    assert_eq!(Vec::from_iter(ran.iter().filter(|id| id.starts_with("held"))), HELD, "the order of a key");
+    assert_eq!(
+        Vec::from_iter(ran.iter().filter(|id| id.starts_with("held"))),
+        HELD,
+        "the order of a key"
+    );
     let mut wanted = [&["done"][..], &LATER, &HELD, others].concat();
     ran.sort();
     wanted.sort_unstable();

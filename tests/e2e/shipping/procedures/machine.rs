@@ -46,7 +46,12 @@ impl<'a> Machine<'a> {
     pub(super) fn new(manual: &'a Manual) -> Self {
         let root = tempfile::tempdir().expect("a directory");
         let owners = owners(root.path());
-        let this = Self { manual, root, first_port: reserve_ports(), owners };
+        let this = Self {
+            manual,
+            root,
+            first_port: reserve_ports(),
+            owners,
+        };
         let source = Path::new(env!("CARGO_MANIFEST_DIR"));
         let [_, hourhand, redis] = this.owners.each_ref().map(|owner| install_flags(owner));
         this.prepare(&format!(
@@ -73,9 +78,13 @@ impl<'a> Machine<'a> {
         let stand_ins = source.join("../tests/e2e/shipping/procedures/stand_ins");
         symlink(stand_ins, this.path("/stand_ins")).expect("a link");
         let ledger = this.path("/srv/ledger");
-        this.write("/etc/hourhand/hourhand.toml", &format!("http = 'off'\n[ceiling]\ndirs = [{ledger:?}]\n"));
-        let grant =
-            format!("[allow]\ndirs = [{{ host = {ledger:?}, guest = '/ledger', writable = true }}]\n");
+        this.write(
+            "/etc/hourhand/hourhand.toml",
+            &format!("http = 'off'\n[ceiling]\ndirs = [{ledger:?}]\n"),
+        );
+        let grant = format!(
+            "[allow]\ndirs = [{{ host = {ledger:?}, guest = '/ledger', writable = true }}]\n"
+        );
         this.write("/var/lib/hourhand/handlers/ledger.toml", &grant);
         this.prepare("chmod 644 etc/hourhand/* var/lib/hourhand/handlers/*");
         this.types(
@@ -88,9 +97,13 @@ impl<'a> Machine<'a> {
     fn substitutions(&self) -> Vec<(&'static str, String)> {
         let redis = format!("127.0.0.1:{}", self.redis_port());
         let below_root = ["/etc/", "/opt/", "/run/", "/usr/", "/var/"];
-        let mut all = Vec::from(below_root.map(|path| (path, self.path(path).display().to_string())));
+        let mut all =
+            Vec::from(below_root.map(|path| (path, self.path(path).display().to_string())));
         all.extend([
-            ("DIRECTORY/FILE.deb", self.path("/opt/earlier.deb").display().to_string()),
+            (
+                "DIRECTORY/FILE.deb",
+                self.path("/opt/earlier.deb").display().to_string(),
+            ),
             ("redis.example.com:6379", redis.clone()),
             ("127.0.0.1:6379", redis),
             ("redis.example.com", "127.0.0.1".to_owned()),
@@ -108,21 +121,28 @@ impl<'a> Machine<'a> {
         let substitutions = self.substitutions();
         let (mut line, mut rest) = (String::new(), command);
         while let Some(first) = rest.chars().next() {
-            let found = substitutions.iter().find(|(shown, _)| rest.starts_with(shown));
+            let found = substitutions
+                .iter()
+                .find(|(shown, _)| rest.starts_with(shown));
             line += found.map_or(&rest[..first.len_utf8()], |(_, used)| used);
             rest = &rest[found.map_or(first.len_utf8(), |(shown, _)| shown.len())..];
         }
         for word in line.split(|c: char| c.is_whitespace() || "'\"=<>()".contains(c)) {
             let is_ours = match word.trim_start_matches("sqlite://").split_once("://") {
                 Some((_, "$node")) => true,
-                Some((_, server)) => (1..=REDIS).any(|n| server == format!("127.0.0.1:{}", self.port(n))),
+                Some((_, server)) => {
+                    (1..=REDIS).any(|n| server == format!("127.0.0.1:{}", self.port(n)))
+                }
                 None => {
                     let path = Path::new(word.trim_start_matches("sqlite://"));
                     // `//` is an operator of jq.
                     path.is_relative() || path.starts_with(self.root.path()) || word == "//"
                 }
             };
-            assert!(is_ours, "{word} is not of the test's machine, and needs a substitution: {command}");
+            assert!(
+                is_ours,
+                "{word} is not of the test's machine, and needs a substitution: {command}"
+            );
         }
         line
     }
@@ -150,7 +170,10 @@ impl<'a> Machine<'a> {
 
     /// The URL of the embedded store.
     pub(super) fn file_url(&self) -> String {
-        format!("sqlite://{}", self.path("/var/lib/hourhand/hourhand.db").display())
+        format!(
+            "sqlite://{}",
+            self.path("/var/lib/hourhand/hourhand.db").display()
+        )
     }
 
     /// Starts Redis with an append-only file and these further settings. Returns its URL.
@@ -172,17 +195,29 @@ impl<'a> Machine<'a> {
 
     /// The binary of the runner that runs now.
     pub(super) fn running_binary(&self) -> PathBuf {
-        let binary = fs::read_link(format!("/proc/{}/exe", self.read("/run/hourhand.pid").trim()));
+        let binary = fs::read_link(format!(
+            "/proc/{}/exe",
+            self.read("/run/hourhand.pid").trim()
+        ));
         let root = self.root.path().canonicalize().expect("a path");
-        Path::new("/").join(binary.expect("a runner").strip_prefix(root).expect("a binary of this machine"))
+        Path::new("/").join(
+            binary
+                .expect("a runner")
+                .strip_prefix(root)
+                .expect("a binary of this machine"),
+        )
     }
 
     pub(super) fn assert_runs_package(&self, version: u32) {
-        assert_eq!(self.running_binary(), Path::new(&format!("/opt/{version}/hourhand")));
+        assert_eq!(
+            self.running_binary(),
+            Path::new(&format!("/opt/{version}/hourhand"))
+        );
     }
 
     fn shell(&self, script: &str) -> Command {
-        let path = ["/stand_ins", "/usr/local/bin", "/usr/bin", "/programs"].map(|path| self.path(path));
+        let path =
+            ["/stand_ins", "/usr/local/bin", "/usr/bin", "/programs"].map(|path| self.path(path));
         let mut shell = Command::new("/bin/sh");
         shell
             .args(["-ec", &format!("umask 022\n{script}")])
@@ -193,7 +228,11 @@ impl<'a> Machine<'a> {
             .env("ROOT", self.root.path())
             .env("HOME", self.path("/root"))
             .env("TMPDIR", self.path("/tmp"))
-            .envs(["OWNER_TEST", "OWNER_HOURHAND", "OWNER_REDIS"].into_iter().zip(&self.owners))
+            .envs(
+                ["OWNER_TEST", "OWNER_HOURHAND", "OWNER_REDIS"]
+                    .into_iter()
+                    .zip(&self.owners),
+            )
             .stdin(Stdio::null());
         shell
     }
@@ -201,13 +240,23 @@ impl<'a> Machine<'a> {
     /// Runs a script of the test in the root directory, with all programs of the real machine.
     #[track_caller]
     pub(super) fn prepare(&self, script: &str) {
-        succeeded(script, &self.shell(script).env("PATH", real_path()).output().expect("run a shell"));
+        succeeded(
+            script,
+            &self
+                .shell(script)
+                .env("PATH", real_path())
+                .output()
+                .expect("run a shell"),
+        );
     }
 
     /// Runs a command in the terminal, which keeps its variables and its directory.
     pub(super) fn tries(&self, command: &str) -> Output {
         const KEEP: &str = r#"{ export -p; echo "cd '$PWD'"; } >"$ROOT/run/terminal""#;
-        let script = format!(". \"$ROOT/run/terminal\"\nset -a\n{}\n{KEEP}", self.substituted(command));
+        let script = format!(
+            ". \"$ROOT/run/terminal\"\nset -a\n{}\n{KEEP}",
+            self.substituted(command)
+        );
         self.shell(&script).output().expect("run a shell")
     }
 
@@ -232,7 +281,10 @@ impl<'a> Machine<'a> {
         for (command, shown) in self.manual.take(section, block) {
             let printed = self.types(command);
             // Only on a terminal does redis-cli put quotes around text.
-            assert!(shown.is_empty() || printed.trim() == shown.trim_matches('"'), "{command}: {printed}");
+            assert!(
+                shown.is_empty() || printed.trim() == shown.trim_matches('"'),
+                "{command}: {printed}"
+            );
             all += &printed;
         }
         all
@@ -240,16 +292,30 @@ impl<'a> Machine<'a> {
 
     /// Runs a block, and repeats its commands from `first` on until they succeed, and the last one prints what is `wanted`.
     #[track_caller]
-    pub(super) fn repeats(&self, section: &str, block: usize, first: usize, wanted: impl Fn(&str) -> bool) {
+    pub(super) fn repeats(
+        &self,
+        section: &str,
+        block: usize,
+        first: usize,
+        wanted: impl Fn(&str) -> bool,
+    ) {
         let (once, repeated) = self.manual.take(section, block).split_at(first);
         for (command, _) in once {
             self.types(command);
         }
-        eventually(&format!("{repeated:?} print what the page says"), SOON, || {
-            let outputs: Vec<Output> = repeated.iter().map(|(command, _)| self.tries(command)).collect();
-            let printed = text(&outputs.last()?.stdout);
-            (outputs.iter().all(|output| output.status.success()) && wanted(&printed)).then_some(())
-        });
+        eventually(
+            &format!("{repeated:?} print what the page says"),
+            SOON,
+            || {
+                let outputs: Vec<Output> = repeated
+                    .iter()
+                    .map(|(command, _)| self.tries(command))
+                    .collect();
+                let printed = text(&outputs.last()?.stdout);
+                (outputs.iter().all(|output| output.status.success()) && wanted(&printed))
+                    .then_some(())
+            },
+        );
     }
 }
 
@@ -258,7 +324,12 @@ impl Drop for Machine<'_> {
     fn drop(&mut self) {
         // These files exist while their processes do: those of the services, and of servers that a page has started.
         let script = r#"for file in run/*.pid tmp/*/*/redis.pid; do [ ! -e "$file" ] || kill -9 "$(cat "$file")" || :; done; tail -v -n 10 run/*.log"#;
-        let logs = self.shell(script).env("PATH", real_path()).output().expect("run a shell").stdout;
+        let logs = self
+            .shell(script)
+            .env("PATH", real_path())
+            .output()
+            .expect("run a shell")
+            .stdout;
         if std::thread::panicking() {
             eprintln!("--- logs of the services ---\n{}", text(&logs));
         }
@@ -268,7 +339,12 @@ impl Drop for Machine<'_> {
 #[track_caller]
 fn succeeded(command: &str, output: &Output) -> String {
     let printed = text(&output.stdout);
-    assert!(output.status.success(), "{command}: {}\n{printed}{}", output.status, text(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command}: {}\n{printed}{}",
+        output.status,
+        text(&output.stderr)
+    );
     printed
 }
 
@@ -279,9 +355,21 @@ fn real_path() -> std::ffi::OsString {
 /// The owners for [`Machine::owners`]: ids without an account if the test can become them, else its own.
 fn owners(root: &Path) -> [String; 3] {
     fs::set_permissions(root, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("a mode");
-    let own = fs::metadata(root).map(|root| format!("{}:{}", root.uid(), root.gid())).expect("a directory");
+    let own = fs::metadata(root)
+        .map(|root| format!("{}:{}", root.uid(), root.gid()))
+        .expect("a directory");
     let mut probe = Command::new("setpriv");
-    probe.args(["--reuid", "61001", "--regid", "61001", "--clear-groups", "test", "-x"]).arg(root);
+    probe
+        .args([
+            "--reuid",
+            "61001",
+            "--regid",
+            "61001",
+            "--clear-groups",
+            "test",
+            "-x",
+        ])
+        .arg(root);
     if probe.output().is_ok_and(|output| output.status.success()) {
         return [own, "61001:61001".to_owned(), "61002:61002".to_owned()];
     }
@@ -298,10 +386,13 @@ fn install_flags(owner: &str) -> String {
 /// tests, so they stay free while a server restarts.
 fn reserve_ports() -> TcpListener {
     let bind = |port: u16| TcpListener::bind(("127.0.0.1", port)).ok();
-    let are_free =
-        |first: u16| (first + 1..=first + REDIS).all(|port| bind(port).and(bind(port + 10_000)).is_some());
+    let are_free = |first: u16| {
+        (first + 1..=first + REDIS).all(|port| bind(port).and(bind(port + 10_000)).is_some())
+    };
     let mut firsts = (20_000..22_700).step_by(usize::from(REDIS) + 1);
-    firsts.find_map(|first| bind(first).filter(|_| are_free(first))).expect("free ports")
+    firsts
+        .find_map(|first| bind(first).filter(|_| are_free(first)))
+        .expect("free ports")
 }
 
 #[test]
@@ -310,12 +401,20 @@ fn a_path_or_a_server_without_a_substitution_is_refused() {
     let machine = Machine::new(&manual);
     // Only the text is made. Nothing runs.
     let is_refused = |command| {
-        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| machine.substituted(command))).is_err()
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            machine.substituted(command)
+        }))
+        .is_err()
     };
-    for command in
-        ["cat /elsewhere/a", "a --to sqlite:///elsewhere/a", "a >/elsewhere", "a --to redis://host.invalid:1"]
-    {
+    for command in [
+        "cat /elsewhere/a",
+        "a --to sqlite:///elsewhere/a",
+        "a >/elsewhere",
+        "a --to redis://host.invalid:1",
+    ] {
         assert!(is_refused(command), "{command}");
     }
-    assert!(!is_refused("a --from sqlite:///var/a --to redis://redis.example.com:6379"));
+    assert!(!is_refused(
+        "a --from sqlite:///var/a --to redis://redis.example.com:6379"
+    ));
 }

@@ -27,12 +27,18 @@ impl Manual {
         .flat_map(|page| blocks(page, None))
         {
             match block.language.as_str() {
-                "console" => sections.entry(block.heading.clone()).or_default().push(block.transcript()),
+                "console" => sections
+                    .entry(block.heading.clone())
+                    .or_default()
+                    .push(block.transcript()),
                 "text" => {}
                 other => panic!("expected commands in a console block, got {other:?}: {block:?}"),
             }
         }
-        Self { sections, typed: RefCell::default() }
+        Self {
+            sections,
+            typed: RefCell::default(),
+        }
     }
 
     pub(super) fn sections(&self) -> BTreeSet<&str> {
@@ -41,12 +47,18 @@ impl Manual {
 
     /// How many blocks a section has.
     pub(super) fn blocks_in(&self, section: &str) -> usize {
-        self.sections.get(section).unwrap_or_else(|| panic!("no section {section:?} has commands")).len()
+        self.sections
+            .get(section)
+            .unwrap_or_else(|| panic!("no section {section:?} has commands"))
+            .len()
     }
 
     /// The commands of a block, counted from 0. The caller runs them.
     pub(super) fn take(&self, section: &str, block: usize) -> &[Step] {
-        assert!(block < self.blocks_in(section), "{section:?} has no block {block}");
+        assert!(
+            block < self.blocks_in(section),
+            "{section:?} has no block {block}"
+        );
         self.typed.borrow_mut().insert((section.to_owned(), block));
         &self.sections[section][block]
     }
@@ -54,8 +66,15 @@ impl Manual {
     pub(super) fn assert_followed(&self, sections: &[&str]) {
         for section in sections {
             for block in 0..self.blocks_in(section) {
-                let was_typed = self.typed.borrow().contains(&((*section).to_owned(), block));
-                assert!(was_typed, "the test did not run {:#?}", self.sections[*section][block]);
+                let was_typed = self
+                    .typed
+                    .borrow()
+                    .contains(&((*section).to_owned(), block));
+                assert!(
+                    was_typed,
+                    "the test did not run {:#?}",
+                    self.sections[*section][block]
+                );
             }
         }
     }

@@ -13,16 +13,24 @@ fn start_cluster(nodes: &[Machine; 3]) -> Hourhand {
     for (node, slots) in nodes.iter().zip(["0 5460", "5461 10922", "10923 16383"]) {
         node.starts_redis("cluster-enabled yes");
         node.types(&format!("redis-cli CLUSTER ADDSLOTSRANGE {slots}"));
-        node.types(&format!("redis-cli CLUSTER MEET 127.0.0.1 {}", nodes[0].redis_port()));
+        node.types(&format!(
+            "redis-cli CLUSTER MEET 127.0.0.1 {}",
+            nodes[0].redis_port()
+        ));
     }
     wait_for_cluster(nodes);
-    Hourhand::new(&format!("redis+cluster://127.0.0.1:{}", nodes[0].redis_port()), &[])
+    Hourhand::new(
+        &format!("redis+cluster://127.0.0.1:{}", nodes[0].redis_port()),
+        &[],
+    )
 }
 
 fn wait_for_cluster(nodes: &[Machine]) {
     for node in nodes {
         eventually("the cluster is complete", SOON, || {
-            node.types("redis-cli CLUSTER INFO").contains("cluster_state:ok").then_some(())
+            node.types("redis-cli CLUSTER INFO")
+                .contains("cluster_state:ok")
+                .then_some(())
         });
     }
 }
@@ -39,12 +47,31 @@ pub(super) fn the_files_of_all_shards_bring_back_single_jobs_and_restore_all(man
     for n in 0..9 {
         enqueue(&store, &format!("spread-{n}"), &later);
     }
-    enqueue(&store, "keyed", &[&later[..], &["--ordering-key", "k", "--expires-in", "2h"]].concat());
+    enqueue(
+        &store,
+        "keyed",
+        &[&later[..], &["--ordering-key", "k", "--expires-in", "2h"]].concat(),
+    );
     fs::write(store.dir.path().join("bytes"), b"\xff\x00\xfe").expect("a file");
-    store.ok(&[&["enqueue", "ledger", "--payload-file", "bytes"][..], &later].concat());
-    store.ok(&["cron", "add", "hourly", "@every 1000h", "ledger", "--queue", "orders"]);
+    store.ok(&[
+        &["enqueue", "ledger", "--payload-file", "bytes"][..],
+        &later,
+    ]
+    .concat());
+    store.ok(&[
+        "cron",
+        "add",
+        "hourly",
+        "@every 1000h",
+        "ledger",
+        "--queue",
+        "orders",
+    ]);
     let shards = store.json(&["shards", "list"]);
-    assert!((0..3).all(|shard| shards["items"][shard]["waiting"].as_u64() > Some(0)), "{shards:#}");
+    assert!(
+        (0..3).all(|shard| shards["items"][shard]["waiting"].as_u64() > Some(0)),
+        "{shards:#}"
+    );
 
     machine.types("systemctl stop hourhand");
     let before = contents(&store);
@@ -54,22 +81,28 @@ pub(super) fn the_files_of_all_shards_bring_back_single_jobs_and_restore_all(man
 
     let delete_orders = || {
         let jobs = store.all_jobs(&["--queue", "orders"]);
-        let deleted =
-            jobs.iter().filter(|job| job["id"] != "spread-0" && job["meta"]["hourhand.schedule"].is_null());
+        let deleted = jobs
+            .iter()
+            .filter(|job| job["id"] != "spread-0" && job["meta"]["hourhand.schedule"].is_null());
         let ids: Vec<&str> = deleted.filter_map(|job| job["id"].as_str()).collect();
         assert_eq!((jobs.len(), ids.len()), (15, 13));
         store.ok(&[&["job", "delete"][..], &ids].concat());
     };
     delete_orders();
     machine.follows_block("With shards", 0);
-    machine.repeats("With shards", 1, 0, |printed| printed.contains("orders has 3 buckets"));
+    machine.repeats("With shards", 1, 0, |printed| {
+        printed.contains("orders has 3 buckets")
+    });
     machine.follows_block("With shards", 2);
     machine.follows_block("With shards", 3);
     assert_eq!(contents(&store), before);
 
     delete_orders();
     for node in &nodes {
-        let file = machine.path(&format!("/var/backups/hourhand-127.0.0.1:{}.rdb", node.redis_port()));
+        let file = machine.path(&format!(
+            "/var/backups/hourhand-127.0.0.1:{}.rdb",
+            node.redis_port()
+        ));
         fs::rename(file, node.path("/var/backups/hourhand.rdb")).expect("the file of a node");
     }
     for block in [0, 1] {

@@ -29,14 +29,23 @@ fn install_manually(machine: &Machine) {
 
 /// Enqueues a job that takes a second, and waits until it has started.
 fn start_job(store: &Hourhand, machines: &[&Machine], id: &str) {
-    store.ok(&["enqueue", "ledger", &format!(r#"{{"key": "{id}", "ms": 1000}}"#), "--id", id]);
-    eventually("the job starts", SOON, || runs(machines).iter().any(|ran| ran == id).then_some(()));
+    store.ok(&[
+        "enqueue",
+        "ledger",
+        &format!(r#"{{"key": "{id}", "ms": 1000}}"#),
+        "--id",
+        id,
+    ]);
+    eventually("the job starts", SOON, || {
+        runs(machines).iter().any(|ran| ran == id).then_some(())
+    });
 }
 
 pub(super) fn a_package_and_a_binary_are_replaced_while_a_job_runs(manual: &Manual) {
-    for (way, binary) in
-        [(PACKAGE, format!("/opt/{NEWER}/hourhand")), (BINARY, "/usr/local/bin/hourhand".to_owned())]
-    {
+    for (way, binary) in [
+        (PACKAGE, format!("/opt/{NEWER}/hourhand")),
+        (BINARY, "/usr/local/bin/hourhand".to_owned()),
+    ] {
         let machine = Machine::new(manual);
         if way == BINARY {
             install_manually(&machine);
@@ -52,7 +61,10 @@ pub(super) fn a_package_and_a_binary_are_replaced_while_a_job_runs(manual: &Manu
         let checked = machine.follows_block(UPGRADE, CHECK);
         let runner = format!(":{} ", machine.read("/run/hourhand.pid").trim());
         let line = checked.lines().find(|line| line.contains(&runner));
-        assert!(line.is_some_and(|line| line.contains(env!("CARGO_PKG_VERSION"))), "{checked}");
+        assert!(
+            line.is_some_and(|line| line.contains(env!("CARGO_PKG_VERSION"))),
+            "{checked}"
+        );
         assert_each_runs_once(&store, &[&machine], &["running"]);
     }
 }
@@ -75,7 +87,11 @@ pub(super) fn runners_on_one_redis_are_upgraded_and_go_back_in_turn(manual: &Man
             ids.push(id);
         }
     }
-    assert_each_runs_once(&store, &machines, &Vec::from_iter(ids.iter().map(String::as_str)));
+    assert_each_runs_once(
+        &store,
+        &machines,
+        &Vec::from_iter(ids.iter().map(String::as_str)),
+    );
 }
 
 pub(super) fn the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backup(manual: &Manual) {
@@ -83,16 +99,22 @@ pub(super) fn the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backu
         let machine = Machine::new(manual);
         release.copy("sqlite.db", &machine.path("/root/released.db"), &[]);
         release.copy("handlers/echo.wasm", &machine.path("/root/echo.wasm"), &[]);
-        machine.types("install -o hourhand -g hourhand -m 660 released.db /var/lib/hourhand/hourhand.db");
+        machine.types(
+            "install -o hourhand -g hourhand -m 660 released.db /var/lib/hourhand/hourhand.db",
+        );
         machine.types("install -m 644 echo.wasm /var/lib/hourhand/handlers/");
-        let schema = |file: &str| machine.types(&format!("sqlite3 -readonly {file} 'PRAGMA user_version'"));
+        let schema =
+            |file: &str| machine.types(&format!("sqlite3 -readonly {file} 'PRAGMA user_version'"));
         let released = schema("released.db");
         let store = Hourhand::new(&machine.file_url(), &[]);
         let assert_later_runs = || {
             assert_eq!(store.job("later")["due_at"], "2090-01-01T00:00:00.000Z");
             store.ok(&["job", "retry", "later"]);
             let job = store.job_in("later", "completed", SOON);
-            assert_eq!((&job["attempt"], &job["result"]), (&1.into(), &job["payload"]));
+            assert_eq!(
+                (&job["attempt"], &job["result"]),
+                (&1.into(), &job["payload"])
+            );
         };
 
         machine.follows("Back up");
@@ -105,7 +127,11 @@ pub(super) fn the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backu
         machine.follows(GO_BACK);
         machine.follows("Restore");
         machine.assert_runs_package(EARLIER);
-        assert_eq!(schema("/var/backups/hourhand.db"), released, "the release can open the backup");
+        assert_eq!(
+            schema("/var/backups/hourhand.db"),
+            released,
+            "the release can open the backup"
+        );
         check(&store.run(&["job", "show", "after"]), 3, "no job after");
         assert_later_runs();
     }
@@ -146,9 +172,16 @@ pub(super) fn the_volume_of_an_early_image_gets_a_cache(manual: &Manual) {
     // The image has its cache in the volume, which the group could write in early images.
     machine.write(
         "/etc/hourhand/env",
-        &format!("HOURHAND_CACHE_DIR={}\n", machine.path("/var/lib/hourhand/cache").display()),
+        &format!(
+            "HOURHAND_CACHE_DIR={}\n",
+            machine.path("/var/lib/hourhand/cache").display()
+        ),
     );
-    let has_cache = || !machine.read("/run/hourhand.log").contains("no cache for compiled code");
+    let has_cache = || {
+        !machine
+            .read("/run/hourhand.log")
+            .contains("no cache for compiled code")
+    };
     let store = serve_file(&machine);
     fill(&store);
     assert!(!has_cache());

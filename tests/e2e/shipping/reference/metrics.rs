@@ -27,9 +27,14 @@ const STORE: Section = (
     "Store and queues",
     "All runners of a store show the same values, so aggregate them with `max by (job, queue)`, not `sum`.",
 );
-const RUNNER: Section = ("Runner", "Counters and histograms begin at 0 when the runner starts.");
-const DATABASES: Section =
-    ("Databases", "A runner has series for each [database](../handlers/databases.md) that its handlers use.");
+const RUNNER: Section = (
+    "Runner",
+    "Counters and histograms begin at 0 when the runner starts.",
+);
+const DATABASES: Section = (
+    "Databases",
+    "A runner has series for each [database](../handlers/databases.md) that its handlers use.",
+);
 const OUTBOXES: Section = (
     "Outbox tables",
     "A runner shows its last reading of each [outbox table](../guide/outbox.md), so a scrape doesn't query the \
@@ -56,26 +61,49 @@ impl<'a> Metric<'a> {
             "the labels of {name} are unknown: give it a series in MetricsPage::specimen"
         );
         let mut labels: Vec<(&str, Vec<&str>)> = Vec::new();
-        let pairs =
-            series.iter().filter_map(|line| line.split(['{', '}']).nth(1)).flat_map(|all| all.split(','));
+        let pairs = series
+            .iter()
+            .filter_map(|line| line.split(['{', '}']).nth(1))
+            .flat_map(|all| all.split(','));
         for (label, value) in pairs.filter_map(|pair| pair.split_once('=')) {
-            let at = labels.iter().position(|(known, _)| *known == label).unwrap_or_else(|| {
-                labels.push((label, Vec::new()));
-                labels.len() - 1
-            });
+            let at = labels
+                .iter()
+                .position(|(known, _)| *known == label)
+                .unwrap_or_else(|| {
+                    labels.push((label, Vec::new()));
+                    labels.len() - 1
+                });
             let (value, values) = (value.trim_matches('"'), &mut labels[at].1);
             if ![PLACEHOLDER, "(other)"].contains(&value) && !values.contains(&value) {
                 values.push(value);
             }
         }
-        Self { name, kind: kind.rsplit(' ').next().expect("a type"), help, labels }
+        Self {
+            name,
+            kind: kind.rsplit(' ').next().expect("a type"),
+            help,
+            labels,
+        }
     }
 
     fn row(&self) -> [String; 4] {
-        let labels = self.labels.iter().filter(|(label, _)| *label != "le").map(|(label, values)| {
-            if values.is_empty() { codes([label]) } else { format!("`{label}` ({})", values.join(", ")) }
-        });
-        [codes([self.name]), self.kind.to_owned(), labels.collect::<Vec<_>>().join(", "), sentence(self.help)]
+        let labels =
+            self.labels
+                .iter()
+                .filter(|(label, _)| *label != "le")
+                .map(|(label, values)| {
+                    if values.is_empty() {
+                        codes([label])
+                    } else {
+                        format!("`{label}` ({})", values.join(", "))
+                    }
+                });
+        [
+            codes([self.name]),
+            self.kind.to_owned(),
+            labels.collect::<Vec<_>>().join(", "),
+            sentence(self.help),
+        ]
     }
 }
 
@@ -84,7 +112,10 @@ fn the_page_has_every_metric() {
     let text = MetricsPage::specimen(PLACEHOLDER);
     let metrics: Vec<Metric> = text.split("# HELP ").skip(1).map(Metric::read).collect();
     // A runner writes the metrics of the store last.
-    let store = metrics.iter().position(|metric| metric.name == "hourhand_store_up").expect("a metric");
+    let store = metrics
+        .iter()
+        .position(|metric| metric.name == "hourhand_store_up")
+        .expect("a metric");
     let section_of = |at: usize| match metrics[at].name.split('_').nth(1) {
         Some("problem" | "problems") => PROBLEMS,
         Some("database") => DATABASES,
@@ -94,7 +125,9 @@ fn the_page_has_every_metric() {
     };
     let mut page = INTRODUCTION.to_owned();
     for section @ (heading, introduction) in [PROBLEMS, STORE, RUNNER, DATABASES, OUTBOXES] {
-        let rows = (0..metrics.len()).filter(|at| section_of(*at) == section).map(|at| metrics[at].row());
+        let rows = (0..metrics.len())
+            .filter(|at| section_of(*at) == section)
+            .map(|at| metrics[at].row());
         page += &format!("## {heading}\n\n{}", paragraph(introduction));
         page += &table(["metric", "type", "labels", "meaning"], rows);
     }
@@ -104,7 +137,9 @@ fn the_page_has_every_metric() {
         .find(|(label, _)| *label == "le")
         .expect("a histogram");
     page += "## Histogram buckets\n\n";
-    page +=
-        &paragraph(&format!("All histograms have these upper bounds, in seconds: {}.", bounds.join(", ")));
+    page += &paragraph(&format!(
+        "All histograms have these upper bounds, in seconds: {}.",
+        bounds.join(", ")
+    ));
     super::matches_page("metrics.md", &page);
 }

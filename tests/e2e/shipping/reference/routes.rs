@@ -40,7 +40,11 @@ fn text(value: &Value) -> &str {
 /// The text with a full stop, unless it is empty or ends with a table.
 fn sentence(value: &Value) -> String {
     let text = text(value);
-    if text.is_empty() || text.ends_with(['.', '|']) { text.to_owned() } else { format!("{text}.") }
+    if text.is_empty() || text.ends_with(['.', '|']) {
+        text.to_owned()
+    } else {
+        format!("{text}.")
+    }
 }
 
 fn join(parts: impl IntoIterator<Item = String>, between: &str) -> String {
@@ -53,7 +57,9 @@ fn link(heading: &str) -> String {
 }
 
 fn choices(schema: &Value) -> impl Iterator<Item = &Value> {
-    items(&schema["oneOf"]).iter().chain(items(&schema["anyOf"]))
+    items(&schema["oneOf"])
+        .iter()
+        .chain(items(&schema["anyOf"]))
 }
 
 fn type_of(schema: &Value) -> String {
@@ -70,7 +76,11 @@ fn type_of(schema: &Value) -> String {
         other => other.to_owned(),
     };
     let types: Vec<String> = match items(&schema["enum"]) {
-        [] => items(&schema["type"]).iter().map(named).chain(choices(schema).map(type_of)).collect(),
+        [] => items(&schema["type"])
+            .iter()
+            .map(named)
+            .chain(choices(schema).map(type_of))
+            .collect(),
         values if values.contains(&Value::Null) => return "text?".to_owned(),
         _ => return "text".to_owned(),
     };
@@ -89,14 +99,22 @@ fn constraints(schema: &Value) -> String {
         Some((only, [])) => format!("Always `{only}`."),
         Some((last, others)) => format!("One of `{}` or `{last}`.", others.join("`, `")),
     };
-    let range = schema.get("maximum").map(|most| format!("From {} to {most}.", schema["minimum"]));
-    let default = schema.get("default").map(|value| format!("The default is `{value}`."));
+    let range = schema
+        .get("maximum")
+        .map(|most| format!("From {} to {most}.", schema["minimum"]));
+    let default = schema
+        .get("default")
+        .map(|value| format!("The default is `{value}`."));
     join([values].into_iter().chain(range).chain(default), " ")
 }
 
 fn row(name: &str, schema: &Value, description: &Value, is_required: bool) -> [String; 3] {
     let required = if is_required { "Required." } else { "" };
-    let mut parts = [required.to_owned(), sentence(description), constraints(schema)];
+    let mut parts = [
+        required.to_owned(),
+        sentence(description),
+        constraints(schema),
+    ];
     // Values come before their explanation, but "Only" marks an optional key and stays first.
     if schema.get("enum").is_some() && !text(description).starts_with("Only ") {
         parts.swap(1, 2);
@@ -109,11 +127,21 @@ fn key_rows(prefix: &str, object: &Value) -> Vec<[String; 3]> {
     let is_request = object["additionalProperties"] == false;
     let mut rows = Vec::from_iter(choices(object).flat_map(|choice| key_rows(prefix, choice)));
     for (key, schema) in entries(&object["properties"]) {
-        let is_required = is_request && items(&object["required"]).iter().any(|required| required == key);
-        rows.push(row(&format!("{prefix}{key}"), schema, &schema["description"], is_required));
-        for (step, inner) in
-            [(".", schema), ("[].", &schema["items"]), (".*.", &schema["additionalProperties"])]
-        {
+        let is_required = is_request
+            && items(&object["required"])
+                .iter()
+                .any(|required| required == key);
+        rows.push(row(
+            &format!("{prefix}{key}"),
+            schema,
+            &schema["description"],
+            is_required,
+        ));
+        for (step, inner) in [
+            (".", schema),
+            ("[].", &schema["items"]),
+            (".*.", &schema["additionalProperties"]),
+        ] {
             rows.extend(key_rows(&format!("{prefix}{key}{step}"), inner));
         }
     }
@@ -124,20 +152,42 @@ fn object(name: &str, schema: &Value) -> String {
     let kind = match schema.get("properties") {
         Some(_) => String::new(),
         None if type_of(schema) == link(name) => String::new(),
-        None => join([format!("Type: {}.", type_of(schema)), constraints(schema)], " "),
+        None => join(
+            [format!("Type: {}.", type_of(schema)), constraints(schema)],
+            " ",
+        ),
     };
     let keys = table(["key", "type", "meaning"], key_rows("", schema));
-    join([format!("### {name}"), sentence(&schema["description"]), kind, keys], "\n\n")
+    join(
+        [
+            format!("### {name}"),
+            sentence(&schema["description"]),
+            kind,
+            keys,
+        ],
+        "\n\n",
+    )
 }
 
 fn role(operation: &Value) -> String {
-    let roles = Vec::from_iter(["x-role", "x-other-role"].iter().filter_map(|key| operation[key].as_str()));
-    if roles.is_empty() { "none".to_owned() } else { format!("`{}`", roles.join("` or `")) }
+    let roles = Vec::from_iter(
+        ["x-role", "x-other-role"]
+            .iter()
+            .filter_map(|key| operation[key].as_str()),
+    );
+    if roles.is_empty() {
+        "none".to_owned()
+    } else {
+        format!("`{}`", roles.join("` or `"))
+    }
 }
 
 fn route(heading: &str, operation: &Value) -> String {
     let body_of = |message: &Value| {
-        join(entries(&message["content"]).map(|(_, body)| type_of(&body["schema"])), " or ")
+        join(
+            entries(&message["content"]).map(|(_, body)| type_of(&body["schema"])),
+            " or ",
+        )
     };
     let mut needs = format!("Role: {}.", role(operation));
     if operation["x-all-queues"] == true {
@@ -147,12 +197,17 @@ fn route(heading: &str, operation: &Value) -> String {
         needs += &format!(" Body: {}.", body_of(body));
     }
     let parameters = items(&operation["parameters"]).iter().map(|it| {
-        let [name, kind, meaning] =
-            row(text(&it["name"]), &it["schema"], &it["description"], it["required"] == true);
+        let [name, kind, meaning] = row(
+            text(&it["name"]),
+            &it["schema"],
+            &it["description"],
+            it["required"] == true,
+        );
         [format!("{name} ({})", text(&it["in"])), kind, meaning]
     });
     let answers = entries(&operation["responses"]).filter(|(status, _)| *status != "default");
-    let answers = answers.map(|(status, it)| [status.clone(), body_of(it), sentence(&it["description"])]);
+    let answers =
+        answers.map(|(status, it)| [status.clone(), body_of(it), sentence(&it["description"])]);
     let parts = [
         format!("### {heading}"),
         sentence(&operation["summary"]),
@@ -172,15 +227,28 @@ fn the_page_of_routes_is_that_of_the_openapi_document() {
     let document = api.get("/openapi.json").json();
     let mut routes = Vec::new();
     for (path, methods) in entries(&document["paths"]) {
-        routes
-            .extend(entries(methods).map(|(method, it)| (format!("`{} {path}`", method.to_uppercase()), it)));
+        routes.extend(
+            entries(methods)
+                .map(|(method, it)| (format!("`{} {path}`", method.to_uppercase()), it)),
+        );
     }
     routes.sort_by_key(|(heading, _)| (!heading.contains("/v1/jobs"), !heading.contains("/v1/")));
-    let index = routes.iter().map(|(heading, it)| [link(heading), role(it), sentence(&it["summary"])]);
-    let mut parts =
-        vec![INTRODUCTION.to_owned(), "## Routes".to_owned(), table(["route", "role", "purpose"], index)];
-    parts.extend(routes.iter().map(|(heading, operation)| route(heading, operation)));
+    let index = routes
+        .iter()
+        .map(|(heading, it)| [link(heading), role(it), sentence(&it["summary"])]);
+    let mut parts = vec![
+        INTRODUCTION.to_owned(),
+        "## Routes".to_owned(),
+        table(["route", "role", "purpose"], index),
+    ];
+    parts.extend(
+        routes
+            .iter()
+            .map(|(heading, operation)| route(heading, operation)),
+    );
     parts.push(OBJECTS.to_owned());
-    parts.extend(entries(&document["components"]["schemas"]).map(|(name, schema)| object(name, schema)));
+    parts.extend(
+        entries(&document["components"]["schemas"]).map(|(name, schema)| object(name, schema)),
+    );
     matches_page("routes.md", &join(parts, "\n\n"));
 }

@@ -19,10 +19,15 @@ fn the_schema_file_is_that_of_a_new_store() {
     let path = dir.path().join("jobs.db");
     Hourhand::new(&format!("sqlite://{}", path.display()), &[]).ok(&["enqueue", "echo"]);
     let store = Connection::open(path).expect("the store");
-    let version: u32 = store.pragma_query_value(None, "user_version", |row| row.get(0)).expect("a version");
+    let version: u32 = store
+        .pragma_query_value(None, "user_version", |row| row.get(0))
+        .expect("a version");
     let mut text = format!("-- Schema {version} of the embedded store.\n{NOTICE}\n");
     let mut objects = store.prepare(OBJECTS).expect("a statement");
-    for sql in objects.query_map([], |row| row.get::<_, String>(0)).expect("the objects") {
+    for sql in objects
+        .query_map([], |row| row.get::<_, String>(0))
+        .expect("the objects")
+    {
         text += &format!("\n{};\n", sql.expect("an object"));
     }
     super::matches_file("runner/crates/sqlite/schema.sql", &text);

@@ -17,11 +17,18 @@ The keys of [databases](configuration.md#databases) and [other variables](config
 
 /// The heading of a section on the page.
 pub(super) fn heading(section: &Section) -> &'static str {
-    if is_shared(section) { "Store and log" } else { section.heading.unwrap_or("Runner") }
+    if is_shared(section) {
+        "Store and log"
+    } else {
+        section.heading.unwrap_or("Runner")
+    }
 }
 
 fn is_shared(section: &Section) -> bool {
-    section.settings.iter().all(|setting| setting.commands == EVERY)
+    section
+        .settings
+        .iter()
+        .all(|setting| setting.commands == EVERY)
 }
 
 /// Where the manual explains the subject of a section.
@@ -42,14 +49,27 @@ fn explanation(heading: &str) -> &'static str {
 }
 
 fn row(setting: &Setting) -> [String; 4] {
-    let Setting { key, value, default, help, .. } = *setting;
+    let Setting {
+        key,
+        value,
+        default,
+        help,
+        ..
+    } = *setting;
     // `--queues all` would name a queue, and `--http-key none` a file.
     let is_described = default.contains(' ') || ["all", "none"].contains(&default);
     [
         codes([key]),
-        if is_described { prose(default) } else { codes([default]) },
+        if is_described {
+            prose(default)
+        } else {
+            codes([default])
+        },
         sentence(help),
-        codes([format!("{} {value}", setting.flag()).replace("--spool ", "--spool="), setting.variable()]),
+        codes([
+            format!("{} {value}", setting.flag()).replace("--spool ", "--spool="),
+            setting.variable(),
+        ]),
     ]
 }
 
@@ -60,7 +80,10 @@ fn the_page_has_every_setting() {
     sections.sort_by_key(|section| !is_shared(section));
     for section in sections {
         page += &format!("## {}\n\n", heading(section));
-        page += &table(["key", "default", "meaning", "flag and variable"], section.settings.iter().map(row));
+        page += &table(
+            ["key", "default", "meaning", "flag and variable"],
+            section.settings.iter().map(row),
+        );
         page += &paragraph(&format!("See also {}.", explanation(heading(section))));
     }
     super::matches_page("settings.md", &page);

@@ -25,7 +25,11 @@ fn what_was_stored_is_shown_as_it_was_and_goes_on(on: StoreKind) {
     here.ok(&["dead", "retry", "dead"]);
     here.ok(&["job", "reschedule", "later", "--delay", "0"]);
     let _runner = here.runner(&["--dead-age", "none"]);
-    for (id, state) in [("waits", "completed"), ("dead", "dead"), ("later", "completed")] {
+    for (id, state) in [
+        ("waits", "completed"),
+        ("dead", "dead"),
+        ("later", "completed"),
+    ] {
         here.job_in(id, state, SOON);
     }
 }
@@ -36,7 +40,9 @@ fn a_program_that_was_written_for_the_library_works(on: StoreKind) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let store = client::open(&store.url()).expect("opened");
-        let id = client::enqueue(store.clone(), folder.path()).await.expect("taken");
+        let id = client::enqueue(store.clone(), folder.path())
+            .await
+            .expect("taken");
         let view = client::take_back(&*store, &id).await.expect("taken back");
         assert_eq!(view.job.payload, &b"{\"id\":7}"[..]);
     });
@@ -60,7 +66,11 @@ fn settings_and_manifests_are_read() {
     FIRST.copy("files", here.dir.path(), &[]);
     let ok = |args: &[&str]| {
         let output = run(&here, args);
-        assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{args:?}: {}",
+            text(&output.stderr)
+        );
     };
     ok(&["enqueue", "echo", "--queue", "orders", "--id", "one"]);
     ok(&["handler", "check", "handlers/echo.wasm"]);
@@ -73,11 +83,18 @@ fn settings_and_manifests_are_read() {
 fn a_handler_that_was_written_for_the_sdk_works() {
     let store = SqliteFile::new();
     let here = Hourhand::new(&store.url(), &["promised"]);
-    here.manifest("promised", "[allow]\nstate = true\nenqueue = [\"promised.child\"]\n");
+    here.manifest(
+        "promised",
+        "[allow]\nstate = true\nenqueue = [\"promised.child\"]\n",
+    );
     here.ok(&["enqueue", "promised", r#"{"id":7}"#, "--id", "p"]);
     let _runner = here.runner(&[]);
     let job = here.job_in("p", "completed", SOON);
-    let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
-    assert_eq!(result, json!({"runs": 1, "seen": null, "status": null, "child": "after p"}));
+    let result: Value =
+        serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
+    assert_eq!(
+        result,
+        json!({"runs": 1, "seen": null, "status": null, "child": "after p"})
+    );
     assert_eq!(here.job("after p")["queue"], "children");
 }

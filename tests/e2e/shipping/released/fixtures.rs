@@ -22,8 +22,14 @@ pub(super) const SOON: Duration = Duration::from_secs(60);
 pub(super) const VARIABLES: [(&str, &str); 5] = [
     ("SIGNING_KEY", "a signing key"),
     ("API_KEY", "a key of an API"),
-    ("OLD_SECRET", "whsec_dGhlIG9sZCBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM="),
-    ("NEW_SECRET", "whsec_dGhlIG5ldyBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM="),
+    (
+        "OLD_SECRET",
+        "whsec_dGhlIG9sZCBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM=",
+    ),
+    (
+        "NEW_SECRET",
+        "whsec_dGhlIG5ldyBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM=",
+    ),
     ("TZ", "UTC"),
 ];
 
@@ -57,7 +63,10 @@ pub(super) fn name_of(on: StoreKind) -> &'static str {
 
 impl Release {
     fn path(self, name: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released").join(self.0).join(name)
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../tests/released")
+            .join(self.0)
+            .join(name)
     }
 
     pub(super) fn text(self, name: &str) -> String {
@@ -71,7 +80,10 @@ impl Release {
     /// The lines of a file of answers.
     fn answers(self, name: &str) -> Vec<Value> {
         let lines = self.text(&format!("{name}.answers"));
-        lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+        lines
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("JSON"))
+            .collect()
     }
 
     /// Copies a file or a directory, and fills in these blanks of TOML files.
@@ -79,11 +91,16 @@ impl Release {
         fs::create_dir_all(to.parent().expect("a parent")).expect("a directory");
         if let Ok(entries) = fs::read_dir(self.path(name)) {
             for entry in entries.map(|entry| entry.expect("an entry").file_name()) {
-                self.copy(&format!("{name}/{}", entry.display()), &to.join(entry), blanks);
+                self.copy(
+                    &format!("{name}/{}", entry.display()),
+                    &to.join(entry),
+                    blanks,
+                );
             }
         } else if name.ends_with(".toml") {
-            let filled =
-                blanks.iter().fold(self.text(name), |text, (blank, value)| text.replace(blank, value));
+            let filled = blanks.iter().fold(self.text(name), |text, (blank, value)| {
+                text.replace(blank, value)
+            });
             fs::write(to, filled).expect("a file");
         } else {
             fs::copy(self.path(name), to).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -96,15 +113,25 @@ impl Release {
         }
         let file = SqliteFile::new();
         self.copy("sqlite.db", &file.path(), &[]);
-        Stored { store: Backing::Sqlite(file), _directory: None }
+        Stored {
+            store: Backing::Sqlite(file),
+            _directory: None,
+        }
     }
 
     /// Starts a Redis with this dump and these options.
     pub(super) fn redis(self, dump: &str, options: &[&str]) -> Stored {
         let directory = tempfile::tempdir().expect("a directory");
         self.copy(dump, &directory.path().join("dump.rdb"), &[]);
-        let options = [&["--dir", directory.path().to_str().expect("a path")], options].concat();
-        Stored { store: Backing::Redis(RedisServer::start_with(&options)), _directory: Some(directory) }
+        let options = [
+            &["--dir", directory.path().to_str().expect("a path")],
+            options,
+        ]
+        .concat();
+        Stored {
+            store: Backing::Redis(RedisServer::start_with(&options)),
+            _directory: Some(directory),
+        }
     }
 
     /// A deployment with the modules and the spool of this release.
@@ -130,15 +157,26 @@ impl Release {
     /// The same API with the stored token of this name, or without a token.
     pub(super) fn with_token(self, api: &Api, on: StoreKind, name: Option<&str>) -> Api {
         let tokens = self.json("tokens.json");
-        let token = name.map(|name| tokens[name_of(on)][name].as_str().expect("a token").to_owned());
-        Api { token, ..api.clone() }
+        let token = name.map(|name| {
+            tokens[name_of(on)][name]
+                .as_str()
+                .expect("a token")
+                .to_owned()
+        });
+        Api {
+            token,
+            ..api.clone()
+        }
     }
 
     /// Sends the requests of api.answers. Fails unless each has the status and the answer that it had.
     pub(super) fn assert_requests(self, api: &Api, on: StoreKind) {
         for recorded in self.answers("api") {
-            let [method, path] = ["method", "path"].map(|key| recorded[key].as_str().expect("a text"));
-            let body = Some(&recorded["body"]).filter(|body| !body.is_null()).map(Value::to_string);
+            let [method, path] =
+                ["method", "path"].map(|key| recorded[key].as_str().expect("a text"));
+            let body = Some(&recorded["body"])
+                .filter(|body| !body.is_null())
+                .map(Value::to_string);
             let headers = [("Content-Type", "application/json")];
             let api = self.with_token(api, on, recorded["token"].as_str());
             let answer = api.send(method, path, &headers, body.as_deref());
@@ -166,11 +204,17 @@ fn metrics_of(page: &str) -> BTreeSet<String> {
     let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let mut found: BTreeSet<String> = types.map(str::to_owned).collect();
     for line in page.lines() {
-        let Some((name, labels)) = line.split_once('}').and_then(|(head, _)| head.split_once('{')) else {
+        let Some((name, labels)) = line
+            .split_once('}')
+            .and_then(|(head, _)| head.split_once('{'))
+        else {
             continue;
         };
         for (label, value) in labels.split(',').filter_map(|pair| pair.split_once('=')) {
-            found.extend([format!("{name} {label}"), format!("{name} {label}={}", value.trim_matches('"'))]);
+            found.extend([
+                format!("{name} {label}"),
+                format!("{name} {label}={}", value.trim_matches('"')),
+            ]);
         }
     }
     found
@@ -178,27 +222,41 @@ fn metrics_of(page: &str) -> BTreeSet<String> {
 
 /// Fails unless each of these jobs completes before the next one starts.
 pub(super) fn assert_in_order(here: &Hourhand, ids: &[&str]) {
-    let jobs: Vec<Value> = ids.iter().map(|id| here.job_in(id, "completed", SOON)).collect();
+    let jobs: Vec<Value> = ids
+        .iter()
+        .map(|id| here.job_in(id, "completed", SOON))
+        .collect();
     for pair in jobs.windows(2) {
-        assert!(pair[0]["finished_at"].as_str() <= pair[1]["started_at"].as_str(), "{pair:#?}");
+        assert!(
+            pair[0]["finished_at"].as_str() <= pair[1]["started_at"].as_str(),
+            "{pair:#?}"
+        );
     }
 }
 
 /// Runs a command with [`VARIABLES`].
 pub(super) fn run(here: &Hourhand, args: &[&str]) -> Output {
-    here.command(args).envs(VARIABLES).output().expect("run the binary")
+    here.command(args)
+        .envs(VARIABLES)
+        .output()
+        .expect("run the binary")
 }
 
 /// Fails unless `now` has the recorded `answer`, or the recorded `keys`.
 pub(super) fn assert_answer(ask: &str, recorded: &Value, now: &str) {
-    let json = || serde_json::from_str::<Value>(now).unwrap_or_else(|error| panic!("{ask}: {error}: {now}"));
+    let json = || {
+        serde_json::from_str::<Value>(now).unwrap_or_else(|error| panic!("{ask}: {error}: {now}"))
+    };
     if !recorded["answer"].is_null() {
         assert_holds(ask, &recorded["answer"], &json());
     }
     if let Some(before) = recorded["keys"].as_array().filter(|keys| !keys.is_empty()) {
         let keys = keys_of("", &json());
         for key in before {
-            assert!(keys.contains(key.as_str().expect("a key")), "{ask}: {key} is missing: {now}");
+            assert!(
+                keys.contains(key.as_str().expect("a key")),
+                "{ask}: {key} is missing: {now}"
+            );
         }
     }
 }
@@ -224,14 +282,17 @@ pub(super) fn assert_holds(at: &str, before: &Value, now: &Value) {
         (Value::String(before), _) if before == ANY => {}
         (Value::Object(before), Value::Object(now)) => {
             for (key, value) in before {
-                let Some(now) = now.get(key) else { panic!("{at}: {key} is missing") };
+                let Some(now) = now.get(key) else {
+                    panic!("{at}: {key} is missing")
+                };
                 assert_holds(&format!("{at}.{key}"), value, now);
             }
         }
         (Value::Array(before), Value::Array(now)) => {
             assert_eq!(before.len(), now.len(), "{at}: {now:#?}");
             for (place, before) in before.iter().enumerate() {
-                let is_same = |now: &&Value| now["queue"] == before["queue"] && before["served"].is_boolean();
+                let is_same =
+                    |now: &&Value| now["queue"] == before["queue"] && before["served"].is_boolean();
                 assert_holds(
                     &format!("{at}[{place}]"),
                     before,

@@ -25,13 +25,49 @@ pub(super) struct Receiver(
 pub(super) const RECEIVERS: [Receiver; 9] = [
     Receiver("text", "/hooks/s3cret-token", None, 1, only_text),
     Receiver("slack", "/services/T0/B0/s3cret-token", None, 1, slack),
-    Receiver("teams", "/workflows/1/triggers/manual/paths/invoke?sig=s3cret-token", None, 12, teams),
-    Receiver("google_chat", "/v1/spaces/A/messages?token=s3cret-token", None, 1, only_text),
-    Receiver("feishu", "/open-apis/bot/v2/hook/s3cret-token", Some(SECRET), 1, feishu),
-    Receiver("dingtalk", "/robot/send?access_token=s3cret-token", Some(SECRET), 3, dingtalk),
-    Receiver("wecom", "/cgi-bin/webhook/send?key=s3cret-token", None, 3, wecom),
+    Receiver(
+        "teams",
+        "/workflows/1/triggers/manual/paths/invoke?sig=s3cret-token",
+        None,
+        12,
+        teams,
+    ),
+    Receiver(
+        "google_chat",
+        "/v1/spaces/A/messages?token=s3cret-token",
+        None,
+        1,
+        only_text,
+    ),
+    Receiver(
+        "feishu",
+        "/open-apis/bot/v2/hook/s3cret-token",
+        Some(SECRET),
+        1,
+        feishu,
+    ),
+    Receiver(
+        "dingtalk",
+        "/robot/send?access_token=s3cret-token",
+        Some(SECRET),
+        3,
+        dingtalk,
+    ),
+    Receiver(
+        "wecom",
+        "/cgi-bin/webhook/send?key=s3cret-token",
+        None,
+        3,
+        wecom,
+    ),
     Receiver("pagerduty", "/v2/enqueue", Some(SECRET), 1, pagerduty),
-    Receiver("alertmanager", "/api/v2/alerts", Some("ada:s3cret-password"), 0, alertmanager),
+    Receiver(
+        "alertmanager",
+        "/api/v2/alerts",
+        Some("ada:s3cret-password"),
+        0,
+        alertmanager,
+    ),
 ];
 
 fn answer(status: u16, body: &Value) -> Reply {
@@ -43,27 +79,35 @@ fn body(seen: &Seen) -> Value {
 }
 
 fn fits(text: &Value, bytes_max: usize) -> bool {
-    text.as_str().is_some_and(|text| (1..=bytes_max).contains(&text.len()))
+    text.as_str()
+        .is_some_and(|text| (1..=bytes_max).contains(&text.len()))
 }
 
 fn has_only(object: &Value, keys: &[&str]) -> bool {
-    object.as_object().is_some_and(|object| object.keys().all(|key| keys.contains(&key.as_str())))
+    object
+        .as_object()
+        .is_some_and(|object| object.keys().all(|key| keys.contains(&key.as_str())))
 }
 
 fn is_time(text: &Value) -> bool {
-    text.as_str().is_some_and(|text| text.parse::<jiff::Timestamp>().is_ok())
+    text.as_str()
+        .is_some_and(|text| text.parse::<jiff::Timestamp>().is_ok())
 }
 
 /// Whether this time, in units of so many milliseconds, is within an hour from now.
 fn is_recent(time: &str, unit_ms: u64) -> bool {
-    time.parse::<u64>().is_ok_and(|time| wall_ms().abs_diff(time.saturating_mul(unit_ms)) < 3_600_000)
+    time.parse::<u64>()
+        .is_ok_and(|time| wall_ms().abs_diff(time.saturating_mul(unit_ms)) < 3_600_000)
 }
 
 fn only_text(_: &Seen, body: &Value) -> Reply {
     if has_only(body, &["text"]) && fits(&body["text"], 2_000) {
         return answer(200, &json!({"name": "spaces/A/messages/B"}));
     }
-    answer(400, &json!({"error": {"code": 400, "message": "Invalid JSON payload received. Unknown name"}}))
+    answer(
+        400,
+        &json!({"error": {"code": 400, "message": "Invalid JSON payload received. Unknown name"}}),
+    )
 }
 
 fn slack(_: &Seen, body: &Value) -> Reply {
@@ -84,13 +128,20 @@ fn slack(_: &Seen, body: &Value) -> Reply {
 /// A workflow accepts every call, and fails later without a card. A header stands for that here.
 fn teams(_: &Seen, body: &Value) -> Reply {
     let (attachment, card) = (&body["attachments"][0], &body["attachments"][0]["content"]);
-    let is_plain =
-        |block: &Value| block["type"] == "RichTextBlock" && block["inlines"][0]["type"] == "TextRun";
+    let is_plain = |block: &Value| {
+        block["type"] == "RichTextBlock" && block["inlines"][0]["type"] == "TextRun"
+    };
     let is_card = body["type"] == "message"
         && attachment["contentType"] == "application/vnd.microsoft.card.adaptive"
         && (&card["type"], &card["version"]) == (&json!("AdaptiveCard"), &json!("1.2"))
-        && card["body"].as_array().is_some_and(|blocks| blocks.iter().all(is_plain));
-    Reply::Plain(202, Vec::from_iter((!is_card).then(|| ("Flow", "failed".to_owned()))), Vec::new())
+        && card["body"]
+            .as_array()
+            .is_some_and(|blocks| blocks.iter().all(is_plain));
+    Reply::Plain(
+        202,
+        Vec::from_iter((!is_card).then(|| ("Flow", "failed".to_owned()))),
+        Vec::new(),
+    )
 }
 
 fn feishu(_: &Seen, body: &Value) -> Reply {
@@ -99,7 +150,10 @@ fn feishu(_: &Seen, body: &Value) -> Reply {
     let (code, text) = if body["msg_type"] != "text" || !fits(&body["content"]["text"], 20_000) {
         (19002, "params error, msg_type need")
     } else if body["sign"] != sign || !is_recent(time, 1_000) {
-        (19021, "sign match fail or timestamp is not within one hour from current time")
+        (
+            19021,
+            "sign match fail or timestamp is not within one hour from current time",
+        )
     } else {
         (0, "success")
     };
@@ -109,12 +163,21 @@ fn feishu(_: &Seen, body: &Value) -> Reply {
 fn dingtalk(seen: &Seen, body: &Value) -> Reply {
     let query = seen.target.split_once('?').unwrap_or_default().1;
     let value = |name| {
-        url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).unwrap_or_default().1
+        url::form_urlencoded::parse(query.as_bytes())
+            .find(|(key, _)| key == name)
+            .unwrap_or_default()
+            .1
     };
     let time = value("timestamp");
-    let sign = BASE64_STANDARD.encode(hmac_sha256(SECRET.as_bytes(), format!("{time}\n{SECRET}").as_bytes()));
+    let sign = BASE64_STANDARD.encode(hmac_sha256(
+        SECRET.as_bytes(),
+        format!("{time}\n{SECRET}").as_bytes(),
+    ));
     if value("access_token") != "s3cret-token" || value("sign") != sign || !is_recent(&time, 1) {
-        return answer(200, &json!({"errcode": 310_000, "errmsg": "sign not match"}));
+        return answer(
+            200,
+            &json!({"errcode": 310_000, "errmsg": "sign not match"}),
+        );
     }
     wecom(seen, body)
 }
@@ -123,7 +186,10 @@ fn wecom(_: &Seen, body: &Value) -> Reply {
     if body["msgtype"] == "text" && fits(&body["text"]["content"], 2_048) {
         return answer(200, &json!({"errcode": 0, "errmsg": "ok"}));
     }
-    answer(200, &json!({"errcode": 40_008, "errmsg": "invalid message type"}))
+    answer(
+        200,
+        &json!({"errcode": 40_008, "errmsg": "invalid message type"}),
+    )
 }
 
 pub(super) fn pagerduty(_: &Seen, body: &Value) -> Reply {
@@ -132,14 +198,22 @@ pub(super) fn pagerduty(_: &Seen, body: &Value) -> Reply {
         && fits(&payload["summary"], 1_024)
         && fits(&payload["source"], 255)
         && is_time(&payload["timestamp"])
-        && ["critical", "error", "warning", "info"].iter().any(|severity| payload["severity"] == *severity);
+        && ["critical", "error", "warning", "info"]
+            .iter()
+            .any(|severity| payload["severity"] == *severity);
     if body["routing_key"] == SECRET
         && fits(&body["dedup_key"], 255)
         && (is_trigger || body["event_action"] == "resolve")
     {
-        return answer(202, &json!({"status": "success", "dedup_key": body["dedup_key"]}));
+        return answer(
+            202,
+            &json!({"status": "success", "dedup_key": body["dedup_key"]}),
+        );
     }
-    answer(400, &json!({"status": "invalid event", "message": "Event object is invalid"}))
+    answer(
+        400,
+        &json!({"status": "invalid event", "message": "Event object is invalid"}),
+    )
 }
 
 fn alertmanager(seen: &Seen, body: &Value) -> Reply {
@@ -150,17 +224,28 @@ fn alertmanager(seen: &Seen, body: &Value) -> Reply {
     ) {
         return Reply::Plain(401, Vec::new(), "Unauthorized".into());
     }
-    let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
+    let is_name = |name: &str| {
+        name.bytes()
+            .all(|byte| byte.is_ascii_alphabetic() || byte == b'_')
+    };
     let is_set = |set: &Value| {
-        set.as_object().is_some_and(|set| set.iter().all(|(name, text)| is_name(name) && text.is_string()))
+        set.as_object().is_some_and(|set| {
+            set.iter()
+                .all(|(name, text)| is_name(name) && text.is_string())
+        })
     };
     let is_valid = |alert: &Value| {
         has_only(alert, &["labels", "annotations", "startsAt", "endsAt"])
             && is_set(&alert["labels"])
             && is_set(&alert["annotations"])
-            && [&alert["startsAt"], &alert["endsAt"]].into_iter().all(|time| time.is_null() || is_time(time))
+            && [&alert["startsAt"], &alert["endsAt"]]
+                .into_iter()
+                .all(|time| time.is_null() || is_time(time))
     };
-    if body.as_array().is_some_and(|alerts| alerts.iter().all(is_valid)) {
+    if body
+        .as_array()
+        .is_some_and(|alerts| alerts.iter().all(is_valid))
+    {
         return Reply::status(200);
     }
     answer(
@@ -188,9 +273,13 @@ impl Mock {
             if let Reply::Plain(200..300, headers, text) = &reply {
                 let text: Value = serde_json::from_slice(text).unwrap_or_default();
                 if headers.is_empty()
-                    && [&text["code"], &text["errcode"]].iter().all(|code| code.is_null() || **code == 0)
+                    && [&text["code"], &text["errcode"]]
+                        .iter()
+                        .all(|code| code.is_null() || **code == 0)
                 {
-                    kept.lock().expect("no panic").push((monotonic(), body(seen)));
+                    kept.lock()
+                        .expect("no panic")
+                        .push((monotonic(), body(seen)));
                 }
             }
             reply

@@ -32,11 +32,18 @@ fn five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues(on: S
     let here = &scene.here;
     scene.take(of_phase(&table, Phase::Eventful).flat_map(|one| one.steps));
     let (_runner, api) = runner_with_api(here, &NO_ALERTS);
-    let other =
-        |name, lease| scene.elsewhere.runner(&[&NO_ALERTS[..], &["--name", name, "--lease", lease]].concat());
+    let other = |name, lease| {
+        scene
+            .elsewhere
+            .runner(&[&NO_ALERTS[..], &["--name", name, "--lease", lease]].concat())
+    };
     other("leaves", "1h").stop();
     let mut crashes = other("crashes", "5s");
-    eventually("its heartbeat", LONG, || here.ok(&["runner", "list"]).contains("crashes").then_some(()));
+    eventually("its heartbeat", LONG, || {
+        here.ok(&["runner", "list"])
+            .contains("crashes")
+            .then_some(())
+    });
     crashes.kill();
     let application = api.with_token(here, "shop", &["--role", "enqueue"]);
     here.ok(&["token", "revoke", "shop"]);
@@ -46,12 +53,21 @@ fn five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues(on: S
         let posts = threads.spawn(move || {
             let mut refused = 0;
             while ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
-                refused +=
-                    u64::from(application.post("/v1/jobs", r#"{"kind":"poll","delay":"1h"}"#).status == 401);
+                refused += u64::from(
+                    application
+                        .post("/v1/jobs", r#"{"kind":"poll","delay":"1h"}"#)
+                        .status
+                        == 401,
+                );
             }
             refused
         });
-        all_show(here, &api, &webhook, &wanted(of_phase(&table, Phase::Eventful)));
+        all_show(
+            here,
+            &api,
+            &webhook,
+            &wanted(of_phase(&table, Phase::Eventful)),
+        );
         drop(goes_on);
         posts.join().unwrap()
     });
@@ -63,7 +79,13 @@ fn five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues(on: S
 
     let ack = format!("/v1/events/{}/ack", event["id"].as_str().unwrap());
     let tenant = api.with_token(here, "tenant", &["--role", "admin", "--kinds", "poll"]);
-    assert_eq!([tenant.get("/v1/events").status, tenant.post(&ack, "").status], [403; 2]);
+    assert_eq!(
+        [
+            tenant.get("/v1/events").status,
+            tenant.post(&ack, "").status
+        ],
+        [403; 2]
+    );
     let admin = api.with_token(here, "ops", &["--role", "admin"]);
     assert_eq!(admin.post(&ack, "").json()["acknowledged_by"], "token ops");
     here.ok(&["cron", "pause", "poll"]);
@@ -78,7 +100,9 @@ fn lost_data_is_a_problem_until_it_is_acknowledged() {
     let here = Hourhand::patient(&redis.url(), &["echo"]);
     let (mut runner, api) = runner_with_api(&here, &NO_ALERTS);
     let mut second = here.runner(&NO_ALERTS);
-    eventually("heartbeats", LONG, || answer(&here, "stats")["runners"].get(1).cloned());
+    eventually("heartbeats", LONG, || {
+        answer(&here, "stats")["runners"].get(1).cloned()
+    });
     let (_watch, webhook) = watch(&here);
     let empty = |redis: &mut RedisServer| {
         redis.kill();
@@ -91,7 +115,11 @@ fn lost_data_is_a_problem_until_it_is_acknowledged() {
     assert!(!here.ok(&["doctor"]).contains("nothing is wrong"));
     here.ok(&["enqueue", "echo", "--delay", "1h"]);
     assert_eq!(here.run(&["events", "ack", "typo"]).status.code(), Some(3));
-    here.ok(&["events", "ack", latest(&here, "data_lost")["id"].as_str().unwrap()]);
+    here.ok(&[
+        "events",
+        "ack",
+        latest(&here, "data_lost")["id"].as_str().unwrap(),
+    ]);
     all_show(&here, &api, &webhook, &[]);
 
     // A reboot: no runner sees it happen.
@@ -109,7 +137,9 @@ fn alerts_outlast_unreadable_events(redis: &RedisServer, here: &Hourhand, webhoo
     assert_eq!(answer(here, "stats")["problems"][0]["name"], "events");
     // Another alert comes and goes, which takes longer than the end of the first would.
     let has = |alert: &str, status: &str| {
-        messages(webhook).iter().any(|it| it["alert"] == alert && it["status"] == status)
+        messages(webhook)
+            .iter()
+            .any(|it| it["alert"] == alert && it["status"] == status)
     };
     here.ok(&["enqueue", "typo", "--id", "late"]);
     eventually("an alert", LONG, || has("overdue", "firing").then_some(()));
@@ -131,8 +161,14 @@ fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
         here.ok(&["deploy", "handlers"]);
     };
     let dead_letters = || {
-        let problems = answer(&here, "stats")["problems"].as_array().unwrap().clone();
-        problems.into_iter().find(|problem| problem["cause"] == "dead_letters").unwrap()
+        let problems = answer(&here, "stats")["problems"]
+            .as_array()
+            .unwrap()
+            .clone();
+        problems
+            .into_iter()
+            .find(|problem| problem["cause"] == "dead_letters")
+            .unwrap()
     };
     deploy("report", "select 1;");
     let runner = here.spawned(here.command(&["run"]), |_| ());
@@ -140,12 +176,21 @@ fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
     deploy("report", "select json('{');");
     here.ok(&["enqueue", "report", "--id", "bad", "--max-attempts", "1"]);
     here.job_in("bad", "dead", LONG);
-    let since_release =
-        || eventually("release 2 is named", LONG, || Some(dead_letters()).filter(|it| it["release"] == 2));
+    let since_release = || {
+        eventually("release 2 is named", LONG, || {
+            Some(dead_letters()).filter(|it| it["release"] == 2)
+        })
+    };
     let problem = since_release();
-    assert_eq!(problem["summary"], "report: 1 new dead letter, since release 2");
+    assert_eq!(
+        problem["summary"],
+        "report: 1 new dead letter, since release 2"
+    );
     assert!(
-        problem["next_step"].as_str().unwrap().ends_with("`hourhand deploy rollback --from 2` undoes it")
+        problem["next_step"]
+            .as_str()
+            .unwrap()
+            .ends_with("`hourhand deploy rollback --from 2` undoes it")
     );
 
     deploy("other", "select 2;");

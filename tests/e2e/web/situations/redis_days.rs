@@ -29,7 +29,9 @@ fn play(situation: &Situation) {
     let dashboard = here.dashboard();
     let api = api_of(&dashboard, &here);
     for step in situation.steps {
-        let Step::Redis(change) = step else { panic!("{}: expected a change of Redis", situation.name) };
+        let Step::Redis(change) = step else {
+            panic!("{}: expected a change of Redis", situation.name)
+        };
         change(&mut redis, &here);
     }
     let (_watch, webhook) = watch(&here);
@@ -42,8 +44,15 @@ fn play(situation: &Situation) {
 pub fn use_memory(redis: &RedisServer, here: &Hourhand, percent: u64) {
     // Beside this value, the buffers of clients hardly count.
     redis.ask(&["SETRANGE", "ballast", "60000000", "x"]);
-    let used = answer(here, "doctor")["server"]["used_memory_bytes"].as_u64().expect("a size");
-    redis.ask(&["CONFIG", "SET", "maxmemory", &(used * 100 / percent).to_string()]);
+    let used = answer(here, "doctor")["server"]["used_memory_bytes"]
+        .as_u64()
+        .expect("a size");
+    redis.ask(&[
+        "CONFIG",
+        "SET",
+        "maxmemory",
+        &(used * 100 / percent).to_string(),
+    ]);
 }
 
 /// As its own replica, the server keeps its data.

@@ -34,7 +34,11 @@ impl Scene {
     pub fn new(on: StoreKind) -> Self {
         let application = Web::start(|seen| {
             let job: Value = serde_json::from_slice(&seen.body).expect("a job");
-            job["payload"].as_u64().map_or(Reply::Stall(Vec::new()), |status| Reply::status(status as u16))
+            job["payload"]
+                .as_u64()
+                .map_or(Reply::Stall(Vec::new()), |status| {
+                    Reply::status(status as u16)
+                })
         });
         let store = on.start_with_room();
         store.make();
@@ -42,9 +46,16 @@ impl Scene {
         for name in ["shop.db", "blog.db"] {
             let database = Connection::open(here.dir.path().join(name)).expect("a database");
             let schema = hourhand_sql::outbox::schema(Dialect::Sqlite);
-            database.execute_batch(&format!("pragma journal_mode = wal; {schema}")).expect("a table");
+            database
+                .execute_batch(&format!("pragma journal_mode = wal; {schema}"))
+                .expect("a table");
         }
-        Self { here, elsewhere, application, store }
+        Self {
+            here,
+            elsewhere,
+            application,
+            store,
+        }
     }
 
     /// Takes the steps. All their jobs are enqueued at the end, in one call.
@@ -88,26 +99,43 @@ impl Scene {
 
     fn handler(&self, on: &Hourhand, kind: &str, more: &str) {
         let url = self.application.url("/jobs");
-        let manifest =
-            format!("timeout = '1h'\n{more}\n[webhook]\nurl = '{url}'\nsecret = 'app'\nparallel = 128\n");
+        let manifest = format!(
+            "timeout = '1h'\n{more}\n[webhook]\nurl = '{url}'\nsecret = 'app'\nparallel = 128\n"
+        );
         deploy(on, &format!("{kind}.toml"), &manifest);
     }
 
     /// The job dies in an embedded store whose clock is an hour behind. A copy brings it here.
     fn old_dead_letter(&self, kind: &str) {
-        let Some(clock) = FakeClock::new() else { return };
+        let Some(clock) = FakeClock::new() else {
+            return;
+        };
         clock.set(-3_600);
         let store = StoreKind::Sqlite.start();
         let earlier = machine(&store, "");
         self.handler(&earlier, kind, "");
         let mut enqueue = earlier.command(&["enqueue", kind, "422", "--id", "old"]);
-        assert!(enqueue.envs(clock.variables()).output().expect("run the binary").status.success());
+        assert!(
+            enqueue
+                .envs(clock.variables())
+                .output()
+                .expect("run the binary")
+                .status
+                .success()
+        );
         let mut runner = earlier.runner_made(&[], |command| {
             command.envs(clock.variables());
         });
         earlier.job_in("old", "dead", LONG);
         runner.stop();
-        earlier.ok(&["store", "copy", "--from", &store.url(), "--to", &self.store.url()]);
+        earlier.ok(&[
+            "store",
+            "copy",
+            "--from",
+            &store.url(),
+            "--to",
+            &self.store.url(),
+        ]);
         assert_eq!(self.here.job("old")["state"], "dead");
     }
 }
@@ -116,7 +144,10 @@ fn machine(store: &Backing, settings: &str) -> Hourhand {
     let machine = Hourhand::patient(&store.url(), &[]);
     let secret = machine.dir.path().join("secret");
     fs::write(&secret, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").expect("a file");
-    let settings = format!("secrets.app = {{ file = '{}' }}\n{settings}", secret.display());
+    let settings = format!(
+        "secrets.app = {{ file = '{}' }}\n{settings}",
+        secret.display()
+    );
     fs::write(machine.dir.path().join("hourhand.toml"), settings).expect("a file");
     machine
 }
@@ -126,6 +157,8 @@ fn deploy(on: &Hourhand, name: &str, text: &str) {
     let staged = on.dir.path().join("staged");
     fs::write(&staged, text).expect("a file");
     let earlier = UNIX_EPOCH + Duration::from_millis(wall_ms() - 60_000);
-    File::open(&staged).and_then(|file| file.set_modified(earlier)).expect("a time");
+    File::open(&staged)
+        .and_then(|file| file.set_modified(earlier))
+        .expect("a time");
     fs::rename(staged, on.handlers().join(name)).expect("move it");
 }

@@ -1,8 +1,12 @@
 //! The situations: how each comes about, and what all five views must show for it.
 
 use Alert::{Calm, Silent, Urgent};
-use Phase::{Ailing, Busy, Emptied, Eventful, Frozen, Idle, Killed, Released, Stranded, Unattended, Uneven};
-use Step::{Command, Elsewhere, File, Handler, Jobs, Module, OldDeadLetter, Redis, Running, Sql, Waves};
+use Phase::{
+    Ailing, Busy, Emptied, Eventful, Frozen, Idle, Killed, Released, Stranded, Unattended, Uneven,
+};
+use Step::{
+    Command, Elsewhere, File, Handler, Jobs, Module, OldDeadLetter, Redis, Running, Sql, Waves,
+};
 
 use super::outages::outages;
 use super::redis_days::{restore_backup, use_memory};
@@ -103,7 +107,14 @@ pub struct Situation {
 pub fn problem(what: &'static str, size: u64, alert: Alert) -> Wanted {
     let mut words = what.split(' ');
     let mut word = || words.next().unwrap_or_default();
-    Wanted { state: word(), cause: word(), about: word(), sizes: vec![size], alert, words: "" }
+    Wanted {
+        state: word(),
+        cause: word(),
+        about: word(),
+        sizes: vec![size],
+        alert,
+        words: "",
+    }
 }
 
 pub fn row<const N: usize>(
@@ -112,12 +123,23 @@ pub fn row<const N: usize>(
     steps: &'static [Step],
     problems: [Wanted; N],
 ) -> Situation {
-    Situation { name, phase, steps, problems: problems.to_vec(), mend: &[], problems_after: problems.into() }
+    Situation {
+        name,
+        phase,
+        steps,
+        problems: problems.to_vec(),
+        mend: &[],
+        problems_after: problems.into(),
+    }
 }
 
 impl Situation {
     pub fn mended_by<const N: usize>(self, mend: &'static [Step], left: [Wanted; N]) -> Self {
-        Self { mend, problems_after: left.into(), ..self }
+        Self {
+            mend,
+            problems_after: left.into(),
+            ..self
+        }
     }
 }
 

@@ -16,11 +16,15 @@ fn five_views_agree_on_runners_that_fare_differently(on: StoreKind) {
     let settings = |words: &'static str| Vec::from_iter(words.split(' ').chain(NO_ALERTS));
     let (_r1, api) = runner_with_api(&scene.here, &settings("--name r1 --queues east"));
     let _r2 = scene.elsewhere.runner(&settings("--name r2 --queues west"));
-    let _r3 = scene.elsewhere.runner(&settings("--name r3 --queues close,thank --concurrency 1"));
+    let _r3 = scene
+        .elsewhere
+        .runner(&settings("--name r3 --queues close,thank --concurrency 1"));
     scene.take(of_phase(&table, Phase::Uneven).flat_map(|one| one.steps));
     let problems = wanted(of_phase(&table, Phase::Uneven));
     // While handlers load, jobs are late for another cause.
-    shows("/metrics", &problems, || of_metrics(&api.get("/metrics").text));
+    shows("/metrics", &problems, || {
+        of_metrics(&api.get("/metrics").text)
+    });
     let (_watch, webhook) = watch(&scene.here);
     all_show(&scene.here, &api, &webhook, &problems);
 }

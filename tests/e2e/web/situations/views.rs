@@ -32,13 +32,20 @@ impl Shown {
     fn is(&self, wanted: &Wanted) -> bool {
         (&*self.state, &*self.cause) == (wanted.state, wanted.cause)
             && match &self.facts {
-                Facts::Fields { about, size, advice } => {
+                Facts::Fields {
+                    about,
+                    size,
+                    advice,
+                } => {
                     about == wanted.about
                         && wanted.sizes.contains(size)
-                        && advice.as_ref().is_none_or(|advice| advice.contains(wanted.words))
+                        && advice
+                            .as_ref()
+                            .is_none_or(|advice| advice.contains(wanted.words))
                 }
                 Facts::Text(text) => {
-                    let is_size = |word: &str| word.parse().is_ok_and(|size| wanted.sizes.contains(&size));
+                    let is_size =
+                        |word: &str| word.parse().is_ok_and(|size| wanted.sizes.contains(&size));
                     // The summary of a broken thing has no number: its size counts runners, which its detail names.
                     let has_size =
                         wanted.state == "broken" || wanted.sizes == [1] || words(text).any(is_size);
@@ -57,8 +64,13 @@ fn names(text: &str, about: &str) -> bool {
 }
 
 /// The problems of these situations, each with the name of its situation.
-pub fn wanted<'a>(situations: impl IntoIterator<Item = &'a Situation>) -> Vec<(&'static str, &'a Wanted)> {
-    situations.into_iter().flat_map(|one| one.problems.iter().map(|problem| (one.name, problem))).collect()
+pub fn wanted<'a>(
+    situations: impl IntoIterator<Item = &'a Situation>,
+) -> Vec<(&'static str, &'a Wanted)> {
+    situations
+        .into_iter()
+        .flat_map(|one| one.problems.iter().map(|problem| (one.name, problem)))
+        .collect()
 }
 
 /// Waits until a view shows these problems, and no other.
@@ -93,11 +105,32 @@ pub fn of_json(answer: &Value) -> Vec<Shown> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let shown = |problem: &Value| {
         assert!(!text(&problem["summary"]).is_empty(), "{problem}");
-        assert!(problem["state"] == "waiting" || !text(&problem["next_step"]).is_empty(), "{problem}");
-        let about = text(&problem[if problem["queue"].is_null() { "name" } else { "queue" }]);
-        let advice = Some(format!("{}\n{}", text(&problem["detail"]), text(&problem["next_step"])));
-        let facts = Facts::Fields { about, size: problem["size"].as_u64().expect("a size"), advice };
-        Shown { state: text(&problem["state"]), cause: text(&problem["cause"]), facts }
+        assert!(
+            problem["state"] == "waiting" || !text(&problem["next_step"]).is_empty(),
+            "{problem}"
+        );
+        let about = text(
+            &problem[if problem["queue"].is_null() {
+                "name"
+            } else {
+                "queue"
+            }],
+        );
+        let advice = Some(format!(
+            "{}\n{}",
+            text(&problem["detail"]),
+            text(&problem["next_step"])
+        ));
+        let facts = Facts::Fields {
+            about,
+            size: problem["size"].as_u64().expect("a size"),
+            advice,
+        };
+        Shown {
+            state: text(&problem["state"]),
+            cause: text(&problem["cause"]),
+            facts,
+        }
     };
     answer["problems"]
         .as_array()
@@ -109,17 +142,26 @@ pub fn of_json(answer: &Value) -> Vec<Shown> {
 
 /// The value of the first attribute or label with this name.
 fn quoted(text: &str, name: &str) -> String {
-    let rest = text.split_once(&format!("{name}=\"")).unwrap_or_else(|| panic!("no {name} in {text}")).1;
+    let rest = text
+        .split_once(&format!("{name}=\""))
+        .unwrap_or_else(|| panic!("no {name} in {text}"))
+        .1;
     rest.split('"').next().unwrap_or_default().to_owned()
 }
 
 /// The overview, or an event of its stream.
 pub fn of_html(html: &str) -> Vec<Shown> {
     let shown = |(at, _)| {
-        let item =
-            html[at..].split("</li>").next().and_then(|rest| rest.split("</p>").next()).unwrap_or_default();
-        let text =
-            item.split('<').filter_map(|part| Some(part.split_once('>')?.1)).collect::<Vec<_>>().join(" ");
+        let item = html[at..]
+            .split("</li>")
+            .next()
+            .and_then(|rest| rest.split("</p>").next())
+            .unwrap_or_default();
+        let text = item
+            .split('<')
+            .filter_map(|part| Some(part.split_once('>')?.1))
+            .collect::<Vec<_>>()
+            .join(" ");
         Shown {
             state: quoted(item, "data-state"),
             cause: quoted(item, "data-cause"),
@@ -127,7 +169,9 @@ pub fn of_html(html: &str) -> Vec<Shown> {
         }
     };
     let shown: Vec<Shown> = html.match_indices("data-state=").map(shown).collect();
-    let is_well = shown.iter().all(|one| one.state == "waiting" && one.cause != "expired");
+    let is_well = shown
+        .iter()
+        .all(|one| one.state == "waiting" && one.cause != "expired");
     assert_eq!(html.contains("All on time"), is_well, "{html}");
     shown
 }
@@ -135,7 +179,10 @@ pub fn of_html(html: &str) -> Vec<Shown> {
 /// The series of a metric, each with its labels.
 pub fn series<'a>(page: &'a str, metric: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
     page.lines().filter_map(move |line| {
-        let (labels, value) = line.strip_prefix(metric)?.strip_prefix('{')?.rsplit_once("} ")?;
+        let (labels, value) = line
+            .strip_prefix(metric)?
+            .strip_prefix('{')?
+            .rsplit_once("} ")?;
         Some((labels, value.parse().expect("a number")))
     })
 }
@@ -149,14 +196,22 @@ pub fn of_metrics(page: &str) -> Vec<Shown> {
             size: size as u64,
             advice: None,
         };
-        Shown { state: quoted(labels, "state"), cause: quoted(labels, "cause"), facts }
+        Shown {
+            state: quoted(labels, "state"),
+            cause: quoted(labels, "cause"),
+            facts,
+        }
     };
     let shown: Vec<Shown> = series(page, "hourhand_problem_size").map(shown).collect();
     let counts: Vec<_> = series(page, "hourhand_problems").collect();
     assert_eq!(counts.len(), 6, "{page}");
     for (labels, count) in counts {
         let state = quoted(labels, "state");
-        assert_eq!(shown.iter().filter(|one| one.state == state).count(), count as usize, "{page}");
+        assert_eq!(
+            shown.iter().filter(|one| one.state == state).count(),
+            count as usize,
+            "{page}"
+        );
     }
     shown
 }
@@ -177,23 +232,39 @@ fn is_alert(message: &Value, wanted: &Wanted) -> bool {
 }
 
 pub fn messages(webhook: &Web) -> Vec<Value> {
-    webhook.seen().iter().map(|call| serde_json::from_slice(&call.body).expect("JSON")).collect()
+    webhook
+        .seen()
+        .iter()
+        .map(|call| serde_json::from_slice(&call.body).expect("JSON"))
+        .collect()
 }
 
 /// Waits until the open alerts are those of these problems.
 #[track_caller]
 pub fn alerts_are_open(webhook: &Web, wanted: &[(&str, &Wanted)]) {
     settles("alerts", || {
-        let mut open: BTreeMap<String, Value> =
-            messages(webhook).into_iter().map(|message| (message["key"].to_string(), message)).collect();
+        let mut open: BTreeMap<String, Value> = messages(webhook)
+            .into_iter()
+            .map(|message| (message["key"].to_string(), message))
+            .collect();
         open.retain(|_, message| message["status"] != "resolved");
         let mut wrong = Vec::new();
-        for (name, wanted) in wanted.iter().filter(|(_, wanted)| wanted.alert != Alert::Silent) {
-            if open.extract_if(.., |_, message| is_alert(message, wanted)).next().is_none() {
+        for (name, wanted) in wanted
+            .iter()
+            .filter(|(_, wanted)| wanted.alert != Alert::Silent)
+        {
+            if open
+                .extract_if(.., |_, message| is_alert(message, wanted))
+                .next()
+                .is_none()
+            {
                 wrong.push(format!("{name}: lacks {wanted:?}"));
             }
         }
-        wrong.extend(open.values().map(|message| format!("in no situation: {message}")));
+        wrong.extend(
+            open.values()
+                .map(|message| format!("in no situation: {message}")),
+        );
         wrong
     });
 }
@@ -201,11 +272,17 @@ pub fn alerts_are_open(webhook: &Web, wanted: &[(&str, &Wanted)]) {
 /// Fails if any alert has ever fired, except for these problems, and for stalls of the queues in `moving`.
 #[track_caller]
 pub fn no_other_alert_came(webhook: &Web, wanted: &[(&str, &Wanted)], moving: &[&str]) {
-    for message in messages(webhook).iter().filter(|message| message["status"] != "resolved") {
+    for message in messages(webhook)
+        .iter()
+        .filter(|message| message["status"] != "resolved")
+    {
         let is_moving = |field: &str| moving.iter().any(|name| message[field] == *name);
         // If a wave of failures is late, only the retries of the last wave are left to report.
         let is_stall = message["alert"] == "overdue" && is_moving("queue")
             || message["cause"] == "retrying" && is_moving("kind");
-        assert!(is_stall || wanted.iter().any(|(_, wanted)| is_alert(message, wanted)), "{message}");
+        assert!(
+            is_stall || wanted.iter().any(|(_, wanted)| is_alert(message, wanted)),
+            "{message}"
+        );
     }
 }

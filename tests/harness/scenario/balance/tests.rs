@@ -17,19 +17,38 @@ impl Scene {
     fn new(answer: Answer) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let ledger = Ledger::new(dir.path().join("ledger"));
-        let mut order =
-            Order::draw(&mut Dice::new(1), "a".to_owned(), Mix { varied: false, ..Mix::default() });
-        (order.delay_ms, order.asked_us, order.answered_us, order.answer) =
-            (100, 1_000_000, 1_010_000, answer);
+        let mut order = Order::draw(
+            &mut Dice::new(1),
+            "a".to_owned(),
+            Mix {
+                varied: false,
+                ..Mix::default()
+            },
+        );
+        (
+            order.delay_ms,
+            order.asked_us,
+            order.answered_us,
+            order.answer,
+        ) = (100, 1_000_000, 1_010_000, answer);
         ledger.enter([order]);
         let result = json!({"key": "a", "nonce": "n1"}).to_string();
         let payload = json!({"key": "a"}).to_string();
-        let records = vec![json!({"id": "i", "state": "completed", "payload": payload, "result": result})];
-        Self { dir, ledger, records }
+        let records =
+            vec![json!({"id": "i", "state": "completed", "payload": payload, "result": result})];
+        Self {
+            dir,
+            ledger,
+            records,
+        }
     }
 
     fn ran(&self, attempt: u32, start_us: u64, nonce: &str, end: &str) {
-        let path = self.dir.path().join("ledger").join(format!("a~{attempt}~0.1~{start_us}~{nonce}~i"));
+        let path = self
+            .dir
+            .path()
+            .join("ledger")
+            .join(format!("a~{attempt}~0.1~{start_us}~{nonce}~i"));
         std::fs::write(path, end).expect("written");
     }
 
@@ -45,32 +64,62 @@ impl Scene {
     /// The job has a child, with a run for each of these ids and starts. The store has those that are `stored`.
     fn with_children(ends: u32, children: &[(&str, u64, bool)]) -> Self {
         let mut scene = Self::new(Answer::Taken);
-        let order = Order { child: true, ..scene.ledger.orders().remove(0) };
+        let order = Order {
+            child: true,
+            ..scene.ledger.orders().remove(0)
+        };
         std::fs::remove_dir(scene.ledger.dir()).expect("removed");
         scene.ledger = Ledger::new(scene.dir.path().join("ledger"));
         scene.ledger.enter([order]);
         for n in 0..ends {
             let start_us = 1_100_000 + u64::from(ends - 1 - n) * 50_000_000;
-            scene.ran(1, start_us, &format!("n{}", n + 1), &format!("done {}", start_us + 1));
+            scene.ran(
+                1,
+                start_us,
+                &format!("n{}", n + 1),
+                &format!("done {}", start_us + 1),
+            );
         }
         for (id, start_us, stored) in children {
-            let path = scene.ledger.dir().join(format!("a+~1~0.1~{start_us}~{id}~{id}"));
+            let path = scene
+                .ledger
+                .dir()
+                .join(format!("a+~1~0.1~{start_us}~{id}~{id}"));
             std::fs::write(path, format!("done {}", start_us + 1)).expect("written");
-            let (payload, result) = (json!({"key": "a+"}).to_string(), json!({"nonce": id}).to_string());
-            let record = json!({"id": id, "state": "completed", "payload": payload, "result": result});
+            let (payload, result) = (
+                json!({"key": "a+"}).to_string(),
+                json!({"nonce": id}).to_string(),
+            );
+            let record =
+                json!({"id": id, "state": "completed", "payload": payload, "result": result});
             scene.records.extend(stored.then_some(record));
         }
         scene
     }
 
     /// So many more jobs ran on a runner in this span. The store has their results, or has given them up with their runners.
-    fn others_ran(&mut self, count: usize, runner: &str, (start_us, end_us): (u64, u64), stored: bool) {
+    fn others_ran(
+        &mut self,
+        count: usize,
+        runner: &str,
+        (start_us, end_us): (u64, u64),
+        stored: bool,
+    ) {
         for _ in 0..count {
             let key = format!("b{}", self.records.len());
-            self.ledger.enter([Order { key: key.clone(), ..self.ledger.orders().remove(0) }]);
-            let path = self.ledger.dir().join(format!("{key}~1~{runner}~{start_us}~{key}~{key}"));
+            self.ledger.enter([Order {
+                key: key.clone(),
+                ..self.ledger.orders().remove(0)
+            }]);
+            let path = self
+                .ledger
+                .dir()
+                .join(format!("{key}~1~{runner}~{start_us}~{key}~{key}"));
             std::fs::write(path, format!("done {end_us}")).expect("written");
-            let (payload, result) = (json!({"key": key}).to_string(), json!({"nonce": key}).to_string());
+            let (payload, result) = (
+                json!({"key": key}).to_string(),
+                json!({"nonce": key}).to_string(),
+            );
             self.records.push(match stored {
                 true => json!({"id": key, "payload": payload, "state": "completed", "result": result}),
                 false => {
@@ -87,7 +136,10 @@ impl Scene {
     #[track_caller]
     fn fails_with(&self, part: &str) {
         let (_, complaints) = compare(&self.ledger, &self.records, OVERTAKEN_MAX);
-        assert!(complaints.iter().any(|text| text.contains(part)), "{complaints:?}");
+        assert!(
+            complaints.iter().any(|text| text.contains(part)),
+            "{complaints:?}"
+        );
     }
 }
 
@@ -102,7 +154,9 @@ fn a_job_that_ran_once_balances_and_one_that_is_missing_does_not() {
     scene.fails_with("a was taken and is not there");
     scene.ledger.cut(1_010_000, 1_020_000);
     assert_eq!(balance(&scene.ledger, &scene.records).forgotten, 1);
-    scene.records.extend([record.clone(), record].into_iter().flatten());
+    scene
+        .records
+        .extend([record.clone(), record].into_iter().flatten());
     scene.fails_with("a is there twice");
 }
 
@@ -207,21 +261,42 @@ fn an_early_run_one_that_never_ended_and_one_that_was_refused_are_found() {
 #[test]
 fn a_stepped_clock_is_the_one_that_counts() {
     let scene = Scene::new(Answer::Taken);
-    let order = Order { delay_ms: 1_000, ..scene.ledger.orders().remove(0) };
+    let order = Order {
+        delay_ms: 1_000,
+        ..scene.ledger.orders().remove(0)
+    };
     // It is due at 2 s.
     let is_early = |(from_us, to_us), offset_us, start_us| {
         let mut books = Books {
-            steps: vec![Step { from_us, to_us, offset_us }],
+            steps: vec![Step {
+                from_us,
+                to_us,
+                offset_us,
+            }],
             ..Books::open(&scene.ledger, &[], &[], 0)
         };
         let [key, runner, nonce, id] = Default::default();
-        books.never_early(&order, &[Run { key, attempt: 1, runner, nonce, id, start_us, end: None }]);
+        books.never_early(
+            &order,
+            &[Run {
+                key,
+                attempt: 1,
+                runner,
+                nonce,
+                id,
+                start_us,
+                end: None,
+            }],
+        );
         !books.complaints.is_empty()
     };
     let soon = (1_100_000, 1_101_000);
     assert!(is_early(soon, -5_000_000, 6_900_000), "set back: it waits");
     assert!(!is_early(soon, -5_000_000, 7_000_000));
-    assert!(!is_early(soon, 3_600_000_000, 1_100_000), "set forward: it is due at once");
+    assert!(
+        !is_early(soon, 3_600_000_000, 1_100_000),
+        "set forward: it is due at once"
+    );
     assert!(is_early(soon, 3_600_000_000, 1_099_000));
     assert!(
         !is_early((1_100_000, 2_000_000), -5_000_000, 4_000_000),

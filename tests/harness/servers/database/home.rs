@@ -28,11 +28,18 @@ fn owner() -> Option<u32> {
 
 /// Finds a program in `PATH`, or else where Debian keeps it.
 pub(super) fn program(name: &str) -> PathBuf {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let newest =
-        versions.map(|entry| entry.path().join("bin")).filter(|bin| bin.join("postgres").is_file()).max();
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let newest = versions
+        .map(|entry| entry.path().join("bin"))
+        .filter(|bin| bin.join("postgres").is_file())
+        .max();
     let path = env::var_os("PATH").unwrap_or_default();
-    let dirs = env::split_paths(&path).chain(newest).chain(["/usr/sbin".into()]);
+    let dirs = env::split_paths(&path)
+        .chain(newest)
+        .chain(["/usr/sbin".into()]);
     let found = dirs.map(|dir| dir.join(name)).find(|file| file.is_file());
     found.unwrap_or_else(|| panic!("{name} is not installed: run `make setup`"))
 }
@@ -41,10 +48,20 @@ pub(super) fn program(name: &str) -> PathBuf {
 #[track_caller]
 pub(super) fn output_of(mut command: Command, input: &str) -> String {
     let mut file = tempfile::tempfile().expect("a file for the input");
-    writeln!(file, "{input}").and_then(|()| file.rewind()).expect("write the input");
-    let output = command.stdin(file).output().expect("the program is installed");
-    let [printed, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert!(output.status.success(), "{:?}: {input:.2000}\n{printed}{errors}", command.get_program());
+    writeln!(file, "{input}")
+        .and_then(|()| file.rewind())
+        .expect("write the input");
+    let output = command
+        .stdin(file)
+        .output()
+        .expect("the program is installed");
+    let [printed, errors] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(
+        output.status.success(),
+        "{:?}: {input:.2000}\n{printed}{errors}",
+        command.get_program()
+    );
     printed.strip_suffix('\n').unwrap_or(&printed).to_owned()
 }
 
@@ -54,7 +71,9 @@ pub(super) struct Home(TempDir);
 impl Home {
     pub(super) fn new() -> Self {
         // Not in TMPDIR: that may be closed to `nobody`, or too long for the path of a socket.
-        let dir = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir_in("/tmp");
+        let dir = tempfile::Builder::new()
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in("/tmp");
         let dir = dir.expect("a directory for the database");
         chown(dir.path(), owner(), owner()).expect("hand the directory over");
         Self(dir)
@@ -75,7 +94,10 @@ impl Home {
     /// A program that runs here, as the user of the servers.
     pub(super) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
-        command.current_dir(self.0.path()).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        command
+            .current_dir(self.0.path())
+            .env_clear()
+            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         if let Some(owner) = owner() {
             command.uid(owner).gid(owner);
         }
@@ -85,7 +107,12 @@ impl Home {
     /// Provides the directory `data`. Only the first test makes it, for this build of the server and this recipe: later ones copy that.
     pub(super) fn fill(&self, server: &Path, recipe: &str, make: impl FnOnce()) {
         let mut hasher = DefaultHasher::new();
-        (server, fs::metadata(server).and_then(|file| file.modified()).ok(), recipe).hash(&mut hasher);
+        (
+            server,
+            fs::metadata(server).and_then(|file| file.modified()).ok(),
+            recipe,
+        )
+            .hash(&mut hasher);
         let templates = Path::new(env!("CARGO_TARGET_TMPDIR")).join("databases");
         fs::create_dir_all(&templates).expect("a directory for templates");
         let template = templates.join(format!("{:016x}", hasher.finish()));
@@ -103,14 +130,27 @@ impl Home {
     }
 
     /// Starts a server, and waits until its log says `ready`. The signal `end` ends it. An error is its log.
-    pub(super) fn serve(&self, mut command: Command, ready: &str, end: i32) -> Result<Process, String> {
-        let name = Path::new(command.get_program()).file_name().expect("a program");
+    pub(super) fn serve(
+        &self,
+        mut command: Command,
+        ready: &str,
+        end: i32,
+    ) -> Result<Process, String> {
+        let name = Path::new(command.get_program())
+            .file_name()
+            .expect("a program");
         let log = self.0.path().join(name).with_extension("log");
         let _ = fs::remove_file(&log);
         let file = File::create(&log).expect("a log file");
-        command.stdin(Stdio::null()).stdout(file.try_clone().expect("a second handle")).stderr(file);
+        command
+            .stdin(Stdio::null())
+            .stdout(file.try_clone().expect("a second handle"))
+            .stderr(file);
         // SAFETY: prctl() is a plain system call, which is allowed between fork and exec.
-        #[allow(unsafe_code, reason = "the standard library doesn't tie a child to its parent")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library doesn't tie a child to its parent"
+        )]
         unsafe {
             command.pre_exec(move || {
                 libc::prctl(libc::PR_SET_PDEATHSIG, end as libc::c_ulong);
@@ -124,13 +164,26 @@ impl Home {
             let _ = spawned.send(command.spawn());
             let _ = dropped.recv();
         });
-        let child = child.recv().expect("the thread answers").expect("start the server");
-        let mut process = Process { child, parent: Some(parent), log };
-        let is_ready = poll(Duration::from_secs(120), || match process.child.try_wait() {
-            Ok(None) => process.log().contains(ready).then_some(true),
-            _ => Some(false),
+        let child = child
+            .recv()
+            .expect("the thread answers")
+            .expect("start the server");
+        let mut process = Process {
+            child,
+            parent: Some(parent),
+            log,
+        };
+        let is_ready = poll(Duration::from_secs(120), || {
+            match process.child.try_wait() {
+                Ok(None) => process.log().contains(ready).then_some(true),
+                _ => Some(false),
+            }
         });
-        if is_ready == Some(true) { Ok(process) } else { Err(process.log()) }
+        if is_ready == Some(true) {
+            Ok(process)
+        } else {
+            Err(process.log())
+        }
     }
 }
 

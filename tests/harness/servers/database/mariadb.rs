@@ -26,7 +26,9 @@ const SETTINGS: [&str; 14] = [
 
 fn command(home: &Home, name: &str) -> Command {
     let mut command = home.command(&program(name));
-    command.arg("--no-defaults").arg(format!("--datadir={}", home.path("data").display()));
+    command
+        .arg("--no-defaults")
+        .arg(format!("--datadir={}", home.path("data").display()));
     // A server that starts deletes the temporary tables that it finds, also those of other servers.
     command.env("TMPDIR", home.path("")).args(SETTINGS);
     command
@@ -54,13 +56,21 @@ pub(super) fn fill(home: &Home) {
 
 pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Process, String> {
     let mut command = command(home, "mariadbd");
-    command.args(["--bind-address=127.0.0.1", &format!("--port={port}"), &socket(home)]).args(settings);
+    command
+        .args([
+            "--bind-address=127.0.0.1",
+            &format!("--port={port}"),
+            &socket(home),
+        ])
+        .args(settings);
     home.serve(command, "ready for connections", libc::SIGKILL)
 }
 
 pub(super) fn client(home: &Home) -> Command {
     let mut client = Command::new(program("mariadb"));
-    client.env_clear().args(["--no-defaults", &socket(home), "--user=root", "--skip-ssl"]);
+    client
+        .env_clear()
+        .args(["--no-defaults", &socket(home), "--user=root", "--skip-ssl"]);
     client.args([
         "--default-character-set=utf8mb4",
         "--batch",
@@ -82,7 +92,12 @@ pub(super) fn dumper(home: &Home) -> Command {
         "--compact",
         "--routines",
     ]);
-    dumper.args(["--ignore-table=shop.hourhand_receipts", "--databases", "shop", "archive"]);
+    dumper.args([
+        "--ignore-table=shop.hourhand_receipts",
+        "--databases",
+        "shop",
+        "archive",
+    ]);
     dumper
 }
 

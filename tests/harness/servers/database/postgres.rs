@@ -21,7 +21,10 @@ const SETTINGS: [&str; 9] = [
 
 /// A program of the same version as the server. Debian's `psql` in `PATH` is a slow wrapper.
 fn beside_server(name: &str) -> PathBuf {
-    program("postgres").canonicalize().expect("a file").with_file_name(name)
+    program("postgres")
+        .canonicalize()
+        .expect("a file")
+        .with_file_name(name)
 }
 
 pub(super) fn fill(home: &Home) {
@@ -42,7 +45,14 @@ pub(super) fn fill(home: &Home) {
         output_of(init, "");
         let alone = |database: &str, statements: &str| {
             let mut command = home.command(&server);
-            command.args(["--single", "-D", "data", "--fsync=off", "--exit_on_error=on", database]);
+            command.args([
+                "--single",
+                "-D",
+                "data",
+                "--fsync=off",
+                "--exit_on_error=on",
+                database,
+            ]);
             output_of(command, statements);
         };
         alone("template1", "alter database postgres rename to shop");
@@ -61,7 +71,10 @@ pub(super) fn fill(home: &Home) {
 }
 
 pub(super) fn set_logins(home: &Home, rules: &str) {
-    home.write("data/pg_hba.conf", format!("local all postgres trust\n{rules}\n"));
+    home.write(
+        "data/pg_hba.conf",
+        format!("local all postgres trust\n{rules}\n"),
+    );
 }
 
 pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Process, String> {
@@ -75,7 +88,12 @@ pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Proce
     home.serve(command, "ready to accept connections", libc::SIGQUIT)
 }
 
-pub(super) fn start_pooler(home: &Home, port: u16, server: u16, lines: &[String]) -> Result<Process, String> {
+pub(super) fn start_pooler(
+    home: &Home,
+    port: u16,
+    server: u16,
+    lines: &[String],
+) -> Result<Process, String> {
     home.write("users.txt", format!("\"shop\" \"{PASSWORD}\"\n"));
     let settings = format!(
         "[databases]
@@ -99,7 +117,11 @@ server_login_retry = 1
 
 pub(super) fn client(home: &Home, port: u16) -> Command {
     let mut client = Command::new(beside_server("psql"));
-    client.env_clear().env("PGOPTIONS", "-c role=shop").env("PGCLIENTENCODING", "UTF8").env("PGTZ", "UTC");
+    client
+        .env_clear()
+        .env("PGOPTIONS", "-c role=shop")
+        .env("PGCLIENTENCODING", "UTF8")
+        .env("PGTZ", "UTC");
     client.args([
         "-XqAt",
         "-F",
@@ -113,13 +135,23 @@ pub(super) fn client(home: &Home, port: u16) -> Command {
         "-d",
         "shop",
     ]);
-    client.args(["-p", &port.to_string(), "-h"]).arg(home.path(""));
+    client
+        .args(["-p", &port.to_string(), "-h"])
+        .arg(home.path(""));
     client
 }
 
 pub(super) fn dumper(home: &Home, port: u16) -> Command {
     let mut dumper = Command::new(beside_server("pg_dump"));
-    dumper.env_clear().args(["-U", "postgres", "-T", "hourhand_receipts", "-p", &port.to_string(), "-h"]);
+    dumper.env_clear().args([
+        "-U",
+        "postgres",
+        "-T",
+        "hourhand_receipts",
+        "-p",
+        &port.to_string(),
+        "-h",
+    ]);
     dumper.arg(home.path("")).arg("shop");
     dumper
 }

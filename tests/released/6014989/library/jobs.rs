@@ -112,7 +112,13 @@ const _: &[usize] = &[
     HISTORY_FIRST,
     HISTORY_LAST,
 ];
-const _: &[u64] = &[DELAY_MS_MAX, DUE_MS_MAX, AGE_MS_MAX, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX];
+const _: &[u64] = &[
+    DELAY_MS_MAX,
+    DUE_MS_MAX,
+    AGE_MS_MAX,
+    TIMEOUT_MS_DEFAULT,
+    TIMEOUT_MS_MAX,
+];
 const _: &[u32] = &[MAX_ATTEMPTS_DEFAULT, MAX_ATTEMPTS_MAX, CRASHES_MAX];
 const _: &[&str] = &[META_EXPIRES, BLOCKED, META_ORDERING_KEY, META_LIMIT_KEY];
 const _: &[[Reason; 14]] = &[Reason::ALL];

@@ -75,11 +75,30 @@ const _: fn(Facts) -> Facts = |Facts(facts)| Facts(facts as Vec<(&'static str, V
 // These two had private fields, so programs match them with `..`.
 const _: fn(Line) -> String = |Line { name, .. }| name;
 const _: fn(ExportedJob) = |exported| {
-    let ExportedJob { record, place, job, attempt, max_attempts, crashes, due_ms, end, result, .. } =
-        exported;
+    let ExportedJob {
+        record,
+        place,
+        job,
+        attempt,
+        max_attempts,
+        crashes,
+        due_ms,
+        end,
+        result,
+        ..
+    } = exported;
     let _: ([u64; 3], [u32; 3]) = ([record, place, due_ms], [attempt, max_attempts, crashes]);
     let _: (Job, Option<JobEnd>, Bytes) = (job, end, result);
-    let ExportedJob { events, history, logs, progress, taken_back, has_id, holds_key, .. } = exported;
+    let ExportedJob {
+        events,
+        history,
+        logs,
+        progress,
+        taken_back,
+        has_id,
+        holds_key,
+        ..
+    } = exported;
     let _: (u32, Bytes, Vec<AttemptLog>, Option<ProgressSeen>) = (events, history, logs, progress);
     let _: [bool; 3] = [taken_back, has_id, holds_key];
 };

@@ -4,7 +4,11 @@
 //! **If it doesn't compile, change the library and not this directory.** A new field or variant breaks programs. Add a method or a new
 //! type instead.
 
-#![allow(clippy::type_complexity, clippy::let_unit_value, reason = "types are written out to check them")]
+#![allow(
+    clippy::type_complexity,
+    clippy::let_unit_value,
+    reason = "types are written out to check them"
+)]
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,28 +24,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand::client::{
-    ANSWER_WITHIN, Accepted, Client, DrainError, Drained, EnqueueError, Spool, SpoolDeleted, SpoolEntry,
-    SpoolError, SpoolOptions, SpoolRest, Spooled,
+    ANSWER_WITHIN, Accepted, Client, DrainError, Drained, EnqueueError, Spool, SpoolDeleted,
+    SpoolEntry, SpoolError, SpoolOptions, SpoolRest, Spooled,
 };
 use hourhand::clock::{HostClock, Monotonic};
 use hourhand::effects::{
     BucketSeen, Effects, Progress, StateChange, StateEffects, StateEntry, StateFound, StateValue,
 };
 use hourhand::job::{
-    AGE_MS_MAX, BLOCKED, Blocked, CRASHES_MAX, DELAY_MS_MAX, DUE_MS_MAX, Due, IdUntil, Job, JobView,
-    KEY_BYTES_MAX, Key, MAX_ATTEMPTS_DEFAULT, MAX_ATTEMPTS_MAX, META_BYTES_MAX, META_EXPIRES, META_LIMIT_KEY,
-    META_ORDERING_KEY, NewJob, OnConflict, PAYLOAD_BYTES_MAX, Priority, ProgressSeen, State,
-    TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX,
+    AGE_MS_MAX, BLOCKED, Blocked, CRASHES_MAX, DELAY_MS_MAX, DUE_MS_MAX, Due, IdUntil, Job,
+    JobView, KEY_BYTES_MAX, Key, MAX_ATTEMPTS_DEFAULT, MAX_ATTEMPTS_MAX, META_BYTES_MAX,
+    META_EXPIRES, META_LIMIT_KEY, META_ORDERING_KEY, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
+    Priority, ProgressSeen, State, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX,
 };
 use hourhand::names::{ID_BYTES_MAX, InvalidName, JobId, NAME_BYTES_MAX, Name};
 use hourhand::outcome::{
-    Failure, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES,
-    Reason, RunEnd, capped,
+    Failure, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, MESSAGE_BYTES_MAX, Outcome,
+    RESULT_KEPT_BYTES, Reason, RunEnd, capped,
 };
 use hourhand::queue::canaries::CANARIES_BYTES_MAX;
 use hourhand::queue::copy::{
-    ExportedJob, ExportedQueue, ExportedState, IMPORT_BYTES_MAX, JobEnd, Line, Origin, RememberedId, begin,
-    tokens,
+    ExportedJob, ExportedQueue, ExportedState, IMPORT_BYTES_MAX, JobEnd, Line, Origin,
+    RememberedId, begin, tokens,
 };
 use hourhand::queue::examination::{Facts, Value};
 use hourhand::queue::finding::{CHECKS, DAMAGED_FILE, REPAIR, SERVER_CHECKS};
@@ -55,17 +59,18 @@ use hourhand::queue::redis::{
 use hourhand::queue::schedules::{AWAY_MS, BACK_MS, SCHEDULE_BYTES_MAX, SCHEDULES_MAX};
 use hourhand::queue::sqlite::{Durability, SqlEdit, SqliteOptions, SqliteStore, path_of};
 use hourhand::queue::{
-    ApiTokens, AttemptLog, Away, BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, BrokenModule, CLAIM_LANES_MAX, Canaries,
-    CandidateSeen, Change, ChangeJobs, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, CountJobs, Counted,
-    Counts, Disposition, EnqueueJobs, Enqueued, Examination, ExamineStore, ExportJobs, Exported, FindJobs,
-    Finding, FleetLimits, GetsKey, HandlerState, IdMemory, ImportJobs, Imported, JobIds, JobLogs, JobRef,
-    JournalWrite, Journals, KeptId, KindMinute, LISTED_MAX, Lane, LaneClaim, LaneHead, Lease, LeaseSeen,
-    Limits, ListQuery, LogWrite, MINUTES_KEPT, ManageQueues, MinuteCounts, Offered, Page, PruneJobs, Pruned,
-    Pulse, Purged, QueueCounts, Rate, Recall, RecallAction, ReclaimJobs, Reclaimed, RepairStore, RestoreJobs,
+    ApiTokens, AttemptLog, Away, BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, BrokenModule, CLAIM_LANES_MAX,
+    Canaries, CandidateSeen, Change, ChangeJobs, ClaimJobs, ClaimRequest, Claimed, ClaimedJob,
+    CountJobs, Counted, Counts, Disposition, EnqueueJobs, Enqueued, Examination, ExamineStore,
+    ExportJobs, Exported, FindJobs, Finding, FleetLimits, GetsKey, HandlerState, IdMemory,
+    ImportJobs, Imported, JobIds, JobLogs, JobRef, JournalWrite, Journals, KeptId, KindMinute,
+    LISTED_MAX, Lane, LaneClaim, LaneHead, Lease, LeaseSeen, Limits, ListQuery, LogWrite,
+    MINUTES_KEPT, ManageQueues, MinuteCounts, Offered, Page, PruneJobs, Pruned, Pulse, Purged,
+    QueueCounts, Rate, Recall, RecallAction, ReclaimJobs, Reclaimed, RepairStore, RestoreJobs,
     Retention, RunFacts, RunnerInfo, RunnerSessions, ScheduleChange, ScheduleChanged, ScheduleText,
-    Schedules, SessionId, SessionSeen, SetAside, SettleJobs, Settled, Settlement, Severity, Source, Store,
-    StoreError, StoredCanaries, StoredJournal, StoredSchedule, StoredToken, TOKENS_MAX, Verdict, Wake,
-    WakeSignals, quantile_us,
+    Schedules, SessionId, SessionSeen, SetAside, SettleJobs, Settled, Settlement, Severity, Source,
+    Store, StoreError, StoredCanaries, StoredJournal, StoredSchedule, StoredToken, TOKENS_MAX,
+    Verdict, Wake, WakeSignals, quantile_us,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -80,7 +85,9 @@ mod second_paths {
     use hourhand::queue::finding::{Finding, SetAside, Severity};
     use hourhand::queue::journals::{JournalWrite, StoredJournal};
     use hourhand::queue::minutes::{KindMinute, MINUTES_KEPT, quantile_us};
-    use hourhand::queue::schedules::{Away, ScheduleChange, ScheduleChanged, ScheduleText, StoredSchedule};
+    use hourhand::queue::schedules::{
+        Away, ScheduleChange, ScheduleChanged, ScheduleText, StoredSchedule,
+    };
     use hourhand::queue::sqlite::spool::{
         Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest,
     };

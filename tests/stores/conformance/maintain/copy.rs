@@ -52,7 +52,11 @@ pub(crate) async fn import_all(
 
 /// Begins a copy.
 pub(crate) async fn begin(from: &dyn Store, to: &dyn Store) -> Source {
-    hourhand_store::maintain::copy::begin(from, to).await.expect("it begins").expect("two stores").0
+    hourhand_store::maintain::copy::begin(from, to)
+        .await
+        .expect("it begins")
+        .expect("two stores")
+        .0
 }
 
 /// Copies one store into another, completely.
@@ -65,15 +69,31 @@ pub(crate) async fn copy(from: &dyn Store, to: &dyn Store) -> HashMap<Imported, 
 }
 
 async fn all(store: &dyn Store) -> Vec<JobView> {
-    list_all(store, &ListQuery { limit: 1_000, ..ListQuery::default() }).await
+    list_all(
+        store,
+        &ListQuery {
+            limit: 1_000,
+            ..ListQuery::default()
+        },
+    )
+    .await
 }
 
 /// What a store shows, in a form that is the same for all stores.
-async fn seen(store: &dyn Store) -> (Vec<JobView>, Vec<Vec<AttemptLog>>, Vec<hourhand_store::QueueCounts>) {
+async fn seen(
+    store: &dyn Store,
+) -> (
+    Vec<JobView>,
+    Vec<Vec<AttemptLog>>,
+    Vec<hourhand_store::QueueCounts>,
+) {
     let jobs = all(store).await;
     let mut logs = Vec::new();
     for view in &jobs {
-        let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
+        let job = JobRef {
+            queue: view.job.queue.clone(),
+            id: view.job.id.clone(),
+        };
         logs.push(store.logs(&job).await.expect("logs"));
     }
     let mut queues = store.counts().await.expect("counts").queues;
@@ -86,31 +106,63 @@ async fn seen(store: &dyn Store) -> (Vec<JobView>, Vec<Vec<AttemptLog>>, Vec<hou
 async fn populate_and_stop(store: &dyn Store) {
     let hand = populate(store).await;
     let due = Due::At(4_000_000_000_000);
-    let made = |priority| NewJob { due, priority, ..job("made") };
-    for priority in [Priority::Normal, Priority::Low, Priority::Normal, Priority::High, Priority::Normal] {
+    let made = |priority| NewJob {
+        due,
+        priority,
+        ..job("made")
+    };
+    for priority in [
+        Priority::Normal,
+        Priority::Low,
+        Priority::Normal,
+        Priority::High,
+        Priority::Normal,
+    ] {
         enqueue_one(store, &made(priority)).await;
     }
     let full = NewJob {
         timeout_ms: Some(1_234),
         max_attempts: Some(7),
-        meta: vec![("k".to_owned(), "v".to_owned()), ("k".to_owned(), "é\u{1e}".to_owned())],
+        meta: vec![
+            ("k".to_owned(), "v".to_owned()),
+            ("k".to_owned(), "é\u{1e}".to_owned()),
+        ],
         traceparent: Some("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".to_owned()),
         source: "somebody".to_owned(),
         payload: vec![0, 0x1f, 0xff, b'\n'].into(),
         queue: name("other"),
         ..job_with_id("made", "full é/1")
     };
-    enqueue_all(store, &[NewJob { due, ..full.clone() }, NewJob { id: None, ..full }]).await;
+    enqueue_all(
+        store,
+        &[
+            NewJob {
+                due,
+                ..full.clone()
+            },
+            NewJob { id: None, ..full },
+        ],
+    )
+    .await;
     let mut other = Hand::new(store, "s2");
     let mut request = other.request(&[], 1);
     request.lanes = vec![hourhand_store::LaneClaim::new(
-        hourhand_store::Lane { queue: name("other"), kind: name("made") },
+        hourhand_store::Lane {
+            queue: name("other"),
+            kind: name("made"),
+        },
         5,
     )];
     let claimed = other.send(request).await.jobs;
     other.settle(&claimed[0], completed(b"\x00 raw")).await;
-    store.reschedule(&job_ref("a", "urgent"), due).await.expect("rescheduled");
-    store.requeue(&[job_ref("a", "stopped")]).await.expect("requeued");
+    store
+        .reschedule(&job_ref("a", "urgent"), due)
+        .await
+        .expect("rescheduled");
+    store
+        .requeue(&[job_ref("a", "stopped")])
+        .await
+        .expect("requeued");
     drop(hand);
 }
 
@@ -124,7 +176,10 @@ pub(crate) async fn a_copy_is_what_it_was<B: Fixture>(fixture: B) {
     let source = begin(from, &to).await;
     let before = fixture.contents().await;
     let items = export_all(from).await;
-    assert!(fixture.contents().await == before, "an export changes nothing");
+    assert!(
+        fixture.contents().await == before,
+        "an export changes nothing"
+    );
     let counts = import_all(&to, &source, &items).await;
     assert_eq!(counts, HashMap::from([(Imported::Copied, items.len())]));
     to.import_done(&source).await.expect("it ends");
@@ -135,8 +190,15 @@ pub(crate) async fn a_copy_is_what_it_was<B: Fixture>(fixture: B) {
     }
     assert_eq!(to.doctor(false).await, Ok(vec![]));
     assert_eq!(from.doctor(false).await, Ok(vec![]));
-    let enqueued = to.enqueue(&[job_with_id("a", "forgotten")]).await.expect("taken");
-    assert_eq!(enqueued[0].disposition, Disposition::Kept, "a finished id is remembered");
+    let enqueued = to
+        .enqueue(&[job_with_id("a", "forgotten")])
+        .await
+        .expect("taken");
+    assert_eq!(
+        enqueued[0].disposition,
+        Disposition::Kept,
+        "a finished id is remembered"
+    );
 }
 
 pub(crate) async fn a_copy_there_and_back_is_what_it_was<B: Fixture>(fixture: B) {
@@ -187,20 +249,52 @@ pub(crate) async fn what_a_complete_copy_brought_does_not_come_back<B: Fixture>(
     let ids = enqueue_all(from, &vec![NewJob { due, ..job("a") }; 3]).await;
     let to = fixture.open("target").await;
     copy(from, &to).await;
-    let gone = JobRef { queue: name("a"), id: ids[1].clone() };
-    to.delete(std::slice::from_ref(&gone)).await.expect("deleted");
-    enqueue_one(from, &NewJob { due, ..job_with_id("a", "new") }).await;
+    let gone = JobRef {
+        queue: name("a"),
+        id: ids[1].clone(),
+    };
+    to.delete(std::slice::from_ref(&gone))
+        .await
+        .expect("deleted");
+    enqueue_one(
+        from,
+        &NewJob {
+            due,
+            ..job_with_id("a", "new")
+        },
+    )
+    .await;
     let counts = copy(from, &to).await;
-    assert_eq!((counts[&Imported::Before], counts[&Imported::Copied]), (1, 1), "{counts:?}");
-    assert_eq!(to.find(None, &gone.id).await, Ok(vec![]), "a job that ran is not run again");
+    assert_eq!(
+        (counts[&Imported::Before], counts[&Imported::Copied]),
+        (1, 1),
+        "{counts:?}"
+    );
+    assert_eq!(
+        to.find(None, &gone.id).await,
+        Ok(vec![]),
+        "a job that ran is not run again"
+    );
     assert_eq!(state(&to, &id("new")).await, State::Scheduled);
     let queues = to.counts().await.expect("counts").queues;
-    assert_eq!(queues[0].enqueued_total, 4, "of totals, only what came since is added");
+    assert_eq!(
+        queues[0].enqueued_total, 4,
+        "of totals, only what came since is added"
+    );
     // Another source does not count.
-    let other = Source { name: "another".to_owned(), last: 100, backup: false, back: None };
+    let other = Source {
+        name: "another".to_owned(),
+        last: 100,
+        backup: false,
+        back: None,
+    };
     let items = export_all(from).await;
     let counts = import_all(&to, &other, &items).await;
-    assert_eq!(counts[&Imported::Copied], 2, "the job, and its queue's totals: {counts:?}");
+    assert_eq!(
+        counts[&Imported::Copied],
+        2,
+        "the job, and its queue's totals: {counts:?}"
+    );
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
@@ -208,10 +302,15 @@ pub(crate) async fn a_copy_keeps_the_order_behind_what_is_there<B: Fixture>(fixt
     let from = fixture.store();
     let to = fixture.open("target").await;
     let due = Due::At(4_000_000_000_000);
-    let at = |text: &str| NewJob { due, ..job_with_id("a", text) };
+    let at = |text: &str| NewJob {
+        due,
+        ..job_with_id("a", text)
+    };
     enqueue_all(from, &[at("a1"), at("a2"), at("a3"), at("a4")]).await;
     from.requeue(&[job_ref("a", "a2")]).await.expect("requeued");
-    from.reschedule(&job_ref("a", "a2"), due).await.expect("rescheduled");
+    from.reschedule(&job_ref("a", "a2"), due)
+        .await
+        .expect("rescheduled");
     enqueue_all(&to, &[at("old1"), at("old2")]).await;
     let source = begin(from, &to).await;
     let mut items = export_all(from).await;
@@ -220,8 +319,15 @@ pub(crate) async fn a_copy_keeps_the_order_behind_what_is_there<B: Fixture>(fixt
     enqueue_all(from, &[at("a5")]).await;
     enqueue_all(&to, &[at("new1")]).await;
     copy(from, &to).await;
-    let listed: Vec<String> = all(&to).await.iter().map(|view| view.job.id.to_string()).collect();
-    assert_eq!(listed, ["old1", "old2", "a1", "a3", "a4", "a2", "new1", "a5"]);
+    let listed: Vec<String> = all(&to)
+        .await
+        .iter()
+        .map(|view| view.job.id.to_string())
+        .collect();
+    assert_eq!(
+        listed,
+        ["old1", "old2", "a1", "a3", "a4", "a2", "new1", "a5"]
+    );
 }
 
 pub(crate) async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
@@ -229,9 +335,34 @@ pub(crate) async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
     let to = fixture.open("target").await;
     let due = Due::In(3_600_000);
     let made = enqueue_one(from, &NewJob { due, ..job("a") }).await;
-    enqueue_one(from, &NewJob { due, payload: vec![1].into(), ..job_with_id("a", "x") }).await;
-    enqueue_one(&to, &NewJob { due, payload: vec![2].into(), ..job_with_id("a", "x") }).await;
-    enqueue_one(&to, &NewJob { due, payload: vec![3].into(), id: Some(made.clone()), ..job("a") }).await;
+    enqueue_one(
+        from,
+        &NewJob {
+            due,
+            payload: vec![1].into(),
+            ..job_with_id("a", "x")
+        },
+    )
+    .await;
+    enqueue_one(
+        &to,
+        &NewJob {
+            due,
+            payload: vec![2].into(),
+            ..job_with_id("a", "x")
+        },
+    )
+    .await;
+    enqueue_one(
+        &to,
+        &NewJob {
+            due,
+            payload: vec![3].into(),
+            id: Some(made.clone()),
+            ..job("a")
+        },
+    )
+    .await;
     let counts = copy(from, &to).await;
     assert_eq!(counts[&Imported::There], 2, "{counts:?}");
     assert_eq!(view(&to, &id("x")).await.job.payload, vec![2]);
@@ -248,23 +379,45 @@ pub(crate) async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
 
 pub(crate) async fn what_a_lost_runner_had_is_taken_back<B: Fixture>(fixture: B) {
     let from = fixture.store();
-    let held = NewJob { due: Due::In(SOON_MS), ..job_with_id("held", "held") };
-    let only = NewJob { max_attempts: Some(1), ..job_with_id("a", "only") };
-    enqueue_all(from, &[job_with_id("a", "ran"), job_with_id("a", "stopped"), only, held]).await;
+    let held = NewJob {
+        due: Due::In(SOON_MS),
+        ..job_with_id("held", "held")
+    };
+    let only = NewJob {
+        max_attempts: Some(1),
+        ..job_with_id("a", "only")
+    };
+    enqueue_all(
+        from,
+        &[
+            job_with_id("a", "ran"),
+            job_with_id("a", "stopped"),
+            only,
+            held,
+        ],
+    )
+    .await;
     enqueue_one(from, &job_with_id("pill", "pill")).await;
     let mut hand = Hand::new(from, "lost");
     hand.beat().await;
     for _ in 0..2 {
         hand.claim_one("pill").await;
-        from.reclaim(&leases(from).await, KEEP).await.expect("reclaimed");
+        from.reclaim(&leases(from).await, KEEP)
+            .await
+            .expect("reclaimed");
     }
     hand.claim_one("pill").await;
     assert_eq!(hand.claim(&["a"], 10).await.len(), 3);
     assert_eq!(hand.hold(&["held"], 1).await.len(), 1);
-    from.cancel(&[job_ref("a", "stopped")], KEEP).await.expect("asked for");
+    from.cancel(&[job_ref("a", "stopped")], KEEP)
+        .await
+        .expect("asked for");
     let before = fixture.contents().await;
     let items = export_all(from).await;
-    assert!(fixture.contents().await == before, "the source is as it was");
+    assert!(
+        fixture.contents().await == before,
+        "the source is as it was"
+    );
     let taken_back = |item: &&Exported| matches!(item, Exported::Job(job) if job.taken_back);
     assert_eq!(items.iter().filter(taken_back).count(), 5);
     let to = fixture.open("target").await;
@@ -278,22 +431,37 @@ pub(crate) async fn what_a_lost_runner_had_is_taken_back<B: Fixture>(fixture: B)
         ("stopped", State::Cancelled, 1, 1),
     ] {
         let view = view(&to, &id(text)).await;
-        assert_eq!((view.state, view.attempt, view.crashes), (state, attempt, crashes), "{text}");
-        let reclaimed = view.history.iter().filter(|event| event.event == "reclaimed");
-        let runners: Vec<_> = reclaimed.filter_map(|event| event.runner.as_deref()).collect();
+        assert_eq!(
+            (view.state, view.attempt, view.crashes),
+            (state, attempt, crashes),
+            "{text}"
+        );
+        let reclaimed = view
+            .history
+            .iter()
+            .filter(|event| event.event == "reclaimed");
+        let runners: Vec<_> = reclaimed
+            .filter_map(|event| event.runner.as_deref())
+            .collect();
         assert_eq!(runners, vec!["host:lost"; crashes as usize], "{text}");
     }
     let lost = view(&to, &id("only")).await.error.map(|error| error.reason);
     assert_eq!(lost, Some(Reason::Lost));
     // A reclaim has the same result.
-    from.reclaim(&leases(from).await, KEEP).await.expect("reclaimed");
+    from.reclaim(&leases(from).await, KEEP)
+        .await
+        .expect("reclaimed");
     for text in ["ran", "only", "pill", "held", "stopped"] {
         let (copied, reclaimed) = (view(&to, &id(text)).await, view(from, &id(text)).await);
         assert_eq!(
             copied.error.map(|e| (e.reason, e.message)),
             reclaimed.error.map(|e| (e.reason, e.message))
         );
-        assert_eq!((copied.state, copied.due_ms), (reclaimed.state, reclaimed.due_ms), "{text}");
+        assert_eq!(
+            (copied.state, copied.due_ms),
+            (reclaimed.state, reclaimed.due_ms),
+            "{text}"
+        );
     }
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
@@ -302,20 +470,43 @@ pub(crate) async fn a_copy_writes_only_over_what_it_has_seen<B: Fixture>(fixture
     let store = fixture.store();
     let texts = ["runs", "moved", "same"];
     enqueue_all(store, &texts.map(|text| job_with_id("a", text))).await;
-    let seen = store.export_jobs(&texts.map(|text| job_ref("a", text))).await.expect("exported");
+    let seen = store
+        .export_jobs(&texts.map(|text| job_ref("a", text)))
+        .await
+        .expect("exported");
     let seen: Vec<ExportedJob> = seen.into_iter().flatten().collect();
-    let version = store.set_state(&name("b"), "k", b"seen").await.expect("set");
+    let version = store
+        .set_state(&name("b"), "k", b"seen")
+        .await
+        .expect("set");
     Hand::new(store, "s").claim_one("a").await;
-    store.reschedule(&job_ref("a", "moved"), Due::In(3_600_000)).await.expect("moved");
-    store.set_state(&name("b"), "k", b"changed").await.expect("set");
+    store
+        .reschedule(&job_ref("a", "moved"), Due::In(3_600_000))
+        .await
+        .expect("moved");
+    store
+        .set_state(&name("b"), "k", b"changed")
+        .await
+        .expect("set");
 
     let free = store.reserve_numbers(1).await.expect("reserved");
     let put = |old: &ExportedJob, record, over| {
-        let mut job = Box::new(ExportedJob { record, place: record, ..old.clone() });
+        let mut job = Box::new(ExportedJob {
+            record,
+            place: record,
+            ..old.clone()
+        });
         job.job.payload = b"copied".to_vec().into();
-        Put::Job { job, over, id_from: 0 }
+        Put::Job {
+            job,
+            over,
+            id_from: 0,
+        }
     };
-    let mut puts = vec![put(&seen[1], free, None), put(&seen[1], seen[1].record, None)];
+    let mut puts = vec![
+        put(&seen[1], free, None),
+        put(&seen[1], seen[1].record, None),
+    ];
     puts.push(Put::State {
         bucket: name("b"),
         key: "k".to_owned(),
@@ -323,10 +514,20 @@ pub(crate) async fn a_copy_writes_only_over_what_it_has_seen<B: Fixture>(fixture
         version: free,
         over: version,
     });
-    puts.extend(seen.iter().map(|old| put(old, old.record, Some(old.last_event()))));
-    assert_eq!(store.put(&puts).await, Ok(vec![false, false, false, false, false, true]));
+    puts.extend(
+        seen.iter()
+            .map(|old| put(old, old.record, Some(old.last_event()))),
+    );
+    assert_eq!(
+        store.put(&puts).await,
+        Ok(vec![false, false, false, false, false, true])
+    );
     for text in texts {
-        assert_eq!(view(store, &id(text)).await.job.payload == b"copied"[..], text == "same", "{text}");
+        assert_eq!(
+            view(store, &id(text)).await.job.payload == b"copied"[..],
+            text == "same",
+            "{text}"
+        );
     }
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
@@ -334,13 +535,18 @@ pub(crate) async fn a_copy_writes_only_over_what_it_has_seen<B: Fixture>(fixture
 /// Copies a populated store into one of another kind, and that into a third, and compares.
 pub(crate) async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
     populate_and_stop(from).await;
-    from.reclaim(&leases(from).await, KEEP).await.expect("reclaimed");
+    from.reclaim(&leases(from).await, KEEP)
+        .await
+        .expect("reclaimed");
     enqueue_one(to, &job("noise")).await;
     copy(from, to).await;
     copy(to, back).await;
     let (expected, got) = (seen(from).await, seen(back).await);
     let quiet = |views: Vec<JobView>| -> Vec<JobView> {
-        views.into_iter().filter(|view| view.job.kind != name("noise")).collect()
+        views
+            .into_iter()
+            .filter(|view| view.job.kind != name("noise"))
+            .collect()
     };
     assert_eq!(quiet(all(to).await), expected.0);
     assert_eq!(quiet(got.0), expected.0);
@@ -352,7 +558,12 @@ pub(crate) async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
 pub(crate) async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job("a")).await;
-    let source = Source { name: "s".to_owned(), last: 5, backup: false, back: None };
+    let source = Source {
+        name: "s".to_owned(),
+        last: 5,
+        backup: false,
+        back: None,
+    };
     let remembered = RememberedId {
         queue: name("a"),
         id: id("x"),
@@ -362,16 +573,31 @@ pub(crate) async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: 
     };
     let many = vec![Exported::Id(remembered.clone()); hourhand_store::BATCH_MAX + 1];
     let before = fixture.contents().await;
-    assert!(matches!(store.import(&source, &many).await, Err(StoreError::Invalid(_))));
-    let large = NewJob { payload: vec![b'x'; 700_000].into(), ..job("large") };
+    assert!(matches!(
+        store.import(&source, &many).await,
+        Err(StoreError::Invalid(_))
+    ));
+    let large = NewJob {
+        payload: vec![b'x'; 700_000].into(),
+        ..job("large")
+    };
     let other = fixture.open("other").await;
     enqueue_one(&other, &large).await;
     enqueue_one(&other, &large).await;
     let items = export_all(&other).await;
-    assert!(matches!(store.import(&source, &items).await, Err(StoreError::Invalid(_))));
+    assert!(matches!(
+        store.import(&source, &items).await,
+        Err(StoreError::Invalid(_))
+    ));
     let _ = before;
-    assert!(matches!(store.export(Some("nonsense".to_owned())).await, Err(StoreError::Invalid(_))));
+    assert!(matches!(
+        store.export(Some("nonsense".to_owned())).await,
+        Err(StoreError::Invalid(_))
+    ));
     assert_eq!(store.import(&source, &[]).await, Ok(vec![]));
     let twice = [Exported::Id(remembered.clone()), Exported::Id(remembered)];
-    assert_eq!(store.import(&source, &twice).await, Ok(vec![Imported::Copied, Imported::There]));
+    assert_eq!(
+        store.import(&source, &twice).await,
+        Ok(vec![Imported::Copied, Imported::There])
+    );
 }

@@ -11,46 +11,92 @@ use crate::conformance::maintain::copy::{begin, copy, export_all, import_all};
 pub(crate) async fn what_has_gone_on_in_the_source_goes_on_in_the_copy<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
-    let texts = ["ends", "fails", "stopped", "moved", "replaced", "here", "both", "stays"];
+    let texts = [
+        "ends", "fails", "stopped", "moved", "replaced", "here", "both", "stays",
+    ];
     enqueue_all(from, &texts.map(|text| job_with_id("a", text))).await;
     enqueue_one(from, &job_with_id("again", "again")).await;
     let mut there = Hand::new(from, "there");
     let died = there.claim_one("again").await;
     there.settle(&died, dead()).await;
     for (key, value) in [("k", "one"), ("mine", "one")] {
-        from.set_state(&name("b"), key, value.as_bytes()).await.expect("set");
+        from.set_state(&name("b"), key, value.as_bytes())
+            .await
+            .expect("set");
     }
     from.pause(&name("again")).await.expect("paused");
     copy(from, &to).await;
 
     // Jobs continue in the source; one has been started in the copy too.
     let claimed = there.claim(&["a"], 3).await;
-    assert_eq!(claimed.iter().map(|c| c.job.id.as_str()).collect::<Vec<_>>(), ["ends", "fails", "stopped"]);
+    assert_eq!(
+        claimed
+            .iter()
+            .map(|c| c.job.id.as_str())
+            .collect::<Vec<_>>(),
+        ["ends", "fails", "stopped"]
+    );
     there.settle(&claimed[0], completed(b"done there")).await;
     there.settle(&claimed[1], retry(3_600_000)).await;
-    there.settle(&claimed[2], Outcome::Released { message: Some("stopping".to_owned()) }).await;
-    from.cancel(&[job_ref("a", "stopped")], KEEP).await.expect("cancelled");
-    from.reschedule(&job_ref("a", "moved"), Due::At(4_000_000_000_000)).await.expect("moved");
+    there
+        .settle(
+            &claimed[2],
+            Outcome::Released {
+                message: Some("stopping".to_owned()),
+            },
+        )
+        .await;
+    from.cancel(&[job_ref("a", "stopped")], KEEP)
+        .await
+        .expect("cancelled");
+    from.reschedule(&job_ref("a", "moved"), Due::At(4_000_000_000_000))
+        .await
+        .expect("moved");
     let new = NewJob {
         on_conflict: OnConflict::Replace,
         payload: b"new".to_vec().into(),
         ..job_with_id("a", "replaced")
     };
     enqueue_one(from, &new).await;
-    from.requeue(&[job_ref("again", "again")]).await.expect("requeued");
+    from.requeue(&[job_ref("again", "again")])
+        .await
+        .expect("requeued");
     from.resume(&name("again")).await.expect("resumed");
     for store in [from, &to] {
-        to.reschedule(&job_ref("a", "here"), Due::NOW).await.expect("moved");
-        store.cancel(&[job_ref("a", "both")], KEEP).await.expect("cancelled");
+        to.reschedule(&job_ref("a", "here"), Due::NOW)
+            .await
+            .expect("moved");
+        store
+            .cancel(&[job_ref("a", "both")], KEEP)
+            .await
+            .expect("cancelled");
     }
-    let own = NewJob { payload: b"own".to_vec().into(), ..new.clone() };
-    enqueue_one(&to, &NewJob { id: Some(id("stays")), ..own }).await;
+    let own = NewJob {
+        payload: b"own".to_vec().into(),
+        ..new.clone()
+    };
+    enqueue_one(
+        &to,
+        &NewJob {
+            id: Some(id("stays")),
+            ..own
+        },
+    )
+    .await;
     from.set_state(&name("b"), "k", b"two").await.expect("set");
-    to.set_state(&name("b"), "mine", b"mine").await.expect("set");
-    from.set_state(&name("b"), "mine", b"theirs").await.expect("set");
+    to.set_state(&name("b"), "mine", b"mine")
+        .await
+        .expect("set");
+    from.set_state(&name("b"), "mine", b"theirs")
+        .await
+        .expect("set");
 
     let counts = copy(from, &to).await;
-    assert_eq!(counts[&Imported::Renewed], 7, "six jobs and an entry: {counts:?}");
+    assert_eq!(
+        counts[&Imported::Renewed],
+        7,
+        "six jobs and an entry: {counts:?}"
+    );
     for (text, expected) in [
         ("ends", State::Completed),
         ("fails", State::Scheduled),
@@ -65,14 +111,35 @@ pub(crate) async fn what_has_gone_on_in_the_source_goes_on_in_the_copy<B: Fixtur
         assert_eq!(state(&to, &id(text)).await, expected, "{text}");
     }
     for text in ["ends", "fails", "stopped", "moved", "replaced", "again"] {
-        assert_eq!(view(&to, &id(text)).await, view(from, &id(text)).await, "{text}");
+        assert_eq!(
+            view(&to, &id(text)).await,
+            view(from, &id(text)).await,
+            "{text}"
+        );
     }
-    assert_eq!(view(&to, &id("stays")).await.job.payload, &b"own"[..], "it was replaced in the target");
+    assert_eq!(
+        view(&to, &id("stays")).await.job.payload,
+        &b"own"[..],
+        "it was replaced in the target"
+    );
     let keys = ["k".to_owned(), "mine".to_owned()];
     let found = to.read_state(&name("b"), &keys).await.expect("read");
-    let values: Vec<_> = found.values.iter().flatten().map(|found| &found.value[..]).collect();
+    let values: Vec<_> = found
+        .values
+        .iter()
+        .flatten()
+        .map(|found| &found.value[..])
+        .collect();
     assert_eq!(values, [&b"two"[..], b"mine"]);
-    assert!(to.counts().await.expect("counts").queues.iter().all(|queue| !queue.paused), "it was resumed");
+    assert!(
+        to.counts()
+            .await
+            .expect("counts")
+            .queues
+            .iter()
+            .all(|queue| !queue.paused),
+        "it was resumed"
+    );
     let counts = copy(from, &to).await;
     assert_eq!(counts.get(&Imported::Renewed), None, "{counts:?}");
     assert_eq!(to.doctor(false).await, Ok(vec![]));
@@ -90,21 +157,37 @@ pub(crate) async fn what_was_done_elsewhere_comes_back<B: Fixture>(fixture: B) {
     let ran = hand.claim_one("a").await;
     hand.complete(&ran).await;
     there.set_state(&name("b"), "k", b"two").await.expect("set");
-    here.set_state(&name("b"), "mine", b"mine").await.expect("set");
+    here.set_state(&name("b"), "mine", b"mine")
+        .await
+        .expect("set");
     copy(&there, here).await;
     assert_eq!(
-        (state(here, &id("ran")).await, state(here, &id("waits")).await),
+        (
+            state(here, &id("ran")).await,
+            state(here, &id("waits")).await
+        ),
         (State::Completed, State::Ready)
     );
-    let found = here.read_state(&name("b"), &["k".to_owned(), "mine".to_owned()]).await.expect("read");
-    let values: Vec<_> = found.values.iter().flatten().map(|found| &found.value[..]).collect();
+    let found = here
+        .read_state(&name("b"), &["k".to_owned(), "mine".to_owned()])
+        .await
+        .expect("read");
+    let values: Vec<_> = found
+        .values
+        .iter()
+        .flatten()
+        .map(|found| &found.value[..])
+        .collect();
     assert_eq!(values, [&b"two"[..], b"mine"]);
     assert_eq!(here.doctor(false).await, Ok(vec![]));
 }
 
 pub(crate) async fn a_source_that_is_another_one_now_is_told_by_its_jobs<B: Fixture>(fixture: B) {
     let (from, to) = (fixture.store(), fixture.open("target").await);
-    let later = || NewJob { due: Due::In(3_600_000), ..job("a") };
+    let later = || NewJob {
+        due: Due::In(3_600_000),
+        ..job("a")
+    };
     enqueue_all(from, &vec![later(); 3]).await;
     let source = begin(from, &to).await;
     let items = export_all(from).await;
@@ -114,12 +197,30 @@ pub(crate) async fn a_source_that_is_another_one_now_is_told_by_its_jobs<B: Fixt
     let clone = fixture.open("clone").await;
     enqueue_all(&clone, &vec![later(); 3]).await;
     let counts = copy(&clone, &to).await;
-    assert_eq!(counts[&Imported::Copied], 4, "three jobs and a queue: {counts:?}");
+    assert_eq!(
+        counts[&Imported::Copied],
+        4,
+        "three jobs and a queue: {counts:?}"
+    );
     // A store with the same jobs that knows nothing of the first copy.
-    let other = Source { name: "another".to_owned(), ..source };
+    let other = Source {
+        name: "another".to_owned(),
+        ..source
+    };
     let counts = import_all(&to, &other, &items).await;
     assert_eq!(counts.get(&Imported::There), Some(&3), "{counts:?}");
-    assert_eq!(list_all(&to, &ListQuery { limit: 10, ..ListQuery::default() }).await.len(), 6);
+    assert_eq!(
+        list_all(
+            &to,
+            &ListQuery {
+                limit: 10,
+                ..ListQuery::default()
+            }
+        )
+        .await
+        .len(),
+        6
+    );
 }
 
 pub(crate) async fn an_id_that_its_job_has_left_is_free_for_one_that_comes<B: Fixture>(fixture: B) {
@@ -128,14 +229,31 @@ pub(crate) async fn an_id_that_its_job_has_left_is_free_for_one_that_comes<B: Fi
     for (text, memory_ms) in [("left", 0), ("before", 3_600_000)] {
         enqueue_one(&to, &job_with_id("a", text)).await;
         let claimed = hand.claim_one("a").await;
-        let id_memory = IdMemory { age_ms: memory_ms, ..IdMemory::default() };
-        hand.settle_all(&[Settlement { id_memory, ..settlement(&claimed, completed(b"")) }]).await;
+        let id_memory = IdMemory {
+            age_ms: memory_ms,
+            ..IdMemory::default()
+        };
+        hand.settle_all(&[Settlement {
+            id_memory,
+            ..settlement(&claimed, completed(b""))
+        }])
+        .await;
     }
     pass(&to, 2).await;
-    enqueue_all(from, &[job_with_id("a", "left"), job_with_id("a", "before")]).await;
+    enqueue_all(
+        from,
+        &[job_with_id("a", "left"), job_with_id("a", "before")],
+    )
+    .await;
     copy(from, &to).await;
     let claimed = hand.claim(&["a"], 5).await;
-    assert_eq!(claimed.iter().map(|c| c.job.id.as_str()).collect::<Vec<_>>(), ["left", "before"]);
+    assert_eq!(
+        claimed
+            .iter()
+            .map(|c| c.job.id.as_str())
+            .collect::<Vec<_>>(),
+        ["left", "before"]
+    );
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
@@ -145,14 +263,27 @@ pub(crate) async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(f
     enqueue_one(from, &job_with_id("a", "v")).await;
     let first = hand.claim_one("a").await;
     hand.settle(&first, dead()).await;
-    let newer = NewJob { on_conflict: OnConflict::Replace, due: Due::In(3_600_000), ..job_with_id("a", "v") };
+    let newer = NewJob {
+        on_conflict: OnConflict::Replace,
+        due: Due::In(3_600_000),
+        ..job_with_id("a", "v")
+    };
     enqueue_one(from, &newer).await;
     let lasting = id(&format!("v~{}", first.lease.record));
-    from.requeue(&[JobRef { queue: name("a"), id: lasting.clone() }]).await.expect("requeued");
+    from.requeue(&[JobRef {
+        queue: name("a"),
+        id: lasting.clone(),
+    }])
+    .await
+    .expect("requeued");
     enqueue_one(&to, &job_with_id("noise", "noise")).await;
     for _ in 0..2 {
         copy(from, &to).await;
-        assert_eq!(state(&to, &id("v")).await, State::Scheduled, "the newer one");
+        assert_eq!(
+            state(&to, &id("v")).await,
+            State::Scheduled,
+            "the newer one"
+        );
         assert_eq!(tally(&to, "a").await.values().sum::<u64>(), 2);
     }
     let mut there = Hand::new(&to, "there");
@@ -166,13 +297,26 @@ pub(crate) async fn what_a_backup_has_and_may_have_run_is_not_run_again<B: Fixtu
     let (backup, live) = (fixture.store(), fixture.open("live").await);
     enqueue_all(
         backup,
-        &[job_with_id("a", "was due"), NewJob { due: Due::In(3_600_000), ..job_with_id("a", "to come") }],
+        &[
+            job_with_id("a", "was due"),
+            NewJob {
+                due: Due::In(3_600_000),
+                ..job_with_id("a", "to come")
+            },
+        ],
     )
     .await;
-    let source = Source { backup: true, ..begin(backup, &live).await };
+    let source = Source {
+        backup: true,
+        ..begin(backup, &live).await
+    };
     let items = export_all(backup).await;
     let counts = import_all(&live, &source, &items).await;
-    assert_eq!((counts[&Imported::Doubtful], counts[&Imported::Copied]), (1, 2), "{counts:?}");
+    assert_eq!(
+        (counts[&Imported::Doubtful], counts[&Imported::Copied]),
+        (1, 2),
+        "{counts:?}"
+    );
     assert_eq!(live.find(None, &id("was due")).await, Ok(vec![]));
     let doubtful = items.into_iter().find_map(|item| match item {
         Exported::Job(job) if job.job.id == id("was due") => Some(job),
@@ -180,9 +324,22 @@ pub(crate) async fn what_a_backup_has_and_may_have_run_is_not_run_again<B: Fixtu
     });
     let mut job = doubtful.expect("it was exported");
     job.doubt(live.counts().await.expect("counts").now_ms * 1_000);
-    import_all(&live, &Source { backup: false, ..source }, &[Exported::Job(job)]).await;
+    import_all(
+        &live,
+        &Source {
+            backup: false,
+            ..source
+        },
+        &[Exported::Job(job)],
+    )
+    .await;
     assert_eq!(state(&live, &id("was due")).await, State::Dead);
     assert_eq!(state(&live, &id("to come")).await, State::Scheduled);
-    live.requeue(&[job_ref("a", "was due")]).await.expect("requeued");
-    assert_eq!(Hand::new(&live, "s").claim_one("a").await.job.id, id("was due"));
+    live.requeue(&[job_ref("a", "was due")])
+        .await
+        .expect("requeued");
+    assert_eq!(
+        Hand::new(&live, "s").claim_one("a").await.job.id,
+        id("was due")
+    );
 }

@@ -15,7 +15,11 @@ pub(crate) async fn an_entry_without_a_record_goes_to_the_orphans<B: Fixture>(fi
     let request = hand.request(&["a"], 10);
     let claimed = hand.send(request).await;
     let got: Vec<_> = claimed.jobs.iter().map(|c| &c.job.id).collect();
-    assert_eq!(got, [&ids[1], &ids[2], &ids[4]], "the others are not held up");
+    assert_eq!(
+        got,
+        [&ids[1], &ids[2], &ids[4]],
+        "the others are not held up"
+    );
     assert_eq!((claimed.damaged, claimed.next_due_ms), (2, None));
     let counts = store.counts().await.expect("counts");
     assert_eq!((counts.orphans, counts.quarantined), (2, 0));
@@ -42,13 +46,18 @@ pub(crate) async fn an_impossible_due_time_is_quarantined_and_never_run<B: Fixtu
     assert_eq!((counts.quarantined, counts.orphans), (3, 0));
 }
 
-pub(crate) async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B: Fixture>(fixture: B) {
+pub(crate) async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 3]).await;
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["a"], 2).await;
     let before = fixture.foreign_data().await;
-    let settlements = [settlement(&claimed[0], completed(b"")), settlement(&claimed[1], retry(0))];
+    let settlements = [
+        settlement(&claimed[0], completed(b"")),
+        settlement(&claimed[1], retry(0)),
+    ];
     match store.settle(&settlements).await {
         Err(StoreError::Refused(text)) => assert!(!text.is_empty()),
         other => panic!("expected to be refused, got {other:?}"),
@@ -65,20 +74,27 @@ pub(crate) async fn a_lost_record_under_a_lease_harms_nobody_else<B: Fixture>(fi
     let claimed = hand.claim(&["a"], 2).await;
     fixture.lose_record(&lost).await;
     let answers = hand
-        .settle_all(&[settlement(&claimed[0], completed(b"")), settlement(&claimed[1], completed(b""))])
+        .settle_all(&[
+            settlement(&claimed[0], completed(b"")),
+            settlement(&claimed[1], completed(b"")),
+        ])
         .await;
     assert_eq!(answers[1], Settled::Done);
     assert_eq!(state(store, &ids[1]).await, State::Completed);
     assert_eq!(store.find(None, &ids[0]).await, Ok(vec![]));
 }
 
-pub(crate) async fn an_entry_that_names_another_lane_s_job_is_set_aside_and_shown<B: Fixture>(fixture: B) {
+pub(crate) async fn an_entry_that_names_another_lane_s_job_is_set_aside_and_shown<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let ids = enqueue_all(store, &[job("a"), job("b")]).await;
     let mut hand = Hand::new(store, "s");
     let done = hand.claim_one("a").await;
     hand.settle(&done, completed(b"")).await;
-    fixture.misplace(&view(store, &ids[0]).await, &lane("b")).await;
+    fixture
+        .misplace(&view(store, &ids[0]).await, &lane("b"))
+        .await;
     let request = hand.request(&["b"], 10);
     let claimed = hand.send(request).await;
     let got: Vec<_> = claimed.jobs.iter().map(|job| &job.job.id).collect();
@@ -91,7 +107,17 @@ pub(crate) async fn an_entry_that_names_another_lane_s_job_is_set_aside_and_show
     assert_eq!(hand.send(request).await.damaged, 0, "it is out of the way");
     let aside = store.set_aside(10).await.expect("shown");
     assert_eq!(aside.len(), 1);
-    assert_eq!(aside[0].job, Some(job_ref("a", ids[0].as_str())), "{aside:?}");
-    assert!(aside[0].place.contains("b:b") && aside[0].at_ms > 0, "{aside:?}");
-    assert_eq!(store.counts().await.expect("counts").queues[0].completed_total, 1);
+    assert_eq!(
+        aside[0].job,
+        Some(job_ref("a", ids[0].as_str())),
+        "{aside:?}"
+    );
+    assert!(
+        aside[0].place.contains("b:b") && aside[0].at_ms > 0,
+        "{aside:?}"
+    );
+    assert_eq!(
+        store.counts().await.expect("counts").queues[0].completed_total,
+        1
+    );
 }

@@ -15,49 +15,106 @@ use crate::conformance::random::Random;
 
 /// Puts a job in every state into queue `a`. Their ids name the states.
 pub(crate) async fn populate(store: &dyn Store) -> Hand<'_> {
-    let in_use = |text: &str, due| NewJob { due, payload: vec![b'x'; 300].into(), ..job_with_id("a", text) };
-    let first: Vec<NewJob> = ["runs", "done", "dead", "retried", "crashed", "forgotten", "called-back"]
-        .map(|text| in_use(text, Due::NOW))
-        .to_vec();
+    let in_use = |text: &str, due| NewJob {
+        due,
+        payload: vec![b'x'; 300].into(),
+        ..job_with_id("a", text)
+    };
+    let first: Vec<NewJob> = [
+        "runs",
+        "done",
+        "dead",
+        "retried",
+        "crashed",
+        "forgotten",
+        "called-back",
+    ]
+    .map(|text| in_use(text, Due::NOW))
+    .to_vec();
     enqueue_all(store, &first).await;
     let mut hand = Hand::new(store, "s1");
     hand.beat().await;
     let claimed = hand.claim(&["a"], 10).await;
-    let of = |text: &str| claimed.iter().find(|c| c.job.id == id(text)).expect("it was claimed");
+    let of = |text: &str| {
+        claimed
+            .iter()
+            .find(|c| c.job.id == id(text))
+            .expect("it was claimed")
+    };
     let log = |text: &str| LogWrite {
         lease: of(text).lease.clone(),
         attempt: 1,
         text: format!("{text} says"),
         progress: None,
     };
-    let progress = Some(Progress { percent: 40, message: "2 of 5".to_owned() });
+    let progress = Some(Progress {
+        percent: 40,
+        message: "2 of 5".to_owned(),
+    });
     store
-        .write_logs(&[log("runs"), log("done"), LogWrite { progress, ..log("retried") }])
+        .write_logs(&[
+            log("runs"),
+            log("done"),
+            LogWrite {
+                progress,
+                ..log("retried")
+            },
+        ])
         .await
         .expect("logs are taken");
     hand.settle(of("done"), completed(b"a result")).await;
     hand.settle(of("dead"), dead()).await;
     hand.settle(of("retried"), retry(3_600_000)).await;
-    let none = Retention { age_ms: Some(0), ..KEEP };
-    hand.settle_kept(of("forgotten"), completed(b""), none).await;
-    let crashed = leases(store).await.into_iter().find(|seen| seen.lease == of("crashed").lease);
-    store.reclaim(&[crashed.expect("it is listed")], KEEP).await.expect("reclaimed");
-    store.cancel(&[job_ref("a", "called-back")], KEEP).await.expect("asked for");
+    let none = Retention {
+        age_ms: Some(0),
+        ..KEEP
+    };
+    hand.settle_kept(of("forgotten"), completed(b""), none)
+        .await;
+    let crashed = leases(store)
+        .await
+        .into_iter()
+        .find(|seen| seen.lease == of("crashed").lease);
+    store
+        .reclaim(&[crashed.expect("it is listed")], KEEP)
+        .await
+        .expect("reclaimed");
+    store
+        .cancel(&[job_ref("a", "called-back")], KEEP)
+        .await
+        .expect("asked for");
     enqueue_all(
         store,
         &[
             in_use("waits", Due::In(3_600_000)),
-            NewJob { priority: Priority::High, ..in_use("urgent", Due::In(3_600_000)) },
-            NewJob { queue: name("a"), ..in_use("7-abcde", Due::In(3_600_000)) },
+            NewJob {
+                priority: Priority::High,
+                ..in_use("urgent", Due::In(3_600_000))
+            },
+            NewJob {
+                queue: name("a"),
+                ..in_use("7-abcde", Due::In(3_600_000))
+            },
             in_use("stopped", Due::In(3_600_000)),
             in_use("in-order", Due::In(3_600_000)).with_key(Key::Ordering("7")),
-            in_use("limited", Due::In(3_600_000)).with_key(Key::Limit("7")).in_batch("b"),
-            NewJob { due: Due::In(3_600_000), ..job("b") },
-            NewJob { due: Due::In(SOON_MS), ..job("held") },
+            in_use("limited", Due::In(3_600_000))
+                .with_key(Key::Limit("7"))
+                .in_batch("b"),
+            NewJob {
+                due: Due::In(3_600_000),
+                ..job("b")
+            },
+            NewJob {
+                due: Due::In(SOON_MS),
+                ..job("held")
+            },
         ],
     )
     .await;
-    store.cancel(&[job_ref("a", "stopped")], KEEP).await.expect("cancelled");
+    store
+        .cancel(&[job_ref("a", "stopped")], KEEP)
+        .await
+        .expect("cancelled");
     assert_eq!(hand.hold(&["held"], 1).await.len(), 1);
     store.pause(&name("b")).await.expect("paused");
     hand
@@ -65,8 +122,15 @@ pub(crate) async fn populate(store: &dyn Store) -> Hand<'_> {
 
 /// Puts entries into two buckets of state.
 pub(crate) async fn remember(store: &dyn Store) {
-    for (bucket, key, value) in [("seen", "k", "one"), ("seen", "é", ""), ("counts", "n", "7")] {
-        store.set_state(&name(bucket), key, value.as_bytes()).await.expect("set");
+    for (bucket, key, value) in [
+        ("seen", "k", "one"),
+        ("seen", "é", ""),
+        ("counts", "n", "7"),
+    ] {
+        store
+            .set_state(&name(bucket), key, value.as_bytes())
+            .await
+            .expect("set");
     }
 }
 
@@ -83,11 +147,19 @@ pub(crate) async fn a_store_in_use_has_no_findings<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, [""; 0]);
     let before = fixture.contents().await;
     assert_eq!(findings(store).await, []);
-    assert_eq!(store.doctor(true).await, Ok(vec![]), "there is nothing to mend");
+    assert_eq!(
+        store.doctor(true).await,
+        Ok(vec![]),
+        "there is nothing to mend"
+    );
     assert_eq!(fixture.contents().await, before, "and nothing is changed");
     let other = fixture.open("bed2").await;
     enqueue_one(&other, &job_with_id("a", "waits")).await;
-    assert_eq!(findings(store).await, [], "another namespace is another world");
+    assert_eq!(
+        findings(store).await,
+        [],
+        "another namespace is another world"
+    );
 }
 
 pub(crate) async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixture: B) {
@@ -97,24 +169,51 @@ pub(crate) async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixt
     let before = fixture.contents().await;
     let found = store.examine().await.expect("it can be looked at");
     assert_eq!(fixture.contents().await, before);
-    let open: Vec<&Finding> = found.findings.iter().filter(|finding| finding.is_open_error()).collect();
+    let open: Vec<&Finding> = found
+        .findings
+        .iter()
+        .filter(|finding| finding.is_open_error())
+        .collect();
     assert!(open.is_empty(), "{open:#?}");
-    assert!(found.findings.iter().all(|finding| finding.fix.is_some()), "{:#?}", found.findings);
+    assert!(
+        found.findings.iter().all(|finding| finding.fix.is_some()),
+        "{:#?}",
+        found.findings
+    );
     let measured = |name: &str| match found.facts.get(name) {
         Some(Value::Decimal(ms)) => *ms,
         other => panic!("{name}: {other:?}"),
     };
-    assert!(measured("claim_median_ms") > 0.0 && measured("claim_max_ms") >= measured("claim_median_ms"));
+    assert!(
+        measured("claim_median_ms") > 0.0
+            && measured("claim_max_ms") >= measured("claim_median_ms")
+    );
     assert!(measured("round_trip_max_ms") >= measured("round_trip_median_ms"));
-    assert!(matches!(found.facts.get("version"), Some(Value::Text(_))), "{:?}", found.facts);
+    assert!(
+        matches!(found.facts.get("version"), Some(Value::Text(_))),
+        "{:?}",
+        found.facts
+    );
     if !fixture.step_clock(5_000).await {
-        let (apart_ms, doubt_ms) = (measured("clock_difference_ms"), measured("clock_uncertainty_ms"));
-        assert!(apart_ms.abs() <= doubt_ms + 50.0, "one machine has one time: {apart_ms} +-{doubt_ms}");
+        let (apart_ms, doubt_ms) = (
+            measured("clock_difference_ms"),
+            measured("clock_uncertainty_ms"),
+        );
+        assert!(
+            apart_ms.abs() <= doubt_ms + 50.0,
+            "one machine has one time: {apart_ms} +-{doubt_ms}"
+        );
         return;
     }
     let found = store.examine().await.expect("it can be looked at").findings;
-    let clock: Vec<&Finding> = found.iter().filter(|finding| finding.check == "clock").collect();
-    assert!(clock.len() == 1 && clock[0].message.contains(" 5.0 s behind "), "{found:#?}");
+    let clock: Vec<&Finding> = found
+        .iter()
+        .filter(|finding| finding.check == "clock")
+        .collect();
+    assert!(
+        clock.len() == 1 && clock[0].message.contains(" 5.0 s behind "),
+        "{found:#?}"
+    );
 }
 
 pub(crate) async fn what_moves_is_never_reported<B: Fixture>(fixture: B) {
@@ -130,7 +229,10 @@ pub(crate) async fn what_moves_is_never_reported<B: Fixture>(fixture: B) {
     };
     let look = async {
         for round in 0..25 {
-            let found = store.doctor(round % 2 == 1).await.expect("the doctor looks");
+            let found = store
+                .doctor(round % 2 == 1)
+                .await
+                .expect("the doctor looks");
             assert_eq!(found, [], "round {round}");
         }
         over.store(true, Ordering::Relaxed);
@@ -144,7 +246,10 @@ pub(crate) async fn an_entry_without_a_record_is_found_and_mended<B: Fixture>(fi
     let ids = enqueue_all(store, &vec![job("a"); 4]).await;
     fixture.lose_record(&view(store, &ids[1]).await).await;
     let found = findings(store).await;
-    assert!(!found.is_empty() && found.iter().all(|f| f.repaired.is_none()), "{found:#?}");
+    assert!(
+        !found.is_empty() && found.iter().all(|f| f.repaired.is_none()),
+        "{found:#?}"
+    );
     let mended = store.doctor(true).await.expect("the doctor mends");
     assert_eq!(mended.len(), found.len());
     assert!(mended.iter().all(|f| f.repaired.is_some()), "{mended:#?}");
@@ -152,7 +257,11 @@ pub(crate) async fn an_entry_without_a_record_is_found_and_mended<B: Fixture>(fi
     let mut hand = Hand::new(store, "s");
     let request = hand.request(&["a"], 10);
     let claimed = hand.send(request).await;
-    assert_eq!((claimed.jobs.len(), claimed.damaged), (3, 0), "the others are as they were");
+    assert_eq!(
+        (claimed.jobs.len(), claimed.damaged),
+        (3, 0),
+        "the others are as they were"
+    );
 }
 
 pub(crate) async fn a_record_lost_under_a_lease_is_found_and_mended<B: Fixture>(fixture: B) {
@@ -176,16 +285,36 @@ pub(crate) async fn what_an_operator_did_by_hand_is_no_damage<B: Fixture>(fixtur
     let store = fixture.store();
     let hand = populate(store).await;
     fixture.lose_session(&hand.session).await;
-    store.requeue(&[job_ref("a", "dead"), job_ref("a", "done")]).await.expect("requeued");
-    store.delete(&[job_ref("a", "stopped"), job_ref("a", "waits")]).await.expect("deleted");
+    store
+        .requeue(&[job_ref("a", "dead"), job_ref("a", "done")])
+        .await
+        .expect("requeued");
+    store
+        .delete(&[job_ref("a", "stopped"), job_ref("a", "waits")])
+        .await
+        .expect("deleted");
     store.resume(&name("b")).await.expect("resumed");
     while store.purge(&name("b")).await.expect("purged").0 > 0 {}
-    enqueue_all(store, &[job_with_id("a", "waits"), job_with_id("a", "forgotten")]).await;
-    let memory = IdMemory { age_ms: 1, bytes: 0 };
+    enqueue_all(
+        store,
+        &[job_with_id("a", "waits"), job_with_id("a", "forgotten")],
+    )
+    .await;
+    let memory = IdMemory {
+        age_ms: 1,
+        bytes: 0,
+    };
     let mut other = Hand::new(store, "s2");
     for claimed in other.claim(&["a"], 10).await {
-        let retention = Retention { count: Some(1), ..KEEP };
-        let settled = Settlement { retention, id_memory: memory, ..settlement(&claimed, completed(b"")) };
+        let retention = Retention {
+            count: Some(1),
+            ..KEEP
+        };
+        let settled = Settlement {
+            retention,
+            id_memory: memory,
+            ..settlement(&claimed, completed(b""))
+        };
         other.settle_all(&[settled]).await;
     }
     store.prune().await.expect("pruned");

@@ -75,7 +75,10 @@ impl Actors {
 
     fn newcomer(&mut self) -> Runner {
         self.born += 1;
-        Runner { session: SessionId(format!("s{}", self.born).into()), next_token: 1 }
+        Runner {
+            session: SessionId(format!("s{}", self.born).into()),
+            next_token: 1,
+        }
     }
 
     /// One runner crashes: its session is lost, and another takes its place.
@@ -94,7 +97,9 @@ impl Actors {
         if !self.lost.is_empty() && random.once_in(6) {
             return random.pick(&self.lost);
         }
-        self.runners[random.below(self.runners.len())].session.clone()
+        self.runners[random.below(self.runners.len())]
+            .session
+            .clone()
     }
 
     /// Remembers what a step used, for later steps. `model` is the state before the step.
@@ -115,11 +120,18 @@ impl Actors {
             (Op::Reclaim(leases, _), _) => self.old.extend(leases.iter().cloned()),
             (Op::Enqueue(jobs), Answer::Enqueued(answers)) => {
                 let made = jobs.iter().zip(answers).filter(|(job, _)| job.id.is_none());
-                self.made.extend(made.map(|(job, got)| (job.queue.clone(), got.id.clone())));
+                self.made
+                    .extend(made.map(|(job, got)| (job.queue.clone(), got.id.clone())));
             }
             (Op::List(_), Answer::Views(views)) => {
-                let followed = views.iter().filter(|view| view.job.id.as_str().contains('~'));
-                self.made.extend(followed.map(|view| (view.job.queue.clone(), view.job.id.clone())).take(5));
+                let followed = views
+                    .iter()
+                    .filter(|view| view.job.id.as_str().contains('~'));
+                self.made.extend(
+                    followed
+                        .map(|view| (view.job.queue.clone(), view.job.id.clone()))
+                        .take(5),
+                );
             }
             _ => {}
         }

@@ -47,10 +47,22 @@ impl<'a, B: Fixture> World<'a, B> {
         let mut sides = Vec::new();
         for namespace in [fixture::NAMESPACE, "beside"] {
             let handles = vec![fixture.open(namespace).await, fixture.open(namespace).await];
-            sides.push(Side { namespace, handles, model: Model::default(), actors: Actors::new(mix) });
+            sides.push(Side {
+                namespace,
+                handles,
+                model: Model::default(),
+                actors: Actors::new(mix),
+            });
         }
-        let sides = sides.try_into().unwrap_or_else(|_| unreachable!("there are two"));
-        Self { fixture, seed, sides, told: VecDeque::new() }
+        let sides = sides
+            .try_into()
+            .unwrap_or_else(|_| unreachable!("there are two"));
+        Self {
+            fixture,
+            seed,
+            sides,
+            told: VecDeque::new(),
+        }
     }
 
     /// One step, checked.
@@ -87,7 +99,8 @@ impl<'a, B: Fixture> World<'a, B> {
     }
 
     fn tell(&mut self, text: &str) {
-        self.told.push_back(text.chars().take(TOLD_CHARACTERS).collect());
+        self.told
+            .push_back(text.chars().take(TOLD_CHARACTERS).collect());
         if self.told.len() > TOLD {
             self.told.pop_front();
         }
@@ -102,29 +115,48 @@ impl<'a, B: Fixture> World<'a, B> {
         let op = next(&mut random, model, actors, before);
         // A command opens the store for one step, and knows nothing of the steps before.
         let is_command = actors.is_crossed && !op.needs_runner() && random.once_in(3);
-        let by = if is_command { "command".to_owned() } else { handle.to_string() };
+        let by = if is_command {
+            "command".to_owned()
+        } else {
+            handle.to_string()
+        };
         self.tell(&format!("{step}.{at}.{by} at {before}: {op:?}"));
         if let Op::StepClock(_) | Op::PassTime(_) = op {
             return self.move_clock(&op, at, before).await;
         }
         let side = &mut self.sides[at];
-        let command = if is_command { Some(self.fixture.open(side.namespace).await) } else { None };
+        let command = if is_command {
+            Some(self.fixture.open(side.namespace).await)
+        } else {
+            None
+        };
         let store = command.as_ref().unwrap_or(&side.handles[handle]);
         let answer = perform(store, &op).await?;
         side.actors.remember(&op, &answer, &side.model);
         // The store corrects its clock at the beginning of the step.
         let corrected_ms = self.fixture.corrected_ms().await;
-        self.sides.iter_mut().for_each(|side| side.model.correct(corrected_ms));
+        self.sides
+            .iter_mut()
+            .for_each(|side| side.model.correct(corrected_ms));
         let side = &mut self.sides[at];
         let store = &side.handles[handle];
         let mut seen = look_after(store, &side.model, &op, answer).await?;
         if side.actors.is_crossed {
-            seen.batches = store.batches(&BatchQuery { limit: 1_000, ..BatchQuery::default() }).await?.items;
+            seen.batches = store
+                .batches(&BatchQuery {
+                    limit: 1_000,
+                    ..BatchQuery::default()
+                })
+                .await?
+                .items;
         }
         let counts = store.counts().await?;
         let told = format!("    at {}: {:?}", counts.now_ms, seen.answer);
         let lo = before.saturating_add_signed(corrected_ms) - u64::from(corrected_ms != 0);
-        let window = Window { lo, hi: counts.now_ms };
+        let window = Window {
+            lo,
+            hi: counts.now_ms,
+        };
         self.tell(&told);
         let model = &mut self.sides[at].model;
         model.step(&op, &seen, window)?;
@@ -141,7 +173,10 @@ impl<'a, B: Fixture> World<'a, B> {
         let after = self.sides[at].handles[0].counts().await?.now_ms;
         let expected = before + moved_ms;
         let near = (expected..expected + CLOCK_SLACK_MS).contains(&after);
-        ensure!(near, "the store's clock went from {before} to {after}, expected {expected}");
+        ensure!(
+            near,
+            "the store's clock went from {before} to {after}, expected {expected}"
+        );
         Ok(())
     }
 
@@ -150,18 +185,40 @@ impl<'a, B: Fixture> World<'a, B> {
         for side in &mut self.sides {
             let store = &side.handles[(step as usize / 8) % side.handles.len()];
             let before = store.counts().await?.now_ms;
-            let query = ListQuery { limit: [7, 50, 1_000][step as usize % 3], ..ListQuery::default() };
+            let query = ListQuery {
+                limit: [7, 50, 1_000][step as usize % 3],
+                ..ListQuery::default()
+            };
             let views = list_all(store, &query).await;
             let counts = store.counts().await?;
             side.model.counts(&counts)?;
-            side.model.list(&query, &views, Window { lo: before, hi: counts.now_ms })?;
+            side.model.list(
+                &query,
+                &views,
+                Window {
+                    lo: before,
+                    hi: counts.now_ms,
+                },
+            )?;
             side.model.check_leases(&leases(store).await)?;
-            side.model.check_buckets(&store.buckets(None).await?.items)?;
+            side.model
+                .check_buckets(&store.buckets(None).await?.items)?;
             side.model.check_lanes(&store.lanes().await?)?;
             side.model.check_registered(&store.sessions().await?)?;
-            let logged = side.model.jobs.iter().filter(|(_, job)| !job.logs.is_empty());
-            for key in logged.map(|(key, _)| key.clone()).take(5).collect::<Vec<_>>() {
-                let job = JobRef { queue: key.0.clone(), id: key.1.clone() };
+            let logged = side
+                .model
+                .jobs
+                .iter()
+                .filter(|(_, job)| !job.logs.is_empty());
+            for key in logged
+                .map(|(key, _)| key.clone())
+                .take(5)
+                .collect::<Vec<_>>()
+            {
+                let job = JobRef {
+                    queue: key.0.clone(),
+                    id: key.1.clone(),
+                };
                 side.model.logs(&key, &store.logs(&job).await?)?;
             }
         }
@@ -174,7 +231,12 @@ impl<'a, B: Fixture> World<'a, B> {
 }
 
 /// Reads what a step may have changed.
-async fn look_after(store: &dyn Store, model: &Model, op: &Op, answer: super::ops::Answer) -> Result<Seen> {
+async fn look_after(
+    store: &dyn Store,
+    model: &Model,
+    op: &Op,
+    answer: super::ops::Answer,
+) -> Result<Seen> {
     let mut views = BTreeMap::new();
     for key in model.touched(op, &answer) {
         let mut found = store.find(Some(&key.0), &key.1).await?;
@@ -183,8 +245,15 @@ async fn look_after(store: &dyn Store, model: &Model, op: &Op, answer: super::op
     }
     for (queue, id) in model.contested_ids(op) {
         let old = model.jobs.get(&(queue.clone(), id.clone()));
-        let found = match old.and_then(|old| old.record).filter(|_| op.new_ids().len() == 1) {
-            Some(record) => store.find(Some(&queue), &fixture::id(&format!("{id}~{record}"))).await?,
+        let found = match old
+            .and_then(|old| old.record)
+            .filter(|_| op.new_ids().len() == 1)
+        {
+            Some(record) => {
+                store
+                    .find(Some(&queue), &fixture::id(&format!("{id}~{record}")))
+                    .await?
+            }
             None => {
                 list_all(
                     store,
@@ -197,7 +266,9 @@ async fn look_after(store: &dyn Store, model: &Model, op: &Op, answer: super::op
                 .await
             }
         };
-        let renamed = found.into_iter().filter(|view| view.job.id.as_str().starts_with(&format!("{id}~")));
+        let renamed = found
+            .into_iter()
+            .filter(|view| view.job.id.as_str().starts_with(&format!("{id}~")));
         views.extend(renamed.map(|view| ((queue.clone(), view.job.id.clone()), Some(view))));
     }
     let mut kept = HashMap::new();
@@ -207,13 +278,25 @@ async fn look_after(store: &dyn Store, model: &Model, op: &Op, answer: super::op
     }
     let mut logged = BTreeSet::new();
     for key in kept.values().flatten() {
-        let job = JobRef { queue: key.0.clone(), id: key.1.clone() };
-        let is_new = model.jobs.get(key).is_none_or(|job| job.finished().is_none());
+        let job = JobRef {
+            queue: key.0.clone(),
+            id: key.1.clone(),
+        };
+        let is_new = model
+            .jobs
+            .get(key)
+            .is_none_or(|job| job.finished().is_none());
         if is_new && !store.logs(&job).await?.is_empty() {
             logged.insert(key.clone());
         }
     }
-    Ok(Seen { answer, views, kept, logged, batches: Vec::new() })
+    Ok(Seen {
+        answer,
+        views,
+        kept,
+        logged,
+        batches: Vec::new(),
+    })
 }
 
 /// The jobs of a finished index.
@@ -225,5 +308,9 @@ async fn index(store: &dyn Store, lane: &Lane, state: State) -> BTreeSet<Key> {
         limit: look::INDEX_LIMIT,
         ..ListQuery::default()
     };
-    list_all(store, &query).await.into_iter().map(|view| (view.job.queue, view.job.id)).collect()
+    list_all(store, &query)
+        .await
+        .into_iter()
+        .map(|view| (view.job.queue, view.job.id))
+        .collect()
 }

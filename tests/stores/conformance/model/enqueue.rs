@@ -18,12 +18,23 @@ use super::state::{Key, Model};
 use super::window::Window;
 
 impl Model {
-    pub(super) fn enqueue(&mut self, jobs: &[NewJob], answers: &[Enqueued], now: Window) -> Result<()> {
-        ensure!(jobs.len() == answers.len(), "{} answers to {} jobs", answers.len(), jobs.len());
+    pub(super) fn enqueue(
+        &mut self,
+        jobs: &[NewJob],
+        answers: &[Enqueued],
+        now: Window,
+    ) -> Result<()> {
+        ensure!(
+            jobs.len() == answers.len(),
+            "{} answers to {} jobs",
+            answers.len(),
+            jobs.len()
+        );
         // The jobs that this call made or moved: one call is one event.
         let mut fresh = BTreeSet::new();
         for (i, (job, answer)) in jobs.iter().zip(answers).enumerate() {
-            self.enqueue_one(job, answer, now, &mut fresh).with_context(|| format!("job {i}"))?;
+            self.enqueue_one(job, answer, now, &mut fresh)
+                .with_context(|| format!("job {i}"))?;
         }
         Ok(())
     }
@@ -38,10 +49,18 @@ impl Model {
         let key = (asked.queue.clone(), answer.id.clone());
         match &asked.id {
             Some(id) => ensure!(*id == answer.id, "the id became {}", answer.id),
-            None => ensure!(!self.jobs.contains_key(&key), "the id {} was given twice", answer.id),
+            None => ensure!(
+                !self.jobs.contains_key(&key),
+                "the id {} was given twice",
+                answer.id
+            ),
         }
         let expected = self.disposition(asked, &key, answer.disposition, now);
-        ensure!(answer.disposition == expected, "it was {:?}, expected {expected:?}", answer.disposition);
+        ensure!(
+            answer.disposition == expected,
+            "it was {:?}, expected {expected:?}",
+            answer.disposition
+        );
         if matches!(expected, Disposition::Kept | Disposition::Conflict) {
             return self.left_alone(&key, answer, now);
         }
@@ -50,16 +69,27 @@ impl Model {
         } else {
             self.debounce(&key, asked, now)
         };
-        self.hits.add_if(due.hi + asked.age_ms < now.lo, Rule::PastDueTimeIsKept);
-        ensure!(due.holds(answer.due_ms), "due at {}, expected {due:?}", answer.due_ms);
-        let expected_state = if answer.due_ms <= now.hi { State::Ready } else { State::Scheduled };
+        self.hits
+            .add_if(due.hi + asked.age_ms < now.lo, Rule::PastDueTimeIsKept);
+        ensure!(
+            due.holds(answer.due_ms),
+            "due at {}, expected {due:?}",
+            answer.due_ms
+        );
+        let expected_state = if answer.due_ms <= now.hi {
+            State::Ready
+        } else {
+            State::Scheduled
+        };
         ensure!(
             answer.state == expected_state || due_is_open(answer.due_ms, now),
             "{}, expected {expected_state}",
             answer.state
         );
         match expected {
-            Disposition::Created => self.create(asked, &answer.id, Window::exact(answer.due_ms), now),
+            Disposition::Created => {
+                self.create(asked, &answer.id, Window::exact(answer.due_ms), now)
+            }
             Disposition::Replaced => self.replace(&key, asked, answer, now),
             _ => self.move_old(&key, asked, answer, now, fresh.contains(&key)),
         }
@@ -71,16 +101,30 @@ impl Model {
     fn debounce(&mut self, key: &Key, asked: &NewJob, now: Window) -> Window {
         let (due, before) = (self.bounded(key, asked, now), self.jobs[key].due());
         let keeps_place = (before..=now.hi).contains(&due.lo);
-        self.hits.add_if(keeps_place && before < due.lo, Rule::DueJobKeepsPlace);
-        if keeps_place { Window::exact(before) } else { due }
+        self.hits
+            .add_if(keeps_place && before < due.lo, Rule::DueJobKeepsPlace);
+        if keeps_place {
+            Window::exact(before)
+        } else {
+            due
+        }
     }
 
     /// The requested due time within `at_latest`, which limits only the wait before the first start.
     fn bounded(&mut self, key: &Key, asked: &NewJob, now: Window) -> Window {
         let (old, due) = (&self.jobs[key], first_due(asked, now));
-        self.hits.add_if(old.is_keyed != asked.key().is_some(), Rule::DebounceCrossesLanes);
-        let Some(latest) = asked.put_off_ms().map(|ms| old.enqueued.plus(ms)) else { return due };
-        let rule = if old.has_run { Rule::AtLatestSparesStartedJob } else { Rule::AtLatestLimitsDelay };
+        self.hits.add_if(
+            old.is_keyed != asked.key().is_some(),
+            Rule::DebounceCrossesLanes,
+        );
+        let Some(latest) = asked.put_off_ms().map(|ms| old.enqueued.plus(ms)) else {
+            return due;
+        };
+        let rule = if old.has_run {
+            Rule::AtLatestSparesStartedJob
+        } else {
+            Rule::AtLatestLimitsDelay
+        };
         self.hits.add_if(latest.hi < due.lo, rule);
         match (old.has_run, asked.on_conflict) {
             (false, _) => due.earlier(latest),
@@ -92,15 +136,27 @@ impl Model {
 
     /// What should happen to a job. If it depends on the exact moment whether its id is free, the store's answer
     /// counts.
-    fn disposition(&mut self, asked: &NewJob, key: &Key, said: Disposition, now: Window) -> Disposition {
+    fn disposition(
+        &mut self,
+        asked: &NewJob,
+        key: &Key,
+        said: Disposition,
+        now: Window,
+    ) -> Disposition {
         if self.has_freed_id(asked, key, now) {
             return Disposition::Created;
         }
-        let takes_place = matches!(asked.on_conflict, OnConflict::Replace | OnConflict::Reschedule);
+        let takes_place = matches!(
+            asked.on_conflict,
+            OnConflict::Replace | OnConflict::Reschedule
+        );
         let job = self.jobs.get(key);
         // Until when a finished job has the id.
         let ended = match (job, self.remembered.get(key)) {
-            (Some(job), _) => job.finished().filter(|_| !job.followed).map(|end| (end.forget, false)),
+            (Some(job), _) => job
+                .finished()
+                .filter(|_| !job.followed)
+                .map(|end| (end.forget, false)),
             (None, Some(old)) => Some((old.forget, old.maybe_gone)),
             (None, None) => return Disposition::Created,
         };
@@ -115,15 +171,23 @@ impl Model {
         }
         let free = job.is_some_and(|job| job.waits() && !job.followed);
         let is_prefetched = job.is_some_and(|job| job.taken().is_some() && !job.runs(now));
-        self.hits.add_if(takes_place && is_prefetched, Rule::DebounceMeetsPrefetchedJob);
+        self.hits.add_if(
+            takes_place && is_prefetched,
+            Rule::DebounceMeetsPrefetchedJob,
+        );
         if job.is_some_and(|job| job.job.kind != asked.kind) {
-            self.hits.add_if(asked.on_conflict == OnConflict::Keep, Rule::OtherKindConflicts);
+            self.hits.add_if(
+                asked.on_conflict == OnConflict::Keep,
+                Rule::OtherKindConflicts,
+            );
             return Disposition::Conflict;
         }
         match asked.on_conflict {
             OnConflict::Keep => Disposition::Kept,
             OnConflict::Replace if free => Disposition::Replaced,
-            OnConflict::Reschedule if free && self.could_start(key, asked, now) => Disposition::Rescheduled,
+            OnConflict::Reschedule if free && self.could_start(key, asked, now) => {
+                Disposition::Rescheduled
+            }
             _ => Disposition::Conflict,
         }
     }
@@ -134,7 +198,10 @@ impl Model {
         let deadline = deadline_of(&asked.meta, now.minus(asked.age_ms)).or(old.deadline);
         let is_late = deadline.is_some_and(|deadline| deadline.lo < due.lo);
         self.hits.add_if(is_late, Rule::RescheduleMeetsDeadline);
-        !is_late && asked.batch().is_none_or(|batch| old.job.key() != Some(JobKey::AfterBatch(batch)))
+        !is_late
+            && asked
+                .batch()
+                .is_none_or(|batch| old.job.key() != Some(JobKey::AfterBatch(batch)))
     }
 
     fn left_alone(&self, key: &Key, answer: &Enqueued, now: Window) -> Result<()> {
@@ -144,8 +211,16 @@ impl Model {
             (None, Some(old)) => (vec![old.state], old.due_ms),
             (None, None) => anyhow::bail!("nothing of that id is known"),
         };
-        ensure!(states.contains(&answer.state), "the old job is {}, expected {states:?}", answer.state);
-        ensure!(answer.due_ms == due_ms, "the old job is due at {}, expected {due_ms}", answer.due_ms);
+        ensure!(
+            states.contains(&answer.state),
+            "the old job is {}, expected {states:?}",
+            answer.state
+        );
+        ensure!(
+            answer.due_ms == due_ms,
+            "the old job is due at {}, expected {due_ms}",
+            answer.due_ms
+        );
         Ok(())
     }
 
@@ -157,8 +232,12 @@ impl Model {
         let key = (asked.queue.clone(), id.clone());
         self.remembered.remove(&key);
         job.follows = self.open_of_id(&key, now.lo);
-        self.hits.add_if(!job.follows.is_empty(), Rule::JobFollowsEarlierJob);
-        self.hits.add_if(due.hi < due_window(asked.due, job.enqueued).lo, Rule::AtLatestLimitsFirstEnqueue);
+        self.hits
+            .add_if(!job.follows.is_empty(), Rule::JobFollowsEarlierJob);
+        self.hits.add_if(
+            due.hi < due_window(asked.due, job.enqueued).lo,
+            Rule::AtLatestLimitsFirstEnqueue,
+        );
         if let Some(old) = self.insert(&key, job, now) {
             self.rename(old);
         }
@@ -174,7 +253,9 @@ impl Model {
 
     /// The new job has the old one's id, record and place. With `at_latest`, it also has the time of the first enqueue.
     fn replace(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window) {
-        let Some(old) = self.jobs.get(key).cloned() else { return };
+        let Some(old) = self.jobs.get(key).cloned() else {
+            return;
+        };
         let due = Window::exact(answer.due_ms);
         let mut accepted = now.minus(asked.age_ms);
         // It never gets the time of a job that has started.
@@ -186,7 +267,8 @@ impl Model {
             job.enqueued = old.enqueued;
             job.life = Life::new(old.enqueued);
             job.expiry = job.expiry.map(|expiry| expiry.later(old.enqueued));
-            self.hits.add_if(job.expiry.is_some(), Rule::DebounceMovesExpiry);
+            self.hits
+                .add_if(job.expiry.is_some(), Rule::DebounceMovesExpiry);
         }
         if !old.has_run {
             job.follows.clone_from(&old.follows);
@@ -194,7 +276,8 @@ impl Model {
         job.holds_key = old.holds_key && job.gate() == old.gate();
         job.has_had_turn = job.holds_key;
         self.hits.add_if(job.holds_key, Rule::ReplaceKeepsKey);
-        let stays = |batch: &&str| old.is_member && !job.is_member && job.awaited_batch() != Some(batch);
+        let stays =
+            |batch: &&str| old.is_member && !job.is_member && job.awaited_batch() != Some(batch);
         if let Some(batch) = old.job.batch().filter(stays) {
             set(&mut job.job.meta, META_BATCH, batch.to_owned());
             job.is_member = true;
@@ -205,7 +288,9 @@ impl Model {
     }
 
     fn move_old(&mut self, key: &Key, asked: &NewJob, answer: &Enqueued, now: Window, told: bool) {
-        let Some(job) = self.jobs.get_mut(key) else { return };
+        let Some(job) = self.jobs.get_mut(key) else {
+            return;
+        };
         job.set_due(Window::exact(answer.due_ms));
         job.at = time_of_day(asked.due, now);
         let accepted = now.minus(asked.age_ms);
@@ -228,7 +313,11 @@ impl Model {
 
 /// The requested time of day, unless it has passed. Overdue jobs keep their order when the clock is corrected.
 pub(super) fn time_of_day(due: Due, now: Window) -> Option<u64> {
-    if let Due::At(ms) = due { Some(ms).filter(|ms| *ms >= now.lo) } else { None }
+    if let Due::At(ms) = due {
+        Some(ms).filter(|ms| *ms >= now.lo)
+    } else {
+        None
+    }
 }
 
 /// When a job is due that was enqueued at `now`. A time in the past is kept.
@@ -242,9 +331,12 @@ pub(super) fn due_window(due: Due, now: Window) -> Window {
 /// When a new job is due that reaches the store at `now`.
 pub(super) fn first_due(asked: &NewJob, now: Window) -> Window {
     let accepted = now.minus(asked.age_ms);
-    let latest_ms = asked
-        .put_off_ms()
-        .filter(|_| matches!(asked.on_conflict, OnConflict::Replace | OnConflict::Reschedule));
+    let latest_ms = asked.put_off_ms().filter(|_| {
+        matches!(
+            asked.on_conflict,
+            OnConflict::Replace | OnConflict::Reschedule
+        )
+    });
     due_window(asked.due, accepted).earlier(accepted.plus(latest_ms.unwrap_or(u64::MAX)))
 }
 

@@ -36,7 +36,11 @@ pub(super) enum Standing<'a> {
 
 impl Standing<'_> {
     pub(super) fn start_ms(&self) -> Option<u64> {
-        if let Self::From(at_ms) = self { Some(*at_ms) } else { None }
+        if let Self::From(at_ms) = self {
+            Some(*at_ms)
+        } else {
+            None
+        }
     }
 }
 
@@ -69,21 +73,34 @@ impl Model {
             if let Some(gate) = job.gate() {
                 lines.entry(gate).or_default().push((key, job));
             } else if job.waits() {
-                let members = job.awaited_batch().map(|batch| self.members(batch)).unwrap_or_default();
+                let members = job
+                    .awaited_batch()
+                    .map(|batch| self.members(batch))
+                    .unwrap_or_default();
                 let is_free = members.is_empty();
                 all.push((
                     key,
                     job,
-                    if is_free { Standing::From(job.due()) } else { Standing::Behind(members) },
+                    if is_free {
+                        Standing::From(job.due())
+                    } else {
+                        Standing::Behind(members)
+                    },
                 ));
             }
         }
         for (gate, mut jobs) in lines {
             let limits = self.limits_of(&gate);
-            let inside = jobs.iter().filter(|(_, job)| job.taken().is_some() || job.is_dead_holder());
+            let inside = jobs
+                .iter()
+                .filter(|(_, job)| job.taken().is_some() || job.is_dead_holder());
             let inside: Vec<&Key> = inside.map(|(key, _)| *key).collect();
-            let is_full = limits.concurrency.is_some_and(|most| inside.len() >= most as usize);
-            let rate_ms = limits.rate.map_or(0, |rate| self.rates.next_start_ms(&gate, rate));
+            let is_full = limits
+                .concurrency
+                .is_some_and(|most| inside.len() >= most as usize);
+            let rate_ms = limits
+                .rate
+                .map_or(0, |rate| self.rates.next_start_ms(&gate, rate));
             jobs.retain(|(_, job)| job.waits());
             jobs.sort_unstable_by_key(|(_, job)| (!job.holds_key, job.due(), job.order));
             for (place, (key, job)) in jobs.iter().enumerate() {
@@ -102,14 +119,21 @@ impl Model {
     pub(super) fn limits_of(&self, gate: &Gate) -> Limits {
         match gate {
             Gate::Limit(lane, _) => self.key_limits.get(lane).copied().unwrap_or_default(),
-            _ => Limits { concurrency: Some(1), rate: None },
+            _ => Limits {
+                concurrency: Some(1),
+                rate: None,
+            },
         }
     }
 
     /// How many jobs count for the concurrency of a kind.
     pub(super) fn places_of(&self, kind: &Name) -> usize {
         let has_place = |job: &&ModelJob| job.taken().is_some_and(|taken| taken.has_place);
-        self.jobs.values().filter(has_place).filter(|job| job.job.kind == *kind).count()
+        self.jobs
+            .values()
+            .filter(has_place)
+            .filter(|job| job.job.kind == *kind)
+            .count()
     }
 
     /// Checks whether these jobs are blocked, and by which job.
@@ -121,23 +145,36 @@ impl Model {
         let standings = self.standings();
         for view in views {
             let (queue, id) = (&view.job.queue, &view.job.id);
-            let found = standings.iter().find(|(key, ..)| key.1 == *id && key.0 == *queue);
-            let standing = found.filter(|_| view.state == State::Ready).map(|(.., standing)| standing);
+            let found = standings
+                .iter()
+                .find(|(key, ..)| key.1 == *id && key.0 == *queue);
+            let standing = found
+                .filter(|_| view.state == State::Ready)
+                .map(|(.., standing)| standing);
             let fits = match (standing, view.blocked.as_ref().map(|blocked| &blocked.by)) {
                 (None, None) => true,
                 (Some(Standing::From(at_ms)), None) => now.reached(*at_ms) != Some(false),
                 (Some(Standing::From(at_ms)), Some(None)) => now.reached(*at_ms) != Some(true),
-                (Some(Standing::Behind(jobs)), Some(Some(by))) => jobs.iter().any(|key| key.1 == *by),
+                (Some(Standing::Behind(jobs)), Some(Some(by))) => {
+                    jobs.iter().any(|key| key.1 == *by)
+                }
                 _ => false,
             };
-            ensure!(fits, "job {id} of {queue} is blocked: {:?}, expected {standing:?}", view.blocked);
+            ensure!(
+                fits,
+                "job {id} of {queue} is blocked: {:?}, expected {standing:?}",
+                view.blocked
+            );
         }
         Ok(())
     }
 
     /// Counts why due jobs of these lanes cannot be claimed.
     pub(super) fn count_blocked(&mut self, is_asked: impl Fn(&ModelJob) -> bool, now_ms: u64) {
-        let due = self.standings().into_iter().filter(|(_, job, _)| job.due() <= now_ms && is_asked(job));
+        let due = self
+            .standings()
+            .into_iter()
+            .filter(|(_, job, _)| job.due() <= now_ms && is_asked(job));
         let rule = |(_, job, standing): (&Key, &ModelJob, Standing<'_>)| match standing {
             Standing::From(at_ms) => (at_ms > now_ms).then_some(Rule::KeyRateIsUsedUp),
             Standing::Behind(jobs) => {
@@ -158,30 +195,49 @@ impl Model {
 
     /// Ends a lease. The job waits again, until the caller finishes it.
     pub(super) fn end_lease(&mut self, key: &Key, has_run: bool, now: Window) {
-        let Some(job) = self.jobs.get_mut(key) else { return };
-        let Spot::Leased(taken) = std::mem::replace(&mut job.spot, Spot::Waiting) else { return };
+        let Some(job) = self.jobs.get_mut(key) else {
+            return;
+        };
+        let Spot::Leased(taken) = std::mem::replace(&mut job.spot, Spot::Waiting) else {
+            return;
+        };
         job.has_had_turn |= has_run;
         job.holds_key = job.has_had_turn && job.has_ordering_key();
         for start in taken.starts.iter().filter(|_| !has_run) {
-            self.hits.add_if(self.rates.refund(start, now), Rule::StartIsRefunded);
+            self.hits
+                .add_if(self.rates.refund(start, now), Rule::StartIsRefunded);
         }
     }
 
     pub(super) fn give_keys(&mut self, jobs: &[GetsKey], given: u64, now: Window) -> Result<()> {
         let mut expected = 0;
         for GetsKey { job: claimed, .. } in jobs {
-            let Some(key) = self.leased(&claimed.lease) else { continue };
-            if self.jobs[&key].taken().is_some_and(|taken| taken.recall == Some(RecallAction::Cancel)) {
+            let Some(key) = self.leased(&claimed.lease) else {
+                continue;
+            };
+            if self.jobs[&key]
+                .taken()
+                .is_some_and(|taken| taken.recall == Some(RecallAction::Cancel))
+            {
                 continue;
             }
             self.end_lease(&key, false, now);
-            let Some(job) = self.jobs.get_mut(&key) else { continue };
+            let Some(job) = self.jobs.get_mut(&key) else {
+                continue;
+            };
             (job.job.meta, job.is_keyed) = (claimed.job.meta.clone(), true);
             self.lanes.insert(job.stored_lane());
-            self.hits.add(if job.gate().is_some() { Rule::KeyIsGiven } else { Rule::NoKeyIsGiven });
+            self.hits.add(if job.gate().is_some() {
+                Rule::KeyIsGiven
+            } else {
+                Rule::NoKeyIsGiven
+            });
             expected += 1;
         }
-        ensure!(given == expected, "{given} jobs have got a key, expected {expected}");
+        ensure!(
+            given == expected,
+            "{given} jobs have got a key, expected {expected}"
+        );
         Ok(())
     }
 }

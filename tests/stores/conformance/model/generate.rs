@@ -9,7 +9,8 @@ use hourhand_core::effects::Progress;
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, ClaimedJob, JobRef, Lane, LaneClaim, LeaseSeen, ListQuery, LogWrite, Retention,
+    BATCH_MAX, ClaimRequest, ClaimedJob, JobRef, Lane, LaneClaim, LeaseSeen, ListQuery, LogWrite,
+    Retention,
 };
 
 use super::actors::Actors;
@@ -61,7 +62,10 @@ pub(super) fn next(random: &mut Random, model: &Model, actors: &mut Actors, now_
         89..=90 => Op::Resume(queue(random)),
         91 if random.once_in(4) => Op::Purge(queue(random)),
         91 | 92 => Op::Prune,
-        93 => Op::Find((!random.once_in(3)).then(|| queue(random)), job(random, model, actors).id),
+        93 => Op::Find(
+            (!random.once_in(3)).then(|| queue(random)),
+            job(random, model, actors).id,
+        ),
         94..=95 => Op::List(query(random, actors, now_ms)),
         96 => Op::Logs(job(random, model, actors)),
         // Whether a rate that has rested comes back when the clock is set back depends on the last sweep.
@@ -95,7 +99,10 @@ pub(super) fn chosen_id(random: &mut Random) -> JobId {
 /// happen to one job.
 fn job(random: &mut Random, model: &Model, actors: &mut Actors) -> JobRef {
     if model.jobs.is_empty() || random.once_in(10) {
-        return JobRef { queue: queue(random), id: chosen_id(random) };
+        return JobRef {
+            queue: queue(random),
+            id: chosen_id(random),
+        };
     }
     if let Some(job) = &actors.favourite
         && random.once_in(3)
@@ -140,34 +147,60 @@ pub(super) fn due(random: &mut Random, now_ms: u64) -> Due {
 pub(super) fn retention(random: &mut Random) -> Retention {
     match random.below(10) {
         0..=3 => KEEP,
-        4 => Retention { age_ms: Some(0), ..KEEP },
-        5 | 6 => Retention { age_ms: Some(random.pick(&[1, 20, FAR_MS])), ..KEEP },
-        7 | 8 => Retention { count: Some(random.pick(&[0, 1, 3, 8])), ..KEEP },
-        _ => Retention { bytes: Some(random.pick(&[0, 4_000, 20_000])), ..KEEP },
+        4 => Retention {
+            age_ms: Some(0),
+            ..KEEP
+        },
+        5 | 6 => Retention {
+            age_ms: Some(random.pick(&[1, 20, FAR_MS])),
+            ..KEEP
+        },
+        7 | 8 => Retention {
+            count: Some(random.pick(&[0, 1, 3, 8])),
+            ..KEEP
+        },
+        _ => Retention {
+            bytes: Some(random.pick(&[0, 4_000, 20_000])),
+            ..KEEP
+        },
     }
 }
 
 fn claim(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
     let runner = &actors.runners[random.below(actors.runners.len())];
     let mut known: Vec<Lane> = model.served_lanes().into_iter().collect();
-    known.push(Lane { queue: name("nowhere"), kind: name("nothing") });
+    known.push(Lane {
+        queue: name("nowhere"),
+        kind: name("nothing"),
+    });
     let mut lanes = Vec::new();
     // Weights, limits and attempts belong to the kind.
     let special = random.once_in(2);
     let policies: Vec<(u32, Option<u32>, Option<u32>)> = KINDS
         .iter()
         .map(|_| {
-            let bound = |random: &mut Random, some: &[u32]| random.once_in(2).then(|| random.pick(some));
-            (random.pick(&[1, 1, 2, 3]), bound(random, &[0, 1, 2, 5]), bound(random, &[1, 3]))
+            let bound =
+                |random: &mut Random, some: &[u32]| random.once_in(2).then(|| random.pick(some));
+            (
+                random.pick(&[1, 1, 2, 3]),
+                bound(random, &[0, 1, 2, 5]),
+                bound(random, &[1, 3]),
+            )
         })
         .collect();
-    let count =
-        if actors.is_crossed && !random.once_in(4) { known.len() } else { random.below(known.len() + 1) };
+    let count = if actors.is_crossed && !random.once_in(4) {
+        known.len()
+    } else {
+        random.below(known.len() + 1)
+    };
     for _ in 0..count {
         let lane = known.swap_remove(random.below(known.len()));
         let max_attempts = if lane.kind.as_str() == KINDS[0] { 2 } else { 5 };
         let mut claim = LaneClaim::new(lane, max_attempts);
-        if let Some(at) = KINDS.iter().position(|kind| special && claim.lane.kind.as_str() == *kind) {
+        if let Some(at) = KINDS
+            .iter()
+            .position(|kind| special && claim.lane.kind.as_str() == *kind)
+        {
             (claim.weight, claim.kind_max, claim.attempts_cap) = policies[at];
         }
         lanes.push(claim);
@@ -206,14 +239,23 @@ pub(super) fn lease(random: &mut Random, model: &Model, actors: &Actors) -> Opti
 fn logs(random: &mut Random, model: &Model, actors: &Actors) -> Vec<LogWrite> {
     let mut logs = Vec::new();
     for _ in 0..1 + random.below(3) {
-        let Some(seen) = lease(random, model, actors) else { break };
-        let attempt = model.leased(&seen.lease).and_then(|key| Some(model.jobs.get(&key)?.taken()?.attempt));
+        let Some(seen) = lease(random, model, actors) else {
+            break;
+        };
+        let attempt = model
+            .leased(&seen.lease)
+            .and_then(|key| Some(model.jobs.get(&key)?.taken()?.attempt));
         let text = format!("line {}\n", random.below(1_000)).repeat(random.below(4));
         let progress = random.once_in(2).then(|| Progress {
             percent: random.below(101) as u8,
             message: random.pick(&["", "1 of 2", "two\nlines"]).to_owned(),
         });
-        logs.push(LogWrite { lease: seen.lease, attempt: attempt.unwrap_or(1), text, progress });
+        logs.push(LogWrite {
+            lease: seen.lease,
+            attempt: attempt.unwrap_or(1),
+            text,
+            progress,
+        });
     }
     logs
 }
@@ -244,7 +286,10 @@ fn offers(random: &mut Random, actors: &Actors) -> Vec<ClaimedJob> {
         }
         let one = random.pick(&all);
         let name = format!("{}~{}", one.job.id, one.lease.record);
-        let is_called = actors.made.iter().any(|(queue, id)| *queue == one.job.queue && id.as_str() == name);
+        let is_called = actors
+            .made
+            .iter()
+            .any(|(queue, id)| *queue == one.job.queue && id.as_str() == name);
         if !is_called && offers.iter().all(|other| other.job.id != one.job.id) {
             offers.push(one.clone());
         }
@@ -253,7 +298,10 @@ fn offers(random: &mut Random, actors: &Actors) -> Vec<ClaimedJob> {
 }
 
 fn query(random: &mut Random, actors: &Actors, now_ms: u64) -> ListQuery {
-    let mut query = ListQuery { limit: random.pick(&[1, 3, 10, 1_000]), ..ListQuery::default() };
+    let mut query = ListQuery {
+        limit: random.pick(&[1, 3, 10, 1_000]),
+        ..ListQuery::default()
+    };
     query.queue = random.once_in(3).then(|| queue(random));
     query.kind = random.once_in(3).then(|| name(random.pick(&KINDS)));
     for _ in 0..random.below(3) {
@@ -262,8 +310,12 @@ fn query(random: &mut Random, actors: &Actors, now_ms: u64) -> ListQuery {
             query.states.push(state);
         }
     }
-    query.error = random.once_in(5).then(|| random.pick(&["not yet", "lost", "no such", "x"]).to_owned());
-    query.since_ms = random.once_in(4).then(|| now_ms - random.pick(&[0, 5, 100, 1_000]));
+    query.error = random
+        .once_in(5)
+        .then(|| random.pick(&["not yet", "lost", "no such", "x"]).to_owned());
+    query.since_ms = random
+        .once_in(4)
+        .then(|| now_ms - random.pick(&[0, 5, 100, 1_000]));
     query.blocked = (actors.is_crossed && random.once_in(2)).then(|| random.once_in(2));
     query
 }
@@ -273,19 +325,34 @@ fn refused(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
     let op = match random.below(7) {
         0 => {
             let mut jobs = jobs::batch(random, model, actors, now_ms);
-            let bad = NewJob { max_attempts: Some(0), ..NewJob::new(name(KINDS[0])) };
+            let bad = NewJob {
+                max_attempts: Some(0),
+                ..NewJob::new(name(KINDS[0]))
+            };
             jobs.insert(random.below(jobs.len() + 1), bad);
             Op::Enqueue(jobs)
         }
         1 => {
             let mut jobs = jobs::batch(random, model, actors, now_ms);
             let far = Due::At(now_ms + DELAY_MS_MAX + FAR_MS * 100);
-            jobs.push(NewJob { due: far, ..NewJob::new(name(KINDS[0])) });
+            jobs.push(NewJob {
+                due: far,
+                ..NewJob::new(name(KINDS[0]))
+            });
             Op::Enqueue(jobs)
         }
-        2 => Op::Claim(ClaimRequest { due_max: BATCH_MAX + 1, ..claim(random, model, actors) }),
-        3 => Op::List(ListQuery { limit: random.pick(&[0, 1_001]), ..query(random, actors, now_ms) }),
-        4 => Op::List(ListQuery { cursor: Some("no cursor".to_owned()), ..query(random, actors, now_ms) }),
+        2 => Op::Claim(ClaimRequest {
+            due_max: BATCH_MAX + 1,
+            ..claim(random, model, actors)
+        }),
+        3 => Op::List(ListQuery {
+            limit: random.pick(&[0, 1_001]),
+            ..query(random, actors, now_ms)
+        }),
+        4 => Op::List(ListQuery {
+            cursor: Some("no cursor".to_owned()),
+            ..query(random, actors, now_ms)
+        }),
         5 => jobs::foreign_lane(random, model, actors, now_ms),
         _ => return Op::Heartbeat(actors.session(random)),
     };

@@ -89,7 +89,10 @@ impl Life {
             handler: None,
             error: None,
         };
-        let enqueued_us = Window { lo: enqueued.lo * 1_000, hi: enqueued.hi * 1_000 };
+        let enqueued_us = Window {
+            lo: enqueued.lo * 1_000,
+            hi: enqueued.hi * 1_000,
+        };
         life.tell("enqueued", 0, enqueued_us);
         life
     }
@@ -132,7 +135,12 @@ impl Life {
         (ended.reason, ended.message) = (reason, Message::Exactly(message.clone()));
         if let Some(reason) = reason {
             let message = Message::Exactly(message);
-            self.error = Some(Fault { reason, message, attempt, at_us: Window::exact(ended_us) });
+            self.error = Some(Fault {
+                reason,
+                message,
+                attempt,
+                at_us: Window::exact(ended_us),
+            });
         } else if matches!(outcome, Outcome::Completed { .. }) {
             self.error = None;
         }
@@ -146,7 +154,9 @@ impl Life {
     /// The end of a prefetched job that never started.
     pub(super) fn given_back(&mut self, attempt: u32, outcome: &Outcome, now: Window) {
         match outcome {
-            Outcome::Released { message: Some(message) } => {
+            Outcome::Released {
+                message: Some(message),
+            } => {
                 self.tell("released", attempt, now.micros()).message =
                     Message::Exactly(Some(message.clone()));
             }
@@ -165,8 +175,14 @@ impl Life {
     /// The completion has skipped these new jobs.
     pub(super) fn completed_without(&mut self, left_out: &[Skipped]) {
         if let Some(told) = self.told.last_mut() {
-            let names: Vec<_> = left_out.iter().map(|job| format!("{} (not ended)", job.name)).collect();
-            let mut text = format!("not enqueued, because another job has the id: {}", names.join(", "));
+            let names: Vec<_> = left_out
+                .iter()
+                .map(|job| format!("{} (not ended)", job.name))
+                .collect();
+            let mut text = format!(
+                "not enqueued, because another job has the id: {}",
+                names.join(", ")
+            );
             if left_out.iter().any(|job| !job.is_duplicate) {
                 text.push_str(". A job of another kind is no duplicate: choose another id");
             }
@@ -179,8 +195,12 @@ impl Life {
 
     pub(super) fn cancelled(&mut self, attempt: u32, now: Window) {
         self.tell("cancelled", attempt, now.micros()).message = Message::Any;
-        self.error =
-            Some(Fault { reason: Reason::Cancelled, message: Message::Any, attempt, at_us: now.micros() });
+        self.error = Some(Fault {
+            reason: Reason::Cancelled,
+            message: Message::Any,
+            attempt,
+            at_us: now.micros(),
+        });
         self.ended_us = Some(now.micros());
     }
 
@@ -206,7 +226,8 @@ impl Life {
     /// Its runner was lost; `runner` is its name, if it is still known.
     pub(super) fn reclaimed(&mut self, attempt: u32, runner: Option<String>, now: Window) {
         let told = self.tell("reclaimed", attempt, now.micros());
-        (told.runner, told.reason, told.message) = (runner.clone(), Some(Reason::Lost), Message::Any);
+        (told.runner, told.reason, told.message) =
+            (runner.clone(), Some(Reason::Lost), Message::Any);
         self.lost(attempt, now);
         (self.started_us, self.lateness_us, self.handler) = (None, None, None);
         self.runner = runner;
@@ -221,13 +242,21 @@ impl Life {
 
     fn lost(&mut self, attempt: u32, now: Window) {
         let at_us = now.micros();
-        self.error = Some(Fault { reason: Reason::Lost, message: Message::Any, attempt, at_us });
+        self.error = Some(Fault {
+            reason: Reason::Lost,
+            message: Message::Any,
+            attempt,
+            at_us,
+        });
         self.ended_us = Some(at_us);
     }
 
     /// When the last attempt ended, in milliseconds since 1970.
     pub(super) fn ended_ms(&self) -> Option<Window> {
-        self.ended_us.map(|at| Window { lo: at.lo / 1_000, hi: at.hi / 1_000 })
+        self.ended_us.map(|at| Window {
+            lo: at.lo / 1_000,
+            hi: at.hi / 1_000,
+        })
     }
 
     /// The most bytes that its events take.
@@ -237,10 +266,14 @@ impl Life {
 
     /// Whether the last failure has this text in its reason or message; `None` when the store's own words decide.
     pub(super) fn error_has(&self, text: &str) -> Option<bool> {
-        let Some(error) = &self.error else { return Some(false) };
+        let Some(error) = &self.error else {
+            return Some(false);
+        };
         match &error.message {
             _ if error.reason.as_str().contains(text) => Some(true),
-            Message::Exactly(message) => Some(message.as_deref().unwrap_or_default().contains(text)),
+            Message::Exactly(message) => {
+                Some(message.as_deref().unwrap_or_default().contains(text))
+            }
             Message::Any => None,
         }
     }
@@ -274,9 +307,22 @@ impl Life {
         if running {
             return Ok(());
         }
-        let got = (seen.started_us, seen.lateness_us, &seen.runner, &seen.handler);
-        let expected = (self.started_us, self.lateness_us, &self.runner, &self.handler);
-        ensure!(got == expected, "start, lateness, runner, handler are {got:?}, expected {expected:?}");
+        let got = (
+            seen.started_us,
+            seen.lateness_us,
+            &seen.runner,
+            &seen.handler,
+        );
+        let expected = (
+            self.started_us,
+            self.lateness_us,
+            &self.runner,
+            &self.handler,
+        );
+        ensure!(
+            got == expected,
+            "start, lateness, runner, handler are {got:?}, expected {expected:?}"
+        );
         match (&mut self.ended_us, seen.ended_us) {
             (None, None) => Ok(()),
             (Some(at), Some(seen)) => at.pin("the end", seen),
@@ -288,9 +334,10 @@ impl Life {
 fn reason_of(outcome: &Outcome) -> (Option<Reason>, Option<String>) {
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
     match outcome {
-        Outcome::Retry { reason, message, .. } | Outcome::Dead { reason, message } => {
-            (Some(*reason), some(message))
+        Outcome::Retry {
+            reason, message, ..
         }
+        | Outcome::Dead { reason, message } => (Some(*reason), some(message)),
         Outcome::Released { message } => (None, message.as_ref().and_then(some)),
         _ => (None, None),
     }

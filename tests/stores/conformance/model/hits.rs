@@ -81,6 +81,9 @@ impl Hits {
 
     /// Each rule with its hits in all these models.
     pub(super) fn sum(all: &[&Self]) -> Vec<(Rule, u64)> {
-        RULES.iter().map(|rule| (*rule, all.iter().filter_map(|hits| hits.0.get(rule)).sum())).collect()
+        RULES
+            .iter()
+            .map(|rule| (*rule, all.iter().filter_map(|hits| hits.0.get(rule)).sum()))
+            .collect()
     }
 }

@@ -189,7 +189,13 @@ impl ModelJob {
     pub(super) fn made_again(offered: &ClaimedJob, record: u64, order: u64, now: Window) -> Self {
         let asked = NewJob::new(offered.job.kind.clone());
         let enqueued = Window::exact(offered.job.enqueued_ms);
-        let mut job = Self::new(&asked, &offered.job.id, Window::exact(offered.due_ms), order, enqueued);
+        let mut job = Self::new(
+            &asked,
+            &offered.job.id,
+            Window::exact(offered.due_ms),
+            order,
+            enqueued,
+        );
         job.job = offered.job.clone();
         let made = format!("{record}-");
         job.explicit = !offered.job.id.as_str().starts_with(&made);
@@ -208,16 +214,26 @@ impl ModelJob {
 
     /// The job as its handler gets it.
     pub(super) fn handed_out(&self) -> Job {
-        Job { id: self.own_id.clone(), ..self.job.clone() }
+        Job {
+            id: self.own_id.clone(),
+            ..self.job.clone()
+        }
     }
 
     /// Its queue and kind.
     pub(super) fn lane(&self) -> Lane {
-        Lane { queue: self.job.queue.clone(), kind: self.job.kind.clone() }
+        Lane {
+            queue: self.job.queue.clone(),
+            kind: self.job.kind.clone(),
+        }
     }
 
     pub(super) fn stored_lane(&self) -> Lane {
-        if self.is_keyed { self.lane().for_keys() } else { self.lane() }
+        if self.is_keyed {
+            self.lane().for_keys()
+        } else {
+            self.lane()
+        }
     }
 
     /// A prefetched job has not started.
@@ -235,7 +251,9 @@ impl ModelJob {
 
     /// Asks its runner to release it, but keeps an earlier cancel. Returns whether it has a lease.
     pub(super) fn recall(&mut self) -> bool {
-        let Spot::Leased(taken) = &mut self.spot else { return false };
+        let Spot::Leased(taken) = &mut self.spot else {
+            return false;
+        };
         taken.recall.get_or_insert(RecallAction::Release);
         true
     }
@@ -259,11 +277,19 @@ impl ModelJob {
     }
 
     pub(super) fn taken(&self) -> Option<&Taken> {
-        if let Spot::Leased(taken) = &self.spot { Some(taken) } else { None }
+        if let Spot::Leased(taken) = &self.spot {
+            Some(taken)
+        } else {
+            None
+        }
     }
 
     pub(super) fn finished(&self) -> Option<&Finished> {
-        if let Spot::Finished(finished) = &self.spot { Some(finished) } else { None }
+        if let Spot::Finished(finished) = &self.spot {
+            Some(finished)
+        } else {
+            None
+        }
     }
 
     /// Whether this lease may settle it.
@@ -300,7 +326,11 @@ impl ModelJob {
         }
         let due = Window::reached(now, self.due());
         if due != Some(false) {
-            states.push(if self.waits() || self.is_leased_for_key() { State::Ready } else { State::Running });
+            states.push(if self.waits() || self.is_leased_for_key() {
+                State::Ready
+            } else {
+                State::Running
+            });
         }
         if due != Some(true) {
             states.push(State::Scheduled);
@@ -324,7 +354,11 @@ impl ModelJob {
             self.log_life += 1;
         }
         let life = self.log_life;
-        match self.logs.iter_mut().find(|(in_life, of, _)| (*in_life, *of) == (life, attempt)) {
+        match self
+            .logs
+            .iter_mut()
+            .find(|(in_life, of, _)| (*in_life, *of) == (life, attempt))
+        {
             Some((.., kept)) => text.clone_into(kept),
             None => self.logs.push((life, attempt, text.to_owned())),
         }
@@ -339,7 +373,10 @@ impl ModelJob {
 
     /// The last attempt that has logged anything since the last requeue.
     fn last_logged(&self) -> Option<u32> {
-        self.logs.last().filter(|(life, ..)| *life == self.log_life).map(|(_, attempt, _)| *attempt)
+        self.logs
+            .last()
+            .filter(|(life, ..)| *life == self.log_life)
+            .map(|(_, attempt, _)| *attempt)
     }
 
     /// A requeue: attempts are reset, and later logs follow the earlier ones.
@@ -355,46 +392,101 @@ impl ModelJob {
 
     /// Whether the store's view at some moment of `now` is as expected. Exact times that were unknown are known
     /// afterwards. `runner` is the name of the runner with the lease.
-    pub(super) fn agree(&mut self, seen: &JobView, runner: Option<&str>, now: Window) -> Result<()> {
-        self.enqueued.pin("the time of the enqueue", seen.job.enqueued_ms)?;
+    pub(super) fn agree(
+        &mut self,
+        seen: &JobView,
+        runner: Option<&str>,
+        now: Window,
+    ) -> Result<()> {
+        self.enqueued
+            .pin("the time of the enqueue", seen.job.enqueued_ms)?;
         self.job.enqueued_ms = seen.job.enqueued_ms;
         self.agree_on_deadlines(&seen.job)?;
         let follows: Vec<u64> = seen.job.follows().collect();
-        ensure!(follows == self.follows, "it follows {follows:?}, expected {:?}", self.follows);
+        ensure!(
+            follows == self.follows,
+            "it follows {follows:?}, expected {:?}",
+            self.follows
+        );
         if self.awaited_batch().is_some() {
             // The numbers count only from the end of the batch on.
             self.job.payload = seen.job.payload.clone();
         }
-        ensure!(is_shown_alike(&self.job, &seen.job), "the job is {:?}, expected {:?}", seen.job, self.job);
+        ensure!(
+            is_shown_alike(&self.job, &seen.job),
+            "the job is {:?}, expected {:?}",
+            seen.job,
+            self.job
+        );
         self.due.pin("the due time", seen.due_ms)?;
         let states = self.states(now);
-        ensure!(states.contains(&seen.state), "the state is {}, expected {states:?}", seen.state);
+        ensure!(
+            states.contains(&seen.state),
+            "the state is {}, expected {states:?}",
+            seen.state
+        );
         let running = seen.state == State::Running;
-        let own = self.max.or(self.job.max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT);
+        let own = self
+            .max
+            .or(self.job.max_attempts)
+            .unwrap_or(MAX_ATTEMPTS_DEFAULT);
         let (attempt, maxes) = match self.taken() {
             Some(taken) if running => (taken.attempt, [taken.max; 2]),
             Some(taken) => (self.attempt, [own, taken.max]),
             None => (self.attempt, [own; 2]),
         };
-        ensure!(seen.attempt == attempt, "the attempt is {}, expected {attempt}", seen.attempt);
+        ensure!(
+            seen.attempt == attempt,
+            "the attempt is {}, expected {attempt}",
+            seen.attempt
+        );
         ensure!(
             maxes.contains(&seen.max_attempts),
             "max_attempts is {}, not of {maxes:?}",
             seen.max_attempts
         );
-        ensure!(seen.crashes == self.crashes, "crashes are {}, expected {}", seen.crashes, self.crashes);
-        ensure!(seen.result == self.result, "the result is {:?}, expected {:?}", seen.result, self.result);
-        let told = seen.progress.as_ref().map(|told| (told.percent, told.message.as_str(), told.attempt));
+        ensure!(
+            seen.crashes == self.crashes,
+            "crashes are {}, expected {}",
+            seen.crashes,
+            self.crashes
+        );
+        ensure!(
+            seen.result == self.result,
+            "the result is {:?}, expected {:?}",
+            seen.result,
+            self.result
+        );
+        let told = seen
+            .progress
+            .as_ref()
+            .map(|told| (told.percent, told.message.as_str(), told.attempt));
         let expected = self.shown_progress(seen.attempt, running);
-        ensure!(told == expected, "the progress is {told:?}, expected {expected:?}");
+        ensure!(
+            told == expected,
+            "the progress is {told:?}, expected {expected:?}"
+        );
         if let Some(taken) = self.taken().filter(|_| running) {
             let started_us = taken.claimed_ms.max(self.due()) * 1_000;
-            let got = (seen.started_us, seen.ended_us, seen.lateness_us, seen.runner.as_deref());
+            let got = (
+                seen.started_us,
+                seen.ended_us,
+                seen.lateness_us,
+                seen.runner.as_deref(),
+            );
             let expected = (Some(started_us), None, None, runner);
-            ensure!(got == expected, "start, end, lateness, runner are {got:?}, expected {expected:?}");
-            ensure!(seen.handler.is_none(), "a handler is named before the run has ended");
+            ensure!(
+                got == expected,
+                "start, end, lateness, runner are {got:?}, expected {expected:?}"
+            );
+            ensure!(
+                seen.handler.is_none(),
+                "a handler is named before the run has ended"
+            );
         }
-        self.life.agree(seen, running).with_context(|| format!("in {}", seen.state))
+        self.life
+            .agree(seen, running)
+            .with_context(|| format!("in {}", seen.state))
     }
 }
 
@@ -404,7 +496,10 @@ pub(super) fn is_shown_alike(one: &Job, other: &Job) -> bool {
         let mut meta: Vec<_> = job.shown_meta().cloned().collect();
         // Only the caller's own keys keep their order.
         meta.sort_by_key(|(key, _)| key.starts_with("hourhand.").then(|| key.clone()));
-        Job { meta, ..job.clone() }
+        Job {
+            meta,
+            ..job.clone()
+        }
     };
     shown(one) == shown(other)
 }

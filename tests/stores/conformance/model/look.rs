@@ -23,14 +23,25 @@ impl Model {
             "stale, orphans, quarantined are {others:?}, expected {} stale",
             self.stale
         );
-        let queues: BTreeSet<&Name> =
-            self.lanes.iter().map(|lane| &lane.queue).chain(self.paused.iter()).collect();
+        let queues: BTreeSet<&Name> = self
+            .lanes
+            .iter()
+            .map(|lane| &lane.queue)
+            .chain(self.paused.iter())
+            .collect();
         let seen: Vec<&Name> = counts.queues.iter().map(|queue| &queue.queue).collect();
-        ensure!(seen.iter().copied().eq(queues.iter().copied()), "queues are {seen:?}, expected {queues:?}");
+        ensure!(
+            seen.iter().copied().eq(queues.iter().copied()),
+            "queues are {seen:?}, expected {queues:?}"
+        );
         let starts: BTreeMap<&Key, u64> = self.starts();
         for seen in &counts.queues {
             let mut expected = self.queue_counts(&seen.queue, &starts, counts.now_ms);
-            let (least, most) = self.totals.get(&seen.queue).map(|totals| totals.dropped).unwrap_or_default();
+            let (least, most) = self
+                .totals
+                .get(&seen.queue)
+                .map(|totals| totals.dropped)
+                .unwrap_or_default();
             expected.dead_dropped_total = seen.dead_dropped_total.clamp(least, most);
             let mut seen = seen.clone();
             seen.kinds.sort_unstable();
@@ -46,7 +57,10 @@ impl Model {
 
     /// When the jobs of a queue are due, and the time of day that was asked for.
     fn dues(&self, queue: &Name) -> Vec<(&JobId, u64, Option<u64>)> {
-        let jobs = self.jobs.iter().filter(|(key, job)| key.0 == *queue && job.finished().is_none());
+        let jobs = self
+            .jobs
+            .iter()
+            .filter(|(key, job)| key.0 == *queue && job.finished().is_none());
         jobs.map(|(key, job)| (&key.1, job.due(), job.at)).collect()
     }
 
@@ -66,7 +80,12 @@ impl Model {
         let totals = self.totals.get(queue).cloned().unwrap_or_default();
         let mut counts = QueueCounts {
             queue: queue.clone(),
-            kinds: self.served_lanes().into_iter().filter(|l| l.queue == *queue).map(|l| l.kind).collect(),
+            kinds: self
+                .served_lanes()
+                .into_iter()
+                .filter(|l| l.queue == *queue)
+                .map(|l| l.kind)
+                .collect(),
             scheduled: 0,
             ready: 0,
             blocked: 0,
@@ -97,8 +116,9 @@ impl Model {
                 State::Ready => match start_ms.filter(|at_ms| *at_ms <= now_ms) {
                     Some(at_ms) => {
                         counts.ready += 1;
-                        counts.overdue +=
-                            u64::from(at_ms + 1_000 <= now_ms && late_lanes.contains(&job.stored_lane()));
+                        counts.overdue += u64::from(
+                            at_ms + 1_000 <= now_ms && late_lanes.contains(&job.stored_lane()),
+                        );
                     }
                     None => counts.blocked += 1,
                 },
@@ -117,7 +137,9 @@ impl Model {
         let mut left: BTreeMap<Key, bool> = BTreeMap::new();
         let starts = self.starts();
         for (key, job) in &self.jobs {
-            let may_start = starts.get(key).map_or(Some(!job.waits()), |at_ms| now.reached(*at_ms));
+            let may_start = starts
+                .get(key)
+                .map_or(Some(!job.waits()), |at_ms| now.reached(*at_ms));
             match wanted(job, may_start, query, now) {
                 Some(true) => drop(left.insert(key.clone(), true)),
                 Some(false) => {}
@@ -129,16 +151,27 @@ impl Model {
         for view in views {
             let key = (view.job.queue.clone(), view.job.id.clone());
             let known = left.remove(&key);
-            ensure!(known.is_some(), "{key:?} is listed twice or not wanted: {view:?}");
+            ensure!(
+                known.is_some(),
+                "{key:?} is listed twice or not wanted: {view:?}"
+            );
             self.agree(&key, Some(view), now)?;
-            let Some(job) = self.jobs.get(&key) else { continue };
+            let Some(job) = self.jobs.get(&key) else {
+                continue;
+            };
             if job.waits() {
-                ensure!(job.due() >= waiting, "{key:?} is listed behind one that is due later");
+                ensure!(
+                    job.due() >= waiting,
+                    "{key:?} is listed behind one that is due later"
+                );
                 waiting = job.due();
             }
             if let Some(end) = job.finished().map(|finished| finished.ended) {
                 let newer = finished.is_none_or(|before| before.hi >= end.lo);
-                ensure!(newer, "{key:?} of {end:?} is listed behind one of {finished:?}");
+                ensure!(
+                    newer,
+                    "{key:?} of {end:?} is listed behind one of {finished:?}"
+                );
                 finished = Some(end);
             }
         }
@@ -155,26 +188,53 @@ impl Model {
         now: Window,
     ) -> Result<()> {
         let wanted = |key: &Key| key.1 == *id && queue.is_none_or(|queue| *queue == key.0);
-        let expected: BTreeSet<Key> = self.jobs.keys().filter(|key| wanted(key)).cloned().collect();
-        let found: BTreeSet<Key> =
-            views.iter().map(|view| (view.job.queue.clone(), view.job.id.clone())).collect();
-        ensure!(found == expected && views.len() == found.len(), "{found:?}, expected {expected:?}");
+        let expected: BTreeSet<Key> = self
+            .jobs
+            .keys()
+            .filter(|key| wanted(key))
+            .cloned()
+            .collect();
+        let found: BTreeSet<Key> = views
+            .iter()
+            .map(|view| (view.job.queue.clone(), view.job.id.clone()))
+            .collect();
+        ensure!(
+            found == expected && views.len() == found.len(),
+            "{found:?}, expected {expected:?}"
+        );
         for view in views {
-            self.agree(&(view.job.queue.clone(), view.job.id.clone()), Some(view), now)?;
+            self.agree(
+                &(view.job.queue.clone(), view.job.id.clone()),
+                Some(view),
+                now,
+            )?;
         }
         self.check_blocked(views.iter(), now)
     }
 
     pub(super) fn logs(&self, key: &Key, logs: &[AttemptLog]) -> Result<()> {
-        let expected = self.jobs.get(key).map(|job| job.logs.clone()).unwrap_or_default();
-        let seen: Vec<_> = logs.iter().map(|log| (log.life, log.attempt, log.text.clone())).collect();
-        ensure!(seen == expected, "the logs of {key:?} are {seen:?}, expected {expected:?}");
+        let expected = self
+            .jobs
+            .get(key)
+            .map(|job| job.logs.clone())
+            .unwrap_or_default();
+        let seen: Vec<_> = logs
+            .iter()
+            .map(|log| (log.life, log.attempt, log.text.clone()))
+            .collect();
+        ensure!(
+            seen == expected,
+            "the logs of {key:?} are {seen:?}, expected {expected:?}"
+        );
         Ok(())
     }
 
     pub(super) fn check_leases(&self, seen: &[LeaseSeen]) -> Result<()> {
         let expected = self.leases();
-        ensure!(seen == expected, "the leases are {seen:?}, expected {expected:?}");
+        ensure!(
+            seen == expected,
+            "the leases are {seen:?}, expected {expected:?}"
+        );
         Ok(())
     }
 
@@ -192,14 +252,28 @@ impl Model {
     pub(super) fn check_registered(&self, seen: &[SessionSeen]) -> Result<()> {
         let names: BTreeSet<_> = seen.iter().map(|seen| &seen.session).collect();
         let expected: BTreeSet<_> = self.sessions.keys().collect();
-        ensure!(names == expected && names.len() == seen.len(), "{names:?}, expected {expected:?}");
+        ensure!(
+            names == expected && names.len() == seen.len(),
+            "{names:?}, expected {expected:?}"
+        );
         self.check_sessions(seen.iter())
     }
 
-    pub(super) fn check_sessions<'a>(&self, seen: impl Iterator<Item = &'a SessionSeen>) -> Result<()> {
+    pub(super) fn check_sessions<'a>(
+        &self,
+        seen: impl Iterator<Item = &'a SessionSeen>,
+    ) -> Result<()> {
         for seen in seen {
-            let beat = self.sessions.get(&seen.session).context("a session that is not registered")?;
-            ensure!(seen.beat == *beat, "the beat of {} is {}, expected {beat}", seen.session, seen.beat);
+            let beat = self
+                .sessions
+                .get(&seen.session)
+                .context("a session that is not registered")?;
+            ensure!(
+                seen.beat == *beat,
+                "the beat of {} is {}, expected {beat}",
+                seen.session,
+                seen.beat
+            );
             ensure!(
                 seen.info == Some(crate::conformance::fixture::info(&seen.session)),
                 "the words of {seen:?}"
@@ -211,11 +285,19 @@ impl Model {
 
 /// Whether a query wants a job; `None` when the exact moment or the store's own words decide.
 fn wanted(job: &ModelJob, may_start: Option<bool>, query: &ListQuery, now: Window) -> Option<bool> {
-    let of_lane = query.queue.as_ref().is_none_or(|queue| *queue == job.job.queue)
+    let of_lane = query
+        .queue
+        .as_ref()
+        .is_none_or(|queue| *queue == job.job.queue)
         && query.kind.as_ref().is_none_or(|kind| *kind == job.job.kind);
-    let ended = job.finished().map(|finished| (finished.ended.lo, job.life.ended_ms()));
+    let ended = job
+        .finished()
+        .map(|finished| (finished.ended.lo, job.life.ended_ms()));
     let (settled_ms, since_of) = match ended {
-        Some((settled_ms, ended)) => (settled_ms, ended.map_or(job.job.enqueued_ms, |ended| ended.lo)),
+        Some((settled_ms, ended)) => (
+            settled_ms,
+            ended.map_or(job.job.enqueued_ms, |ended| ended.lo),
+        ),
         None => (u64::MAX, job.job.enqueued_ms),
     };
     if !of_lane || query.since_ms.is_some_and(|since| since_of < since) {
@@ -225,7 +307,10 @@ fn wanted(job: &ModelJob, may_start: Option<bool>, query: &ListQuery, now: Windo
     let sure = query.since_ms.is_none_or(|since| settled_ms >= since);
     // A job that is leased for its key shows as ready, but lists find it among the leases.
     let sure = sure && (query.states.is_empty() || !job.is_leased_for_key());
-    let error = query.error.as_ref().map_or(Some(true), |text| job.life.error_has(text));
+    let error = query
+        .error
+        .as_ref()
+        .map_or(Some(true), |text| job.life.error_has(text));
     let states = job.states(now);
     // For each state that it may be in: whether the query wants that.
     let wants = |state: &State| match query.blocked.filter(|_| *state == State::Ready) {
@@ -236,5 +321,9 @@ fn wanted(job: &ModelJob, may_start: Option<bool>, query: &ListQuery, now: Windo
     if error == Some(false) || states.iter().all(|state| wants(state) == Some(false)) {
         return Some(false);
     }
-    if sure && states.iter().all(|state| wants(state) == Some(true)) { error } else { None }
+    if sure && states.iter().all(|state| wants(state) == Some(true)) {
+        error
+    } else {
+        None
+    }
 }

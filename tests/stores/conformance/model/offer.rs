@@ -16,7 +16,12 @@ impl Model {
         leases: &[LeaseSeen],
         now: Window,
     ) -> Result<()> {
-        ensure!(jobs.len() == answers.len(), "{} answers to {} offers", answers.len(), jobs.len());
+        ensure!(
+            jobs.len() == answers.len(),
+            "{} answers to {} offers",
+            answers.len(),
+            jobs.len()
+        );
         for (i, (job, answer)) in jobs.iter().zip(answers).enumerate() {
             self.offer_one(job, *answer, leases, now)
                 .with_context(|| format!("offer {i}, {}: {answer:?}", job.job.id))?;
@@ -33,7 +38,10 @@ impl Model {
     ) -> Result<()> {
         let key = self.key_of(offered);
         if let Some(record) = self.has(offered) {
-            ensure!(answer == Offered::Kept { record }, "expected it to be kept as {record}");
+            ensure!(
+                answer == Offered::Kept { record },
+                "expected it to be kept as {record}"
+            );
             return Ok(());
         }
         let expected = self.fate(&key, offered, answer, now);
@@ -42,12 +50,29 @@ impl Model {
             (true, Offered::Restored { record }) => record,
             _ => anyhow::bail!("expected that it was restored: {expected}"),
         };
-        let lease = Lease { record, ..offered.lease.clone() };
-        let seen = leases.iter().find(|seen| seen.lease == lease).context("its lease is not listed")?;
-        let listed = Window { lo: now.lo, hi: now.hi };
-        ensure!(listed.holds(seen.claimed_ms), "leased at {}, and not in {now:?}", seen.claimed_ms);
+        let lease = Lease {
+            record,
+            ..offered.lease.clone()
+        };
+        let seen = leases
+            .iter()
+            .find(|seen| seen.lease == lease)
+            .context("its lease is not listed")?;
+        let listed = Window {
+            lo: now.lo,
+            hi: now.hi,
+        };
+        ensure!(
+            listed.holds(seen.claimed_ms),
+            "leased at {}, and not in {now:?}",
+            seen.claimed_ms
+        );
         let taken = Taken::new(lease, offered, seen.claimed_ms);
-        if self.jobs.get(&key).is_none_or(|job| came_before(job, offered)) {
+        if self
+            .jobs
+            .get(&key)
+            .is_none_or(|job| came_before(job, offered))
+        {
             let order = self.next_order();
             self.remembered.remove(&key);
             let made = ModelJob::made_again(offered, record, order, now);
@@ -59,7 +84,11 @@ impl Model {
             self.totals.entry(key.0.clone()).or_default().enqueued += 1;
         }
         let job = self.jobs.get_mut(&key).context("it is there by now")?;
-        ensure!(job.record.is_none_or(|known| known == record), "record {record}, was {:?}", job.record);
+        ensure!(
+            job.record.is_none_or(|known| known == record),
+            "record {record}, was {:?}",
+            job.record
+        );
         job.record = Some(record);
         // Whether it was due after a delay or at a time of day is unknown now.
         (job.crashes, job.at) = (offered.crashes, Some(job.due()));
@@ -80,11 +109,15 @@ impl Model {
         match (self.jobs.get(key), self.remembered.get(key)) {
             (Some(job), _) if came_before(job, offered) => true,
             (Some(job), _) => {
-                let same =
-                    (&job.job.kind, job.job.enqueued_ms) == (&offered.job.kind, offered.job.enqueued_ms);
+                let same = (&job.job.kind, job.job.enqueued_ms)
+                    == (&offered.job.kind, offered.job.enqueued_ms);
                 same && job.waits() && job.attempt < offered.attempt
             }
-            (None, Some(old)) if old.due_ms < offered.job.enqueued_ms && old.due_ms != offered.due_ms => true,
+            (None, Some(old))
+                if old.due_ms < offered.job.enqueued_ms && old.due_ms != offered.due_ms =>
+            {
+                true
+            }
             (None, Some(old)) => match (now.reached(old.forget.lo), now.reached(old.forget.hi)) {
                 (_, Some(true)) => true,
                 (Some(false), _) if !old.maybe_gone => false,

@@ -8,9 +8,10 @@ use hourhand_core::effects::StateFound;
 use hourhand_core::job::{Due, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    AttemptLog, BatchDeleted, ClaimRequest, Claimed, ClaimedJob, Edit, Enqueued, GetsKey, JobRef, Lane,
-    LeaseSeen, Life, ListQuery, LogWrite, Offered, Pruned, Pulse, Reclaimed, Retention, ScheduleChange,
-    ScheduleChanged, SessionId, Settled, Settlement, Store, StoreError, StoredSchedule, Verdict,
+    AttemptLog, BatchDeleted, ClaimRequest, Claimed, ClaimedJob, Edit, Enqueued, GetsKey, JobRef,
+    Lane, LeaseSeen, Life, ListQuery, LogWrite, Offered, Pruned, Pulse, Reclaimed, Retention,
+    ScheduleChange, ScheduleChanged, SessionId, Settled, Settlement, Store, StoreError,
+    StoredSchedule, Verdict,
 };
 
 use super::generate::{KINDS, MIXED};
@@ -67,10 +68,14 @@ impl Op {
     pub(super) fn new_jobs(&self) -> Vec<&NewJob> {
         match self {
             Self::Enqueue(jobs) => jobs.iter().collect(),
-            Self::ChangeSchedules(changes) => changes.iter().flat_map(|change| &change.jobs).collect(),
-            Self::Settle(all) => {
-                all.iter().flat_map(|one| &one.effects).flat_map(|of| &of.children).collect()
+            Self::ChangeSchedules(changes) => {
+                changes.iter().flat_map(|change| &change.jobs).collect()
             }
+            Self::Settle(all) => all
+                .iter()
+                .flat_map(|one| &one.effects)
+                .flat_map(|of| &of.children)
+                .collect(),
             _ => Vec::new(),
         }
     }
@@ -78,9 +83,15 @@ impl Op {
     /// The chosen ids of the jobs that it enqueues or offers.
     pub(super) fn new_ids(&self) -> Vec<Key> {
         if let Self::Offer(jobs) = self {
-            return jobs.iter().map(|of| (of.job.queue.clone(), of.job.id.clone())).collect();
+            return jobs
+                .iter()
+                .map(|of| (of.job.queue.clone(), of.job.id.clone()))
+                .collect();
         }
-        self.new_jobs().into_iter().filter_map(|job| Some((job.queue.clone(), job.id.clone()?))).collect()
+        self.new_jobs()
+            .into_iter()
+            .filter_map(|job| Some((job.queue.clone(), job.id.clone()?)))
+            .collect()
     }
 
     /// Whether only a runner takes this step.
@@ -188,7 +199,9 @@ async fn ask(store: &dyn Store, op: &Op) -> Result<Answer, StoreError> {
         Op::List(query) => list(store, query).await?,
         Op::Logs(job) => Answer::Logs(store.logs(job).await?),
         Op::ReadState(bucket, keys) => Answer::State(store.read_state(bucket, keys).await?),
-        Op::SetState(bucket, key, value) => Answer::Version(store.set_state(bucket, key, value).await?),
+        Op::SetState(bucket, key, value) => {
+            Answer::Version(store.set_state(bucket, key, value).await?)
+        }
         Op::DeleteState(bucket, key) => Answer::Deleted(store.delete_state(bucket, key).await?),
         Op::EmptyBucket(bucket) => {
             let (deleted, more) = store.empty_bucket(bucket).await?;
@@ -213,8 +226,13 @@ async fn purge(store: &dyn Store, queue: &Name) -> Result<Answer, StoreError> {
 /// The lanes of heartbeats: all that a run may have.
 pub(super) fn lanes() -> BTreeSet<Lane> {
     let queues = KINDS.iter().chain(&[MIXED]);
-    let lane = |queue: &str, kind: &str| Lane { queue: name(queue), kind: name(kind) };
-    queues.flat_map(|queue| KINDS.iter().map(|kind| lane(queue, kind))).collect()
+    let lane = |queue: &str, kind: &str| Lane {
+        queue: name(queue),
+        kind: name(kind),
+    };
+    queues
+        .flat_map(|queue| KINDS.iter().map(|kind| lane(queue, kind)))
+        .collect()
 }
 
 async fn prune(store: &dyn Store) -> Result<Pruned, StoreError> {
@@ -224,7 +242,11 @@ async fn prune(store: &dyn Store) -> Result<Pruned, StoreError> {
         total.jobs += pruned.jobs;
         total.ids += pruned.ids;
         // If it removed nothing, it may have been the first half of a sweep.
-        idle = if pruned.jobs == 0 && pruned.ids == 0 && !pruned.more { idle + 1 } else { 0 };
+        idle = if pruned.jobs == 0 && pruned.ids == 0 && !pruned.more {
+            idle + 1
+        } else {
+            0
+        };
         if idle == 2 {
             return Ok(total);
         }

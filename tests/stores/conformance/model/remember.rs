@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use hourhand_core::effects::{BucketSeen, Effects, StateChange, StateEffects, StateFound, whole_number};
+use hourhand_core::effects::{
+    BucketSeen, Effects, StateChange, StateEffects, StateFound, whole_number,
+};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::Settlement;
@@ -25,19 +27,34 @@ pub(super) struct ModelEntry {
 
 /// The effects that are written with a settlement.
 pub(super) fn commits(settlement: &Settlement) -> Option<&Effects> {
-    let effects = settlement.effects.as_deref().filter(|effects| !effects.is_empty())?;
-    matches!(settlement.outcome, Outcome::Completed { .. } | Outcome::Snoozed { .. }).then_some(effects)
+    let effects = settlement
+        .effects
+        .as_deref()
+        .filter(|effects| !effects.is_empty())?;
+    matches!(
+        settlement.outcome,
+        Outcome::Completed { .. } | Outcome::Snoozed { .. }
+    )
+    .then_some(effects)
 }
 
 /// The entries of a bucket, and the bytes of their keys and values.
 fn size(entries: &BTreeMap<String, ModelEntry>) -> (u64, u64) {
-    let bytes: usize = entries.iter().map(|(key, entry)| key.len() + entry.value.len()).sum();
+    let bytes: usize = entries
+        .iter()
+        .map(|(key, entry)| key.len() + entry.value.len())
+        .sum();
     (entries.len() as u64, bytes as u64)
 }
 
 impl Model {
     /// Writes the effects of the job with the record `parent`. Returns the skipped jobs; `None` after a conflict.
-    pub(super) fn commit(&mut self, parent: u64, effects: &Effects, now: Window) -> Option<Vec<Skipped>> {
+    pub(super) fn commit(
+        &mut self,
+        parent: u64,
+        effects: &Effects,
+        now: Window,
+    ) -> Option<Vec<Skipped>> {
         let values = match effects.state.as_ref().map(|state| self.judge(state)) {
             None => Vec::new(),
             Some(Some(values)) => values,
@@ -50,12 +67,18 @@ impl Model {
             // No child has the id of a finished job: whether that is remembered depends on the exact moment.
             if self.jobs.contains_key(&key) && !self.has_freed_id(child, &key, now) {
                 let is_duplicate = self.jobs[&key].job.kind == child.kind;
-                left_out.push(Skipped { name: format!("{}/{id}", child.queue), is_duplicate });
+                left_out.push(Skipped {
+                    name: format!("{}/{id}", child.queue),
+                    is_duplicate,
+                });
                 continue;
             }
-            self.hits.add_if(self.jobs.contains_key(&key), Rule::ChildTakesId);
+            self.hits
+                .add_if(self.jobs.contains_key(&key), Rule::ChildTakesId);
             self.create(child, id, first_due(child, now), now);
-            self.jobs.entry(key).and_modify(|job| job.follows.retain(|record| *record != parent));
+            self.jobs
+                .entry(key)
+                .and_modify(|job| job.follows.retain(|record| *record != parent));
         }
         if let Some(state) = &effects.state {
             for ((key, _), value) in state.changes.iter().zip(values) {
@@ -67,7 +90,11 @@ impl Model {
 
     /// The new values, in the order of the changes; `None` for a conflict.
     fn judge(&self, state: &StateEffects) -> Option<Vec<Option<Bytes>>> {
-        let found = |key: &String| self.buckets.get(&state.bucket).and_then(|bucket| bucket.get(key));
+        let found = |key: &String| {
+            self.buckets
+                .get(&state.bucket)
+                .and_then(|bucket| bucket.get(key))
+        };
         for (key, version) in &state.reads {
             let holds = match found(key) {
                 None => *version == 0,
@@ -91,11 +118,20 @@ impl Model {
         let before = size(&after);
         for ((key, _), value) in state.changes.iter().zip(&values) {
             after.remove(key);
-            after.extend(value.clone().map(|value| (key.clone(), ModelEntry { value, version: None })));
+            after.extend(value.clone().map(|value| {
+                (
+                    key.clone(),
+                    ModelEntry {
+                        value,
+                        version: None,
+                    },
+                )
+            }));
         }
         let now = size(&after);
         // A bucket over its limits need not shrink, but may not grow.
-        let fits = now.0 <= before.0.max(state.entries_max) && now.1 <= before.1.max(state.bytes_max);
+        let fits =
+            now.0 <= before.0.max(state.entries_max) && now.1 <= before.1.max(state.bytes_max);
         fits.then_some(values)
     }
 
@@ -110,16 +146,33 @@ impl Model {
         }
     }
 
-    pub(super) fn read_state(&mut self, bucket: &Name, keys: &[String], found: &StateFound) -> Result<()> {
+    pub(super) fn read_state(
+        &mut self,
+        bucket: &Name,
+        keys: &[String],
+        found: &StateFound,
+    ) -> Result<()> {
         let (entries, bytes) = self.held(bucket);
-        ensure!((found.entries, found.bytes) == (entries, bytes), "{found:?}, expected {entries}, {bytes}");
-        ensure!(found.values.len() == keys.len(), "{} values", found.values.len());
+        ensure!(
+            (found.entries, found.bytes) == (entries, bytes),
+            "{found:?}, expected {entries}, {bytes}"
+        );
+        ensure!(
+            found.values.len() == keys.len(),
+            "{} values",
+            found.values.len()
+        );
         for (key, found) in keys.iter().zip(&found.values) {
-            let entry = self.buckets.get(bucket).and_then(|entries| entries.get(key));
+            let entry = self
+                .buckets
+                .get(bucket)
+                .and_then(|entries| entries.get(key));
             match (entry.cloned(), found) {
                 (None, None) => {}
                 (Some(entry), Some(found)) if entry.value == found.value => match entry.version {
-                    Some(version) => ensure!(version == found.version, "{key} is of {}", found.version),
+                    Some(version) => {
+                        ensure!(version == found.version, "{key} is of {}", found.version)
+                    }
                     None => {
                         self.given(bucket, key, found.version)?;
                         self.put(bucket, key, Some(entry.value), Some(found.version));
@@ -133,20 +186,35 @@ impl Model {
 
     /// Notes an entry's version: no older one of the same key is the same.
     fn given(&mut self, bucket: &Name, key: &str, version: u64) -> Result<()> {
-        let last = self.versions.entry((bucket.clone(), key.to_owned())).or_default();
-        ensure!(version > *last, "version {version} of {key} came after {last}");
+        let last = self
+            .versions
+            .entry((bucket.clone(), key.to_owned()))
+            .or_default();
+        ensure!(
+            version > *last,
+            "version {version} of {key} came after {last}"
+        );
         *last = version;
         Ok(())
     }
 
-    pub(super) fn set_state(&mut self, bucket: &Name, key: &str, value: &Bytes, version: u64) -> Result<()> {
+    pub(super) fn set_state(
+        &mut self,
+        bucket: &Name,
+        key: &str,
+        value: &Bytes,
+        version: u64,
+    ) -> Result<()> {
         self.given(bucket, key, version).context("a change")?;
         self.put(bucket, key, Some(value.clone()), Some(version));
         Ok(())
     }
 
     pub(super) fn delete_state(&mut self, bucket: &Name, key: &str, deleted: bool) -> Result<()> {
-        let there = self.buckets.get(bucket).is_some_and(|entries| entries.contains_key(key));
+        let there = self
+            .buckets
+            .get(bucket)
+            .is_some_and(|entries| entries.contains_key(key));
         ensure!(deleted == there, "deleted is {deleted}");
         self.put(bucket, key, None, None);
         Ok(())
@@ -154,7 +222,10 @@ impl Model {
 
     pub(super) fn empty_bucket(&mut self, bucket: &Name, deleted: u64, more: bool) -> Result<()> {
         let (entries, _) = self.held(bucket);
-        ensure!((deleted, more) == (entries, false), "{deleted} and {more}, expected {entries}");
+        ensure!(
+            (deleted, more) == (entries, false),
+            "{deleted} and {more}, expected {entries}"
+        );
         self.buckets.remove(bucket);
         Ok(())
     }
@@ -165,9 +236,19 @@ impl Model {
 
     /// Compares the buckets with entries.
     pub(super) fn check_buckets(&self, seen: &[BucketSeen]) -> Result<()> {
-        let told: Vec<_> = seen.iter().map(|seen| (&seen.bucket, (seen.entries, seen.bytes))).collect();
-        let expected: Vec<_> = self.buckets.keys().map(|bucket| (bucket, self.held(bucket))).collect();
-        ensure!(told == expected, "the buckets are {told:?}, expected {expected:?}");
+        let told: Vec<_> = seen
+            .iter()
+            .map(|seen| (&seen.bucket, (seen.entries, seen.bytes)))
+            .collect();
+        let expected: Vec<_> = self
+            .buckets
+            .keys()
+            .map(|bucket| (bucket, self.held(bucket)))
+            .collect();
+        ensure!(
+            told == expected,
+            "the buckets are {told:?}, expected {expected:?}"
+        );
         Ok(())
     }
 }

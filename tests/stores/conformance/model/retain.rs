@@ -26,7 +26,9 @@ impl Model {
         memory: Option<IdMemory>,
         now: Window,
     ) {
-        let Some(job) = self.jobs.get_mut(key) else { return };
+        let Some(job) = self.jobs.get_mut(key) else {
+            return;
+        };
         let (before, lane) = (job.clone(), job.lane());
         let forget = match (memory, id_until(&job.job.meta)) {
             (None, Some(IdUntil::For(ms))) => now.later(job.enqueued.plus(ms)),
@@ -34,14 +36,20 @@ impl Model {
             _ => now.plus(memory.unwrap_or_default().age_ms),
         };
         let expire = kept.age_ms.map(|age_ms| now.plus(age_ms));
-        job.spot = Spot::Finished(Finished { state, ended: now, expire, forget });
+        job.spot = Spot::Finished(Finished {
+            state,
+            ended: now,
+            expire,
+            forget,
+        });
         job.holds_key = state == State::Dead && job.dead_keeps_key && job.has_ordering_key();
         job.is_member = false;
         job.ended_under = kept.bytes;
         self.leave_batches(&before, Some(state), now);
         let keeps_nothing = [kept.age_ms, kept.count, kept.bytes].contains(&Some(0));
         let is_spared = self.is_spared(&self.jobs[key]);
-        self.hits.add_if(keeps_nothing && is_spared, Rule::RetentionSparesDeadLetter);
+        self.hits
+            .add_if(keeps_nothing && is_spared, Rule::RetentionSparesDeadLetter);
         if keeps_nothing && !is_spared {
             if state == State::Dead && kept.age_ms != Some(0) {
                 self.dropped(&key.0, 1, 1);
@@ -55,7 +63,11 @@ impl Model {
 
     /// Retention spares a dead letter that holds its ordering key while jobs wait behind it.
     fn is_spared(&self, job: &ModelJob) -> bool {
-        job.is_dead_holder() && self.jobs.values().any(|other| other.waits() && other.gate() == job.gate())
+        job.is_dead_holder()
+            && self
+                .jobs
+                .values()
+                .any(|other| other.waits() && other.gate() == job.gate())
     }
 
     /// Removes a waiting job. Its batch counts it as cancelled.
@@ -67,12 +79,21 @@ impl Model {
 
     /// Removes the record of a finished job. A chosen id is remembered until it expires.
     pub(super) fn drop_finished(&mut self, key: &Key, now: Window) {
-        let Some(job) = self.jobs.remove(key) else { return };
+        let Some(job) = self.jobs.remove(key) else {
+            return;
+        };
         let due_ms = job.due();
-        let Some(finished) = job.finished().filter(|_| job.explicit) else { return };
+        let Some(finished) = job.finished().filter(|_| job.explicit) else {
+            return;
+        };
         let (state, forget) = (finished.state, finished.forget);
         if forget.hi > now.lo {
-            let old = Remembered { state, due_ms, forget, maybe_gone: forget.lo <= now.hi };
+            let old = Remembered {
+                state,
+                due_ms,
+                forget,
+                maybe_gone: forget.lo <= now.hi,
+            };
             self.remembered.insert(key.clone(), old);
         }
     }
@@ -83,7 +104,12 @@ impl Model {
         let limited = |kept: &Retention| kept.count.is_some() || kept.bytes.is_some();
         let ends = [State::Completed, State::Dead, State::Cancelled];
         let indexes = |lanes: Vec<Lane>, states: &[State]| {
-            let of = |lane: Lane| states.iter().map(|state| (lane.clone(), *state)).collect::<Vec<_>>();
+            let of = |lane: Lane| {
+                states
+                    .iter()
+                    .map(|state| (lane.clone(), *state))
+                    .collect::<Vec<_>>()
+            };
             lanes.into_iter().map(Lane::served).flat_map(of).collect()
         };
         match op {
@@ -91,12 +117,15 @@ impl Model {
                 let some = settlements.iter().filter(|s| limited(&s.retention));
                 indexes(some.map(|s| s.lane.clone()).collect(), &ends)
             }
-            Op::Reclaim(leases, _) => {
-                indexes(leases.iter().map(|seen| seen.lane.clone()).collect(), &ends[1..])
-            }
+            Op::Reclaim(leases, _) => indexes(
+                leases.iter().map(|seen| seen.lane.clone()).collect(),
+                &ends[1..],
+            ),
             Op::Cancel(_, kept) if limited(kept) => {
-                let jobs =
-                    self.touched(op, &Answer::Nothing).into_iter().filter_map(|key| self.jobs.get(&key));
+                let jobs = self
+                    .touched(op, &Answer::Nothing)
+                    .into_iter()
+                    .filter_map(|key| self.jobs.get(&key));
                 indexes(jobs.map(ModelJob::lane).collect(), &ends[2..])
             }
             Op::Prune => indexes(self.lanes.iter().cloned().collect(), &ends),
@@ -120,12 +149,17 @@ impl Model {
     pub(super) fn trim(&mut self, seen: &Seen, now: Window) -> Result<()> {
         // A job that is over the limit by itself loses its logs.
         for (key, job) in &mut self.jobs {
-            let Some(limit) = job.ended_under.take().map(|bytes| bytes as usize) else { continue };
+            let Some(limit) = job.ended_under.take().map(|bytes| bytes as usize) else {
+                continue;
+            };
             if job.logs.iter().all(|(.., text)| text.is_empty()) {
                 continue;
             }
             if seen.logged.contains(key) {
-                ensure!(least_bytes(job) <= limit, "{key:?} keeps its logs, and is over {limit} bytes");
+                ensure!(
+                    least_bytes(job) <= limit,
+                    "{key:?} keeps its logs, and is over {limit} bytes"
+                );
             } else if most_bytes(job) > limit {
                 job.drop_logs();
             }
@@ -134,15 +168,23 @@ impl Model {
             if kept.count.is_none() && kept.bytes.is_none() {
                 continue;
             }
-            let left = seen.kept.get(&(lane.clone(), state)).context("an index that nobody looked at")?;
+            let left = seen
+                .kept
+                .get(&(lane.clone(), state))
+                .context("an index that nobody looked at")?;
             let gone = self
                 .trimmed(&lane, state, left, added, kept)
                 .with_context(|| format!("retention of {state} jobs of {lane:?} by {kept:?}"))?;
             for key in gone {
                 let expire = self.jobs.get(&key).and_then(|job| job.finished()?.expire);
-                let early = |at: fn(Window) -> u64, now: u64| u64::from(expire.is_none_or(|e| at(e) > now));
+                let early =
+                    |at: fn(Window) -> u64, now: u64| u64::from(expire.is_none_or(|e| at(e) > now));
                 if state == State::Dead {
-                    self.dropped(&lane.queue, early(|e| e.lo, now.hi), early(|e| e.hi, now.lo));
+                    self.dropped(
+                        &lane.queue,
+                        early(|e| e.lo, now.hi),
+                        early(|e| e.hi, now.lo),
+                    );
                 }
                 self.drop_finished(&key, now);
             }
@@ -168,24 +210,65 @@ impl Model {
             left.iter().all(|key| all.iter().any(|of| of.0 == key)),
             "there is what should not be: {left:?}"
         );
-        let gone: Vec<_> = all.iter().filter(|(key, ..)| !left.contains(*key)).collect();
+        let gone: Vec<_> = all
+            .iter()
+            .filter(|(key, ..)| !left.contains(*key))
+            .collect();
         let stay: Vec<_> = all.iter().filter(|(key, ..)| left.contains(*key)).collect();
-        ensure!(!gone.iter().any(|(_, job, _)| self.is_spared(job)), "a dead letter went that jobs wait for");
-        let may_go: Vec<_> = stay.iter().filter(|(_, job, _)| !self.is_spared(job)).collect();
-        let over = kept.count.map_or(0, |count| all.len().saturating_sub(count as usize));
+        ensure!(
+            !gone.iter().any(|(_, job, _)| self.is_spared(job)),
+            "a dead letter went that jobs wait for"
+        );
+        let may_go: Vec<_> = stay
+            .iter()
+            .filter(|(_, job, _)| !self.is_spared(job))
+            .collect();
+        let over = kept
+            .count
+            .map_or(0, |count| all.len().saturating_sub(count as usize));
         // One call is limited, but it removes at least as many as it adds.
-        ensure!(gone.len() >= over.min(added) || may_go.is_empty(), "{} of {over} went", gone.len());
+        ensure!(
+            gone.len() >= over.min(added) || may_go.is_empty(),
+            "{} of {over} went",
+            gone.len()
+        );
         let least: usize = stay.iter().map(|(_, job, _)| least_bytes(job)).sum();
         let bytes_max = kept.bytes.map_or(usize::MAX, |bytes| bytes as usize);
-        ensure!(least <= bytes_max || gone.len() > added || may_go.is_empty(), "{least} bytes and more stay");
+        ensure!(
+            least <= bytes_max || gone.len() > added || may_go.is_empty(),
+            "{least} bytes and more stay"
+        );
         if gone.len() > over {
-            let last = gone.iter().map(|(_, job, _)| most_bytes(job)).max().unwrap_or(0);
-            let most = stay.iter().map(|(_, job, _)| most_bytes(job)).sum::<usize>() + last;
-            ensure!(most > bytes_max, "{} went, of {over} too many, and {most} bytes fit", gone.len());
+            let last = gone
+                .iter()
+                .map(|(_, job, _)| most_bytes(job))
+                .max()
+                .unwrap_or(0);
+            let most = stay
+                .iter()
+                .map(|(_, job, _)| most_bytes(job))
+                .sum::<usize>()
+                + last;
+            ensure!(
+                most > bytes_max,
+                "{} went, of {over} too many, and {most} bytes fit",
+                gone.len()
+            );
         }
-        let newest = gone.iter().map(|(_, _, finished)| finished.ended.lo).max().unwrap_or(0);
-        let oldest = may_go.iter().map(|(_, _, finished)| finished.ended.hi).min().unwrap_or(u64::MAX);
-        ensure!(newest <= oldest, "one that ended at {newest} went before one of {oldest}");
+        let newest = gone
+            .iter()
+            .map(|(_, _, finished)| finished.ended.lo)
+            .max()
+            .unwrap_or(0);
+        let oldest = may_go
+            .iter()
+            .map(|(_, _, finished)| finished.ended.hi)
+            .min()
+            .unwrap_or(u64::MAX);
+        ensure!(
+            newest <= oldest,
+            "one that ended at {newest} went before one of {oldest}"
+        );
         Ok(gone.into_iter().map(|(key, ..)| (*key).clone()).collect())
     }
 
@@ -196,19 +279,31 @@ impl Model {
             for (key, job, finished) in self.index(lane, *state) {
                 let stays = left.contains(key);
                 match finished.expire {
-                    _ if self.is_spared(job) => ensure!(stays, "{key:?} is gone, although jobs wait for it"),
+                    _ if self.is_spared(job) => {
+                        ensure!(stays, "{key:?} is gone, although jobs wait for it")
+                    }
                     Some(expire) if expire.hi <= now.lo => {
-                        ensure!(!stays, "{key:?} stays, although its time was over at {expire:?}");
+                        ensure!(
+                            !stays,
+                            "{key:?} stays, although its time was over at {expire:?}"
+                        );
                     }
                     Some(expire) if expire.lo <= now.hi => {}
-                    expire => ensure!(stays, "{key:?} is gone, although it may stay until {expire:?}"),
+                    expire => ensure!(
+                        stays,
+                        "{key:?} is gone, although it may stay until {expire:?}"
+                    ),
                 }
                 if !stays {
                     all_gone.push(key.clone());
                 }
             }
         }
-        ensure!(pruned == all_gone.len() as u64, "it says {pruned}, and {} went", all_gone.len());
+        ensure!(
+            pruned == all_gone.len() as u64,
+            "it says {pruned}, and {} went",
+            all_gone.len()
+        );
         for key in all_gone {
             self.drop_finished(&key, now);
         }

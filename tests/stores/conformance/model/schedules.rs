@@ -19,32 +19,65 @@ impl Model {
         listed: &[StoredSchedule],
         now: Window,
     ) -> Result<()> {
-        ensure!(answers.len() == changes.len(), "{} answers to {} changes", answers.len(), changes.len());
-        let listed: BTreeMap<Name, StoredSchedule> =
-            listed.iter().map(|schedule| (schedule.name.clone(), schedule.clone())).collect();
+        ensure!(
+            answers.len() == changes.len(),
+            "{} answers to {} changes",
+            answers.len(),
+            changes.len()
+        );
+        let listed: BTreeMap<Name, StoredSchedule> = listed
+            .iter()
+            .map(|schedule| (schedule.name.clone(), schedule.clone()))
+            .collect();
         for (change, answer) in changes.iter().zip(answers) {
             let (name, expected) = (&change.name, self.change_slots(change, now));
-            ensure!(*answer == expected, "the change of {name} is {answer:?}, expected {expected:?}");
+            ensure!(
+                *answer == expected,
+                "the change of {name} is {answer:?}, expected {expected:?}"
+            );
             match (&change.becomes, expected) {
                 (None, ScheduleChanged::Done) => drop(self.schedules.remove(name)),
                 (Some(text), ScheduleChanged::Done) => {
-                    let version = listed.get(name).with_context(|| format!("{name} is not listed"))?.version;
-                    ensure!(version > change.version, "version {version} came after {}", change.version);
+                    let version = listed
+                        .get(name)
+                        .with_context(|| format!("{name} is not listed"))?
+                        .version;
+                    ensure!(
+                        version > change.version,
+                        "version {version} came after {}",
+                        change.version
+                    );
                     let (wake_ms, record) = (text.wake_ms, text.record.clone());
-                    let schedule = StoredSchedule { name: name.clone(), version, wake_ms, record };
+                    let schedule = StoredSchedule {
+                        name: name.clone(),
+                        version,
+                        wake_ms,
+                        record,
+                    };
                     self.schedules.insert(name.clone(), schedule);
                 }
                 _ => {}
             }
         }
-        ensure!(listed == self.schedules, "the schedules are {listed:?}, expected {:?}", self.schedules);
+        ensure!(
+            listed == self.schedules,
+            "the schedules are {listed:?}, expected {:?}",
+            self.schedules
+        );
         Ok(())
     }
 
     /// Withdraws and adds the jobs of a change, all or none.
     fn change_slots(&mut self, change: &ScheduleChange, now: Window) -> ScheduleChanged {
-        let version = self.schedules.get(&change.name).map_or(0, |schedule| schedule.version);
-        if version != change.version || change.before_ms.is_some_and(|ms| now.reached(ms) == Some(true)) {
+        let version = self
+            .schedules
+            .get(&change.name)
+            .map_or(0, |schedule| schedule.version);
+        if version != change.version
+            || change
+                .before_ms
+                .is_some_and(|ms| now.reached(ms) == Some(true))
+        {
             self.hits.add(Rule::ScheduleIsStale);
             return ScheduleChanged::Stale;
         }
@@ -52,7 +85,8 @@ impl Model {
         for (lane, id) in &change.withdrawn {
             let key = (lane.queue.clone(), id.clone());
             let job = self.jobs.get_mut(&key);
-            let Some(job) = job.filter(|job| job.job.kind == lane.kind && job.finished().is_none()) else {
+            let Some(job) = job.filter(|job| job.job.kind == lane.kind && job.finished().is_none())
+            else {
                 continue;
             };
             if job.has_started(now) {

@@ -22,11 +22,20 @@ impl Model {
         answers: &[Settled],
         now: Window,
     ) -> Result<()> {
-        ensure!(answers.len() == settlements.len(), "{} answers", answers.len());
+        ensure!(
+            answers.len() == settlements.len(),
+            "{} answers",
+            answers.len()
+        );
         // A store may write settlements with effects one after the other.
-        let split = settlements.iter().any(|settlement| commits(settlement).is_some());
+        let split = settlements
+            .iter()
+            .any(|settlement| commits(settlement).is_some());
         let mut settled: BTreeMap<_, Settled> = BTreeMap::new();
-        let before: Vec<bool> = settlements.iter().map(|settlement| self.was_last(settlement)).collect();
+        let before: Vec<bool> = settlements
+            .iter()
+            .map(|settlement| self.was_last(settlement))
+            .collect();
         for (i, (settlement, answer)) in settlements.iter().zip(answers).enumerate() {
             let lease = &settlement.lease;
             let owner = (lease.record, lease.session.clone(), lease.token);
@@ -46,7 +55,10 @@ impl Model {
                 None if before[i] => *answer,
                 None => Settled::Stale,
             };
-            ensure!(*answer == expected, "settlement {i} is {answer:?}, expected {expected:?}");
+            ensure!(
+                *answer == expected,
+                "settlement {i} is {answer:?}, expected {expected:?}"
+            );
             match expected {
                 Settled::Stale => self.stale += 1,
                 written => drop(settled.insert(owner, written)),
@@ -63,8 +75,13 @@ impl Model {
 
     /// The answer to a repeated settlement: a conflict stays a conflict.
     fn told_again(&self, settlement: &Settlement) -> Settled {
-        let job = self.of_record(settlement.lease.record).and_then(|key| self.jobs.get(&key));
-        match (job.is_some_and(|job| job.conflicts > 0), commits(settlement)) {
+        let job = self
+            .of_record(settlement.lease.record)
+            .and_then(|key| self.jobs.get(&key));
+        match (
+            job.is_some_and(|job| job.conflicts > 0),
+            commits(settlement),
+        ) {
             (false, _) => Settled::Done,
             (true, Some(_)) => Settled::Conflict,
             (true, None) => Settled::Stale,
@@ -73,29 +90,49 @@ impl Model {
 
     fn was_last(&self, settlement: &Settlement) -> bool {
         let lease = &settlement.lease;
-        let job = self.of_record(lease.record).and_then(|key| self.jobs.get(&key));
+        let job = self
+            .of_record(lease.record)
+            .and_then(|key| self.jobs.get(&key));
         job.is_some_and(|job| job.last == Some((lease.session.clone(), lease.token)))
     }
 
     fn settle_one(&mut self, key: &Key, settlement: &Settlement, now: Window) -> Settled {
-        let committed = commits(settlement).map(|effects| self.commit(settlement.lease.record, effects, now));
+        let committed =
+            commits(settlement).map(|effects| self.commit(settlement.lease.record, effects, now));
         // A child may have taken its id.
-        let key = &self.leased(&settlement.lease).unwrap_or_else(|| key.clone());
+        let key = &self
+            .leased(&settlement.lease)
+            .unwrap_or_else(|| key.clone());
         let conflicted = matches!(committed, Some(None));
-        let released = Outcome::Released { message: Some(String::new()) };
-        let outcome = if conflicted { &released } else { &settlement.outcome };
-        let answer = if conflicted { Settled::Conflict } else { Settled::Done };
+        let released = Outcome::Released {
+            message: Some(String::new()),
+        };
+        let outcome = if conflicted {
+            &released
+        } else {
+            &settlement.outcome
+        };
+        let answer = if conflicted {
+            Settled::Conflict
+        } else {
+            Settled::Done
+        };
         let totals = self.totals.entry(key.0.clone()).or_default();
         match outcome {
             Outcome::Completed { .. } => totals.completed += 1,
             Outcome::Retry { .. } | Outcome::Dead { .. } => totals.failed += 1,
             _ => {}
         }
-        let Some(taken) = self.jobs.get(key).and_then(ModelJob::taken).cloned() else { return answer };
+        let Some(taken) = self.jobs.get(key).and_then(ModelJob::taken).cloned() else {
+            return answer;
+        };
         self.end_lease(key, settlement.run.is_some(), now);
-        let Some(job) = self.jobs.get_mut(key) else { return answer };
+        let Some(job) = self.jobs.get_mut(key) else {
+            return answer;
+        };
         job.has_run |= settlement.run.is_some() && turned_away(settlement).is_none();
-        self.hits.add_if(settlement.run.is_some() && !job.has_run, Rule::RunIsNoStart);
+        self.hits
+            .add_if(settlement.run.is_some() && !job.has_run, Rule::RunIsNoStart);
         let before = job.conflicts;
         job.conflicts = if conflicted { before + 1 } else { 0 };
         job.last = Some((taken.lease.session.clone(), taken.lease.token));
@@ -124,7 +161,13 @@ impl Model {
             if let Outcome::Completed { result } = outcome {
                 job.result = result.clone().filter(|result| !result.is_empty());
             }
-            self.finish(key, state, settlement.retention, Some(settlement.id_memory), now);
+            self.finish(
+                key,
+                state,
+                settlement.retention,
+                Some(settlement.id_memory),
+                now,
+            );
             return answer;
         }
         let mut forgiven = 0;
@@ -160,8 +203,15 @@ impl Model {
         ensure!(answers.len() == logs.len(), "{} answers", answers.len());
         for (i, (log, answer)) in logs.iter().zip(answers).enumerate() {
             let key = self.leased(&log.lease);
-            let expected = if key.is_some() { Settled::Done } else { Settled::Stale };
-            ensure!(*answer == expected, "log {i} is {answer:?}, expected {expected:?}");
+            let expected = if key.is_some() {
+                Settled::Done
+            } else {
+                Settled::Stale
+            };
+            ensure!(
+                *answer == expected,
+                "log {i} is {answer:?}, expected {expected:?}"
+            );
             if let Some(job) = key.and_then(|key| self.jobs.get_mut(&key)) {
                 job.write_log(log.attempt, &log.text);
                 if let Some(progress) = &log.progress {
@@ -183,9 +233,9 @@ impl Model {
         let mut expected = Reclaimed::default();
         for seen in leases {
             match self.leased(&seen.lease) {
-                Some(key) => {
-                    self.reclaim_one(&key, dead, &mut expected, now).context("a lease without one")?
-                }
+                Some(key) => self
+                    .reclaim_one(&key, dead, &mut expected, now)
+                    .context("a lease without one")?,
                 None => expected.stale += 1,
             }
         }
@@ -193,7 +243,13 @@ impl Model {
         Ok(())
     }
 
-    fn reclaim_one(&mut self, key: &Key, dead: Retention, count: &mut Reclaimed, now: Window) -> Option<()> {
+    fn reclaim_one(
+        &mut self,
+        key: &Key,
+        dead: Retention,
+        count: &mut Reclaimed,
+        now: Window,
+    ) -> Option<()> {
         let taken = self.jobs.get(key)?.taken()?.clone();
         let runner = self.runner_of(&taken.lease.session);
         let started = self.jobs.get(key)?.runs(now);
@@ -237,6 +293,12 @@ fn end_of(outcome: &Outcome) -> Option<State> {
 
 /// A run that is no start, because the runner has put the job back for a reason of its own.
 fn turned_away(settlement: &Settlement) -> Option<&RunFacts> {
-    let is_put_back = matches!(settlement.outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
-    settlement.run.as_ref().filter(|run| is_put_back && run.note.is_some() && commits(settlement).is_none())
+    let is_put_back = matches!(
+        settlement.outcome,
+        Outcome::Snoozed { .. } | Outcome::Released { .. }
+    );
+    settlement
+        .run
+        .as_ref()
+        .filter(|run| is_put_back && run.note.is_some() && commits(settlement).is_none())
 }

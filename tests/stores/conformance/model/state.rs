@@ -6,7 +6,8 @@ use anyhow::{Context, Result, bail};
 use hourhand_core::job::{Due, JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BatchSeen, ClaimedJob, Disposition, JobRef, Lane, LeaseSeen, Limits, Retention, SessionId, StoredSchedule,
+    BatchSeen, ClaimedJob, Disposition, JobRef, Lane, LeaseSeen, Limits, Retention, SessionId,
+    StoredSchedule,
 };
 
 use super::enqueue::time_of_day;
@@ -93,7 +94,9 @@ impl Model {
     /// The store has corrected its clock by this much.
     pub(super) fn correct(&mut self, by_ms: i64) {
         self.jobs.values_mut().for_each(|job| job.correct(by_ms));
-        self.remembered.values_mut().for_each(|old| old.forget = old.forget.moved(by_ms));
+        self.remembered
+            .values_mut()
+            .for_each(|old| old.forget = old.forget.moved(by_ms));
     }
 
     pub(super) fn next_order(&mut self) -> u64 {
@@ -106,7 +109,10 @@ impl Model {
     pub(super) fn step(&mut self, op: &Op, seen: &Seen, window: Window) -> Result<()> {
         let narrow = narrowed(op, &seen.answer, window)?;
         let parts = narrow.parts(self.marks(op, &seen.answer, narrow).into_iter());
-        let looked = |part: Window| Window { lo: part.lo, hi: window.hi };
+        let looked = |part: Window| Window {
+            lo: part.lo,
+            hi: window.hi,
+        };
         if let [part] = parts[..] {
             return self.try_step(op, seen, part, looked(part));
         }
@@ -127,8 +133,11 @@ impl Model {
 
     /// The due times and deadlines that decide what a step does. The store's answer shows whether each had come.
     fn marks(&self, op: &Op, answer: &Answer, window: Window) -> Vec<u64> {
-        let jobs: Vec<&ModelJob> =
-            self.touched(op, answer).iter().filter_map(|key| self.jobs.get(key)).collect();
+        let jobs: Vec<&ModelJob> = self
+            .touched(op, answer)
+            .iter()
+            .filter_map(|key| self.jobs.get(key))
+            .collect();
         let waiting_too = match op {
             // Durations meet fixed times, so each millisecond may have another result.
             Op::Enqueue(_) => {
@@ -140,14 +149,26 @@ impl Model {
             Op::Settle(settlements) if settlements.len() == 1 => false,
             _ => return Vec::new(),
         };
-        let ends = jobs.iter().flat_map(|job| [job.expiry, job.deadline]).flatten().map(|end| end.lo + 1);
-        let starting = jobs.iter().filter(|job| job.taken().is_some() || waiting_too && job.waits());
+        let ends = jobs
+            .iter()
+            .flat_map(|job| [job.expiry, job.deadline])
+            .flatten()
+            .map(|end| end.lo + 1);
+        let starting = jobs
+            .iter()
+            .filter(|job| job.taken().is_some() || waiting_too && job.waits());
         let mut asked: Vec<Due> = op.new_jobs().iter().map(|job| job.due).collect();
         if let Op::Reschedule(_, due) = op {
             asked.push(*due);
         }
-        let passed = asked.into_iter().filter_map(|due| Some(time_of_day(due, window)? + 1));
-        starting.map(|job| job.due()).chain(ends).chain(passed).collect()
+        let passed = asked
+            .into_iter()
+            .filter_map(|due| Some(time_of_day(due, window)? + 1));
+        starting
+            .map(|job| job.due())
+            .chain(ends)
+            .chain(passed)
+            .collect()
     }
 
     /// Compares for a store that acted within `now`, in which no such due time lies, and was read within `looked`.
@@ -166,7 +187,9 @@ impl Model {
     pub(super) fn key_of(&self, got: &ClaimedJob) -> Key {
         let place = (got.job.queue.clone(), got.job.id.clone());
         let known = self.of_record(got.lease.record);
-        known.filter(|key| key.0 == place.0 && self.jobs[key].own_id == place.1).unwrap_or(place)
+        known
+            .filter(|key| key.0 == place.0 && self.jobs[key].own_id == place.1)
+            .unwrap_or(place)
     }
 
     fn apply(&mut self, op: &Op, seen: &Seen, now: Window, looked: Window) -> Result<()> {
@@ -174,7 +197,9 @@ impl Model {
             (Op::Enqueue(jobs), Answer::Enqueued(answers)) => self.enqueue(jobs, answers, now),
             (Op::Claim(request), Answer::Claimed(claimed)) => self.claim(request, claimed, seen),
             (Op::GiveKeys(jobs), Answer::Given(given)) => self.give_keys(jobs, *given, now),
-            (Op::Settle(settlements), Answer::Settled(answers)) => self.settle(settlements, answers, now),
+            (Op::Settle(settlements), Answer::Settled(answers)) => {
+                self.settle(settlements, answers, now)
+            }
             (Op::WriteLogs(logs), Answer::Settled(answers)) => self.write_logs(logs, answers),
             (Op::Heartbeat(session), Answer::Pulse(pulse)) => self.heartbeat(session, pulse),
             (Op::EndSession(session), Answer::Nothing) => {
@@ -184,12 +209,18 @@ impl Model {
             (Op::Reclaim(leases, dead), Answer::Reclaimed(answer)) => {
                 self.reclaim(leases, *dead, answer, now)
             }
-            (Op::Offer(jobs), Answer::Offered(answers, leases)) => self.offer(jobs, answers, leases, now),
+            (Op::Offer(jobs), Answer::Offered(answers, leases)) => {
+                self.offer(jobs, answers, leases, now)
+            }
             (Op::Cancel(jobs, retention), Answer::Verdicts(verdicts)) => {
-                self.each(jobs, verdicts, |model, key| model.cancel(key, *retention, now))
+                self.each(jobs, verdicts, |model, key| {
+                    model.cancel(key, *retention, now)
+                })
             }
             (Op::Reschedule(job, due), Answer::Verdicts(verdicts)) => {
-                self.each(std::slice::from_ref(job), verdicts, |model, key| model.reschedule(key, *due, now))
+                self.each(std::slice::from_ref(job), verdicts, |model, key| {
+                    model.reschedule(key, *due, now)
+                })
             }
             (Op::Requeue(jobs), Answer::Verdicts(verdicts)) => {
                 self.each(jobs, verdicts, |model, key| model.requeue(key, now))
@@ -198,13 +229,19 @@ impl Model {
                 self.each(jobs, verdicts, |model, key| model.delete(key, now))
             }
             (Op::Edit(job, edit), Answer::Verdicts(verdicts)) => {
-                self.each(std::slice::from_ref(job), verdicts, |model, key| model.edit(key, edit, now))
+                self.each(std::slice::from_ref(job), verdicts, |model, key| {
+                    model.edit(key, edit, now)
+                })
             }
             (Op::Release(job), Answer::Verdicts(verdicts)) => {
-                self.each(std::slice::from_ref(job), verdicts, |model, key| model.release(key, now))
+                self.each(std::slice::from_ref(job), verdicts, |model, key| {
+                    model.release(key, now)
+                })
             }
             (Op::Life(job), Answer::Life(life)) => self.check_life(&key_of(job), *life),
-            (Op::DeleteBatch(name), Answer::BatchDeleted(answer)) => self.delete_batch(name, answer, now),
+            (Op::DeleteBatch(name), Answer::BatchDeleted(answer)) => {
+                self.delete_batch(name, answer, now)
+            }
             (Op::ChangeSchedules(changes), Answer::Changed(answers, listed)) => {
                 self.change_schedules(changes, answers, listed, now)
             }
@@ -217,12 +254,18 @@ impl Model {
                 self.paused.remove(queue);
                 Ok(())
             }
-            (Op::Purge(queue), Answer::Purged(purged, more)) => self.purge(queue, *purged, *more, now),
+            (Op::Purge(queue), Answer::Purged(purged, more)) => {
+                self.purge(queue, *purged, *more, now)
+            }
             (Op::Prune, Answer::Pruned(pruned)) => self.prune(seen, pruned.jobs, now),
-            (Op::Find(queue, id), Answer::Views(views)) => self.find(queue.as_ref(), id, views, looked),
+            (Op::Find(queue, id), Answer::Views(views)) => {
+                self.find(queue.as_ref(), id, views, looked)
+            }
             (Op::List(query), Answer::Views(views)) => self.list(query, views, looked),
             (Op::Logs(job), Answer::Logs(logs)) => self.logs(&key_of(job), logs),
-            (Op::ReadState(bucket, keys), Answer::State(found)) => self.read_state(bucket, keys, found),
+            (Op::ReadState(bucket, keys), Answer::State(found)) => {
+                self.read_state(bucket, keys, found)
+            }
             (Op::SetState(bucket, key, value), Answer::Version(version)) => {
                 self.set_state(bucket, key, value, *version)
             }
@@ -240,24 +283,39 @@ impl Model {
     /// Compares a job with the store's view.
     pub(super) fn agree(&mut self, key: &Key, view: Option<&JobView>, now: Window) -> Result<()> {
         let context = || format!("job {} of {}", key.1, key.0);
-        let session = self.jobs.get(key).and_then(|job| job.taken()).map(|taken| &taken.lease.session);
+        let session = self
+            .jobs
+            .get(key)
+            .and_then(|job| job.taken())
+            .map(|taken| &taken.lease.session);
         let runner = session.and_then(|session| self.runner_of(session));
         match (self.jobs.get_mut(key), view) {
             (None, None) => Ok(()),
-            (Some(job), Some(view)) => job.agree(view, runner.as_deref(), now).with_context(context),
-            (Some(job), None) => Err(anyhow::anyhow!("it is gone, expected {job:?}")).with_context(context),
-            (None, Some(view)) => Err(anyhow::anyhow!("it should be gone: {view:?}")).with_context(context),
+            (Some(job), Some(view)) => job
+                .agree(view, runner.as_deref(), now)
+                .with_context(context),
+            (Some(job), None) => {
+                Err(anyhow::anyhow!("it is gone, expected {job:?}")).with_context(context)
+            }
+            (None, Some(view)) => {
+                Err(anyhow::anyhow!("it should be gone: {view:?}")).with_context(context)
+            }
         }
     }
 
     /// The name of a session's runner, if it is registered.
     pub(super) fn runner_of(&self, session: &SessionId) -> Option<String> {
-        self.sessions.contains_key(session).then(|| crate::conformance::fixture::info(session).name)
+        self.sessions
+            .contains_key(session)
+            .then(|| crate::conformance::fixture::info(session).name)
     }
 
     /// The job under a lease.
     pub(super) fn leased(&self, lease: &hourhand_store::Lease) -> Option<Key> {
-        self.jobs.iter().find(|(_, job)| job.is_under(lease)).map(|(key, _)| key.clone())
+        self.jobs
+            .iter()
+            .find(|(_, job)| job.is_under(lease))
+            .map(|(key, _)| key.clone())
     }
 
     /// All leases, as the store should list them.
@@ -283,19 +341,34 @@ impl Model {
         let mut keys = BTreeSet::from_iter(op.new_ids());
         match (op, answer) {
             (Op::Enqueue(jobs), Answer::Enqueued(answers)) => {
-                keys.extend(jobs.iter().zip(answers).map(|(job, got)| (job.queue.clone(), got.id.clone())));
+                keys.extend(
+                    jobs.iter()
+                        .zip(answers)
+                        .map(|(job, got)| (job.queue.clone(), got.id.clone())),
+                );
             }
             (Op::Claim(_), Answer::Claimed(claimed)) => {
                 keys.extend(claimed.jobs.iter().map(|got| self.key_of(got)).take(2));
-                let later = self.jobs.iter().filter(|(_, job)| job.waits() && !job.follows.is_empty());
+                let later = self
+                    .jobs
+                    .iter()
+                    .filter(|(_, job)| job.waits() && !job.follows.is_empty());
                 keys.extend(later.map(|(key, _)| key.clone()));
                 return keys;
             }
             (Op::Settle(settlements), _) => {
-                keys.extend(settlements.iter().filter_map(|s| self.of_record(s.lease.record)));
+                keys.extend(
+                    settlements
+                        .iter()
+                        .filter_map(|s| self.of_record(s.lease.record)),
+                );
             }
             (Op::Reclaim(leases, _), _) => {
-                keys.extend(leases.iter().filter_map(|seen| self.of_record(seen.lease.record)));
+                keys.extend(
+                    leases
+                        .iter()
+                        .filter_map(|seen| self.of_record(seen.lease.record)),
+                );
             }
             (Op::Cancel(jobs, _) | Op::Requeue(jobs) | Op::Delete(jobs), _) => {
                 keys.extend(jobs.iter().map(key_of));
@@ -308,7 +381,9 @@ impl Model {
                 let withdrawn = changes.iter().flat_map(|change| &change.withdrawn);
                 keys.extend(withdrawn.map(|(lane, id)| (lane.queue.clone(), id.clone())));
             }
-            (Op::Reschedule(job, _) | Op::Edit(job, _) | Op::Release(job), _) => keys.extend([key_of(job)]),
+            (Op::Reschedule(job, _) | Op::Edit(job, _) | Op::Release(job), _) => {
+                keys.extend([key_of(job)])
+            }
             (Op::Refused(op), _) => return self.touched(op, answer),
             _ => {}
         }
@@ -318,15 +393,22 @@ impl Model {
     }
 
     pub(super) fn of_record(&self, record: u64) -> Option<Key> {
-        self.jobs.iter().find(|(_, job)| job.record == Some(record)).map(|(key, _)| key.clone())
+        self.jobs
+            .iter()
+            .find(|(_, job)| job.record == Some(record))
+            .map(|(key, _)| key.clone())
     }
 }
 
 /// The window, narrowed by the time in the answer.
 fn narrowed(op: &Op, answer: &Answer, mut window: Window) -> Result<Window> {
     match (op, answer) {
-        (Op::Claim(_), Answer::Claimed(claimed)) => window.pin("the clock", claimed.now_us / 1_000)?,
-        (Op::Heartbeat(_), Answer::Pulse(pulse)) => window.pin("the clock", pulse.now_us / 1_000)?,
+        (Op::Claim(_), Answer::Claimed(claimed)) => {
+            window.pin("the clock", claimed.now_us / 1_000)?
+        }
+        (Op::Heartbeat(_), Answer::Pulse(pulse)) => {
+            window.pin("the clock", pulse.now_us / 1_000)?
+        }
         (Op::Enqueue(jobs), Answer::Enqueued(answers)) => {
             for (job, got) in jobs.iter().zip(answers) {
                 if matches!(got.disposition, Disposition::Kept | Disposition::Conflict) {

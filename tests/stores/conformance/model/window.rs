@@ -15,28 +15,46 @@ impl Window {
     }
 
     pub(crate) fn plus(self, ahead: u64) -> Self {
-        Self { lo: self.lo.saturating_add(ahead), hi: self.hi.saturating_add(ahead) }
+        Self {
+            lo: self.lo.saturating_add(ahead),
+            hi: self.hi.saturating_add(ahead),
+        }
     }
 
     pub(crate) fn minus(self, back: u64) -> Self {
-        Self { lo: self.lo.saturating_sub(back), hi: self.hi.saturating_sub(back) }
+        Self {
+            lo: self.lo.saturating_sub(back),
+            hi: self.hi.saturating_sub(back),
+        }
     }
 
     pub(crate) fn earlier(self, other: Self) -> Self {
-        Self { lo: self.lo.min(other.lo), hi: self.hi.min(other.hi) }
+        Self {
+            lo: self.lo.min(other.lo),
+            hi: self.hi.min(other.hi),
+        }
     }
 
     pub(crate) fn later(self, other: Self) -> Self {
-        Self { lo: self.lo.max(other.lo), hi: self.hi.max(other.hi) }
+        Self {
+            lo: self.lo.max(other.lo),
+            hi: self.hi.max(other.hi),
+        }
     }
 
     pub(crate) fn moved(self, by: i64) -> Self {
-        Self { lo: self.lo.saturating_add_signed(by), hi: self.hi.saturating_add_signed(by) }
+        Self {
+            lo: self.lo.saturating_add_signed(by),
+            hi: self.hi.saturating_add_signed(by),
+        }
     }
 
     /// A window in milliseconds as one in microseconds.
     pub(crate) fn micros(self) -> Self {
-        Self { lo: self.lo * 1_000, hi: self.hi * 1_000 + 999 }
+        Self {
+            lo: self.lo * 1_000,
+            hi: self.hi * 1_000 + 999,
+        }
     }
 
     pub(crate) fn holds(self, at: u64) -> bool {

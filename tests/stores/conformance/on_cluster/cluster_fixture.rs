@@ -23,7 +23,11 @@ pub(crate) struct ClusterFixture<const SHARDS: usize> {
 }
 
 /// Another program on a cluster, which knows no map yet.
-pub(crate) fn connect(cluster: &Mutex<Cluster>, namespace: &str, options: RedisOptions) -> ClusterStore {
+pub(crate) fn connect(
+    cluster: &Mutex<Cluster>,
+    namespace: &str,
+    options: RedisOptions,
+) -> ClusterStore {
     ClusterStore::connect(&cluster.lock().url(), &name(namespace), options).expect("a URL")
 }
 
@@ -52,7 +56,12 @@ impl<const SHARDS: usize> ClusterFixture<SHARDS> {
     /// The first shard that has had jobs of this lane.
     fn shard_with(&self, lane: &Lane) -> &RedisFixture {
         let lane = format!("{}:{}", lane.queue, lane.kind);
-        let has = |shard: &&RedisFixture| shard.client().sismember(shard.key("lanes"), &lane).expect("a set");
+        let has = |shard: &&RedisFixture| {
+            shard
+                .client()
+                .sismember(shard.key("lanes"), &lane)
+                .expect("a set")
+        };
         self.shards.iter().find(has).unwrap_or(&self.shards[0])
     }
 }
@@ -63,9 +72,15 @@ impl<const SHARDS: usize> Fixture for ClusterFixture<SHARDS> {
 
     async fn start() -> Self {
         let cluster = Arc::new(Mutex::new(Cluster::start()));
-        let shards = (0..SHARDS).map(|shard| RedisFixture::on_cluster(&cluster, shard)).collect();
+        let shards = (0..SHARDS)
+            .map(|shard| RedisFixture::on_cluster(&cluster, shard))
+            .collect();
         let store = with_shards(&cluster, NAMESPACE, SHARDS, IdMemory::default()).await;
-        Self { cluster, shards, store }
+        Self {
+            cluster,
+            shards,
+            store,
+        }
     }
 
     fn store(&self) -> &ClusterStore {
@@ -77,11 +92,15 @@ impl<const SHARDS: usize> Fixture for ClusterFixture<SHARDS> {
     }
 
     async fn lose_record(&self, job: &JobView) {
-        self.shard_with(&Lane::from(&job.job)).lose_record(job).await;
+        self.shard_with(&Lane::from(&job.job))
+            .lose_record(job)
+            .await;
     }
 
     async fn misplace(&self, job: &JobView, lane: &Lane) {
-        self.shard_with(&Lane::from(&job.job)).misplace(job, lane).await;
+        self.shard_with(&Lane::from(&job.job))
+            .misplace(job, lane)
+            .await;
     }
 
     async fn spoil_index(&self, lane: &Lane) {
@@ -96,20 +115,28 @@ impl<const SHARDS: usize> Fixture for ClusterFixture<SHARDS> {
     }
 
     async fn contents(&self) -> Vec<u8> {
-        join_all(self.shards.iter().map(|shard| shard.contents())).await.concat()
+        join_all(self.shards.iter().map(|shard| shard.contents()))
+            .await
+            .concat()
     }
 
     async fn audit(&self) -> Vec<String> {
-        join_all(self.shards.iter().map(|shard| shard.audit())).await.concat()
+        join_all(self.shards.iter().map(|shard| shard.audit()))
+            .await
+            .concat()
     }
 
     async fn backup(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        join_all(self.shards.iter().map(|shard| shard.backup())).await.concat()
+        join_all(self.shards.iter().map(|shard| shard.backup()))
+            .await
+            .concat()
     }
 
     async fn go_back(&self, to: &[(Vec<u8>, Vec<u8>)]) {
         for shard in &self.shards {
-            let its = to.iter().filter(|(key, _)| String::from_utf8_lossy(key).contains(shard.tag()));
+            let its = to
+                .iter()
+                .filter(|(key, _)| String::from_utf8_lossy(key).contains(shard.tag()));
             shard.go_back(&its.cloned().collect::<Vec<_>>()).await;
         }
     }

@@ -18,7 +18,10 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     for outcome in [dead(), completed(b"")] {
         enqueue_one(&store, &again).await;
         let claimed = hand.claim_when_due("a").await;
-        assert_eq!(state(&store, &lasting_name(&id("x"), claimed.lease.record)).await, State::Running);
+        assert_eq!(
+            state(&store, &lasting_name(&id("x"), claimed.lease.record)).await,
+            State::Running
+        );
         hand.settle(&claimed, outcome).await;
         records.push(claimed.lease.record);
         store.set_shards(3).await.expect("set");
@@ -26,22 +29,46 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     enqueue_one(&store, &again).await;
     assert_eq!(records[1], 2 * RECORDS + records[0]);
     let [first, second] = [0, 1].map(|n| lasting_name(&id("x"), records[n]));
-    let listed = list_all(&store, &ListQuery { limit: 10, ..ListQuery::default() }).await;
+    let listed = list_all(
+        &store,
+        &ListQuery {
+            limit: 10,
+            ..ListQuery::default()
+        },
+    )
+    .await;
     assert!(
-        [&first, &second].iter().all(|name| listed.iter().any(|view| view.job.id == **name)),
+        [&first, &second]
+            .iter()
+            .all(|name| listed.iter().any(|view| view.job.id == **name)),
         "{listed:?}"
     );
-    assert_eq!((state(&store, &first).await, state(&store, &second).await), (State::Dead, State::Completed));
-    assert_eq!(store.find(None, &lasting_name(&id("x"), RECORDS + records[0])).await, Ok(Vec::new()));
+    assert_eq!(
+        (state(&store, &first).await, state(&store, &second).await),
+        (State::Dead, State::Completed)
+    );
+    assert_eq!(
+        store
+            .find(None, &lasting_name(&id("x"), RECORDS + records[0]))
+            .await,
+        Ok(Vec::new())
+    );
 
     let short = [job_ref("a", first.as_str())];
-    assert_eq!(store.delete_dead(&short, u64::MAX >> 12).await, Ok(vec![Verdict::Done]));
+    assert_eq!(
+        store.delete_dead(&short, u64::MAX >> 12).await,
+        Ok(vec![Verdict::Done])
+    );
     // Version 0.3 printed this name for the second job too.
     assert_eq!(view(&store, &first).await.job.id, second);
     assert_eq!(store.requeue(&short).await, Ok(vec![Verdict::Done]));
 
     enqueue_one(&store, &job_with_id("a", second.as_str())).await;
-    assert_eq!(tally(&store, "a").await[&State::Ready], 2, "no new job gets a lasting name");
+    assert_eq!(
+        tally(&store, "a").await[&State::Ready],
+        2,
+        "no new job gets a lasting name"
+    );
 }
 
 #[tokio::test]
@@ -54,5 +81,11 @@ async fn a_job_follows_the_earlier_job_of_its_id_into_another_shard() {
     let earlier = hand.claim_when_due("a").await;
     store.set_shards(3).await.expect("set");
     enqueue_one(&store, &event).await;
-    assert!(view(&store, &id("x")).await.job.follows().eq([earlier.lease.record]));
+    assert!(
+        view(&store, &id("x"))
+            .await
+            .job
+            .follows()
+            .eq([earlier.lease.record])
+    );
 }

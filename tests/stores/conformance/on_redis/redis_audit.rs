@@ -21,7 +21,11 @@ pub(crate) fn audit(client: &mut Connection, prefix: &str) -> Vec<String> {
 
 /// The problems; empty when there are none. Quarantined data does not count.
 pub(crate) fn audit_mended(client: &mut Connection, prefix: &str) -> Vec<String> {
-    let mut audit = Audit { client, prefix: prefix.to_owned(), wrong: Vec::new() };
+    let mut audit = Audit {
+        client,
+        prefix: prefix.to_owned(),
+        wrong: Vec::new(),
+    };
     audit.places();
     audit.ids();
     audit.counters();
@@ -37,16 +41,23 @@ struct Audit<'a> {
 
 impl Audit<'_> {
     fn hash(&mut self, name: &str) -> Fields {
-        self.client.hgetall(format!("{}{name}", self.prefix)).expect("a hash")
+        self.client
+            .hgetall(format!("{}{name}", self.prefix))
+            .expect("a hash")
     }
 
     /// Every index of a kind with its members.
     fn indexes(&mut self, kind: &str) -> BTreeMap<String, Vec<(String, f64)>> {
-        let keys: Vec<String> =
-            self.client.keys(format!("{}{kind}:*", self.prefix)).expect("keys of a small test");
+        let keys: Vec<String> = self
+            .client
+            .keys(format!("{}{kind}:*", self.prefix))
+            .expect("keys of a small test");
         let mut indexes = BTreeMap::new();
         for key in keys {
-            let members = self.client.zrange_withscores(&key, 0, -1).expect("an index");
+            let members = self
+                .client
+                .zrange_withscores(&key, 0, -1)
+                .expect("an index");
             indexes.insert(key[self.prefix.len()..].to_owned(), members);
         }
         indexes
@@ -64,20 +75,30 @@ impl Audit<'_> {
         let mut places: HashMap<String, Vec<String>> = HashMap::new();
         for (key, members) in self.indexes("due") {
             for (member, score) in members {
-                let rid = if member.len() == 14 { member.clone() } else { member[14..28].to_owned() };
+                let rid = if member.len() == 14 {
+                    member.clone()
+                } else {
+                    member[14..28].to_owned()
+                };
                 if let Some(past) = past.get(&rid) {
                     let header = header(past);
                     let expected = format!("{}{rid}{}.{}", header[5], header[1], header[3]);
                     self.note(
                         header[0] == "w" && member == expected && header[4] == format!("{score}"),
-                        || format!("{rid} waits as {member} at {score} but its past says {header:?}"),
+                        || {
+                            format!(
+                                "{rid} waits as {member} at {score} but its past says {header:?}"
+                            )
+                        },
                     );
                     let suspect = header[3].parse::<u32>().unwrap_or(0) >= 2;
                     self.note(key.ends_with(":s") == suspect, || {
                         format!("{rid} with {} crashes in {key}", header[3])
                     });
                 } else {
-                    self.note(member.len() == 14, || format!("{rid} has the member {member} and no past"));
+                    self.note(member.len() == 14, || {
+                        format!("{rid} has the member {member} and no past")
+                    });
                 }
                 places.entry(rid).or_default().push(key.clone());
             }
@@ -87,17 +108,28 @@ impl Audit<'_> {
             for (member, _) in members {
                 let parts: Vec<&str> = member.splitn(6, ':').collect();
                 bytes += parts[1].parse::<u64>().expect("bytes");
-                let fits =
-                    past.get(parts[0]).is_some_and(|past| key.ends_with(&format!(":{}", header(past)[0])));
-                self.note(fits, || format!("{} in {key} and its past says otherwise", parts[0]));
-                places.entry(parts[0].to_owned()).or_default().push(key.clone());
+                let fits = past
+                    .get(parts[0])
+                    .is_some_and(|past| key.ends_with(&format!(":{}", header(past)[0])));
+                self.note(fits, || {
+                    format!("{} in {key} and its past says otherwise", parts[0])
+                });
+                places
+                    .entry(parts[0].to_owned())
+                    .or_default()
+                    .push(key.clone());
             }
             let field = key.trim_start_matches("done:").to_owned();
             let counted = number(&self.hash("sizes"), &field);
-            self.note(counted == bytes as i64, || format!("sizes {field} is {counted}, not {bytes}"));
+            self.note(counted == bytes as i64, || {
+                format!("sizes {field} is {counted}, not {bytes}")
+            });
         }
         for rid in running.keys() {
-            places.entry(rid.clone()).or_default().push("running".to_owned());
+            places
+                .entry(rid.clone())
+                .or_default()
+                .push("running".to_owned());
         }
         for rid in jobs.keys() {
             let of = places.remove(rid).unwrap_or_default();
@@ -107,22 +139,33 @@ impl Audit<'_> {
             self.note(false, || format!("{rid} has no record and is in {of:?}"));
         }
         for rid in past.keys() {
-            self.note(jobs.contains_key(rid), || format!("{rid} has a past and no record"));
+            self.note(jobs.contains_key(rid), || {
+                format!("{rid} has a past and no record")
+            });
         }
         for field in self.hash("logs").keys() {
             let rid = field.split(':').next().unwrap_or_default();
-            self.note(jobs.contains_key(rid), || format!("log {field} has no record"));
+            self.note(jobs.contains_key(rid), || {
+                format!("log {field} has no record")
+            });
         }
         let journals = self.prefix.replacen(":{", ":journals:{", 1);
         let mut fields: Vec<String> = self.client.hkeys(format!("{journals}all")).expect("a hash");
-        fields
-            .extend(self.client.zrange::<_, Vec<String>>(format!("{journals}age"), 0, -1).expect("an index"));
+        fields.extend(
+            self.client
+                .zrange::<_, Vec<String>>(format!("{journals}age"), 0, -1)
+                .expect("an index"),
+        );
         for field in fields {
             let rid = field.split(':').next().unwrap_or_default();
-            self.note(jobs.contains_key(rid), || format!("journal {field} has no record"));
+            self.note(jobs.contains_key(rid), || {
+                format!("journal {field} has no record")
+            });
         }
         for rid in self.hash("recalls").keys() {
-            self.note(running.contains_key(rid), || format!("{rid} is recalled and has no lease"));
+            self.note(running.contains_key(rid), || {
+                format!("{rid} is recalled and has no lease")
+            });
         }
     }
 
@@ -130,7 +173,9 @@ impl Audit<'_> {
     fn ids(&mut self) {
         let jobs = self.hash("jobs");
         let [memory, made] = ["memory", "made"].map(|name| -> Vec<String> {
-            self.client.zrange(format!("{}{name}", self.prefix), 0, -1).expect("the memory")
+            self.client
+                .zrange(format!("{}{name}", self.prefix), 0, -1)
+                .expect("the memory")
         });
         for (field, value) in self.hash("ids") {
             let value = String::from_utf8_lossy(&value).into_owned();
@@ -145,25 +190,33 @@ impl Audit<'_> {
         for (counter, ids) in [("id_bytes", memory), ("made_bytes", made)] {
             let expected: usize = ids.iter().map(|field| 2 * field.len() + 200).sum();
             let counted = number(&self.hash("meta"), counter);
-            self.note(counted == expected as i64, || format!("{counter} is {counted}, not {expected}"));
+            self.note(counted == expected as i64, || {
+                format!("{counter} is {counted}, not {expected}")
+            });
         }
     }
 
     /// Each bucket is listed with its size, and each version is a number that was given out.
     fn state(&mut self) {
-        let keys: Vec<String> =
-            self.client.keys(format!("{}state:*", self.prefix)).expect("keys of a small test");
+        let keys: Vec<String> = self
+            .client
+            .keys(format!("{}state:*", self.prefix))
+            .expect("keys of a small test");
         let sequence: u64 = self.client.get(format!("{}seq", self.prefix)).unwrap_or(0);
         let mut holdings = self.hash("holdings");
-        let mut listed: Vec<String> =
-            self.client.zrange(format!("{}buckets", self.prefix), 0, -1).expect("the buckets");
+        let mut listed: Vec<String> = self
+            .client
+            .zrange(format!("{}buckets", self.prefix), 0, -1)
+            .expect("the buckets");
         for key in keys {
             let bucket = key.rsplit(':').next().unwrap_or_default().to_owned();
             let entries = self.hash(&format!("state:{bucket}"));
             let mut bytes = 0;
             for (field, value) in &entries {
                 let space = value.iter().position(|b| *b == b' ').expect("a version");
-                let version: u64 = String::from_utf8_lossy(&value[..space]).parse().expect("a number");
+                let version: u64 = String::from_utf8_lossy(&value[..space])
+                    .parse()
+                    .expect("a number");
                 bytes += field.len() + value.len() - space - 1;
                 self.note((1..=sequence).contains(&version), || {
                     format!("{field} of {bucket} is of {version}")
@@ -172,17 +225,22 @@ impl Audit<'_> {
             let held = holdings.remove(&bucket).unwrap_or_default();
             let held = String::from_utf8_lossy(&held).into_owned();
             let expected = format!("{} {bytes}", entries.len());
-            self.note(held == expected, || format!("{bucket} holds {expected}, told {held}"));
+            self.note(held == expected, || {
+                format!("{bucket} holds {expected}, told {held}")
+            });
             let known = listed.iter().position(|of| *of == bucket);
             self.note(known.is_some(), || format!("{bucket} is not listed"));
             known.map(|at| listed.remove(at));
         }
-        self.note(holdings.is_empty() && listed.is_empty(), || format!("empty: {holdings:?} {listed:?}"));
+        self.note(holdings.is_empty() && listed.is_empty(), || {
+            format!("empty: {holdings:?} {listed:?}")
+        });
     }
 
     /// The counters of leases are right.
     fn counters(&mut self) {
-        let (mut by_session, mut by_queue) = (HashMap::<String, i64>::new(), HashMap::<String, i64>::new());
+        let (mut by_session, mut by_queue) =
+            (HashMap::<String, i64>::new(), HashMap::<String, i64>::new());
         for lease in self.hash("running").values() {
             let text = String::from_utf8_lossy(lease).into_owned();
             let words: Vec<&str> = text.split(' ').collect();
@@ -191,13 +249,26 @@ impl Audit<'_> {
         }
         let holders = self.hash("holders");
         for session in holders.keys().chain(by_session.keys()) {
-            let (counted, there) = (number(&holders, session), by_session.get(session).copied().unwrap_or(0));
-            self.note(counted == there, || format!("{session} holds {there}, counted {counted}"));
+            let (counted, there) = (
+                number(&holders, session),
+                by_session.get(session).copied().unwrap_or(0),
+            );
+            self.note(counted == there, || {
+                format!("{session} holds {there}, counted {counted}")
+            });
         }
         let totals = self.hash("totals");
-        for (field, _) in totals.iter().filter(|(field, _)| field.ends_with(":running")) {
-            let (counted, there) = (number(&totals, field), by_queue.get(field).copied().unwrap_or(0));
-            self.note(counted == there, || format!("{field} is {counted}, not {there}"));
+        for (field, _) in totals
+            .iter()
+            .filter(|(field, _)| field.ends_with(":running"))
+        {
+            let (counted, there) = (
+                number(&totals, field),
+                by_queue.get(field).copied().unwrap_or(0),
+            );
+            self.note(counted == there, || {
+                format!("{field} is {counted}, not {there}")
+            });
         }
     }
 }
@@ -205,9 +276,14 @@ impl Audit<'_> {
 /// The words of a past's header.
 fn header(past: &[u8]) -> Vec<String> {
     let line = past.split(|b| *b == b'\n').next().unwrap_or_default();
-    String::from_utf8_lossy(line).split(' ').map(str::to_owned).collect()
+    String::from_utf8_lossy(line)
+        .split(' ')
+        .map(str::to_owned)
+        .collect()
 }
 
 fn number(fields: &Fields, field: &str) -> i64 {
-    fields.get(field).map_or(0, |value| String::from_utf8_lossy(value).parse().expect("a number"))
+    fields.get(field).map_or(0, |value| {
+        String::from_utf8_lossy(value).parse().expect("a number")
+    })
 }

@@ -14,7 +14,10 @@ const NOW_MS: u64 = NOW_S * 1_000 + 123;
 fn calls() -> Vec<(Vec<NewJob>, bool)> {
     let a = || job("a");
     let (named, due) = (|id| job_with_id("a", id), |due| NewJob { due, ..a() });
-    let meta = vec![("k\"".to_owned(), "\u{1f}\u{1e}\n\u{fc}".to_owned()), ("k".to_owned(), String::new())];
+    let meta = vec![
+        ("k\"".to_owned(), "\u{1f}\u{1e}\n\u{fc}".to_owned()),
+        ("k".to_owned(), String::new()),
+    ];
     let with_all = NewJob {
         priority: Priority::High,
         max_attempts: Some(3),
@@ -30,24 +33,96 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
         (vec![due(Due::In(950))], true),
         (vec![due(Due::In(990)), due(Due::In(800))], true),
         // Longer than any record before.
-        (vec![NewJob { payload: vec![b'x'; 300].into(), ..a() }], true),
-        (vec![NewJob { payload: b"\0\xff\x1f\r\n"[..].into(), ..a() }], true),
-        (vec![with_all.clone(), NewJob { timeout_ms: None, ..with_all.clone() }, with_all], true),
-        (vec![NewJob { priority: Priority::Low, traceparent: Some(String::new()), ..a() }], true),
-        (vec![a(), NewJob { priority: Priority::Low, ..a() }], false),
-        ([35, 36, 0, 60_000, 60_000, DELAY_MS_MAX].map(|ms| due(Due::In(ms))).to_vec(), true),
+        (
+            vec![NewJob {
+                payload: vec![b'x'; 300].into(),
+                ..a()
+            }],
+            true,
+        ),
+        (
+            vec![NewJob {
+                payload: b"\0\xff\x1f\r\n"[..].into(),
+                ..a()
+            }],
+            true,
+        ),
+        (
+            vec![
+                with_all.clone(),
+                NewJob {
+                    timeout_ms: None,
+                    ..with_all.clone()
+                },
+                with_all,
+            ],
+            true,
+        ),
+        (
+            vec![NewJob {
+                priority: Priority::Low,
+                traceparent: Some(String::new()),
+                ..a()
+            }],
+            true,
+        ),
+        (
+            vec![
+                a(),
+                NewJob {
+                    priority: Priority::Low,
+                    ..a()
+                },
+            ],
+            false,
+        ),
+        (
+            [35, 36, 0, 60_000, 60_000, DELAY_MS_MAX]
+                .map(|ms| due(Due::In(ms)))
+                .to_vec(),
+            true,
+        ),
         (vec![a(), due(Due::At(0))], false),
-        ([NOW_MS, NOW_MS + 1, NOW_MS + DELAY_MS_MAX].map(|ms| due(Due::At(ms))).to_vec(), true),
+        (
+            [NOW_MS, NOW_MS + 1, NOW_MS + DELAY_MS_MAX]
+                .map(|ms| due(Due::At(ms)))
+                .to_vec(),
+            true,
+        ),
         (vec![a(), due(Due::At(NOW_MS + DELAY_MS_MAX + 1))], false),
         (vec![NewJob { age_ms: 3, ..a() }], false),
         (vec![named("order/17:close"), a(), named("\u{fc} x")], true),
         (vec![named("new"), named("order/17:close")], false),
         (vec![named("twice"), named("twice")], false),
         (vec![named("7~5")], false),
-        (vec![NewJob { on_conflict: OnConflict::Reject, ..named("once") }], true),
-        (vec![NewJob { on_conflict: OnConflict::Reject, ..named("once") }], false),
-        (vec![NewJob { on_conflict: OnConflict::Replace, ..named("once") }], false),
-        (vec![NewJob { queue: name("a"), ..job("b") }], true),
+        (
+            vec![NewJob {
+                on_conflict: OnConflict::Reject,
+                ..named("once")
+            }],
+            true,
+        ),
+        (
+            vec![NewJob {
+                on_conflict: OnConflict::Reject,
+                ..named("once")
+            }],
+            false,
+        ),
+        (
+            vec![NewJob {
+                on_conflict: OnConflict::Replace,
+                ..named("once")
+            }],
+            false,
+        ),
+        (
+            vec![NewJob {
+                queue: name("a"),
+                ..job("b")
+            }],
+            true,
+        ),
         (vec![job("b")], true),
         (vec![a(), job("b")], false),
         (vec![a().with_key(Key::Ordering("x"))], false),
@@ -62,13 +137,18 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
 
 /// An answer without the random part of its id.
 fn comparable_answer(answer: &Enqueued) -> Enqueued {
-    Enqueued { id: id(answer.id.as_str().split('-').next().expect("a part")), ..answer.clone() }
+    Enqueued {
+        id: id(answer.id.as_str().split('-').next().expect("a part")),
+        ..answer.clone()
+    }
 }
 
 /// How often runners were signalled.
 fn signals(fixture: &RedisFixture) -> String {
-    let stats: String =
-        redis::cmd("INFO").arg("commandstats").query(&mut fixture.client()).expect("statistics");
+    let stats: String = redis::cmd("INFO")
+        .arg("commandstats")
+        .query(&mut fixture.client())
+        .expect("statistics");
     let (_, calls) = stats.split_once("cmdstat_publish:").expect("a signal");
     calls.split(',').next().expect("a count").to_owned()
 }
@@ -76,9 +156,15 @@ fn signals(fixture: &RedisFixture) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_short_way_of_an_enqueue_answers_and_writes_what_the_long_way_does() {
     let (one, other) = (RedisFixture::start().await, RedisFixture::start().await);
-    let no_long_way =
-        edit("enqueue", "local SEQ,", "if KEYS then return { err = 'LEFT alone' } end local SEQ,");
-    let (short, both) = (at(&one, NOW_S, vec![no_long_way]), at(&one, NOW_S, Vec::new()));
+    let no_long_way = edit(
+        "enqueue",
+        "local SEQ,",
+        "if KEYS then return { err = 'LEFT alone' } end local SEQ,",
+    );
+    let (short, both) = (
+        at(&one, NOW_S, vec![no_long_way]),
+        at(&one, NOW_S, Vec::new()),
+    );
     let long = at(&other, NOW_S, without_short_ways());
     for (jobs, is_usual) in calls() {
         let mut answers = short.enqueue(&jobs).await;
@@ -86,8 +172,9 @@ async fn the_short_way_of_an_enqueue_answers_and_writes_what_the_long_way_does()
         if !is_usual {
             answers = both.enqueue(&jobs).await;
         }
-        let [answers, wanted] = [answers, long.enqueue(&jobs).await]
-            .map(|answers| answers.map(|all| all.iter().map(comparable_answer).collect::<Vec<_>>()));
+        let [answers, wanted] = [answers, long.enqueue(&jobs).await].map(|answers| {
+            answers.map(|all| all.iter().map(comparable_answer).collect::<Vec<_>>())
+        });
         assert_eq!(answers, wanted, "{jobs:?}");
         assert_eq!(comparable(&one).await, comparable(&other).await, "{jobs:?}");
         assert_eq!(signals(&one), signals(&other), "{jobs:?}");

@@ -46,9 +46,16 @@ impl Server {
 
 /// The fault of tests/mutants/run.py for the scripts: a JSON array of file, text, replacement.
 pub(crate) fn faults() -> Vec<ScriptEdit> {
-    let Ok(text) = std::env::var("HOURHAND_MUTANT") else { return Vec::new() };
-    let (file, find, replace): (String, String, String) = serde_json::from_str(&text).expect("a mutant");
-    vec![ScriptEdit { file, find, replace }]
+    let Ok(text) = std::env::var("HOURHAND_MUTANT") else {
+        return Vec::new();
+    };
+    let (file, find, replace): (String, String, String) =
+        serde_json::from_str(&text).expect("a mutant");
+    vec![ScriptEdit {
+        file,
+        find,
+        replace,
+    }]
 }
 
 impl RedisFixture {
@@ -109,7 +116,10 @@ fn shown(bytes: &[u8]) -> String {
 }
 
 fn pairs(pairs: Vec<(Vec<u8>, Vec<u8>)>) -> Vec<String> {
-    pairs.iter().map(|(name, value)| format!("{} {}", shown(name), shown(value))).collect()
+    pairs
+        .iter()
+        .map(|(name, value)| format!("{} {}", shown(name), shown(value)))
+        .collect()
 }
 
 #[async_trait]
@@ -129,21 +139,43 @@ impl Fixture for RedisFixture {
     }
 
     async fn lose_record(&self, job: &JobView) {
-        let sequence = job.job.id.as_str().split('-').next().expect("a generated id");
-        let gone: u32 = self.client().hdel(self.key("jobs"), format!("{sequence:0>14}")).expect("removed");
+        let sequence = job
+            .job
+            .id
+            .as_str()
+            .split('-')
+            .next()
+            .expect("a generated id");
+        let gone: u32 = self
+            .client()
+            .hdel(self.key("jobs"), format!("{sequence:0>14}"))
+            .expect("removed");
         assert_eq!(gone, 1, "the record was there");
     }
 
     async fn misplace(&self, job: &JobView, lane: &Lane) {
-        let sequence = job.job.id.as_str().split('-').next().expect("a generated id");
+        let sequence = job
+            .job
+            .id
+            .as_str()
+            .split('-')
+            .next()
+            .expect("a generated id");
         let index = self.key(&format!("due:{}:{}:n", lane.queue, lane.kind));
-        let _: () = self.client().zadd(index, format!("{sequence:0>14}"), 5).expect("added");
+        let _: () = self
+            .client()
+            .zadd(index, format!("{sequence:0>14}"), 5)
+            .expect("added");
     }
 
     async fn spoil_index(&self, lane: &Lane) {
         let index = self.key(&format!("due:{}:{}:n", lane.queue, lane.kind));
         let mut client = self.client();
-        let entries = [(-1, "00000000000901"), (0, "00000000000902"), (5, "not one of ours")];
+        let entries = [
+            (-1, "00000000000901"),
+            (0, "00000000000902"),
+            (5, "not one of ours"),
+        ];
         for (score, member) in entries {
             let _: u32 = client.zadd(&index, member, score).expect("added");
         }
@@ -163,7 +195,10 @@ impl Fixture for RedisFixture {
         // Not DUMP, whose bytes depend on the order in which a hash is stored.
         let mut all = Vec::new();
         for key in keys {
-            let kind: String = redis::cmd("TYPE").arg(&key).query(&mut client).expect("a type");
+            let kind: String = redis::cmd("TYPE")
+                .arg(&key)
+                .query(&mut client)
+                .expect("a type");
             let mut values: Vec<String> = match kind.as_str() {
                 "hash" => pairs(client.hgetall(&key).expect("a hash")),
                 "zset" => pairs(client.zrange_withscores(&key, 0, -1).expect("a sorted set")),
@@ -194,7 +229,10 @@ impl Fixture for RedisFixture {
         let once = self.key("once:").into_bytes();
         let kept = keys.into_iter().filter(|key| !key.starts_with(&once));
         let dumped = kept.map(|key| {
-            let value = redis::cmd("DUMP").arg(&key).query(&mut client).expect("a value");
+            let value = redis::cmd("DUMP")
+                .arg(&key)
+                .query(&mut client)
+                .expect("a value");
             (key, value)
         });
         dumped.collect()
@@ -204,13 +242,20 @@ impl Fixture for RedisFixture {
         let mut client = self.client();
         let _: () = redis::cmd("FLUSHALL").query(&mut client).expect("emptied");
         for (key, value) in to {
-            let _: () =
-                redis::cmd("RESTORE").arg(key).arg(0).arg(value).query(&mut client).expect("put back");
+            let _: () = redis::cmd("RESTORE")
+                .arg(key)
+                .arg(0)
+                .arg(value)
+                .query(&mut client)
+                .expect("put back");
         }
     }
 
     async fn lose_session(&self, session: &SessionId) {
-        let gone: u32 = self.client().hdel(self.key("sessions"), &*session.0).expect("removed");
+        let gone: u32 = self
+            .client()
+            .hdel(self.key("sessions"), &*session.0)
+            .expect("removed");
         assert_eq!(gone, 1, "the session was registered");
     }
 }

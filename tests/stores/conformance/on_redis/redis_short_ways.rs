@@ -11,18 +11,36 @@ use crate::conformance::on_redis::redis_fixture::{RedisFixture, faults, key};
 use crate::conformance::random::Random;
 
 /// The times at which there are steps, in seconds since 1970.
-const TIMES: [u64; 6] =
-    [1_796_000_000, 1_796_000_001, 1_796_000_002, 1_796_000_005, 1_796_000_060, 1_796_010_000];
+const TIMES: [u64; 6] = [
+    1_796_000_000,
+    1_796_000_001,
+    1_796_000_002,
+    1_796_000_005,
+    1_796_000_060,
+    1_796_010_000,
+];
 /// With 40 steps, one seed in 8,000 claims too few jobs.
 const STEPS: usize = 50;
 
 pub(crate) fn edit(file: &str, find: &str, replace: &str) -> ScriptEdit {
-    ScriptEdit { file: file.to_owned(), find: find.to_owned(), replace: replace.to_owned() }
+    ScriptEdit {
+        file: file.to_owned(),
+        find: find.to_owned(),
+        replace: replace.to_owned(),
+    }
 }
 
 pub(crate) fn without_short_ways() -> Vec<ScriptEdit> {
-    let leave = |file| edit(file, "--- @include", "if KEYS then return nil end\n--- @include");
-    ["enqueue_lane", "claim_lane", "complete"].map(leave).to_vec()
+    let leave = |file| {
+        edit(
+            file,
+            "--- @include",
+            "if KEYS then return nil end\n--- @include",
+        )
+    };
+    ["enqueue_lane", "claim_lane", "complete"]
+        .map(leave)
+        .to_vec()
 }
 
 /// A store at a fixed time, with these changes of its scripts.
@@ -30,11 +48,15 @@ pub(crate) fn at(fixture: &RedisFixture, time: u64, edits: Vec<ScriptEdit>) -> R
     let clock = format!("{{ '{time}', '123456' }}");
     let mut script_edits = [faults(), edits].concat();
     script_edits.extend(
-        ["enqueue", "enqueue_lane", "includes/clock"].map(|file| edit(file, "redis.call('TIME')", &clock)),
+        ["enqueue", "enqueue_lane", "includes/clock"]
+            .map(|file| edit(file, "redis.call('TIME')", &clock)),
     );
     // lua/work/settle.lua leaves some of many jobs over a limit to a later call, and lua/work/trim.lua removes them.
     script_edits.push(edit("includes/trimming", "2 * added + 10", "CHUNK"));
-    fixture.connect_with(RedisOptions { script_edits, ..RedisOptions::default() })
+    fixture.connect_with(RedisOptions {
+        script_edits,
+        ..RedisOptions::default()
+    })
 }
 
 /// What is in a store, without what is random.
@@ -45,7 +67,9 @@ pub(crate) async fn comparable(fixture: &RedisFixture) -> String {
     let mut text = String::new();
     for line in lines {
         // The name of the store is random too.
-        let name = line.split_once("\"store_id\" \"").and_then(|(_, rest)| rest.split('"').next());
+        let name = line
+            .split_once("\"store_id\" \"")
+            .and_then(|(_, rest)| rest.split('"').next());
         let line = name.map_or_else(|| line.to_owned(), |name| line.replace(name, ""));
         let mut parts = line.split("\\u{1f}\\u{1e}");
         text.extend(parts.next());
@@ -67,7 +91,9 @@ fn random_job(random: &mut Random, may_have_key: bool) -> NewJob {
             Priority::Low,
         ]),
         max_attempts: random.pick(&[None, None, Some(2)]),
-        id: random.once_in(3).then(|| id(&format!("mine/{}", random.below(30)))),
+        id: random
+            .once_in(3)
+            .then(|| id(&format!("mine/{}", random.below(30)))),
         payload: vec![b'x'; random.below(40)].into(),
         ..job("a")
     };
@@ -94,7 +120,10 @@ async fn compare(has_keys: bool) {
     let mut held: Vec<[ClaimedJob; 2]> = Vec::new();
     let mut token = 1;
     for time in TIMES {
-        let stores = [at(&fixtures[0], time, Vec::new()), at(&fixtures[1], time, without_short_ways())];
+        let stores = [
+            at(&fixtures[0], time, Vec::new()),
+            at(&fixtures[1], time, without_short_ways()),
+        ];
         for store in &stores {
             Hand::new(&**store, "s").beat().await;
             store.lanes().await.expect("lanes");
@@ -102,8 +131,9 @@ async fn compare(has_keys: bool) {
         for _ in 0..STEPS {
             match random.below(12) {
                 0..=3 => {
-                    let jobs: Vec<NewJob> =
-                        (0..=random.below(3)).map(|_| random_job(&mut random, has_keys)).collect();
+                    let jobs: Vec<NewJob> = (0..=random.below(3))
+                        .map(|_| random_job(&mut random, has_keys))
+                        .collect();
                     for store in &stores {
                         store.enqueue(&jobs).await.expect("taken");
                     }
@@ -125,18 +155,38 @@ async fn compare(has_keys: bool) {
                         (&other.heads, other.beat, other.damaged)
                     );
                     assert_eq!(one.jobs.len(), other.jobs.len(), "{request:?}");
-                    held.extend(one.jobs.into_iter().zip(other.jobs).map(|(one, other)| [one, other]));
+                    held.extend(
+                        one.jobs
+                            .into_iter()
+                            .zip(other.jobs)
+                            .map(|(one, other)| [one, other]),
+                    );
                 }
                 7..=9 if !held.is_empty() => {
                     let most = 1 + random.below(held.len().min(4));
                     let done = held.split_off(held.len() - most);
-                    let ends = [completed(b""), completed(b"fine"), completed(b""), retry(0), dead()];
+                    let ends = [
+                        completed(b""),
+                        completed(b"fine"),
+                        completed(b""),
+                        retry(0),
+                        dead(),
+                    ];
                     let ends: Vec<Outcome> = done.iter().map(|_| random.pick(&ends)).collect();
                     let retention = random.pick(&[
                         KEEP,
-                        Retention { count: Some(3), ..KEEP },
-                        Retention { age_ms: Some(900_000), ..KEEP },
-                        Retention { bytes: Some(900), ..KEEP },
+                        Retention {
+                            count: Some(3),
+                            ..KEEP
+                        },
+                        Retention {
+                            age_ms: Some(900_000),
+                            ..KEEP
+                        },
+                        Retention {
+                            bytes: Some(900),
+                            ..KEEP
+                        },
                     ]);
                     for (place, store) in stores.iter().enumerate() {
                         let settlements = done.iter().zip(&ends);
@@ -154,19 +204,31 @@ async fn compare(has_keys: bool) {
                     let lost = held.swap_remove(random.below(held.len()));
                     for (store, job) in stores.iter().zip(&lost) {
                         let leases = leases(&**store).await;
-                        let lease = leases.into_iter().find(|seen| seen.lease.record == job.lease.record);
-                        store.reclaim(&[lease.expect("a lease")], KEEP).await.expect("taken back");
+                        let lease = leases
+                            .into_iter()
+                            .find(|seen| seen.lease.record == job.lease.record);
+                        store
+                            .reclaim(&[lease.expect("a lease")], KEEP)
+                            .await
+                            .expect("taken back");
                     }
                 }
                 _ => {
                     let pauses = random.once_in(3);
                     for store in &stores {
-                        if pauses { store.pause(&name("a")).await } else { store.resume(&name("a")).await }
-                            .expect("done");
+                        if pauses {
+                            store.pause(&name("a")).await
+                        } else {
+                            store.resume(&name("a")).await
+                        }
+                        .expect("done");
                     }
                 }
             }
-            let [one, other] = [comparable(&fixtures[0]).await, comparable(&fixtures[1]).await];
+            let [one, other] = [
+                comparable(&fixtures[0]).await,
+                comparable(&fixtures[1]).await,
+            ];
             for (one, other) in one.lines().zip(other.lines()) {
                 assert_eq!(one, other);
             }

@@ -11,14 +11,26 @@ const CHECKS: [(&str, &str); 21] = [
          + (SELECT count(*) FROM leases WHERE leases.record = jobs.record) \
          + (SELECT count(*) FROM past WHERE past.record = jobs.record AND past.lane IS NOT NULL) <> 1",
     ),
-    ("an entry without a record", "SELECT record FROM waiting WHERE record NOT IN (SELECT record FROM jobs)"),
-    ("a lease without a record", "SELECT record FROM leases WHERE record NOT IN (SELECT record FROM jobs)"),
-    ("a past without a record", "SELECT record FROM past WHERE record NOT IN (SELECT record FROM jobs)"),
+    (
+        "an entry without a record",
+        "SELECT record FROM waiting WHERE record NOT IN (SELECT record FROM jobs)",
+    ),
+    (
+        "a lease without a record",
+        "SELECT record FROM leases WHERE record NOT IN (SELECT record FROM jobs)",
+    ),
+    (
+        "a past without a record",
+        "SELECT record FROM past WHERE record NOT IN (SELECT record FROM jobs)",
+    ),
     (
         "a journal without a record",
         "SELECT record FROM journals WHERE record NOT IN (SELECT record FROM jobs)",
     ),
-    ("a log without a record", "SELECT record FROM logs WHERE record NOT IN (SELECT record FROM jobs)"),
+    (
+        "a log without a record",
+        "SELECT record FROM logs WHERE record NOT IN (SELECT record FROM jobs)",
+    ),
     (
         "an entry that its past does not fit",
         "SELECT record FROM waiting JOIN past USING (record) WHERE past.state <> 'w' OR past.due_ms <> waiting.due_ms \

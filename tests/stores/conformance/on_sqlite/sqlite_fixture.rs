@@ -33,7 +33,8 @@ struct SteppedClock {
 
 impl HostClock for SteppedClock {
     fn wall_us(&self) -> u64 {
-        (SystemClock.wall_us() + self.passed.load(Relaxed)).saturating_add_signed(self.set.load(Relaxed))
+        (SystemClock.wall_us() + self.passed.load(Relaxed))
+            .saturating_add_signed(self.set.load(Relaxed))
     }
 
     fn boot_us(&self) -> u64 {
@@ -47,7 +48,9 @@ impl HostClock for SteppedClock {
 
 /// The fault of tests/mutants/run.py for the SQL: a JSON array of text and replacement.
 fn faults() -> Vec<SqlEdit> {
-    let Ok(text) = std::env::var("HOURHAND_SQL_MUTANT") else { return Vec::new() };
+    let Ok(text) = std::env::var("HOURHAND_SQL_MUTANT") else {
+        return Vec::new();
+    };
     let (find, replace): (String, String) = serde_json::from_str(&text).expect("a mutant");
     vec![SqlEdit { find, replace }]
 }
@@ -85,7 +88,9 @@ impl SqliteFixture {
     /// A connection of another program.
     pub(crate) fn client(&self) -> Connection {
         let client = Connection::open(self.folder.path().join("jobs.db")).expect("opened");
-        client.busy_timeout(std::time::Duration::from_secs(10)).expect("set");
+        client
+            .busy_timeout(std::time::Duration::from_secs(10))
+            .expect("set");
         client
     }
 
@@ -101,8 +106,19 @@ impl Fixture for SqliteFixture {
     async fn start() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let clock = Arc::default();
-        let store = open(&folder, &clock, NAMESPACE, Durability::Full, IdMemory::default());
-        Self { folder, clock, anchored_us: AtomicI64::new(0), store }
+        let store = open(
+            &folder,
+            &clock,
+            NAMESPACE,
+            Durability::Full,
+            IdMemory::default(),
+        );
+        Self {
+            folder,
+            clock,
+            anchored_us: AtomicI64::new(0),
+            store,
+        }
     }
 
     fn store(&self) -> &SqliteStore {
@@ -111,7 +127,13 @@ impl Fixture for SqliteFixture {
 
     async fn open_with(&self, namespace: &str, id_memory: IdMemory) -> SqliteStore {
         // There is no loss of power in these tests.
-        open(&self.folder, &self.clock, namespace, Durability::Normal, id_memory)
+        open(
+            &self.folder,
+            &self.clock,
+            namespace,
+            Durability::Normal,
+            id_memory,
+        )
     }
 
     async fn lose_record(&self, job: &JobView) {
@@ -122,7 +144,10 @@ impl Fixture for SqliteFixture {
     async fn misplace(&self, job: &JobView, lane: &Lane) {
         let sql = "INSERT INTO waiting SELECT lane, 2, 5, 904, (SELECT record FROM jobs WHERE id = ?1), 0, 0, 0 FROM lanes \
                    JOIN queues USING (queue) WHERE name = ?2 AND kind = ?3";
-        let added = self.change(sql, (job.job.id.as_str(), lane.queue.as_str(), lane.kind.as_str()));
+        let added = self.change(
+            sql,
+            (job.job.id.as_str(), lane.queue.as_str(), lane.kind.as_str()),
+        );
         assert_eq!(added, 1, "there is such a lane");
     }
 
@@ -130,7 +155,16 @@ impl Fixture for SqliteFixture {
         for (due_ms, place, attempt) in [(-1, 901, 0), (0, 902, 0), (5, 903, -1)] {
             let sql = "INSERT INTO waiting SELECT lane, 2, ?1, ?2, ?2, ?3, 0, 0 FROM lanes JOIN queues USING (queue) \
                        WHERE name = ?4 AND kind = ?5";
-            let added = self.change(sql, (due_ms, place, attempt, lane.queue.as_str(), lane.kind.as_str()));
+            let added = self.change(
+                sql,
+                (
+                    due_ms,
+                    place,
+                    attempt,
+                    lane.queue.as_str(),
+                    lane.kind.as_str(),
+                ),
+            );
             assert_eq!(added, 1, "there is such a lane");
         }
     }
@@ -149,16 +183,23 @@ impl Fixture for SqliteFixture {
         let mut tables = client
             .prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND name <> 'clock' ORDER BY name")
             .expect("a query");
-        let names: Vec<String> =
-            tables.query_map([], |row| row.get(0)).and_then(|rows| rows.collect()).expect("the tables");
+        let names: Vec<String> = tables
+            .query_map([], |row| row.get(0))
+            .and_then(|rows| rows.collect())
+            .expect("the tables");
         let mut all = String::new();
         for table in names {
-            let mut statement = client.prepare(&format!("SELECT * FROM \"{table}\"")).expect("a query");
+            let mut statement = client
+                .prepare(&format!("SELECT * FROM \"{table}\""))
+                .expect("a query");
             let columns = statement.column_count();
             let mut rows = statement.query([]).expect("rows");
             while let Some(row) = rows.next().expect("a row") {
                 for column in 0..columns {
-                    all.push_str(&format!("{table} {:?}\n", row.get_ref(column).expect("a value")));
+                    all.push_str(&format!(
+                        "{table} {:?}\n",
+                        row.get_ref(column).expect("a value")
+                    ));
                 }
             }
         }
@@ -202,10 +243,17 @@ impl Fixture for SqliteFixture {
 
     async fn corrected_ms(&self) -> i64 {
         let anchor = "SELECT ifnull(max(offset_us), 0) FROM clock";
-        let offset_us = self.client().query_row(anchor, [], |row| row.get(0)).expect("an anchor");
+        let offset_us = self
+            .client()
+            .query_row(anchor, [], |row| row.get(0))
+            .expect("an anchor");
         let before_us = self.anchored_us.swap(offset_us, Relaxed);
         // The first anchor corrects nothing. No duration gets shorter by a part of a millisecond.
-        if before_us == 0 { 0 } else { -(before_us - offset_us).div_euclid(1_000) }
+        if before_us == 0 {
+            0
+        } else {
+            -(before_us - offset_us).div_euclid(1_000)
+        }
     }
 
     async fn pass_time(&self, ms: u64) -> bool {

@@ -1,7 +1,9 @@
 //! What operators see of batches, and their deletion.
 
 use hourhand_core::job::{Key, NewJob};
-use hourhand_store::{BatchDeleted, BatchQuery, BatchSeen, BatchState, LAST_JOBS_SHOWN, Store, StoreError};
+use hourhand_store::{
+    BatchDeleted, BatchQuery, BatchSeen, BatchState, LAST_JOBS_SHOWN, Store, StoreError,
+};
 
 use crate::conformance::fixture::*;
 use crate::conformance::work::keys::ordered;
@@ -15,17 +17,29 @@ fn last(text: &str) -> NewJob {
 }
 
 async fn night(store: &dyn Store) -> BatchSeen {
-    store.batch("night").await.expect("batch answers").expect("the batch exists")
+    store
+        .batch("night")
+        .await
+        .expect("batch answers")
+        .expect("the batch exists")
 }
 
 /// The state, and the open, completed, dead and cancelled members.
 async fn numbers(store: &dyn Store) -> (BatchState, [u64; 4]) {
     let batch = night(store).await;
-    (batch.state, [batch.open, batch.completed, batch.dead, batch.cancelled])
+    (
+        batch.state,
+        [batch.open, batch.completed, batch.dead, batch.cancelled],
+    )
 }
 
 async fn names(store: &dyn Store, prefix: &str, suffix: &str, limit: usize) -> Vec<String> {
-    let mut query = BatchQuery { prefix: prefix.to_owned(), suffix: suffix.to_owned(), limit, cursor: None };
+    let mut query = BatchQuery {
+        prefix: prefix.to_owned(),
+        suffix: suffix.to_owned(),
+        limit,
+        cursor: None,
+    };
     let mut names = Vec::new();
     loop {
         let page = store.batches(&query).await.expect("batches answers");
@@ -50,31 +64,72 @@ pub(crate) async fn a_batch_shows_its_state_its_numbers_and_its_last_jobs<B: Fix
     hand.settle(&some[1], dead()).await;
     enqueue_one(store, &last("first")).await;
     assert_eq!(night(store).await.last_jobs, [job_ref("then", "first")]);
-    store.cancel(&[job_ref("then", "first")], KEEP).await.expect("cancelled");
+    store
+        .cancel(&[job_ref("then", "first")], KEEP)
+        .await
+        .expect("cancelled");
     assert_eq!(numbers(store).await, (BatchState::GivenUp, [1, 1, 1, 0]));
-    let waiting = enqueue_all(store, &vec![NewJob { id: None, ..last("x") }; LAST_JOBS_SHOWN + 1]).await;
-    store.cancel(&[job_ref("a", "3")], KEEP).await.expect("cancelled");
+    let waiting = enqueue_all(
+        store,
+        &vec![
+            NewJob {
+                id: None,
+                ..last("x")
+            };
+            LAST_JOBS_SHOWN + 1
+        ],
+    )
+    .await;
+    store
+        .cancel(&[job_ref("a", "3")], KEEP)
+        .await
+        .expect("cancelled");
     assert_eq!(numbers(store).await, (BatchState::Open, [0, 1, 1, 1]));
-    let shown: Vec<_> = night(store).await.last_jobs.into_iter().map(|job| job.id).collect();
+    let shown: Vec<_> = night(store)
+        .await
+        .last_jobs
+        .into_iter()
+        .map(|job| job.id)
+        .collect();
     assert_eq!(shown, waiting[..LAST_JOBS_SHOWN]);
     hand.claim_one("then").await;
     assert_eq!(numbers(store).await, (BatchState::Ended, [0, 1, 1, 1]));
     assert_eq!(night(store).await.last_jobs, []);
-    let page = store.batches(&BatchQuery { limit: 10, ..BatchQuery::default() }).await.expect("answered");
+    let page = store
+        .batches(&BatchQuery {
+            limit: 10,
+            ..BatchQuery::default()
+        })
+        .await
+        .expect("answered");
     assert_eq!((page.items, page.cursor), (vec![night(store).await], None));
 }
 
-pub(crate) async fn a_batch_is_deleted_only_without_open_members_and_last_jobs<B: Fixture>(fixture: B) {
+pub(crate) async fn a_batch_is_deleted_only_without_open_members_and_last_jobs<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
-    assert_eq!(store.delete_batch("night").await, Ok(BatchDeleted::NotFound));
+    assert_eq!(
+        store.delete_batch("night").await,
+        Ok(BatchDeleted::NotFound)
+    );
     enqueue_one(store, &member("1")).await;
-    assert_eq!(store.delete_batch("night").await, Ok(BatchDeleted::InUse(night(store).await)));
-    store.cancel(&[job_ref("a", "1")], KEEP).await.expect("cancelled");
+    assert_eq!(
+        store.delete_batch("night").await,
+        Ok(BatchDeleted::InUse(night(store).await))
+    );
+    store
+        .cancel(&[job_ref("a", "1")], KEEP)
+        .await
+        .expect("cancelled");
     assert_eq!(store.delete_batch("night").await, Ok(BatchDeleted::Done));
     assert_eq!(store.batch("night").await, Ok(None));
     enqueue_one(store, &last("last")).await;
     assert_eq!(numbers(store).await, (BatchState::Open, [0; 4]));
-    assert_eq!(store.delete_batch("night").await, Ok(BatchDeleted::InUse(night(store).await)));
+    assert_eq!(
+        store.delete_batch("night").await,
+        Ok(BatchDeleted::InUse(night(store).await))
+    );
     let mut hand = Hand::new(store, "s");
     let job = hand.claim_one("then").await;
     assert_eq!(store.delete_batch("night").await, Ok(BatchDeleted::Done));
@@ -91,9 +146,17 @@ pub(crate) async fn every_batch_is_listed_once_whatever_the_page<B: Fixture>(fix
     let members: Vec<NewJob> = all.iter().map(|name| job("a").in_batch(name)).collect();
     enqueue_all(store, &members).await;
     // Keys share tables with batches.
-    enqueue_all(store, &[ordered("b", "1", "day"), ordered("rb", "1", "day")]).await;
+    enqueue_all(
+        store,
+        &[ordered("b", "1", "day"), ordered("rb", "1", "day")],
+    )
+    .await;
     enqueue_one(store, &job("then").with_key(Key::AfterBatch("day"))).await;
-    enqueue_one(&fixture.open("other").await, &job("a").in_batch("elsewhere")).await;
+    enqueue_one(
+        &fixture.open("other").await,
+        &job("a").in_batch("elsewhere"),
+    )
+    .await;
     let mut hand = Hand::new(store, "s");
     for job in hand.claim(&["a"], 20).await {
         hand.complete(&job).await;
@@ -107,11 +170,28 @@ pub(crate) async fn every_batch_is_listed_once_whatever_the_page<B: Fixture>(fix
         ("", "/é", 5),
         ("%", "", 5),
     ] {
-        let wanted = all.iter().filter(|name| name.starts_with(prefix) && name.ends_with(suffix));
-        assert_eq!(names(store, prefix, suffix, limit).await, Vec::from_iter(wanted.cloned()));
+        let wanted = all
+            .iter()
+            .filter(|name| name.starts_with(prefix) && name.ends_with(suffix));
+        assert_eq!(
+            names(store, prefix, suffix, limit).await,
+            Vec::from_iter(wanted.cloned())
+        );
     }
-    for (limit, cursor) in [(0, None), (1_001, None), (1, Some("what")), (1, Some("g-1"))] {
-        let query = BatchQuery { limit, cursor: cursor.map(str::to_owned), ..BatchQuery::default() };
-        assert!(matches!(store.batches(&query).await, Err(StoreError::Invalid(_))), "{query:?}");
+    for (limit, cursor) in [
+        (0, None),
+        (1_001, None),
+        (1, Some("what")),
+        (1, Some("g-1")),
+    ] {
+        let query = BatchQuery {
+            limit,
+            cursor: cursor.map(str::to_owned),
+            ..BatchQuery::default()
+        };
+        assert!(
+            matches!(store.batches(&query).await, Err(StoreError::Invalid(_))),
+            "{query:?}"
+        );
     }
 }

@@ -7,11 +7,19 @@ use hourhand_store::{Change, JobRef, Settlement, Store, StoreError, Verdict};
 use crate::conformance::fixture::*;
 
 async fn cancel(store: &dyn Store, id: &str) -> Verdict {
-    store.cancel(&[job_ref("a", id)], KEEP).await.expect("cancel answers").remove(0)
+    store
+        .cancel(&[job_ref("a", id)], KEEP)
+        .await
+        .expect("cancel answers")
+        .remove(0)
 }
 
 async fn requeue(store: &dyn Store, id: &str) -> Verdict {
-    store.requeue(&[job_ref("a", id)]).await.expect("requeue answers").remove(0)
+    store
+        .requeue(&[job_ref("a", id)])
+        .await
+        .expect("requeue answers")
+        .remove(0)
 }
 
 /// Jobs with the ids of the states that they are in.
@@ -30,7 +38,14 @@ pub(crate) async fn one_in_each_state(store: &dyn Store) -> Hand<'_> {
         }
     }
     enqueue_one(store, &job_with_id("a", "ready")).await;
-    enqueue_one(store, &NewJob { due: Due::In(60_000), ..job_with_id("a", "scheduled") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            due: Due::In(60_000),
+            ..job_with_id("a", "scheduled")
+        },
+    )
+    .await;
     hand
 }
 
@@ -41,7 +56,11 @@ pub(crate) async fn cancel_ends_what_has_not_ended<B: Fixture>(fixture: B) {
         ("scheduled", Verdict::Done, State::Cancelled),
         ("ready", Verdict::Done, State::Cancelled),
         ("running", Verdict::Asked, State::Running),
-        ("completed", Verdict::Conflict(State::Completed), State::Completed),
+        (
+            "completed",
+            Verdict::Conflict(State::Completed),
+            State::Completed,
+        ),
         ("dead", Verdict::Conflict(State::Dead), State::Dead),
         ("cancelled", Verdict::Done, State::Cancelled),
     ] {
@@ -52,7 +71,10 @@ pub(crate) async fn cancel_ends_what_has_not_ended<B: Fixture>(fixture: B) {
     assert_eq!(cancel(store, "nothing").await, Verdict::NotFound);
     assert_eq!(hand.claim(&["a"], 10).await.len(), 0);
     let view = view(store, &id("ready")).await;
-    assert_eq!(view.history.last().map(|e| e.event.as_str()), Some("cancelled"));
+    assert_eq!(
+        view.history.last().map(|e| e.event.as_str()),
+        Some("cancelled")
+    );
     assert!(view.ended_us.is_some());
 }
 
@@ -71,24 +93,56 @@ pub(crate) async fn requeue_brings_back_what_has_ended<B: Fixture>(fixture: B) {
         assert_eq!(requeue(store, text).await, verdict, "{text}");
     }
     let view = view(store, &id("dead")).await;
-    assert_eq!((view.state, view.attempt, view.crashes), (State::Ready, 0, 0));
-    assert_eq!((view.error, view.result, view.started_us, view.ended_us), (None, None, None, None));
+    assert_eq!(
+        (view.state, view.attempt, view.crashes),
+        (State::Ready, 0, 0)
+    );
+    assert_eq!(
+        (view.error, view.result, view.started_us, view.ended_us),
+        (None, None, None, None)
+    );
     let events: Vec<&str> = view.history.iter().map(|e| e.event.as_str()).collect();
-    assert_eq!(events, ["enqueued", "started", "dead", "requeued"], "its history stays");
-    let order: Vec<String> = hand.claim(&["a"], 10).await.iter().map(|c| c.job.id.to_string()).collect();
-    assert_eq!(order, ["ready", "dead", "scheduled", "completed", "cancelled"], "a new place in the order");
+    assert_eq!(
+        events,
+        ["enqueued", "started", "dead", "requeued"],
+        "its history stays"
+    );
+    let order: Vec<String> = hand
+        .claim(&["a"], 10)
+        .await
+        .iter()
+        .map(|c| c.job.id.to_string())
+        .collect();
+    assert_eq!(
+        order,
+        ["ready", "dead", "scheduled", "completed", "cancelled"],
+        "a new place in the order"
+    );
     let counts = store.counts().await.expect("counts");
     let queue = &counts.queues[0];
-    assert_eq!((queue.dead, queue.completed, queue.cancelled, queue.running), (0, 0, 0, 6));
+    assert_eq!(
+        (queue.dead, queue.completed, queue.cancelled, queue.running),
+        (0, 0, 0, 6)
+    );
 }
 
 pub(crate) async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_one(store, &NewJob { max_attempts: Some(4), ..job_with_id("a", "x") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            max_attempts: Some(4),
+            ..job_with_id("a", "x")
+        },
+    )
+    .await;
     let mut hand = Hand::new(store, "s");
     for _ in 0..3 {
         hand.claim_one("a").await;
-        store.reclaim(&leases(store).await, KEEP).await.expect("reclaimed");
+        store
+            .reclaim(&leases(store).await, KEEP)
+            .await
+            .expect("reclaimed");
     }
     assert_eq!(state(store, &id("x")).await, State::Dead);
     assert_eq!(requeue(store, "x").await, Verdict::Done);
@@ -96,7 +150,10 @@ pub(crate) async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) 
     let mut request = hand.request(&["a"], 1);
     request.suspect = false;
     let claimed = hand.send(request).await.jobs.remove(0);
-    assert_eq!((claimed.attempt, claimed.crashes, claimed.max_attempts), (1, 0, 4));
+    assert_eq!(
+        (claimed.attempt, claimed.crashes, claimed.max_attempts),
+        (1, 0, 4)
+    );
     hand.settle(&claimed, retry(0)).await;
     assert_eq!(hand.claim_one("a").await.attempt, 2);
 }
@@ -110,14 +167,25 @@ pub(crate) async fn requeued_jobs_are_due_in_the_order_of_the_request<B: Fixture
     }
     let refs = ["3", "1", "2"].map(|text| job_ref("a", text));
     assert_eq!(store.requeue(&refs).await, Ok(vec![Verdict::Done; 3]));
-    let order: Vec<String> = hand.claim(&["a"], 3).await.iter().map(|c| c.job.id.to_string()).collect();
-    assert_eq!(order, ["3", "1", "2"], "due in one millisecond, in a new order");
+    let order: Vec<String> = hand
+        .claim(&["a"], 3)
+        .await
+        .iter()
+        .map(|c| c.job.id.to_string())
+        .collect();
+    assert_eq!(
+        order,
+        ["3", "1", "2"],
+        "due in one millisecond, in a new order"
+    );
 }
 
 pub(crate) async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let jobs: Vec<NewJob> = (0..1_500).map(|i| job_with_id("a", &format!("{i}"))).collect();
+    let jobs: Vec<NewJob> = (0..1_500)
+        .map(|i| job_with_id("a", &format!("{i}")))
+        .collect();
     enqueue_all(store, &jobs).await;
     for _ in 0..6 {
         let claimed = hand.claim(&["a"], 250).await;
@@ -144,7 +212,10 @@ pub(crate) async fn reschedule_moves_what_waits<B: Fixture>(fixture: B) {
         (at("ready", Due::In(60_000)), Verdict::Done),
         (at("scheduled", Due::At(1)), Verdict::Done),
         (at("running", Due::NOW), Verdict::Conflict(State::Running)),
-        (at("completed", Due::NOW), Verdict::Conflict(State::Completed)),
+        (
+            at("completed", Due::NOW),
+            Verdict::Conflict(State::Completed),
+        ),
         (at("dead", Due::NOW), Verdict::Conflict(State::Dead)),
         (at("nothing", Due::NOW), Verdict::NotFound),
     ] {
@@ -152,10 +223,18 @@ pub(crate) async fn reschedule_moves_what_waits<B: Fixture>(fixture: B) {
     }
     for due in [Due::In(DELAY_MS_MAX + 1), Due::At(u64::MAX)] {
         let refused = store.reschedule(&job_ref("a", "ready"), due).await;
-        assert!(matches!(refused, Err(StoreError::Invalid(_))), "{due:?}: {refused:?}");
+        assert!(
+            matches!(refused, Err(StoreError::Invalid(_))),
+            "{due:?}: {refused:?}"
+        );
     }
     assert_eq!(state(store, &id("ready")).await, State::Scheduled);
-    let claimed: Vec<String> = hand.claim(&["a"], 10).await.iter().map(|c| c.job.id.to_string()).collect();
+    let claimed: Vec<String> = hand
+        .claim(&["a"], 10)
+        .await
+        .iter()
+        .map(|c| c.job.id.to_string())
+        .collect();
     assert_eq!(claimed, ["scheduled"]);
     let events = view(store, &id("ready")).await.history;
     assert_eq!(events.last().map(|e| e.event.as_str()), Some("rescheduled"));
@@ -167,7 +246,10 @@ pub(crate) async fn a_rescheduled_retry_keeps_its_attempts<B: Fixture>(fixture: 
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim_one("a").await;
     hand.settle(&claimed, retry(60_000)).await;
-    assert_eq!(store.reschedule(&job_ref("a", "x"), Due::NOW).await, Ok(Verdict::Done));
+    assert_eq!(
+        store.reschedule(&job_ref("a", "x"), Due::NOW).await,
+        Ok(Verdict::Done)
+    );
     assert_eq!(hand.claim_one("a").await.attempt, 2);
 }
 
@@ -183,25 +265,57 @@ pub(crate) async fn delete_spares_what_runs<B: Fixture>(fixture: B) {
         ("cancelled", Verdict::Done),
         ("nothing", Verdict::NotFound),
     ] {
-        assert_eq!(store.delete(&[job_ref("a", text)]).await, Ok(vec![verdict]), "{text}");
+        assert_eq!(
+            store.delete(&[job_ref("a", text)]).await,
+            Ok(vec![verdict]),
+            "{text}"
+        );
         let found = store.find(None, &id(text)).await.expect("find").len();
         assert_eq!(found, usize::from(text == "running"), "{text}");
     }
     let counts = store.counts().await.expect("counts");
     let queue = &counts.queues[0];
-    assert_eq!((queue.ready, queue.scheduled, queue.completed, queue.dead, queue.cancelled), (0, 0, 0, 0, 0));
+    assert_eq!(
+        (
+            queue.ready,
+            queue.scheduled,
+            queue.completed,
+            queue.dead,
+            queue.cancelled
+        ),
+        (0, 0, 0, 0, 0)
+    );
 }
 
 pub(crate) async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job_with_id("a", "x") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            due: Due::In(SOON_MS),
+            ..job_with_id("a", "x")
+        },
+    )
+    .await;
     let mut hand = Hand::new(store, "s");
     hand.hold(&["a"], 1).await;
     let job = job_ref("a", "x");
-    assert_eq!(store.reschedule(&job, Due::In(60_000)).await, Ok(Verdict::Asked));
-    assert_eq!(store.requeue(std::slice::from_ref(&job)).await, Ok(vec![Verdict::Asked]));
-    assert_eq!(store.delete(std::slice::from_ref(&job)).await, Ok(vec![Verdict::Asked]));
-    assert_eq!(store.cancel(std::slice::from_ref(&job), KEEP).await, Ok(vec![Verdict::Asked]));
+    assert_eq!(
+        store.reschedule(&job, Due::In(60_000)).await,
+        Ok(Verdict::Asked)
+    );
+    assert_eq!(
+        store.requeue(std::slice::from_ref(&job)).await,
+        Ok(vec![Verdict::Asked])
+    );
+    assert_eq!(
+        store.delete(std::slice::from_ref(&job)).await,
+        Ok(vec![Verdict::Asked])
+    );
+    assert_eq!(
+        store.cancel(std::slice::from_ref(&job), KEEP).await,
+        Ok(vec![Verdict::Asked])
+    );
     assert_eq!(store.reschedule(&job, Due::NOW).await, Ok(Verdict::Asked));
     let recalls = hand.beat().await.recalls;
     assert_eq!(recalls.len(), 1);
@@ -212,17 +326,27 @@ pub(crate) async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn what_is_for_dead_letters_spares_what_was_requeued_since<B: Fixture>(fixture: B) {
+pub(crate) async fn what_is_for_dead_letters_spares_what_was_requeued_since<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let now_ms = || async { store.counts().await.expect("counted").now_ms };
     let before_ms = now_ms().await - 1;
     drop(one_in_each_state(store).await);
     let listed_ms = now_ms().await;
     let retry = |text, until_ms| async move {
-        store.requeue_dead(&[job_ref("a", text)], until_ms).await.expect("answered").remove(0)
+        store
+            .requeue_dead(&[job_ref("a", text)], until_ms)
+            .await
+            .expect("answered")
+            .remove(0)
     };
     let delete = |text, until_ms| async move {
-        store.delete_dead(&[job_ref("a", text)], until_ms).await.expect("answered").remove(0)
+        store
+            .delete_dead(&[job_ref("a", text)], until_ms)
+            .await
+            .expect("answered")
+            .remove(0)
     };
     for (text, verdict) in [
         ("completed", Verdict::Conflict(State::Completed)),
@@ -235,8 +359,15 @@ pub(crate) async fn what_is_for_dead_letters_spares_what_was_requeued_since<B: F
         assert_eq!(retry(text, u64::MAX >> 11).await, verdict, "{text}");
         assert_eq!(delete(text, u64::MAX >> 11).await, verdict, "{text}");
     }
-    assert_eq!(retry("dead", before_ms).await, Verdict::Conflict(State::Dead), "it died after that");
-    assert_eq!(delete("dead", before_ms).await, Verdict::Conflict(State::Dead));
+    assert_eq!(
+        retry("dead", before_ms).await,
+        Verdict::Conflict(State::Dead),
+        "it died after that"
+    );
+    assert_eq!(
+        delete("dead", before_ms).await,
+        Verdict::Conflict(State::Dead)
+    );
     assert_eq!(retry("dead", listed_ms).await, Verdict::Done);
     assert_eq!(
         delete("dead", listed_ms).await,
@@ -249,7 +380,10 @@ pub(crate) async fn what_is_for_dead_letters_spares_what_was_requeued_since<B: F
     for claimed in hand.claim(&["a"], 10).await {
         hand.settle(&claimed, dead()).await;
     }
-    assert_eq!(delete("dead", listed_ms).await, Verdict::Conflict(State::Dead));
+    assert_eq!(
+        delete("dead", listed_ms).await,
+        Verdict::Conflict(State::Dead)
+    );
     assert_eq!(delete("dead", now_ms().await).await, Verdict::Done);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -257,7 +391,11 @@ pub(crate) async fn what_is_for_dead_letters_spares_what_was_requeued_since<B: F
 /// What a job's history tells after its enqueue: each event with its message.
 async fn told(store: &dyn Store, text: &str) -> Vec<(String, Option<String>)> {
     let history = view(store, &id(text)).await.history;
-    history.into_iter().skip(1).map(|event| (event.event, event.message)).collect()
+    history
+        .into_iter()
+        .skip(1)
+        .map(|event| (event.event, event.message))
+        .collect()
 }
 
 pub(crate) async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
@@ -267,20 +405,34 @@ pub(crate) async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) 
     let longest = "é".repeat(128);
     let mut expected = Vec::new();
     for (change, event, by) in [
-        (Change::Reschedule(Due::In(60_000)), "rescheduled", "http:shop"),
+        (
+            Change::Reschedule(Due::In(60_000)),
+            "rescheduled",
+            "http:shop",
+        ),
         (Change::Requeue, "requeued", "cli:ada@web-1"),
         (Change::Cancel(KEEP), "cancelled", ""),
         (Change::Requeue, "requeued", &longest),
         (Change::Cancel(KEEP), "cancelled", "http:shop"),
     ] {
-        assert_eq!(store.change(&x, change, by).await, Ok(vec![Verdict::Done]), "{change:?}");
-        expected.push((event.to_owned(), (!by.is_empty()).then(|| format!("by {by}"))));
+        assert_eq!(
+            store.change(&x, change, by).await,
+            Ok(vec![Verdict::Done]),
+            "{change:?}"
+        );
+        expected.push((
+            event.to_owned(),
+            (!by.is_empty()).then(|| format!("by {by}")),
+        ));
     }
     assert_eq!(told(store, "x").await, expected);
     let before = fixture.contents().await;
     for by in ["a\u{1f}b", "a\n", &"x".repeat(257)] {
         let refused = store.change(&x, Change::Requeue, by).await;
-        assert!(matches!(&refused, Err(StoreError::Invalid(_))), "{refused:?}");
+        assert!(
+            matches!(&refused, Err(StoreError::Invalid(_))),
+            "{refused:?}"
+        );
     }
     assert!(fixture.contents().await == before, "nothing has changed");
 
@@ -289,10 +441,21 @@ pub(crate) async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) 
     let claimed = hand.claim_one("a").await;
     hand.settle(&claimed, dead()).await;
     let dies = [job_ref("a", "dies")];
-    assert_eq!(store.change(&dies, Change::RequeueDead(u64::MAX), "http:ada").await, Ok(vec![Verdict::Done]));
+    assert_eq!(
+        store
+            .change(&dies, Change::RequeueDead(u64::MAX), "http:ada")
+            .await,
+        Ok(vec![Verdict::Done])
+    );
     let last = told(store, "dies").await.pop();
-    assert_eq!(last, Some(("requeued".to_owned(), Some("by http:ada".to_owned()))));
-    assert_eq!(store.change(&dies, Change::Delete, "http:ada").await, Ok(vec![Verdict::Done]));
+    assert_eq!(
+        last,
+        Some(("requeued".to_owned(), Some("by http:ada".to_owned())))
+    );
+    assert_eq!(
+        store.change(&dies, Change::Delete, "http:ada").await,
+        Ok(vec![Verdict::Done])
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -301,21 +464,48 @@ pub(crate) async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixt
     let mut hand = Hand::new(store, "s");
     let stopped = Some(Outcome::Cancelled);
     for (text, outcome, state, events) in [
-        ("completes", Some(completed(b"")), State::Completed, &["started", "cancelling", "completed"][..]),
-        ("stops", stopped, State::Cancelled, &["started", "cancelling", "cancelled"]),
-        ("fails", Some(retry(0)), State::Cancelled, &["started", "cancelling", "retry", "cancelled"]),
-        ("is lost", None, State::Cancelled, &["cancelling", "reclaimed", "cancelled"]),
+        (
+            "completes",
+            Some(completed(b"")),
+            State::Completed,
+            &["started", "cancelling", "completed"][..],
+        ),
+        (
+            "stops",
+            stopped,
+            State::Cancelled,
+            &["started", "cancelling", "cancelled"],
+        ),
+        (
+            "fails",
+            Some(retry(0)),
+            State::Cancelled,
+            &["started", "cancelling", "retry", "cancelled"],
+        ),
+        (
+            "is lost",
+            None,
+            State::Cancelled,
+            &["cancelling", "reclaimed", "cancelled"],
+        ),
     ] {
         enqueue_one(store, &job_with_id("a", text)).await;
         let claimed = hand.claim_one("a").await;
         pass(store, 1).await;
         let job = [job_ref("a", text)];
         for by in ["http:shop", "http:other", ""] {
-            assert_eq!(store.change(&job, Change::Cancel(KEEP), by).await, Ok(vec![Verdict::Asked]));
+            assert_eq!(
+                store.change(&job, Change::Cancel(KEEP), by).await,
+                Ok(vec![Verdict::Asked])
+            );
         }
         let running = view(store, &id(text)).await;
         let last = running.history.last().expect("events");
-        assert_eq!((running.state, running.attempt, last.attempt), (State::Running, 1, 1), "{text}");
+        assert_eq!(
+            (running.state, running.attempt, last.attempt),
+            (State::Running, 1, 1),
+            "{text}"
+        );
         assert_eq!(
             told(store, text).await,
             [("cancelling".to_owned(), Some("by http:shop".to_owned()))],
@@ -323,20 +513,46 @@ pub(crate) async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixt
         );
         match outcome {
             Some(outcome) => drop(hand.settle(&claimed, outcome).await),
-            None => drop(store.reclaim(&leases(store).await, KEEP).await.expect("reclaimed")),
+            None => drop(
+                store
+                    .reclaim(&leases(store).await, KEEP)
+                    .await
+                    .expect("reclaimed"),
+            ),
         }
         let ended = view(store, &id(text)).await;
         assert_eq!((ended.state, ended.attempt), (state, 1), "{text}");
-        let got: Vec<&str> = ended.history.iter().skip(1).map(|event| event.event.as_str()).collect();
+        let got: Vec<&str> = ended
+            .history
+            .iter()
+            .skip(1)
+            .map(|event| event.event.as_str())
+            .collect();
         assert_eq!(got, events, "{text}");
     }
     // A prefetched job has used no attempt.
-    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job_with_id("a", "held") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            due: Due::In(SOON_MS),
+            ..job_with_id("a", "held")
+        },
+    )
+    .await;
     assert_eq!(hand.hold(&["a"], 1).await.len(), 1);
     let held = [job_ref("a", "held")];
-    assert_eq!(store.change(&held, Change::Requeue, "http:shop").await, Ok(vec![Verdict::Asked]));
-    assert_eq!(store.change(&held, Change::Cancel(KEEP), "http:shop").await, Ok(vec![Verdict::Asked]));
-    store.reclaim(&leases(store).await, KEEP).await.expect("reclaimed");
+    assert_eq!(
+        store.change(&held, Change::Requeue, "http:shop").await,
+        Ok(vec![Verdict::Asked])
+    );
+    assert_eq!(
+        store.change(&held, Change::Cancel(KEEP), "http:shop").await,
+        Ok(vec![Verdict::Asked])
+    );
+    store
+        .reclaim(&leases(store).await, KEEP)
+        .await
+        .expect("reclaimed");
     let view = view(store, &id("held")).await;
     assert_eq!((view.state, view.attempt), (State::Cancelled, 0));
     assert_eq!(view.history[1].message.as_deref(), Some("by http:shop"));

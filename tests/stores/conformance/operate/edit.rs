@@ -1,36 +1,55 @@
 //! Edits of jobs, their marks, and the release of a prefetched job.
 
 use bytes::Bytes;
-use hourhand_core::job::{BatchScope, Due, JobView, Key, NewJob, OnConflict, PAYLOAD_BYTES_MAX, State};
+use hourhand_core::job::{
+    BatchScope, Due, JobView, Key, NewJob, OnConflict, PAYLOAD_BYTES_MAX, State,
+};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{
-    Edit, FleetLimits, GetsKey, JobRef, Life, RecallAction, Retention, Settled, Store, StoreError, Verdict,
+    Edit, FleetLimits, GetsKey, JobRef, Life, RecallAction, Retention, Settled, Store, StoreError,
+    Verdict,
 };
 
 use crate::conformance::fixture::*;
 use crate::conformance::work::keys::{claim_with, ids, ordered};
 
 fn to(payload: &str) -> Edit {
-    Edit { payload: Bytes::copy_from_slice(payload.as_bytes()), ..Edit::default() }
+    Edit {
+        payload: Bytes::copy_from_slice(payload.as_bytes()),
+        ..Edit::default()
+    }
 }
 
 fn and_requeue(payload: &str) -> Edit {
-    Edit { requeue: true, ..to(payload) }
+    Edit {
+        requeue: true,
+        ..to(payload)
+    }
 }
 
 async fn edit(store: &dyn Store, job: &JobRef, edit: &Edit) -> Verdict {
-    store.edit(job, edit, "cli:ada").await.expect("edit answers")
+    store
+        .edit(job, edit, "cli:ada")
+        .await
+        .expect("edit answers")
 }
 
 fn events(view: &JobView) -> Vec<&str> {
-    view.history.iter().map(|event| event.event.as_str()).collect()
+    view.history
+        .iter()
+        .map(|event| event.event.as_str())
+        .collect()
 }
 
 pub(crate) async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    enqueue_all(store, &["retried", "dead", "completed"].map(|text| job_with_id("a", text))).await;
+    enqueue_all(
+        store,
+        &["retried", "dead", "completed"].map(|text| job_with_id("a", text)),
+    )
+    .await;
     for job in hand.claim(&["a"], 3).await {
         let outcome = match job.job.id.as_str() {
             "retried" => retry(3_600_000),
@@ -39,32 +58,53 @@ pub(crate) async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fix
         };
         assert_eq!(hand.settle(&job, outcome).await, Settled::Done);
     }
-    let later = NewJob { due: Due::In(3_600_000), ..job_with_id("a", "later") };
+    let later = NewJob {
+        due: Due::In(3_600_000),
+        ..job_with_id("a", "later")
+    };
     let mut all = enqueue_all(store, &[later, job("a"), job_with_id("a", "cancelled")]).await;
-    store.cancel(&[job_ref("a", "cancelled")], KEEP).await.expect("cancelled");
+    store
+        .cancel(&[job_ref("a", "cancelled")], KEEP)
+        .await
+        .expect("cancelled");
     all.extend(["retried", "dead", "completed"].map(id));
     for id in all {
         let (mut expected, place) = (view(store, &id).await, job_ref("a", id.as_str()));
-        let new = Edit { payload: Bytes::from_static(b"\x00\x1f\x1e\xffnew"), ..Edit::default() };
+        let new = Edit {
+            payload: Bytes::from_static(b"\x00\x1f\x1e\xffnew"),
+            ..Edit::default()
+        };
         // A repeat adds no second event.
         for _ in 0..2 {
             assert_eq!(edit(store, &place, &new).await, Verdict::Done, "{id}");
         }
         let mut edited = view(store, &id).await;
         let event = edited.history.pop().expect("an event");
-        assert_eq!((event.event.as_str(), event.message.as_deref()), ("edited", Some("by cli:ada")));
+        assert_eq!(
+            (event.event.as_str(), event.message.as_deref()),
+            ("edited", Some("by cli:ada"))
+        );
         expected.job.payload = new.payload;
         assert_eq!(edited, expected);
     }
-    assert_eq!(edit(store, &job_ref("a", "missing"), &to("new")).await, Verdict::NotFound);
-    assert_eq!(&hand.claim_one("a").await.job.payload[..], b"\x00\x1f\x1e\xffnew");
+    assert_eq!(
+        edit(store, &job_ref("a", "missing"), &to("new")).await,
+        Verdict::NotFound
+    );
+    assert_eq!(
+        &hand.claim_one("a").await.job.payload[..],
+        b"\x00\x1f\x1e\xffnew"
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub(crate) async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let hold = FleetLimits { dead_keeps_key: true, ..FleetLimits::default() };
+    let hold = FleetLimits {
+        dead_keeps_key: true,
+        ..FleetLimits::default()
+    };
     enqueue_all(store, &["1", "2", "3"].map(|text| ordered("a", text, "k"))).await;
     let (first, second) = (job_ref("a", "1"), job_ref("a", "2"));
     for job in [&second, &first] {
@@ -80,19 +120,36 @@ pub(crate) async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture
     ] {
         assert_eq!(hand.settle(&running[0], outcome).await, Settled::Done);
         if in_one_step {
-            assert_eq!(edit(store, &first, &and_requeue(payload)).await, Verdict::Done);
+            assert_eq!(
+                edit(store, &first, &and_requeue(payload)).await,
+                Verdict::Done
+            );
         } else {
             assert_eq!(edit(store, &first, &to(payload)).await, Verdict::Done);
-            assert_eq!(claim_with(&mut hand, "a", hold).await, [], "it still holds its key");
-            assert_eq!(store.requeue(std::slice::from_ref(&first)).await, Ok(vec![Verdict::Done]));
+            assert_eq!(
+                claim_with(&mut hand, "a", hold).await,
+                [],
+                "it still holds its key"
+            );
+            assert_eq!(
+                store.requeue(std::slice::from_ref(&first)).await,
+                Ok(vec![Verdict::Done])
+            );
         }
         assert!(events(&view(store, &first.id).await).ends_with(&["edited", "requeued"]));
         running = claim_with(&mut hand, "a", hold).await;
-        assert_eq!((ids(&running), running[0].attempt), (vec!["1"], 1), "{payload}");
+        assert_eq!(
+            (ids(&running), running[0].attempt),
+            (vec!["1"], 1),
+            "{payload}"
+        );
         assert_eq!(running[0].job.payload, payload);
     }
     // A ready job is only edited: a requeue would put it behind the third.
-    assert_eq!(edit(store, &second, &and_requeue("ready")).await, Verdict::Done);
+    assert_eq!(
+        edit(store, &second, &and_requeue("ready")).await,
+        Verdict::Done
+    );
     for next in ["2", "3"] {
         hand.complete(&running[0]).await;
         running = claim_with(&mut hand, "a", hold).await;
@@ -101,22 +158,43 @@ pub(crate) async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B: Fixture>(fixture: B) {
+pub(crate) async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    enqueue_one(store, &NewJob { payload: r#"{"c":1}"#.into(), ..job_with_id("a", "1").in_batch("b") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            payload: r#"{"c":1}"#.into(),
+            ..job_with_id("a", "1").in_batch("b")
+        },
+    )
+    .await;
     let mut job = hand.claim_one("a").await;
-    job.job.meta.push((hourhand_core::job::META_LIMIT_KEY.to_owned(), "1".to_owned()));
+    job.job.meta.push((
+        hourhand_core::job::META_LIMIT_KEY.to_owned(),
+        "1".to_owned(),
+    ));
     assert_eq!(store.give_keys(&[GetsKey { job, rate: None }]).await, Ok(1));
     let place = job_ref("a", "1");
     assert_eq!(edit(store, &place, &to(r#"{"c":2}"#)).await, Verdict::Done);
-    let numbers = async || store.batch("b").await.expect("answered").map(|batch| (batch.open, batch.dead));
+    let numbers = async || {
+        store
+            .batch("b")
+            .await
+            .expect("answered")
+            .map(|batch| (batch.open, batch.dead))
+    };
     assert_eq!(numbers().await, Some((1, 0)));
     let job = hand.claim_one("a").await;
     assert_eq!(job.job.key(), Some(Key::Limit("1")));
     assert_eq!(hand.settle(&job, dead()).await, Settled::Done);
-    for (change, expected) in [(to("dead"), (0, 1)), (and_requeue("again"), (1, 0)), (to("waiting"), (1, 0))]
-    {
+    for (change, expected) in [
+        (to("dead"), (0, 1)),
+        (and_requeue("again"), (1, 0)),
+        (to("waiting"), (1, 0)),
+    ] {
         assert_eq!(edit(store, &place, &change).await, Verdict::Done);
         assert_eq!(numbers().await, Some(expected));
     }
@@ -126,19 +204,35 @@ pub(crate) async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B
 pub(crate) async fn retention_counts_the_bytes_of_an_edited_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let limit = Retention { bytes: Some(50_000), ..KEEP };
-    for (kind, before, after, is_kept) in [("grown", 1, 60_000, false), ("shrunk", 40_000, 1, true)] {
+    let limit = Retention {
+        bytes: Some(50_000),
+        ..KEEP
+    };
+    for (kind, before, after, is_kept) in [("grown", 1, 60_000, false), ("shrunk", 40_000, 1, true)]
+    {
         for (text, bytes) in [("old", before), ("new", 20_000)] {
-            enqueue_one(store, &NewJob { payload: vec![b'x'; bytes].into(), ..ordered(kind, text, text) })
-                .await;
+            enqueue_one(
+                store,
+                &NewJob {
+                    payload: vec![b'x'; bytes].into(),
+                    ..ordered(kind, text, text)
+                },
+            )
+            .await;
             let job = hand.claim_one(kind).await;
             assert_eq!(hand.settle_kept(&job, dead(), limit).await, Settled::Done);
             if text == "old" {
-                assert_eq!(edit(store, &job_ref(kind, text), &to(&"y".repeat(after))).await, Verdict::Done);
+                assert_eq!(
+                    edit(store, &job_ref(kind, text), &to(&"y".repeat(after))).await,
+                    Verdict::Done
+                );
                 assert_eq!(fixture.audit().await, Vec::<String>::new());
             }
         }
-        let found = store.find(Some(&name(kind)), &id("old")).await.expect("find answers");
+        let found = store
+            .find(Some(&name(kind)), &id("old"))
+            .await
+            .expect("find answers");
         assert_eq!(!found.is_empty(), is_kept, "{kind}");
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -150,12 +244,28 @@ pub(crate) async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fix
     enqueue_one(store, &ordered("a", "1", "k")).await;
     let old = hand.claim_one("a").await;
     assert_eq!(hand.settle(&old, dead()).await, Settled::Done);
-    enqueue_one(store, &NewJob { on_conflict: OnConflict::Replace, ..ordered("a", "1", "k") }).await;
-    let place = JobRef { queue: name("a"), id: lasting_name(&id("1"), old.lease.record) };
+    enqueue_one(
+        store,
+        &NewJob {
+            on_conflict: OnConflict::Replace,
+            ..ordered("a", "1", "k")
+        },
+    )
+    .await;
+    let place = JobRef {
+        queue: name("a"),
+        id: lasting_name(&id("1"), old.lease.record),
+    };
     assert_eq!(edit(store, &place, &to("old")).await, Verdict::Done);
     assert_eq!(view(store, &place.id).await.job.payload, "old");
     assert_eq!(view(store, &id("1")).await.job.payload, "");
-    assert_eq!(store.life(&place).await, Ok(Some(Life { has_run: true, was_requeued: false })));
+    assert_eq!(
+        store.life(&place).await,
+        Ok(Some(Life {
+            has_run: true,
+            was_requeued: false
+        }))
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -169,42 +279,99 @@ pub(crate) async fn an_edit_puts_a_job_into_the_scope_of_its_editor<B: Fixture>(
         priority: hourhand_core::job::Priority::High,
         ..job("a")
     };
-    for id in enqueue_all(store, &[job("a"), NewJob { source: String::new(), ..job("a") }, full]).await {
+    for id in enqueue_all(
+        store,
+        &[
+            job("a"),
+            NewJob {
+                source: String::new(),
+                ..job("a")
+            },
+            full,
+        ],
+    )
+    .await
+    {
         let mut expected = view(store, &id).await.job;
         for hash in [1, 2, 2] {
             let scope = BatchScope::new(&[hash; 32]);
             scope.put(&mut expected.meta);
-            let change = Edit { scope: Some(scope), ..to("") };
-            assert_eq!(edit(store, &job_ref("a", id.as_str()), &change).await, Verdict::Done);
+            let change = Edit {
+                scope: Some(scope),
+                ..to("")
+            };
+            assert_eq!(
+                edit(store, &job_ref("a", id.as_str()), &change).await,
+                Verdict::Done
+            );
             assert_eq!(view(store, &id).await.job, expected);
         }
-        assert_eq!(events(&view(store, &id).await), ["enqueued", "edited", "edited"]);
+        assert_eq!(
+            events(&view(store, &id).await),
+            ["enqueued", "edited", "edited"]
+        );
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub(crate) async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let no_room = NewJob { meta: vec![("m".to_owned(), "x".repeat(4_090))], ..job_with_id("a", "full") };
-    enqueue_all(store, &[no_room, job_with_id("a", "last").with_key(Key::AfterBatch("b"))]).await;
-    let scoped = Edit { scope: Some(BatchScope::new(&[1; 32])), ..to("new") };
+    let no_room = NewJob {
+        meta: vec![("m".to_owned(), "x".repeat(4_090))],
+        ..job_with_id("a", "full")
+    };
+    enqueue_all(
+        store,
+        &[
+            no_room,
+            job_with_id("a", "last").with_key(Key::AfterBatch("b")),
+        ],
+    )
+    .await;
+    let scoped = Edit {
+        scope: Some(BatchScope::new(&[1; 32])),
+        ..to("new")
+    };
     for (text, change, by, why) in [
-        ("full", to(&"x".repeat(PAYLOAD_BYTES_MAX + 1)), "", "payload of 1048577 bytes"),
-        ("full", scoped, "", "meta of 4127 bytes: expected at most 4096"),
+        (
+            "full",
+            to(&"x".repeat(PAYLOAD_BYTES_MAX + 1)),
+            "",
+            "payload of 1048577 bytes",
+        ),
+        (
+            "full",
+            scoped,
+            "",
+            "meta of 4127 bytes: expected at most 4096",
+        ),
         ("full", to("new"), "a\nb", "invalid name"),
-        ("last", to("new"), "", "the last job of a batch cannot be edited"),
+        (
+            "last",
+            to("new"),
+            "",
+            "the last job of a batch cannot be edited",
+        ),
     ] {
         let before = view(store, &id(text)).await;
         let answer = store.edit(&job_ref("a", text), &change, by).await;
-        assert!(matches!(&answer, Err(StoreError::Invalid(said)) if said.contains(why)), "{answer:?}");
+        assert!(
+            matches!(&answer, Err(StoreError::Invalid(said)) if said.contains(why)),
+            "{answer:?}"
+        );
         assert_eq!(view(store, &id(text)).await, before);
     }
     let largest = to(&"x".repeat(PAYLOAD_BYTES_MAX));
-    assert_eq!(edit(store, &job_ref("a", "full"), &largest).await, Verdict::Done);
+    assert_eq!(
+        edit(store, &job_ref("a", "full"), &largest).await,
+        Verdict::Done
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_one<B: Fixture>(
+pub(crate) async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_one<
+    B: Fixture,
+>(
     fixture: B,
 ) {
     let store = fixture.store();
@@ -213,13 +380,29 @@ pub(crate) async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_ru
     enqueue_one(store, &job_with_id("a", "running")).await;
     hand.claim_one("a").await;
     let running = job_ref("a", "running");
-    assert_eq!(edit(store, &running, &to("new")).await, Verdict::Conflict(State::Running));
-    assert_eq!(store.release(&running).await, Ok(Verdict::Conflict(State::Running)));
-    assert_eq!(store.release(&job_ref("a", "missing")).await, Ok(Verdict::NotFound));
+    assert_eq!(
+        edit(store, &running, &to("new")).await,
+        Verdict::Conflict(State::Running)
+    );
+    assert_eq!(
+        store.release(&running).await,
+        Ok(Verdict::Conflict(State::Running))
+    );
+    assert_eq!(
+        store.release(&job_ref("a", "missing")).await,
+        Ok(Verdict::NotFound)
+    );
     assert_eq!(hand.beat().await.recalls, []);
     for kind in ["edit", "release"] {
         let place = job_ref(kind, kind);
-        enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job_with_id(kind, kind) }).await;
+        enqueue_one(
+            store,
+            &NewJob {
+                due: Due::In(SOON_MS),
+                ..job_with_id(kind, kind)
+            },
+        )
+        .await;
         let ask = async || match kind {
             "edit" => edit(store, &place, &to("new")).await,
             _ => store.release(&place).await.expect("release answers"),
@@ -227,7 +410,13 @@ pub(crate) async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_ru
         let held = hand.hold(&[kind], 1).await.remove(0);
         assert_eq!(ask().await, Verdict::Asked);
         assert_eq!(view(store, &place.id).await.job.payload, "");
-        let recalls: Vec<_> = hand.beat().await.recalls.iter().map(|one| (one.token, one.action)).collect();
+        let recalls: Vec<_> = hand
+            .beat()
+            .await
+            .recalls
+            .iter()
+            .map(|one| (one.token, one.action))
+            .collect();
         assert_eq!(recalls, [(held.lease.token, RecallAction::Release)]);
         let released = hourhand_store::Settlement {
             run: None,
@@ -235,21 +424,34 @@ pub(crate) async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_ru
         };
         assert_eq!(hand.settle_all(&[released]).await, [Settled::Done]);
         assert_eq!(ask().await, Verdict::Done);
-        assert_eq!(store.life(&place).await, Ok(Some(Life::default())), "a prefetched job has not started");
+        assert_eq!(
+            store.life(&place).await,
+            Ok(Some(Life::default())),
+            "a prefetched job has not started"
+        );
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fixture>(fixture: B) {
+pub(crate) async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let place = job_ref("a", "1");
     let marks = async || {
-        store.life(&place).await.expect("life answers").map(|life| (life.has_run, life.was_requeued))
+        store
+            .life(&place)
+            .await
+            .expect("life answers")
+            .map(|life| (life.has_run, life.was_requeued))
     };
     let fill_history = async |events: usize| {
         for n in 0..events {
-            assert_eq!(edit(store, &place, &to(&n.to_string())).await, Verdict::Done);
+            assert_eq!(
+                edit(store, &place, &to(&n.to_string())).await,
+                Verdict::Done
+            );
         }
     };
     assert_eq!(marks().await, None);
@@ -260,10 +462,20 @@ pub(crate) async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace
     assert_eq!(marks().await, Some((false, false)), "a lease is no mark");
     assert_eq!(hand.settle(&job, dead()).await, Settled::Done);
     assert_eq!(marks().await, Some((true, false)));
-    assert_eq!(edit(store, &place, &and_requeue("new")).await, Verdict::Done);
+    assert_eq!(
+        edit(store, &place, &and_requeue("new")).await,
+        Verdict::Done
+    );
     fill_history(45).await;
     assert!(!events(&view(store, &place.id).await).contains(&"requeued"));
     assert_eq!(marks().await, Some((true, true)));
-    enqueue_one(store, &NewJob { on_conflict: OnConflict::Replace, ..job_with_id("a", "1") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            on_conflict: OnConflict::Replace,
+            ..job_with_id("a", "1")
+        },
+    )
+    .await;
     assert_eq!(marks().await, Some((false, false)));
 }

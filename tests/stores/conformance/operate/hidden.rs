@@ -11,14 +11,23 @@ use crate::conformance::fixture::*;
 use crate::conformance::maintain::copy::{begin, copy, export_all, import_all};
 
 async fn requeue(store: &dyn Store) {
-    assert_eq!(store.requeue(&[job_ref("a", "1")]).await, Ok(vec![Verdict::Done]));
+    assert_eq!(
+        store.requeue(&[job_ref("a", "1")]).await,
+        Ok(vec![Verdict::Done])
+    );
 }
 
 /// Adds so many edits to the history.
 async fn fill_history(store: &dyn Store, events: usize) {
     for n in 0..events {
-        let edit = Edit { payload: n.to_string().into(), ..Edit::default() };
-        assert_eq!(store.edit(&job_ref("a", "1"), &edit, "").await, Ok(Verdict::Done));
+        let edit = Edit {
+            payload: n.to_string().into(),
+            ..Edit::default()
+        };
+        assert_eq!(
+            store.edit(&job_ref("a", "1"), &edit, "").await,
+            Ok(Verdict::Done)
+        );
     }
 }
 
@@ -38,7 +47,9 @@ fn stored_us(job: &Job) -> Option<u64> {
     value(&job.meta, META_COMPLETED).map(|us| us.parse().expect("a number"))
 }
 
-pub(crate) async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fixture>(fixture: B) {
+pub(crate) async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     enqueue_one(store, &job_with_id("a", "1")).await;
@@ -51,17 +62,31 @@ pub(crate) async fn a_requeue_stores_the_last_completion_however_long_the_histor
     assert_eq!(stored_us(&job.job), Some(0), "it has never completed");
 
     let first_us = complete(&hand, &job, None).await;
-    let edit = Edit { payload: Bytes::from_static(b"new"), requeue: true, scope: None };
-    assert_eq!(store.edit(&job_ref("a", "1"), &edit, "").await, Ok(Verdict::Done));
+    let edit = Edit {
+        payload: Bytes::from_static(b"new"),
+        requeue: true,
+        scope: None,
+    };
+    assert_eq!(
+        store.edit(&job_ref("a", "1"), &edit, "").await,
+        Ok(Verdict::Done)
+    );
     let edited = view(store, &id("1")).await.job;
-    assert_eq!((stored_us(&edited), edited.payload), (Some(first_us), edit.payload));
+    assert_eq!(
+        (stored_us(&edited), edited.payload),
+        (Some(first_us), edit.payload)
+    );
 
     fill_history(store, 45).await;
     let job = hand.claim_one("a").await;
     hand.settle(&job, dead()).await;
     requeue(store).await;
     let job = hand.claim_one("a").await;
-    assert_eq!(job.job.completed_us(&[], 0), first_us, "a dead letter keeps it");
+    assert_eq!(
+        job.job.completed_us(&[], 0),
+        first_us,
+        "a dead letter keeps it"
+    );
 
     let second_us = complete(&hand, &job, None).await;
     requeue(store).await;
@@ -71,10 +96,24 @@ pub(crate) async fn a_requeue_stores_the_last_completion_however_long_the_histor
     complete(&hand, &job, None).await;
     fill_history(store, 45).await;
     requeue(store).await;
-    assert!(stored_us(&view(store, &id("1")).await.job) > Some(second_us), "a dropped completion counts too");
+    assert!(
+        stored_us(&view(store, &id("1")).await.job) > Some(second_us),
+        "a dropped completion counts too"
+    );
 
-    enqueue_one(store, &NewJob { on_conflict: OnConflict::Replace, ..job_with_id("a", "1") }).await;
-    assert_eq!(stored_us(&hand.claim_one("a").await.job), None, "a replace makes a new job");
+    enqueue_one(
+        store,
+        &NewJob {
+            on_conflict: OnConflict::Replace,
+            ..job_with_id("a", "1")
+        },
+    )
+    .await;
+    assert_eq!(
+        stored_us(&hand.claim_one("a").await.job),
+        None,
+        "a replace makes a new job"
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -116,17 +155,27 @@ pub(crate) async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completio
         let job = hand.claim_one("a").await;
         let life_us = job.job.life_us(&[], 0);
         if edits_after == 0 {
-            assert_eq!((life_us, stored_us(&job.job)), (completions[1], Some(completions[1])));
+            assert_eq!(
+                (life_us, stored_us(&job.job)),
+                (completions[1], Some(completions[1]))
+            );
         } else {
             assert!(life_us > completions[1], "{life_us} {completions:?}");
-            assert_eq!(job.job.completed_us(&[], 0), 0, "a receipt goes by no guess");
+            assert_eq!(
+                job.job.completed_us(&[], 0),
+                0,
+                "a receipt goes by no guess"
+            );
         }
         hand.settle(&job, dead()).await;
         pass(store, 3).await;
         requeue(store).await;
         let job = hand.claim_one("a").await;
         assert_eq!(job.job.life_us(&[], 0), life_us, "a dead letter keeps it");
-        assert!(completions.contains(&job.job.completed_us(&[], 0)), "{job:?}");
+        assert!(
+            completions.contains(&job.job.completed_us(&[], 0)),
+            "{job:?}"
+        );
 
         let last_us = complete(&hand, &job, None).await;
         requeue(store).await;
@@ -136,15 +185,40 @@ pub(crate) async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completio
 
 pub(crate) async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let edit = Edit { scope: Some(BatchScope::new(&[1; 32])), ..Edit::default() };
+    let edit = Edit {
+        scope: Some(BatchScope::new(&[1; 32])),
+        ..Edit::default()
+    };
     let scope = edit.meta_pair().expect("a pair");
-    let own = ("a".to_owned(), "b".repeat(META_BYTES_MAX - 1 - scope.0.len() - scope.1.len()));
-    let keys = ["hourhand.awaited", "hourhand.request", META_COMPLETED, META_UNSURE];
+    let own = (
+        "a".to_owned(),
+        "b".repeat(META_BYTES_MAX - 1 - scope.0.len() - scope.1.len()),
+    );
+    let keys = [
+        "hourhand.awaited",
+        "hourhand.request",
+        META_COMPLETED,
+        META_UNSURE,
+    ];
     for key in keys {
         let meta = vec![own.clone(), (key.to_owned(), "1".to_owned())];
-        let id = enqueue_one(store, &NewJob { meta: meta.clone(), ..job("a") }).await;
-        assert_eq!(store.edit(&job_ref("a", id.as_str()), &edit, "").await, Ok(Verdict::Done), "{key}");
-        assert_eq!(view(store, &id).await.job.meta, [meta, vec![scope.clone()]].concat());
+        let id = enqueue_one(
+            store,
+            &NewJob {
+                meta: meta.clone(),
+                ..job("a")
+            },
+        )
+        .await;
+        assert_eq!(
+            store.edit(&job_ref("a", id.as_str()), &edit, "").await,
+            Ok(Verdict::Done),
+            "{key}"
+        );
+        assert_eq!(
+            view(store, &id).await.job.meta,
+            [meta, vec![scope.clone()]].concat()
+        );
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -152,26 +226,44 @@ pub(crate) async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture
 pub(crate) async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let plain = NewJob { payload: Bytes::from_static(b"\x1f\x1em\xff"), ..job("a") };
-    let of_source = NewJob { source: "%1 m".to_owned(), ..plain.clone() };
+    let plain = NewJob {
+        payload: Bytes::from_static(b"\x1f\x1em\xff"),
+        ..job("a")
+    };
+    let of_source = NewJob {
+        source: "%1 m".to_owned(),
+        ..plain.clone()
+    };
     let with_all = NewJob {
         priority: Priority::High,
         timeout_ms: Some(7),
         traceparent: Some("00-a".to_owned()),
-        meta: vec![("a/b".to_owned(), "\"%1\u{1e}\u{e9}".to_owned()), ("a/b".to_owned(), String::new())],
+        meta: vec![
+            ("a/b".to_owned(), "\"%1\u{1e}\u{e9}".to_owned()),
+            ("a/b".to_owned(), String::new()),
+        ],
         ..of_source.clone()
     };
-    let full = NewJob { meta: vec![("a".to_owned(), "b".repeat(META_BYTES_MAX - 1))], ..plain.clone() };
+    let full = NewJob {
+        meta: vec![("a".to_owned(), "b".repeat(META_BYTES_MAX - 1))],
+        ..plain.clone()
+    };
     for asked in [plain, of_source, with_all, full] {
         let place = job_ref("a", enqueue_one(store, &asked).await.as_str());
         let mut job = hand.claim_one("a").await;
         let mut expected = job.job.clone();
         for _ in 0..2 {
             let completed_us = complete(&hand, &job, None).await;
-            assert_eq!(store.requeue(std::slice::from_ref(&place)).await, Ok(vec![Verdict::Done]));
+            assert_eq!(
+                store.requeue(std::slice::from_ref(&place)).await,
+                Ok(vec![Verdict::Done])
+            );
             job = hand.claim_one("a").await;
-            expected.meta =
-                [&asked.meta[..], &[(META_COMPLETED.to_owned(), completed_us.to_string())]].concat();
+            expected.meta = [
+                &asked.meta[..],
+                &[(META_COMPLETED.to_owned(), completed_us.to_string())],
+            ]
+            .concat();
             assert_eq!(job.job, expected);
         }
         hand.complete(&job).await;
@@ -188,7 +280,10 @@ pub(crate) async fn a_completion_stores_that_its_result_was_not_kept<B: Fixture>
         complete(&hand, &job, note).await;
         let seen = view(store, &id).await;
         let last = seen.history.last().expect("an event");
-        assert_eq!((seen.job.unkept_result(last), last.reason, &seen.error), (note, None, &None));
+        assert_eq!(
+            (seen.job.unkept_result(last), last.reason, &seen.error),
+            (note, None, &None)
+        );
         assert_eq!(seen.job.shown_meta().count(), 0);
     }
 }
@@ -199,7 +294,14 @@ pub(crate) async fn a_copy_keeps_the_facts_of_a_job<B: Fixture>(fixture: B) {
     let mut asked = job_with_id("a", "1");
     hidden::set_request(&mut asked, "1f.2e");
     hidden::set_awaited(&mut asked);
-    enqueue_one(from, &NewJob { source: String::new(), ..asked }).await;
+    enqueue_one(
+        from,
+        &NewJob {
+            source: String::new(),
+            ..asked
+        },
+    )
+    .await;
     let job = hand.claim_one("a").await;
     let completed_us = complete(&hand, &job, None).await;
     requeue(from).await;
@@ -209,6 +311,14 @@ pub(crate) async fn a_copy_keeps_the_facts_of_a_job<B: Fixture>(fixture: B) {
     copy(from, other.store()).await;
     let seen = view(other.store(), &id("1")).await;
     let job = &seen.job;
-    assert_eq!((job.is_awaited(), job.request(), stored_us(job)), (true, Some("1f.2e"), Some(completed_us)));
-    assert_eq!(seen.history.last().and_then(|event| job.unkept_result(event)), Some("too large"));
+    assert_eq!(
+        (job.is_awaited(), job.request(), stored_us(job)),
+        (true, Some("1f.2e"), Some(completed_us))
+    );
+    assert_eq!(
+        seen.history
+            .last()
+            .and_then(|event| job.unkept_result(event)),
+        Some("too large")
+    );
 }

@@ -9,7 +9,12 @@ pub(crate) async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) 
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let enqueue = async |job: &NewJob| {
-        store.enqueue(std::slice::from_ref(job)).await.expect("answers").remove(0).disposition
+        store
+            .enqueue(std::slice::from_ref(job))
+            .await
+            .expect("answers")
+            .remove(0)
+            .disposition
     };
     for (kind, until) in [
         ("a", IdUntil::Started),
@@ -19,14 +24,26 @@ pub(crate) async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) 
     ] {
         // With a key, the job waits in another lane.
         let job = job_with_id(kind, "7").id_until(until);
-        let job = if kind == "d" { job.with_key(Key::Ordering("7")) } else { job };
+        let job = if kind == "d" {
+            job.with_key(Key::Ordering("7"))
+        } else {
+            job
+        };
         assert_eq!(enqueue(&job).await, Disposition::Created);
         assert_eq!(enqueue(&job).await, Disposition::Kept, "{kind} waits");
         let first = hand.claim_one(kind).await;
-        let while_it_runs = if until == IdUntil::Started { Disposition::Created } else { Disposition::Kept };
+        let while_it_runs = if until == IdUntil::Started {
+            Disposition::Created
+        } else {
+            Disposition::Kept
+        };
         assert_eq!(enqueue(&job).await, while_it_runs, "{kind} runs");
         hand.complete(&first).await;
-        let after = if until == IdUntil::Ended { Disposition::Created } else { Disposition::Kept };
+        let after = if until == IdUntil::Ended {
+            Disposition::Created
+        } else {
+            Disposition::Kept
+        };
         assert_eq!(enqueue(&job).await, after, "{kind} has ended");
     }
     let brief = job_with_id("g", "7").id_until(IdUntil::For(20));
@@ -34,18 +51,35 @@ pub(crate) async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) 
     let first = hand.claim_one("g").await;
     hand.complete(&first).await;
     pass(store, 20).await;
-    assert_eq!(enqueue(&brief).await, Disposition::Created, "its time is over");
+    assert_eq!(
+        enqueue(&brief).await,
+        Disposition::Created,
+        "its time is over"
+    );
     // The same holds for an end without a runner, also once the record is gone.
-    let job = NewJob { due: Due::In(3_600_000), ..job_with_id("e", "7").id_until(IdUntil::Ended) };
+    let job = NewJob {
+        due: Due::In(3_600_000),
+        ..job_with_id("e", "7").id_until(IdUntil::Ended)
+    };
     assert_eq!(enqueue(&job).await, Disposition::Created);
     for change in [Change::Cancel(KEEP), Change::Delete] {
-        store.change(&[job_ref("e", "7")], change, "").await.expect("changed");
+        store
+            .change(&[job_ref("e", "7")], change, "")
+            .await
+            .expect("changed");
     }
-    assert_eq!(enqueue(&job).await, Disposition::Created, "it was cancelled and deleted");
+    assert_eq!(
+        enqueue(&job).await,
+        Disposition::Created,
+        "it was cancelled and deleted"
+    );
     let lost = job_with_id("f", "7").id_until(IdUntil::Started);
     assert_eq!(enqueue(&lost).await, Disposition::Created);
     hand.claim_one("f").await;
-    store.reclaim(&leases(store).await, KEEP).await.expect("taken back");
+    store
+        .reclaim(&leases(store).await, KEEP)
+        .await
+        .expect("taken back");
     assert_eq!(enqueue(&lost).await, Disposition::Created, "it has started");
     assert_eq!(store.doctor(false).await, Ok(vec![]));
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -55,15 +89,30 @@ pub(crate) async fn a_job_is_put_off_so_long_and_no_longer<B: Fixture>(fixture: 
     let store = fixture.store();
     for on_conflict in [OnConflict::Reschedule, OnConflict::Replace] {
         let kind = on_conflict.as_str();
-        let again = NewJob { due: Due::In(30_000), on_conflict, ..job_with_id(kind, "7").at_latest(60_000) };
+        let again = NewJob {
+            due: Due::In(30_000),
+            on_conflict,
+            ..job_with_id(kind, "7").at_latest(60_000)
+        };
         enqueue_one(store, &again).await;
         let first = view(store, &id("7")).await;
         pass(store, 20).await;
         enqueue_one(store, &again).await;
         let moved = view(store, &id("7")).await;
         assert!(moved.due_ms >= first.due_ms + 20);
-        enqueue_one(store, &NewJob { due: Due::In(90_000), ..again.clone() }).await;
-        assert_eq!(view(store, &id("7")).await.due_ms, first.job.enqueued_ms + 60_000, "{kind}");
+        enqueue_one(
+            store,
+            &NewJob {
+                due: Due::In(90_000),
+                ..again.clone()
+            },
+        )
+        .await;
+        assert_eq!(
+            view(store, &id("7")).await.due_ms,
+            first.job.enqueued_ms + 60_000,
+            "{kind}"
+        );
         store.delete(&[job_ref(kind, "7")]).await.expect("deleted");
     }
 }

@@ -9,14 +9,38 @@ use crate::conformance::operate::change::one_in_each_state;
 
 pub(crate) async fn a_paused_queue_is_left_alone<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    store.pause(&name("a")).await.expect("also before its first job");
+    store
+        .pause(&name("a"))
+        .await
+        .expect("also before its first job");
     let paused = store.counts().await.expect("counts");
-    assert_eq!((paused.queues[0].queue.as_str(), paused.queues[0].paused), ("a", true));
-    enqueue_all(store, &[job("a"), job("b"), NewJob { queue: name("a"), ..job("b") }]).await;
+    assert_eq!(
+        (paused.queues[0].queue.as_str(), paused.queues[0].paused),
+        ("a", true)
+    );
+    enqueue_all(
+        store,
+        &[
+            job("a"),
+            job("b"),
+            NewJob {
+                queue: name("a"),
+                ..job("b")
+            },
+        ],
+    )
+    .await;
     let mut hand = Hand::new(store, "s");
     let request = hand.request(&["a", "b"], 10);
     let claimed = hand.send(request).await;
-    assert_eq!(claimed.jobs.iter().map(|c| c.job.queue.as_str()).collect::<Vec<_>>(), ["b"]);
+    assert_eq!(
+        claimed
+            .jobs
+            .iter()
+            .map(|c| c.job.queue.as_str())
+            .collect::<Vec<_>>(),
+        ["b"]
+    );
     assert_eq!(claimed.next_due_ms, None, "what is paused wakes nobody");
     assert_eq!(hand.claim(&["a"], 10).await.len(), 0);
     store.resume(&name("a")).await.expect("resumed");
@@ -29,9 +53,15 @@ pub(crate) async fn pause_recalls_what_is_held<B: Fixture>(fixture: B) {
     enqueue_all(
         store,
         &[
-            NewJob { due: Due::In(SOON_MS), ..job("a") },
+            NewJob {
+                due: Due::In(SOON_MS),
+                ..job("a")
+            },
             job("a"),
-            NewJob { due: Due::In(SOON_MS), ..job("b") },
+            NewJob {
+                due: Due::In(SOON_MS),
+                ..job("b")
+            },
         ],
     )
     .await;
@@ -43,7 +73,10 @@ pub(crate) async fn pause_recalls_what_is_held<B: Fixture>(fixture: B) {
     let recalls = hand.beat().await.recalls;
     assert_eq!(recalls.len(), 1, "not what runs, and not another queue's");
     assert_ne!(recalls[0].record, running.lease.record);
-    let of_a = held.iter().find(|c| c.job.queue.as_str() == "a").expect("one of them");
+    let of_a = held
+        .iter()
+        .find(|c| c.job.queue.as_str() == "a")
+        .expect("one of them");
     assert_eq!(recalls[0].record, of_a.lease.record);
     hand.complete(&running).await;
 }
@@ -52,7 +85,14 @@ pub(crate) async fn purge_deletes_what_waits_and_nothing_else<B: Fixture>(fixtur
     let store = fixture.store();
     let hand = one_in_each_state(store).await;
     enqueue_all(store, &vec![job("a"); 1_300]).await;
-    enqueue_one(store, &NewJob { queue: name("a"), ..job_with_id("other_kind", "kind") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            queue: name("a"),
+            ..job_with_id("other_kind", "kind")
+        },
+    )
+    .await;
     enqueue_one(store, &job_with_id("b", "elsewhere")).await;
     let mut purged = 0;
     for _ in 0..100 {
@@ -72,24 +112,53 @@ pub(crate) async fn purge_deletes_what_waits_and_nothing_else<B: Fixture>(fixtur
         ("dead", 1),
         ("elsewhere", 1),
     ] {
-        assert_eq!(store.find(None, &id(text)).await.expect("find").len(), found, "{text}");
+        assert_eq!(
+            store.find(None, &id(text)).await.expect("find").len(),
+            found,
+            "{text}"
+        );
     }
     let queue = &store.counts().await.expect("counts").queues[0];
-    assert_eq!((queue.ready, queue.scheduled, queue.running, queue.dead), (0, 0, 1, 1));
+    assert_eq!(
+        (queue.ready, queue.scheduled, queue.running, queue.dead),
+        (0, 0, 1, 1)
+    );
     assert_eq!(store.purge(&name("nowhere")).await, Ok((0, false)));
-    let again = store.enqueue(&[job_with_id("a", "ready")]).await.expect("taken").remove(0);
-    assert_eq!(again.disposition, Disposition::Created, "the id of a job that never finished is free");
+    let again = store
+        .enqueue(&[job_with_id("a", "ready")])
+        .await
+        .expect("taken")
+        .remove(0);
+    assert_eq!(
+        again.disposition,
+        Disposition::Created,
+        "the id of a job that never finished is free"
+    );
     drop(hand);
 }
 
 pub(crate) async fn purge_recalls_what_is_held<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job("a") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            due: Due::In(SOON_MS),
+            ..job("a")
+        },
+    )
+    .await;
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 1).await.remove(0);
-    assert_eq!(store.purge(&name("a")).await, Ok((0, true)), "there is more: it is in a runner's hands");
+    assert_eq!(
+        store.purge(&name("a")).await,
+        Ok((0, true)),
+        "there is more: it is in a runner's hands"
+    );
     assert_eq!(hand.beat().await.recalls.len(), 1);
-    let back = Settlement { run: None, ..settlement(&held, Outcome::Released { message: None }) };
+    let back = Settlement {
+        run: None,
+        ..settlement(&held, Outcome::Released { message: None })
+    };
     hand.settle_all(&[back]).await;
     assert_eq!(store.purge(&name("a")).await, Ok((1, true)));
     assert_eq!(store.purge(&name("a")).await, Ok((0, false)));
@@ -97,15 +166,31 @@ pub(crate) async fn purge_recalls_what_is_held<B: Fixture>(fixture: B) {
 
 pub(crate) async fn a_purge_by_steps_leaves_what_came_after_the_first<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_all(store, &vec![NewJob { due: Due::In(60_000), ..job("a") }; 1_200]).await;
+    enqueue_all(
+        store,
+        &vec![
+            NewJob {
+                due: Due::In(60_000),
+                ..job("a")
+            };
+            1_200
+        ],
+    )
+    .await;
     let mark = store.purge_mark(&name("a")).await.expect("a mark");
     let first = store.purge_step(&name("a"), None).await.expect("purged");
-    assert!(first.more && first.jobs > 0 && first.jobs < 1_200 && first.mark == mark, "{first:?}");
+    assert!(
+        first.more && first.jobs > 0 && first.jobs < 1_200 && first.mark == mark,
+        "{first:?}"
+    );
     // Due before what is left.
     enqueue_all(store, &vec![job("a"); 700]).await;
     let mut purged = first.jobs;
     for _ in 0..100 {
-        let step = store.purge_step(&name("a"), Some(first.mark)).await.expect("purged");
+        let step = store
+            .purge_step(&name("a"), Some(first.mark))
+            .await
+            .expect("purged");
         assert_eq!(step.mark, first.mark);
         purged += step.jobs;
         if !step.more {

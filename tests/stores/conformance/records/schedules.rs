@@ -7,15 +7,18 @@ use hourhand_core::names::JobId;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::records::schedules::{AWAY_MS, SCHEDULE_BYTES_MAX, SCHEDULES_MAX};
 use hourhand_store::{
-    BATCH_MAX, Lane, ScheduleChange, ScheduleChanged, ScheduleText, Settled, Settlement, Store, StoreError,
-    StoredSchedule,
+    BATCH_MAX, Lane, ScheduleChange, ScheduleChanged, ScheduleText, Settled, Settlement, Store,
+    StoreError, StoredSchedule,
 };
 
 use crate::conformance::fixture::*;
 
 /// A change that sets a schedule's record.
 fn set(text: &str, version: u64, record: &str) -> ScheduleChange {
-    let becomes = Some(ScheduleText { wake_ms: None, record: record.to_owned() });
+    let becomes = Some(ScheduleText {
+        wake_ms: None,
+        record: record.to_owned(),
+    });
     ScheduleChange {
         name: name(text),
         version,
@@ -28,7 +31,10 @@ fn set(text: &str, version: u64, record: &str) -> ScheduleChange {
 
 /// The job of a slot.
 fn slot(kind: &str, text: &str, due_ms: u64) -> NewJob {
-    NewJob { due: Due::At(due_ms), ..job_with_id(kind, text) }
+    NewJob {
+        due: Due::At(due_ms),
+        ..job_with_id(kind, text)
+    }
 }
 
 fn withdrawn(kind: &str, text: &str) -> (Lane, JobId) {
@@ -36,12 +42,20 @@ fn withdrawn(kind: &str, text: &str) -> (Lane, JobId) {
 }
 
 async fn change(store: &dyn Store, change: ScheduleChange) -> ScheduleChanged {
-    store.change_schedules(&[change]).await.expect("it answers").remove(0)
+    store
+        .change_schedules(&[change])
+        .await
+        .expect("it answers")
+        .remove(0)
 }
 
 /// The schedule with this name.
 async fn known(store: &dyn Store, text: &str) -> Option<StoredSchedule> {
-    store.schedules_named(&[name(text)]).await.expect("schedules").pop()
+    store
+        .schedules_named(&[name(text)])
+        .await
+        .expect("schedules")
+        .pop()
 }
 
 async fn version(store: &dyn Store, text: &str) -> u64 {
@@ -75,17 +89,36 @@ pub(crate) async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixtu
     assert_eq!(all(store).await, []);
     let later = now_ms(store).await + 3_600_000;
     let first = ScheduleChange {
-        becomes: Some(ScheduleText { wake_ms: Some(later), record: r#"{"é": " \u001f"}"#.to_owned() }),
-        jobs: vec![NewJob { payload: "one".into(), ..slot("a", "n@1", later) }, slot("a", "n@2", later + 1)],
+        becomes: Some(ScheduleText {
+            wake_ms: Some(later),
+            record: r#"{"é": " \u001f"}"#.to_owned(),
+        }),
+        jobs: vec![
+            NewJob {
+                payload: "one".into(),
+                ..slot("a", "n@1", later)
+            },
+            slot("a", "n@2", later + 1),
+        ],
         ..set("n", 0, "")
     };
     assert_eq!(change(store, first.clone()).await, ScheduleChanged::Done);
     let one = known(store, "n").await.expect("it is there");
-    assert_eq!((one.wake_ms, &*one.record), (Some(later), r#"{"é": " \u001f"}"#));
+    assert_eq!(
+        (one.wake_ms, &*one.record),
+        (Some(later), r#"{"é": " \u001f"}"#)
+    );
     assert!(one.version > 0);
     let seen = view(store, &id("n@1")).await;
-    assert_eq!((seen.state, seen.due_ms, &seen.job.payload[..]), (State::Scheduled, later, &b"one"[..]));
-    assert_eq!(change(store, first).await, ScheduleChanged::Stale, "it exists by now");
+    assert_eq!(
+        (seen.state, seen.due_ms, &seen.job.payload[..]),
+        (State::Scheduled, later, &b"one"[..])
+    );
+    assert_eq!(
+        change(store, first).await,
+        ScheduleChanged::Stale,
+        "it exists by now"
+    );
 
     let next = ScheduleChange {
         withdrawn: vec![
@@ -94,11 +127,21 @@ pub(crate) async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixtu
             withdrawn("a", "n@none"),
             withdrawn("b", "n@1"),
         ],
-        jobs: vec![NewJob { payload: "two".into(), ..slot("a", "n@1", later + 5) }],
+        jobs: vec![NewJob {
+            payload: "two".into(),
+            ..slot("a", "n@1", later + 5)
+        }],
         ..set("n", one.version, "{}")
     };
     assert_eq!(
-        change(store, ScheduleChange { version: one.version + 1, ..next.clone() }).await,
+        change(
+            store,
+            ScheduleChange {
+                version: one.version + 1,
+                ..next.clone()
+            }
+        )
+        .await,
         ScheduleChanged::Stale
     );
     assert_eq!(change(store, next.clone()).await, ScheduleChanged::Done);
@@ -107,15 +150,27 @@ pub(crate) async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixtu
     assert!(two.version > one.version);
     assert_eq!((two.wake_ms, &*two.record), (None, "{}"));
     let seen = view(store, &id("n@1")).await;
-    assert_eq!((seen.due_ms, &seen.job.payload[..]), (later + 5, &b"two"[..]));
+    assert_eq!(
+        (seen.due_ms, &seen.job.payload[..]),
+        (later + 5, &b"two"[..])
+    );
     assert_eq!(find(store, "n@2").await, []);
 
     let other = fixture.open("other").await;
-    assert_eq!((all(&*other).await, all(store).await), (vec![], vec![two.clone()]));
-    let gone =
-        ScheduleChange { becomes: None, withdrawn: vec![withdrawn("a", "n@1")], ..set("n", two.version, "") };
+    assert_eq!(
+        (all(&*other).await, all(store).await),
+        (vec![], vec![two.clone()])
+    );
+    let gone = ScheduleChange {
+        becomes: None,
+        withdrawn: vec![withdrawn("a", "n@1")],
+        ..set("n", two.version, "")
+    };
     assert_eq!(change(store, gone).await, ScheduleChanged::Done);
-    assert_eq!((all(store).await, find(store, "n@1").await), (vec![], vec![]));
+    assert_eq!(
+        (all(store).await, find(store, "n@1").await),
+        (vec![], vec![])
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
@@ -124,27 +179,50 @@ pub(crate) async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixtu
     let store = fixture.store();
     let now = now_ms(store).await;
     let jobs = ["runs", "waits"].map(|id| slot("a", id, now)).to_vec();
-    assert_eq!(change(store, ScheduleChange { jobs, ..set("n", 0, "{}") }).await, ScheduleChanged::Done);
+    assert_eq!(
+        change(
+            store,
+            ScheduleChange {
+                jobs,
+                ..set("n", 0, "{}")
+            }
+        )
+        .await,
+        ScheduleChanged::Done
+    );
     let mut hand = Hand::new(store, "s");
     let (runs, waits) = (hand.claim_one("a").await, hand.claim_one("a").await);
     hand.settle(&waits, retry(60_000)).await;
 
-    let jobs = ["runs", "waits"].map(|id| slot("a", id, now + 50_000)).to_vec();
+    let jobs = ["runs", "waits"]
+        .map(|id| slot("a", id, now + 50_000))
+        .to_vec();
     let withdrawn = ["runs", "waits"].map(|id| withdrawn("a", id)).to_vec();
-    let next = ScheduleChange { withdrawn, jobs, ..set("n", version(store, "n").await, "{}") };
+    let next = ScheduleChange {
+        withdrawn,
+        jobs,
+        ..set("n", version(store, "n").await, "{}")
+    };
     assert_eq!(change(store, next).await, ScheduleChanged::Done);
     assert_eq!(
-        (state(store, &id("runs")).await, view(store, &id("waits")).await.attempt),
+        (
+            state(store, &id("runs")).await,
+            view(store, &id("waits")).await.attempt
+        ),
         (State::Running, 1)
     );
     hand.complete(&runs).await;
 
     // So does one that had started and waits again without an attempt that counts.
     let jobs = vec![slot("b", "snoozed", now)];
-    let next = ScheduleChange { jobs, ..set("n", version(store, "n").await, "{}") };
+    let next = ScheduleChange {
+        jobs,
+        ..set("n", version(store, "n").await, "{}")
+    };
     assert_eq!(change(store, next).await, ScheduleChanged::Done);
     let snoozed = hand.claim_one("b").await;
-    hand.settle(&snoozed, Outcome::Snoozed { delay_ms: 60_000 }).await;
+    hand.settle(&snoozed, Outcome::Snoozed { delay_ms: 60_000 })
+        .await;
     let next = ScheduleChange {
         withdrawn: vec![(lane("b"), id("snoozed"))],
         ..set("n", version(store, "n").await, "{}")
@@ -154,7 +232,10 @@ pub(crate) async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixtu
 
     // An ended job leaves its id to the next one.
     let jobs = vec![slot("a", "runs", now + 50_000)];
-    let next = ScheduleChange { jobs, ..set("n", version(store, "n").await, "{}") };
+    let next = ScheduleChange {
+        jobs,
+        ..set("n", version(store, "n").await, "{}")
+    };
     assert_eq!(change(store, next).await, ScheduleChanged::Done);
     assert_eq!(state(store, &id("runs")).await, State::Scheduled);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
@@ -164,10 +245,16 @@ pub(crate) async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixtu
 pub(crate) async fn a_change_that_comes_too_late_is_not_made<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = now_ms(store).await;
-    let late = ScheduleChange { before_ms: Some(now), ..set("n", 0, "{}") };
+    let late = ScheduleChange {
+        before_ms: Some(now),
+        ..set("n", 0, "{}")
+    };
     assert_eq!(change(store, late.clone()).await, ScheduleChanged::Stale);
     assert_eq!(all(store).await, []);
-    let in_time = ScheduleChange { before_ms: Some(now + 3_600_000), ..late };
+    let in_time = ScheduleChange {
+        before_ms: Some(now + 3_600_000),
+        ..late
+    };
     assert_eq!(change(store, in_time).await, ScheduleChanged::Done);
 }
 
@@ -175,7 +262,17 @@ pub(crate) async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>
     let store = fixture.store();
     let soon = now_ms(store).await + SOON_MS;
     let jobs = vec![slot("a", "n@1", soon), slot("b", "n@2", soon)];
-    assert_eq!(change(store, ScheduleChange { jobs, ..set("n", 0, "{}") }).await, ScheduleChanged::Done);
+    assert_eq!(
+        change(
+            store,
+            ScheduleChange {
+                jobs,
+                ..set("n", 0, "{}")
+            }
+        )
+        .await,
+        ScheduleChanged::Done
+    );
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 1).await;
     assert_eq!(held.len(), 1);
@@ -185,39 +282,71 @@ pub(crate) async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>
         ..set("n", version(store, "n").await, "")
     };
     assert_eq!(change(store, gone.clone()).await, ScheduleChanged::Held);
-    assert_eq!((all(store).await.len(), find(store, "n@2").await.len()), (1, 1), "nothing is written");
+    assert_eq!(
+        (all(store).await.len(), find(store, "n@2").await.len()),
+        (1, 1),
+        "nothing is written"
+    );
     assert_eq!(hand.beat().await.recalls.len(), 1);
-    let back = Settlement { run: None, ..settlement(&held[0], Outcome::Released { message: None }) };
+    let back = Settlement {
+        run: None,
+        ..settlement(&held[0], Outcome::Released { message: None })
+    };
     assert_eq!(hand.settle_all(&[back]).await, [Settled::Done]);
     assert_eq!(change(store, gone).await, ScheduleChanged::Done);
-    assert_eq!((find(store, "n@1").await, find(store, "n@2").await), (vec![], vec![]));
+    assert_eq!(
+        (find(store, "n@1").await, find(store, "n@2").await),
+        (vec![], vec![])
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_heartbeat_tells_when_a_schedule_wants_to_be_looked_after<B: Fixture>(fixture: B) {
+pub(crate) async fn a_heartbeat_tells_when_a_schedule_wants_to_be_looked_after<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let hand = Hand::new(store, "s");
     let beat = async || hand.beat().await.schedules_ms;
     assert_eq!(beat().await, None);
     let now = now_ms(store).await;
     let wakes = |text: &str, wake_ms| ScheduleChange {
-        becomes: Some(ScheduleText { wake_ms, record: "{}".to_owned() }),
+        becomes: Some(ScheduleText {
+            wake_ms,
+            record: "{}".to_owned(),
+        }),
         ..set(text, 0, "")
     };
-    let times = [("c", Some(now + 500_000)), ("b", Some(now - 1)), ("a", Some(now - 2)), ("never", None)];
+    let times = [
+        ("c", Some(now + 500_000)),
+        ("b", Some(now - 1)),
+        ("a", Some(now - 2)),
+        ("never", None),
+    ];
     let changes = times.map(|(text, wake_ms)| wakes(text, wake_ms));
-    assert_eq!(store.change_schedules(&changes).await, Ok(vec![ScheduleChanged::Done; 4]));
+    assert_eq!(
+        store.change_schedules(&changes).await,
+        Ok(vec![ScheduleChanged::Done; 4])
+    );
     assert_eq!(beat().await, Some(now - 2));
     let due = store.schedules_due().await.expect("schedules");
-    assert_eq!(due.iter().map(|due| due.name.as_str()).collect::<Vec<_>>(), ["a", "b"]);
+    assert_eq!(
+        due.iter().map(|due| due.name.as_str()).collect::<Vec<_>>(),
+        ["a", "b"]
+    );
     for schedule in due {
-        let gone = ScheduleChange { becomes: None, ..set(schedule.name.as_str(), schedule.version, "") };
+        let gone = ScheduleChange {
+            becomes: None,
+            ..set(schedule.name.as_str(), schedule.version, "")
+        };
         assert_eq!(change(store, gone).await, ScheduleChanged::Done);
     }
     assert_eq!(beat().await, Some(now + 500_000));
     let asleep = set("c", version(store, "c").await, "{}");
     assert_eq!(change(store, asleep).await, ScheduleChanged::Done);
-    assert_eq!((beat().await, store.schedules_due().await), (None, Ok(vec![])));
+    assert_eq!(
+        (beat().await, store.schedules_due().await),
+        (None, Ok(vec![]))
+    );
     assert_eq!(all(store).await.len(), 2);
 }
 
@@ -238,8 +367,14 @@ pub(crate) async fn a_time_without_runners_is_known<B: Fixture>(fixture: B) {
     let before_ms = now_ms(store).await;
     let back = Hand::new(store, "other").beat().await;
     let away = back.away.expect("a time without runners");
-    assert!(away.from_ms >= ever.to_ms, "{away:?} is not merged with {ever:?}");
-    assert!((before_ms..=now_ms(store).await).contains(&away.to_ms), "{away:?} {back:?}");
+    assert!(
+        away.from_ms >= ever.to_ms,
+        "{away:?} is not merged with {ever:?}"
+    );
+    assert!(
+        (before_ms..=now_ms(store).await).contains(&away.to_ms),
+        "{away:?} {back:?}"
+    );
     assert_eq!(hand.beat().await.away, Some(away), "it stays known");
 }
 
@@ -247,14 +382,23 @@ pub(crate) async fn changes_of_schedules_against_the_rules_are_refused<B: Fixtur
     let store = fixture.store();
     let now = now_ms(store).await;
     let long = set("n", 0, &"x".repeat(SCHEDULE_BYTES_MAX + 1));
-    let without_id = ScheduleChange { jobs: vec![job("a")], ..set("n", 0, "{}") };
+    let without_id = ScheduleChange {
+        jobs: vec![job("a")],
+        ..set("n", 0, "{}")
+    };
     let bad = ScheduleChange {
-        jobs: vec![NewJob { max_attempts: Some(0), ..slot("a", "x", now) }],
+        jobs: vec![NewJob {
+            max_attempts: Some(0),
+            ..slot("a", "x", now)
+        }],
         ..set("n", 0, "{}")
     };
     for wrong in [long, without_id, bad] {
         let refused = store.change_schedules(&[set("fine", 0, "{}"), wrong]).await;
-        assert!(matches!(refused, Err(StoreError::Invalid(_))), "{refused:?}");
+        assert!(
+            matches!(refused, Err(StoreError::Invalid(_))),
+            "{refused:?}"
+        );
     }
     assert_eq!(store.change_schedules(&[]).await, Ok(vec![]));
     assert_eq!(all(store).await, []);
@@ -262,14 +406,20 @@ pub(crate) async fn changes_of_schedules_against_the_rules_are_refused<B: Fixtur
 
 pub(crate) async fn ten_thousand_schedules_are_listed_and_there_is_a_limit<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let changes: Vec<_> = (0..SCHEDULES_MAX).map(|n| set(&format!("s{n}"), 0, "{}")).collect();
+    let changes: Vec<_> = (0..SCHEDULES_MAX)
+        .map(|n| set(&format!("s{n}"), 0, "{}"))
+        .collect();
     for step in changes.chunks(BATCH_MAX) {
         let done = store.change_schedules(step).await.expect("it answers");
         assert!(done.iter().all(|answer| *answer == ScheduleChanged::Done));
     }
     assert_eq!(all(store).await.len(), SCHEDULES_MAX);
-    let refused =
-        store.change_schedules(&[set("s0", version(store, "s0").await, "[]"), set("more", 0, "{}")]).await;
+    let refused = store
+        .change_schedules(&[
+            set("s0", version(store, "s0").await, "[]"),
+            set("more", 0, "{}"),
+        ])
+        .await;
     assert!(
         matches!(&refused, Err(StoreError::Invalid(text)) if text.contains("20000 schedules")),
         "{refused:?}"
@@ -279,5 +429,8 @@ pub(crate) async fn ten_thousand_schedules_are_listed_and_there_is_a_limit<B: Fi
         Some("{}".to_owned()),
         "nothing is written"
     );
-    assert_eq!(change(store, set("s1", version(store, "s1").await, "[]")).await, ScheduleChanged::Done);
+    assert_eq!(
+        change(store, set("s1", version(store, "s1").await, "[]")).await,
+        ScheduleChanged::Done
+    );
 }

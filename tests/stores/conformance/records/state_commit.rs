@@ -24,21 +24,40 @@ fn bounded(entries_max: u64, bytes_max: u64, changes: &[(&str, StateChange)]) ->
 
 /// Reads and changes of the bucket `b`.
 fn state(reads: &[(&str, u64)], changes: &[(&str, StateChange)]) -> Effects {
-    let reads = reads.iter().map(|(key, version)| ((*key).to_owned(), *version)).collect();
-    let changes = changes.iter().map(|(key, change)| ((*key).to_owned(), change.clone())).collect();
-    let state = StateEffects { reads, changes, ..StateEffects::unbounded(name("b")) };
-    Effects { state: Some(state), ..Effects::default() }
+    let reads = reads
+        .iter()
+        .map(|(key, version)| ((*key).to_owned(), *version))
+        .collect();
+    let changes = changes
+        .iter()
+        .map(|(key, change)| ((*key).to_owned(), change.clone()))
+        .collect();
+    let state = StateEffects {
+        reads,
+        changes,
+        ..StateEffects::unbounded(name("b"))
+    };
+    Effects {
+        state: Some(state),
+        ..Effects::default()
+    }
 }
 
 async fn read(store: &dyn Store, keys: &[&str]) -> StateFound {
     let keys: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
-    store.read_state(&name("b"), &keys).await.expect("state is read")
+    store
+        .read_state(&name("b"), &keys)
+        .await
+        .expect("state is read")
 }
 
 /// An entry's value as text and its version; empty and 0 when there is none.
 pub(crate) async fn entry(store: &dyn Store, key: &str) -> (String, u64) {
     match read(store, &[key]).await.values.remove(0) {
-        Some(found) => (String::from_utf8(found.value.to_vec()).expect("text"), found.version),
+        Some(found) => (
+            String::from_utf8(found.value.to_vec()).expect("text"),
+            found.version,
+        ),
         None => (String::new(), 0),
     }
 }
@@ -52,7 +71,9 @@ async fn parent<'a>(store: &'a dyn Store, text: &str) -> (Hand<'a>, ClaimedJob) 
 /// Commits these effects with a job of its own.
 async fn commit(store: &dyn Store, job: &str, effects: Effects) -> Settled {
     let (hand, claimed) = parent(store, job).await;
-    hand.settle_all(&[committing(&claimed, effects)]).await.remove(0)
+    hand.settle_all(&[committing(&claimed, effects)])
+        .await
+        .remove(0)
 }
 
 /// Checks that the sizes are right, and that nothing is wrong inside.
@@ -63,41 +84,89 @@ pub(crate) async fn sound<B: Fixture>(fixture: &B) {
 
 pub(crate) async fn state_comes_with_the_completion_and_totals_are_exact<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let nothing = StateFound { values: vec![None, None], entries: 0, bytes: 0 };
-    assert_eq!(read(store, &["k", "é"]).await, nothing, "an unknown bucket is an empty one");
+    let nothing = StateFound {
+        values: vec![None, None],
+        entries: 0,
+        bytes: 0,
+    };
+    assert_eq!(
+        read(store, &["k", "é"]).await,
+        nothing,
+        "an unknown bucket is an empty one"
+    );
     let raw = StateChange::Set(vec![0, b' ', 0x1f, 0xff].into());
-    let effects =
-        state(&[], &[("k", set("value")), ("é", raw), ("empty", set("")), ("n", Add(-7)), ("x", Delete)]);
+    let effects = state(
+        &[],
+        &[
+            ("k", set("value")),
+            ("é", raw),
+            ("empty", set("")),
+            ("n", Add(-7)),
+            ("x", Delete),
+        ],
+    );
     assert_eq!(commit(store, "1", effects).await, Settled::Done);
     let found = read(store, &["k", "é", "empty", "n", "x", "k"]).await;
-    let values: Vec<Option<&[u8]>> = found.values.iter().map(|v| v.as_ref().map(|v| &v.value[..])).collect();
-    let expected: [Option<&[u8]>; 6] =
-        [Some(b"value"), Some(&[0, b' ', 0x1f, 0xff]), Some(b""), Some(b"-7"), None, Some(b"value")];
+    let values: Vec<Option<&[u8]>> = found
+        .values
+        .iter()
+        .map(|v| v.as_ref().map(|v| &v.value[..]))
+        .collect();
+    let expected: [Option<&[u8]>; 6] = [
+        Some(b"value"),
+        Some(&[0, b' ', 0x1f, 0xff]),
+        Some(b""),
+        Some(b"-7"),
+        None,
+        Some(b"value"),
+    ];
     assert_eq!(values, expected);
-    assert_eq!((found.entries, found.bytes), (4, 6 + 6 + 5 + 3), "bytes of keys and values");
+    assert_eq!(
+        (found.entries, found.bytes),
+        (4, 6 + 6 + 5 + 3),
+        "bytes of keys and values"
+    );
     assert_eq!(view(store, &id("1")).await.state, State::Completed);
 
     assert_eq!(
-        commit(store, "2", state(&[], &[("k", set("v")), ("é", Delete), ("empty", Delete)])).await,
+        commit(
+            store,
+            "2",
+            state(&[], &[("k", set("v")), ("é", Delete), ("empty", Delete)])
+        )
+        .await,
         Settled::Done
     );
     let found = read(store, &[]).await;
     assert_eq!((found.entries, found.bytes), (2, 2 + 3));
-    assert_eq!(commit(store, "3", state(&[], &[("k", Delete), ("n", Delete)])).await, Settled::Done);
+    assert_eq!(
+        commit(store, "3", state(&[], &[("k", Delete), ("n", Delete)])).await,
+        Settled::Done
+    );
     assert_eq!(read(store, &["k", "é"]).await, nothing);
-    assert_eq!(store.buckets(None).await.expect("buckets").items, vec![], "an empty bucket is none");
+    assert_eq!(
+        store.buckets(None).await.expect("buckets").items,
+        vec![],
+        "an empty bucket is none"
+    );
     sound(&fixture).await;
 }
 
 pub(crate) async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.set_state(&name("b"), "k", b"old").await.expect("set");
-    store.set_state(&name("b"), "gone", b"x").await.expect("set");
+    store
+        .set_state(&name("b"), "gone", b"x")
+        .await
+        .expect("set");
     let (mut hand, claimed) = parent(store, "p").await;
     let (_, version) = entry(store, "k").await;
     let (_, gone) = entry(store, "gone").await;
     store.set_state(&name("b"), "k", b"new").await.expect("set");
-    store.delete_state(&name("b"), "gone").await.expect("deleted");
+    store
+        .delete_state(&name("b"), "gone")
+        .await
+        .expect("deleted");
     for reads in [
         &[("k", version)][..],
         &[("gone", gone)],
@@ -120,15 +189,26 @@ pub(crate) async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixtur
             "{reads:?}"
         );
         let after = view(store, &id("p")).await;
-        assert!(matches!(after.state, State::Ready | State::Scheduled), "it waits again: {}", after.state);
+        assert!(
+            matches!(after.state, State::Ready | State::Scheduled),
+            "it waits again: {}",
+            after.state
+        );
         assert_eq!(after.attempt, 0);
         assert_eq!((after.error, after.result), (None, None));
         let event = after.history.last().expect("an event");
         let message = event.message.as_deref().unwrap_or_default();
         assert_eq!((event.event.as_str(), event.attempt), ("released", 1));
-        assert!(message.contains("state had changed") && message.contains("bucket b"), "{message}");
+        assert!(
+            message.contains("state had changed") && message.contains("bucket b"),
+            "{message}"
+        );
         assert_eq!(entry(store, "k").await.0, "new");
-        assert_eq!(entry(store, "other").await, (String::new(), 0), "nothing of the effects is written");
+        assert_eq!(
+            entry(store, "other").await,
+            (String::new(), 0),
+            "nothing of the effects is written"
+        );
         assert_eq!(store.find(None, &id("x")).await, Ok(vec![]));
         let once = fixture.contents().await;
         assert_eq!(
@@ -140,13 +220,20 @@ pub(crate) async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixtur
     }
     let counts = store.counts().await.expect("counts");
     assert_eq!(
-        (counts.stale_total, counts.queues[0].completed_total, counts.queues[0].failed_total),
+        (
+            counts.stale_total,
+            counts.queues[0].completed_total,
+            counts.queues[0].failed_total
+        ),
         (0, 0, 0)
     );
     let last = hand.claim_when_due("parent").await;
     let (_, version) = entry(store, "k").await;
     let effects = state(&[("k", version), ("none", 0)], &[("k", set("mine"))]);
-    assert_eq!(hand.settle_all(&[committing(&last, effects)]).await, [Settled::Done]);
+    assert_eq!(
+        hand.settle_all(&[committing(&last, effects)]).await,
+        [Settled::Done]
+    );
     assert_eq!(entry(store, "k").await.0, "mine");
     sound(&fixture).await;
 }
@@ -155,9 +242,11 @@ pub(crate) async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixtur
 async fn hand_lease(store: &dyn Store) -> hourhand_store::Lease {
     match leases(store).await.pop() {
         Some(seen) => seen.lease,
-        None => {
-            hourhand_store::Lease { record: 0, session: hourhand_store::SessionId("nobody".into()), token: 0 }
-        }
+        None => hourhand_store::Lease {
+            record: 0,
+            session: hourhand_store::SessionId("nobody".into()),
+            token: 0,
+        },
     }
 }
 
@@ -168,7 +257,10 @@ pub(crate) async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture
     // Makes the job due by hand, so that the test need not wait. The count continues.
     let again = async |hand: &mut Hand<'_>| {
         let soon = hourhand_core::job::Due::In(0);
-        assert_eq!(store.reschedule(&job_ref("parent", "p"), soon).await, Ok(Verdict::Done));
+        assert_eq!(
+            store.reschedule(&job_ref("parent", "p"), soon).await,
+            Ok(Verdict::Done)
+        );
         hand.claim_when_due("parent").await
     };
     let conflict = async |claimed: &ClaimedJob| {
@@ -177,7 +269,11 @@ pub(crate) async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture
         assert_eq!(hand_settle(store, &settlement).await, Settled::Conflict);
         let after = store.counts().await.expect("counts").now_ms;
         let once = fixture.contents().await;
-        assert_eq!(hand_settle(store, &settlement).await, Settled::Conflict, "also when its reply was lost");
+        assert_eq!(
+            hand_settle(store, &settlement).await,
+            Settled::Conflict,
+            "also when its reply was lost"
+        );
         assert_eq!(fixture.contents().await, once);
         let seen = view(store, &id("p")).await;
         assert_eq!(
@@ -195,7 +291,10 @@ pub(crate) async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture
         let wait_ms = ms + claimed.lease.token * 7_919 % ms;
         let (before, due_ms, after) = conflict(&claimed).await;
         let expected = before + wait_ms..=after + wait_ms;
-        assert!(expected.contains(&due_ms), "{in_a_row}: due at {due_ms}, expected {expected:?}");
+        assert!(
+            expected.contains(&due_ms),
+            "{in_a_row}: due at {due_ms}, expected {expected:?}"
+        );
     }
     // Another outcome, or a reclaim, resets the count.
     claimed = again(&mut hand).await;
@@ -204,7 +303,10 @@ pub(crate) async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture
     let (_, due_ms, _) = conflict(&claimed).await;
     assert_eq!(due_ms, claimed.due_ms, "a run that failed is between");
     hand.claim_when_due("parent").await;
-    store.reclaim(&leases(store).await, KEEP).await.expect("reclaimed");
+    store
+        .reclaim(&leases(store).await, KEEP)
+        .await
+        .expect("reclaimed");
     claimed = hand.claim_when_due("parent").await;
     let (_, due_ms, _) = conflict(&claimed).await;
     assert_eq!(due_ms, claimed.due_ms, "a crash is between");
@@ -216,23 +318,36 @@ pub(crate) async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture
 }
 
 async fn hand_settle(store: &dyn Store, settlement: &Settlement) -> Settled {
-    store.settle(std::slice::from_ref(settlement)).await.expect("settle answers").remove(0)
+    store
+        .settle(std::slice::from_ref(settlement))
+        .await
+        .expect("settle answers")
+        .remove(0)
 }
 
 pub(crate) async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture: B) {
     let (store, to) = (fixture.store(), fixture.open("target").await);
     let (mut hand, claimed) = parent(store, "p").await;
     let conflict = |claimed: &ClaimedJob| committing(claimed, state(&[("k", 7)], &[]));
-    assert_eq!(hand_settle(store, &conflict(&claimed)).await, Settled::Conflict);
+    assert_eq!(
+        hand_settle(store, &conflict(&claimed)).await,
+        Settled::Conflict
+    );
     let claimed = hand.claim_one("parent").await;
-    assert_eq!(hand_settle(store, &conflict(&claimed)).await, Settled::Conflict);
+    assert_eq!(
+        hand_settle(store, &conflict(&claimed)).await,
+        Settled::Conflict
+    );
     // Its wait is over. Otherwise it could become due between the two looks.
     pass(store, 50).await;
     crate::conformance::maintain::copy::copy(store, &to).await;
     assert_eq!(view(&to, &id("p")).await, view(store, &id("p")).await);
     let mut hand = Hand::new(&to, "t");
     let claimed = hand.claim_when_due("parent").await;
-    assert_eq!(hand_settle(&to, &conflict(&claimed)).await, Settled::Conflict);
+    assert_eq!(
+        hand_settle(&to, &conflict(&claimed)).await,
+        Settled::Conflict
+    );
     assert_eq!(view(&to, &id("p")).await.due_ms, claimed.due_ms, "at once");
     sound(&fixture).await;
 }
@@ -240,9 +355,19 @@ pub(crate) async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture:
 pub(crate) async fn reads_alone_are_checked_too<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let version = store.set_state(&name("b"), "k", b"1").await.expect("set");
-    assert_eq!(commit(store, "p", state(&[("k", version)], &[])).await, Settled::Done);
-    assert_eq!(commit(store, "q", state(&[("k", version + 1)], &[])).await, Settled::Conflict);
-    assert_eq!(entry(store, "k").await, ("1".to_owned(), version), "a read changes nothing");
+    assert_eq!(
+        commit(store, "p", state(&[("k", version)], &[])).await,
+        Settled::Done
+    );
+    assert_eq!(
+        commit(store, "q", state(&[("k", version + 1)], &[])).await,
+        Settled::Conflict
+    );
+    assert_eq!(
+        entry(store, "k").await,
+        ("1".to_owned(), version),
+        "a read changes nothing"
+    );
     sound(&fixture).await;
 }
 
@@ -251,20 +376,39 @@ pub(crate) async fn a_version_never_comes_back<B: Fixture>(fixture: B) {
     let mut seen = std::collections::BTreeSet::new();
     let mut last = 0;
     for round in 0..3 {
-        commit(store, &format!("a{round}"), state(&[], &[("k", set("same"))])).await;
+        commit(
+            store,
+            &format!("a{round}"),
+            state(&[], &[("k", set("same"))]),
+        )
+        .await;
         let (_, made) = entry(store, "k").await;
-        commit(store, &format!("b{round}"), state(&[("k", made)], &[("k", set("same"))])).await;
+        commit(
+            store,
+            &format!("b{round}"),
+            state(&[("k", made)], &[("k", set("same"))]),
+        )
+        .await;
         let (_, changed) = entry(store, "k").await;
-        assert!(made > last && changed > made, "versions grow: {last} {made} {changed}");
+        assert!(
+            made > last && changed > made,
+            "versions grow: {last} {made} {changed}"
+        );
         assert!(seen.insert(made) && seen.insert(changed));
         last = changed;
         commit(store, &format!("c{round}"), state(&[], &[("k", Delete)])).await;
         assert_eq!(entry(store, "k").await.1, 0);
         if round == 1 {
-            store.delete_state(&name("b"), "k").await.expect("nothing to delete");
+            store
+                .delete_state(&name("b"), "k")
+                .await
+                .expect("nothing to delete");
         }
     }
-    assert_eq!(commit(store, "late", state(&[("k", last)], &[])).await, Settled::Conflict);
+    assert_eq!(
+        commit(store, "late", state(&[("k", last)], &[])).await,
+        Settled::Conflict
+    );
 }
 
 pub(crate) async fn changes_in_a_row_have_versions_of_their_own<B: Fixture>(fixture: B) {
@@ -276,10 +420,16 @@ pub(crate) async fn changes_in_a_row_have_versions_of_their_own<B: Fixture>(fixt
     // No other step takes a number in between.
     for claimed in hand.claim(&["parent"], 3).await {
         let effects = state(&[], &[("k", set("same"))]);
-        assert_eq!(hand.settle_all(&[committing(&claimed, effects)]).await, [Settled::Done]);
+        assert_eq!(
+            hand.settle_all(&[committing(&claimed, effects)]).await,
+            [Settled::Done]
+        );
         versions.push(entry(store, "k").await.1);
     }
-    assert!(versions.windows(2).all(|pair| pair[0] < pair[1]), "{versions:?}");
+    assert!(
+        versions.windows(2).all(|pair| pair[0] < pair[1]),
+        "{versions:?}"
+    );
     sound(&fixture).await;
 }
 
@@ -336,18 +486,32 @@ pub(crate) async fn additions_are_exact_to_64_bits<B: Fixture>(fixture: B) {
         if before.is_empty() {
             store.delete_state(&name("b"), "n").await.expect("deleted");
         } else {
-            store.set_state(&name("b"), "n", before.as_bytes()).await.expect("set");
+            store
+                .set_state(&name("b"), "n", before.as_bytes())
+                .await
+                .expect("set");
         }
         let answer = commit(store, &format!("j{n}"), state(&[], &[("n", Add(by))])).await;
         let (found, _) = entry(store, "n").await;
         match after {
-            "conflict" => assert_eq!((answer, &*found), (Settled::Conflict, before), "{before} + {by}"),
+            "conflict" => assert_eq!(
+                (answer, &*found),
+                (Settled::Conflict, before),
+                "{before} + {by}"
+            ),
             _ => assert_eq!((answer, &*found), (Settled::Done, after), "{before} + {by}"),
         }
-        store.delete(&[job_ref("parent", &format!("j{n}"))]).await.expect("deleted");
+        store
+            .delete(&[job_ref("parent", &format!("j{n}"))])
+            .await
+            .expect("deleted");
     }
     store.set_state(&name("b"), "n", b"").await.expect("set");
-    assert_eq!(commit(store, "empty", state(&[], &[("n", Add(1))])).await, Settled::Conflict, "no digit");
+    assert_eq!(
+        commit(store, "empty", state(&[], &[("n", Add(1))])).await,
+        Settled::Conflict,
+        "no digit"
+    );
     sound(&fixture).await;
 }
 
@@ -364,13 +528,23 @@ pub(crate) async fn additions_of_many_jobs_all_count<B: Fixture>(fixture: B) {
         let batch: Vec<Settlement> = chunk
             .iter()
             .enumerate()
-            .map(|(i, job)| committing(job, state(&[], &[("n", Add(1)), (&format!("k{}", i % 3), Add(-2))])))
+            .map(|(i, job)| {
+                committing(
+                    job,
+                    state(&[], &[("n", Add(1)), (&format!("k{}", i % 3), Add(-2))]),
+                )
+            })
             .collect();
         let store = &handles[n % 2];
         settling.push(async move { store.settle(&batch).await });
     }
     for answers in futures_together(settling).await {
-        assert!(answers.expect("settled").iter().all(|answer| *answer == Settled::Done));
+        assert!(
+            answers
+                .expect("settled")
+                .iter()
+                .all(|answer| *answer == Settled::Done)
+        );
     }
     assert_eq!(entry(store, "n").await.0, JOBS.to_string());
     let mut sum = 0;
@@ -394,7 +568,11 @@ async fn futures_together<F: Future>(all: Vec<F>) -> Vec<F::Output> {
                 }
             }
         }
-        if waits { std::task::Poll::Pending } else { std::task::Poll::Ready(()) }
+        if waits {
+            std::task::Poll::Pending
+        } else {
+            std::task::Poll::Ready(())
+        }
     })
     .await;
     all.into_iter().filter_map(|(_, done)| done).collect()
@@ -414,7 +592,13 @@ pub(crate) async fn changes_of_one_batch_follow_each_other<B: Fixture>(fixture: 
     ];
     use Settled::{Conflict, Done};
     assert_eq!(hand.settle_all(&batch).await, [Done, Conflict, Done, Done]);
-    assert_eq!((entry(store, "k").await.0.as_str(), entry(store, "n").await.0.as_str()), ("first", "2"));
+    assert_eq!(
+        (
+            entry(store, "k").await.0.as_str(),
+            entry(store, "n").await.0.as_str()
+        ),
+        ("first", "2")
+    );
     sound(&fixture).await;
 }
 
@@ -442,12 +626,24 @@ pub(crate) async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fix
     assert_eq!(hand.settle_all(&batch[..3]).await, [Done, Done, Conflict]);
     assert_eq!(hand.settle_all(&batch[3..]).await, [Conflict; 3]);
     assert_eq!(read(store, &[]).await.entries, 4);
-    assert_eq!(store.find(None, &id("of 2")).await, Ok(vec![]), "nothing of the effects is written");
+    assert_eq!(
+        store.find(None, &id("of 2")).await,
+        Ok(vec![]),
+        "nothing of the effects is written"
+    );
     let after = view(store, &claimed[2].job.id).await;
-    assert_eq!((after.state, after.attempt), (State::Ready, 0), "it runs again, its attempt unspent");
+    assert_eq!(
+        (after.state, after.attempt),
+        (State::Ready, 0),
+        "it runs again, its attempt unspent"
+    );
     let event = after.history.last().expect("an event");
-    let message = "state had changed and has no room for this: bucket b would have 6 entries, and may have 5";
-    assert_eq!((event.event.as_str(), event.message.as_deref()), ("released", Some(message)));
+    let message =
+        "state had changed and has no room for this: bucket b would have 6 entries, and may have 5";
+    assert_eq!(
+        (event.event.as_str(), event.message.as_deref()),
+        ("released", Some(message))
+    );
     sound(&fixture).await;
 }
 
@@ -474,12 +670,28 @@ pub(crate) async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(f
         (1, 1, &[("k", set("77")), ("l", Add(1))], Done),
         (1, 1, &[("l", Delete)], Done),
         (1, 1, &[("l", set("22"))], Conflict),
-        (1, 1, &[("l", Delete), ("m", set("")), ("n", set(""))], Conflict),
+        (
+            1,
+            1,
+            &[("l", Delete), ("m", set("")), ("n", set(""))],
+            Conflict,
+        ),
     ];
     for (n, (entries_max, bytes_max, changes, answer)) in cases.into_iter().enumerate() {
-        let told = commit(store, &format!("p{n}"), bounded(entries_max, bytes_max, changes)).await;
-        assert_eq!(told, answer, "{changes:?} within {entries_max} and {bytes_max}");
-        store.delete(&[job_ref("parent", &format!("p{n}"))]).await.expect("deleted");
+        let told = commit(
+            store,
+            &format!("p{n}"),
+            bounded(entries_max, bytes_max, changes),
+        )
+        .await;
+        assert_eq!(
+            told, answer,
+            "{changes:?} within {entries_max} and {bytes_max}"
+        );
+        store
+            .delete(&[job_ref("parent", &format!("p{n}"))])
+            .await
+            .expect("deleted");
         for key in ["m", "n"] {
             store.delete_state(&name("b"), key).await.expect("deleted");
         }
@@ -495,7 +707,9 @@ pub(crate) async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(f
     let batch: Vec<Settlement> = batch
         .iter()
         .zip(&claimed)
-        .map(|((entries_max, key), job)| committing(job, bounded(*entries_max, MAX, &[(*key, set("1"))])))
+        .map(|((entries_max, key), job)| {
+            committing(job, bounded(*entries_max, MAX, &[(*key, set("1"))]))
+        })
         .collect();
     assert_eq!(hand.settle_all(&batch).await, [Conflict, Done, Conflict]);
     sound(&fixture).await;
@@ -504,11 +718,19 @@ pub(crate) async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(f
 pub(crate) async fn state_of_any_other_outcome_or_a_stale_lease_is_dropped<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let effects = state(&[], &[("k", set("never"))]);
-    for (n, outcome) in
-        [retry(60_000), dead(), hourhand_core::outcome::Outcome::Cancelled].into_iter().enumerate()
+    for (n, outcome) in [
+        retry(60_000),
+        dead(),
+        hourhand_core::outcome::Outcome::Cancelled,
+    ]
+    .into_iter()
+    .enumerate()
     {
         let (hand, claimed) = parent(store, &format!("p{n}")).await;
-        let settlement = Settlement { outcome, ..committing(&claimed, effects.clone()) };
+        let settlement = Settlement {
+            outcome,
+            ..committing(&claimed, effects.clone())
+        };
         assert_eq!(hand.settle_all(&[settlement]).await, [Settled::Done]);
     }
     let (hand, claimed) = parent(store, "late").await;
@@ -521,14 +743,24 @@ pub(crate) async fn state_of_any_other_outcome_or_a_stale_lease_is_dropped<B: Fi
 pub(crate) async fn a_cancelled_job_in_conflict_does_not_come_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
-    assert_eq!(store.cancel(&[job_ref("parent", "p")], KEEP).await, Ok(vec![Verdict::Asked]));
+    assert_eq!(
+        store.cancel(&[job_ref("parent", "p")], KEEP).await,
+        Ok(vec![Verdict::Asked])
+    );
     let settlement = committing(&claimed, state(&[("k", 7)], &[("k", set("never"))]));
-    assert_eq!(hand.settle_all(std::slice::from_ref(&settlement)).await, [Settled::Conflict]);
+    assert_eq!(
+        hand.settle_all(std::slice::from_ref(&settlement)).await,
+        [Settled::Conflict]
+    );
     let after = view(store, &id("p")).await;
     assert_eq!(after.state, State::Cancelled);
     let events: Vec<&str> = after.history.iter().map(|e| e.event.as_str()).collect();
     assert_eq!(events, ["enqueued", "started", "released", "cancelled"]);
-    assert_eq!(hand.settle_all(&[settlement]).await, [Settled::Conflict], "also when its reply was lost");
+    assert_eq!(
+        hand.settle_all(&[settlement]).await,
+        [Settled::Conflict],
+        "also when its reply was lost"
+    );
     sound(&fixture).await;
 }
 
@@ -539,7 +771,15 @@ pub(crate) async fn a_conflict_keeps_place_and_priority<B: Fixture>(fixture: B) 
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["parent"], 2).await;
     let conflict = |i: usize| committing(&claimed[i], state(&[("k", 7)], &[]));
-    assert_eq!(hand.settle_all(&[conflict(1), conflict(0)]).await, [Settled::Conflict; 2]);
-    let again: Vec<_> = hand.claim(&["parent"], 3).await.into_iter().map(|c| c.job.id).collect();
+    assert_eq!(
+        hand.settle_all(&[conflict(1), conflict(0)]).await,
+        [Settled::Conflict; 2]
+    );
+    let again: Vec<_> = hand
+        .claim(&["parent"], 3)
+        .await
+        .into_iter()
+        .map(|c| c.job.id)
+        .collect();
     assert_eq!(again, ids);
 }

@@ -7,27 +7,55 @@ use hourhand_store::{Source, Store, StoreError, StoredToken, TOKENS_MAX};
 use crate::conformance::fixture::*;
 
 fn token(text: &str, record: &str) -> StoredToken {
-    StoredToken { name: name(text), record: record.to_owned() }
+    StoredToken {
+        name: name(text),
+        record: record.to_owned(),
+    }
 }
 
 async fn names_of(store: &dyn Store) -> Vec<String> {
-    store.tokens().await.expect("tokens").iter().map(|token| token.name.to_string()).collect()
+    store
+        .tokens()
+        .await
+        .expect("tokens")
+        .iter()
+        .map(|token| token.name.to_string())
+        .collect()
 }
 
 pub(crate) async fn a_token_is_kept_until_it_is_revoked<B: Fixture>(fixture: B) {
     let store = fixture.store();
     assert_eq!(store.tokens().await, Ok(vec![]));
     assert_eq!(store.revoke_token(&name("shop")).await, Ok(false));
-    let (shop, web) =
-        (token("shop", r#"{"role":"enqueue","é":"\u001f"}"#), token("a.web", &"x".repeat(4 << 10)));
+    let (shop, web) = (
+        token("shop", r#"{"role":"enqueue","é":"\u001f"}"#),
+        token("a.web", &"x".repeat(4 << 10)),
+    );
     for token in [&shop, &web] {
         assert_eq!(store.add_token(token).await, Ok(true));
     }
-    assert_eq!(store.add_token(&shop).await, Ok(true), "the same call again, after a lost reply");
-    assert_eq!(store.add_token(&token("shop", "{}")).await, Ok(false), "another token has the name");
-    let refused = store.add_token(&token("long", &"x".repeat((4 << 10) + 1))).await;
-    assert!(matches!(refused, Err(StoreError::Invalid(_))), "{refused:?}");
-    assert_eq!(store.tokens().await, Ok(vec![web, shop]), "in order of name");
+    assert_eq!(
+        store.add_token(&shop).await,
+        Ok(true),
+        "the same call again, after a lost reply"
+    );
+    assert_eq!(
+        store.add_token(&token("shop", "{}")).await,
+        Ok(false),
+        "another token has the name"
+    );
+    let refused = store
+        .add_token(&token("long", &"x".repeat((4 << 10) + 1)))
+        .await;
+    assert!(
+        matches!(refused, Err(StoreError::Invalid(_))),
+        "{refused:?}"
+    );
+    assert_eq!(
+        store.tokens().await,
+        Ok(vec![web, shop]),
+        "in order of name"
+    );
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 
     let other = fixture.open("other").await;
@@ -44,11 +72,21 @@ pub(crate) async fn a_token_is_kept_until_it_is_revoked<B: Fixture>(fixture: B) 
 pub(crate) async fn a_thousand_tokens_are_the_most<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for n in 0..TOKENS_MAX {
-        assert_eq!(store.add_token(&token(&format!("t{n}"), "{}")).await, Ok(true));
+        assert_eq!(
+            store.add_token(&token(&format!("t{n}"), "{}")).await,
+            Ok(true)
+        );
     }
     let refused = store.add_token(&token("more", "{}")).await;
-    assert!(matches!(&refused, Err(StoreError::Refused(text)) if text.contains("revoke")), "{refused:?}");
-    assert_eq!(store.add_token(&token("t7", "{}")).await, Ok(true), "it is there");
+    assert!(
+        matches!(&refused, Err(StoreError::Refused(text)) if text.contains("revoke")),
+        "{refused:?}"
+    );
+    assert_eq!(
+        store.add_token(&token("t7", "{}")).await,
+        Ok(true),
+        "it is there"
+    );
     assert_eq!(store.revoke_token(&name("t7")).await, Ok(true));
     assert_eq!(store.add_token(&token("more", "{}")).await, Ok(true));
     assert_eq!(store.tokens().await.expect("tokens").len(), TOKENS_MAX);
@@ -56,8 +94,13 @@ pub(crate) async fn a_thousand_tokens_are_the_most<B: Fixture>(fixture: B) {
 
 /// Begins a copy and copies the tokens.
 async fn copy_tokens(from: &dyn Store, to: &dyn Store) -> (Source, (u64, Vec<Name>)) {
-    let (source, line): (Source, Line) = copy::begin(from, to).await.expect("it begins").expect("two stores");
-    let copied = copy::tokens(from, to, &source, &line).await.expect("copied");
+    let (source, line): (Source, Line) = copy::begin(from, to)
+        .await
+        .expect("it begins")
+        .expect("two stores");
+    let copied = copy::tokens(from, to, &source, &line)
+        .await
+        .expect("copied");
     (source, copied)
 }
 
@@ -71,14 +114,24 @@ pub(crate) async fn a_copy_brings_tokens_and_a_later_one_no_revoked_ones<B: Fixt
     to.add_token(&token("both", "[]")).await.expect("added");
     assert_eq!(copy_tokens(from, &to).await.1, (2, vec![name("both")]));
     let (source, again) = copy_tokens(from, &to).await;
-    assert_eq!(again, (0, vec![name("both")]), "the first copy was cut short");
+    assert_eq!(
+        again,
+        (0, vec![name("both")]),
+        "the first copy was cut short"
+    );
     to.import_done(&source).await.expect("it ends");
 
     to.revoke_token(&name("web")).await.expect("revoked");
-    assert_eq!(copy_tokens(from, &to).await.1, (0, vec![name("both"), name("web")]));
+    assert_eq!(
+        copy_tokens(from, &to).await.1,
+        (0, vec![name("both"), name("web")])
+    );
     assert_eq!(names_of(&to).await, ["both", "shop"]);
     // Nor does the way back.
     from.revoke_token(&name("shop")).await.expect("revoked");
-    assert_eq!(copy_tokens(&to, from).await.1, (0, vec![name("both"), name("shop")]));
+    assert_eq!(
+        copy_tokens(&to, from).await.1,
+        (0, vec![name("both"), name("shop")])
+    );
     assert_eq!(names_of(from).await, ["both", "web"]);
 }

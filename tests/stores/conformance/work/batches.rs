@@ -12,22 +12,39 @@ pub(crate) async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     let after = |text: &str| job_with_id("then", text).with_key(Key::AfterBatch("night"));
     let member = |text: &str| job_with_id("a", text).in_batch("night");
     enqueue_all(store, &["1", "2", "3", "4"].map(member)).await;
-    enqueue_all(store, &[after("then"), job_with_id("a", "other").in_batch("day")]).await;
+    enqueue_all(
+        store,
+        &[after("then"), job_with_id("a", "other").in_batch("day")],
+    )
+    .await;
     assert_eq!(hand.claim(&["then"], 1).await, []);
     let blocked = view(store, &id("then")).await.blocked.expect("it waits");
-    assert!(blocked.by.is_some_and(|by| ["1", "2", "3", "4"].contains(&by.as_str())));
+    assert!(
+        blocked
+            .by
+            .is_some_and(|by| ["1", "2", "3", "4"].contains(&by.as_str()))
+    );
     let some = hand.claim(&["a"], 3).await;
     hand.complete(&some[0]).await;
     assert_eq!(hand.settle(&some[1], retry(0)).await, Settled::Done);
     assert_eq!(hand.settle(&some[2], dead()).await, Settled::Done);
-    store.cancel(&[job_ref("a", "4")], KEEP).await.expect("cancelled");
+    store
+        .cancel(&[job_ref("a", "4")], KEEP)
+        .await
+        .expect("cancelled");
     enqueue_one(store, &member("5")).await;
     let last = hand.claim(&["a"], 10).await;
     assert_eq!(ids(&last), ["other", "2", "5"]);
     hand.complete(&last[1]).await;
     assert_eq!(hand.claim(&["then"], 1).await, []);
-    let none = Retention { age_ms: Some(0), ..KEEP };
-    assert_eq!(hand.settle_kept(&last[2], completed(b""), none).await, Settled::Done);
+    let none = Retention {
+        age_ms: Some(0),
+        ..KEEP
+    };
+    assert_eq!(
+        hand.settle_kept(&last[2], completed(b""), none).await,
+        Settled::Done
+    );
     let then = hand.claim_one("then").await;
     let numbers: serde_json::Value = serde_json::from_slice(&then.job.payload).expect("JSON");
     assert_eq!(
@@ -38,19 +55,32 @@ pub(crate) async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     enqueue_all(store, &[member("6"), after("again")]).await;
     assert_eq!(hand.settle(&then, retry(0)).await, Settled::Done);
     let retried = hand.claim(&["then"], 10).await;
-    assert_eq!((ids(&retried), &retried[0].job.payload), (vec!["then"], &then.job.payload));
+    assert_eq!(
+        (ids(&retried), &retried[0].job.payload),
+        (vec!["then"], &then.job.payload)
+    );
     hand.complete(&retried[0]).await;
     assert_eq!(hand.claim(&["then"], 1).await, []);
     store.delete(&[job_ref("a", "6")]).await.expect("deleted");
     let again = hand.claim_one("then").await;
     let numbers: serde_json::Value = serde_json::from_slice(&again.job.payload).expect("JSON");
     assert_eq!(
-        (again.job.id.as_str(), &numbers["jobs"], &numbers["cancelled"]),
+        (
+            again.job.id.as_str(),
+            &numbers["jobs"],
+            &numbers["cancelled"]
+        ),
         ("again", &1.into(), &1.into())
     );
     hand.complete(&again).await;
     enqueue_one(store, &after("alone")).await;
-    assert!(hand.claim_one("then").await.job.payload.starts_with(br#"{"batch":"night","jobs":0"#));
+    assert!(
+        hand.claim_one("then")
+            .await
+            .job
+            .payload
+            .starts_with(br#"{"batch":"night","jobs":0"#)
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -58,8 +88,9 @@ pub(crate) async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B
     let store = fixture.store();
     let part = |text: &str| job_with_id("a", text).in_batch("night");
     let last = || job_with_id("b", "after night").with_key(Key::AfterBatch("night"));
-    let numbers =
-        |jobs: u32| format!(r#"{{"batch":"night","jobs":{jobs},"completed":{jobs},"dead":0,"cancelled":0}}"#);
+    let numbers = |jobs: u32| {
+        format!(r#"{{"batch":"night","jobs":{jobs},"completed":{jobs},"dead":0,"cancelled":0}}"#)
+    };
     let mut hand = Hand::new(store, "s");
     enqueue_all(store, &[part("1"), part("2"), last()]).await;
     for job in hand.claim(&["a"], 5).await {
@@ -69,10 +100,17 @@ pub(crate) async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B
     assert_eq!(String::from_utf8_lossy(&first.job.payload), numbers(2));
     let again = store.enqueue(&[part("1"), last()]).await.expect("answered");
     let kept = [Disposition::Kept; 2];
-    assert_eq!([again[0].disposition, again[1].disposition], kept, "a repeat makes no second one");
+    assert_eq!(
+        [again[0].disposition, again[1].disposition],
+        kept,
+        "a repeat makes no second one"
+    );
     // It is tried again while the next batch of that name is open.
     enqueue_all(store, &[part("3")]).await;
-    assert_eq!(store.enqueue(&[last()]).await.expect("answered")[0].disposition, Disposition::Created);
+    assert_eq!(
+        store.enqueue(&[last()]).await.expect("answered")[0].disposition,
+        Disposition::Created
+    );
     hand.settle(&first, retry(0)).await;
     let first = hand.claim_one("b").await;
     assert_eq!(String::from_utf8_lossy(&first.job.payload), numbers(2));
@@ -84,14 +122,36 @@ pub(crate) async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B
     assert_eq!(String::from_utf8_lossy(&second.job.payload), numbers(1));
     hand.complete(&second).await;
     // A job that is replaced stays in its batch, and counts once.
-    enqueue_all(store, &[NewJob { due: Due::In(3_600_000), ..part("4") }, part("5")]).await;
-    let replace = |job: NewJob| NewJob { on_conflict: OnConflict::Replace, ..job };
-    store.enqueue(&[replace(job_with_id("a", "4"))]).await.expect("replaced");
-    store.enqueue(&[replace(part("5"))]).await.expect("replaced");
+    enqueue_all(
+        store,
+        &[
+            NewJob {
+                due: Due::In(3_600_000),
+                ..part("4")
+            },
+            part("5"),
+        ],
+    )
+    .await;
+    let replace = |job: NewJob| NewJob {
+        on_conflict: OnConflict::Replace,
+        ..job
+    };
+    store
+        .enqueue(&[replace(job_with_id("a", "4"))])
+        .await
+        .expect("replaced");
+    store
+        .enqueue(&[replace(part("5"))])
+        .await
+        .expect("replaced");
     enqueue_one(store, &last()).await;
     for job in hand.claim(&["a"], 5).await {
         hand.complete(&job).await;
     }
-    assert_eq!(String::from_utf8_lossy(&hand.claim_one("b").await.job.payload), numbers(2));
+    assert_eq!(
+        String::from_utf8_lossy(&hand.claim_one("b").await.job.payload),
+        numbers(2)
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }

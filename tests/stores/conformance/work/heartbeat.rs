@@ -15,25 +15,54 @@ pub(crate) async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
     let second = one.beat().await;
     assert_eq!(second.sessions.len(), 2);
     let beat_of = |pulse: &hourhand_store::Pulse, name: &str| {
-        pulse.sessions.iter().find(|s| &*s.session.0 == name).map(|s| s.beat)
+        pulse
+            .sessions
+            .iter()
+            .find(|s| &*s.session.0 == name)
+            .map(|s| s.beat)
     };
-    assert_ne!(beat_of(&first, "s1"), beat_of(&second, "s1"), "each heartbeat changes the beat");
+    assert_ne!(
+        beat_of(&first, "s1"),
+        beat_of(&second, "s1"),
+        "each heartbeat changes the beat"
+    );
     assert!(second.now_us >= first.now_us && first.now_us > 1_600_000_000_000_000);
     let third = two.beat().await;
-    assert_eq!(beat_of(&second, "s1"), beat_of(&third, "s1"), "and nothing else does");
+    assert_eq!(
+        beat_of(&second, "s1"),
+        beat_of(&third, "s1"),
+        "and nothing else does"
+    );
     let seen = store.sessions().await.expect("sessions");
     assert_eq!(
-        seen.iter().find(|s| s.session == one.session).and_then(|s| s.info.clone()),
+        seen.iter()
+            .find(|s| s.session == one.session)
+            .and_then(|s| s.info.clone()),
         Some(info(&one.session))
     );
     let report = serde_json::value::to_raw_value(&["any", "JSON"]).expect("a report");
-    store.heartbeat_with(&one.session, (&info(&one.session), Some(&report)), 0, &[]).await.expect("a pulse");
+    store
+        .heartbeat_with(&one.session, (&info(&one.session), Some(&report)), 0, &[])
+        .await
+        .expect("a pulse");
     let reports = store.registered().await.expect("sessions").reports;
-    let reports: Vec<_> = reports.iter().map(|(session, report)| (session, report.get())).collect();
+    let reports: Vec<_> = reports
+        .iter()
+        .map(|(session, report)| (session, report.get()))
+        .collect();
     assert_eq!(reports, [(&one.session, report.get())]);
-    let (_, heard) =
-        store.exchange_reports(&two.session, (&info(&two.session), None), 0, &[]).await.expect("a pulse");
-    assert_eq!(Vec::from_iter(heard.iter().map(|(session, report)| (session, report.get()))), reports);
+    let (_, heard) = store
+        .exchange_reports(&two.session, (&info(&two.session), None), 0, &[])
+        .await
+        .expect("a pulse");
+    assert_eq!(
+        Vec::from_iter(
+            heard
+                .iter()
+                .map(|(session, report)| (session, report.get()))
+        ),
+        reports
+    );
     store.end_session(&one.session).await.expect("ended");
     assert_eq!(store.sessions().await.expect("sessions").len(), 1);
 }
@@ -42,35 +71,75 @@ pub(crate) async fn a_heartbeat_tells_when_its_lanes_have_something_to_do<B: Fix
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let told = |pulse: hourhand_store::Pulse| (pulse.next_due_ms, pulse.leased, pulse.lanes);
-    assert_eq!(told(hand.beat().await), (None, false, 0), "there is nothing");
-    let due = |ms| NewJob { due: Due::In(ms), ..job("a") };
+    assert_eq!(
+        told(hand.beat().await),
+        (None, false, 0),
+        "there is nothing"
+    );
+    let due = |ms| NewJob {
+        due: Due::In(ms),
+        ..job("a")
+    };
     let due_of = |job: NewJob| async move { store.enqueue(&[job]).await.expect("taken")[0].due_ms };
     due_of(job("elsewhere")).await;
-    assert_eq!(told(hand.beat().await), (None, false, 1), "not in its lanes");
+    assert_eq!(
+        told(hand.beat().await),
+        (None, false, 1),
+        "not in its lanes"
+    );
     let later = due_of(due(60_000)).await;
     assert_eq!(told(hand.beat().await), (Some(later), false, 2));
-    let sooner = due_of(NewJob { priority: Priority::Low, ..due(30_000) }).await;
-    assert_eq!(told(hand.beat().await), (Some(sooner), false, 2), "of any priority");
+    let sooner = due_of(NewJob {
+        priority: Priority::Low,
+        ..due(30_000)
+    })
+    .await;
+    assert_eq!(
+        told(hand.beat().await),
+        (Some(sooner), false, 2),
+        "of any priority"
+    );
     let ready = due_of(job("a")).await;
     assert_eq!(told(hand.beat().await), (Some(ready), false, 2));
     store.pause(&name("a")).await.expect("paused");
-    assert_eq!(told(hand.beat().await), (None, false, 2), "nobody may claim it");
+    assert_eq!(
+        told(hand.beat().await),
+        (None, false, 2),
+        "nobody may claim it"
+    );
     store.resume(&name("a")).await.expect("resumed");
     for _ in 0..2 {
         assert_eq!(hand.claim(&["a"], 1).await.len(), 1);
-        assert_eq!(told(hand.beat().await), (Some(sooner), true, 2), "somebody has it");
+        assert_eq!(
+            told(hand.beat().await),
+            (Some(sooner), true, 2),
+            "somebody has it"
+        );
         reclaim_all(store).await;
     }
-    assert_eq!(told(hand.beat().await), (Some(ready), false, 2), "suspects are claimed too");
+    assert_eq!(
+        told(hand.beat().await),
+        (Some(ready), false, 2),
+        "suspects are claimed too"
+    );
 
     let beat = |lanes: Vec<Lane>| async move {
         let session = SessionId("s".into());
         store.heartbeat(&session, &info(&session), 0, &lanes).await
     };
-    let many: Vec<Lane> = (0..CLAIM_LANES_MAX).map(|n| lane(&format!("l{n}"))).collect();
-    assert_eq!(beat(many.clone()).await.map(|pulse| pulse.next_due_ms), Ok(None), "lanes that do not exist");
+    let many: Vec<Lane> = (0..CLAIM_LANES_MAX)
+        .map(|n| lane(&format!("l{n}")))
+        .collect();
+    assert_eq!(
+        beat(many.clone()).await.map(|pulse| pulse.next_due_ms),
+        Ok(None),
+        "lanes that do not exist"
+    );
     let over = beat(many.into_iter().chain([lane("a")]).collect()).await;
-    assert!(matches!(&over, Err(StoreError::Invalid(text)) if text.contains("65 lanes")), "{over:?}");
+    assert!(
+        matches!(&over, Err(StoreError::Invalid(text)) if text.contains("65 lanes")),
+        "{over:?}"
+    );
 }
 
 pub(crate) async fn a_session_is_known_by_its_leases_alone<B: Fixture>(fixture: B) {
@@ -79,8 +148,12 @@ pub(crate) async fn a_session_is_known_by_its_leases_alone<B: Fixture>(fixture: 
     let mut lost = Hand::new(store, "lost");
     let claimed = lost.claim(&["a"], 2).await;
     let observer = Hand::new(store, "observer");
-    let knows = |pulse: hourhand_store::Pulse| pulse.sessions.iter().any(|s| &*s.session.0 == "lost");
-    assert!(knows(observer.beat().await), "it holds leases but never beat");
+    let knows =
+        |pulse: hourhand_store::Pulse| pulse.sessions.iter().any(|s| &*s.session.0 == "lost");
+    assert!(
+        knows(observer.beat().await),
+        "it holds leases but never beat"
+    );
     lost.beat().await;
     fixture.lose_session(&lost.session).await;
     assert!(knows(observer.beat().await), "its registration was deleted");

@@ -7,23 +7,50 @@ use crate::conformance::fixture::*;
 
 pub(crate) async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let job = NewJob { max_attempts: Some(1), ..job_with_id("a", "one") }.id_until(IdUntil::Started);
+    let job = NewJob {
+        max_attempts: Some(1),
+        ..job_with_id("a", "one")
+    }
+    .id_until(IdUntil::Started);
     enqueue_one(store, &job).await;
     let mut hand = Hand::new(store, "lost");
-    let for_keys = LaneClaim { kind_max: Some(0), ..LaneClaim::new(lane("a").for_keys(), 5) };
+    let for_keys = LaneClaim {
+        kind_max: Some(0),
+        ..LaneClaim::new(lane("a").for_keys(), 5)
+    };
     let lanes = vec![LaneClaim::new(lane("a"), 5), for_keys];
-    let request = ClaimRequest { lanes: lanes.clone(), ..hand.request(&[], 10) };
+    let request = ClaimRequest {
+        lanes: lanes.clone(),
+        ..hand.request(&[], 10)
+    };
     assert_eq!(hand.send(request).await.jobs.len(), 1);
     assert_eq!(view(store, &id("one")).await.state, State::Ready);
-    let answer =
-        store.enqueue(&[NewJob { on_conflict: OnConflict::Replace, ..job }]).await.expect("answered");
-    assert_eq!((answer[0].disposition, answer[0].state), (Disposition::Conflict, State::Scheduled));
-    let reclaimed = store.reclaim(&leases(store).await, KEEP).await.expect("reclaimed");
+    let answer = store
+        .enqueue(&[NewJob {
+            on_conflict: OnConflict::Replace,
+            ..job
+        }])
+        .await
+        .expect("answered");
+    assert_eq!(
+        (answer[0].disposition, answer[0].state),
+        (Disposition::Conflict, State::Scheduled)
+    );
+    let reclaimed = store
+        .reclaim(&leases(store).await, KEEP)
+        .await
+        .expect("reclaimed");
     assert_eq!((reclaimed.ready, reclaimed.dead), (1, 0));
 
-    let request = ClaimRequest { lanes, ..hand.request(&[], 10) };
+    let request = ClaimRequest {
+        lanes,
+        ..hand.request(&[], 10)
+    };
     let job = hand.send(request).await.jobs.remove(0);
-    assert_eq!(store.release(&job_ref("a", "one")).await, Ok(Verdict::Asked));
+    assert_eq!(
+        store.release(&job_ref("a", "one")).await,
+        Ok(Verdict::Asked)
+    );
     assert_eq!(store.give_keys(&[GetsKey { job, rate: None }]).await, Ok(1));
     let started = hand.claim_one("a").await;
     assert_eq!((started.attempt, started.crashes), (1, 0));

@@ -10,11 +10,17 @@ use crate::conformance::work::reclaim::reclaim_all;
 const QUEUES: usize = LISTED_MAX as usize + 200;
 
 fn of_customer(number: usize) -> NewJob {
-    NewJob { queue: name(&format!("customer-{number}")), ..job_with_id("a", &format!("order-{number}")) }
+    NewJob {
+        queue: name(&format!("customer-{number}")),
+        ..job_with_id("a", &format!("order-{number}"))
+    }
 }
 
 fn lane_of(number: usize) -> hourhand_store::Lane {
-    hourhand_store::Lane { queue: name(&format!("customer-{number}")), kind: name("a") }
+    hourhand_store::Lane {
+        queue: name(&format!("customer-{number}")),
+        kind: name("a"),
+    }
 }
 
 /// Continues until all lanes were looked at and nothing was removed.
@@ -31,24 +37,37 @@ async fn prune_round(store: &dyn Store) -> usize {
 /// A customer whose queue is not listed.
 async fn rested_of(store: &dyn Store) -> usize {
     let listed = store.lanes().await.expect("lanes");
-    (0..QUEUES).find(|number| !listed.contains(&lane_of(*number))).expect("one at rest")
+    (0..QUEUES)
+        .find(|number| !listed.contains(&lane_of(*number)))
+        .expect("one at rest")
 }
 
-pub(crate) async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>(fixture: B) {
+pub(crate) async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..QUEUES).map(of_customer).collect();
     for batch in jobs.chunks(200) {
         store.enqueue(batch).await.expect("taken");
     }
-    assert_eq!(store.lanes().await.expect("lanes").len(), QUEUES, "something waits in each");
+    assert_eq!(
+        store.lanes().await.expect("lanes").len(),
+        QUEUES,
+        "something waits in each"
+    );
     let mut hand = Hand::new(store, "s");
     for first in (0..QUEUES).step_by(50) {
-        let lanes = (first..QUEUES.min(first + 50)).map(|n| hourhand_store::LaneClaim::new(lane_of(n), 5));
-        let request = hourhand_store::ClaimRequest { lanes: lanes.collect(), ..hand.request(&[], 50) };
+        let lanes =
+            (first..QUEUES.min(first + 50)).map(|n| hourhand_store::LaneClaim::new(lane_of(n), 5));
+        let request = hourhand_store::ClaimRequest {
+            lanes: lanes.collect(),
+            ..hand.request(&[], 50)
+        };
         let claimed = hand.send(request).await.jobs;
         let dies = |job: &hourhand_store::ClaimedJob| job.job.id.as_str() == "order-7";
-        let ends =
-            claimed.iter().map(|job| settlement(job, if dies(job) { dead() } else { completed(b"r") }));
+        let ends = claimed
+            .iter()
+            .map(|job| settlement(job, if dies(job) { dead() } else { completed(b"r") }));
         hand.settle_all(&ends.collect::<Vec<_>>()).await;
     }
     let calls = prune_round(store).await;
@@ -59,37 +78,76 @@ pub(crate) async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: F
     let listed = store.lanes().await.expect("lanes").len();
     assert!(listed <= LISTED_MAX as usize, "{listed} lanes");
     let busy = store.counts_of(Counted::Busy).await.expect("counts");
-    assert!(busy.left_out && busy.queues.len() <= LISTED_MAX as usize, "{} queues", busy.queues.len());
-    assert!(busy.queues.iter().any(|queue| queue.queue == name("customer-7") && queue.dead == 1));
+    assert!(
+        busy.left_out && busy.queues.len() <= LISTED_MAX as usize,
+        "{} queues",
+        busy.queues.len()
+    );
+    assert!(
+        busy.queues
+            .iter()
+            .any(|queue| queue.queue == name("customer-7") && queue.dead == 1)
+    );
     let all = store.counts().await.expect("counts");
     assert_eq!((all.queues.len(), all.left_out), (QUEUES, false));
-    assert_eq!(all.queues.iter().map(|queue| queue.completed).sum::<u64>(), QUEUES as u64 - 1);
+    assert_eq!(
+        all.queues.iter().map(|queue| queue.completed).sum::<u64>(),
+        QUEUES as u64 - 1
+    );
     assert!(all.queues.iter().all(|queue| queue.kinds == [name("a")]));
     let rested = name(&format!("customer-{}", rested_of(store).await));
     store.pause(&rested).await.expect("paused");
     let busy = store.counts_of(Counted::Busy).await.expect("counts");
-    let paused = busy.queues.iter().find(|queue| queue.queue == rested).expect("it is shown");
-    assert_eq!((paused.paused, paused.completed, paused.completed_total), (true, 1, 1));
+    let paused = busy
+        .queues
+        .iter()
+        .find(|queue| queue.queue == rested)
+        .expect("it is shown");
+    assert_eq!(
+        (paused.paused, paused.completed, paused.completed_total),
+        (true, 1, 1)
+    );
     store.resume(&rested).await.expect("resumed");
 
     // By id alone, in a list, and by the name of a queue.
     for number in [0, 7, QUEUES - 1] {
-        assert_eq!(store.find(None, &id(&format!("order-{number}"))).await.expect("found").len(), 1);
+        assert_eq!(
+            store
+                .find(None, &id(&format!("order-{number}")))
+                .await
+                .expect("found")
+                .len(),
+            1
+        );
         let queue = name(&format!("customer-{number}"));
         let one = store.counts_of(Counted::One(&queue)).await.expect("counts");
         assert_eq!((one.queues.len(), one.queues[0].enqueued_total), (1, 1));
     }
-    let query = ListQuery { states: vec![State::Completed], limit: 250, ..ListQuery::default() };
+    let query = ListQuery {
+        states: vec![State::Completed],
+        limit: 250,
+        ..ListQuery::default()
+    };
     assert_eq!(list_all(store, &query).await.len(), QUEUES - 1);
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 
     // A new job makes the lane listed again.
     let rested = rested_of(store).await;
     store
-        .requeue(&[job_ref(&format!("customer-{rested}"), &format!("order-{rested}"))])
+        .requeue(&[job_ref(
+            &format!("customer-{rested}"),
+            &format!("order-{rested}"),
+        )])
         .await
         .expect("requeued");
-    assert!(store.lanes().await.expect("lanes").contains(&lane_of(rested)), "a job that was brought back");
+    assert!(
+        store
+            .lanes()
+            .await
+            .expect("lanes")
+            .contains(&lane_of(rested)),
+        "a job that was brought back"
+    );
     let request = hourhand_store::ClaimRequest {
         lanes: vec![hourhand_store::LaneClaim::new(lane_of(rested), 5)],
         ..hand.request(&[], 5)
@@ -100,22 +158,53 @@ pub(crate) async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: F
 pub(crate) async fn a_claim_tells_what_it_has_left_in_each_lane<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let later = hourhand_core::job::Due::In(60_000);
-    let due_ms =
-        store.enqueue(&[job("a"), NewJob { due: later, ..job("b") }]).await.expect("taken")[1].due_ms;
+    let due_ms = store
+        .enqueue(&[
+            job("a"),
+            NewJob {
+                due: later,
+                ..job("b")
+            },
+        ])
+        .await
+        .expect("taken")[1]
+        .due_ms;
     store.enqueue(&[job("c")]).await.expect("taken");
     store.pause(&name("c")).await.expect("paused");
     let mut hand = Hand::new(store, "s");
     let request = hand.request(&["a", "b", "c", "nowhere"], 10);
     let claimed = hand.send(request).await;
-    let heads: Vec<_> = claimed.heads.iter().map(|head| (head.due_ms, head.suspect_ms)).collect();
-    assert_eq!(heads, [(None, None), (Some(due_ms), None), (None, None), (None, None)]);
+    let heads: Vec<_> = claimed
+        .heads
+        .iter()
+        .map(|head| (head.due_ms, head.suspect_ms))
+        .collect();
+    assert_eq!(
+        heads,
+        [
+            (None, None),
+            (Some(due_ms), None),
+            (None, None),
+            (None, None)
+        ]
+    );
     reclaim_all(store).await;
     let request = hand.request(&["a"], 1);
     hand.send(request).await;
     reclaim_all(store).await;
-    let request = hourhand_store::ClaimRequest { suspect: false, ..hand.request(&["a"], 1) };
+    let request = hourhand_store::ClaimRequest {
+        suspect: false,
+        ..hand.request(&["a"], 1)
+    };
     let claimed = hand.send(request).await;
-    assert_eq!((claimed.jobs.len(), claimed.next_due_ms), (0, None), "it waits for another suspect's end");
+    assert_eq!(
+        (claimed.jobs.len(), claimed.next_due_ms),
+        (0, None),
+        "it waits for another suspect's end"
+    );
     let head = claimed.heads[0];
-    assert!(head.due_ms.is_none() && head.suspect_ms.is_some(), "{head:?}");
+    assert!(
+        head.due_ms.is_none() && head.suspect_ms.is_some(),
+        "{head:?}"
+    );
 }

@@ -3,12 +3,17 @@
 use hourhand_core::effects::{Effects, StateEffects};
 use hourhand_core::job::{Due, NewJob, State};
 use hourhand_core::outcome::{Outcome, Reason};
-use hourhand_store::{LeaseSeen, RecallAction, Reclaimed, Retention, Settled, Settlement, Store, Verdict};
+use hourhand_store::{
+    LeaseSeen, RecallAction, Reclaimed, Retention, Settled, Settlement, Store, Verdict,
+};
 
 use crate::conformance::fixture::*;
 
 pub(crate) async fn reclaim_all(store: &dyn Store) -> Reclaimed {
-    store.reclaim(&leases(store).await, KEEP).await.expect("reclaim answers")
+    store
+        .reclaim(&leases(store).await, KEEP)
+        .await
+        .expect("reclaim answers")
 }
 
 pub(crate) async fn every_lease_is_listed<B: Fixture>(fixture: B) {
@@ -19,7 +24,11 @@ pub(crate) async fn every_lease_is_listed<B: Fixture>(fixture: B) {
     for _ in 0..6 {
         expected.extend(hand.claim(&["a"], 200).await.into_iter().map(|c| c.lease));
     }
-    let seen: Vec<_> = leases(store).await.into_iter().map(|seen| seen.lease).collect();
+    let seen: Vec<_> = leases(store)
+        .await
+        .into_iter()
+        .map(|seen| seen.lease)
+        .collect();
     expected.sort_unstable_by_key(|lease| lease.record);
     assert_eq!(seen, expected);
     assert_eq!(leases(store).await[0].lane, lane("a"));
@@ -31,22 +40,44 @@ pub(crate) async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixt
     let mut lost = Hand::new(store, "lost");
     lost.beat().await;
     let claimed = lost.claim(&["a"], 2).await;
-    assert_eq!(reclaim_all(store).await, Reclaimed { ready: 2, ..Reclaimed::default() });
-    assert_eq!(lost.settle(&claimed[0], completed(b"")).await, Settled::Stale, "too late");
+    assert_eq!(
+        reclaim_all(store).await,
+        Reclaimed {
+            ready: 2,
+            ..Reclaimed::default()
+        }
+    );
+    assert_eq!(
+        lost.settle(&claimed[0], completed(b"")).await,
+        Settled::Stale,
+        "too late"
+    );
     let view = view(store, &ids[0]).await;
-    assert_eq!((view.state, view.attempt, view.crashes), (State::Ready, 1, 1));
+    assert_eq!(
+        (view.state, view.attempt, view.crashes),
+        (State::Ready, 1, 1)
+    );
     assert_eq!(view.error.map(|e| e.reason), Some(Reason::Lost));
-    assert_eq!(view.history.last().map(|e| e.event.as_str()), Some("reclaimed"));
+    assert_eq!(
+        view.history.last().map(|e| e.event.as_str()),
+        Some("reclaimed")
+    );
     assert_eq!(view.runner.as_deref(), Some("host:lost"));
     let mut hand = Hand::new(store, "s");
     let again = hand.claim(&["a"], 4).await;
     let order: Vec<_> = again.iter().map(|c| c.job.id.clone()).collect();
     assert_eq!(order, ids, "back in their places");
     assert_eq!(
-        again.iter().map(|c| (c.attempt, c.crashes)).collect::<Vec<_>>(),
+        again
+            .iter()
+            .map(|c| (c.attempt, c.crashes))
+            .collect::<Vec<_>>(),
         [(2, 1), (2, 1), (1, 0), (1, 0)]
     );
-    assert_eq!(store.counts().await.expect("counts").queues[0].failed_total, 2);
+    assert_eq!(
+        store.counts().await.expect("counts").queues[0].failed_total,
+        2
+    );
 }
 
 pub(crate) async fn a_late_settle_counts_when_nobody_took_the_job_back<B: Fixture>(fixture: B) {
@@ -68,7 +99,10 @@ pub(crate) async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B
     let beat = hand.beat().await.beat;
     hand.claim(&["a"], 1).await;
     let held = leases(store).await;
-    let stale = Ok(Reclaimed { stale: 1, ..Reclaimed::default() });
+    let stale = Ok(Reclaimed {
+        stale: 1,
+        ..Reclaimed::default()
+    });
     assert_eq!(
         store.reclaim_silent(&held, Some(beat), KEEP).await,
         stale,
@@ -87,12 +121,17 @@ pub(crate) async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B
         "it was not registered when somebody looked"
     );
     let beat = hand.beat().await.beat;
-    let taken = Ok(Reclaimed { ready: 1, ..Reclaimed::default() });
+    let taken = Ok(Reclaimed {
+        ready: 1,
+        ..Reclaimed::default()
+    });
     assert_eq!(store.reclaim_silent(&held, Some(beat), KEEP).await, taken);
     hand.claim(&["a"], 1).await;
     fixture.lose_session(&hand.session).await;
     assert_eq!(
-        store.reclaim_silent(&leases(store).await, Some(0), KEEP).await,
+        store
+            .reclaim_silent(&leases(store).await, Some(0), KEEP)
+            .await,
         taken,
         "it is not registered"
     );
@@ -105,57 +144,125 @@ pub(crate) async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixtur
     let first = hand.claim_one("a").await;
     let old: Vec<LeaseSeen> = leases(store).await;
     hand.settle(&first, retry(0)).await;
-    assert_eq!(store.reclaim(&old, KEEP).await, Ok(Reclaimed { stale: 1, ..Reclaimed::default() }));
+    assert_eq!(
+        store.reclaim(&old, KEEP).await,
+        Ok(Reclaimed {
+            stale: 1,
+            ..Reclaimed::default()
+        })
+    );
     let second = hand.claim_one("a").await;
-    assert_eq!(store.reclaim(&old, KEEP).await, Ok(Reclaimed { stale: 1, ..Reclaimed::default() }));
+    assert_eq!(
+        store.reclaim(&old, KEEP).await,
+        Ok(Reclaimed {
+            stale: 1,
+            ..Reclaimed::default()
+        })
+    );
     assert_eq!((second.attempt, second.crashes), (2, 0));
     assert_eq!(state(store, &id).await, State::Running);
 }
 
 pub(crate) async fn the_third_crash_is_a_poison_pills_last<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let id = enqueue_one(store, &NewJob { max_attempts: Some(100), ..job("a") }).await;
+    let id = enqueue_one(
+        store,
+        &NewJob {
+            max_attempts: Some(100),
+            ..job("a")
+        },
+    )
+    .await;
     for crash in 1..=3u32 {
         let claimed = Hand::new(store, &format!("s{crash}")).claim_one("a").await;
         assert_eq!(claimed.crashes, crash - 1);
         let reclaimed = reclaim_all(store).await;
-        assert_eq!((reclaimed.ready, reclaimed.dead), if crash < 3 { (1, 0) } else { (0, 1) });
+        assert_eq!(
+            (reclaimed.ready, reclaimed.dead),
+            if crash < 3 { (1, 0) } else { (0, 1) }
+        );
     }
     let view = view(store, &id).await;
-    assert_eq!((view.state, view.crashes, view.attempt), (State::Dead, 3, 3));
+    assert_eq!(
+        (view.state, view.crashes, view.attempt),
+        (State::Dead, 3, 3)
+    );
     assert_eq!(view.error.map(|e| e.reason), Some(Reason::Lost));
     assert_eq!(Hand::new(store, "s").claim(&["a"], 1).await.len(), 0);
 }
 
 pub(crate) async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let id = enqueue_one(store, &NewJob { max_attempts: Some(1), ..job("a") }).await;
+    let id = enqueue_one(
+        store,
+        &NewJob {
+            max_attempts: Some(1),
+            ..job("a")
+        },
+    )
+    .await;
     let claimed = Hand::new(store, "s").claim_one("a").await;
     assert_eq!(claimed.max_attempts, 1);
-    assert_eq!(reclaim_all(store).await, Reclaimed { dead: 1, ..Reclaimed::default() });
+    assert_eq!(
+        reclaim_all(store).await,
+        Reclaimed {
+            dead: 1,
+            ..Reclaimed::default()
+        }
+    );
     assert_eq!(state(store, &id).await, State::Dead);
 }
 
 pub(crate) async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let id = enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job("a") }).await;
+    let id = enqueue_one(
+        store,
+        &NewJob {
+            due: Due::In(SOON_MS),
+            ..job("a")
+        },
+    )
+    .await;
     let before = view(store, &id).await;
     let mut hand = Hand::new(store, "s");
     assert_eq!(hand.hold(&["a"], 1).await.len(), 1);
-    assert_eq!(reclaim_all(store).await, Reclaimed { ready: 1, ..Reclaimed::default() });
+    assert_eq!(
+        reclaim_all(store).await,
+        Reclaimed {
+            ready: 1,
+            ..Reclaimed::default()
+        }
+    );
     let after = view(store, &id).await;
-    assert_eq!((after.attempt, after.crashes, after.due_ms), (0, 0, before.due_ms));
+    assert_eq!(
+        (after.attempt, after.crashes, after.due_ms),
+        (0, 0, before.due_ms)
+    );
     assert_eq!(after.history, before.history);
     assert_eq!(hand.hold(&["a"], 1).await[0].attempt, 1);
 }
 
 pub(crate) async fn one_suspect_at_a_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_all(store, &vec![NewJob { max_attempts: Some(100), ..job("a") }; 3]).await;
+    enqueue_all(
+        store,
+        &vec![
+            NewJob {
+                max_attempts: Some(100),
+                ..job("a")
+            };
+            3
+        ],
+    )
+    .await;
     for crash in 0..2 {
         let request = Hand::new(store, "s").request(&["a"], 10);
         let mut hand = Hand::new(store, &format!("lost{crash}"));
-        assert_eq!(hand.send(request).await.jobs.len(), 3, "jobs with one crash run freely");
+        assert_eq!(
+            hand.send(request).await.jobs.len(),
+            3,
+            "jobs with one crash run freely"
+        );
         assert_eq!(reclaim_all(store).await.ready, 3);
     }
     let healthy = enqueue_one(store, &job("a")).await;
@@ -163,104 +270,242 @@ pub(crate) async fn one_suspect_at_a_time<B: Fixture>(fixture: B) {
     let mut request = hand.request(&["a"], 10);
     request.suspect = false;
     let claimed = hand.send(request).await;
-    assert_eq!(claimed.jobs.iter().map(|c| &c.job.id).collect::<Vec<_>>(), [&healthy]);
-    assert_eq!(claimed.next_due_ms, None, "what may not be claimed wakes nobody");
+    assert_eq!(
+        claimed.jobs.iter().map(|c| &c.job.id).collect::<Vec<_>>(),
+        [&healthy]
+    );
+    assert_eq!(
+        claimed.next_due_ms, None,
+        "what may not be claimed wakes nobody"
+    );
     let request = hand.request(&["a"], 10);
     let claimed = hand.send(request).await;
-    assert_eq!((claimed.jobs.len(), claimed.jobs[0].crashes), (1, 2), "one suspect, although three wait");
-    hand.settle(&claimed.jobs[0], Outcome::Released { message: None }).await;
+    assert_eq!(
+        (claimed.jobs.len(), claimed.jobs[0].crashes),
+        (1, 2),
+        "one suspect, although three wait"
+    );
+    hand.settle(&claimed.jobs[0], Outcome::Released { message: None })
+        .await;
     let request = hand.request(&["a"], 10);
     let claimed = hand.send(request).await;
-    assert_eq!(claimed.jobs.len(), 1, "a suspect that was given back stays one");
+    assert_eq!(
+        claimed.jobs.len(),
+        1,
+        "a suspect that was given back stays one"
+    );
     assert_eq!(claimed.jobs[0].crashes, 2);
     let counts = store.counts().await.expect("counts");
     assert_eq!(counts.queues[0].ready, 2, "suspects that wait are counted");
     hand.settle(&claimed.jobs[0], retry(0)).await;
     let request = hand.request(&["a"], 10);
-    let crashes: Vec<u32> = hand.send(request).await.jobs.iter().map(|c| c.crashes).collect();
-    assert_eq!(crashes, [2, 0], "one that has failed in order runs beside the next suspect");
+    let crashes: Vec<u32> = hand
+        .send(request)
+        .await
+        .jobs
+        .iter()
+        .map(|c| c.crashes)
+        .collect();
+    assert_eq!(
+        crashes,
+        [2, 0],
+        "one that has failed in order runs beside the next suspect"
+    );
 }
 
 pub(crate) async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let id = enqueue_one(store, &NewJob { max_attempts: Some(100), ..job_with_id("a", "x") }).await;
+    let id = enqueue_one(
+        store,
+        &NewJob {
+            max_attempts: Some(100),
+            ..job_with_id("a", "x")
+        },
+    )
+    .await;
     let crash = async |after: u32| {
         assert_eq!(Hand::new(store, "lost").claim_one("a").await.crashes, after);
-        assert_eq!(reclaim_all(store).await, Reclaimed { ready: 1, ..Reclaimed::default() });
+        assert_eq!(
+            reclaim_all(store).await,
+            Reclaimed {
+                ready: 1,
+                ..Reclaimed::default()
+            }
+        );
     };
     store.expect_state(&name("a"));
     let conflict = {
-        let state = StateEffects { reads: vec![("k".to_owned(), 7)], ..StateEffects::unbounded(name("b")) };
-        Some(Box::new(Effects { children: Vec::new(), state: Some(state) }))
+        let state = StateEffects {
+            reads: vec![("k".to_owned(), 7)],
+            ..StateEffects::unbounded(name("b"))
+        };
+        Some(Box::new(Effects {
+            children: Vec::new(),
+            state: Some(state),
+        }))
     };
     let mut hand = Hand::new(store, "s");
-    for (outcome, effects) in
-        [(retry(0), None), (Outcome::Snoozed { delay_ms: 0 }, None), (completed(b""), conflict)]
-    {
+    for (outcome, effects) in [
+        (retry(0), None),
+        (Outcome::Snoozed { delay_ms: 0 }, None),
+        (completed(b""), conflict),
+    ] {
         crash(0).await;
         crash(1).await;
         let claimed = hand.claim_one("a").await;
         assert_eq!(claimed.crashes, 2);
-        hand.settle(&claimed, Outcome::Released { message: Some("no room".to_owned()) }).await;
-        assert_eq!(view(store, &id).await.crashes, 2, "a run without an outcome tells nothing");
+        hand.settle(
+            &claimed,
+            Outcome::Released {
+                message: Some("no room".to_owned()),
+            },
+        )
+        .await;
+        assert_eq!(
+            view(store, &id).await.crashes,
+            2,
+            "a run without an outcome tells nothing"
+        );
         let claimed = hand.claim_one("a").await;
-        hand.settle_all(&[Settlement { effects, ..settlement(&claimed, outcome.clone()) }]).await;
+        hand.settle_all(&[Settlement {
+            effects,
+            ..settlement(&claimed, outcome.clone())
+        }])
+        .await;
         let after = view(store, &id).await;
-        assert_eq!((after.state, after.crashes), (State::Ready, 0), "after {outcome:?}");
-        assert_eq!(after.attempt, 3, "{outcome:?}: only the retry and the crashes before it have used any");
+        assert_eq!(
+            (after.state, after.crashes),
+            (State::Ready, 0),
+            "after {outcome:?}"
+        );
+        assert_eq!(
+            after.attempt, 3,
+            "{outcome:?}: only the retry and the crashes before it have used any"
+        );
     }
     crash(0).await;
     let claimed = hand.claim_one("a").await;
     hand.complete(&claimed).await;
-    assert_eq!(view(store, &id).await.crashes, 1, "what has ended keeps what it had at its last run");
+    assert_eq!(
+        view(store, &id).await.crashes,
+        1,
+        "what has ended keeps what it had at its last run"
+    );
 }
 
 pub(crate) async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let ids =
-        enqueue_all(store, &[job_with_id("a", "1"), job_with_id("a", "2"), job_with_id("a", "3")]).await;
+    let ids = enqueue_all(
+        store,
+        &[
+            job_with_id("a", "1"),
+            job_with_id("a", "2"),
+            job_with_id("a", "3"),
+        ],
+    )
+    .await;
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["a"], 3).await;
     let refs: Vec<_> = ["1", "2", "3"].map(|text| job_ref("a", text)).to_vec();
     assert_eq!(store.cancel(&refs, KEEP).await, Ok(vec![Verdict::Asked; 3]));
     let pulse = hand.beat().await;
     assert_eq!(pulse.recalls.len(), 3);
-    assert!(pulse.recalls.iter().all(|r| r.action == RecallAction::Cancel));
-    assert_eq!(Hand::new(store, "other").beat().await.recalls, vec![], "only its own");
+    assert!(
+        pulse
+            .recalls
+            .iter()
+            .all(|r| r.action == RecallAction::Cancel)
+    );
+    assert_eq!(
+        Hand::new(store, "other").beat().await.recalls,
+        vec![],
+        "only its own"
+    );
     hand.settle(&claimed[0], retry(0)).await;
     hand.settle(&claimed[1], completed(b"")).await;
-    assert_eq!(reclaim_all(store).await, Reclaimed { cancelled: 1, ..Reclaimed::default() });
-    assert_eq!(state(store, &ids[0]).await, State::Cancelled, "it had failed when it heard");
-    assert_eq!(state(store, &ids[1]).await, State::Completed, "it was done before it heard");
-    assert_eq!(state(store, &ids[2]).await, State::Cancelled, "its runner never heard");
+    assert_eq!(
+        reclaim_all(store).await,
+        Reclaimed {
+            cancelled: 1,
+            ..Reclaimed::default()
+        }
+    );
+    assert_eq!(
+        state(store, &ids[0]).await,
+        State::Cancelled,
+        "it had failed when it heard"
+    );
+    assert_eq!(
+        state(store, &ids[1]).await,
+        State::Completed,
+        "it was done before it heard"
+    );
+    assert_eq!(
+        state(store, &ids[2]).await,
+        State::Cancelled,
+        "its runner never heard"
+    );
     assert_eq!(hand.beat().await.recalls, vec![]);
     assert_eq!(hand.claim(&["a"], 3).await.len(), 0);
 }
 
 pub(crate) async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job_with_id("a", "x") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            due: Due::In(SOON_MS),
+            ..job_with_id("a", "x")
+        },
+    )
+    .await;
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 1).await.remove(0);
-    assert_eq!(store.reschedule(&job_ref("a", "x"), Due::NOW).await, Ok(Verdict::Asked));
+    assert_eq!(
+        store.reschedule(&job_ref("a", "x"), Due::NOW).await,
+        Ok(Verdict::Asked)
+    );
     let recalls = hand.beat().await.recalls;
     assert_eq!(
         (recalls.len(), recalls[0].action, recalls[0].token),
         (1, RecallAction::Release, held.lease.token)
     );
-    let back = Settlement { run: None, ..settlement(&held, Outcome::Released { message: None }) };
+    let back = Settlement {
+        run: None,
+        ..settlement(&held, Outcome::Released { message: None })
+    };
     hand.settle_all(&[back]).await;
     assert_eq!(hand.beat().await.recalls, vec![]);
-    assert_eq!(store.reschedule(&job_ref("a", "x"), Due::NOW).await, Ok(Verdict::Done));
+    assert_eq!(
+        store.reschedule(&job_ref("a", "x"), Due::NOW).await,
+        Ok(Verdict::Done)
+    );
     hand.claim_one("a").await;
     assert_eq!(hand.beat().await.recalls, vec![]);
 }
 
 pub(crate) async fn a_dead_letter_of_a_lost_runner_follows_retention<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let id = enqueue_one(store, &NewJob { max_attempts: Some(1), ..job("a") }).await;
+    let id = enqueue_one(
+        store,
+        &NewJob {
+            max_attempts: Some(1),
+            ..job("a")
+        },
+    )
+    .await;
     Hand::new(store, "s").claim_one("a").await;
-    let nothing = Retention { age_ms: Some(0), count: None, bytes: None };
-    assert_eq!(store.reclaim(&leases(store).await, nothing).await.map(|r| r.dead), Ok(1));
+    let nothing = Retention {
+        age_ms: Some(0),
+        count: None,
+        bytes: None,
+    };
+    assert_eq!(
+        store
+            .reclaim(&leases(store).await, nothing)
+            .await
+            .map(|r| r.dead),
+        Ok(1)
+    );
     assert_eq!(store.find(None, &id).await, Ok(vec![]));
 }

@@ -15,17 +15,28 @@ use crate::conformance::fixture::*;
 /// The size of a log or journal. A record is much smaller.
 const LARGE: usize = 10_000;
 /// Room for four of them.
-const FOUR: Retention = Retention { bytes: Some(45_000), ..KEEP };
+const FOUR: Retention = Retention {
+    bytes: Some(45_000),
+    ..KEEP
+};
 
 async fn log(store: &dyn Store, job: &ClaimedJob) -> Settled {
     let text = "é".repeat(LARGE / 2);
-    let write = LogWrite { lease: job.lease.clone(), attempt: job.attempt, text, progress: None };
+    let write = LogWrite {
+        lease: job.lease.clone(),
+        attempt: job.attempt,
+        text,
+        progress: None,
+    };
     store.write_logs(&[write]).await.expect("an answer")[0]
 }
 
 async fn journal(store: &dyn Store, job: &ClaimedJob) -> Settled {
-    let write =
-        JournalWrite { lease: job.lease.clone(), attempt: job.attempt, journal: vec![0; LARGE].into() };
+    let write = JournalWrite {
+        lease: job.lease.clone(),
+        attempt: job.attempt,
+        journal: vec![0; LARGE].into(),
+    };
     store.write_journals(&[write]).await.expect("an answer")[0]
 }
 
@@ -38,10 +49,17 @@ async fn claimed(hand: &mut Hand<'_>, job: &NewJob) -> ClaimedJob {
 
 /// The ids of a kind's jobs in a state, sorted.
 async fn kept(store: &dyn Store, kind: &str, state: State) -> Vec<String> {
-    let query =
-        ListQuery { kind: Some(name(kind)), states: vec![state], limit: 1_000, ..ListQuery::default() };
-    let mut ids: Vec<String> =
-        list_all(store, &query).await.iter().map(|view| view.job.id.to_string()).collect();
+    let query = ListQuery {
+        kind: Some(name(kind)),
+        states: vec![state],
+        limit: 1_000,
+        ..ListQuery::default()
+    };
+    let mut ids: Vec<String> = list_all(store, &query)
+        .await
+        .iter()
+        .map(|view| view.job.id.to_string())
+        .collect();
     ids.sort();
     ids
 }
@@ -55,27 +73,45 @@ async fn assert_whole<B: Fixture>(fixture: &B) {
 fn ends() -> [(&'static str, Outcome, Option<Box<Effects>>, State); 4] {
     [
         ("plain", completed(b""), None, State::Completed),
-        ("parent", completed(b""), Some(Box::new(children(&[job_with_id("child", "c")]))), State::Completed),
+        (
+            "parent",
+            completed(b""),
+            Some(Box::new(children(&[job_with_id("child", "c")]))),
+            State::Completed,
+        ),
         ("dead", dead(), None, State::Dead),
         ("stopped", Outcome::Cancelled, None, State::Cancelled),
     ]
 }
 
-pub(crate) async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: Fixture>(fixture: B) {
+pub(crate) async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     for (kind, outcome, effects, state) in ends() {
         for n in 0..7 {
             let job = claimed(&mut hand, &job_with_id(kind, &n.to_string())).await;
-            let written = if n % 2 == 0 { log(store, &job).await } else { journal(store, &job).await };
+            let written = if n % 2 == 0 {
+                log(store, &job).await
+            } else {
+                journal(store, &job).await
+            };
             assert_eq!(written, Settled::Done);
-            let end =
-                Settlement { retention: FOUR, effects: effects.clone(), ..settlement(&job, outcome.clone()) };
+            let end = Settlement {
+                retention: FOUR,
+                effects: effects.clone(),
+                ..settlement(&job, outcome.clone())
+            };
             hand.settle_all(&[end]).await;
             let late = [log(store, &job).await, journal(store, &job).await];
             assert_eq!(late, [Settled::Stale; 2], "nothing is added after the end");
         }
-        assert_eq!(kept(store, kind, state).await, ["3", "4", "5", "6"], "{kind}");
+        assert_eq!(
+            kept(store, kind, state).await,
+            ["3", "4", "5", "6"],
+            "{kind}"
+        );
     }
     assert_whole(&fixture).await;
 }
@@ -91,14 +127,27 @@ pub(crate) async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixtu
     journal(store, &second).await;
     hand.settle_kept(&second, dead(), FOUR).await;
     let old = job_ref("a", "old");
-    assert_eq!(store.requeue(std::slice::from_ref(&old)).await, Ok(vec![Verdict::Done]));
+    assert_eq!(
+        store.requeue(std::slice::from_ref(&old)).await,
+        Ok(vec![Verdict::Done])
+    );
     // This log is a second one, and this journal replaces that of the first attempt.
     let again = hand.claim_when_due("a").await;
     log(store, &again).await;
     journal(store, &again).await;
     hand.settle_kept(&again, dead(), FOUR).await;
     assert_eq!(
-        store.edit(&old, &Edit { payload: "mended".into(), requeue: false, scope: None }, "").await,
+        store
+            .edit(
+                &old,
+                &Edit {
+                    payload: "mended".into(),
+                    requeue: false,
+                    scope: None
+                },
+                ""
+            )
+            .await,
         Ok(Verdict::Done)
     );
 
@@ -122,8 +171,15 @@ pub(crate) async fn a_copied_journal_counts_once_for_its_finished_job<B: Fixture
     };
     let copy = async |attempt| {
         let at_ms = store.counts().await.expect("counts").now_ms;
-        let journal = StoredJournal { attempt, at_ms, journal: vec![0; LARGE].into() };
-        assert_eq!(store.copy_journal(&job_ref("a", "1"), &journal).await, Ok(true));
+        let journal = StoredJournal {
+            attempt,
+            at_ms,
+            journal: vec![0; LARGE].into(),
+        };
+        assert_eq!(
+            store.copy_journal(&job_ref("a", "1"), &journal).await,
+            Ok(true)
+        );
     };
     end("1").await;
     for attempt in [1, 2, 3, 4, 4] {
@@ -137,17 +193,33 @@ pub(crate) async fn a_copied_journal_counts_once_for_its_finished_job<B: Fixture
 }
 
 /// The audit finds a log or journal without a job. No prune runs here.
-pub(crate) async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>(fixture: B) {
+pub(crate) async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let mut run = async |kind: &str, outcome: Outcome, retention: Retention| {
         let job = claimed(&mut hand, &job_with_id(kind, "x")).await;
-        assert_eq!([log(store, &job).await, journal(store, &job).await], [Settled::Done; 2]);
+        assert_eq!(
+            [log(store, &job).await, journal(store, &job).await],
+            [Settled::Done; 2]
+        );
         hand.settle_kept(&job, outcome, retention).await;
         job_ref(kind, "x")
     };
-    run("unkept", completed(b""), Retention { age_ms: Some(0), ..KEEP }).await;
-    let deleted = [run("finished", dead(), KEEP).await, run("waiting", retry(60_000), KEEP).await];
+    run(
+        "unkept",
+        completed(b""),
+        Retention {
+            age_ms: Some(0),
+            ..KEEP
+        },
+    )
+    .await;
+    let deleted = [
+        run("finished", dead(), KEEP).await,
+        run("waiting", retry(60_000), KEEP).await,
+    ];
     assert_eq!(store.delete(&deleted).await, Ok(vec![Verdict::Done; 2]));
     run("purged", retry(60_000), KEEP).await;
     store.purge(&name("purged")).await.expect("purged");
@@ -155,8 +227,21 @@ pub(crate) async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: F
 
     let replaced = run("replaced", retry(60_000), KEEP).await;
     pass(store, 2).await;
-    enqueue_one(store, &NewJob { on_conflict: OnConflict::Replace, ..job_with_id("replaced", "x") }).await;
-    assert_eq!((store.logs(&replaced).await, store.journal(&replaced, None).await), (Ok(vec![]), Ok(None)));
+    enqueue_one(
+        store,
+        &NewJob {
+            on_conflict: OnConflict::Replace,
+            ..job_with_id("replaced", "x")
+        },
+    )
+    .await;
+    assert_eq!(
+        (
+            store.logs(&replaced).await,
+            store.journal(&replaced, None).await
+        ),
+        (Ok(vec![]), Ok(None))
+    );
     assert_eq!(store.delete(&[replaced]).await, Ok(vec![Verdict::Done]));
     assert_whole(&fixture).await;
 }
@@ -166,10 +251,24 @@ pub(crate) async fn one_large_job_pushes_out_many_small_ones_at_once<B: Fixture>
     let mut hand = Hand::new(store, "s");
     enqueue_all(store, &vec![job("a"); 200]).await;
     let small = hand.claim(&["a"], 200).await;
-    hand.settle_all(&small.iter().map(|job| settlement(job, dead())).collect::<Vec<_>>()).await;
+    hand.settle_all(
+        &small
+            .iter()
+            .map(|job| settlement(job, dead()))
+            .collect::<Vec<_>>(),
+    )
+    .await;
     let large = claimed(&mut hand, &job("a")).await;
     log(store, &large).await;
-    hand.settle_kept(&large, dead(), Retention { bytes: Some(2 * LARGE as u64), ..KEEP }).await;
+    hand.settle_kept(
+        &large,
+        dead(),
+        Retention {
+            bytes: Some(2 * LARGE as u64),
+            ..KEEP
+        },
+    )
+    .await;
     // A small job counts more than 200 bytes, and the large one leaves less than `LARGE`.
     let left = kept(store, "a", State::Dead).await.len();
     assert!((2..=2 * LARGE / 200).contains(&left), "{left} are left");
@@ -184,7 +283,10 @@ pub(crate) async fn a_job_over_the_limit_by_itself_loses_its_logs_and_journals_a
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     // Room for a log, but not for a journal too.
-    let retention = Retention { bytes: Some(15_000), ..KEEP };
+    let retention = Retention {
+        bytes: Some(15_000),
+        ..KEEP
+    };
     for (kind, outcome, effects, state) in ends() {
         for text in ["fits", "large", "small"] {
             let job = claimed(&mut hand, &job_with_id(kind, text)).await;
@@ -194,32 +296,72 @@ pub(crate) async fn a_job_over_the_limit_by_itself_loses_its_logs_and_journals_a
             if text == "large" {
                 journal(store, &job).await;
             }
-            let end = Settlement { retention, effects: effects.clone(), ..settlement(&job, outcome.clone()) };
+            let end = Settlement {
+                retention,
+                effects: effects.clone(),
+                ..settlement(&job, outcome.clone())
+            };
             hand.settle_all(&[end]).await;
         }
-        assert_eq!(kept(store, kind, state).await, ["fits", "large", "small"], "{kind}");
+        assert_eq!(
+            kept(store, kind, state).await,
+            ["fits", "large", "small"],
+            "{kind}"
+        );
         let large = job_ref(kind, "large");
-        assert_eq!((store.logs(&large).await, store.journal(&large, None).await), (Ok(vec![]), Ok(None)));
-        assert_eq!(store.logs(&job_ref(kind, "fits")).await.map(|logs| logs.len()), Ok(1), "{kind}");
+        assert_eq!(
+            (store.logs(&large).await, store.journal(&large, None).await),
+            (Ok(vec![]), Ok(None))
+        );
+        assert_eq!(
+            store
+                .logs(&job_ref(kind, "fits"))
+                .await
+                .map(|logs| logs.len()),
+            Ok(1),
+            "{kind}"
+        );
     }
     assert_whole(&fixture).await;
 }
 
-pub(crate) async fn jobs_with_and_without_a_key_share_the_limits_of_their_kind<B: Fixture>(fixture: B) {
+pub(crate) async fn jobs_with_and_without_a_key_share_the_limits_of_their_kind<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    for (limit, retention) in [("count", Retention { count: Some(4), ..KEEP }), ("bytes", FOUR)] {
+    for (limit, retention) in [
+        (
+            "count",
+            Retention {
+                count: Some(4),
+                ..KEEP
+            },
+        ),
+        ("bytes", FOUR),
+    ] {
         for (way, outcome, effects, state) in ends() {
             let kind = format!("{limit}-{way}");
-            for (n, has_key) in [false, true, true, false, true, false, false, true].into_iter().enumerate() {
+            for (n, has_key) in [false, true, true, false, true, false, false, true]
+                .into_iter()
+                .enumerate()
+            {
                 let text = n.to_string();
-                let job = if has_key { ordered(&kind, &text, &text) } else { job_with_id(&kind, &text) };
+                let job = if has_key {
+                    ordered(&kind, &text, &text)
+                } else {
+                    job_with_id(&kind, &text)
+                };
                 let job = claimed(&mut hand, &job).await;
                 log(store, &job).await;
-                let end =
-                    Settlement { retention, effects: effects.clone(), ..settlement(&job, outcome.clone()) };
+                let end = Settlement {
+                    retention,
+                    effects: effects.clone(),
+                    ..settlement(&job, outcome.clone())
+                };
                 hand.settle_all(&[end]).await;
-                let newest: Vec<String> = (n.saturating_sub(3)..=n).map(|n| n.to_string()).collect();
+                let newest: Vec<String> =
+                    (n.saturating_sub(3)..=n).map(|n| n.to_string()).collect();
                 assert_eq!(kept(store, &kind, state).await, newest, "{kind}");
             }
         }

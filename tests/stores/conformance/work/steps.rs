@@ -7,7 +7,9 @@ use hourhand_core::job::{Due, Key, META_BYTES_MAX, NewJob, OnConflict, State, hi
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::stored::{RunKey, bucket, note_with_summary};
 use hourhand_core::steps::{STEPS_MAX, Step};
-use hourhand_store::{Change, ClaimedJob, Edit, LogWrite, Settled, Settlement, Store, Verdict, Wake};
+use hourhand_store::{
+    Change, ClaimedJob, Edit, LogWrite, Settled, Settlement, Store, Verdict, Wake,
+};
 
 use super::commit::{children, committing};
 use super::offer::restored;
@@ -26,10 +28,22 @@ async fn begin(store: &dyn Store, make: impl FnOnce(NewJob) -> NewJob) -> Hand<'
 
 /// A step that has only found that the entry `event` is missing.
 fn step(job: &ClaimedJob, delay_ms: u64) -> Settlement {
-    let state = StateEffects { reads: vec![("event".to_owned(), 0)], ..StateEffects::unbounded(bucket()) };
-    let mut step = committing(job, Effects { children: Vec::new(), state: Some(state) });
+    let state = StateEffects {
+        reads: vec![("event".to_owned(), 0)],
+        ..StateEffects::unbounded(bucket())
+    };
+    let mut step = committing(
+        job,
+        Effects {
+            children: Vec::new(),
+            state: Some(state),
+        },
+    );
     step.run.as_mut().expect("a run").note = Some(NOTE.to_owned());
-    Settlement { outcome: Outcome::Snoozed { delay_ms }, ..step }
+    Settlement {
+        outcome: Outcome::Snoozed { delay_ms },
+        ..step
+    }
 }
 
 /// The same, but it also adds 1 to the entry `count`, and enqueues a job.
@@ -37,22 +51,38 @@ fn counting(job: &ClaimedJob, delay_ms: u64, child: NewJob) -> Settlement {
     let mut step = step(job, delay_ms);
     let effects = step.effects.as_mut().expect("effects");
     effects.children.push(child);
-    effects.state.as_mut().expect("state").changes.push(("count".to_owned(), StateChange::Add(1)));
+    effects
+        .state
+        .as_mut()
+        .expect("state")
+        .changes
+        .push(("count".to_owned(), StateChange::Add(1)));
     step
 }
 
 async fn count(store: &dyn Store) -> Option<u8> {
-    let found = store.read_state(&bucket(), &["count".to_owned()]).await.expect("state").values.remove(0);
+    let found = store
+        .read_state(&bucket(), &["count".to_owned()])
+        .await
+        .expect("state")
+        .values
+        .remove(0);
     found.map(|entry| entry.value[0] - b'0')
 }
 
 async fn take_step(hand: &mut Hand<'_>, delay_ms: u64) {
     let job = hand.claim_one("a").await;
-    assert_eq!(hand.settle_all(&[step(&job, delay_ms)]).await, [Settled::Done]);
+    assert_eq!(
+        hand.settle_all(&[step(&job, delay_ms)]).await,
+        [Settled::Done]
+    );
 }
 
 async fn change(store: &dyn Store, change: Change) -> Verdict {
-    store.change(&[job_ref("a", "1")], change, "").await.expect("a verdict")[0]
+    store
+        .change(&[job_ref("a", "1")], change, "")
+        .await
+        .expect("a verdict")[0]
 }
 
 pub(crate) async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B) {
@@ -63,13 +93,24 @@ pub(crate) async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixt
         assert_eq!((job.attempt, job.job.has_stepped()), (1, number > 1));
         hand.settle(&job, retry(0)).await;
         hand.claim_one("a").await;
-        store.reclaim(&leases(store).await, KEEP).await.expect("reclaimed");
+        store
+            .reclaim(&leases(store).await, KEEP)
+            .await
+            .expect("reclaimed");
         let job = hand.claim_one("a").await;
-        let log = LogWrite { lease: job.lease.clone(), attempt: 3, text: number.to_string(), progress: None };
+        let log = LogWrite {
+            lease: job.lease.clone(),
+            attempt: 3,
+            text: number.to_string(),
+            progress: None,
+        };
         store.write_logs(&[log]).await.expect("written");
         let step = counting(&job, delay_ms, job_with_id("child", &format!("c{number}")));
         for _ in 0..2 {
-            assert_eq!(hand.settle_all(&[step.clone(), step.clone()]).await, [Settled::Done; 2]);
+            assert_eq!(
+                hand.settle_all(&[step.clone(), step.clone()]).await,
+                [Settled::Done; 2]
+            );
         }
         let seen = view(store, &id("1")).await;
         assert_eq!(
@@ -77,11 +118,17 @@ pub(crate) async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixt
             (0, 0, &None, Some(number))
         );
         let last = seen.history.last().expect("an event");
-        assert_eq!((&*last.event, last.message.as_deref()), ("snoozed", Some(NOTE)));
+        assert_eq!(
+            (&*last.event, last.message.as_deref()),
+            ("snoozed", Some(NOTE))
+        );
         assert!(delay_ms == 0 || seen.due_ms == step.run.expect("a run").ended_ms() + delay_ms);
     }
     let logs = store.logs(&job_ref("a", "1")).await.expect("logs");
-    assert_eq!(Vec::from_iter(logs.iter().map(|log| &*log.text)), ["1", "2"]);
+    assert_eq!(
+        Vec::from_iter(logs.iter().map(|log| &*log.text)),
+        ["1", "2"]
+    );
     assert_eq!(tally(store, "child").await[&State::Ready], 2);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -91,13 +138,20 @@ pub(crate) async fn a_step_in_conflict_does_not_park<B: Fixture>(fixture: B) {
     let mut hand = begin(store, |job| job).await;
     let job = hand.claim_one("a").await;
     hand.settle(&job, retry(0)).await;
-    let step = [counting(&hand.claim_one("a").await, SOON_MS, job_with_id("child", "c"))];
+    let step = [counting(
+        &hand.claim_one("a").await,
+        SOON_MS,
+        job_with_id("child", "c"),
+    )];
     store.set_state(&bucket(), "event", b"").await.expect("set");
     for _ in 0..2 {
         assert_eq!(hand.settle_all(&step).await, [Settled::Conflict]);
     }
     let job = hand.claim_one("a").await;
-    assert_eq!((job.attempt, job.job.has_stepped(), count(store).await), (2, false, None));
+    assert_eq!(
+        (job.attempt, job.job.has_stepped(), count(store).await),
+        (2, false, None)
+    );
     assert!(tally(store, "child").await.is_empty());
 }
 
@@ -106,29 +160,51 @@ pub(crate) async fn a_step_keeps_the_id_and_is_stored_despite_a_cancel<B: Fixtur
     let mut hand = begin(store, |job| job).await;
     let job = hand.claim_one("a").await;
     assert_eq!(change(store, Change::Cancel(KEEP)).await, Verdict::Asked);
-    assert_eq!(hand.settle_all(&[counting(&job, 0, job_with_id("a", "1"))]).await, [Settled::Done]);
+    assert_eq!(
+        hand.settle_all(&[counting(&job, 0, job_with_id("a", "1"))])
+            .await,
+        [Settled::Done]
+    );
     let seen = view(store, &id("1")).await;
-    assert_eq!((seen.state, seen.job.has_stepped(), count(store).await), (State::Cancelled, true, Some(1)));
+    assert_eq!(
+        (seen.state, seen.job.has_stepped(), count(store).await),
+        (State::Cancelled, true, Some(1))
+    );
     let skipped = format!("{NOTE}; not enqueued, because another job has the id: a/1 (not ended)");
-    assert!(seen.history.iter().any(|event| event.message.as_ref() == Some(&skipped)), "{seen:?}");
+    assert!(
+        seen.history
+            .iter()
+            .any(|event| event.message.as_ref() == Some(&skipped)),
+        "{seen:?}"
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub(crate) async fn a_parked_run_keeps_its_key_and_its_batch<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = begin(store, |job| job.with_key(Key::Ordering("k")).in_batch("b")).await;
-    enqueue_all(store, &[Key::Ordering("k"), Key::AfterBatch("b")].map(|key| job("a").with_key(key))).await;
+    enqueue_all(
+        store,
+        &[Key::Ordering("k"), Key::AfterBatch("b")].map(|key| job("a").with_key(key)),
+    )
+    .await;
     let mut claim = async || {
         let mut request = hand.request(&["a"], 5);
         request.lanes[0].lane = lane("a").for_keys();
         hand.send(request).await.jobs
     };
-    store.settle(&[step(&claim().await[0], SOON_MS)]).await.expect("settled");
+    store
+        .settle(&[step(&claim().await[0], SOON_MS)])
+        .await
+        .expect("settled");
     assert!(claim().await.is_empty());
     change(store, Change::Reschedule(Due::NOW)).await;
     let jobs = claim().await;
     assert_eq!((jobs.len(), &jobs[0].job.id), (1, &id("1")));
-    store.settle(&[settlement(&jobs[0], completed(b""))]).await.expect("settled");
+    store
+        .settle(&[settlement(&jobs[0], completed(b""))])
+        .await
+        .expect("settled");
     assert_eq!(claim().await.len(), 2);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -142,8 +218,16 @@ pub(crate) async fn a_step_and_the_end_of_a_wait_wake_runners<B: Fixture>(fixtur
             Some(delay_ms) => take_step(&mut hand, delay_ms).await,
             None => _ = change(store, Change::Reschedule(Due::NOW)).await,
         }
-        let due = Wake::Due { lane: lane("a"), due_ms: view(store, &id("1")).await.due_ms };
-        while tokio::time::timeout(PATIENCE, wakes.recv()).await.expect("in time").expect("open") != due {}
+        let due = Wake::Due {
+            lane: lane("a"),
+            due_ms: view(store, &id("1")).await.due_ms,
+        };
+        while tokio::time::timeout(PATIENCE, wakes.recv())
+            .await
+            .expect("in time")
+            .expect("open")
+            != due
+        {}
     }
 }
 
@@ -155,15 +239,31 @@ pub(crate) async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture:
     let stepped_us = async || {
         let job = view(store, &id("1")).await.job;
         assert_eq!(RunKey::of(&job), key);
-        value(&job.meta, hidden::META_STEPPED).filter(|_| job.has_stepped()).map(str::to_owned)
+        value(&job.meta, hidden::META_STEPPED)
+            .filter(|_| job.has_stepped())
+            .map(str::to_owned)
     };
     take_step(&mut hand, SOON_MS).await;
     let first = stepped_us().await.expect("it has stepped");
     pass(store, 2).await;
-    let edit = Edit { payload: "new".into(), requeue: true, scope: None };
-    assert_eq!(store.edit(&job_ref("a", "1"), &edit, "").await, Ok(Verdict::Done));
+    let edit = Edit {
+        payload: "new".into(),
+        requeue: true,
+        scope: None,
+    };
+    assert_eq!(
+        store.edit(&job_ref("a", "1"), &edit, "").await,
+        Ok(Verdict::Done)
+    );
     take_step(&mut hand, SOON_MS).await;
-    enqueue_one(store, &NewJob { on_conflict: OnConflict::Reschedule, ..job_with_id("a", "1") }).await;
+    enqueue_one(
+        store,
+        &NewJob {
+            on_conflict: OnConflict::Reschedule,
+            ..job_with_id("a", "1")
+        },
+    )
+    .await;
     take_step(&mut hand, SOON_MS).await;
     change(store, Change::Reschedule(Due::NOW)).await;
     let job = hand.claim_one("a").await;
@@ -185,12 +285,27 @@ pub(crate) async fn a_replace_begins_another_run<B: Fixture>(fixture: B) {
         take_step(&mut hand, SOON_MS).await;
         let old = view(store, &id("1")).await.job;
         // A job from a spool or an outbox can have any age. This aims at the old job's millisecond.
-        let age_ms = store.counts().await.expect("counts").now_ms.saturating_sub(old.enqueued_ms) + round % 3;
-        let meta = Vec::from_iter((round < 6).then(|| (META_AT_LATEST.to_owned(), "60000".to_owned())));
-        let new = NewJob { on_conflict: OnConflict::Replace, age_ms, meta, ..job_with_id("a", "1") };
+        let age_ms = store
+            .counts()
+            .await
+            .expect("counts")
+            .now_ms
+            .saturating_sub(old.enqueued_ms)
+            + round % 3;
+        let meta =
+            Vec::from_iter((round < 6).then(|| (META_AT_LATEST.to_owned(), "60000".to_owned())));
+        let new = NewJob {
+            on_conflict: OnConflict::Replace,
+            age_ms,
+            meta,
+            ..job_with_id("a", "1")
+        };
         enqueue_one(store, &new).await;
         let new = view(store, &id("1")).await.job;
-        assert!(!new.has_stepped() && RunKey::of(&new) != RunKey::of(&old), "{new:?}");
+        assert!(
+            !new.has_stepped() && RunKey::of(&new) != RunKey::of(&old),
+            "{new:?}"
+        );
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -200,8 +315,18 @@ pub(crate) async fn a_summary_is_no_message_and_survives_a_copy<B: Fixture>(fixt
     let other = fixture.open("other").await;
     let mut hand = begin(store, |job| job).await;
     let warnings = format!("{WARNINGS_NOTE}2");
-    for (number, note) in [(1, Some("too large")), (2, Some(&*warnings)), (STEPS_MAX, None)] {
-        let steps = vec![Step { name: "\"; \u{1f}".repeat(25), ..Step::default() }; number];
+    for (number, note) in [
+        (1, Some("too large")),
+        (2, Some(&*warnings)),
+        (STEPS_MAX, None),
+    ] {
+        let steps = vec![
+            Step {
+                name: "\"; \u{1f}".repeat(25),
+                ..Step::default()
+            };
+            number
+        ];
         let effects = children(&[job_with_id("child", &format!("c{number}"))]);
         let mut end = committing(&hand.claim_one("a").await, effects);
         end.outcome = Outcome::Completed { result: None };
@@ -210,7 +335,10 @@ pub(crate) async fn a_summary_is_no_message_and_survives_a_copy<B: Fixture>(fixt
         copy(store, &other).await;
         for seen in [view(store, &id("1")).await, view(&other, &id("1")).await] {
             let last = seen.history.last().expect("an event");
-            assert_eq!((last.message.as_deref(), seen.warnings() == 2), (note, number == 2));
+            assert_eq!(
+                (last.message.as_deref(), seen.warnings() == 2),
+                (note, number == 2)
+            );
             assert_eq!(seen.job.unkept_result(last), note.filter(|_| number == 1));
             assert!(seen.completed_steps() == steps && seen.job.shown_meta().count() == 0);
         }

@@ -8,13 +8,20 @@ use tokio::time::timeout;
 use crate::conformance::fixture::*;
 
 async fn next(wakes: &mut Receiver<Wake>) -> Wake {
-    timeout(PATIENCE, wakes.recv()).await.expect("a signal in time").expect("the store still listens")
+    timeout(PATIENCE, wakes.recv())
+        .await
+        .expect("a signal in time")
+        .expect("the store still listens")
 }
 
 /// Subscribes, and waits until the subscription works.
 pub(crate) async fn listen(store: &dyn Store) -> Receiver<Wake> {
     let mut wakes = store.wakes();
-    assert_eq!(next(&mut wakes).await, Wake::Missed, "the first signal says that earlier ones may be missed");
+    assert_eq!(
+        next(&mut wakes).await,
+        Wake::Missed,
+        "the first signal says that earlier ones may be missed"
+    );
     wakes
 }
 
@@ -33,24 +40,56 @@ pub(crate) async fn what_makes_a_job_claimable_earlier_wakes<B: Fixture>(fixture
     let store = fixture.store();
     let mut wakes = listen(store).await;
     let mut hand = Hand::new(store, "s");
-    let far =
-        store.enqueue(&[NewJob { due: Due::In(7_200_000), ..job_with_id("a", "x") }]).await.expect("taken");
+    let far = store
+        .enqueue(&[NewJob {
+            due: Due::In(7_200_000),
+            ..job_with_id("a", "x")
+        }])
+        .await
+        .expect("taken");
     assert_eq!(next_due(&mut wakes, "a").await, far[0].due_ms, "an enqueue");
-    let near =
-        store.enqueue(&[NewJob { due: Due::In(3_600_000), ..job_with_id("a", "y") }]).await.expect("taken");
-    assert_eq!(next_due(&mut wakes, "a").await, near[0].due_ms, "an earlier one");
-    assert_eq!(store.reschedule(&job_ref("a", "x"), Due::In(SOON_MS)).await, Ok(Verdict::Done));
-    assert!(next_due(&mut wakes, "a").await < near[0].due_ms, "a reschedule");
-    assert_eq!(store.requeue(&[job_ref("a", "x")]).await, Ok(vec![Verdict::Done]));
+    let near = store
+        .enqueue(&[NewJob {
+            due: Due::In(3_600_000),
+            ..job_with_id("a", "y")
+        }])
+        .await
+        .expect("taken");
+    assert_eq!(
+        next_due(&mut wakes, "a").await,
+        near[0].due_ms,
+        "an earlier one"
+    );
+    assert_eq!(
+        store.reschedule(&job_ref("a", "x"), Due::In(SOON_MS)).await,
+        Ok(Verdict::Done)
+    );
+    assert!(
+        next_due(&mut wakes, "a").await < near[0].due_ms,
+        "a reschedule"
+    );
+    assert_eq!(
+        store.requeue(&[job_ref("a", "x")]).await,
+        Ok(vec![Verdict::Done])
+    );
     let now = next_due(&mut wakes, "a").await;
     assert!(now < near[0].due_ms, "a requeue");
     let claimed = hand.claim_one("a").await;
     hand.settle(&claimed, retry(1_000)).await;
-    assert!(next_due(&mut wakes, "a").await > now, "a retry that is the next");
-    store.reschedule(&job_ref("a", "x"), Due::NOW).await.expect("rescheduled");
+    assert!(
+        next_due(&mut wakes, "a").await > now,
+        "a retry that is the next"
+    );
+    store
+        .reschedule(&job_ref("a", "x"), Due::NOW)
+        .await
+        .expect("rescheduled");
     next_due(&mut wakes, "a").await;
     hand.claim_one("a").await;
-    store.reclaim(&leases(store).await, KEEP).await.expect("reclaimed");
+    store
+        .reclaim(&leases(store).await, KEEP)
+        .await
+        .expect("reclaimed");
     next_due(&mut wakes, "a").await;
     store.pause(&name("a")).await.expect("paused");
     store.resume(&name("a")).await.expect("resumed");
@@ -78,6 +117,9 @@ pub(crate) async fn a_recall_wakes_its_session<B: Fixture>(fixture: B) {
     let mut hand = Hand::new(store, "s");
     hand.claim_one("a").await;
     let mut wakes = listen(store).await;
-    assert_eq!(store.cancel(&[job_ref("a", "x")], KEEP).await, Ok(vec![Verdict::Asked]));
+    assert_eq!(
+        store.cancel(&[job_ref("a", "x")], KEEP).await,
+        Ok(vec![Verdict::Asked])
+    );
     assert_eq!(next(&mut wakes).await, Wake::Recall(hand.session.clone()));
 }

@@ -77,7 +77,10 @@ impl Format {
 
     fn parse(text: &str) -> Result<Self, String> {
         words::named(&Self::ALL, Self::as_str, &text.replace('-', "_")).ok_or_else(|| {
-            format!("expected one of {}, got {text:?}", Self::ALL.map(Self::as_str).join(", "))
+            format!(
+                "expected one of {}, got {text:?}",
+                Self::ALL.map(Self::as_str).join(", ")
+            )
         })
     }
 }
@@ -95,7 +98,9 @@ impl AlertSettings {
     /// When a setting is wrong.
     pub fn resolve(layers: &Layers, machine: &Machine) -> Result<Self, Problems> {
         let mut reader = Reader::new(layers);
-        let name = reader.given("name", runner_name).unwrap_or_else(|| machine.runner_name());
+        let name = reader
+            .given("name", runner_name)
+            .unwrap_or_else(|| machine.runner_name());
         let proxy = super::proxy::read(&mut reader);
         let settings = read(&mut reader, &name, proxy);
         reader.problems.or(settings)
@@ -106,27 +111,43 @@ pub(super) fn read(reader: &mut Reader<'_>, name: &str, proxy: Option<Proxy>) ->
     let format = reader.value("alert_format", Format::parse);
     let urls = reader.given("alert_webhook", |text| webhook_urls(&secret(text)?, format));
     let secret = reader.given("alert_secret", secret);
-    let problem = match (reader.origin("alert_webhook"), reader.origin("alert_secret"), format) {
-        (None, Some(origin), _) => {
-            Some(format!("{origin}: it signs calls of alert_webhook, which is not set"))
-        }
-        (Some(_), Some(origin), Format::Slack | Format::Teams | Format::GoogleChat | Format::WeCom) => Some(
-            format!("{origin}: the format {} has no secret beside its URL: remove this one", format.as_str()),
-        ),
+    let problem = match (
+        reader.origin("alert_webhook"),
+        reader.origin("alert_secret"),
+        format,
+    ) {
+        (None, Some(origin), _) => Some(format!(
+            "{origin}: it signs calls of alert_webhook, which is not set"
+        )),
+        (
+            Some(_),
+            Some(origin),
+            Format::Slack | Format::Teams | Format::GoogleChat | Format::WeCom,
+        ) => Some(format!(
+            "{origin}: the format {} has no secret beside its URL: remove this one",
+            format.as_str()
+        )),
         (Some(_), Some(origin), Format::Alertmanager)
             if secret.iter().any(|text| text.contains(char::is_control)) =>
         {
-            Some(format!("{origin}: expected USER:PASSWORD or a token, got a text with control characters"))
+            Some(format!(
+                "{origin}: expected USER:PASSWORD or a token, got a text with control characters"
+            ))
         }
         (Some(_), None, Format::PagerDuty) => Some(
-            "the format pagerduty needs the service's integration key: set alert_secret to it".to_owned(),
+            "the format pagerduty needs the service's integration key: set alert_secret to it"
+                .to_owned(),
         ),
         _ => None,
     };
     if let Some(problem) = problem {
         reader.problems.push(problem);
     }
-    let webhook = |url| Webhook { url, format, secret: secret.clone().map(SecretText) };
+    let webhook = |url| Webhook {
+        url,
+        format,
+        secret: secret.clone().map(SecretText),
+    };
     AlertSettings {
         name: name.to_owned(),
         after: reader.value("alert_after", duration_or_off),
@@ -153,7 +174,10 @@ pub(super) fn secret(text: &str) -> Result<String, String> {
     };
     let bytes = file::read(Path::new(path), FILE_BYTES_MAX).map_err(|error| error.to_string());
     let text = bytes.and_then(|bytes| text::decoded(&bytes));
-    match text.map_err(|error| format!("cannot read {path}: {error}"))?.trim() {
+    match text
+        .map_err(|error| format!("cannot read {path}: {error}"))?
+        .trim()
+    {
         "" => Err(format!("{path} is empty")),
         text => Ok(text.to_owned()),
     }
@@ -163,17 +187,22 @@ pub(super) fn secret(text: &str) -> Result<String, String> {
 fn webhook_urls(text: &str, format: Format) -> Result<Vec<Url>, String> {
     let spaced = text.replace(',', " ");
     match &spaced.split_whitespace().collect::<Vec<_>>()[..] {
-        urls @ [_, ..] if format == Format::Alertmanager => urls.iter().map(|url| webhook_url(url)).collect(),
-        [first, second, ..] if !first.contains('?') && webhook_url(second).is_ok() => {
-            Err("expected one URL, got several: only the alert_format alertmanager takes a list".to_owned())
+        urls @ [_, ..] if format == Format::Alertmanager => {
+            urls.iter().map(|url| webhook_url(url)).collect()
         }
+        [first, second, ..] if !first.contains('?') && webhook_url(second).is_ok() => Err(
+            "expected one URL, got several: only the alert_format alertmanager takes a list"
+                .to_owned(),
+        ),
         _ => Ok(vec![webhook_url(text)?]),
     }
 }
 
 fn webhook_url(text: &str) -> Result<Url, String> {
     let expected = |got: &str| {
-        format!("expected a URL such as https://hooks.example.com/path, or @FILE with one in it, got {got}")
+        format!(
+            "expected a URL such as https://hooks.example.com/path, or @FILE with one in it, got {got}"
+        )
     };
     let url = Url::parse(text).map_err(|error| expected(&format!("another text ({error})")))?;
     if !matches!(url.scheme(), "http" | "https") || url.host_str().is_none_or(str::is_empty) {
@@ -198,10 +227,17 @@ mod tests {
         std::fs::write(&file, "https://hooks.example.com/T0/s3cret\r\n").expect("a file");
         let read = |text: &str| secret(text).and_then(|text| webhook_url(&text));
         let url = read(&format!("@{}", file.display())).expect("a URL");
-        assert_eq!(url, read("https://hooks.example.com/T0/s3cret").expect("a URL"));
+        assert_eq!(
+            url,
+            read("https://hooks.example.com/T0/s3cret").expect("a URL")
+        );
         let shown = format!(
             "{:?}",
-            Webhook { url, format: Format::Text, secret: Some(SecretText("k3y".to_owned())) }
+            Webhook {
+                url,
+                format: Format::Text,
+                secret: Some(SecretText("k3y".to_owned()))
+            }
         );
         assert_eq!(shown, "Webhook(***)");
         for bad in [
@@ -218,9 +254,15 @@ mod tests {
             );
         }
         assert!(
-            read("@/nowhere/webhook").expect_err("no file").starts_with("cannot read /nowhere/webhook: ")
+            read("@/nowhere/webhook")
+                .expect_err("no file")
+                .starts_with("cannot read /nowhere/webhook: ")
         );
         std::fs::write(&file, " \n").expect("a file");
-        assert!(secret(&format!("@{}", file.display())).expect_err("nothing").ends_with(" is empty"));
+        assert!(
+            secret(&format!("@{}", file.display()))
+                .expect_err("nothing")
+                .ends_with(" is empty")
+        );
     }
 }

@@ -55,10 +55,16 @@ fn read(reader: &mut Reader<'_>) -> DeploySettings {
         keys: reader.given("deploy_keys", keys).unwrap_or_default(),
         bytes: reader.value("deploy_bytes", bytes),
     };
-    if let Some(source) = reader.origin("handlers_from").filter(|_| settings.is_from_store()) {
+    if let Some(source) = reader
+        .origin("handlers_from")
+        .filter(|_| settings.is_from_store())
+    {
         // The image and the service have a default directory, whatever their source is.
-        let given =
-            OF_DIRECTORY.map(|key| reader.origin(key).filter(|at| !at.starts_with("HOURHAND_DEFAULT_")));
+        let given = OF_DIRECTORY.map(|key| {
+            reader
+                .origin(key)
+                .filter(|at| !at.starts_with("HOURHAND_DEFAULT_"))
+        });
         for origin in given.into_iter().flatten() {
             reader.problems.push(format!(
                 "{origin}: expected no setting of the handlers directory, because the handlers come from the store \
@@ -72,8 +78,12 @@ fn read(reader: &mut Reader<'_>) -> DeploySettings {
 /// Reads them for a runner, which must not seem to check signatures while it loads any file of a directory.
 pub(super) fn read_for_runner(reader: &mut Reader<'_>) -> DeploySettings {
     let settings = read(reader);
-    let is_overridden = reader.origin("handlers_from").is_some_and(|origin| origin.starts_with("--"));
-    if let Some(origin) = reader.origin("deploy_keys").filter(|_| !settings.is_from_store() && !is_overridden)
+    let is_overridden = reader
+        .origin("handlers_from")
+        .is_some_and(|origin| origin.starts_with("--"));
+    if let Some(origin) = reader
+        .origin("deploy_keys")
+        .filter(|_| !settings.is_from_store() && !is_overridden)
     {
         reader.problems.push(format!(
             "{origin}: expected handlers_from = \"store\" with it, got a handlers directory, whose files have no \
@@ -84,7 +94,13 @@ pub(super) fn read_for_runner(reader: &mut Reader<'_>) -> DeploySettings {
 }
 
 fn source(text: &str) -> Result<HandlersFrom, String> {
-    let word = |from| if from == HandlersFrom::Store { "store" } else { "directory" };
+    let word = |from| {
+        if from == HandlersFrom::Store {
+            "store"
+        } else {
+            "directory"
+        }
+    };
     words::named(&[HandlersFrom::Directory, HandlersFrom::Store], word, text)
         .ok_or_else(|| format!("expected directory or store, got {text:?}"))
 }

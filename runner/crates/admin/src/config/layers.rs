@@ -51,7 +51,10 @@ pub struct Layers {
 impl fmt::Debug for Layers {
     /// Values may hold a password: only the keys are shown.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Layers").field("flags", &self.flags.keys()).field("file", &self.file.keys()).finish()
+        f.debug_struct("Layers")
+            .field("flags", &self.flags.keys())
+            .field("file", &self.file.keys())
+            .finish()
     }
 }
 
@@ -67,7 +70,10 @@ impl Layers {
         let mut problems = Problems::default();
         let mut ours = BTreeMap::new();
         for (key, value) in variables {
-            let Some(key) = key.to_str().filter(|k| k.starts_with("HOURHAND_") || *k == "REDIS_URL") else {
+            let Some(key) = key
+                .to_str()
+                .filter(|k| k.starts_with("HOURHAND_") || *k == "REDIS_URL")
+            else {
                 continue;
             };
             match value.into_string() {
@@ -78,7 +84,11 @@ impl Layers {
                 Err(_) => problems.push(format!("{key}: expected UTF-8 text, got other bytes")),
             }
         }
-        problems.or(Self { flags, variables: ours, ..Self::default() })
+        problems.or(Self {
+            flags,
+            variables: ours,
+            ..Self::default()
+        })
     }
 
     /// Adds the settings file: `named`, or the one in `HOURHAND_CONFIG`, or [`FILE_DEFAULT`] in `dir` if it exists.
@@ -86,23 +96,38 @@ impl Layers {
     /// # Errors
     /// When the file cannot be read or is not TOML. Unknown keys are reported when a setting is read.
     pub fn with_file(mut self, named: Option<&str>, dir: &Path) -> Result<Self, Problems> {
-        let named = named.map(str::to_owned).or_else(|| self.variables.get("HOURHAND_CONFIG").cloned());
+        let named = named
+            .map(str::to_owned)
+            .or_else(|| self.variables.get("HOURHAND_CONFIG").cloned());
         self.source = (named.clone(), dir.to_owned());
-        let path = named.as_ref().map_or_else(|| dir.join(FILE_DEFAULT), PathBuf::from);
+        let path = named
+            .as_ref()
+            .map_or_else(|| dir.join(FILE_DEFAULT), PathBuf::from);
         let shown = named.as_deref().unwrap_or(FILE_DEFAULT);
         // A link that leads nowhere, or that this user may not follow, is a mistake and no missing file.
         if named.is_none() && path.symlink_metadata().is_err() {
             return Ok(self);
         }
-        let text = read(&path).map_err(|e| Problems::one(format!("{shown}: cannot be read: {e}")))?;
-        let parsed = parse(shown, &text, std::path::absolute(&path).unwrap_or(path).parent().unwrap_or(dir))?;
-        (self.file, self.operator, self.file_problems) = (parsed.found, parsed.operator, parsed.problems);
+        let text =
+            read(&path).map_err(|e| Problems::one(format!("{shown}: cannot be read: {e}")))?;
+        let parsed = parse(
+            shown,
+            &text,
+            std::path::absolute(&path)
+                .unwrap_or(path)
+                .parent()
+                .unwrap_or(dir),
+        )?;
+        (self.file, self.operator, self.file_problems) =
+            (parsed.found, parsed.operator, parsed.problems);
         Ok(self)
     }
 
     /// Why it is unknown whether the working directory has a settings file.
     pub fn cannot_look(&self) -> Option<std::io::Error> {
-        let (None, dir) = &self.source else { return None };
+        let (None, dir) = &self.source else {
+            return None;
+        };
         let error = dir.join(FILE_DEFAULT).symlink_metadata().err()?;
         (error.kind() == std::io::ErrorKind::PermissionDenied).then_some(error)
     }
@@ -113,15 +138,22 @@ impl Layers {
     /// As [`with_file`](Self::with_file).
     pub fn reread(&self) -> Result<Self, Problems> {
         let (named, dir) = &self.source;
-        let bare = Self { flags: self.flags.clone(), variables: self.variables.clone(), ..Self::default() };
+        let bare = Self {
+            flags: self.flags.clone(),
+            variables: self.variables.clone(),
+            ..Self::default()
+        };
         bare.with_file(named.as_deref(), dir)
     }
 
     /// The keys that differ between the two, and `ceiling` if that table does.
     pub fn differences(&self, other: &Self) -> Vec<&'static str> {
         let text = |layers: &Self, key| layers.find(key).map(|found| found.text);
-        let keys = settings::keys().into_iter().filter(|key| text(self, key) != text(other, key));
-        keys.chain((self.operator.limits != other.operator.limits).then_some(TABLES[0])).collect()
+        let keys = settings::keys()
+            .into_iter()
+            .filter(|key| text(self, key) != text(other, key));
+        keys.chain((self.operator.limits != other.operator.limits).then_some(TABLES[0]))
+            .collect()
     }
 
     /// Operator limits, secrets and databases for all handlers.
@@ -136,14 +168,20 @@ impl Layers {
 
     /// The setting, from the first layer that has it.
     pub fn find(&self, key: &'static str) -> Option<Found> {
-        let setting =
-            settings::find(key).unwrap_or_else(|| panic!("{key} is not declared in config/settings.rs"));
+        let setting = settings::find(key)
+            .unwrap_or_else(|| panic!("{key} is not declared in config/settings.rs"));
         if let Some(text) = self.flags.get(key) {
-            return Some(Found { text: text.trim().to_owned(), origin: setting.flag() });
+            return Some(Found {
+                text: text.trim().to_owned(),
+                origin: setting.flag(),
+            });
         }
         let variable = setting.variable();
         if let Some(text) = self.variables.get(&variable) {
-            return Some(Found { text: text.clone(), origin: variable });
+            return Some(Found {
+                text: text.clone(),
+                origin: variable,
+            });
         }
         if let Some(found) = self.file.get(key) {
             return Some(found.clone());
@@ -186,7 +224,15 @@ fn parse(shown: &str, text: &str, dir: &Path) -> Result<Parsed, Problems> {
         let item = document.item(name, key, value);
         if let Some(setting) = settings::find(name) {
             match text_of(setting, value.get_ref()) {
-                Ok(text) => _ = found.insert(setting.key, Found { text, origin: item.origin() }),
+                Ok(text) => {
+                    _ = found.insert(
+                        setting.key,
+                        Found {
+                            text,
+                            origin: item.origin(),
+                        },
+                    )
+                }
                 Err(message) => _ = item.wrong::<()>(&message),
             }
         } else if name == TABLES[0] {
@@ -196,14 +242,28 @@ fn parse(shown: &str, text: &str, dir: &Path) -> Result<Parsed, Problems> {
         } else if name == TABLES[2] {
             operator.databases = operator::read_databases(item, dir).unwrap_or_default();
         } else if !document.is_full() {
-            let allowed =
-                [settings::keys().join(", "), TABLES.map(|table| format!("[{table}]")).join(", ")].join(", ");
-            document.stray(key, &format!("unknown key {name:?}: expected one of {allowed}"));
+            let allowed = [
+                settings::keys().join(", "),
+                TABLES.map(|table| format!("[{table}]")).join(", "),
+            ]
+            .join(", ");
+            document.stray(
+                key,
+                &format!("unknown key {name:?}: expected one of {allowed}"),
+            );
         }
     }
     let mut problems = document.problems();
-    problems.0.extend(operator.exposed_urls().map(|problem| format!("{shown}: {problem}")));
-    Ok(Parsed { found, operator, problems })
+    problems.0.extend(
+        operator
+            .exposed_urls()
+            .map(|problem| format!("{shown}: {problem}")),
+    );
+    Ok(Parsed {
+        found,
+        operator,
+        problems,
+    })
 }
 
 /// A value in the file as the text of a flag.
@@ -212,10 +272,12 @@ fn text_of(setting: &Setting, value: &DeValue<'_>) -> Result<String, String> {
     let got = match value {
         DeValue::String(text) => return Ok(text.trim().to_owned()),
         DeValue::Integer(number) if !list => return Ok(number.to_string()),
-        DeValue::Float(number) if !list => match hourhand_util::units::whole_digits(number.as_str()) {
-            Some(digits) => return Ok(digits.to_owned()),
-            None => sort_of(value),
-        },
+        DeValue::Float(number) if !list => {
+            match hourhand_util::units::whole_digits(number.as_str()) {
+                Some(digits) => return Ok(digits.to_owned()),
+                None => sort_of(value),
+            }
+        }
         DeValue::Array(items) if list => {
             let texts: Option<Vec<&str>> = items.iter().map(|i| i.get_ref().as_str()).collect();
             match texts {
@@ -227,6 +289,10 @@ fn text_of(setting: &Setting, value: &DeValue<'_>) -> Result<String, String> {
     };
     Err(format!(
         "expected {}, got {got}",
-        if list { "a list of texts" } else { "a text in quotes or a whole number" }
+        if list {
+            "a list of texts"
+        } else {
+            "a text in quotes or a whole number"
+        }
     ))
 }

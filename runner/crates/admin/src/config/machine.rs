@@ -24,15 +24,25 @@ impl Machine {
     pub fn read() -> Self {
         let variable = |key: &str| std::env::var(key).ok().filter(|v| !v.is_empty());
         // SAFETY: geteuid has no precondition and cannot fail.
-        #[allow(unsafe_code, reason = "the standard library has no way to ask for the user id")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library has no way to ask for the user id"
+        )]
         let uid = unsafe { libc::geteuid() };
         Self {
             host: host(),
             pid: std::process::id(),
-            user: variable("USER").or_else(|| variable("LOGNAME")).unwrap_or_else(|| format!("uid{uid}")),
+            user: variable("USER")
+                .or_else(|| variable("LOGNAME"))
+                .unwrap_or_else(|| format!("uid{uid}")),
             memory_bytes: hourhand_util::memory::total_bytes(),
             cache_dir: user_dir(variable("XDG_CACHE_HOME"), variable("HOME"), ".cache", uid),
-            state_dir: user_dir(variable("XDG_STATE_HOME"), variable("HOME"), ".local/state", uid),
+            state_dir: user_dir(
+                variable("XDG_STATE_HOME"),
+                variable("HOME"),
+                ".local/state",
+                uid,
+            ),
         }
     }
 
@@ -57,9 +67,15 @@ impl Machine {
 ///
 /// # Errors
 /// When the system refuses.
-#[allow(unsafe_code, reason = "the standard library has no way to change limits")]
+#[allow(
+    unsafe_code,
+    reason = "the standard library has no way to change limits"
+)]
 pub fn raise_open_files() -> std::io::Result<()> {
-    let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let mut limits = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
     // SAFETY: the pointer is to an rlimit of ours, which the call fills.
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limits) } != 0 {
         return Err(std::io::Error::last_os_error());
@@ -73,7 +89,10 @@ pub fn raise_open_files() -> std::io::Result<()> {
 }
 
 /// Turns off glibc's lists of small free blocks. It merges them at each large allocation, and each job makes several.
-#[allow(unsafe_code, reason = "the standard library has no way to tune the allocator")]
+#[allow(
+    unsafe_code,
+    reason = "the standard library has no way to tune the allocator"
+)]
 pub fn tune_allocator() {
     // SAFETY: the call takes two numbers, and locks the allocator's state.
     #[cfg(target_env = "gnu")]
@@ -84,9 +103,20 @@ pub fn tune_allocator() {
 
 fn host() -> String {
     let read = |path: &str| std::fs::read_to_string(path).ok();
-    let name = read("/proc/sys/kernel/hostname").or_else(|| read("/etc/hostname")).unwrap_or_default();
-    let name: String = name.trim().chars().filter(|c| !c.is_control()).take(64).collect();
-    if name.is_empty() { "localhost".to_owned() } else { name }
+    let name = read("/proc/sys/kernel/hostname")
+        .or_else(|| read("/etc/hostname"))
+        .unwrap_or_default();
+    let name: String = name
+        .trim()
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(64)
+        .collect();
+    if name.is_empty() {
+        "localhost".to_owned()
+    } else {
+        name
+    }
 }
 
 /// The user's directory by the XDG rules, which ignore relative paths. Without a home, as for a service user, it is a
@@ -109,7 +139,10 @@ mod tests {
     fn all_files_that_the_system_allows_may_be_open() {
         raise_open_files().expect("a soft limit may be raised to the hard one");
         let limits = std::fs::read_to_string("/proc/self/limits").expect("limits");
-        let line = limits.lines().find_map(|line| line.strip_prefix("Max open files")).expect("a line");
+        let line = limits
+            .lines()
+            .find_map(|line| line.strip_prefix("Max open files"))
+            .expect("a line");
         let mut words = line.split_whitespace();
         let (soft, hard) = (words.next(), words.next());
         assert!(soft.is_some() && soft == hard, "{line}");
@@ -121,7 +154,10 @@ mod tests {
             user_dir(xdg.map(str::to_owned), home.map(str::to_owned), ".cache", 7)
         };
         assert_eq!(dir(Some("/c"), Some("/h")), PathBuf::from("/c/hourhand"));
-        assert_eq!(dir(Some("relative"), Some("/h")), PathBuf::from("/h/.cache/hourhand"));
+        assert_eq!(
+            dir(Some("relative"), Some("/h")),
+            PathBuf::from("/h/.cache/hourhand")
+        );
         assert_eq!(dir(None, None), std::env::temp_dir().join("hourhand-7"));
     }
 
@@ -129,7 +165,8 @@ mod tests {
     fn the_source_fits_into_a_job() {
         let mut machine = Machine::read();
         machine.user = "u\u{7}".repeat(300);
-        let mut job = hourhand_core::job::NewJob::new(hourhand_core::names::Name::new("k").expect("a name"));
+        let mut job =
+            hourhand_core::job::NewJob::new(hourhand_core::names::Name::new("k").expect("a name"));
         job.source = machine.source();
         assert_eq!(job.validate(), Ok(()));
     }

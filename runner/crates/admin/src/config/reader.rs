@@ -11,11 +11,18 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(super) fn new(layers: &'a Layers) -> Self {
-        Self { layers, problems: layers.file_problems().clone() }
+        Self {
+            layers,
+            problems: layers.file_problems().clone(),
+        }
     }
 
     /// The setting, or its default. A wrong value is added to the problems, and the default replaces it.
-    pub(super) fn value<T>(&mut self, key: &'static str, parse: impl Fn(&str) -> Result<T, String>) -> T {
+    pub(super) fn value<T>(
+        &mut self,
+        key: &'static str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> T {
         self.given(key, &parse).unwrap_or_else(|| {
             let default = settings::find(key).expect("it is declared").default;
             parse(default).unwrap_or_else(|error| panic!("the default of {key}: {error}"))
@@ -32,7 +39,8 @@ impl<'a> Reader<'a> {
         match parse(&found.text) {
             Ok(value) => Some(value),
             Err(message) => {
-                self.problems.push(format!("{}: {}", found.origin, cut_short(message)));
+                self.problems
+                    .push(format!("{}: {}", found.origin, cut_short(message)));
                 None
             }
         }

@@ -40,10 +40,29 @@ const JOB_RUNNERS: &[&str] = &["run", "dev", "bench"];
 const WATCHERS: &[&str] = &["run", "watch"];
 const ALERT_SENDERS: &[&str] = &["run", "watch", "alerts test"];
 const SPOOL_USERS: &[&str] = &["run", "enqueue", "send"];
-const SPOOL_FOLDER: &[&str] = &["run", "enqueue", "send", "spool list", "spool drain", "spool delete"];
-const VERSIONS: &[&str] = &["run", "handler versions", "handler rollback", "handler pin", "handler unpin"];
-const HANDLERS: &[&str] =
-    &["run", "handler list", "handler versions", "handler rollback", "handler pin", "handler unpin"];
+const SPOOL_FOLDER: &[&str] = &[
+    "run",
+    "enqueue",
+    "send",
+    "spool list",
+    "spool drain",
+    "spool delete",
+];
+const VERSIONS: &[&str] = &[
+    "run",
+    "handler versions",
+    "handler rollback",
+    "handler pin",
+    "handler unpin",
+];
+const HANDLERS: &[&str] = &[
+    "run",
+    "handler list",
+    "handler versions",
+    "handler rollback",
+    "handler pin",
+    "handler unpin",
+];
 
 /// What stands for a list of names.
 const LIST: &str = "A,B";
@@ -211,7 +230,13 @@ const fn row(
     commands: &'static [&'static str],
     help: &'static str,
 ) -> Setting {
-    Setting { key, value, default, commands, help }
+    Setting {
+        key,
+        value,
+        default,
+        commands,
+        help,
+    }
 }
 
 /// All settings, in the order of `--help`.

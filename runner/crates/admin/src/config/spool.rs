@@ -55,7 +55,9 @@ pub(super) fn read(reader: &mut Reader<'_>, state_dir: &Path) -> SpoolSettings {
 }
 
 fn jobs(text: &str) -> Result<u64, String> {
-    let number = whole(text).ok().filter(|jobs| (1..=JOBS_MAX).contains(jobs));
+    let number = whole(text)
+        .ok()
+        .filter(|jobs| (1..=JOBS_MAX).contains(jobs));
     number.ok_or_else(|| format!("expected a number of jobs from 1 to {JOBS_MAX}, got {text:?}"))
 }
 

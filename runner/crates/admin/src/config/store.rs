@@ -44,7 +44,9 @@ pub struct StoreUrl {
 impl StoreUrl {
     /// Whether it names a Redis Cluster.
     pub fn is_cluster(&self) -> bool {
-        self.text.split_once("://").is_some_and(|(scheme, _)| scheme.ends_with("+cluster"))
+        self.text
+            .split_once("://")
+            .is_some_and(|(scheme, _)| scheme.ends_with("+cluster"))
     }
 
     /// Parses a URL. White space at either end is no part of it.
@@ -72,27 +74,39 @@ impl StoreUrl {
             }
         };
         let file = read.map_err(|problem| format!("expected {form}, got {shown}: {problem}"))?;
-        Ok(Self { text: text.to_owned(), file, source: None, redis: RedisUrl::new(text, || None) })
+        Ok(Self {
+            text: text.to_owned(),
+            file,
+            source: None,
+            redis: RedisUrl::new(text, || None),
+        })
     }
 
     /// Parses a URL, or with `@FILE` the URL in a file. Each new connection to Redis reads that file again.
     fn of_setting(text: &str) -> Result<Self, String> {
-        let Some(path) = text.strip_prefix('@') else { return Self::new(text) };
+        let Some(path) = text.strip_prefix('@') else {
+            return Self::new(text);
+        };
         if Path::new(path).metadata().is_ok_and(|it| !it.is_file()) {
             return Err(format!(
                 "expected a regular file, got {path}: put the URL into one, or into HOURHAND_STORE"
             ));
         }
         let source = SecretSource::File(path.into());
-        let url = Self { source: Some(source.clone()), ..Self::read(&source)? };
+        let url = Self {
+            source: Some(source.clone()),
+            ..Self::read(&source)?
+        };
         let again = url.clone();
-        Ok(Self { redis: RedisUrl::new(&url.text, move || Some(again.reread().ok()?.text)), ..url })
+        Ok(Self {
+            redis: RedisUrl::new(&url.text, move || Some(again.reread().ok()?.text)),
+            ..url
+        })
     }
 
     fn read(source: &SecretSource) -> Result<Self, String> {
         // In a part of a URL, the password cannot be found, so the message quotes nothing.
-        let wrong =
-            "expected a whole URL in the file, such as redis://USER:PASSWORD@HOST:PORT, got other text";
+        let wrong = "expected a whole URL in the file, such as redis://USER:PASSWORD@HOST:PORT, got other text";
         Self::new(&source.read()?).map_err(|_| wrong.to_owned())
     }
 
@@ -101,7 +115,9 @@ impl StoreUrl {
     /// # Errors
     /// When the file has no URL of a store.
     pub fn reread(&self) -> Result<Self, String> {
-        self.source.as_ref().map_or_else(|| Ok(self.clone()), Self::read)
+        self.source
+            .as_ref()
+            .map_or_else(|| Ok(self.clone()), Self::read)
     }
 
     /// The whole URL with its password, to connect.
@@ -121,7 +137,11 @@ impl StoreUrl {
 
     /// A path never has a password, whatever characters it has.
     fn shown(&self) -> String {
-        if self.file.is_some() { self.text.clone() } else { redacted(&self.text) }
+        if self.file.is_some() {
+            self.text.clone()
+        } else {
+            redacted(&self.text)
+        }
     }
 }
 
@@ -142,7 +162,9 @@ impl fmt::Debug for StoreUrl {
 pub fn redacted(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else {
         return match text.split_once(':') {
-            Some((scheme, rest)) if !rest.is_empty() && !rest.bytes().all(|b| b.is_ascii_digit()) => {
+            Some((scheme, rest))
+                if !rest.is_empty() && !rest.bytes().all(|b| b.is_ascii_digit()) =>
+            {
                 format!("{scheme}:***")
             }
             _ if text.contains('@') => "***".to_owned(),
@@ -229,15 +251,23 @@ impl StoreSettings {
                 .ok()
         };
         let urls = url("--from", from).zip(url("--to", to));
-        for (key, why) in
-            [("store", "has --from and --to instead"), ("durability", "copies into no embedded store")]
-        {
+        for (key, why) in [
+            ("store", "has --from and --to instead"),
+            ("durability", "copies into no embedded store"),
+        ] {
             let beside = key == "store" || urls.as_ref().is_some_and(|(_, to)| to.file().is_none());
-            if beside && reader.origin(key).is_some_and(|origin| origin.starts_with("--")) {
+            if beside
+                && reader
+                    .origin(key)
+                    .is_some_and(|origin| origin.starts_with("--"))
+            {
                 reader.problems.push(format!("--{key}: store copy {why}"));
             }
         }
-        let (from, to) = reader.problems.or(urls)?.expect("without a problem there are two");
+        let (from, to) = reader
+            .problems
+            .or(urls)?
+            .expect("without a problem there are two");
         let settings = |url| Self {
             url,
             namespace: namespace.clone(),
@@ -278,8 +308,12 @@ pub(super) fn read(reader: &mut Reader<'_>) -> StoreSettings {
 
 /// The problem of a setting that this kind of store does not have.
 fn wrong_store(reader: &Reader<'_>, settings: &StoreSettings) -> Option<String> {
-    let StoreSettings { url, wait_replicas, .. } = settings;
-    let by = reader.origin("store").unwrap_or_else(|| "default".to_owned());
+    let StoreSettings {
+        url, wait_replicas, ..
+    } = settings;
+    let by = reader
+        .origin("store")
+        .unwrap_or_else(|| "default".to_owned());
     if url.file().is_none() {
         let origin = reader.origin("durability")?;
         return Some(format!(
@@ -287,7 +321,9 @@ fn wrong_store(reader: &Reader<'_>, settings: &StoreSettings) -> Option<String> 
              by its own settings, appendonly and appendfsync"
         ));
     }
-    let origin = reader.origin("wait_replicas").filter(|_| *wait_replicas > 0)?;
+    let origin = reader
+        .origin("wait_replicas")
+        .filter(|_| *wait_replicas > 0)?;
     Some(format!(
         "{origin}: only a Redis store has replicas, and the store is {url} (by {by}): the embedded store is told by \
          durability what an acknowledged job survives"
@@ -307,10 +343,12 @@ fn namespace(text: &str) -> Result<Name, String> {
 
 fn replicas(text: &str) -> Result<u32, String> {
     let number = text.parse().ok().filter(|number| *number <= REPLICAS_MAX);
-    number
-        .ok_or_else(|| format!("expected a whole number of replicas from 0 to {REPLICAS_MAX}, got {text:?}"))
+    number.ok_or_else(|| {
+        format!("expected a whole number of replicas from 0 to {REPLICAS_MAX}, got {text:?}")
+    })
 }
 
 fn durability(text: &str) -> Result<Durability, String> {
-    text.parse().map_err(|_| format!("expected full or normal, got {text:?}"))
+    text.parse()
+        .map_err(|_| format!("expected full or normal, got {text:?}"))
 }

@@ -29,8 +29,13 @@ fn layers(
         let mut out = std::fs::File::create(dir.path().join("hourhand.toml")).expect("a file");
         out.write_all(file.as_bytes()).expect("written");
     }
-    let flags = flags.iter().map(|(k, v)| (*k, (*v).to_owned())).collect::<BTreeMap<_, _>>();
-    let variables = variables.iter().map(|(k, v)| (OsString::from(k), OsString::from(v)));
+    let flags = flags
+        .iter()
+        .map(|(k, v)| (*k, (*v).to_owned()))
+        .collect::<BTreeMap<_, _>>();
+    let variables = variables
+        .iter()
+        .map(|(k, v)| (OsString::from(k), OsString::from(v)));
     Layers::new(flags, variables.collect::<Vec<_>>())?.with_file(None, dir.path())
 }
 
@@ -55,7 +60,10 @@ fn without_any_setting_everything_has_its_default() {
     assert_eq!(settings.grace, Duration::from_secs(25));
     assert_eq!(settings.kinds, None);
     assert_eq!(settings.retention, RetentionSettings::default());
-    assert_eq!(settings.store.id_memory, hourhand_store::IdMemory::default());
+    assert_eq!(
+        settings.store.id_memory,
+        hourhand_store::IdMemory::default()
+    );
     assert_eq!(settings.memory_bytes_total, 4 << 30);
     assert_eq!(settings.cache_dir, Some("/cache/hourhand".into()));
     assert_eq!(settings.state_dir, PathBuf::from("/state/hourhand"));
@@ -63,14 +71,30 @@ fn without_any_setting_everything_has_its_default() {
 
 #[test]
 fn a_flag_beats_a_variable_beats_the_file_beats_redis_url() {
-    let url = |flags, variables, file| run(flags, variables, file).expect("valid").store.url.to_string();
+    let url = |flags, variables, file| {
+        run(flags, variables, file)
+            .expect("valid")
+            .store
+            .url
+            .to_string()
+    };
     let file = "store = 'redis://file'";
-    let both = [("HOURHAND_STORE", "redis://variable"), ("REDIS_URL", "redis://shared")];
-    assert_eq!(url(&[("store", "redis://flag")], &both, file), "redis://flag");
+    let both = [
+        ("HOURHAND_STORE", "redis://variable"),
+        ("REDIS_URL", "redis://shared"),
+    ];
+    assert_eq!(
+        url(&[("store", "redis://flag")], &both, file),
+        "redis://flag"
+    );
     assert_eq!(url(&[], &both, file), "redis://variable");
     assert_eq!(url(&[], &both[1..], file), "redis://file");
     assert_eq!(url(&[], &both[1..], ""), "redis://shared");
-    assert_eq!(url(&[], &[("HOURHAND_STORE", ""), both[1]], ""), "redis://shared", "empty is unset");
+    assert_eq!(
+        url(&[], &[("HOURHAND_STORE", ""), both[1]], ""),
+        "redis://shared",
+        "empty is unset"
+    );
 }
 
 #[test]
@@ -83,28 +107,54 @@ fn the_defaults_of_a_package_come_last() {
     ];
     let settings = run(&[], &packaged, "").expect("valid");
     assert_eq!(settings.store.url.to_string(), "sqlite:///lib/h.db");
-    assert_eq!((settings.handlers, settings.state_dir), ("/lib/handlers".into(), "/lib".into()));
+    assert_eq!(
+        (settings.handlers, settings.state_dir),
+        ("/lib/handlers".into(), "/lib".into())
+    );
     assert_eq!(settings.cache_dir, Some("/lib/cache".into()));
     let file = "store = 'redis://h'\nhandlers = '/h'\nstate_dir = '/s'\ncache_dir = 'off'\n";
     let settings = run(&[], &packaged, file).expect("valid");
     assert_eq!(settings.store.url.to_string(), "redis://h");
-    assert_eq!((settings.handlers, settings.state_dir, settings.cache_dir), ("/h".into(), "/s".into(), None));
+    assert_eq!(
+        (settings.handlers, settings.state_dir, settings.cache_dir),
+        ("/h".into(), "/s".into(), None)
+    );
     let shared = [packaged[0], ("REDIS_URL", "redis://shared")];
-    assert_eq!(run(&[], &shared, "").expect("valid").store.url.to_string(), "redis://shared");
+    assert_eq!(
+        run(&[], &shared, "").expect("valid").store.url.to_string(),
+        "redis://shared"
+    );
 }
 
 #[test]
 fn a_stray_line_end_or_space_is_no_part_of_a_value() {
     for stray in ["\r", "\n", "\r\n", " ", "\t ", "\u{a0}"] {
-        let variables =
-            [("HOURHAND_STORE", "sqlite://x.db"), ("HOURHAND_SPOOL_DIR", "/spool"), ("HOURHAND_SPOOL", "ON")]
-                .map(|(key, value)| (key, format!("{value}{stray}")));
-        let variables = variables.each_ref().map(|(key, value)| (*key, value.as_str()));
+        let variables = [
+            ("HOURHAND_STORE", "sqlite://x.db"),
+            ("HOURHAND_SPOOL_DIR", "/spool"),
+            ("HOURHAND_SPOOL", "ON"),
+        ]
+        .map(|(key, value)| (key, format!("{value}{stray}")));
+        let variables = variables
+            .each_ref()
+            .map(|(key, value)| (*key, value.as_str()));
         let settings = run(&[("handlers", &format!("/h{stray}"))], &variables, "").expect("valid");
-        assert_eq!(settings.store.url.file(), Some(std::path::Path::new("x.db")), "{stray:?}");
-        assert_eq!((settings.spool.dir, settings.spool.on), ("/spool".into(), true));
+        assert_eq!(
+            settings.store.url.file(),
+            Some(std::path::Path::new("x.db")),
+            "{stray:?}"
+        );
+        assert_eq!(
+            (settings.spool.dir, settings.spool.on),
+            ("/spool".into(), true)
+        );
         assert_eq!(settings.handlers, PathBuf::from("/h"));
-        assert_eq!(run(&[], &[("HOURHAND_LEASE", stray)], "").expect("unset").lease, Duration::from_secs(5));
+        assert_eq!(
+            run(&[], &[("HOURHAND_LEASE", stray)], "")
+                .expect("unset")
+                .lease,
+            Duration::from_secs(5)
+        );
     }
 }
 
@@ -114,8 +164,14 @@ fn words_count_in_any_letter_case() {
                 cache_dir = 'OFF'\n";
     let layers = layers(&[], &[], file).expect("TOML");
     let settings = RunSettings::resolve(&layers, &machine(), false).expect("valid");
-    assert_eq!((settings.store.durability, settings.handlers_events), (Durability::Normal, false));
-    assert_eq!((settings.retention.dead.age_ms, settings.cache_dir), (None, None));
+    assert_eq!(
+        (settings.store.durability, settings.handlers_events),
+        (Durability::Normal, false)
+    );
+    assert_eq!(
+        (settings.retention.dead.age_ms, settings.cache_dir),
+        (None, None)
+    );
     let log = LogSettings::resolve(&layers, "warn", LogFormat::Text).expect("valid");
     assert_eq!((log.filter.as_str(), log.format), ("info", LogFormat::Json));
 }
@@ -126,11 +182,23 @@ fn the_file_sets_what_flags_set() {
                 completed_count = 5\ndead_bytes = '1MiB'\nid_memory_age = '0'\ncache_dir = 'off'\nmemory_total = '1GiB'\n";
     let settings = run(&[], &[], file).expect("valid");
     assert_eq!(settings.concurrency, 4);
-    assert_eq!(settings.kinds.expect("kinds").iter().map(Name::as_str).collect::<Vec<_>>(), ["a", "b"]);
+    assert_eq!(
+        settings
+            .kinds
+            .expect("kinds")
+            .iter()
+            .map(Name::as_str)
+            .collect::<Vec<_>>(),
+        ["a", "b"]
+    );
     assert_eq!(settings.lease, Duration::from_secs(2));
     assert_eq!(
         settings.retention.finished,
-        Retention { age_ms: None, count: Some(5), bytes: Some(64 << 20) }
+        Retention {
+            age_ms: None,
+            count: Some(5),
+            bytes: Some(64 << 20)
+        }
     );
     assert_eq!(settings.retention.dead.bytes, Some(1 << 20));
     assert_eq!(settings.store.id_memory.age_ms, 0);
@@ -141,13 +209,32 @@ fn the_file_sets_what_flags_set() {
 #[test]
 fn every_setting_counts_from_a_variable_and_from_the_file() {
     // A key that is parsed and then ignored would change nothing.
-    let values =
-        ["/x", "9s", "90MiB", "9", "off", "on", "trace", "json", "normal", "x", "sqlite://x", "http://h"];
+    let values = [
+        "/x",
+        "9s",
+        "90MiB",
+        "9",
+        "off",
+        "on",
+        "trace",
+        "json",
+        "normal",
+        "x",
+        "sqlite://x",
+        "http://h",
+    ];
     // Only Redis has replicas, and only a webhook is signed.
-    let (redis, webhook) = ([("REDIS_URL", "redis://h")], [("HOURHAND_ALERT_WEBHOOK", "http://h")]);
+    let (redis, webhook) = (
+        [("REDIS_URL", "redis://h")],
+        [("HOURHAND_ALERT_WEBHOOK", "http://h")],
+    );
     // These count only with others: config/http.rs tries them.
     let together = ["http_cert", "http_key", "http_plain"];
-    let others = ["store", "slack", "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="];
+    let others = [
+        "store",
+        "slack",
+        "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=",
+    ];
     for setting in settings::all().filter(|setting| !together.contains(&setting.key)) {
         let base = match setting.key {
             "wait_replicas" => &redis[..],
@@ -165,7 +252,11 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
         let plain = read(&[], "");
         assert!(plain.is_some());
         let changes = |value: &str| {
-            let line = if setting.is_list() { format!("['{value}']") } else { format!("'{value}'") };
+            let line = if setting.is_list() {
+                format!("['{value}']")
+            } else {
+                format!("'{value}'")
+            };
             let by_variable = read(&[(&*setting.variable(), value)], "");
             assert_eq!(
                 by_variable,
@@ -175,7 +266,11 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
             );
             by_variable.is_some() && by_variable != plain
         };
-        assert!(values.into_iter().chain(others).any(changes), "{} is ignored", setting.key);
+        assert!(
+            values.into_iter().chain(others).any(changes),
+            "{} is ignored",
+            setting.key
+        );
     }
 }
 
@@ -183,11 +278,20 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
 fn a_spool_is_drained_when_it_is_on_or_its_folder_is_named() {
     let spool = |flags: &[(&'static str, &str)], file| run(flags, &[], file).expect("valid").spool;
     let plain = spool(&[], "");
-    assert_eq!((plain.on, plain.drained, plain.jobs, plain.bytes), (false, false, 100_000, 256 << 20));
+    assert_eq!(
+        (plain.on, plain.drained, plain.jobs, plain.bytes),
+        (false, false, 100_000, 256 << 20)
+    );
     assert_eq!(plain.dir, PathBuf::from("/state/hourhand/spool"));
-    assert_eq!(spool(&[("state_dir", "/s")], "").dir, PathBuf::from("/s/spool"));
+    assert_eq!(
+        spool(&[("state_dir", "/s")], "").dir,
+        PathBuf::from("/s/spool")
+    );
     let named = spool(&[("spool_dir", "/x")], "");
-    assert_eq!((named.on, named.drained, named.dir), (false, true, PathBuf::from("/x")));
+    assert_eq!(
+        (named.on, named.drained, named.dir),
+        (false, true, PathBuf::from("/x"))
+    );
     let on = spool(&[], "spool = 'on'");
     assert!(on.on && on.drained);
     let off = spool(&[("spool_dir", "/x")], "spool = 'off'");
@@ -197,19 +301,38 @@ fn a_spool_is_drained_when_it_is_on_or_its_folder_is_named() {
 #[test]
 fn what_is_wrong_with_the_spool_is_said() {
     for (file, part) in [
-        ("spool = 'yes'", "hourhand.toml:1: spool: expected on or off, got \"yes\""),
+        (
+            "spool = 'yes'",
+            "hourhand.toml:1: spool: expected on or off, got \"yes\"",
+        ),
         ("spool = true", "spool: expected a text in quotes"),
-        ("spool_dir = ''", "spool_dir: expected a directory, got nothing"),
-        ("spool_jobs = 0", "spool_jobs: expected a number of jobs from 1 to 100000000, got \"0\""),
-        ("spool_jobs = 'many'", "spool_jobs: expected a number of jobs"),
+        (
+            "spool_dir = ''",
+            "spool_dir: expected a directory, got nothing",
+        ),
+        (
+            "spool_jobs = 0",
+            "spool_jobs: expected a number of jobs from 1 to 100000000, got \"0\"",
+        ),
+        (
+            "spool_jobs = 'many'",
+            "spool_jobs: expected a number of jobs",
+        ),
         ("spool_jobs = -1", "spool_jobs: expected a number of jobs"),
-        ("spool_bytes = '1B'", "spool_bytes: expected 1KiB to 1TiB, got \"1B\""),
+        (
+            "spool_bytes = '1B'",
+            "spool_bytes: expected 1KiB to 1TiB, got \"1B\"",
+        ),
         ("spool_bytes = 9", "spool_bytes: expected a size"),
     ] {
         let layers = layers(&[], &[], file).expect("TOML");
         for text in [
-            RunSettings::resolve(&layers, &machine(), false).expect_err(file).to_string(),
-            SpoolSettings::resolve(&layers, &machine()).expect_err(file).to_string(),
+            RunSettings::resolve(&layers, &machine(), false)
+                .expect_err(file)
+                .to_string(),
+            SpoolSettings::resolve(&layers, &machine())
+                .expect_err(file)
+                .to_string(),
         ] {
             assert!(text.contains(part), "{part} is missing in:\n{text}");
         }
@@ -223,15 +346,25 @@ fn a_file_that_is_read_again_tells_what_differs() {
     let write = |text: &str| std::fs::write(&path, text).expect("written");
     write("lease = '2s'\nspool = 'on'\n");
     let flags = BTreeMap::from([("grace", "3s".to_owned())]);
-    let first = Layers::new(flags, []).expect("flags").with_file(None, dir.path()).expect("TOML");
+    let first = Layers::new(flags, [])
+        .expect("flags")
+        .with_file(None, dir.path())
+        .expect("TOML");
     write("lease = '3s'\ngrace = '9s'\n[ceiling]\nmemory = '1MiB'\n");
     let second = first.reread().expect("TOML");
-    assert_eq!(first.differences(&second), ["lease", "spool", "ceiling"], "a flag beats the file");
+    assert_eq!(
+        first.differences(&second),
+        ["lease", "spool", "ceiling"],
+        "a flag beats the file"
+    );
     assert_eq!(second.find("lease").expect("lease").text, "3s");
     write("lease =");
     assert!(first.reread().is_err());
     std::fs::remove_file(&path).expect("gone");
-    assert_eq!(first.differences(&first.reread().expect("no file")), ["lease", "spool"]);
+    assert_eq!(
+        first.differences(&first.reread().expect("no file")),
+        ["lease", "spool"]
+    );
 }
 
 #[test]
@@ -261,33 +394,59 @@ fn unknown_keys_and_bad_values_are_reported_together() {
     let file = "leese = '5s'\nlease = '5'\nkinds = 3\nlog = 'loud'\nconcurrency = 0\n";
     let layers = layers(&[], &[], file).expect("TOML");
     let all = all_problems(&layers, &machine());
-    for (line, part) in
-        [(1, "unknown key"), (2, "lease: "), (3, "kinds: "), (4, "log: "), (5, "concurrency: ")]
-    {
-        let found = all.0.iter().filter(|p| p.starts_with(&format!("hourhand.toml:{line}: {part}"))).count();
+    for (line, part) in [
+        (1, "unknown key"),
+        (2, "lease: "),
+        (3, "kinds: "),
+        (4, "log: "),
+        (5, "concurrency: "),
+    ] {
+        let found = all
+            .0
+            .iter()
+            .filter(|p| p.starts_with(&format!("hourhand.toml:{line}: {part}")))
+            .count();
         assert_eq!(found, 1, "{part}: {all}");
     }
     assert_eq!(all.0.len(), 5, "{all}");
-    assert_eq!(StoreSettings::resolve(&layers).expect_err("strict").0.len(), 2, "unknown, and a list");
+    assert_eq!(
+        StoreSettings::resolve(&layers).expect_err("strict").0.len(),
+        2,
+        "unknown, and a list"
+    );
 }
 
 #[test]
 fn the_file_is_strict() {
     let cases = [
-        ("\nleese = '5s'\n", "hourhand.toml:2: unknown key \"leese\": expected one of alert_after, "),
-        ("[run]\nlease = '5s'\n", "hourhand.toml:1: unknown key \"run\""),
+        (
+            "\nleese = '5s'\n",
+            "hourhand.toml:2: unknown key \"leese\": expected one of alert_after, ",
+        ),
+        (
+            "[run]\nlease = '5s'\n",
+            "hourhand.toml:1: unknown key \"run\"",
+        ),
         (
             "lease = true\n",
             "hourhand.toml:1: lease: expected a text in quotes or a whole number, got true or false",
         ),
         ("lease = ['5s']\n", "got a list"),
-        ("kinds = 3\n", "kinds: expected a list of texts, got a number"),
+        (
+            "kinds = 3\n",
+            "kinds: expected a list of texts, got a number",
+        ),
         ("kinds = [1]\n", "expected a list of texts"),
-        ("lease = '1s'\nlease = '2s'\n", "hourhand.toml:2: not valid TOML"),
+        (
+            "lease = '1s'\nlease = '2s'\n",
+            "hourhand.toml:2: not valid TOML",
+        ),
         ("\n\nlease =\n", "hourhand.toml:3: not valid TOML"),
     ];
     for (file, part) in cases {
-        let text = run(&[("store", "redis://h")], &[], file).expect_err(file).to_string();
+        let text = run(&[("store", "redis://h")], &[], file)
+            .expect_err(file)
+            .to_string();
         assert!(text.contains(part), "{part} is missing in:\n{text}");
     }
 }
@@ -296,29 +455,53 @@ fn the_file_is_strict() {
 fn a_file_that_is_there_is_read_or_an_error() {
     let empty = || Layers::new(BTreeMap::new(), Vec::new()).expect("nothing");
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let error = empty().with_file(Some("/nowhere/h.toml"), dir.path()).expect_err("missing").to_string();
-    assert!(error.starts_with("/nowhere/h.toml: cannot be read"), "{error}");
-    let error = empty().with_file(dir.path().to_str(), dir.path()).expect_err("a directory").to_string();
+    let error = empty()
+        .with_file(Some("/nowhere/h.toml"), dir.path())
+        .expect_err("missing")
+        .to_string();
+    assert!(
+        error.starts_with("/nowhere/h.toml: cannot be read"),
+        "{error}"
+    );
+    let error = empty()
+        .with_file(dir.path().to_str(), dir.path())
+        .expect_err("a directory")
+        .to_string();
     assert!(error.contains("not a file"), "{error}");
     let path = dir.path().join(layers::FILE_DEFAULT);
     let text = "\u{feff}lease = '3s'\n";
-    for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+    for bytes in [
+        text.as_bytes().to_vec(),
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+    ] {
         std::fs::write(&path, bytes).expect("written");
         let layers = empty().with_file(None, dir.path()).expect("valid");
         assert_eq!(layers.find("lease").expect("lease").text, "3s");
     }
     std::fs::write(&path, b"lease = '3s'\n# fr\xfch\n").expect("written");
-    let error = empty().with_file(None, dir.path()).expect_err("Latin-1").to_string();
+    let error = empty()
+        .with_file(None, dir.path())
+        .expect_err("Latin-1")
+        .to_string();
     assert!(
         error.starts_with("hourhand.toml: cannot be read: line 2: expected UTF-8, got Windows"),
         "{error}"
     );
 
     std::fs::remove_file(&path).expect("gone");
-    assert!(empty().with_file(None, dir.path()).is_ok(), "there need not be one");
+    assert!(
+        empty().with_file(None, dir.path()).is_ok(),
+        "there need not be one"
+    );
     std::os::unix::fs::symlink("nowhere.toml", &path).expect("a link");
-    let error = empty().with_file(None, dir.path()).expect_err("a dangling link").to_string();
-    assert!(error.starts_with("hourhand.toml: cannot be read: it is a link to nowhere.toml"), "{error}");
+    let error = empty()
+        .with_file(None, dir.path())
+        .expect_err("a dangling link")
+        .to_string();
+    assert!(
+        error.starts_with("hourhand.toml: cannot be read: it is a link to nowhere.toml"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -330,7 +513,10 @@ fn what_is_no_store_is_refused_with_what_was_expected() {
             "redis://",
             "expected redis://host:port/db or rediss://host:port/db, got \"redis://\": there is no host",
         ),
-        ("sqlite://", "expected sqlite://path, got \"sqlite://\": there is no path"),
+        (
+            "sqlite://",
+            "expected sqlite://path, got \"sqlite://\": there is no path",
+        ),
         ("localhost:6379", "got \"localhost:6379\""),
         (
             "redis://h:x",
@@ -338,18 +524,30 @@ fn what_is_no_store_is_refused_with_what_was_expected() {
         ),
         ("redis://h/abc", "the database"),
         ("redis://::1:6379", "in brackets"),
-        ("redis://:a#b@h", "got \"redis://***@h\": a # / ? @ or % in a user name"),
+        (
+            "redis://:a#b@h",
+            "got \"redis://***@h\": a # / ? @ or % in a user name",
+        ),
     ] {
         let text = run(&[("store", url)], &[], "").expect_err(url).to_string();
-        assert!(text.starts_with("--store: ") && text.contains(part), "{url}: {text}");
+        assert!(
+            text.starts_with("--store: ") && text.contains(part),
+            "{url}: {text}"
+        );
     }
 }
 
 #[test]
 fn a_url_or_a_file_over_its_limit_is_refused_in_few_words() {
-    let refused = StoreUrl::new(&format!("redis+cluster://{}h", "h,".repeat(9_000))).expect_err("too long");
-    assert!(refused.ends_with("it is longer than 16 KiB") && refused.len() < 1_200, "{refused}");
-    let refused = layers(&[], &[], &"#".repeat((1 << 20) + 1)).expect_err("too large").to_string();
+    let refused =
+        StoreUrl::new(&format!("redis+cluster://{}h", "h,".repeat(9_000))).expect_err("too long");
+    assert!(
+        refused.ends_with("it is longer than 16 KiB") && refused.len() < 1_200,
+        "{refused}"
+    );
+    let refused = layers(&[], &[], &"#".repeat((1 << 20) + 1))
+        .expect_err("too large")
+        .to_string();
     assert_eq!(
         refused,
         "hourhand.toml: cannot be read: too large: expected at most 1048576 bytes, got 1048577"
@@ -358,11 +556,17 @@ fn a_url_or_a_file_over_its_limit_is_refused_in_few_words() {
 
 #[test]
 fn an_embedded_store_is_a_file_in_the_working_directory_or_anywhere() {
-    for (url, file) in [("sqlite://a b/@x.db", "a b/@x.db"), ("sqlite:///srv/h.db", "/srv/h.db")] {
+    for (url, file) in [
+        ("sqlite://a b/@x.db", "a b/@x.db"),
+        ("sqlite:///srv/h.db", "/srv/h.db"),
+    ] {
         let store = StoreSettings::resolve(&layers(&[("store", url)], &[], "").expect("valid"));
         let store = store.expect("valid");
         assert_eq!(store.url.file(), Some(std::path::Path::new(file)), "{url}");
-        assert_eq!((store.url.to_string().as_str(), store.url.has_secret()), (url, false));
+        assert_eq!(
+            (store.url.to_string().as_str(), store.url.has_secret()),
+            (url, false)
+        );
     }
     let redis = StoreUrl::new("redis://h").expect("valid");
     assert_eq!(redis.file(), None);
@@ -370,12 +574,28 @@ fn an_embedded_store_is_a_file_in_the_working_directory_or_anywhere() {
 
 #[test]
 fn a_durability_that_the_store_cannot_keep_is_refused() {
-    let text = run(&[("durability", "some")], &[], "").expect_err("no level").to_string();
-    assert!(text.starts_with("--durability: expected full or normal"), "{text}");
-    let text = run(&[], &[("REDIS_URL", "redis://:S3cr3t@h")], "durability = 'full'\n").expect_err("Redis");
+    let text = run(&[("durability", "some")], &[], "")
+        .expect_err("no level")
+        .to_string();
+    assert!(
+        text.starts_with("--durability: expected full or normal"),
+        "{text}"
+    );
+    let text = run(
+        &[],
+        &[("REDIS_URL", "redis://:S3cr3t@h")],
+        "durability = 'full'\n",
+    )
+    .expect_err("Redis");
     let text = text.to_string();
-    assert!(text.starts_with("hourhand.toml:1: durability: only the embedded store"), "{text}");
-    assert!(text.contains("the store is redis://***@h (by REDIS_URL)"), "{text}");
+    assert!(
+        text.starts_with("hourhand.toml:1: durability: only the embedded store"),
+        "{text}"
+    );
+    assert!(
+        text.contains("the store is redis://***@h (by REDIS_URL)"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -384,51 +604,115 @@ fn replicas_that_the_store_has_not_got_are_refused() {
     let settings = run(&[], &[redis], "wait_replicas = 2\n").expect("valid");
     assert_eq!(settings.store.wait_replicas, 2);
     for text in ["some", "-1", "101", "1.5", ""] {
-        let problems = run(&[("wait_replicas", text)], &[redis], "").expect_err(text).to_string();
+        let problems = run(&[("wait_replicas", text)], &[redis], "")
+            .expect_err(text)
+            .to_string();
         assert!(
-            problems.starts_with("--wait-replicas: expected a whole number of replicas from 0 to 100"),
+            problems
+                .starts_with("--wait-replicas: expected a whole number of replicas from 0 to 100"),
             "{problems}"
         );
     }
-    assert!(run(&[], &[], "wait_replicas = 0\n").is_ok(), "there is nobody to wait for");
-    let text = run(&[], &[], "wait_replicas = 1\n").expect_err("embedded").to_string();
-    assert!(text.starts_with("hourhand.toml:1: wait_replicas: only a Redis store has replicas"), "{text}");
-    assert!(text.contains("the store is sqlite://hourhand.db (by default)"), "{text}");
+    assert!(
+        run(&[], &[], "wait_replicas = 0\n").is_ok(),
+        "there is nobody to wait for"
+    );
+    let text = run(&[], &[], "wait_replicas = 1\n")
+        .expect_err("embedded")
+        .to_string();
+    assert!(
+        text.starts_with("hourhand.toml:1: wait_replicas: only a Redis store has replicas"),
+        "{text}"
+    );
+    assert!(
+        text.contains("the store is sqlite://hourhand.db (by default)"),
+        "{text}"
+    );
 }
 
 #[test]
 fn the_url_of_sentinels_is_read_and_shown_without_its_secrets() {
     for (url, shown) in [
-        ("redis+sentinel://a,b:1/mymaster", "redis+sentinel://a,b:1/mymaster"),
-        ("rediss+sentinel://u:S3cr3t@a/m/2", "rediss+sentinel://***@a/m/2"),
-        ("redis+sentinel://a/m?sentinel_password=S3cr3t", "redis+sentinel://a/m?***"),
+        (
+            "redis+sentinel://a,b:1/mymaster",
+            "redis+sentinel://a,b:1/mymaster",
+        ),
+        (
+            "rediss+sentinel://u:S3cr3t@a/m/2",
+            "rediss+sentinel://***@a/m/2",
+        ),
+        (
+            "redis+sentinel://a/m?sentinel_password=S3cr3t",
+            "redis+sentinel://a/m?***",
+        ),
         (
             "redis+sentinel://u:S3cr3t@a/m/2?sentinel_user=x&sentinel_password=S3cr3t",
             "redis+sentinel://***@a/m/2?***",
         ),
     ] {
         let store = StoreUrl::new(url).expect("valid");
-        assert_eq!((store.to_string().as_str(), store.has_secret()), (shown, url != shown));
+        assert_eq!(
+            (store.to_string().as_str(), store.has_secret()),
+            (shown, url != shown)
+        );
         assert_eq!(store.file(), None);
     }
     for (url, said) in [
-        ("redis+sentinel://", "expected redis+sentinel://host:port,host:port/master-name/db"),
-        ("redis+sentinel://a,b", "expected /master-name after the sentinels"),
+        (
+            "redis+sentinel://",
+            "expected redis+sentinel://host:port,host:port/master-name/db",
+        ),
+        (
+            "redis+sentinel://a,b",
+            "expected /master-name after the sentinels",
+        ),
         ("redis+sentinel://a/m?sentinel_password=x@S3cr3t", "%40"),
         ("redis+sentinel://:x?S3cr3t@a/m", "%3F"),
-        ("redis+sentinel://a/m&sentinel_password=S3cr3t", "got \"redis+sentinel://a/m***\""),
-        ("redis+sentinel://a/m;sentinel_user=u?sentinel_password=S3cr3t", "got \"redis+sentinel://a/m***\""),
-        ("rediss+sentinel://a/m/sentinel_password=S3cr3t", "got \"rediss+sentinel://***\""),
-        ("redis+sentinel://a/m/sentinel_password/S3cr3t", "got \"redis+sentinel://***\""),
-        ("redis+sentinel://a&sentinel_password=S3cr3t", "got \"redis+sentinel://a***\""),
-        ("redis+sentinel://a,sentinel_password:S3cr3t", "got \"redis+sentinel://***\""),
-        ("redis+sentinel://a&auth=S3cr3t/m", "got \"redis+sentinel://a***\""),
-        ("redis+sentinel://a/m=S3cr3t", "got \"redis+sentinel://a/m***\""),
+        (
+            "redis+sentinel://a/m&sentinel_password=S3cr3t",
+            "got \"redis+sentinel://a/m***\"",
+        ),
+        (
+            "redis+sentinel://a/m;sentinel_user=u?sentinel_password=S3cr3t",
+            "got \"redis+sentinel://a/m***\"",
+        ),
+        (
+            "rediss+sentinel://a/m/sentinel_password=S3cr3t",
+            "got \"rediss+sentinel://***\"",
+        ),
+        (
+            "redis+sentinel://a/m/sentinel_password/S3cr3t",
+            "got \"redis+sentinel://***\"",
+        ),
+        (
+            "redis+sentinel://a&sentinel_password=S3cr3t",
+            "got \"redis+sentinel://a***\"",
+        ),
+        (
+            "redis+sentinel://a,sentinel_password:S3cr3t",
+            "got \"redis+sentinel://***\"",
+        ),
+        (
+            "redis+sentinel://a&auth=S3cr3t/m",
+            "got \"redis+sentinel://a***\"",
+        ),
+        (
+            "redis+sentinel://a/m=S3cr3t",
+            "got \"redis+sentinel://a/m***\"",
+        ),
         ("redis://:S3cr3t@a:1,b:2/0", "redis+sentinel://"),
-        ("sentinel://a/m", "redis+sentinel://host:port,host:port/master-name/db"),
+        (
+            "sentinel://a/m",
+            "redis+sentinel://host:port,host:port/master-name/db",
+        ),
     ] {
-        let problem = StoreUrl::new(url).map(|url| url.to_string()).expect_err(url);
-        assert!(problem.contains(said) && !problem.contains("S3cr3t"), "{url}: {problem}");
+        let problem = StoreUrl::new(url)
+            .map(|url| url.to_string())
+            .expect_err(url);
+        assert!(
+            problem.contains(said) && !problem.contains("S3cr3t"),
+            "{url}: {problem}"
+        );
     }
 }
 
@@ -446,7 +730,10 @@ fn no_message_holds_a_password() {
         "redis:S3cr3t".to_owned(),
         "redis:/S3cr3t@host".to_owned(),
     ] {
-        for layered in [layers(&[("store", &url)], &[], ""), layers(&[], &[], &format!("store = '{url}'"))] {
+        for layered in [
+            layers(&[("store", &url)], &[], ""),
+            layers(&[], &[], &format!("store = '{url}'")),
+        ] {
             let layered = layered.expect("valid layers");
             let text = match StoreSettings::resolve(&layered) {
                 Ok(settings) => format!("{settings:?} {} {layered:?}", settings.url),
@@ -456,7 +743,9 @@ fn no_message_holds_a_password() {
             assert!(text.contains("host") || !url.contains("://"), "{text}");
         }
     }
-    let broken = layers(&[], &[], "store = 'redis://:S3cr3t@h' x").expect_err("broken").to_string();
+    let broken = layers(&[], &[], "store = 'redis://:S3cr3t@h' x")
+        .expect_err("broken")
+        .to_string();
     assert!(!broken.contains("S3cr3t"), "{broken}");
 }
 
@@ -467,5 +756,8 @@ fn variables_of_others_do_no_harm() {
     let flags = || BTreeMap::from([("store", "redis://h".to_owned())]);
     assert!(Layers::new(flags(), [("OTHER".into(), bytes()), (bytes(), "x".into())]).is_ok());
     let error = Layers::new(flags(), [("HOURHAND_LEASE".into(), bytes())]).expect_err("not UTF-8");
-    assert_eq!(error.to_string(), "HOURHAND_LEASE: expected UTF-8 text, got other bytes");
+    assert_eq!(
+        error.to_string(),
+        "HOURHAND_LEASE: expected UTF-8 text, got other bytes"
+    );
 }

@@ -14,13 +14,16 @@ pub(super) fn concurrency(text: &str) -> Result<u32, String> {
     let number = whole(text).ok().and_then(|n| u32::try_from(n).ok());
     number
         .filter(|n| (1..=CONCURRENCY_MAX).contains(n))
-        .ok_or_else(|| format!("expected a number of slots from 1 to {CONCURRENCY_MAX}, got {text:?}"))
+        .ok_or_else(|| {
+            format!("expected a number of slots from 1 to {CONCURRENCY_MAX}, got {text:?}")
+        })
 }
 
 /// A share, in percent.
 pub(super) fn percent(text: &str) -> Result<u8, String> {
-    let number =
-        whole(text.strip_suffix('%').unwrap_or(text).trim_end()).ok().and_then(|n| u8::try_from(n).ok());
+    let number = whole(text.strip_suffix('%').unwrap_or(text).trim_end())
+        .ok()
+        .and_then(|n| u8::try_from(n).ok());
     number
         .filter(|n| (1..=100).contains(n))
         .ok_or_else(|| format!("expected a percentage from 1 to 100, got {text:?}"))
@@ -41,7 +44,9 @@ pub(super) fn memory_total(text: &str) -> Result<u64, String> {
     const MIN: u64 = 16 << 20;
     let bytes = units::size_bytes(text)?;
     if bytes < MIN {
-        return Err(format!("expected at least 16MiB for all guests together, got {text:?}"));
+        return Err(format!(
+            "expected at least 16MiB for all guests together, got {text:?}"
+        ));
     }
     Ok(bytes)
 }
@@ -56,7 +61,9 @@ pub(super) fn names(text: &str) -> Result<BTreeSet<Name>, String> {
 
 pub(super) fn runner_name(text: &str) -> Result<String, String> {
     if text.len() > 128 || text.chars().any(char::is_control) {
-        return Err(format!("expected at most 128 bytes without control characters, got {text:?}"));
+        return Err(format!(
+            "expected at most 128 bytes without control characters, got {text:?}"
+        ));
     }
     Ok(text.to_owned())
 }
@@ -75,5 +82,9 @@ pub(super) fn dir(text: &str) -> Result<PathBuf, String> {
 }
 
 pub(super) fn dir_or_off(text: &str) -> Result<Option<PathBuf>, String> {
-    if words::is(text, "off") || words::is(text, "none") { Ok(None) } else { dir(text).map(Some) }
+    if words::is(text, "off") || words::is(text, "none") {
+        Ok(None)
+    } else {
+        dir(text).map(Some)
+    }
 }

@@ -59,17 +59,31 @@ impl DatabaseWait {
 
 /// Why a kind waits for a database, with a text that follows the words "waits for". `runners` are those that take its
 /// jobs. `None` if one of them can start a job. If one has only run out of connections, that is the reason.
-pub(crate) fn waits_for_database<'a>(kind: &Name, runners: &[&'a LiveRunner]) -> Option<(Delay, String)> {
+pub(crate) fn waits_for_database<'a>(
+    kind: &Name,
+    runners: &[&'a LiveRunner],
+) -> Option<(Delay, String)> {
     let wait_of = |runner: &&'a LiveRunner| {
-        let waits = runner.database_waits().filter(|wait| wait.kinds.contains(kind));
+        let waits = runner
+            .database_waits()
+            .filter(|wait| wait.kinds.contains(kind));
         Some((&runner.info, waits.min_by_key(|wait| wait.state)?))
     };
     let waits: Option<Vec<_>> = runners.iter().map(wait_of).collect();
     let (info, wait) = waits?.into_iter().max_by_key(|(_, wait)| wait.state)?;
-    let DatabaseWait { database, state, message, .. } = wait;
+    let DatabaseWait {
+        database,
+        state,
+        message,
+        ..
+    } = wait;
     Some((
         state.delay(),
-        format!("database {database}, which is {} on {}: {message}", state.as_str(), info.name),
+        format!(
+            "database {database}, which is {} on {}: {message}",
+            state.as_str(),
+            info.name
+        ),
     ))
 }
 
@@ -83,13 +97,36 @@ mod tests {
     #[test]
     fn a_kind_waits_if_no_runner_can_start_it() {
         use DatabaseState::{Busy, Unavailable};
-        let with = |databases| runner(&["a", "b", "c"], Report { databases, ..Report::default() });
-        let down = with(vec![wait("reports", Busy, &["a"]), wait("shop", Unavailable, &["a", "b"])]);
-        let (busy, well) = (with(vec![wait("shop", Busy, &["a", "b"])]), with(Vec::new()));
+        let with = |databases| {
+            runner(
+                &["a", "b", "c"],
+                Report {
+                    databases,
+                    ..Report::default()
+                },
+            )
+        };
+        let down = with(vec![
+            wait("reports", Busy, &["a"]),
+            wait("shop", Unavailable, &["a", "b"]),
+        ]);
+        let (busy, well) = (
+            with(vec![wait("shop", Busy, &["a", "b"])]),
+            with(Vec::new()),
+        );
         let of = |kind, runners: &[&LiveRunner]| waits_for_database(&name(kind), runners);
         let text = "database shop, which is unavailable on host:7: why".to_owned();
-        assert_eq!(of("a", &[&down, &down]), Some((Delay::UnavailableDatabase, text)));
-        assert_eq!(of("b", &[&busy, &down]).map(|wait| wait.0), Some(Delay::BusyDatabase));
-        assert_eq!([of("c", &[&down]), of("a", &[&down, &well]), of("a", &[])], [None, None, None]);
+        assert_eq!(
+            of("a", &[&down, &down]),
+            Some((Delay::UnavailableDatabase, text))
+        );
+        assert_eq!(
+            of("b", &[&busy, &down]).map(|wait| wait.0),
+            Some(Delay::BusyDatabase)
+        );
+        assert_eq!(
+            [of("c", &[&down]), of("a", &[&down, &well]), of("a", &[])],
+            [None, None, None]
+        );
     }
 }

@@ -89,7 +89,12 @@ impl Delay {
     pub fn is_about_runners(self) -> bool {
         !matches!(
             self,
-            Self::DueTime | Self::Step | Self::Key | Self::PausedQueue | Self::Rate | Self::FleetLimit
+            Self::DueTime
+                | Self::Step
+                | Self::Key
+                | Self::PausedQueue
+                | Self::Rate
+                | Self::FleetLimit
         )
     }
 }

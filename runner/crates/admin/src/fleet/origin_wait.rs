@@ -34,12 +34,32 @@ impl OriginWait {
 
 /// Why a kind waits for its server, with a text that follows the words "waits for". `runners` are those that take its
 /// jobs. `None` if one of them can start a job.
-pub(crate) fn waits_for_origin<'a>(kind: &Name, runners: &[&'a LiveRunner]) -> Option<(Delay, String)> {
+pub(crate) fn waits_for_origin<'a>(
+    kind: &Name,
+    runners: &[&'a LiveRunner],
+) -> Option<(Delay, String)> {
     let wait_of = |runner: &&'a LiveRunner| {
-        Some((&runner.info.name, runner.origin_waits().find(|wait| wait.kinds.contains(kind))?))
+        Some((
+            &runner.info.name,
+            runner
+                .origin_waits()
+                .find(|wait| wait.kinds.contains(kind))?,
+        ))
     };
     let waits: Option<Vec<_>> = runners.iter().map(wait_of).collect();
     let (runner, wait) = waits?.into_iter().max_by_key(|(_, wait)| wait.state)?;
-    let delay = if wait.is_unavailable() { Delay::UnavailableOrigin } else { Delay::BusyOrigin };
-    Some((delay, format!("{}, which is {} on {runner}: {}", wait.origin, wait.state.as_str(), wait.message)))
+    let delay = if wait.is_unavailable() {
+        Delay::UnavailableOrigin
+    } else {
+        Delay::BusyOrigin
+    };
+    Some((
+        delay,
+        format!(
+            "{}, which is {} on {runner}: {}",
+            wait.origin,
+            wait.state.as_str(),
+            wait.message
+        ),
+    ))
 }

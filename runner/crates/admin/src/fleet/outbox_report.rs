@@ -120,7 +120,11 @@ pub struct Hold {
 impl Hold {
     /// Whether jobs of a kind wait if the table is behind.
     pub fn covers(&self, kind: &Name) -> bool {
-        self.used_ms < self.max_ms && self.kinds.iter().any(|pattern| kind_covers(pattern, kind.as_str()))
+        self.used_ms < self.max_ms
+            && self
+                .kinds
+                .iter()
+                .any(|pattern| kind_covers(pattern, kind.as_str()))
     }
 
     /// Whether jobs have waited in vain, and start again.
@@ -132,11 +136,22 @@ impl Hold {
 /// If all these runners hold back a kind: a text that follows the words "waits for".
 pub(crate) fn waits_for_outbox<'a>(kind: &Name, runners: &[&'a LiveRunner]) -> Option<String> {
     let hold_of = |runner: &&'a LiveRunner| {
-        runner.report.as_ref()?.holds.iter().find(|(_, hold)| hold.is_behind && hold.covers(kind))
+        runner
+            .report
+            .as_ref()?
+            .holds
+            .iter()
+            .find(|(_, hold)| hold.is_behind && hold.covers(kind))
     };
-    let (database, hold) = runners.iter().map(hold_of).collect::<Option<Vec<_>>>()?.pop()?;
+    let (database, hold) = runners
+        .iter()
+        .map(hold_of)
+        .collect::<Option<Vec<_>>>()?
+        .pop()?;
     let left = span(Duration::from_millis(hold.max_ms - hold.used_ms));
-    Some(format!("the outbox table of {database}, which may have cancels, for at most {left} more"))
+    Some(format!(
+        "the outbox table of {database}, which may have cancels, for at most {left} more"
+    ))
 }
 
 /// A number of refused rows, with the words for them.
@@ -172,18 +187,29 @@ mod tests {
         };
         let fleet = |reports: [&OutboxReport; 2]| {
             let runners = reports.map(|report| {
-                runner(&[], Report { outboxes: [(name("shop"), report.clone())].into(), ..Report::default() })
+                runner(
+                    &[],
+                    Report {
+                        outboxes: [(name("shop"), report.clone())].into(),
+                        ..Report::default()
+                    },
+                )
             });
             outboxes(&runners).remove(&name("shop")).expect("a report")
         };
         let blind = report(false, 5, None, Some(Culprit::Database));
-        let (waiting, failing) =
-            (report(true, 90, Some(1), None), report(true, 91, Some(2), Some(Culprit::Store)));
+        let (waiting, failing) = (
+            report(true, 90, Some(1), None),
+            report(true, 91, Some(2), Some(Culprit::Store)),
+        );
         assert_eq!(
             [fleet([&blind, &waiting]), fleet([&waiting, &blind])],
             [waiting.clone(), waiting.clone()]
         );
-        assert_eq!(fleet([&failing, &waiting]), report(true, 90, Some(2), Some(Culprit::Store)));
+        assert_eq!(
+            fleet([&failing, &waiting]),
+            report(true, 90, Some(2), Some(Culprit::Store))
+        );
         assert_eq!(fleet([&report(false, 60_000, None, None), &blind]), blind);
     }
 }

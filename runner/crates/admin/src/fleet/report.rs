@@ -227,10 +227,17 @@ impl LiveRunner {
 pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<LiveRunner> {
     let runner = |seen: &SessionSeen| {
         let info = seen.info.clone().filter(|info| !info.stopping)?;
-        Some(LiveRunner { session: seen.session.clone(), info, report: Report::read(seen, reports) })
+        Some(LiveRunner {
+            session: seen.session.clone(),
+            info,
+            report: Report::read(seen, reports),
+        })
     };
-    let mut live: Vec<LiveRunner> =
-        sessions.iter().filter(|seen| is_live(seen, now_ms)).filter_map(runner).collect();
+    let mut live: Vec<LiveRunner> = sessions
+        .iter()
+        .filter(|seen| is_live(seen, now_ms))
+        .filter_map(runner)
+        .collect();
     live.sort_by(|a, b| (&a.info.name, &a.session).cmp(&(&b.info.name, &b.session)));
     live
 }
@@ -262,8 +269,12 @@ pub fn with_runnable_kinds(sessions: &[SessionSeen], reports: &Reports) -> Vec<S
     }
     let mut sessions = sessions.to_vec();
     for SessionSeen { session, info, .. } in &mut sessions {
-        let part = reports.get(session).and_then(|report| serde_json::from_str(report.get()).ok());
-        let (Some(info), Some(Part { databases })) = (info, part) else { continue };
+        let part = reports
+            .get(session)
+            .and_then(|report| serde_json::from_str(report.get()).ok());
+        let (Some(info), Some(Part { databases })) = (info, part) else {
+            continue;
+        };
         for wait in databases.iter().filter(|wait| wait.is_unavailable()) {
             info.kinds.retain(|kind| !wait.kinds.contains(kind));
         }
@@ -277,30 +288,59 @@ impl Report {
         let versions = std::mem::take(&mut self.versions);
         let (mut names, mut before) = (Vec::new(), "");
         for Serving { version, .. } in versions.values() {
-            names.push(if std::mem::replace(&mut before, version) == version { "" } else { version });
+            names.push(if std::mem::replace(&mut before, version) == version {
+                ""
+            } else {
+                version
+            });
         }
-        let sources = versions.iter().filter(|(_, serving)| serving.source != self.usual_source());
-        let sources = sources.map(|(kind, serving)| (kind.clone(), serving.source)).collect();
-        let short = Short { format: FORMAT, versions: names.join(","), sources, rest: self };
+        let sources = versions
+            .iter()
+            .filter(|(_, serving)| serving.source != self.usual_source());
+        let sources = sources
+            .map(|(kind, serving)| (kind.clone(), serving.source))
+            .collect();
+        let short = Short {
+            format: FORMAT,
+            versions: names.join(","),
+            sources,
+            rest: self,
+        };
         let json = serde_json::value::to_raw_value(&short).expect("names and numbers are JSON");
         (versions.into_keys().collect(), json)
     }
 
     /// The report of a session; `None` if it has none that can be read.
     pub fn read(seen: &SessionSeen, reports: &Reports) -> Option<Self> {
-        let Short { versions, sources, rest: mut report, .. } =
-            serde_json::from_str(reports.get(&seen.session)?.get()).ok()?;
+        let Short {
+            versions,
+            sources,
+            rest: mut report,
+            ..
+        } = serde_json::from_str(reports.get(&seen.session)?.get()).ok()?;
         let (mut names, mut version) = (versions.split(','), "");
         for kind in &seen.info.as_ref()?.kinds {
-            version = Some(names.next()?).filter(|name| !name.is_empty()).unwrap_or(version);
+            version = Some(names.next()?)
+                .filter(|name| !name.is_empty())
+                .unwrap_or(version);
             let source = sources.get(kind).copied().unwrap_or(report.usual_source());
-            report.versions.insert(kind.clone(), Serving { version: version.to_owned(), source });
+            report.versions.insert(
+                kind.clone(),
+                Serving {
+                    version: version.to_owned(),
+                    source,
+                },
+            );
         }
         Some(report)
     }
 
     fn usual_source(&self) -> Source {
-        if self.release.is_some() { Source::Release } else { Source::Directory }
+        if self.release.is_some() {
+            Source::Release
+        } else {
+            Source::Directory
+        }
     }
 }
 
@@ -318,57 +358,128 @@ pub(crate) mod tests {
     /// A live runner of these kinds.
     pub(crate) fn runner(kinds: &[&str], report: Report) -> LiveRunner {
         let SessionSeen { session, info, .. } = session(kinds, 0);
-        LiveRunner { session, info: info.expect("info"), report: Some(report) }
+        LiveRunner {
+            session,
+            info: info.expect("info"),
+            report: Some(report),
+        }
     }
 
     pub(crate) fn wait(database: &str, state: DatabaseState, kinds: &[&str]) -> DatabaseWait {
         let kinds = kinds.iter().map(|kind| name(kind)).collect();
-        DatabaseWait { database: name(database), state, kinds, message: "why".to_owned() }
+        DatabaseWait {
+            database: name(database),
+            state,
+            kinds,
+            message: "why".to_owned(),
+        }
     }
 
     #[test]
     fn only_an_unavailable_database_takes_kinds_from_a_runner() {
-        let databases =
-            vec![wait("shop", DatabaseState::Unavailable, &["a"]), wait("logs", DatabaseState::Busy, &["b"])];
+        let databases = vec![
+            wait("shop", DatabaseState::Unavailable, &["a"]),
+            wait("logs", DatabaseState::Busy, &["b"]),
+        ];
         let down = session(&["a", "b", "c"], 0);
-        let reports = [(down.session.clone(), Report { databases, ..Report::default() }.write().1)].into();
-        let well = SessionSeen { session: SessionId("s2".into()), ..down.clone() };
+        let reports = [(
+            down.session.clone(),
+            Report {
+                databases,
+                ..Report::default()
+            }
+            .write()
+            .1,
+        )]
+        .into();
+        let well = SessionSeen {
+            session: SessionId("s2".into()),
+            ..down.clone()
+        };
         let kinds = |seen: SessionSeen| seen.info.expect("info").kinds;
-        let found: Vec<_> = with_runnable_kinds(&[down, well], &reports).into_iter().map(kinds).collect();
-        assert_eq!(found, [&["b", "c"].map(name)[..], &["a", "b", "c"].map(name)]);
+        let found: Vec<_> = with_runnable_kinds(&[down, well], &reports)
+            .into_iter()
+            .map(kinds)
+            .collect();
+        assert_eq!(
+            found,
+            [&["b", "c"].map(name)[..], &["a", "b", "c"].map(name)]
+        );
     }
 
     #[test]
     fn databases_and_outboxes_survive_a_heartbeat_of_0_3() {
         let obstacle = Some((Culprit::Store, "full".to_owned()));
-        let outbox = OutboxReport { is_readable: true, waited_ms: 9, refused: Some(2), obstacle };
-        let databases =
-            vec![wait("shop", DatabaseState::Unavailable, &["a"]), wait("logs", DatabaseState::Busy, &["b"])];
-        let report = Report { databases, outboxes: [(name("shop"), outbox)].into(), ..Report::default() };
-        let (seen, peers, json) = (session(&[], 0), OlderPeers::default(), report.clone().write().1);
+        let outbox = OutboxReport {
+            is_readable: true,
+            waited_ms: 9,
+            refused: Some(2),
+            obstacle,
+        };
+        let databases = vec![
+            wait("shop", DatabaseState::Unavailable, &["a"]),
+            wait("logs", DatabaseState::Busy, &["b"]),
+        ];
+        let report = Report {
+            databases,
+            outboxes: [(name("shop"), outbox)].into(),
+            ..Report::default()
+        };
+        let (seen, peers, json) = (
+            session(&[], 0),
+            OlderPeers::default(),
+            report.clone().write().1,
+        );
         let adapted = || {
             let mut info = seen.info.clone().expect("info");
             peers.adapt(&mut info, &json);
             info
         };
-        let of_0_3 = RawValue::from_string(r#"{"versions":"","follows":0}"#.to_owned()).expect("JSON");
+        let of_0_3 =
+            RawValue::from_string(r#"{"versions":"","follows":0}"#.to_owned()).expect("JSON");
         let mut all = Registered::default();
-        all.add(seen.clone(), &said(&adapted(), Some(&*of_0_3), None).expect("text"));
+        all.add(
+            seen.clone(),
+            &said(&adapted(), Some(&*of_0_3), None).expect("text"),
+        );
         assert_eq!(Report::read(&seen, &all.reports), Some(report));
-        peers.note(all.sessions.iter(), &[(seen.session.clone(), json.clone())].into());
-        assert_eq!(Some(adapted()), seen.info, "its own report is not one of 0.3");
+        peers.note(
+            all.sessions.iter(),
+            &[(seen.session.clone(), json.clone())].into(),
+        );
+        assert_eq!(
+            Some(adapted()),
+            seen.info,
+            "its own report is not one of 0.3"
+        );
     }
 
     #[test]
     fn a_report_is_read_as_it_was_written() {
-        let of = |kind, version: &str, source| (name(kind), Serving { version: version.to_owned(), source });
+        let of = |kind, version: &str, source| {
+            (
+                name(kind),
+                Serving {
+                    version: version.to_owned(),
+                    source,
+                },
+            )
+        };
         let versions = [
             of("a", "1+2", Source::Pin),
             of("b", "1+2", Source::Release),
             of("c", "3+none", Source::Release),
         ];
-        let release = ReleaseReport { next: Some((7, Progress::Failed("no".into()))), ..Default::default() };
-        let outbox = OutboxReport { is_readable: true, waited_ms: 9, refused: Some(2), obstacle: None };
+        let release = ReleaseReport {
+            next: Some((7, Progress::Failed("no".into()))),
+            ..Default::default()
+        };
+        let outbox = OutboxReport {
+            is_readable: true,
+            waited_ms: 9,
+            refused: Some(2),
+            obstacle: None,
+        };
         let full = Report {
             versions: versions.into(),
             release: Some(release),
@@ -381,7 +492,10 @@ pub(crate) mod tests {
             let mut seen = session(&[], 0);
             seen.info.as_mut().expect("info").kinds = kinds;
             assert_eq!(Report::read(&seen, &Reports::new()), None);
-            assert_eq!(Report::read(&seen, &[(seen.session.clone(), json)].into()), Some(report));
+            assert_eq!(
+                Report::read(&seen, &[(seen.session.clone(), json)].into()),
+                Some(report)
+            );
         }
     }
 }

@@ -36,11 +36,18 @@ pub fn waits_for(
     if !matches!(view.state, State::Scheduled | State::Ready) {
         return Vec::new();
     }
-    let lane = Lane { queue: view.job.queue.clone(), kind: view.job.kind.clone() };
+    let lane = Lane {
+        queue: view.job.queue.clone(),
+        kind: view.job.kind.clone(),
+    };
     let mut waits = Vec::new();
     let mut add = |reason, message| waits.push(WaitOut { reason, message });
     if view.state == State::Scheduled {
-        let what = if view.attempt > 0 { "its next attempt" } else { "its due time" };
+        let what = if view.attempt > 0 {
+            "its next attempt"
+        } else {
+            "its due time"
+        };
         add(Delay::DueTime, format!("{what}, {}", rfc3339(view.due_ms)));
     }
     if let Some((Blocked { by }, key)) = view.blocked.as_ref().zip(view.job.key()) {
@@ -50,12 +57,18 @@ pub fn waits_for(
             match (key, by) {
                 (Key::Ordering(_), Some(by)) => {
                     let doing = before.map(doing).unwrap_or_default();
-                    format!("its turn among the jobs with ordering key {name}: {by} goes first{doing}")
+                    format!(
+                        "its turn among the jobs with ordering key {name}: {by} goes first{doing}"
+                    )
                 }
                 (Key::Limit(_), Some(by)) => {
-                    format!("a free place: {by} and others with limit key {name} use up what its kind allows")
+                    format!(
+                        "a free place: {by} and others with limit key {name} use up what its kind allows"
+                    )
                 }
-                (Key::AfterBatch(_), Some(by)) => format!("the other jobs of batch {name}, such as {by}"),
+                (Key::AfterBatch(_), Some(by)) => {
+                    format!("the other jobs of batch {name}, such as {by}")
+                }
                 (Key::AfterBatch(_), None) => format!("the other jobs of batch {name}"),
                 (_, None) => format!("its turn: the rate for jobs with key {name} is used up"),
             },
@@ -65,7 +78,13 @@ pub fn waits_for(
         add(Delay::Versions, message);
     }
     if paused {
-        add(Delay::PausedQueue, format!("its queue, which is paused: hourhand queue resume {}", lane.queue));
+        add(
+            Delay::PausedQueue,
+            format!(
+                "its queue, which is paused: hourhand queue resume {}",
+                lane.queue
+            ),
+        );
     }
     let mut why = why_waiting(&lane, Some(view.due_ms.max(view.job.enqueued_ms)), live);
     if let Some((backlog, runs)) = late {
@@ -74,30 +93,48 @@ pub fn waits_for(
     // What is busy or used up only matters to a job that could start now.
     if waits.is_empty()
         || why.is_unserved()
-        || matches!(why.delay(), Delay::UnavailableDatabase | Delay::UnavailableOrigin)
+        || matches!(
+            why.delay(),
+            Delay::UnavailableDatabase | Delay::UnavailableOrigin
+        )
     {
-        waits.push(WaitOut { reason: why.delay(), message: message(&lane, why) });
+        waits.push(WaitOut {
+            reason: why.delay(),
+            message: message(&lane, why),
+        });
     }
     waits
 }
 
 /// The runner or the version that a run needs. It follows the words "waits for".
 fn support_for_steps(JobView { job, .. }: &JobView, live: &[LiveRunner]) -> Option<String> {
-    let has_steps = live.iter().filter_map(LiveRunner::steps).any(|kinds| kinds.contains(&job.kind));
+    let has_steps = live
+        .iter()
+        .filter_map(LiveRunner::steps)
+        .any(|kinds| kinds.contains(&job.kind));
     if job.has_stepped() {
-        let mut troubles = live.iter().flat_map(|it| &it.report).flat_map(|it| it.troubles.keys());
+        let mut troubles = live
+            .iter()
+            .flat_map(|it| &it.report)
+            .flat_map(|it| it.troubles.keys());
         let waits = !has_steps && troubles.any(|word| word == Trouble::NoSteps.as_str());
         return waits.then(|| format!("a version of {} that has steps: deploy one", job.kind));
     }
-    let old = live.iter().find(|it| has_steps && job.event().is_none() && it.endangers_runs(&job.queue))?;
-    Some(format!("the upgrade of runner {}, which serves its queue and can't run steps", old.info.name))
+    let old = live
+        .iter()
+        .find(|it| has_steps && job.event().is_none() && it.endangers_runs(&job.queue))?;
+    Some(format!(
+        "the upgrade of runner {}, which serves its queue and can't run steps",
+        old.info.name
+    ))
 }
 
 /// What the job that goes first is doing, and what helps. It follows the words "goes first".
 pub(crate) fn doing(before: &JobView) -> String {
     match before.state {
         State::Dead => {
-            ", and is a dead letter that holds the key: retry it, edit and retry it, or delete it".to_owned()
+            ", and is a dead letter that holds the key: retry it, edit and retry it, or delete it"
+                .to_owned()
         }
         State::Running => ", and is running".to_owned(),
         State::Scheduled if before.attempt > 0 => {
@@ -119,7 +156,9 @@ fn message(Lane { queue, kind }: &Lane, why: Why<'_>) -> String {
     match why {
         Why::NoRunner => "a runner: none is live".to_owned(),
         Why::OtherQueues(runner) => {
-            format!("a runner that takes jobs of queue {queue}: {runner} and others with a handler do not")
+            format!(
+                "a runner that takes jobs of queue {queue}: {runner} and others with a handler do not"
+            )
         }
         Why::NoHandler(None) => format!("a handler: no live runner serves kind {kind}"),
         Why::NoHandler(Some((runner, BrokenModule { kind: other, error }))) => format!(
@@ -130,17 +169,27 @@ fn message(Lane { queue, kind }: &Lane, why: Why<'_>) -> String {
         }
         Why::Database(_, text) => text,
         Why::Claims(error) => format!("a runner that can claim it: claims fail: {error}"),
-        Why::FleetLimit => format!("a free place: the limits of kind {kind} over all runners are used up"),
+        Why::FleetLimit => {
+            format!("a free place: the limits of kind {kind} over all runners are used up")
+        }
         Why::Rate { .. } => format!("its turn: the rate of kind {kind} is used up"),
         Why::Full(slots) => {
-            format!("a free slot: all {} of {} are busy{}", slots.all, names(&slots), slots.busy_with())
+            format!(
+                "a free slot: all {} of {} are busy{}",
+                slots.all,
+                names(&slots),
+                slots.busy_with()
+            )
         }
         Why::Limit(slots) => format!(
             "room on {}: `concurrency` in the manifest, or the memory for jobs, lets no more of its kind start",
             names(&slots)
         ),
         Why::Turn(slots) => format!("its turn on {}, with free slots", names(&slots)),
-        Why::Failing(runs) => format!("its turn: {} % of the attempts of kind {kind} fail", runs.percent()),
+        Why::Failing(runs) => format!(
+            "its turn: {} % of the attempts of kind {kind} fail",
+            runs.percent()
+        ),
         Why::TooSlow => "its turn: jobs became due faster than its runners start them".to_owned(),
     }
 }
@@ -156,10 +205,23 @@ mod tests {
 
     #[test]
     fn a_waiting_job_has_its_reasons() {
-        let ready = JobView { state: State::Ready, ..sample() };
+        let ready = JobView {
+            state: State::Ready,
+            ..sample()
+        };
         let of = |view: &JobView, live: &[&LiveRunner], paused| {
-            let waits = waits_for(view, None, &Vec::from_iter(live.iter().copied().cloned()), paused, None);
-            waits.iter().map(|wait| wait.reason.as_str()).collect::<Vec<_>>().join(" ")
+            let waits = waits_for(
+                view,
+                None,
+                &Vec::from_iter(live.iter().copied().cloned()),
+                paused,
+                None,
+            );
+            waits
+                .iter()
+                .map(|wait| wait.reason.as_str())
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         let with = |change: fn(&mut RunnerInfo)| {
             let mut runner = runner(&["order_close"], Report::default());
@@ -168,33 +230,67 @@ mod tests {
         };
         let without = |module: &str| {
             let mut runner = runner(&[], Report::default());
-            runner.info.broken =
-                vec![BrokenModule { kind: module.to_owned(), error: "no export".to_owned() }];
+            runner.info.broken = vec![BrokenModule {
+                kind: module.to_owned(),
+                error: "no export".to_owned(),
+            }];
             runner
         };
         let good = with(|_| {});
         assert_eq!(of(&ready, &[], false), "no_runner");
-        assert_eq!(of(&ready, &[&with(|info| info.kinds = vec![name("other")])], false), "no_handler");
+        assert_eq!(
+            of(
+                &ready,
+                &[&with(|info| info.kinds = vec![name("other")])],
+                false
+            ),
+            "no_handler"
+        );
         for (module, reason, end) in [
-            ("order_close", "broken_module", "does not on host:7: no export"),
-            ("shop", "no_handler", "may be a kind of module shop, which does not load on host:7: no export"),
+            (
+                "order_close",
+                "broken_module",
+                "does not on host:7: no export",
+            ),
+            (
+                "shop",
+                "no_handler",
+                "may be a kind of module shop, which does not load on host:7: no export",
+            ),
         ] {
             let wait = waits_for(&ready, None, &[without(module)], false, None).remove(0);
-            assert!(wait.reason.as_str() == reason && wait.message.ends_with(end), "{wait:?}");
+            assert!(
+                wait.reason.as_str() == reason && wait.message.ends_with(end),
+                "{wait:?}"
+            );
         }
         assert_eq!(
             of(&ready, &[&without("order_close"), &good], false),
             "turn",
             "another runner can load it"
         );
-        assert_eq!(of(&ready, &[&with(|info| info.queues = vec![name("vip")])], false), "no_handler");
+        assert_eq!(
+            of(
+                &ready,
+                &[&with(|info| info.queues = vec![name("vip")])],
+                false
+            ),
+            "no_handler"
+        );
         assert_eq!(of(&ready, &[&good], true), "paused_queue");
         let full = with(|info| info.running = 128);
         assert_eq!(of(&ready, &[&full], false), "full_runners");
         assert_eq!(of(&ready, &[&full, &good], false), "turn");
-        let scheduled = JobView { state: State::Scheduled, ..sample() };
+        let scheduled = JobView {
+            state: State::Scheduled,
+            ..sample()
+        };
         assert_eq!(of(&scheduled, &[&full], false), "due_time");
-        assert_eq!(of(&scheduled, &[], true), "due_time paused_queue no_runner", "all that will stop it");
+        assert_eq!(
+            of(&scheduled, &[], true),
+            "due_time paused_queue no_runner",
+            "all that will stop it"
+        );
         assert_eq!(of(&sample(), &[], true), "", "it has finished");
     }
 }

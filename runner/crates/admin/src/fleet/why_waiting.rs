@@ -67,7 +67,12 @@ impl<'a> Slots<'a> {
     /// The kind that uses the most of these slots, if the runners report it.
     pub(crate) fn main_kind(&self) -> Option<(&'a Name, SlotUse)> {
         let mut kinds: BTreeMap<&Name, SlotUse> = BTreeMap::new();
-        for (kind, used) in self.runners.iter().filter_map(|runner| runner.work()).flat_map(|it| &it.slots) {
+        for (kind, used) in self
+            .runners
+            .iter()
+            .filter_map(|runner| runner.work())
+            .flat_map(|it| &it.slots)
+        {
             kinds.entry(kind).or_default().add(*used);
         }
         kinds.into_iter().max_by_key(|(_, used)| used.jobs)
@@ -75,9 +80,14 @@ impl<'a> Slots<'a> {
 
     /// Names the [main kind](Self::main_kind). It follows the words "are busy".
     pub(crate) fn busy_with(&self) -> String {
-        let Some((kind, used)) = self.main_kind() else { return String::new() };
+        let Some((kind, used)) = self.main_kind() else {
+            return String::new();
+        };
         let oldest = span(Duration::from_secs(used.oldest_seconds));
-        format!(", {} of them with jobs of {kind}, the oldest for {oldest}", used.jobs)
+        format!(
+            ", {} of them with jobs of {kind}, the oldest for {oldest}",
+            used.jobs
+        )
     }
 }
 
@@ -101,14 +111,21 @@ impl Why<'_> {
     }
 
     /// For a lane with overdue jobs. Where the runners have free slots, its backlog and its recent runs tell more.
-    pub(crate) fn when_late(self, Backlog { overdue, blocked, .. }: &Backlog, runs: Runs) -> Self {
+    pub(crate) fn when_late(
+        self,
+        Backlog {
+            overdue, blocked, ..
+        }: &Backlog,
+        runs: Runs,
+    ) -> Self {
         match self {
             // The next job of a key has been due for long, and starts a moment after the end of the one before.
-            Self::Turn(Slots { busy, all, are_limits_known: true, .. })
-                if blocked.jobs > 0 && overdue.jobs <= all - busy =>
-            {
-                self
-            }
+            Self::Turn(Slots {
+                busy,
+                all,
+                are_limits_known: true,
+                ..
+            }) if blocked.jobs > 0 && overdue.jobs <= all - busy => self,
             Self::Limit(_) | Self::Turn(_) if runs.failed > runs.completed => Self::Failing(runs),
             Self::Turn(_) => Self::TooSlow,
             _ => self,
@@ -117,7 +134,10 @@ impl Why<'_> {
 
     /// Whether no live runner takes the lane's jobs.
     pub(crate) fn is_unserved(&self) -> bool {
-        matches!(self.delay(), Delay::NoRunner | Delay::NoHandler | Delay::BrokenModule)
+        matches!(
+            self.delay(),
+            Delay::NoRunner | Delay::NoHandler | Delay::BrokenModule
+        )
     }
 }
 
@@ -125,8 +145,10 @@ impl Why<'_> {
 /// order in which operators can do something about it.
 pub(crate) fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner]) -> Why<'a> {
     let Lane { queue, kind } = lane;
-    let mut runners: Vec<&LiveRunner> =
-        live.iter().filter(|runner| serves(&runner.info, kind, queue)).collect();
+    let mut runners: Vec<&LiveRunner> = live
+        .iter()
+        .filter(|runner| serves(&runner.info, kind, queue))
+        .collect();
     if runners.is_empty() {
         return why_unserved(lane, live);
     }
@@ -139,7 +161,11 @@ pub(crate) fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveR
         // Those with a limited share leave the jobs to the others.
         runners.retain(|runner| runner.info.share.is_none());
     }
-    let obstacles = || runners.iter().map(|&runner| runner.report.as_ref().map(|report| &report.obstacles));
+    let obstacles = || {
+        runners
+            .iter()
+            .map(|&runner| runner.report.as_ref().map(|report| &report.obstacles))
+    };
     let errors: Option<Vec<&str>> = obstacles().map(|met| met?.claims.as_deref()).collect();
     if let Some(error) = errors.into_iter().flatten().next() {
         return Why::Claims(error);
@@ -152,9 +178,20 @@ pub(crate) fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveR
     }
     let lacks_room = obstacles().flatten().any(|met| met.no_room.contains(kind));
     let are_limits_known = obstacles().all(|met| met.is_some());
-    let busy = runners.iter().map(|runner| u64::from(runner.info.running)).sum();
-    let all = runners.iter().map(|runner| u64::from(runner.info.concurrency)).sum();
-    let slots = Slots { runners, busy, all, are_limits_known };
+    let busy = runners
+        .iter()
+        .map(|runner| u64::from(runner.info.running))
+        .sum();
+    let all = runners
+        .iter()
+        .map(|runner| u64::from(runner.info.concurrency))
+        .sum();
+    let slots = Slots {
+        runners,
+        busy,
+        all,
+        are_limits_known,
+    };
     if busy >= all {
         Why::Full(slots)
     } else if lacks_room || !are_limits_known && busy * 2 < all {
@@ -165,13 +202,21 @@ pub(crate) fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveR
 }
 
 fn why_unserved<'a>(Lane { kind, .. }: &Lane, live: &'a [LiveRunner]) -> Why<'a> {
-    let mut broken =
-        live.iter().flat_map(|runner| runner.info.broken.iter().map(|module| (&*runner.info.name, module)));
+    let mut broken = live.iter().flat_map(|runner| {
+        runner
+            .info
+            .broken
+            .iter()
+            .map(|module| (&*runner.info.name, module))
+    });
     if live.is_empty() {
         Why::NoRunner
     } else if let Some(runner) = live.iter().find(|runner| runner.info.kinds.contains(kind)) {
         Why::OtherQueues(&runner.info.name)
-    } else if let Some((runner, module)) = broken.clone().find(|(_, module)| module.kind == kind.as_str()) {
+    } else if let Some((runner, module)) = broken
+        .clone()
+        .find(|(_, module)| module.kind == kind.as_str())
+    {
         Why::Broken(runner, module)
     } else {
         Why::NoHandler(broken.next())
@@ -189,20 +234,33 @@ fn at_its_limit<'a>(
         Some((serves(&runner.info, kind, queue), met, met.fleet.get(kind)?))
     };
     let parts: Vec<_> = live.iter().filter_map(part_of).collect();
-    let &LimitUse { places, interval_us, .. } = parts.first()?.2;
+    let &LimitUse {
+        places,
+        interval_us,
+        ..
+    } = parts.first()?.2;
     let sum = |of: fn(&LimitUse) -> u32| parts.iter().map(|(.., part)| of(part)).sum::<u32>();
     let percent = sum(|part| part.percent).max(1);
-    let is_met = parts.iter().filter(|(takes_these, ..)| *takes_these).any(|(_, met, part)| {
-        // A runner that lacks room meets a rate too, for a moment after each start.
-        let has_room = !met.was_full && !met.no_room.contains(kind);
-        // A claim that found nothing to start shows a limit only if these jobs were due by then.
-        part.met_ms >= due_ms && (has_room || interval_us.is_none() || percent >= RATE_USED_PERCENT)
-    });
+    let is_met = parts
+        .iter()
+        .filter(|(takes_these, ..)| *takes_these)
+        .any(|(_, met, part)| {
+            // A runner that lacks room meets a rate too, for a moment after each start.
+            let has_room = !met.was_full && !met.no_room.contains(kind);
+            // A claim that found nothing to start shows a limit only if these jobs were due by then.
+            part.met_ms >= due_ms
+                && (has_room || interval_us.is_none() || percent >= RATE_USED_PERCENT)
+        });
     match (places, interval_us) {
         (Some(places), _) if is_met || sum(|part| part.running) >= places => Some(Why::FleetLimit),
-        (None, Some(interval_us)) if is_met => {
-            Some(Why::Rate { interval_us, percent: if percent < RATE_USED_PERCENT { percent } else { 100 } })
-        }
+        (None, Some(interval_us)) if is_met => Some(Why::Rate {
+            interval_us,
+            percent: if percent < RATE_USED_PERCENT {
+                percent
+            } else {
+                100
+            },
+        }),
         _ => None,
     }
 }

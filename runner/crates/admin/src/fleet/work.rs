@@ -62,7 +62,9 @@ impl Work {
         expired: BTreeMap<Name, u64>,
     ) -> Self {
         let runs = Runs::sum(kinds.values().copied());
-        let named = kinds.into_iter().filter_map(|(kind, runs)| Some((Name::new(kind).ok()?, runs)));
+        let named = kinds
+            .into_iter()
+            .filter_map(|(kind, runs)| Some((Name::new(kind).ok()?, runs)));
         Self {
             runs,
             failing: largest(named, |runs| runs.failed),
@@ -72,8 +74,14 @@ impl Work {
     }
 }
 
-fn largest<T>(kinds: impl IntoIterator<Item = (Name, T)>, size: fn(&T) -> u64) -> BTreeMap<Name, T> {
-    let mut kinds: Vec<_> = kinds.into_iter().filter(|(_, value)| size(value) > 0).collect();
+fn largest<T>(
+    kinds: impl IntoIterator<Item = (Name, T)>,
+    size: fn(&T) -> u64,
+) -> BTreeMap<Name, T> {
+    let mut kinds: Vec<_> = kinds
+        .into_iter()
+        .filter(|(_, value)| size(value) > 0)
+        .collect();
     kinds.sort_by_key(|(_, value)| Reverse(size(value)));
     kinds.into_iter().take(KINDS_MAX).collect()
 }
@@ -83,7 +91,11 @@ impl Runs {
     pub fn of(counts: &KindMinute) -> Self {
         let (completed, failed) = (counts.succeeded(), counts.failed());
         // An expired job fails without a run.
-        Self { completed, failed, all: counts.runs().max(completed + failed) }
+        Self {
+            completed,
+            failed,
+            all: counts.runs().max(completed + failed),
+        }
     }
 
     /// Adds more attempts.

@@ -44,7 +44,13 @@ struct LastJobOut<'a> {
 
 impl<'a> From<&'a BatchSeen> for BatchOut<'a> {
     fn from(batch: &'a BatchSeen) -> Self {
-        let BatchSeen { open, completed, dead, cancelled, .. } = *batch;
+        let BatchSeen {
+            open,
+            completed,
+            dead,
+            cancelled,
+            ..
+        } = *batch;
         let last_jobs = batch.last_jobs.iter();
         Self {
             name: &batch.name,
@@ -55,7 +61,10 @@ impl<'a> From<&'a BatchSeen> for BatchOut<'a> {
             dead,
             cancelled,
             last_jobs: last_jobs
-                .map(|job| LastJobOut { id: job.id.as_str(), queue: job.queue.as_str() })
+                .map(|job| LastJobOut {
+                    id: job.id.as_str(),
+                    queue: job.queue.as_str(),
+                })
                 .collect(),
             changed_at: batch.changed_ms.map(rfc3339),
         }
@@ -74,6 +83,9 @@ pub struct DeletedOut<'a> {
 
 impl<'a> DeletedOut<'a> {
     pub fn new(name: &'a str) -> Self {
-        Self { name, result: "deleted" }
+        Self {
+            name,
+            result: "deleted",
+        }
     }
 }

@@ -31,9 +31,30 @@ pub struct EventOut {
 
 impl From<Event> for EventOut {
     fn from(
-        Event { id, sort, name, text, by, first_ms, last_ms, count, acknowledged_by, .. }: Event,
+        Event {
+            id,
+            sort,
+            name,
+            text,
+            by,
+            first_ms,
+            last_ms,
+            count,
+            acknowledged_by,
+            ..
+        }: Event,
     ) -> Self {
         let (first_at, last_at) = (rfc3339(first_ms), rfc3339(last_ms));
-        Self { id, sort: sort.as_str(), name, text, by, first_at, last_at, count, acknowledged_by }
+        Self {
+            id,
+            sort: sort.as_str(),
+            name,
+            text,
+            by,
+            first_at,
+            last_at,
+            count,
+            acknowledged_by,
+        }
     }
 }

@@ -36,9 +36,12 @@ pub(super) fn fields<'a>(text: &'a [u8], keys: Keys) -> Result<Fields<'a>, Strin
             while let Some(key) = map.next_key_seed(OneOf(self.0))? {
                 let raw: &'de RawValue = map.next_value()?;
                 match key {
-                    Key::Known(key) if fields.iter().all(|(name, _)| *name != key) => fields.push((key, raw)),
+                    Key::Known(key) if fields.iter().all(|(name, _)| *name != key) => {
+                        fields.push((key, raw))
+                    }
                     Key::Known(key) => {
-                        problem.get_or_insert_with(|| format!("{key}: expected once, got it twice"));
+                        problem
+                            .get_or_insert_with(|| format!("{key}: expected once, got it twice"));
                     }
                     Key::Unknown(key) => {
                         problem.get_or_insert_with(|| {
@@ -50,28 +53,52 @@ pub(super) fn fields<'a>(text: &'a [u8], keys: Keys) -> Result<Fields<'a>, Strin
             Ok(problem.map_or(Ok(fields), Err))
         }
     }
-    let text = std::str::from_utf8(text)
-        .map_err(|e| format!("not UTF-8 at byte {}: expected one JSON object", e.valid_up_to() + 1))?;
+    let text = std::str::from_utf8(text).map_err(|e| {
+        format!(
+            "not UTF-8 at byte {}: expected one JSON object",
+            e.valid_up_to() + 1
+        )
+    })?;
     if text.trim_ascii().is_empty() {
         return Err("expected one JSON object, got nothing".to_owned());
     }
     // serde would quote all of it, at up to six times its size.
     if text.trim_ascii_start().starts_with('"') {
-        return Err(format!("expected one JSON object, got the text {}", shown(text.trim_ascii())));
+        return Err(format!(
+            "expected one JSON object, got the text {}",
+            shown(text.trim_ascii())
+        ));
     }
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let fields = deserializer.deserialize_map(Object(keys)).and_then(|f| deserializer.end().map(|()| f));
-    fields.map_err(|e| format!("expected one JSON object: {}{}", without_line(&e), cause(text.as_bytes())))?
+    let fields = deserializer
+        .deserialize_map(Object(keys))
+        .and_then(|f| deserializer.end().map(|()| f));
+    fields.map_err(|e| {
+        format!(
+            "expected one JSON object: {}{}",
+            without_line(&e),
+            cause(text.as_bytes())
+        )
+    })?
 }
 
 /// A hint for a syntax error, if the text has something outside its strings that people take for JSON. Empty otherwise.
 pub fn cause(text: &[u8]) -> &'static str {
     const CAUSES: [(&[&str], &str); 6] = [
         (&["#", "//", "/*"], ": JSON has no comments: delete them"),
-        (&["NaN", "Infinity"], ": JSON has no NaN or Infinity: write null, or a text in quotes"),
-        (&["None", "True", "False", "undefined"], ": JSON writes null, true and false"),
+        (
+            &["NaN", "Infinity"],
+            ": JSON has no NaN or Infinity: write null, or a text in quotes",
+        ),
+        (
+            &["None", "True", "False", "undefined"],
+            ": JSON writes null, true and false",
+        ),
         (&["'"], ": JSON has double quotes"),
-        (&["}\r{", "}\r\r{"], ": the lines end in CR alone: save them with LF or CRLF"),
+        (
+            &["}\r{", "}\r\r{"],
+            ": the lines end in CR alone: save them with LF or CRLF",
+        ),
         (&["}\n{", "}\r\n{"], ": write several jobs as an array"),
     ];
     let (mut rest, mut in_string) = (text, false);
@@ -84,7 +111,11 @@ pub fn cause(text: &[u8]) -> &'static str {
             return cause;
         }
         in_string ^= *byte == b'"';
-        rest = if in_string && *byte == b'\\' { after.get(1..).unwrap_or_default() } else { after };
+        rest = if in_string && *byte == b'\\' {
+            after.get(1..).unwrap_or_default()
+        } else {
+            after
+        };
     }
     ""
 }
@@ -126,6 +157,12 @@ impl Visitor<'_> for OneOf {
 /// The message without its line number: the caller adds the line of the file.
 fn without_line(error: &serde_json::Error) -> String {
     let text = error.to_string();
-    let message = text.rsplit_once(" at line ").map_or(text.as_str(), |(message, _)| message);
-    format!("{} at column {}", capped(message.to_owned(), 200), error.column())
+    let message = text
+        .rsplit_once(" at line ")
+        .map_or(text.as_str(), |(message, _)| message);
+    format!(
+        "{} at column {}",
+        capped(message.to_owned(), 200),
+        error.column()
+    )
 }

@@ -57,19 +57,39 @@ struct KeyOut {
 
 impl LimitsOut {
     pub fn new(limits: &Limits, concurrency: Option<u32>, weight: u32, fleet: &Fleet) -> Self {
-        let Limits { timeout_ms, memory_bytes, output_bytes, log_bytes } = *limits;
+        let Limits {
+            timeout_ms,
+            memory_bytes,
+            output_bytes,
+            log_bytes,
+        } = *limits;
         let fleet = (*fleet != Fleet::default()).then(|| FleetOut::from(fleet));
-        Self { timeout_ms, memory_bytes, output_bytes, log_bytes, concurrency, weight, fleet }
+        Self {
+            timeout_ms,
+            memory_bytes,
+            output_bytes,
+            log_bytes,
+            concurrency,
+            weight,
+            fleet,
+        }
     }
 }
 
 impl From<&Fleet> for FleetOut {
     fn from(fleet: &Fleet) -> Self {
-        let FleetLimits { kind, key, dead_keeps_key } = fleet.limits;
+        let FleetLimits {
+            kind,
+            key,
+            dead_keeps_key,
+        } = fleet.limits;
         Self {
             kind: kind.into(),
             on_dead: if dead_keeps_key { "hold" } else { "continue" },
-            key: KeyOut { from: fleet.key_from.clone(), runs: key.into() },
+            key: KeyOut {
+                from: fleet.key_from.clone(),
+                runs: key.into(),
+            },
         }
     }
 }
@@ -91,8 +111,16 @@ impl fmt::Display for FleetOut {
         let of = self.key.from.as_deref().unwrap_or("key");
         let parts = [
             self.kind.in_words(),
-            if key.is_empty() { key } else { format!("for each {of}: {key}") },
-            if self.on_dead == "hold" { "a dead letter holds its key".to_owned() } else { String::new() },
+            if key.is_empty() {
+                key
+            } else {
+                format!("for each {of}: {key}")
+            },
+            if self.on_dead == "hold" {
+                "a dead letter holds its key".to_owned()
+            } else {
+                String::new()
+            },
         ];
         let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         f.write_str(&parts.join("; "))
@@ -112,13 +140,18 @@ impl RunsOut {
                 ("a week", 7.0 * day),
                 ("a year", 365.25 * day),
             ];
-            let is_whole = |of: f64| (starts * of - (starts * of).round()).abs() < 0.01 && starts * of > 0.5;
+            let is_whole =
+                |of: f64| (starts * of - (starts * of).round()).abs() < 0.01 && starts * of > 0.5;
             // Rounding hardly changes a number this large.
             let fits = |(_, of): &(&str, f64)| is_whole(*of) || starts * of >= 10_000.0;
             let (unit, of) = units.into_iter().find(fits).unwrap_or(units[5]);
             format!("{} starts {unit}", (starts * of).round())
         });
-        at_once.into_iter().chain(rate).collect::<Vec<_>>().join(", ")
+        at_once
+            .into_iter()
+            .chain(rate)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -189,7 +222,10 @@ impl<'a> From<&'a Grants> for GrantsOut<'a> {
             sql: grants
                 .sql
                 .iter()
-                .map(|grant| SqlOut { database: grant.name.as_str(), access: grant.access.as_str() })
+                .map(|grant| SqlOut {
+                    database: grant.name.as_str(),
+                    access: grant.access.as_str(),
+                })
                 .collect(),
             dirs: grants.dirs.iter().map(dir).collect(),
         }
@@ -197,16 +233,30 @@ impl<'a> From<&'a Grants> for GrantsOut<'a> {
 }
 
 fn secret(grant: &SecretGrant) -> SecretOut<'_> {
-    let injected = grant.injections.iter().map(|i| InjectionOut { to: i.to.to_string(), header: &i.header });
-    SecretOut { name: &grant.name, readable: grant.readable, injected: injected.collect() }
+    let injected = grant.injections.iter().map(|i| InjectionOut {
+        to: i.to.to_string(),
+        header: &i.header,
+    });
+    SecretOut {
+        name: &grant.name,
+        readable: grant.readable,
+        injected: injected.collect(),
+    }
 }
 
 fn certificate(grant: &CertificateGrant) -> CertificateOut<'_> {
-    CertificateOut { secret: &grant.name, to: grant.to.iter().map(ToString::to_string).collect() }
+    CertificateOut {
+        secret: &grant.name,
+        to: grant.to.iter().map(ToString::to_string).collect(),
+    }
 }
 
 fn dir(grant: &DirGrant) -> DirOut<'_> {
-    DirOut { host: grant.host.display().to_string(), guest: &grant.guest, writable: grant.writable }
+    DirOut {
+        host: grant.host.display().to_string(),
+        guest: &grant.guest,
+        writable: grant.writable,
+    }
 }
 
 /// The same in one line: `http https://api.example.com; state orders`. Empty without grants.
@@ -224,11 +274,43 @@ pub fn in_short(grants: &Grants) -> String {
     };
     part("http", grants.http.allow.iter().map(target).collect());
     part("env", out.env.iter().map(ToString::to_string).collect());
-    part("secrets", out.secrets.iter().map(|secret| secret.name.to_owned()).collect());
-    part("certificates", out.certificates.iter().map(|granted| granted.secret.to_owned()).collect());
-    part("state", out.state.iter().map(|state| state.bucket.to_string()).collect());
-    part("enqueue", out.enqueue.map(|enqueue| enqueue.kinds.clone()).unwrap_or_default());
-    part("sql", out.sql.iter().map(|sql| format!("{} ({})", sql.database, sql.access)).collect());
-    part("dirs", out.dirs.iter().map(|dir| dir.guest.to_owned()).collect());
+    part(
+        "secrets",
+        out.secrets
+            .iter()
+            .map(|secret| secret.name.to_owned())
+            .collect(),
+    );
+    part(
+        "certificates",
+        out.certificates
+            .iter()
+            .map(|granted| granted.secret.to_owned())
+            .collect(),
+    );
+    part(
+        "state",
+        out.state
+            .iter()
+            .map(|state| state.bucket.to_string())
+            .collect(),
+    );
+    part(
+        "enqueue",
+        out.enqueue
+            .map(|enqueue| enqueue.kinds.clone())
+            .unwrap_or_default(),
+    );
+    part(
+        "sql",
+        out.sql
+            .iter()
+            .map(|sql| format!("{} ({})", sql.database, sql.access))
+            .collect(),
+    );
+    part(
+        "dirs",
+        out.dirs.iter().map(|dir| dir.guest.to_owned()).collect(),
+    );
     parts.join("; ")
 }

@@ -61,17 +61,28 @@ impl<'a> From<&'a HandlerStatus> for HandlerOut<'a> {
             kind: &handler.kind,
             file: handler.file.display().to_string(),
             sha256: handler.sha256.as_deref(),
-            manifest_sha256: handler.version.as_ref().and_then(|version| version.manifest.hash()),
+            manifest_sha256: handler
+                .version
+                .as_ref()
+                .and_then(|version| version.manifest.hash()),
             source: handler.source,
             status: handler.status.as_str(),
             since: rfc3339(handler.since_ms),
             error: handler.error.as_deref(),
             steps: handler.steps,
-            limits: LimitsOut::new(&handler.limits, handler.concurrency, handler.weight, &handler.fleet),
+            limits: LimitsOut::new(
+                &handler.limits,
+                handler.concurrency,
+                handler.weight,
+                &handler.fleet,
+            ),
             grants: GrantsOut::from(&*handler.grants),
             notes: &handler.notes,
             compile_ms: handler.build.as_ref().and_then(|build| build.compile_ms),
-            from_cache: handler.build.as_ref().map(|build| build.compile_ms.is_none()),
+            from_cache: handler
+                .build
+                .as_ref()
+                .map(|build| build.compile_ms.is_none()),
             pin: handler.pin.as_ref().map(|pin| PinOut {
                 sha256: &pin.wanted,
                 since: rfc3339(pin.since_ms),

@@ -23,12 +23,21 @@ mod values;
 /// When the job is wrong. The message names the key.
 pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     let fields = fields(text, keys::JOB)?;
-    let field = |key: &str| fields.iter().find(|(name, _)| *name == key).map(|(_, raw)| raw.get());
+    let field = |key: &str| {
+        fields
+            .iter()
+            .find(|(name, _)| *name == key)
+            .map(|(_, raw)| raw.get())
+    };
     let given = |key: &str| field(key).filter(|raw| *raw != "null");
 
-    let kind = given("kind").ok_or_else(|| "kind: expected the kind of the job, got none".to_owned())?;
+    let kind =
+        given("kind").ok_or_else(|| "kind: expected the kind of the job, got none".to_owned())?;
     let kind = Name::new(&string("kind", kind)?).map_err(|e| format!("kind: {e}"))?;
-    let mut job = NewJob { source: source.to_owned(), ..NewJob::new(kind) };
+    let mut job = NewJob {
+        source: source.to_owned(),
+        ..NewJob::new(kind)
+    };
 
     if let Some(raw) = given("queue") {
         job.queue = Name::new(&label("queue", raw)?).map_err(|e| format!("queue: {e}"))?;
@@ -49,9 +58,11 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
         job.timeout_ms = Some(parsed("timeout", raw, units::rounded_ms)?);
     }
     if let Some(raw) = given("max_attempts") {
-        let number = parsed("max_attempts", raw, units::whole).ok().and_then(|number| number.try_into().ok());
-        let number =
-            number.ok_or_else(|| format!("max_attempts: expected a whole number, got {}", shown(raw)))?;
+        let number = parsed("max_attempts", raw, units::whole)
+            .ok()
+            .and_then(|number| number.try_into().ok());
+        let number = number
+            .ok_or_else(|| format!("max_attempts: expected a whole number, got {}", shown(raw)))?;
         job.max_attempts = Some(number);
     }
     if let Some(raw) = given("traceparent") {
@@ -63,12 +74,16 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     job.due = due(given("delay"), given("at"), now_ms)?;
     if let Some(raw) = given("expires_in") {
         let ms = parsed("expires_in", raw, units::rounded_ms)?;
-        job = job.expiring_in(ms, now_ms).map_err(|e| format!("expires_in: {e}, got {}", shown(raw)))?;
+        job = job
+            .expiring_in(ms, now_ms)
+            .map_err(|e| format!("expires_in: {e}, got {}", shown(raw)))?;
     }
     job = with_keys(job, given)?;
     if let Some(raw) = given("deadline") {
         let deadline = parsed("deadline", raw, |text| when(text, now_ms))?;
-        job = job.with_deadline(deadline, now_ms).map_err(|e| format!("deadline {}: {e}", shown(raw)))?;
+        job = job
+            .with_deadline(deadline, now_ms)
+            .map_err(|e| format!("deadline {}: {e}", shown(raw)))?;
     } else if let Some(ms) = job.deadline_ms(now_ms) {
         // The metadata may be a copy of another job's.
         job.clone()
@@ -80,23 +95,33 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
         (None, None) => event::from_meta(job)?,
         (Some(to), Some(name)) => {
             let to = JobId::new(&label("to", to)?).map_err(|e| format!("to: {e}"))?;
-            job.into_event(&to, &string("event", name)?).map_err(|e| format!("event: {e}"))?
+            job.into_event(&to, &string("event", name)?)
+                .map_err(|e| format!("event: {e}"))?
         }
-        (Some(_), None) => return Err("to: expected the name of an event beside it, got no event".to_owned()),
-        (None, Some(_)) => return Err("event: expected the id of its run in to, got none".to_owned()),
+        (Some(_), None) => {
+            return Err("to: expected the name of an event beside it, got no event".to_owned());
+        }
+        (None, Some(_)) => {
+            return Err("event: expected the id of its run in to, got none".to_owned());
+        }
     };
     job.validate()?;
     Ok(job)
 }
 
 /// Adds the job's key, its batch, and the settings of its id.
-fn with_keys<'a>(mut job: NewJob, given: impl Fn(&str) -> Option<&'a str>) -> Result<NewJob, String> {
+fn with_keys<'a>(
+    mut job: NewJob,
+    given: impl Fn(&str) -> Option<&'a str>,
+) -> Result<NewJob, String> {
     if let Some(raw) = given("ordering_key") {
         job = job.with_key(JobKey::Ordering(&label("ordering_key", raw)?));
     }
     if let Some(raw) = given("limit_key") {
         if given("ordering_key").is_some() {
-            return Err("limit_key: expected either ordering_key or limit_key, got both".to_owned());
+            return Err(
+                "limit_key: expected either ordering_key or limit_key, got both".to_owned(),
+            );
         }
         job = job.with_key(JobKey::Limit(&label("limit_key", raw)?));
     }
@@ -138,11 +163,16 @@ pub struct Target {
 pub fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
     let fields = fields(text, keys::JOB)?;
     let given = |key: &str| {
-        fields.iter().find(|(name, raw)| *name == key && raw.get() != "null").map(|(_, raw)| raw.get())
+        fields
+            .iter()
+            .find(|(name, raw)| *name == key && raw.get() != "null")
+            .map(|(_, raw)| raw.get())
     };
     let id = given("id").ok_or_else(|| "id: expected the id of the job, got none".to_owned())?;
     let name = |key: &str| {
-        given(key).map(|raw| Name::new(&label(key, raw)?).map_err(|e| format!("{key}: {e}"))).transpose()
+        given(key)
+            .map(|raw| Name::new(&label(key, raw)?).map_err(|e| format!("{key}: {e}")))
+            .transpose()
     };
     let (delay, at) = (given("delay"), given("at"));
     Ok(Target {
@@ -157,7 +187,9 @@ pub fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
 pub fn parse_id(text: &[u8]) -> Option<JobId> {
     let fields = fields(text, keys::JOB).ok()?;
     let given = |key: &str| {
-        let (_, raw) = fields.iter().find(|(name, raw)| *name == key && raw.get() != "null")?;
+        let (_, raw) = fields
+            .iter()
+            .find(|(name, raw)| *name == key && raw.get() != "null")?;
         JobId::new(&label(key, raw.get()).ok()?).ok()
     };
     given("id").or_else(|| Some(event::event_id(&given("to")?, given("event")?.as_str())))
@@ -169,20 +201,39 @@ pub fn parse_id(text: &[u8]) -> Option<JobId> {
 /// When the edit is wrong. The message names the key.
 pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(Amendment, Option<Due>), String> {
     let fields = fields(text, keys::EDIT)?;
-    let field = |key: &str| fields.iter().find(|(name, _)| *name == key).map(|(_, raw)| raw.get());
+    let field = |key: &str| {
+        fields
+            .iter()
+            .find(|(name, _)| *name == key)
+            .map(|(_, raw)| raw.get())
+    };
     let retry = match field("retry") {
         None | Some("null" | "false") => false,
         Some("true") => true,
         Some(raw) => return Err(format!("retry: expected true or false, got {}", shown(raw))),
     };
     let deadline = field("deadline").filter(|raw| *raw != "null");
-    let deadline = deadline.map(|raw| parsed("deadline", raw, |text| when(text, now_ms))).transpose()?;
-    let payload = match (field("payload"), field("payload_base64").filter(|raw| *raw != "null")) {
+    let deadline = deadline
+        .map(|raw| parsed("deadline", raw, |text| when(text, now_ms)))
+        .transpose()?;
+    let payload = match (
+        field("payload"),
+        field("payload_base64").filter(|raw| *raw != "null"),
+    ) {
         (None, None) if deadline.is_some() => None,
-        (None, None) => return Err("payload: expected payload or payload_base64, got neither".to_owned()),
+        (None, None) => {
+            return Err("payload: expected payload or payload_base64, got neither".to_owned());
+        }
         (text, base64) => Some(payload(text, base64)?),
     };
-    Ok((Amendment { payload, meta: Vec::new(), requeue: retry }, deadline))
+    Ok((
+        Amendment {
+            payload,
+            meta: Vec::new(),
+            requeue: retry,
+        },
+        deadline,
+    ))
 }
 
 /// How long others may not have an id: `started`, `ended` or a duration.
@@ -198,7 +249,10 @@ pub fn id_until(text: &str) -> Result<IdUntil, String> {
 
 /// Parses a time if the text begins with a year, and else a duration.
 pub fn when(text: &str, now_ms: u64) -> Result<Due, String> {
-    match text.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok()) {
+    match text
+        .split_once('-')
+        .is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok())
+    {
         true => units::due_instant_ms(text, now_ms).map(Due::At),
         false => units::delay_ms(text, now_ms).map(Due::In),
     }
@@ -230,7 +284,9 @@ mod tests {
 
     #[test]
     fn hidden_keys_are_dropped() {
-        let job = job(r#"{"kind":"k","meta":{"hourhand.request":"1f.2e","a":"b","hourhand.awaited":"1"}}"#);
+        let job = job(
+            r#"{"kind":"k","meta":{"hourhand.request":"1f.2e","a":"b","hourhand.awaited":"1"}}"#,
+        );
         assert_eq!(job.expect("valid").meta, [("a".to_owned(), "b".to_owned())]);
     }
 
@@ -248,7 +304,13 @@ mod tests {
         assert_eq!(job.on_conflict, OnConflict::Replace);
         assert_eq!(job.priority, Priority::Low);
         assert_eq!((job.max_attempts, job.timeout_ms), (Some(3), Some(2_000)));
-        assert_eq!(job.meta, [("b".to_owned(), "1".to_owned()), ("a".to_owned(), "é".to_owned())]);
+        assert_eq!(
+            job.meta,
+            [
+                ("b".to_owned(), "1".to_owned()),
+                ("a".to_owned(), "é".to_owned())
+            ]
+        );
         assert_eq!(job.traceparent.as_deref(), Some("00-ab-cd-01"));
         assert_eq!(job.source, "test");
     }
@@ -256,13 +318,19 @@ mod tests {
     #[test]
     fn a_job_may_expire() {
         let job = job(r#"{"kind":"k","delay":"1m","expires_in":"10m"}"#).expect("valid");
-        assert_eq!(job.meta, [("hourhand.expires_in".to_owned(), "600000".to_owned())]);
+        assert_eq!(
+            job.meta,
+            [("hourhand.expires_in".to_owned(), "600000".to_owned())]
+        );
     }
 
     #[test]
     fn a_kind_is_enough_and_null_is_not_given() {
         let plain = job(r#"{"kind":"k"}"#).expect("valid");
-        assert_eq!((plain.queue.as_str(), plain.due, plain.payload.len()), ("k", Due::NOW, 0));
+        assert_eq!(
+            (plain.queue.as_str(), plain.due, plain.payload.len()),
+            ("k", Due::NOW, 0)
+        );
         let nulls = job(
             r#"{"kind":"k","delay":null,"at":null,"id":null,"on_conflict":null,"queue":null,"priority":null,"max_attempts":null,"timeout":null,"meta":null,"traceparent":null,"payload_base64":null}"#,
         );
@@ -289,7 +357,12 @@ mod tests {
             let line = format!("{{\"kind\":\"k\", \"payload\" : {text} }}");
             assert_eq!(&job(&line).expect(text).payload[..], text.as_bytes());
         }
-        assert_eq!(&job(r#"{"kind":"k","payload_base64":"/wA="}"#).expect("valid").payload[..], b"\xff\x00");
+        assert_eq!(
+            &job(r#"{"kind":"k","payload_base64":"/wA="}"#)
+                .expect("valid")
+                .payload[..],
+            b"\xff\x00"
+        );
     }
 
     #[test]
@@ -297,10 +370,19 @@ mod tests {
         for (line, part) in [
             (r#"{"kind":"k","payload":1"#, "expected one JSON object"),
             (r#"["k"]"#, "expected one JSON object"),
-            (r#"{"kind":"k"} {"kind":"k"}"#, "trailing characters at column 14"),
+            (
+                r#"{"kind":"k"} {"kind":"k"}"#,
+                "trailing characters at column 14",
+            ),
             (r#"{"kind":"k","payload":{"a":}}"#, "at column 28"),
-            (r#"{"kind":"k","paylod":1}"#, r#"unknown key "paylod": expected one of kind, payload"#),
-            (r#"{"kind":"k","kind":"k"}"#, "kind: expected once, got it twice"),
+            (
+                r#"{"kind":"k","paylod":1}"#,
+                r#"unknown key "paylod": expected one of kind, payload"#,
+            ),
+            (
+                r#"{"kind":"k","kind":"k"}"#,
+                "kind: expected once, got it twice",
+            ),
             (r#"{"kind":"k","id":null,"id":"7"}"#, "id: expected once"),
             (r#"{"payload":1}"#, "kind: expected the kind"),
             (r#"{"kind":null}"#, "kind: expected the kind"),
@@ -310,51 +392,110 @@ mod tests {
             (r#"{"kind":"k","queue":"a*"}"#, "queue: invalid name"),
             (r#"{"kind":"k","id":" 7"}"#, "id: invalid id"),
             (r#"{"kind":"k","id":7.5}"#, "id: expected a text"),
-            (r#"{"kind":"k","on_conflict":"keep"}"#, "on_conflict: expected an id beside it"),
-            (r#"{"kind":"k","id":"7","on_conflict":"maybe"}"#, "on_conflict: invalid value"),
+            (
+                r#"{"kind":"k","on_conflict":"keep"}"#,
+                "on_conflict: expected an id beside it",
+            ),
+            (
+                r#"{"kind":"k","id":"7","on_conflict":"maybe"}"#,
+                "on_conflict: invalid value",
+            ),
             (r#"{"kind":"k","delay":5}"#, "as in 5s"),
             (r#"{"kind":"k","delay":"5"}"#, "as in 5s"),
             (r#"{"kind":"k","delay":"-1s"}"#, "negative"),
-            (r#"{"kind":"k","delay":"1s","at":"2026-12-01T09:00:00Z"}"#, "either delay or at"),
+            (
+                r#"{"kind":"k","delay":"1s","at":"2026-12-01T09:00:00Z"}"#,
+                "either delay or at",
+            ),
             (r#"{"kind":"k","at":"1969-12-31T23:59:59Z"}"#, "before 1970"),
             (r#"{"kind":"k","priority":1}"#, "priority: invalid priority"),
-            (r#"{"kind":"k","max_attempts":"five"}"#, "max_attempts: expected a whole number"),
-            (r#"{"kind":"k","max_attempts":5.5}"#, "max_attempts: expected a whole number"),
-            (r#"{"kind":"k","max_attempts":-1}"#, "max_attempts: expected a whole number"),
+            (
+                r#"{"kind":"k","max_attempts":"five"}"#,
+                "max_attempts: expected a whole number",
+            ),
+            (
+                r#"{"kind":"k","max_attempts":5.5}"#,
+                "max_attempts: expected a whole number",
+            ),
+            (
+                r#"{"kind":"k","max_attempts":-1}"#,
+                "max_attempts: expected a whole number",
+            ),
             (r#"{"kind":"k","max_attempts":0}"#, "max_attempts of 0"),
             (r#"{"kind":"k","timeout":"0s"}"#, "timeout of 0 ms"),
-            (r#"{"kind":"k","meta":["a"]}"#, "meta: expected an object of texts"),
-            (r#"{"kind":"k","meta":{"a":[1]}}"#, r#"meta: expected a text in quotes, got [1] for "a""#),
-            (r#"{"kind":"k","meta":{"a":"1","a":"2"}}"#, r#"got "a" twice"#),
+            (
+                r#"{"kind":"k","meta":["a"]}"#,
+                "meta: expected an object of texts",
+            ),
+            (
+                r#"{"kind":"k","meta":{"a":[1]}}"#,
+                r#"meta: expected a text in quotes, got [1] for "a""#,
+            ),
+            (
+                r#"{"kind":"k","meta":{"a":"1","a":"2"}}"#,
+                r#"got "a" twice"#,
+            ),
             (r#"{"kind":"k","meta":{"":"1"}}"#, "empty meta key"),
-            (r#"{"kind":"k","meta":{"hourhand.schedule":"s"}}"#, "meta: hourhand.schedule: only Hourhand"),
-            (r#"{"kind":"k","meta":{"hourhand.expires_in":"1m"}}"#, "meta: hourhand.expires_in: expected"),
+            (
+                r#"{"kind":"k","meta":{"hourhand.schedule":"s"}}"#,
+                "meta: hourhand.schedule: only Hourhand",
+            ),
+            (
+                r#"{"kind":"k","meta":{"hourhand.expires_in":"1m"}}"#,
+                "meta: hourhand.expires_in: expected",
+            ),
             (r#"{"kind":"k","expires_in":"5"}"#, "expires_in: "),
             (
                 r#"{"kind":"k","expires_in":"1h","delay":"2h"}"#,
                 "expires_in: expected longer than until the job is due",
             ),
-            (r#"{"kind":"k","payload":1,"payload_base64":"MQ=="}"#, "either payload or payload_base64"),
+            (
+                r#"{"kind":"k","payload":1,"payload_base64":"MQ=="}"#,
+                "either payload or payload_base64",
+            ),
             (r#"{"kind":"k","payload_base64":"MQ"}"#, "expected base64"),
-            (r#"{"kind":"k","payload_base64":"M Q=="}"#, "expected base64"),
+            (
+                r#"{"kind":"k","payload_base64":"M Q=="}"#,
+                "expected base64",
+            ),
         ] {
             let message = job(line).expect_err(line);
             assert!(message.contains(part), "{line}: {message}");
         }
-        assert!(parse(b"{\"kind\":\"k\xff\"}", NOW, "").expect_err("bytes").contains("not UTF-8 at byte 11"));
+        assert!(
+            parse(b"{\"kind\":\"k\xff\"}", NOW, "")
+                .expect_err("bytes")
+                .contains("not UTF-8 at byte 11")
+        );
     }
 
     #[test]
     fn a_payload_may_have_a_mebibyte_and_not_a_byte_more() {
-        let line = |bytes: usize| format!(r#"{{"kind":"k","payload":"{}"}}"#, "x".repeat(bytes - 2));
+        let line =
+            |bytes: usize| format!(r#"{{"kind":"k","payload":"{}"}}"#, "x".repeat(bytes - 2));
         assert!(job(&line(PAYLOAD_BYTES_MAX)).is_ok());
-        assert!(job(&line(PAYLOAD_BYTES_MAX + 1)).expect_err("too large").contains("1048577 bytes"));
+        assert!(
+            job(&line(PAYLOAD_BYTES_MAX + 1))
+                .expect_err("too large")
+                .contains("1048577 bytes")
+        );
         let line = |bytes: usize| {
-            format!(r#"{{"kind":"k","payload_base64":"{}"}}"#, BASE64.encode(vec![0xff; bytes]))
+            format!(
+                r#"{{"kind":"k","payload_base64":"{}"}}"#,
+                BASE64.encode(vec![0xff; bytes])
+            )
         };
         assert!(job(&line(PAYLOAD_BYTES_MAX)).is_ok());
-        assert!(job(&line(PAYLOAD_BYTES_MAX + 1)).expect_err("too large").contains("1 MiB"));
-        assert!(job(&line(4 * PAYLOAD_BYTES_MAX)).expect_err("too large").contains("1 MiB"));
+        assert!(
+            job(&line(PAYLOAD_BYTES_MAX + 1))
+                .expect_err("too large")
+                .contains("1 MiB")
+        );
+        assert!(
+            job(&line(4 * PAYLOAD_BYTES_MAX))
+                .expect_err("too large")
+                .contains("1 MiB")
+        );
     }
 
     #[test]

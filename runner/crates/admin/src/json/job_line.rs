@@ -41,10 +41,19 @@ impl<'a> JobLine<'a> {
     pub fn of(view: &'a JobView) -> Option<Self> {
         let job = &view.job;
         let has = |key| reserved::value(&job.meta, key).is_some();
-        let is_internal = has(reserved::META_SCHEDULE) || (has(reserved::META_EVENT) && has(META_CALLER));
+        let is_internal =
+            has(reserved::META_SCHEDULE) || (has(reserved::META_EVENT) && has(META_CALLER));
         // A run starts again without its steps, so the end of its sleep or wait doesn't apply.
-        let due_ms = if job.has_stepped() { job.enqueued_ms } else { view.due_ms };
-        if is_internal || job.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= due_ms) {
+        let due_ms = if job.has_stepped() {
+            job.enqueued_ms
+        } else {
+            view.due_ms
+        };
+        if is_internal
+            || job
+                .deadline_ms()
+                .is_some_and(|deadline_ms| deadline_ms <= due_ms)
+        {
             return None;
         }
         let payload = one_line_of_json(&job.payload);
@@ -84,11 +93,19 @@ mod tests {
     #[test]
     fn an_exported_line_lacks_the_metadata_that_only_hourhand_sets() {
         let mut view = sample();
-        let keys =
-            ["from", reserved::META_BATCH, reserved::META_PARENT, reserved::META_OUTBOX_ROW, META_COMPLETED];
+        let keys = [
+            "from",
+            reserved::META_BATCH,
+            reserved::META_PARENT,
+            reserved::META_OUTBOX_ROW,
+            META_COMPLETED,
+        ];
         view.job.meta = keys.map(|key| (key.to_owned(), "1".to_owned())).to_vec();
         let line = JobLine::of(&view).expect("a line");
-        assert_eq!(line.meta, BTreeMap::from([("from", "1"), (reserved::META_BATCH, "1")]));
+        assert_eq!(
+            line.meta,
+            BTreeMap::from([("from", "1"), (reserved::META_BATCH, "1")])
+        );
     }
 
     #[test]
@@ -96,13 +113,18 @@ mod tests {
         let due_with = |key: &str, value: &str| {
             let mut view = sample();
             (view.job.enqueued_ms, view.due_ms) = (1_000, 9_000);
-            view.job.meta =
-                vec![(META_CALLER.to_owned(), "{}".to_owned()), (key.to_owned(), value.to_owned())];
+            view.job.meta = vec![
+                (META_CALLER.to_owned(), "{}".to_owned()),
+                (key.to_owned(), value.to_owned()),
+            ];
             JobLine::of(&view).map(|line| line.at.expect("a due time"))
         };
         assert_eq!(due_with(reserved::META_EVENT, "call@1-1"), None);
         assert_eq!(due_with(reserved::META_DEADLINE, "@9000"), None);
-        assert_eq!(due_with(reserved::META_DEADLINE, "@9001"), Some(rfc3339(9_000)));
+        assert_eq!(
+            due_with(reserved::META_DEADLINE, "@9001"),
+            Some(rfc3339(9_000))
+        );
         assert_eq!(due_with(META_STEPPED, "2000000"), Some(rfc3339(1_000)));
     }
 }

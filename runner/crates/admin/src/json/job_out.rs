@@ -200,12 +200,19 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
                 Ok(text) => PayloadOut::Text(Some(text)),
                 Err(_) => PayloadOut::Bytes(BASE64.encode(&job.payload)),
             },
-            result: match view.result.as_deref().map(|r| std::str::from_utf8(r).map_err(|_| r)) {
+            result: match view
+                .result
+                .as_deref()
+                .map(|r| std::str::from_utf8(r).map_err(|_| r))
+            {
                 None => ResultOut::Text(None),
                 Some(Ok(text)) => ResultOut::Text(Some(text)),
                 Some(Err(bytes)) => ResultOut::Bytes(BASE64.encode(bytes)),
             },
-            result_not_kept: view.history.last().and_then(|event| view.job.unkept_result(event)),
+            result_not_kept: view
+                .history
+                .last()
+                .and_then(|event| view.job.unkept_result(event)),
             warnings: view.warnings(),
             may_have_worked: view.may_have_worked(),
             meta: &job.meta,
@@ -220,22 +227,35 @@ impl<'a> JobOut<'a> {
     /// With what the job waits for.
     #[must_use]
     pub fn waiting_for(self, waits: &'a [WaitOut]) -> Self {
-        Self { waits_for: Some(waits), ..self }
+        Self {
+            waits_for: Some(waits),
+            ..self
+        }
     }
 
     pub fn with_steps(self, steps: &'a [StepOut]) -> Self {
-        Self { steps: Some(steps), ..self }
+        Self {
+            steps: Some(steps),
+            ..self
+        }
     }
 
     /// Without payload and result, for readers who may not see them.
     #[must_use]
     pub fn without_payload(self) -> Self {
-        Self { payload: PayloadOut::Text(None), result: ResultOut::Text(None), ..self }
+        Self {
+            payload: PayloadOut::Text(None),
+            result: ResultOut::Text(None),
+            ..self
+        }
     }
 
     /// Without the payload, for readers who may see only the result.
     pub fn with_result_only(self) -> Self {
-        Self { payload: PayloadOut::Text(None), ..self }
+        Self {
+            payload: PayloadOut::Text(None),
+            ..self
+        }
     }
 }
 
@@ -252,7 +272,11 @@ impl<'a> From<&'a Failure> for FailureOut<'a> {
 
 impl<'a> From<&'a ProgressSeen> for ProgressOut<'a> {
     fn from(seen: &'a ProgressSeen) -> Self {
-        Self { percent: seen.percent, message: &seen.message, at: rfc3339_us(seen.at_us) }
+        Self {
+            percent: seen.percent,
+            message: &seen.message,
+            at: rfc3339_us(seen.at_us),
+        }
     }
 }
 
@@ -357,7 +381,12 @@ impl<'a> LogOut<'a> {
     /// `text` is all of the log, or a part.
     pub fn new(log: &AttemptLog, text: &'a str, steps: &[StepOut]) -> Self {
         let step = of_log(steps, &log.text).and_then(|(_, step, _)| Some(step?.name.clone()));
-        Self { attempt: log.attempt, text, life: log.life, step }
+        Self {
+            attempt: log.attempt,
+            text,
+            life: log.life,
+            step,
+        }
     }
 }
 
@@ -403,7 +432,10 @@ mod tests {
         assert_eq!(json["result_base64"], "/g==");
         assert!(json.get("payload").is_none() && json.get("result").is_none());
         view.result = Some(Bytes::from_static(b"{}"));
-        assert_eq!(serde_json::to_value(JobOut::from(&view)).expect("serialises")["result"], "{}");
+        assert_eq!(
+            serde_json::to_value(JobOut::from(&view)).expect("serialises")["result"],
+            "{}"
+        );
     }
 
     #[test]

@@ -134,7 +134,9 @@ impl BrokenSchedule {
         };
         match &self.runner {
             Some(_) => format!("is rejected by {}, and {fires}", runners(&self.runners)),
-            None => "is damaged or needs a newer Hourhand, and this version does not fire it".to_owned(),
+            None => {
+                "is damaged or needs a newer Hourhand, and this version does not fire it".to_owned()
+            }
         }
     }
 }
@@ -158,9 +160,17 @@ pub fn left_out_words(count: usize) -> Option<String> {
 impl ScheduleOut {
     /// As it is at `now_ms`.
     pub fn new(name: &Name, record: &Record, now_ms: u64) -> Self {
-        let Record { schedule, origin, paused, last, .. } = record;
+        let Record {
+            schedule,
+            origin,
+            paused,
+            last,
+            ..
+        } = record;
         let times = schedule.times().ok();
-        let next_ms = times.as_ref().and_then(|times| record.next_ms(times, now_ms));
+        let next_ms = times
+            .as_ref()
+            .and_then(|times| record.next_ms(times, now_ms));
         let (source, runner) = match origin {
             Origin::Added { by } => (by.clone(), None),
             Origin::Declared(declared) => (declared.file.clone(), Some(declared.runner.clone())),
@@ -169,7 +179,10 @@ impl ScheduleOut {
             name: name.clone(),
             cron: schedule.cron.clone(),
             tz: schedule.tz.clone(),
-            words: times.as_ref().map(hourhand_handlers::schedule::Times::in_words).unwrap_or_default(),
+            words: times
+                .as_ref()
+                .map(hourhand_handlers::schedule::Times::in_words)
+                .unwrap_or_default(),
             kind: schedule.kind.clone(),
             queue: schedule.queue.clone(),
             payload: Some(schedule.payload.clone()).filter(|payload| !payload.is_empty()),
@@ -181,12 +194,20 @@ impl ScheduleOut {
             paused: *paused,
             next_at: next_ms.map(rfc3339),
             next_local: next_ms.and_then(|ms| Some(times.as_ref()?.local(ms))),
-            last: last.as_ref().map(|LastRun { slot_ms, ended_ms, state }| LastOut {
-                scheduled_for: rfc3339(*slot_ms),
-                ended_at: rfc3339(*ended_ms),
-                state: state.clone(),
-            }),
-            left_out: times.as_ref().map_or(0, |times| record.count_left_out(name, times, now_ms)),
+            last: last.as_ref().map(
+                |LastRun {
+                     slot_ms,
+                     ended_ms,
+                     state,
+                 }| LastOut {
+                    scheduled_for: rfc3339(*slot_ms),
+                    ended_at: rfc3339(*ended_ms),
+                    state: state.clone(),
+                },
+            ),
+            left_out: times
+                .as_ref()
+                .map_or(0, |times| record.count_left_out(name, times, now_ms)),
             source,
             runner,
         }
@@ -199,11 +220,20 @@ impl ScheduleOut {
             (Some(local), _) => local.clone(),
             (None, _) => "-".to_owned(),
         };
-        let last = self.last.as_ref().map(|last| format!("{} {}", last.state, last.ended_at));
-        let last = last.into_iter().chain(left_out_words(self.left_out)).reduce(|a, b| format!("{a}, {b}"));
+        let last = self
+            .last
+            .as_ref()
+            .map(|last| format!("{} {}", last.state, last.ended_at));
+        let last = last
+            .into_iter()
+            .chain(left_out_words(self.left_out))
+            .reduce(|a, b| format!("{a}, {b}"));
         [
             self.name.to_string(),
-            self.job.in_words().map_or_else(|| self.kind.to_string(), |job| format!("{} ({job})", self.kind)),
+            self.job.in_words().map_or_else(
+                || self.kind.to_string(),
+                |job| format!("{} ({job})", self.kind),
+            ),
             self.cron.clone(),
             self.tz.clone(),
             self.words.clone(),
@@ -218,12 +248,20 @@ impl ScheduleDetails {
     /// As it is at `now_ms`.
     pub fn new(name: &Name, record: &Record, now_ms: u64) -> Self {
         let next = match record.schedule.times() {
-            Ok(times) if !record.paused => {
-                slots(&times, now_ms, NEXT, record.schedule.until_ms, &record.spent)
-            }
+            Ok(times) if !record.paused => slots(
+                &times,
+                now_ms,
+                NEXT,
+                record.schedule.until_ms,
+                &record.spent,
+            ),
             _ => Vec::new(),
         };
-        Self { schedule: ScheduleOut::new(name, record, now_ms), next, broken: Vec::new() }
+        Self {
+            schedule: ScheduleOut::new(name, record, now_ms),
+            next,
+            broken: Vec::new(),
+        }
     }
 
     /// Its lines for people, each after its label.
@@ -232,13 +270,18 @@ impl ScheduleDetails {
         let [name, kind, cron, tz, words, next, last, source] = it.cells();
         let mut lines = vec![
             ("name", name),
-            ("fires", format!("{words} ({cron}, {tz})").trim_start().to_owned()),
+            (
+                "fires",
+                format!("{words} ({cron}, {tz})").trim_start().to_owned(),
+            ),
             ("kind", kind),
         ];
         lines.push(("queue", it.queue.to_string()));
         lines.extend(it.payload.clone().map(|payload| ("payload", payload)));
-        lines
-            .extend([("missed", it.missed.as_str().to_owned()), ("overlap", it.overlap.as_str().to_owned())]);
+        lines.extend([
+            ("missed", it.missed.as_str().to_owned()),
+            ("overlap", it.overlap.as_str().to_owned()),
+        ]);
         lines.extend((it.jitter_ms > 0).then(|| ("jitter", units_of_ms(it.jitter_ms))));
         lines.extend(it.until.clone().map(|until| ("until", until)));
         lines.extend([("from", source), ("last", last), ("next", next)]);
@@ -248,7 +291,11 @@ impl ScheduleDetails {
                 .filter(|slot| Some(&slot.at) != it.next_at.as_ref())
                 .map(|slot| ("", slot.local.clone())),
         );
-        lines.extend(self.broken.iter().map(|broken| ("error", broken.to_string())));
+        lines.extend(
+            self.broken
+                .iter()
+                .map(|broken| ("error", broken.to_string())),
+        );
         lines
     }
 
@@ -272,7 +319,10 @@ pub fn slots(
         at = spent
             .first_free(at, |ms| times.after(ms))
             .filter(|slot| until_ms.is_none_or(|until| *slot <= until))?;
-        Some(SlotOut { at: rfc3339(at), local: times.local(at) })
+        Some(SlotOut {
+            at: rfc3339(at),
+            local: times.local(at),
+        })
     };
     std::iter::from_fn(next).take(count).collect()
 }
@@ -339,9 +389,15 @@ pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
     }
     let given: ScheduleIn = serde_json::from_slice(text).map_err(|error| {
         let error = cut_short(error.to_string());
-        match Wanted::REFUSED.iter().find(|key| error.starts_with(&format!("unknown field `{key}`"))) {
+        match Wanted::REFUSED
+            .iter()
+            .find(|key| error.starts_with(&format!("unknown field `{key}`")))
+        {
             Some(key) => format!("{key}: {}", Wanted::WHY_REFUSED),
-            None => format!("expected a schedule as one JSON object: {error}{}", cause(text)),
+            None => format!(
+                "expected a schedule as one JSON object: {error}{}",
+                cause(text)
+            ),
         }
     })?;
     let name = Name::new(&given.name).map_err(|error| format!("name: {error}"))?;
@@ -349,8 +405,16 @@ pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
         return Err("payload_text: expected either payload or payload_text, got both".to_owned());
     }
     let mut wanted = Wanted::of([
-        ("payload", given.payload_text.or(given.payload.map(|payload| payload.get().to_owned()))),
-        ("max_attempts", given.max_attempts.map(|number| number.to_string())),
+        (
+            "payload",
+            given
+                .payload_text
+                .or(given.payload.map(|payload| payload.get().to_owned())),
+        ),
+        (
+            "max_attempts",
+            given.max_attempts.map(|number| number.to_string()),
+        ),
         ("cron", given.cron),
         ("tz", given.tz),
         ("kind", given.kind),
@@ -366,7 +430,12 @@ pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
         ("limit_key", given.limit_key),
     ]);
     if let Some(meta) = given.meta {
-        wanted.meta = job_in::parse(format!(r#"{{"kind":"any","meta":{meta}}}"#).as_bytes(), 0, "")?.meta;
+        wanted.meta = job_in::parse(
+            format!(r#"{{"kind":"any","meta":{meta}}}"#).as_bytes(),
+            0,
+            "",
+        )?
+        .meta;
     }
     Ok((name, wanted))
 }

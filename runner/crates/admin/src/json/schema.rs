@@ -5,7 +5,15 @@ use hourhand_core::names::ID_BYTES_MAX;
 use schemars::JsonSchema;
 
 /// The words for the state of a job.
-pub const STATES: [&str; 7] = ["scheduled", "ready", "blocked", "running", "completed", "cancelled", "dead"];
+pub const STATES: [&str; 7] = [
+    "scheduled",
+    "ready",
+    "blocked",
+    "running",
+    "completed",
+    "cancelled",
+    "dead",
+];
 
 /// The name of a kind, a queue, a schedule or a database.
 #[derive(JsonSchema)]

@@ -149,8 +149,16 @@ pub struct RunnerOut<'a> {
 impl<'a> StatsOut<'a> {
     /// From counts and sessions that were read together.
     pub fn new(counts: &'a Counts, sessions: &'a [SessionSeen], reports: &Reports) -> Self {
-        let RunnersOut { items: runners, differences, .. } = runners(sessions, reports, counts.now_ms);
-        let queues = counts.queues.iter().map(|q| QueueOut::new(q, sessions, counts.now_ms)).collect();
+        let RunnersOut {
+            items: runners,
+            differences,
+            ..
+        } = runners(sessions, reports, counts.now_ms);
+        let queues = counts
+            .queues
+            .iter()
+            .map(|q| QueueOut::new(q, sessions, counts.now_ms))
+            .collect();
         Self {
             queues,
             more_queues: counts.left_out,
@@ -165,7 +173,9 @@ impl<'a> StatsOut<'a> {
 /// (the most first), paused queues, and the others by name.
 pub fn by_attention(counts: &mut Counts, sessions: &[SessionSeen]) {
     let now_ms = counts.now_ms;
-    counts.queues.sort_by_cached_key(|queue| (attention(queue, sessions, now_ms), queue.queue.clone()));
+    counts
+        .queues
+        .sort_by_cached_key(|queue| (attention(queue, sessions, now_ms), queue.queue.clone()));
 }
 
 /// The attention that a queue needs: its rank in the order of [`by_attention`], and its place within that. The lowest
@@ -207,10 +217,16 @@ impl<'a> QueueOut<'a> {
 
 /// The runners, by name.
 pub fn runners<'a>(sessions: &'a [SessionSeen], reports: &Reports, now_ms: u64) -> RunnersOut<'a> {
-    let mut items: Vec<_> =
-        sessions.iter().map(|seen| runner(seen, Report::read(seen, reports), now_ms)).collect();
+    let mut items: Vec<_> = sessions
+        .iter()
+        .map(|seen| runner(seen, Report::read(seen, reports), now_ms))
+        .collect();
     items.sort_by(|a, b| (a.runner, a.session).cmp(&(b.runner, b.session)));
-    RunnersOut { items, cursor: None, differences: differences(&live(sessions, reports, now_ms)) }
+    RunnersOut {
+        items,
+        cursor: None,
+        differences: differences(&live(sessions, reports, now_ms)),
+    }
 }
 
 fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<'_> {
@@ -221,7 +237,9 @@ fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<
         host: info.map(|i| i.host.as_str()),
         pid: info.map(|i| i.pid),
         version: info.map(|i| i.version.as_str()),
-        started_at: info.filter(|i| i.started_ms > 0).map(|i| rfc3339(i.started_ms)),
+        started_at: info
+            .filter(|i| i.started_ms > 0)
+            .map(|i| rfc3339(i.started_ms)),
         seen_at: (seen.beat_ms > 0).then(|| rfc3339(seen.beat_ms)),
         live: is_live(seen, now_ms),
         concurrency: info.map(|i| i.concurrency),
@@ -232,11 +250,22 @@ fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<
         lease_ms: Some(seen.lease_ms).filter(|ms| *ms > 0),
         queues: info.map_or(&[], |i| &i.queues),
         broken: info.map_or(&[], |i| &i.broken),
-        origin_waits: report.iter().flat_map(|report| report.origins.clone()).collect(),
-        database_waits: report.iter().flat_map(|report| report.databases.clone()).collect(),
+        origin_waits: report
+            .iter()
+            .flat_map(|report| report.origins.clone())
+            .collect(),
+        database_waits: report
+            .iter()
+            .flat_map(|report| report.databases.clone())
+            .collect(),
         share: info.and_then(|i| i.share),
-        release: report.as_ref().and_then(|report| report.release.as_ref()?.serves),
-        refused: report.iter().flat_map(|report| report.refused.clone()).collect(),
+        release: report
+            .as_ref()
+            .and_then(|report| report.release.as_ref()?.serves),
+        refused: report
+            .iter()
+            .flat_map(|report| report.refused.clone())
+            .collect(),
         work: report.as_ref().and_then(|report| report.work.clone()),
         versions: report.map(|report| report.versions),
     }
@@ -254,19 +283,28 @@ pub fn is_served(kind: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
 
 /// Whether such a runner takes jobs of `kind` from a queue.
 pub fn is_lane_served(kind: &Name, queue: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
-    serving(sessions, now_ms)
-        .any(|info| info.kinds.iter().any(|it| covers(it, kind.as_str()) && serves(info, it, queue)))
+    serving(sessions, now_ms).any(|info| {
+        info.kinds
+            .iter()
+            .any(|it| covers(it, kind.as_str()) && serves(info, it, queue))
+    })
 }
 
 /// Whether such a runner takes jobs from a queue.
 pub(crate) fn is_queue_served(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> bool {
-    serving(sessions, now_ms).any(|info| queue.kinds.iter().any(|kind| serves(info, kind, &queue.queue)))
+    serving(sessions, now_ms).any(|info| {
+        queue
+            .kinds
+            .iter()
+            .any(|kind| serves(info, kind, &queue.queue))
+    })
 }
 
 /// Live runners that are not stopping.
 pub fn serving(sessions: &[SessionSeen], now_ms: u64) -> impl Iterator<Item = &RunnerInfo> {
     let live = sessions.iter().filter(move |seen| is_live(seen, now_ms));
-    live.filter_map(|seen| seen.info.as_ref()).filter(|info| !info.stopping)
+    live.filter_map(|seen| seen.info.as_ref())
+        .filter(|info| !info.stopping)
 }
 
 /// Whether a runner takes jobs of a kind from a queue.
@@ -282,8 +320,8 @@ mod tests {
     #[test]
     fn the_json_of_stats() {
         let (counts, sessions) = (counts(), [session(&["order_notify"], 900)]);
-        let json =
-            serde_json::to_string(&StatsOut::new(&counts, &sessions, &Reports::new())).expect("serialises");
+        let json = serde_json::to_string(&StatsOut::new(&counts, &sessions, &Reports::new()))
+            .expect("serialises");
         let expected = concat!(
             r#"{"queues":[{"queue":"orders","scheduled":3,"ready":2,"running":1,"blocked":7,"dead":4,"#,
             r#""completed":5,"overdue":1,"oldest_due_at":"2026-12-01T08:59:59.999Z","paused":true,"#,
@@ -320,8 +358,13 @@ mod tests {
             of("nobody-serves", "other", 5_000, 0, false),
         ];
         by_attention(&mut counts, &[session(&["k"], 0)]);
-        let order: Vec<&str> = counts.queues.iter().map(|queue| queue.queue.as_str()).collect();
-        let wanted = "nobody-serves late-and-paused later late many-dead few-dead paused at-rest busy";
+        let order: Vec<&str> = counts
+            .queues
+            .iter()
+            .map(|queue| queue.queue.as_str())
+            .collect();
+        let wanted =
+            "nobody-serves late-and-paused later late many-dead few-dead paused at-rest busy";
         assert_eq!(order.join(" "), wanted);
     }
 

@@ -46,8 +46,16 @@ pub struct StepOut {
 impl StepOut {
     /// Its kind and name, such as `wait for "paid"`, or else its number.
     pub fn title(&self) -> String {
-        let step = Step { kind: self.kind, name: self.name.clone(), ..Step::default() };
-        if self.name.is_empty() { format!("step {}", self.number) } else { step.to_string() }
+        let step = Step {
+            kind: self.kind,
+            name: self.name.clone(),
+            ..Step::default()
+        };
+        if self.name.is_empty() {
+            format!("step {}", self.number)
+        } else {
+            step.to_string()
+        }
     }
 
     pub fn duration_ms(&self) -> Option<u64> {
@@ -56,14 +64,18 @@ impl StepOut {
 }
 
 /// The number and the step of a run's log, and its text after the heading. The code after the last step has only a number.
-pub fn of_log<'a>(steps: &'a [StepOut], text: &'a str) -> Option<(usize, Option<&'a StepOut>, &'a str)> {
+pub fn of_log<'a>(
+    steps: &'a [StepOut],
+    text: &'a str,
+) -> Option<(usize, Option<&'a StepOut>, &'a str)> {
     let (number, text) = split_log(text).filter(|_| !steps.is_empty())?;
     Some((number, steps.get(number.checked_sub(1)?), text))
 }
 
 /// The word for an event of the history. The stores write a step as a snooze with a note.
 pub fn event_word(event: &HistoryEvent) -> &str {
-    let is_step = event.event == "snoozed" && event.message.as_deref().and_then(Step::named_in).is_some();
+    let is_step =
+        event.event == "snoozed" && event.message.as_deref().and_then(Step::named_in).is_some();
     if is_step { "step" } else { &event.event }
 }
 

@@ -111,7 +111,10 @@ impl Event {
     }
 
     pub fn by(self, who: impl Into<String>) -> Self {
-        Self { by: Some(cut_short(who)), ..self }
+        Self {
+            by: Some(cut_short(who)),
+            ..self
+        }
     }
 
     pub fn times(self, count: u64) -> Self {
@@ -121,7 +124,10 @@ impl Event {
     /// For something that several runners notice: it happened after this time. If the list has had an event about the subject
     /// since then, that is the same one.
     pub fn after(self, ms: u64) -> Self {
-        Self { after_ms: Some(ms), ..self }
+        Self {
+            after_ms: Some(ms),
+            ..self
+        }
     }
 
     /// Whether it stays a problem, and stays in the list, until an operator acknowledges it.
@@ -136,8 +142,11 @@ impl Event {
 
     /// Whether a repeat at this time is counted in it.
     pub(crate) fn takes_repeat(&self, now_ms: u64) -> bool {
-        let within_ms =
-            if self.sort == Sort::EnqueuesRefused { REFUSALS_WITHIN_MS } else { REPEATS_WITHIN_MS };
+        let within_ms = if self.sort == Sort::EnqueuesRefused {
+            REFUSALS_WITHIN_MS
+        } else {
+            REPEATS_WITHIN_MS
+        };
         let is_recent = self.last_ms.abs_diff(now_ms) <= within_ms;
         self.needs_acknowledgement() || is_recent && self.acknowledged_by.is_none()
     }
@@ -164,9 +173,15 @@ async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(
     event.first_ms = now_ms;
     event.last_ms = now_ms;
     event.kinds.truncate(KINDS_MAX);
-    if let Some(latest) = own::read_one(store, FleetEvent(&subject)).await?.and_then(|it| parsed(&it)) {
+    if let Some(latest) = own::read_one(store, FleetEvent(&subject))
+        .await?
+        .and_then(|it| parsed(&it))
+    {
         // A time far in the future is from before the store's clock was set back.
-        if event.after_ms.is_some_and(|ms| (ms..now_ms + REPEATS_WITHIN_MS).contains(&latest.last_ms)) {
+        if event
+            .after_ms
+            .is_some_and(|ms| (ms..now_ms + REPEATS_WITHIN_MS).contains(&latest.last_ms))
+        {
             return Ok(());
         }
         if latest.takes_repeat(now_ms) {
@@ -182,7 +197,12 @@ async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(
     }
     write(store, &subject, &event).await?;
     let is_older = |other: &Event| other.sort == event.sort && other.id != event.id;
-    for (key, _) in entries(store).await?.iter().filter(|(_, other)| is_older(other)).skip(KEPT - 1) {
+    for (key, _) in entries(store)
+        .await?
+        .iter()
+        .filter(|(_, other)| is_older(other))
+        .skip(KEPT - 1)
+    {
         own::delete(store, FleetEvent(key)).await?;
     }
     Ok(())
@@ -190,20 +210,31 @@ async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(
 
 /// All events, the latest first.
 pub async fn list(store: &dyn Store) -> Result<Vec<Event>, StoreError> {
-    Ok(entries(store).await?.into_iter().map(|(_, event)| event).collect())
+    Ok(entries(store)
+        .await?
+        .into_iter()
+        .map(|(_, event)| event)
+        .collect())
 }
 
 /// Of a [`list`], the latest event of this sort for each name, unless it is acknowledged.
 pub(crate) fn open(events: &[Event], sort: Sort) -> impl Iterator<Item = &Event> {
     let mut names = HashSet::new();
-    events.iter().filter(move |it| it.sort == sort && names.insert(&it.name) && it.acknowledged_by.is_none())
+    events
+        .iter()
+        .filter(move |it| it.sort == sort && names.insert(&it.name) && it.acknowledged_by.is_none())
 }
 
 /// Marks an event as seen, which ends its problem. Safe to repeat.
 pub async fn acknowledge(store: &dyn Store, id: &str, by: &str) -> Result<Event, CliError> {
-    let Some((key, mut event)) = entries(store).await?.into_iter().find(|(_, event)| event.id == id) else {
-        let missing =
-            format!("there is no event {id:?}, or it has happened again: list the events for its id");
+    let Some((key, mut event)) = entries(store)
+        .await?
+        .into_iter()
+        .find(|(_, event)| event.id == id)
+    else {
+        let missing = format!(
+            "there is no event {id:?}, or it has happened again: list the events for its id"
+        );
         return Err(CliError::not_found(cut_short(missing)));
     };
     event.acknowledged_by.get_or_insert_with(|| by.to_owned());
@@ -214,7 +245,11 @@ pub async fn acknowledge(store: &dyn Store, id: &str, by: &str) -> Result<Event,
 /// The events with their keys, the latest first.
 async fn entries(store: &dyn Store) -> Result<Vec<(String, Event)>, StoreError> {
     let records = own::read_all::<FleetEvent<'_>>(store).await?;
-    let mut entries = Vec::from_iter(records.into_iter().filter_map(|(key, it)| Some((key, parsed(&it)?))));
+    let mut entries = Vec::from_iter(
+        records
+            .into_iter()
+            .filter_map(|(key, it)| Some((key, parsed(&it)?))),
+    );
     entries.sort_by_key(|(_, event)| Reverse(event.last_ms));
     let mut ids = HashSet::new();
     entries.retain(|(_, event)| ids.insert(event.id.clone()));
@@ -227,5 +262,10 @@ fn parsed(record: &[u8]) -> Option<Event> {
 }
 
 async fn write(store: &dyn Store, key: &str, event: &Event) -> Result<(), StoreError> {
-    own::write(store, FleetEvent(key), serde_json::json!(event).to_string().as_bytes()).await
+    own::write(
+        store,
+        FleetEvent(key),
+        serde_json::json!(event).to_string().as_bytes(),
+    )
+    .await
 }

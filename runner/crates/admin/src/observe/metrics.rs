@@ -104,13 +104,19 @@ impl Metrics {
     }
 
     /// `databases` lists them.
-    pub fn watch_databases(&self, databases: impl Fn() -> Vec<DatabaseSample> + Send + Sync + 'static) {
+    pub fn watch_databases(
+        &self,
+        databases: impl Fn() -> Vec<DatabaseSample> + Send + Sync + 'static,
+    ) {
         // A runner starts once.
         let _ = self.databases.set(Box::new(databases));
     }
 
     fn databases(&self) -> Vec<DatabaseSample> {
-        self.databases.get().map(|databases| databases()).unwrap_or_default()
+        self.databases
+            .get()
+            .map(|databases| databases())
+            .unwrap_or_default()
     }
 
     /// The HTTP connections of handlers; `None` while the runner has no sandbox.
@@ -122,7 +128,9 @@ impl Metrics {
     pub fn claimed(&self, took: Duration, jobs: &[ClaimedJob]) {
         let mut recorded = self.recorded.lock();
         recorded.claims.observe(took);
-        recorded.due_together.claimed(jobs.iter().map(|job| job.ready_ms()), monotonic());
+        recorded
+            .due_together
+            .claimed(jobs.iter().map(|job| job.ready_ms()), monotonic());
     }
 
     /// The store has answered a heartbeat after this time.
@@ -148,7 +156,11 @@ impl Metrics {
 
     /// The canaries are these now.
     pub fn canaries(&self, canaries: &Canaries) {
-        let kinds: BTreeSet<&Name> = canaries.kinds.values().flat_map(|canary| &canary.kinds).collect();
+        let kinds: BTreeSet<&Name> = canaries
+            .kinds
+            .values()
+            .flat_map(|canary| &canary.kinds)
+            .collect();
         let share = |kind: &Name| {
             let percent = canaries.latest(std::slice::from_ref(kind))?.1.percent();
             (percent > 0).then(|| (kind.clone(), f64::from(percent) / 100.0))

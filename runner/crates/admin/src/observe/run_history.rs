@@ -33,10 +33,11 @@ impl RunHistory {
     }
 
     fn extend(&mut self, entries: Vec<Option<Bytes>>) {
-        self.0.extend(entries.into_iter().flatten().filter_map(|entry| {
-            let text = String::from_utf8(entry.to_vec()).ok()?;
-            Some((text.lines().next()?.parse().ok()?, text))
-        }));
+        self.0
+            .extend(entries.into_iter().flatten().filter_map(|entry| {
+                let text = String::from_utf8(entry.to_vec()).ok()?;
+                Some((text.lines().next()?.parse().ok()?, text))
+            }));
     }
 
     /// The first minute of the oldest step.
@@ -46,7 +47,9 @@ impl RunHistory {
 
     /// The counts of the step that begins at this minute.
     pub fn step(&self, minute: u64) -> Vec<KindMinute> {
-        self.0.get(&minute).map_or_else(Vec::new, |text| Minute::read(minute, text).into_kinds())
+        self.0
+            .get(&minute)
+            .map_or_else(Vec::new, |text| Minute::read(minute, text).into_kinds())
     }
 }
 
@@ -107,7 +110,9 @@ fn entry(minute: u64, mut kinds: Vec<KindMinute>) -> String {
         if kind.kind != OTHERS && text.len() + line.len() <= STEP_KINDS_BYTES_MAX {
             text += &line;
         } else {
-            others.get_or_insert_with(|| KindMinute::new(minute, OTHERS, "")).add(kind);
+            others
+                .get_or_insert_with(|| KindMinute::new(minute, OTHERS, ""))
+                .add(kind);
         }
     }
     format!("{minute}\n{text}{}", lines(others.iter()))

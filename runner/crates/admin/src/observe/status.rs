@@ -74,18 +74,27 @@ impl Default for RunnerStatus {
 impl RunnerStatus {
     /// That of a process without a runner.
     pub fn without_runner() -> Self {
-        Self { runs_jobs: false, ..Self::default() }
+        Self {
+            runs_jobs: false,
+            ..Self::default()
+        }
     }
 
     pub fn has_opened(&self, store: Arc<dyn Store>) {
-        self.opened.send_replace(Some(Opened { store, io: tokio::runtime::Handle::current() }));
+        self.opened.send_replace(Some(Opened {
+            store,
+            io: tokio::runtime::Handle::current(),
+        }));
     }
 
     pub fn has_handlers(&self, registry: &Registry) {
         let _ = self.registry.set(registry.clone());
     }
 
-    pub fn has_loaded(&self, of_handlers: impl Fn() -> Result<(), NotReady> + Send + Sync + 'static) {
+    pub fn has_loaded(
+        &self,
+        of_handlers: impl Fn() -> Result<(), NotReady> + Send + Sync + 'static,
+    ) {
         let _ = self.of_handlers.set(Box::new(of_handlers));
     }
 
@@ -95,7 +104,9 @@ impl RunnerStatus {
     /// Why it would not.
     pub fn ready(&self) -> Result<(), NotReady> {
         self.claims.ready()?;
-        self.of_handlers.get().map_or(Err(NotReady::Loading), |ready| ready())
+        self.of_handlers
+            .get()
+            .map_or(Err(NotReady::Loading), |ready| ready())
     }
 
     /// What serves now; `None` while the runner starts.
@@ -105,14 +116,22 @@ impl RunnerStatus {
 
     /// Where the runner's loops run; `None` while it starts.
     pub fn io(&self) -> Option<tokio::runtime::Handle> {
-        self.opened.borrow().as_ref().map(|opened| opened.io.clone())
+        self.opened
+            .borrow()
+            .as_ref()
+            .map(|opened| opened.io.clone())
     }
 
     /// Waits until the store is opened. That may never happen: a runner that cannot open it ends.
     pub async fn opened(&self) -> Opened {
         let mut opened = self.opened.subscribe();
         // The sender lives as long as `self`.
-        match opened.wait_for(Option::is_some).await.ok().and_then(|opened| opened.clone()) {
+        match opened
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|opened| opened.clone())
+        {
             Some(opened) => opened,
             None => std::future::pending().await,
         }

@@ -85,7 +85,11 @@ pub fn start_nonblocking(settings: &LogSettings) {
 
 fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
     let is_json_on_terminal = settings.format == LogFormat::Json && std::io::stderr().is_terminal();
-    let writer = if is_json_on_terminal { BoxMakeWriter::new(JsonOnTerminal(writer)) } else { writer };
+    let writer = if is_json_on_terminal {
+        BoxMakeWriter::new(JsonOnTerminal(writer))
+    } else {
+        writer
+    };
     let base = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(directives(&settings.filter)))
         .with_writer(writer)
@@ -95,7 +99,9 @@ fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
         LogFormat::Json => base.json().flatten_event(true).try_init(),
         LogFormat::Text => {
             let fields = debug_fn(escaped_field).delimited(" ");
-            base.with_ansi(std::io::stderr().is_terminal() && colours_wanted()).fmt_fields(fields).try_init()
+            base.with_ansi(std::io::stderr().is_terminal() && colours_wanted())
+                .fmt_fields(fields)
+                .try_init()
         }
     };
 }
@@ -113,7 +119,8 @@ impl<'a> MakeWriter<'a> for JsonOnTerminal<BoxMakeWriter> {
 
 impl Write for JsonOnTerminal<Box<dyn Write + '_>> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        self.0.write_all(escaped_json(&String::from_utf8_lossy(line)).as_bytes())?;
+        self.0
+            .write_all(escaped_json(&String::from_utf8_lossy(line)).as_bytes())?;
         Ok(line.len())
     }
 
@@ -144,7 +151,9 @@ pub fn checked_filter(text: &str) -> Result<String, String> {
         )
     };
     // `tracing` takes any other bare word for the name of a module.
-    let plain = text.split(',').all(|d| d.contains('=') || LEVELS.contains(&d));
+    let plain = text
+        .split(',')
+        .all(|d| d.contains('=') || LEVELS.contains(&d));
     if text.is_empty() || !plain || EnvFilter::builder().parse(text).is_err() {
         return Err(expected());
     }
@@ -156,9 +165,11 @@ fn directives(filter: &str) -> String {
     match filter {
         "off" | "error" | "warn" => filter.to_owned(),
         level if LEVELS.contains(&level) => format!("warn,hourhand={level}"),
-        directives => {
-            MOVED.iter().fold(directives.to_owned(), |text, (before, now)| text.replace(before, now))
-        }
+        directives => MOVED
+            .iter()
+            .fold(directives.to_owned(), |text, (before, now)| {
+                text.replace(before, now)
+            }),
     }
 }
 
@@ -193,15 +204,32 @@ mod tests {
             tracing::warn!(file = %"a\u{1b}[2J", error = "b\u{7}", n = 1, "not read:\r{}", "\u{9b}x");
         });
         let line = std::io::read_to_string(&mut reader).unwrap();
-        assert_eq!(line, " WARN not read:\\r\\u{9b}x file=a\\u{1b}[2J error=\"b\\u{7}\" n=1\n");
+        assert_eq!(
+            line,
+            " WARN not read:\\r\\u{9b}x file=a\\u{1b}[2J error=\"b\\u{7}\" n=1\n"
+        );
     }
 
     #[test]
     fn a_level_or_directives_are_taken_and_a_misspelt_level_is_not() {
-        for good in ["info", "off", "hourhand=debug", "warn,hourhand=trace", "hourhand::runner=debug"] {
+        for good in [
+            "info",
+            "off",
+            "hourhand=debug",
+            "warn,hourhand=trace",
+            "hourhand::runner=debug",
+        ] {
             assert_eq!(checked_filter(good).as_deref(), Ok(good));
         }
-        for bad in ["", "inf", "verbose", "hourhand=loud", "info,", "=", "debug info"] {
+        for bad in [
+            "",
+            "inf",
+            "verbose",
+            "hourhand=loud",
+            "info,",
+            "=",
+            "debug info",
+        ] {
             assert!(checked_filter(bad).is_err(), "{bad:?}");
         }
     }
@@ -216,7 +244,9 @@ mod tests {
     #[test]
     fn a_directive_reaches_a_module_that_has_moved() {
         assert_eq!(
-            directives("hourhand::runner::claim=debug,hourhand::client=off,hourhand::cli::jobs=info"),
+            directives(
+                "hourhand::runner::claim=debug,hourhand::client=off,hourhand::cli::jobs=info"
+            ),
             "hourhand_engine::claim=debug,hourhand_client=off,hourhand_commands::jobs=info"
         );
     }

@@ -57,15 +57,28 @@ pub struct Exporting {
 
 /// Starts to export on this runtime, if the environment names a collector. No value of a variable is an error, because the
 /// variables may be meant for other programs.
-pub fn start(runner: &RunSettings, counts: &OnceLock<Arc<SpanCounts>>) -> Option<(Tracer, Exporting)> {
+pub fn start(
+    runner: &RunSettings,
+    counts: &OnceLock<Arc<SpanCounts>>,
+) -> Option<(Tracer, Exporting)> {
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
     let (settings, problems) = Settings::read(&variable);
     if !problems.is_empty() {
-        let (traces, problems) = (if settings.is_some() { "on" } else { "off" }, problems.join("; "));
-        tracing::warn!(traces, problems, "cannot use some settings of OpenTelemetry");
+        let (traces, problems) = (
+            if settings.is_some() { "on" } else { "off" },
+            problems.join("; "),
+        );
+        tracing::warn!(
+            traces,
+            problems,
+            "cannot use some settings of OpenTelemetry"
+        );
     }
     let settings = settings?;
-    tracing::info!(collector = settings.url.origin().ascii_serialization(), "exporting traces");
+    tracing::info!(
+        collector = settings.url.origin().ascii_serialization(),
+        "exporting traces"
+    );
     let mut resource = settings.resource.clone();
     for (key, value) in [
         ("service.name", "hourhand"),
@@ -73,17 +86,28 @@ pub fn start(runner: &RunSettings, counts: &OnceLock<Arc<SpanCounts>>) -> Option
         ("service.instance.id", &runner.name),
         ("host.name", &runner.host),
     ] {
-        resource.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+        resource
+            .entry(key.to_owned())
+            .or_insert_with(|| value.to_owned());
     }
     let queue = Arc::new(SpanQueue::new(Arc::clone(counts.get_or_init(Arc::default))));
-    let tracer = Tracer { sampler: settings.sampler, queue: Arc::clone(&queue) };
+    let tracer = Tracer {
+        sampler: settings.sampler,
+        queue: Arc::clone(&queue),
+    };
     let exporter = Exporter::new(
         OwnClient::new(runner.proxy.clone()),
         settings,
         otlp::head(&resource),
         Arc::clone(&queue),
     );
-    Some((tracer, Exporting { queue, task: tokio::spawn(exporter.run()) }))
+    Some((
+        tracer,
+        Exporting {
+            queue,
+            task: tokio::spawn(exporter.run()),
+        },
+    ))
 }
 
 impl Exporting {
@@ -96,7 +120,10 @@ impl Exporting {
 
 /// The context of the program that enqueued the job.
 fn creator(job: &Job) -> Option<TraceContext> {
-    let texts = [job.traceparent.as_deref(), reserved::value(&job.meta, TraceContext::NAME)];
+    let texts = [
+        job.traceparent.as_deref(),
+        reserved::value(&job.meta, TraceContext::NAME),
+    ];
     texts.into_iter().flatten().find_map(TraceContext::parse)
 }
 
@@ -111,8 +138,9 @@ impl Tracer {
         let [span_id, high, low] = random.map(u64::from_le_bytes);
         let (creator, enqueued_ms) = (creator(&claimed.job), claimed.job.enqueued_ms);
         let is_child = reserved::value(&claimed.job.meta, reserved::META_PARENT).is_some();
-        let generation =
-            creator.filter(|_| is_child).map_or(0, |it| (it.span_id >> RANDOM_BITS) % GENERATIONS_MAX + 1);
+        let generation = creator
+            .filter(|_| is_child)
+            .map_or(0, |it| (it.span_id >> RANDOM_BITS) % GENERATIONS_MAX + 1);
         let joins = claimed.attempt == 1
             && generation < GENERATIONS_MAX
             && claimed.due_ms.saturating_sub(enqueued_ms) < DELAYED_FROM_MS
@@ -122,8 +150,11 @@ impl Tracer {
         let trace_id = parent.map_or(new_id, |parent| parent.trace_id);
         Some(Arc::new(Trace::begin(TraceContext {
             trace_id,
-            span_id: parent.map_or(0, |_| generation << RANDOM_BITS) | (span_id % (1 << RANDOM_BITS)),
-            is_sampled: self.sampler.samples(trace_id, if is_child { parent } else { creator }),
+            span_id: parent.map_or(0, |_| generation << RANDOM_BITS)
+                | (span_id % (1 << RANDOM_BITS)),
+            is_sampled: self
+                .sampler
+                .samples(trace_id, if is_child { parent } else { creator }),
             is_random: parent.is_some_and(|parent| parent.is_random),
         })))
     }
@@ -144,20 +175,37 @@ impl Tracer {
             ("messaging.system", Attribute::text("hourhand")),
             ("messaging.operation.name", Attribute::text("process")),
             ("messaging.operation.type", Attribute::text("process")),
-            ("messaging.destination.name", Attribute::text(job.queue.as_str())),
+            (
+                "messaging.destination.name",
+                Attribute::text(job.queue.as_str()),
+            ),
             ("messaging.message.id", Attribute::text(job.id.as_str())),
             ("hourhand.kind", Attribute::text(job.kind.as_str())),
-            ("hourhand.attempt", Attribute::Number(claimed.attempt.into())),
+            (
+                "hourhand.attempt",
+                Attribute::Number(claimed.attempt.into()),
+            ),
             ("hourhand.outcome", Attribute::text(settlement.word())),
         ];
         if let Some(run) = run {
             attributes.push(("hourhand.handler", Attribute::text(&*run.handler)));
-            attributes.push(("hourhand.start_delay_us", Attribute::Number(run.lateness_us)));
+            attributes.push((
+                "hourhand.start_delay_us",
+                Attribute::Number(run.lateness_us),
+            ));
         }
-        attributes.extend(settlement.step().map(|step| ("hourhand.step", Attribute::text(&*step.name))));
-        attributes.extend((left_out > 0).then_some(("hourhand.calls_left_out", Attribute::Number(left_out))));
+        attributes.extend(
+            settlement
+                .step()
+                .map(|step| ("hourhand.step", Attribute::text(&*step.name))),
+        );
+        attributes.extend(
+            (left_out > 0).then_some(("hourhand.calls_left_out", Attribute::Number(left_out))),
+        );
         let error = match outcome {
-            Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => Some(reason.to_string()),
+            Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
+                Some(reason.to_string())
+            }
             _ => None,
         };
         let attempt = Span {

@@ -86,40 +86,81 @@ pub fn judge(known: &Known) -> Verdict {
     let (runs, differences) = (failures::lately(&hour), of_seen(seen));
     let held = known.held.as_deref().unwrap_or_default();
     // A full store still lets jobs run.
-    let no_writes = known.refusal.as_ref().filter(|error| !matches!(error, StoreError::Full(_)));
-    let mut problems = queues::problems(seen, &runners, &runs, held, known.own_claims.as_ref().or(no_writes));
+    let no_writes = known
+        .refusal
+        .as_ref()
+        .filter(|error| !matches!(error, StoreError::Full(_)));
+    let mut problems = queues::problems(
+        seen,
+        &runners,
+        &runs,
+        held,
+        known.own_claims.as_ref().or(no_writes),
+    );
     let mut late_ms = HashMap::new();
     for problem in problems.iter().filter(|problem| problem.is_overdue()) {
-        let oldest: &mut u64 = late_ms.entry(problem.queue.clone().expect("it is of a queue")).or_default();
-        *oldest = problem.age.map_or(0, |age| age.as_millis() as u64).max(*oldest);
+        let oldest: &mut u64 = late_ms
+            .entry(problem.queue.clone().expect("it is of a queue"))
+            .or_default();
+        *oldest = problem
+            .age
+            .map_or(0, |age| age.as_millis() as u64)
+            .max(*oldest);
     }
     problems.extend(failures::problems(seen, &hour, &runners));
     let retries = known.retries.clone().unwrap_or_default();
     problems.extend(retries.problems(&hour, &problems, seen.counts.now_ms));
     problems.extend(fleet::problems(&runners, &differences));
-    let has_come_true = |risk: &Problem| risk.cause == Delay::StoreAtRisk && known.refusal.is_some();
-    problems.extend(known.risks.iter().filter(|risk| !has_come_true(risk)).cloned());
+    let has_come_true =
+        |risk: &Problem| risk.cause == Delay::StoreAtRisk && known.refusal.is_some();
+    problems.extend(
+        known
+            .risks
+            .iter()
+            .filter(|risk| !has_come_true(risk))
+            .cloned(),
+    );
     if let Some(error) = &known.own_claims
-        && !problems.iter().any(|one| (one.state, one.cause) == (State::Failing, Delay::FailingClaims))
+        && !problems
+            .iter()
+            .any(|one| (one.state, one.cause) == (State::Failing, Delay::FailingClaims))
     {
-        problems.push(failing_claims().about("claims", 1).because(format!("on this runner: {error}")));
+        problems.push(
+            failing_claims()
+                .about("claims", 1)
+                .because(format!("on this runner: {error}")),
+        );
     }
     problems.extend(known.refusal.as_ref().map(|error| {
-        Problem::new(State::Failing, Delay::RefusingStore, "the store takes no new jobs".to_owned())
-            .about("store", 1)
-            .because(error.to_string())
-            .next("remove this cause; until then, enqueues fail and schedules don’t fire")
+        Problem::new(
+            State::Failing,
+            Delay::RefusingStore,
+            "the store takes no new jobs".to_owned(),
+        )
+        .about("store", 1)
+        .because(error.to_string())
+        .next("remove this cause; until then, enqueues fail and schedules don’t fire")
     }));
     let happened = known.happened.clone().unwrap_or_default();
     problems.extend(happened::problems(&happened, &runners, seen.counts.now_ms));
     for problem in &mut problems {
-        since_release::name_it(problem, &happened.events, &hour, &runners, seen.counts.now_ms);
+        since_release::name_it(
+            problem,
+            &happened.events,
+            &hour,
+            &runners,
+            seen.counts.now_ms,
+        );
     }
     let mut unjudged = Vec::new();
     for (what, error, causes) in parts(known) {
         let Some(error) = error else { continue };
         let summary = format!("the store’s {what} can’t be read");
-        problems.push(Problem { summary, name: Some(what.to_owned()), ..unknown(error) });
+        problems.push(Problem {
+            summary,
+            name: Some(what.to_owned()),
+            ..unknown(error)
+        });
         unjudged.extend(causes);
     }
     // A store that refuses or loses jobs is the cause of much else. What fails now comes before what has failed.
@@ -129,7 +170,12 @@ pub fn judge(known: &Known) -> Verdict {
         } else {
             one.state
         };
-        ((state, one.state), one.cause == Delay::DeadLetters, Reverse(one.age), Reverse(one.size))
+        (
+            (state, one.state),
+            one.cause == Delay::DeadLetters,
+            Reverse(one.age),
+            Reverse(one.size),
+        )
     });
     Verdict {
         problems,
@@ -145,26 +191,42 @@ pub fn judge(known: &Known) -> Verdict {
 
 /// The parts of a reading that can fail alone, each with its error and the causes that depend on it.
 fn parts(known: &Known) -> [(&str, Option<&StoreError>, &[Delay]); 4] {
-    let of_events = &[Delay::DataLost, Delay::LostRunner, Delay::SkippedSchedule, Delay::RefusedEnqueues];
+    let of_events = &[
+        Delay::DataLost,
+        Delay::LostRunner,
+        Delay::SkippedSchedule,
+        Delay::RefusedEnqueues,
+    ];
     [
         ("events", known.happened.as_ref().err(), of_events),
-        ("counts of runs", known.hour.as_ref().err(), &[Delay::Failing]),
+        (
+            "counts of runs",
+            known.hour.as_ref().err(),
+            &[Delay::Failing],
+        ),
         ("keys", known.held.as_ref().err(), &[Delay::HeldKey]),
         ("retries", known.retries.as_ref().err(), &[Delay::Retrying]),
     ]
 }
 
 pub fn unknown(error: &StoreError) -> Problem {
-    Problem::new(State::Unknown, Delay::UnavailableStore, "the store doesn’t answer".to_owned())
-        .because(error.to_string())
-        .next("check the store's server and the way to it; `hourhand doctor` names the error")
+    Problem::new(
+        State::Unknown,
+        Delay::UnavailableStore,
+        "the store doesn’t answer".to_owned(),
+    )
+    .because(error.to_string())
+    .next("check the store's server and the way to it; `hourhand doctor` names the error")
 }
 
 impl Verdict {
     /// That of a store that has not answered for this long.
     pub(crate) fn without_store(error: &StoreError, age: Duration) -> Self {
         Self {
-            problems: vec![Problem { age: Some(age), ..unknown(error) }],
+            problems: vec![Problem {
+                age: Some(age),
+                ..unknown(error)
+            }],
             seen: None,
             hour: Arc::default(),
             differences: Vec::new(),

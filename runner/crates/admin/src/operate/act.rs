@@ -19,7 +19,9 @@ use serde::Serialize;
 use super::actions;
 use super::bulk::removal::{self, Ties, removes};
 use super::exit::{CliError, ExitCode};
-use super::find::{locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded};
+use super::find::{
+    locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded,
+};
 use super::follow::find_same;
 use crate::json::schema;
 
@@ -72,7 +74,14 @@ pub async fn act<'a>(
     ids: &'a [JobId],
     queue: Option<&Name>,
 ) -> (Vec<Answer<'a>>, Result<(), CliError>) {
-    let untried = |id| Answer::new(id, "untried", ExitCode::Unavailable, format!("{id} was not tried"));
+    let untried = |id| {
+        Answer::new(
+            id,
+            "untried",
+            ExitCode::Unavailable,
+            format!("{id} was not tried"),
+        )
+    };
     let mut answers: Vec<_> = ids.iter().map(untried).collect();
     let ended = async {
         for step in steps(store, change, ids, queue).await? {
@@ -93,11 +102,21 @@ async fn steps(
     queue: Option<&Name>,
 ) -> Result<Vec<Vec<usize>>, CliError> {
     if ids.len() <= BATCH_MAX || !removes(change) {
-        return Ok(Vec::from_iter(0..ids.len()).chunks(BATCH_MAX).map(<[_]>::to_vec).collect());
+        return Ok(Vec::from_iter(0..ids.len())
+            .chunks(BATCH_MAX)
+            .map(<[_]>::to_vec)
+            .collect());
     }
     let mut ties = Vec::new();
     for id in ids {
-        ties.push(store.find(queue, id).await?.first().map(Ties::of).unwrap_or_default());
+        ties.push(
+            store
+                .find(queue, id)
+                .await?
+                .first()
+                .map(Ties::of)
+                .unwrap_or_default(),
+        );
     }
     Ok(removal::steps(&Vec::from_iter(&ties), change))
 }
@@ -119,20 +138,25 @@ async fn chunk<'a>(
     let mut places = Vec::new();
     for (n, id) in ids {
         match locate(store, queue, id).await {
-            Ok(place) if requeues(change) => match deadline::check(store, &place, Some(change), None).await {
-                Ok(_) => places.push((n, id, place)),
-                Err(CliError { code: code @ ExitCode::Conflict, message }) => {
-                    answers[n] = Answer::new(id, "conflict", code, message)
+            Ok(place) if requeues(change) => {
+                match deadline::check(store, &place, Some(change), None).await {
+                    Ok(_) => places.push((n, id, place)),
+                    Err(CliError {
+                        code: code @ ExitCode::Conflict,
+                        message,
+                    }) => answers[n] = Answer::new(id, "conflict", code, message),
+                    Err(error) => return Err(error),
                 }
-                Err(error) => return Err(error),
-            },
+            }
             Ok(place) => places.push((n, id, place)),
-            Err(CliError { code: ExitCode::NotFound, .. }) => {
-                answers[n] = absent(store, change, queue, id).await?
-            }
-            Err(CliError { code: code @ ExitCode::Conflict, message }) => {
-                answers[n] = Answer::new(id, "ambiguous", code, message)
-            }
+            Err(CliError {
+                code: ExitCode::NotFound,
+                ..
+            }) => answers[n] = absent(store, change, queue, id).await?,
+            Err(CliError {
+                code: code @ ExitCode::Conflict,
+                message,
+            }) => answers[n] = Answer::new(id, "ambiguous", code, message),
             Err(error) => return Err(error),
         }
     }
@@ -187,12 +211,18 @@ async fn absent<'a>(
             ..Answer::new(id, "not_found", error.code, error.message)
         });
     };
-    let place = JobRef { queue: kept.queue.clone(), id: id.clone() };
+    let place = JobRef {
+        queue: kept.queue.clone(),
+        id: id.clone(),
+    };
     if change.deletes() && (kept.state == State::Dead || !change.only_if_dead()) {
         store.free_ids(std::slice::from_ref(&place)).await?;
         actions::report_job(&place, "deleted, and its id freed");
         let answer = Answer::done(id, "freed", format!("{id} is free again"));
-        return Ok(Answer { queue: Some(place.queue), ..answer });
+        return Ok(Answer {
+            queue: Some(place.queue),
+            ..answer
+        });
     }
     let message = removed_text(id, kept);
     Ok(Answer {
@@ -233,9 +263,12 @@ async fn settle<'a>(
             }
             answer
         }
-        Verdict::Asked => {
-            Answer::new(id, "asked", ExitCode::Conflict, format!("{id}: its runner did not release it"))
-        }
+        Verdict::Asked => Answer::new(
+            id,
+            "asked",
+            ExitCode::Conflict,
+            format!("{id}: its runner did not release it"),
+        ),
         Verdict::NotFound => return absent(store, change, Some(&place.queue), id).await,
         Verdict::Conflict(state) => {
             let state = state_word(store, &place.queue, id, state).await;
@@ -266,9 +299,18 @@ pub async fn edit<'a>(
     by: &str,
 ) -> Result<Answer<'a>, CliError> {
     let JobRef { queue, id } = place;
-    let deadline_ms =
-        deadline::check(store, place, edit.requeue.then_some(Change::Requeue), deadline).await?;
-    edit.meta.extend(deadline.and(deadline_ms).map(|ms| (META_DEADLINE.to_owned(), format!("@{ms}"))));
+    let deadline_ms = deadline::check(
+        store,
+        place,
+        edit.requeue.then_some(Change::Requeue),
+        deadline,
+    )
+    .await?;
+    edit.meta.extend(
+        deadline
+            .and(deadline_ms)
+            .map(|ms| (META_DEADLINE.to_owned(), format!("@{ms}"))),
+    );
     let began = clock::monotonic();
     loop {
         match store
@@ -280,7 +322,11 @@ pub async fn edit<'a>(
             Verdict::Asked if clock::monotonic().duration_since(began) < GIVE_BACK_MAX => {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
-            Verdict::Asked => return Err(CliError::conflict(format!("{id}: its runner did not release it"))),
+            Verdict::Asked => {
+                return Err(CliError::conflict(format!(
+                    "{id}: its runner did not release it"
+                )));
+            }
             Verdict::NotFound => return Err(not_found(store, Some(queue), id).await?),
             Verdict::Conflict(state) => {
                 return Err(CliError::conflict(format!(
@@ -289,7 +335,14 @@ pub async fn edit<'a>(
             }
         }
     }
-    actions::report_job(place, if edit.requeue { "edited and requeued" } else { "edited" });
+    actions::report_job(
+        place,
+        if edit.requeue {
+            "edited and requeued"
+        } else {
+            "edited"
+        },
+    );
     // An error here only makes the answer shorter.
     let view = store.find(Some(queue), id).await.unwrap_or_default().pop();
     let state = view.as_ref().map(JobView::state_word);
@@ -300,17 +353,32 @@ pub async fn edit<'a>(
         Some(state) => format!("{id} edited, and is {state}"),
         None => format!("{id} edited"),
     };
-    let warning = if edit.requeue { after_retry(store, place).await } else { None };
-    Ok(Answer { queue: Some(queue.clone()), state, warning, ..Answer::done(id, "edited", message) })
+    let warning = if edit.requeue {
+        after_retry(store, place).await
+    } else {
+        None
+    };
+    Ok(Answer {
+        queue: Some(queue.clone()),
+        state,
+        warning,
+        ..Answer::done(id, "edited", message)
+    })
 }
 
 /// The warning for a job that was just retried.
 async fn after_retry(store: &dyn Operate, job: &JobRef) -> Option<String> {
-    superseded(store, job).await.or(super::steps::starts_again(store, job).await)
+    superseded(store, job)
+        .await
+        .or(super::steps::starts_again(store, job).await)
 }
 
 /// Waits until a running job has stopped.
-async fn stopped<'a>(store: &dyn Operate, id: &'a JobId, place: JobRef) -> Result<Answer<'a>, StoreError> {
+async fn stopped<'a>(
+    store: &dyn Operate,
+    id: &'a JobId,
+    place: JobRef,
+) -> Result<Answer<'a>, StoreError> {
     let told = clock::monotonic();
     let mut view = store.find(Some(&place.queue), id).await?.into_iter().next();
     while let Some(seen) = view.as_ref().filter(|view| !view.state.is_finished()) {
@@ -322,17 +390,25 @@ async fn stopped<'a>(store: &dyn Operate, id: &'a JobId, place: JobRef) -> Resul
     }
     let state = match view {
         Some(view) => Some(view.state),
-        None => removed_job(store, &place.queue, id).await?.map(|kept| kept.state),
+        None => removed_job(store, &place.queue, id)
+            .await?
+            .map(|kept| kept.state),
     };
     let mut answer = match state {
         // Without a record: retention may have removed it since.
         Some(State::Cancelled) | None => Answer::done(id, "cancelled", format!("{id} cancelled")),
-        Some(state) if state.is_finished() => {
-            Answer::new(id, "conflict", ExitCode::Conflict, format!("{id} is {state}: it finished first"))
-        }
+        Some(state) if state.is_finished() => Answer::new(
+            id,
+            "conflict",
+            ExitCode::Conflict,
+            format!("{id} is {state}: it finished first"),
+        ),
         Some(state) => return Ok(Answer::asked(id, place, Some(state))),
     };
-    (answer.queue, answer.state) = (Some(place.queue), Some(state.unwrap_or(State::Cancelled).as_str()));
+    (answer.queue, answer.state) = (
+        Some(place.queue),
+        Some(state.unwrap_or(State::Cancelled).as_str()),
+    );
     Ok(answer)
 }
 
@@ -346,14 +422,21 @@ pub async fn change_released_all(
 ) -> Result<Vec<Verdict>, StoreError> {
     let began = clock::monotonic();
     let mut verdicts = store.change(jobs, change, by).await?;
-    while !matches!(change, Change::Cancel(_)) && clock::monotonic().duration_since(began) < GIVE_BACK_MAX {
-        let asked: Vec<usize> = (0..jobs.len()).filter(|place| verdicts[*place] == Verdict::Asked).collect();
+    while !matches!(change, Change::Cancel(_))
+        && clock::monotonic().duration_since(began) < GIVE_BACK_MAX
+    {
+        let asked: Vec<usize> = (0..jobs.len())
+            .filter(|place| verdicts[*place] == Verdict::Asked)
+            .collect();
         if asked.is_empty() {
             break;
         }
         tokio::time::sleep(LOOK_EVERY).await;
         let again: Vec<JobRef> = asked.iter().map(|place| jobs[*place].clone()).collect();
-        for (place, verdict) in asked.into_iter().zip(store.change(&again, change, by).await?) {
+        for (place, verdict) in asked
+            .into_iter()
+            .zip(store.change(&again, change, by).await?)
+        {
             verdicts[place] = verdict;
         }
     }
@@ -374,7 +457,16 @@ async fn change_released(
 impl<'a> Answer<'a> {
     fn new(id: &'a JobId, result: &'static str, code: ExitCode, message: String) -> Self {
         let id = id.as_str();
-        Self { id, queue: None, result, state: None, id_taken_until: None, warning: None, code, message }
+        Self {
+            id,
+            queue: None,
+            result,
+            state: None,
+            id_taken_until: None,
+            warning: None,
+            code,
+            message,
+        }
     }
 
     /// What was done, in a word for programs.
@@ -384,7 +476,10 @@ impl<'a> Answer<'a> {
 
     /// The error of an answer that is none.
     pub fn into_error(self) -> CliError {
-        CliError { code: self.code, message: self.message }
+        CliError {
+            code: self.code,
+            message: self.message,
+        }
     }
 
     fn done(id: &'a JobId, result: &'static str, message: String) -> Self {
@@ -397,8 +492,14 @@ impl<'a> Answer<'a> {
     /// When the store fails.
     pub async fn free_id(&mut self, store: &dyn JobIds, id: &JobId) -> Result<(), CliError> {
         if let (Some(queue), Some(_)) = (&self.queue, &self.id_taken_until) {
-            store.free_ids(&[JobRef { queue: queue.clone(), id: id.clone() }]).await?;
-            (self.id_taken_until, self.message) = (None, format!("{id} deleted, and its id is free"));
+            store
+                .free_ids(&[JobRef {
+                    queue: queue.clone(),
+                    id: id.clone(),
+                }])
+                .await?;
+            (self.id_taken_until, self.message) =
+                (None, format!("{id} deleted, and its id is free"));
         }
         Ok(())
     }
@@ -408,21 +509,31 @@ impl<'a> Answer<'a> {
         // An error here only makes the answer shorter.
         if let Ok(Some(kept)) = removed_job(store, &place.queue, &place.id).await {
             let until = rfc3339(kept.until_ms);
-            self.message += &format!("; its id stays taken until {until}, unless it is deleted again");
+            self.message +=
+                &format!("; its id stays taken until {until}, unless it is deleted again");
             self.id_taken_until = Some(until);
         }
     }
 
     /// The runner was asked to stop the job. `state` is the last known state.
     fn asked(id: &'a JobId, place: JobRef, state: Option<State>) -> Self {
-        let is = state.map(|state| format!(" is {state}")).unwrap_or_default();
+        let is = state
+            .map(|state| format!(" is {state}"))
+            .unwrap_or_default();
         let message = format!("{id}{is}: its runner was asked to stop it");
-        Self { queue: Some(place.queue), state: state.map(State::as_str), ..Self::done(id, "asked", message) }
+        Self {
+            queue: Some(place.queue),
+            state: state.map(State::as_str),
+            ..Self::done(id, "asked", message)
+        }
     }
 
     /// The reply of the store was lost.
     fn unsure(change: Change, id: &'a JobId, place: JobRef) -> Self {
         let message = format!("{id} may or may not have been {}", change.done());
-        Self { queue: Some(place.queue), ..Self::new(id, "unsure", ExitCode::Unavailable, message) }
+        Self {
+            queue: Some(place.queue),
+            ..Self::new(id, "unsure", ExitCode::Unavailable, message)
+        }
     }
 }

@@ -31,14 +31,23 @@ pub fn report_many(count: u64, text: String) {
 /// Reports a change of one job. Those of a queue are counted in one event, so a script can't flood the list.
 pub fn report_job(JobRef { queue, id }: &JobRef, done: &str) {
     let name = format!("job in queue {queue} {done}");
-    add(Event::new(Sort::Action, name, format!("job {id} in queue {queue} {done}")));
+    add(Event::new(
+        Sort::Action,
+        name,
+        format!("job {id} in queue {queue} {done}"),
+    ));
 }
 
 fn add(event: Event) {
     _ = REPORTED.try_with(|reported| {
         let mut reported = reported.borrow_mut();
         match reported.iter_mut().find(|known| known.name == event.name) {
-            Some(known) => *known = Event { count: known.count + event.count, ..event },
+            Some(known) => {
+                *known = Event {
+                    count: known.count + event.count,
+                    ..event
+                }
+            }
             None => reported.push(event),
         }
     });
@@ -46,18 +55,28 @@ fn add(event: Event) {
 
 /// Runs a request, and records the changes that it reports, also if it fails midway.
 pub async fn recorded<T>(store: &dyn Store, by: &str, request: impl Future<Output = T>) -> T {
-    let (answer, reported) =
-        REPORTED.scope(RefCell::default(), async { (request.await, REPORTED.with(RefCell::take)) }).await;
+    let (answer, reported) = REPORTED
+        .scope(RefCell::default(), async {
+            (request.await, REPORTED.with(RefCell::take))
+        })
+        .await;
     record(store, by, reported).await;
     answer
 }
 
 /// Runs a command, and returns the changes that it reports on this thread.
 pub fn collect<T>(command: impl FnOnce() -> T) -> (T, Vec<Event>) {
-    REPORTED.sync_scope(RefCell::default(), || (command(), REPORTED.with(RefCell::take)))
+    REPORTED.sync_scope(RefCell::default(), || {
+        (command(), REPORTED.with(RefCell::take))
+    })
 }
 
 /// Records reported changes. They wait for the store together, so a store that hangs costs one timeout.
 pub async fn record(store: &dyn Store, by: &str, reported: Vec<Event>) {
-    join_all(reported.into_iter().map(|event| events::note(store, event.by(by)))).await;
+    join_all(
+        reported
+            .into_iter()
+            .map(|event| events::note(store, event.by(by))),
+    )
+    .await;
 }

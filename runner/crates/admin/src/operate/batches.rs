@@ -17,14 +17,21 @@ pub struct Reach<'a> {
 
 impl<'a> Reach<'a> {
     pub fn new(store: &'a dyn Operate, scope: Option<&BatchScope>) -> Self {
-        Self { store, suffix: scope.map(BatchScope::suffix).unwrap_or_default().to_owned() }
+        Self {
+            store,
+            suffix: scope.map(BatchScope::suffix).unwrap_or_default().to_owned(),
+        }
     }
 
     /// A page of about `limit` batches, in no order.
     ///
     /// # Errors
     /// When the cursor is wrong, or the store fails.
-    pub async fn page(&self, limit: usize, cursor: Option<String>) -> Result<Page<BatchSeen>, CliError> {
+    pub async fn page(
+        &self,
+        limit: usize,
+        cursor: Option<String>,
+    ) -> Result<Page<BatchSeen>, CliError> {
         self.step("", limit, cursor).await
     }
 
@@ -39,7 +46,13 @@ impl<'a> Reach<'a> {
         limit: usize,
         cursor: Option<String>,
     ) -> Result<Page<BatchSeen>, CliError> {
-        let (began, mut found) = (monotonic(), Page { items: Vec::new(), cursor });
+        let (began, mut found) = (
+            monotonic(),
+            Page {
+                items: Vec::new(),
+                cursor,
+            },
+        );
         if found.cursor.is_none() && !prefix.is_empty() {
             found.items.extend(self.look(prefix).await?);
         }
@@ -60,9 +73,17 @@ impl<'a> Reach<'a> {
         limit: usize,
         cursor: Option<String>,
     ) -> Result<Page<BatchSeen>, CliError> {
-        let query = BatchQuery { prefix: prefix.to_owned(), suffix: self.suffix.clone(), limit, cursor };
+        let query = BatchQuery {
+            prefix: prefix.to_owned(),
+            suffix: self.suffix.clone(),
+            limit,
+            cursor,
+        };
         let Page { items, cursor } = self.store.batches(&query).await?;
-        Ok(Page { items: items.into_iter().map(|batch| self.plain(batch)).collect(), cursor })
+        Ok(Page {
+            items: items.into_iter().map(|batch| self.plain(batch)).collect(),
+            cursor,
+        })
     }
 
     /// # Errors
@@ -74,7 +95,11 @@ impl<'a> Reach<'a> {
     /// # Errors
     /// When the store fails.
     pub async fn look(&self, name: &str) -> Result<Option<BatchSeen>, CliError> {
-        Ok(self.store.batch(&self.stored(name)).await?.map(|batch| self.plain(batch)))
+        Ok(self
+            .store
+            .batch(&self.stored(name))
+            .await?
+            .map(|batch| self.plain(batch)))
     }
 
     /// Deletes the numbers of a batch. Its jobs stay.
@@ -82,8 +107,14 @@ impl<'a> Reach<'a> {
     /// # Errors
     /// When there is no such batch, it is in use, or the store fails.
     pub async fn delete(&self, name: &str) -> Result<(), CliError> {
-        let unsure = |error| CliError::unsure(error, &cut_short(format!("batch {name}")), "deleted");
-        let why = match self.store.delete_batch(&self.stored(name)).await.map_err(unsure)? {
+        let unsure =
+            |error| CliError::unsure(error, &cut_short(format!("batch {name}")), "deleted");
+        let why = match self
+            .store
+            .delete_batch(&self.stored(name))
+            .await
+            .map_err(unsure)?
+        {
             BatchDeleted::Done => return Ok(()),
             BatchDeleted::NotFound => return Err(unknown(name)),
             BatchDeleted::InUse(BatchSeen { open: 0, .. }) => {
@@ -93,7 +124,9 @@ impl<'a> Reach<'a> {
                 format!("{open} of its jobs have not ended: wait for them, or cancel them")
             }
         };
-        Err(CliError::conflict(format!("batch {name} is in use, because {why}")))
+        Err(CliError::conflict(format!(
+            "batch {name} is in use, because {why}"
+        )))
     }
 
     /// The name that the store has for a batch of the caller.
@@ -102,7 +135,12 @@ impl<'a> Reach<'a> {
     }
 
     fn plain(&self, mut batch: BatchSeen) -> BatchSeen {
-        batch.name.truncate(batch.name.strip_suffix(&self.suffix).map_or(batch.name.len(), str::len));
+        batch.name.truncate(
+            batch
+                .name
+                .strip_suffix(&self.suffix)
+                .map_or(batch.name.len(), str::len),
+        );
         batch
     }
 }

@@ -68,7 +68,10 @@ impl Action {
             Self::Cancel => &[Scheduled, Ready, Running],
             Self::Delete => &[Scheduled, Ready, Completed, Cancelled, Dead],
         };
-        own.iter().copied().filter(|state| named.is_empty() || named.contains(state)).collect()
+        own.iter()
+            .copied()
+            .filter(|state| named.is_empty() || named.contains(state))
+            .collect()
     }
 }
 
@@ -86,28 +89,41 @@ impl FromStr for Action {
 pub async fn cutoff_ms(store: &dyn Operate) -> Result<u64, StoreError> {
     // A job that was enqueued just before this call belongs to those so far.
     tokio::time::sleep(Duration::from_millis(1)).await;
-    Ok(store.counts_of(Counted::None).await?.now_ms.saturating_sub(1))
+    Ok(store
+        .counts_of(Counted::None)
+        .await?
+        .now_ms
+        .saturating_sub(1))
 }
 
 /// Whether a job was in one of these states at `until_ms` already, and has not changed since.
 pub fn was_there(view: &JobView, states: &[State], until_ms: u64) -> bool {
     // Becoming due and starting leave no event.
     let entered_ms = match view.state {
-        State::Running if !states.contains(&State::Ready) => view.started_us.unwrap_or_default() / 1_000,
+        State::Running if !states.contains(&State::Ready) => {
+            view.started_us.unwrap_or_default() / 1_000
+        }
         State::Ready | State::Running if !states.contains(&State::Scheduled) => view.due_ms,
         _ => 0,
     };
-    entered_ms <= until_ms && view.history.iter().all(|event| event.at_us / 1_000 <= until_ms)
+    entered_ms <= until_ms
+        && view
+            .history
+            .iter()
+            .all(|event| event.at_us / 1_000 <= until_ms)
 }
 
 /// Whether a job waited for a retry at `until_ms`, and has only failed again since. If the states have running jobs, the retry
 /// may have been running then.
 pub fn was_retrying(view: &JobView, states: &[State], until_ms: u64) -> bool {
-    let last = view.history.iter().rfind(|event| match event.event.as_str() {
-        "started" if states.contains(&State::Running) => false,
-        "started" | "retry" => event.at_us / 1_000 <= until_ms,
-        _ => true,
-    });
+    let last = view
+        .history
+        .iter()
+        .rfind(|event| match event.event.as_str() {
+            "started" if states.contains(&State::Running) => false,
+            "started" | "retry" => event.at_us / 1_000 <= until_ms,
+            _ => true,
+        });
     last.is_some_and(|event| event.event == "retry")
 }
 
@@ -166,7 +182,9 @@ pub fn warning_text(superseded: u64, expired: u64) -> Option<String> {
     let texts = [
         (
             superseded,
-            format!("newer jobs have taken the ids of {superseded} of them: a retry does not replace those"),
+            format!(
+                "newer jobs have taken the ids of {superseded} of them: a retry does not replace those"
+            ),
         ),
         (
             expired,
@@ -175,7 +193,11 @@ pub fn warning_text(superseded: u64, expired: u64) -> Option<String> {
             ),
         ),
     ];
-    texts.into_iter().filter(|it| it.0 > 0).map(|it| it.1).reduce(|first, second| first + "; " + &second)
+    texts
+        .into_iter()
+        .filter(|it| it.0 > 0)
+        .map(|it| it.1)
+        .reduce(|first, second| first + "; " + &second)
 }
 
 /// Changes the wanted jobs of a query for which `keeps` is true, page by page, while `goes_on` returns true for what was done so
@@ -190,7 +212,16 @@ pub async fn change_all(
     keeps: impl Fn(&mut JobView) -> bool,
     goes_on: impl Fn(Counts) -> bool,
 ) -> (Counts, Result<(), CliError>) {
-    let mut pages = Pages { store, change, by, query, wanted, keeps, goes_on, counts: Counts::default() };
+    let mut pages = Pages {
+        store,
+        change,
+        by,
+        query,
+        wanted,
+        keeps,
+        goes_on,
+        counts: Counts::default(),
+    };
     let ended = match requeues(change) {
         true => pages.oldest_first().await,
         false => pages.as_listed().await,
@@ -221,7 +252,10 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
         loop {
             let mut page = self.read(cursor).await?;
             cursor = page.cursor;
-            let more_wait = matches!(cursor.as_deref().and_then(reached), Some((Phase::Waiting, _)));
+            let more_wait = matches!(
+                cursor.as_deref().and_then(reached),
+                Some((Phase::Waiting, _))
+            );
             if more_wait && removal::removes(self.change) {
                 blocking.extend(page.items.extract_if(.., |job| job.ties.may_block()));
                 self.apply(&page.items, false).await?;
@@ -240,8 +274,12 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     /// way back. It keeps the first page itself: that has no cursor, and jobs that end meanwhile would shift it. It also keeps the
     /// jobs that [held their keys](Listed::held_key), whose turn may be on an older page.
     async fn oldest_first(&mut self) -> Result<(), CliError> {
-        let Page { items, cursor: mut next } = self.read(None).await?;
-        let (mut holders, newest): (Vec<_>, Vec<_>) = items.into_iter().partition(|job| job.held_key);
+        let Page {
+            items,
+            cursor: mut next,
+        } = self.read(None).await?;
+        let (mut holders, newest): (Vec<_>, Vec<_>) =
+            items.into_iter().partition(|job| job.held_key);
         // The store checks dead letters as it changes them. Other jobs that are kept may change during the walk.
         let is_stale = next.is_some() && !self.change.only_if_dead();
         let mut cursors = Vec::new();
@@ -285,7 +323,13 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
         let mut kept = Vec::new();
         for listed in jobs.into_iter().take_while(|_| !self.is_stopped()) {
             let JobRef { queue, id } = &listed.borrow().job;
-            if self.store.find(Some(queue), id).await?.iter_mut().any(&self.keeps) {
+            if self
+                .store
+                .find(Some(queue), id)
+                .await?
+                .iter_mut()
+                .any(&self.keeps)
+            {
                 kept.push(listed);
             }
         }
@@ -294,38 +338,71 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
 
     /// The wanted jobs of a page. For a retry, the oldest come first.
     async fn read(&self, cursor: Option<String>) -> Result<Page<Listed>, StoreError> {
-        let query = ListQuery { cursor, limit: BATCH_MAX, ..self.query.clone() };
+        let query = ListQuery {
+            cursor,
+            limit: BATCH_MAX,
+            ..self.query.clone()
+        };
         let Page { mut items, cursor } = self.wanted.list(self.store, &query, &self.keeps).await?;
         if requeues(self.change) {
             items.reverse();
         }
-        Ok(Page { items: items.iter().map(Listed::from).collect(), cursor })
+        Ok(Page {
+            items: items.iter().map(Listed::from).collect(),
+            cursor,
+        })
     }
 
     /// Changes jobs. Stale ones were listed some pages ago, and are read again first.
     async fn apply(&mut self, jobs: &[Listed], is_stale: bool) -> Result<(), CliError> {
         let change = self.change;
         for jobs in steps(jobs, change) {
-            let mut jobs = if is_stale { self.still_kept(jobs).await? } else { jobs };
+            let mut jobs = if is_stale {
+                self.still_kept(jobs).await?
+            } else {
+                jobs
+            };
             if self.is_stopped() {
                 break;
             }
             self.counts.expired += drop_expired(self.store, &mut jobs, change).await?;
-            let unsure =
-                |error| CliError::unsure(error, &format!("up to {} more", jobs.len()), change.done());
-            let verdicts = change_step(self.store, &jobs, change, self.by).await.map_err(unsure)?;
+            let unsure = |error| {
+                CliError::unsure(error, &format!("up to {} more", jobs.len()), change.done())
+            };
+            let verdicts = change_step(self.store, &jobs, change, self.by)
+                .await
+                .map_err(unsure)?;
             let before = self.counts.done + self.counts.asked;
-            jobs.iter().zip(verdicts).for_each(|(job, verdict)| self.counts.add(&job.job, change, verdict));
-            actions::report_many(self.counts.done + self.counts.asked - before, self.in_words());
+            jobs.iter()
+                .zip(verdicts)
+                .for_each(|(job, verdict)| self.counts.add(&job.job, change, verdict));
+            actions::report_many(
+                self.counts.done + self.counts.asked - before,
+                self.in_words(),
+            );
         }
         Ok(())
     }
 
     /// Such as "dead letters of kind mail requeued".
     fn in_words(&self) -> String {
-        let jobs = if self.change.only_if_dead() { "dead letters" } else { "jobs" };
-        let kind = self.query.kind.as_ref().map(|kind| format!(" of kind {kind}")).unwrap_or_default();
-        let queue = self.query.queue.as_ref().map(|queue| format!(" in queue {queue}")).unwrap_or_default();
+        let jobs = if self.change.only_if_dead() {
+            "dead letters"
+        } else {
+            "jobs"
+        };
+        let kind = self
+            .query
+            .kind
+            .as_ref()
+            .map(|kind| format!(" of kind {kind}"))
+            .unwrap_or_default();
+        let queue = self
+            .query
+            .queue
+            .as_ref()
+            .map(|queue| format!(" in queue {queue}"))
+            .unwrap_or_default();
         format!("{jobs}{kind}{queue} {}", self.change.done())
     }
 }

@@ -27,7 +27,11 @@ pub struct Group {
 impl Group {
     /// None yet. The first one dies at this time.
     pub fn from(at_ms: u64) -> Self {
-        Self { count: 0, first_ms: at_ms, last_ms: at_ms }
+        Self {
+            count: 0,
+            first_ms: at_ms,
+            last_ms: at_ms,
+        }
     }
 
     pub fn add(&mut self, at_ms: u64) {
@@ -39,13 +43,18 @@ impl Group {
 
 /// The reason and the headline of the error, with ids and numbers as `#`: jobs that failed alike have the same.
 pub fn error_group(view: &JobView) -> String {
-    let group = view.error.as_ref().map(|error| format!("{}: {}", error.reason, error_key(&error.message)));
+    let group = view
+        .error
+        .as_ref()
+        .map(|error| format!("{}: {}", error.reason, error_key(&error.message)));
     group.unwrap_or_else(|| OTHER.to_owned())
 }
 
 /// The reason and the first line of the error, with `#` for codes too: the released form of `dead list --by error --json`.
 pub fn coarse_group(view: &JobView) -> String {
-    let Some(error) = &view.error else { return OTHER.to_owned() };
+    let Some(error) = &view.error else {
+        return OTHER.to_owned();
+    };
     let line = error.message.lines().next().unwrap_or_default();
     format!("{}: {}", error.reason, without_numbers(&error_key(line)))
 }
@@ -53,19 +62,37 @@ pub fn coarse_group(view: &JobView) -> String {
 /// The reason at the start of a text that may be that of a group.
 pub(super) fn reason_of_group(text: &str) -> Option<&str> {
     let (word, _) = text.split_once(':')?;
-    Reason::ALL.iter().any(|reason| reason.as_str() == word).then_some(word)
+    Reason::ALL
+        .iter()
+        .any(|reason| reason.as_str() == word)
+        .then_some(word)
 }
 
 /// Whether this is the text of the job's group, in either form. A table doesn't show spaces at its end.
 pub(super) fn is_of_group(view: &JobView, text: &str) -> bool {
-    [error_group, coarse_group].iter().any(|group| group(view).trim_end() == text.trim_end())
+    [error_group, coarse_group]
+        .iter()
+        .any(|group| group(view).trim_end() == text.trim_end())
 }
 
 /// The first line of a message. If that ends with a colon, as a panic's does, the second line follows.
 pub fn headline(message: &str) -> String {
-    let lines = if message.lines().next().is_some_and(|first| first.ends_with(':')) { 2 } else { 1 };
+    let lines = if message
+        .lines()
+        .next()
+        .is_some_and(|first| first.ends_with(':'))
+    {
+        2
+    } else {
+        1
+    };
     // A form would change a line end.
-    message.lines().take(lines).collect::<Vec<_>>().join(" ").replace(char::is_control, " ")
+    message
+        .lines()
+        .take(lines)
+        .collect::<Vec<_>>()
+        .join(" ")
+        .replace(char::is_control, " ")
 }
 
 /// The headline of a message with `#` for each id and each number that is no code.
@@ -82,7 +109,11 @@ fn error_key(message: &str) -> String {
         } else if word.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
             key.push('#');
         } else {
-            key += &word.split('-').map(without_id).collect::<Vec<_>>().join("-");
+            key += &word
+                .split('-')
+                .map(without_id)
+                .collect::<Vec<_>>()
+                .join("-");
         }
         (before, rest) = (word, after);
     }
@@ -91,10 +122,16 @@ fn error_key(message: &str) -> String {
 
 /// Whether a word with a digit is a code. Its size can't tell: `HTTP 402` has one, and `order 402` has none.
 fn is_code(before: &str, gap: &str, word: &str) -> bool {
-    let follows = |words: &str| words.split(' ').any(|word| before.eq_ignore_ascii_case(word));
+    let follows = |words: &str| {
+        words
+            .split(' ')
+            .any(|word| before.eq_ignore_ascii_case(word))
+    };
     let is_short = word.len() <= CODE_CHARS_MAX && !word.contains(char::is_lowercase);
     let stands_alone = before.is_empty() || gap.ends_with(": ") || gap.ends_with(" (");
-    let is_status = word.parse().is_ok_and(|status: u16| (400..600).contains(&status));
+    let is_status = word
+        .parse()
+        .is_ok_and(|status: u16| (400..600).contains(&status));
     follows(BEFORE_CODE) && is_short && !gap.contains(['/', '#', '.', ','])
         || is_status && (follows(BEFORE_STATUS) || stands_alone && !follows("id"))
 }
@@ -111,7 +148,10 @@ fn without_id(word: &str) -> String {
 fn without_numbers(text: &str) -> String {
     let mut chars: Vec<char> = text.chars().collect();
     chars.dedup_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit());
-    chars.into_iter().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect()
+    chars
+        .into_iter()
+        .map(|c| if c.is_ascii_digit() { '#' } else { c })
+        .collect()
 }
 
 #[cfg(test)]
@@ -120,7 +160,10 @@ mod tests {
 
     #[test]
     fn errors_that_differ_in_numbers_are_one() {
-        assert_eq!(error_key("bad id 7 at src/lib.rs:10:5\nmore"), "bad id # at src/lib.rs:#:#");
+        assert_eq!(
+            error_key("bad id 7 at src/lib.rs:10:5\nmore"),
+            "bad id # at src/lib.rs:#:#"
+        );
         assert_eq!(error_key("50 %\rdone"), "# % done");
         assert_eq!(error_key(""), "");
         assert_eq!(error_key(&"é".repeat(500)).chars().count(), KEY_CHARS_MAX);
@@ -133,11 +176,26 @@ mod tests {
             ("HTTP/1.1 503 after 1200ms", "HTTP 503 after #ms"),
             (r#"{"status":429,"id": 429}"#, r#"{"status":429,"id": #}"#),
             ("charge ch_3Nk2aLxQ9 failed: 402", "charge ch_# failed: 402"),
-            ("got 502, returned 17 rows, status 250ms", "got 502, returned # rows, status #ms"),
-            ("no table (SQLSTATE 42P01), code 1234567", "no table (SQLSTATE 42P01), code #"),
-            ("GET /status/17 at 2026-12-01T09:00:01Z", "GET /status/# at #-#-#T#:#:#Z"),
-            ("user 0b9e1c1e-abcd-4f6a-9d1e-5a7c2e8f0a11 of order-17", "user # of order-#"),
-            ("panicked at src/main.rs:4:9:\nno such file\nmore", "panicked at src/main.rs:#:#: no such file"),
+            (
+                "got 502, returned 17 rows, status 250ms",
+                "got 502, returned # rows, status #ms",
+            ),
+            (
+                "no table (SQLSTATE 42P01), code 1234567",
+                "no table (SQLSTATE 42P01), code #",
+            ),
+            (
+                "GET /status/17 at 2026-12-01T09:00:01Z",
+                "GET /status/# at #-#-#T#:#:#Z",
+            ),
+            (
+                "user 0b9e1c1e-abcd-4f6a-9d1e-5a7c2e8f0a11 of order-17",
+                "user # of order-#",
+            ),
+            (
+                "panicked at src/main.rs:4:9:\nno such file\nmore",
+                "panicked at src/main.rs:#:#: no such file",
+            ),
         ] {
             assert_eq!(error_key(message), key);
         }

@@ -24,7 +24,9 @@ pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> CliErr
         "repeat the same call. A job then writes twice only if the store loses it after its start; in a Redis failover, \
          wait_replicas on the runners prevents that"
     };
-    CliError::from(error).and(&format!("{what} may or may not have been enqueued: {advice}"))
+    CliError::from(error).and(&format!(
+        "{what} may or may not have been enqueued: {advice}"
+    ))
 }
 
 /// Whether a repeat can create a second job as soon as this one has ended. After a deadline that is a time, the repeat expires too.
@@ -34,15 +36,21 @@ pub fn frees_its_id(job: &NewJob) -> bool {
         return false;
     }
     let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
-    let deadline = reserved::value(&job.meta, reserved::META_DEADLINE).and_then(|ms| ms.parse().ok());
-    matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)
-        || !id_until(&job.meta).is_none_or(lasts)
+    let deadline =
+        reserved::value(&job.meta, reserved::META_DEADLINE).and_then(|ms| ms.parse().ok());
+    matches!(
+        job.on_conflict,
+        OnConflict::Replace | OnConflict::Reschedule
+    ) || !id_until(&job.meta).is_none_or(lasts)
         || deadline.is_some_and(|ms| !lasts(IdUntil::For(ms)))
 }
 
 /// The error for a job whose id another one has.
 pub async fn conflict(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> CliError {
-    let found = store.find(Some(&job.queue), &answer.id).await.unwrap_or_default();
+    let found = store
+        .find(Some(&job.queue), &answer.id)
+        .await
+        .unwrap_or_default();
     CliError::conflict(hourhand_client::conflict::text(job, answer, found.first()))
 }
 
@@ -55,15 +63,33 @@ mod tests {
 
     #[test]
     fn a_repeat_is_advised_only_if_each_id_stays_taken() {
-        let plain = NewJob { id: JobId::new("x").ok(), ..NewJob::new("a".parse().expect("a name")) };
-        let with = |on_conflict| NewJob { on_conflict, ..plain.clone() };
+        let plain = NewJob {
+            id: JobId::new("x").ok(),
+            ..NewJob::new("a".parse().expect("a name"))
+        };
+        let with = |on_conflict| NewJob {
+            on_conflict,
+            ..plain.clone()
+        };
         let until_ended = vec![(META_ID_UNTIL.to_owned(), "ended".to_owned())];
         for (job, advice) in [
             (with(OnConflict::Reject), "repeat the same call"),
             (with(OnConflict::Replace), "can run a job twice"),
             (with(OnConflict::Reschedule), "can run a job twice"),
-            (NewJob { id: None, ..plain.clone() }, "can run a job twice"),
-            (NewJob { meta: until_ended, ..plain.clone() }, "can run a job twice"),
+            (
+                NewJob {
+                    id: None,
+                    ..plain.clone()
+                },
+                "can run a job twice",
+            ),
+            (
+                NewJob {
+                    meta: until_ended,
+                    ..plain.clone()
+                },
+                "can run a job twice",
+            ),
         ] {
             let error = StoreError::Unreachable("away".to_owned()).into();
             let message = unsure_of_all(error, "both", &[plain.clone(), job]).message;

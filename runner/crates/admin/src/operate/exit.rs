@@ -42,34 +42,53 @@ pub struct CliError {
 impl CliError {
     /// It failed.
     pub fn failed(message: impl Into<String>) -> Self {
-        Self { code: ExitCode::Failed, message: message.into() }
+        Self {
+            code: ExitCode::Failed,
+            message: message.into(),
+        }
     }
 
     /// Wrong use or invalid input.
     pub fn usage(message: impl Into<String>) -> Self {
-        Self { code: ExitCode::Usage, message: message.into() }
+        Self {
+            code: ExitCode::Usage,
+            message: message.into(),
+        }
     }
 
     /// Not found.
     pub fn not_found(message: impl Into<String>) -> Self {
-        Self { code: ExitCode::NotFound, message: message.into() }
+        Self {
+            code: ExitCode::NotFound,
+            message: message.into(),
+        }
     }
 
     /// The error of a store call that changes `what`. If the reply was lost, it adds that `what` may have been `done`.
     pub fn unsure(error: StoreError, what: &str, done: &str) -> Self {
         let lost = matches!(error, StoreError::Unreachable(_));
         let error = Self::from(error);
-        if lost { error.and(&format!("{what} may or may not have been {done}")) } else { error }
+        if lost {
+            error.and(&format!("{what} may or may not have been {done}"))
+        } else {
+            error
+        }
     }
 
     /// The same error with another line.
     pub fn and(self, line: &str) -> Self {
-        Self { message: format!("{}\n{line}", self.message), ..self }
+        Self {
+            message: format!("{}\n{line}", self.message),
+            ..self
+        }
     }
 
     /// In conflict with what exists, or ambiguous.
     pub fn conflict(message: impl Into<String>) -> Self {
-        Self { code: ExitCode::Conflict, message: message.into() }
+        Self {
+            code: ExitCode::Conflict,
+            message: message.into(),
+        }
     }
 }
 
@@ -110,7 +129,10 @@ impl From<SpoolError> for CliError {
             SpoolError::Full(_) | SpoolError::Busy(_) => ExitCode::Unavailable,
             SpoolError::Unusable(_) => ExitCode::Failed,
         };
-        Self { code, message: error.to_string() }
+        Self {
+            code,
+            message: error.to_string(),
+        }
     }
 }
 
@@ -137,7 +159,10 @@ impl From<StoreError> for CliError {
             StoreError::Refused(_) if error.is_locked_out() => ExitCode::Unavailable,
             StoreError::Refused(_) => ExitCode::Failed,
         };
-        Self { code, message: error.to_string() }
+        Self {
+            code,
+            message: error.to_string(),
+        }
     }
 }
 
@@ -152,11 +177,15 @@ mod tests {
 
     #[test]
     fn a_name_that_speaks_of_passwords_does_not_put_the_store_out_of_reach() {
-        let login =
-            StoreError::caused_by(hourhand_store::Cause::Login, StoreError::Refused, "h wants a password");
+        let login = StoreError::caused_by(
+            hourhand_store::Cause::Login,
+            StoreError::Refused,
+            "h wants a password",
+        );
         assert_eq!(CliError::from(login).code, ExitCode::Unavailable);
-        let foreign =
-            StoreError::Refused("h: key q:password_reset is not ours: it holds a string".to_owned());
+        let foreign = StoreError::Refused(
+            "h: key q:password_reset is not ours: it holds a string".to_owned(),
+        );
         assert_eq!(CliError::from(foreign).code, ExitCode::Failed);
     }
 }

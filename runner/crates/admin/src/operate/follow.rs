@@ -27,7 +27,10 @@ pub fn make_awaited(job: &mut NewJob) -> Result<(), StoreError> {
 }
 
 /// Reads a job again that was `seen` before. A newer job may have its id by now. `None` if its record was removed.
-pub async fn find_same(store: &dyn FindJobs, seen: &JobView) -> Result<Option<JobView>, StoreError> {
+pub async fn find_same(
+    store: &dyn FindJobs,
+    seen: &JobView,
+) -> Result<Option<JobView>, StoreError> {
     Followed::seen(seen).read(store).await
 }
 
@@ -50,16 +53,28 @@ pub struct Followed {
 /// Whether a newer job can take the id of a job before its end.
 fn yields_early(meta: &[(String, String)]) -> bool {
     id_until(meta) == Some(IdUntil::Started)
-        || meta.iter().any(|(key, _)| key == META_DEADLINE || key == META_EXPIRES)
+        || meta
+            .iter()
+            .any(|(key, _)| key == META_DEADLINE || key == META_EXPIRES)
 }
 
 impl Followed {
     /// The job that has the id after this enqueue.
     pub fn enqueued(job: &NewJob, answer: &Enqueued) -> Self {
-        let is_own = matches!(answer.disposition, Disposition::Created | Disposition::Replaced);
+        let is_own = matches!(
+            answer.disposition,
+            Disposition::Created | Disposition::Replaced
+        );
         Self {
-            place: JobRef { queue: job.queue.clone(), id: answer.id.clone() },
-            source: if is_own { job.source.clone() } else { String::new() },
+            place: JobRef {
+                queue: job.queue.clone(),
+                id: answer.id.clone(),
+            },
+            source: if is_own {
+                job.source.clone()
+            } else {
+                String::new()
+            },
             enqueued_ms: None,
             due_ms: answer.due_ms,
             yields_early: yields_early(&job.meta),
@@ -72,7 +87,10 @@ impl Followed {
     pub fn seen(view: &JobView) -> Self {
         let job = &view.job;
         Self {
-            place: JobRef { queue: job.queue.clone(), id: job.id.clone() },
+            place: JobRef {
+                queue: job.queue.clone(),
+                id: job.id.clone(),
+            },
             source: job.source.clone(),
             enqueued_ms: Some(job.enqueued_ms),
             due_ms: view.due_ms,
@@ -91,14 +109,23 @@ impl Followed {
             Some(other) if !self.is(&other) => {
                 // A job that this one enqueued under the same id has not replaced it.
                 let place = format!("{queue}/{id}");
-                let goes_on =
-                    other.job.meta.iter().any(|(key, parent)| key == META_PARENT && *parent == place);
-                self.renamed(store).await?.or((self.is_replaceable && !goes_on).then_some(other))
+                let goes_on = other
+                    .job
+                    .meta
+                    .iter()
+                    .any(|(key, parent)| key == META_PARENT && *parent == place);
+                self.renamed(store)
+                    .await?
+                    .or((self.is_replaceable && !goes_on).then_some(other))
             }
             view => view,
         };
         if let Some(view) = &mut view {
-            *self = Self { pause: self.pause, is_repeat: self.is_repeat, ..Self::seen(view) };
+            *self = Self {
+                pause: self.pause,
+                is_repeat: self.is_repeat,
+                ..Self::seen(view)
+            };
             let result = |delivery: Delivery| Some(format!("{:?}", delivery.as_str()).into());
             if self.is_repeat && view.result == result(Delivery::Delivered) {
                 view.result = result(Delivery::Repeat);
@@ -120,16 +147,32 @@ impl Followed {
         // In the order in which a job moves, so that it is met even if it moves during the search.
         let mut lists = vec![(vec![Completed, Cancelled, Dead], 1)];
         if self.yields_early {
-            let retries = (vec![Scheduled, Ready], if self.is_replaceable { 1 } else { PAGES_MAX });
-            lists.splice(..0, [(vec![Running], PAGES_MAX), retries, (vec![Running], PAGES_MAX)]);
+            let retries = (
+                vec![Scheduled, Ready],
+                if self.is_replaceable { 1 } else { PAGES_MAX },
+            );
+            lists.splice(
+                ..0,
+                [
+                    (vec![Running], PAGES_MAX),
+                    retries,
+                    (vec![Running], PAGES_MAX),
+                ],
+            );
         }
         for (states, pages) in lists {
             let queue = Some(self.place.queue.clone());
-            let mut query = ListQuery { queue, states, limit: PAGE, ..ListQuery::default() };
+            let mut query = ListQuery {
+                queue,
+                states,
+                limit: PAGE,
+                ..ListQuery::default()
+            };
             for _ in 0..pages {
                 let page = store.list(&query).await?;
-                let is_it =
-                    |view: &JobView| is_lasting_name_of(&view.job.id, &self.place.id) && self.is(view);
+                let is_it = |view: &JobView| {
+                    is_lasting_name_of(&view.job.id, &self.place.id) && self.is(view)
+                };
                 if let Some(view) = page.items.into_iter().find(is_it) {
                     return Ok(Some(view));
                 }

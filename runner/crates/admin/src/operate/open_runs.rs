@@ -15,11 +15,24 @@ use super::exit::CliError;
 /// With the number of open runs, or when the store is unavailable.
 pub async fn check(store: &dyn FindJobs, before: &[Name], after: &[Name]) -> Result<(), CliError> {
     for kind in before.iter().filter(|kind| !after.contains(kind)) {
-        let (states, mut open) = (vec![State::Scheduled, State::Ready, State::Running], HashSet::new());
-        let query = ListQuery { kind: Some(kind.clone()), states, limit: 500, ..ListQuery::default() };
+        let (states, mut open) = (
+            vec![State::Scheduled, State::Ready, State::Running],
+            HashSet::new(),
+        );
+        let query = ListQuery {
+            kind: Some(kind.clone()),
+            states,
+            limit: 500,
+            ..ListQuery::default()
+        };
         let mut next = Some(None);
         while let Some(cursor) = next {
-            let page = store.list(&ListQuery { cursor, ..query.clone() }).await?;
+            let page = store
+                .list(&ListQuery {
+                    cursor,
+                    ..query.clone()
+                })
+                .await?;
             let runs = page.items.into_iter().filter(|view| view.job.has_stepped());
             open.extend(runs.map(|view| (view.job.queue, view.job.id)));
             next = page.cursor.map(Some);

@@ -33,7 +33,10 @@ pub struct PausedOut<'a> {
 }
 
 /// Reads sessions, and counts of queues, with those first that need attention.
-pub async fn look(store: &dyn Operate, queues: Counted<'_>) -> Result<(Counts, Registered), CliError> {
+pub async fn look(
+    store: &dyn Operate,
+    queues: Counted<'_>,
+) -> Result<(Counts, Registered), CliError> {
     let runners = store.registered().await?;
     let mut counts = store.counts_of(queues).await?;
     by_attention(&mut counts, &runners.sessions);
@@ -59,7 +62,9 @@ pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, CliError> 
 /// # Errors
 /// When there is no such queue, or the store fails.
 pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), CliError> {
-    let was_paused = is_paused(store, queue).await?.ok_or_else(|| unknown(queue))?;
+    let was_paused = is_paused(store, queue)
+        .await?
+        .ok_or_else(|| unknown(queue))?;
     let unsure = |error| CliError::unsure(error, &format!("queue {queue}"), "resumed");
     store.resume(queue).await.map_err(unsure)?;
     if was_paused {
@@ -70,7 +75,12 @@ pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), CliError> {
 
 /// `None` if there is no such queue.
 async fn is_paused(store: &dyn CountJobs, queue: &Name) -> Result<Option<bool>, CliError> {
-    Ok(store.counts_of(Counted::One(queue)).await?.queues.first().map(|counts| counts.paused))
+    Ok(store
+        .counts_of(Counted::One(queue))
+        .await?
+        .queues
+        .first()
+        .map(|counts| counts.paused))
 }
 
 pub fn unknown(queue: &Name) -> CliError {
@@ -78,7 +88,11 @@ pub fn unknown(queue: &Name) -> CliError {
 }
 
 /// The JSON of a queue.
-pub fn details<'a>(counts: &'a QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> QueueDetails<'a> {
+pub fn details<'a>(
+    counts: &'a QueueCounts,
+    sessions: &[SessionSeen],
+    now_ms: u64,
+) -> QueueDetails<'a> {
     QueueDetails {
         counts: QueueOut::new(counts, sessions, now_ms),
         cancelled: counts.cancelled,

@@ -6,8 +6,8 @@
 
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{
-    Change, Changes, FileHash, Pending, Refused, Release, Releases, SLOT_LEASE_MS, Set, Sets, bytes_of,
-    check_signature, files,
+    Change, Changes, FileHash, Pending, Refused, Release, Releases, SLOT_LEASE_MS, Set, Sets,
+    bytes_of, check_signature, files,
 };
 use hourhand_store::{Counted, Store, StoreError};
 use hourhand_util::document::units_of_bytes;
@@ -92,7 +92,9 @@ pub struct Holder {
 impl Holder {
     /// `None` if the lease has ended.
     fn of(pending: &Pending, now_ms: u64) -> Option<Self> {
-        let Pending { release, until_ms, .. } = pending;
+        let Pending {
+            release, until_ms, ..
+        } = pending;
         pending.is_held(now_ms).then(|| Self {
             id: release.id,
             by: release.by.clone(),
@@ -117,10 +119,17 @@ impl Begin {
     /// # Errors
     /// When the system has no random numbers.
     pub fn new(change: Change) -> Result<Self, CliError> {
-        let random =
-            getrandom::u64().map_err(|error| CliError::failed(format!("no random numbers: {error}")))?;
+        let random = getrandom::u64()
+            .map_err(|error| CliError::failed(format!("no random numbers: {error}")))?;
         let id = IDS.start + random % (IDS.end - IDS.start);
-        Ok(Self { id, change, beside_directories: false, waited_for: None, message: None, dry_run: false })
+        Ok(Self {
+            id,
+            change,
+            beside_directories: false,
+            waited_for: None,
+            message: None,
+            dry_run: false,
+        })
     }
 }
 
@@ -134,9 +143,16 @@ pub async fn begin(
     by: &str,
     settings: &DeploySettings,
 ) -> Result<Begun, CliError> {
-    let &Begin { id, ref change, dry_run, .. } = request;
+    let &Begin {
+        id,
+        ref change,
+        dry_run,
+        ..
+    } = request;
     if !IDS.contains(&id) {
-        return Err(CliError::usage(format!("id: expected a random number from 2^32 to 2^53 - 1, got {id}")));
+        return Err(CliError::usage(format!(
+            "id: expected a random number from 2^32 to 2^53 - 1, got {id}"
+        )));
     }
     let mut uploaded = Sets::new();
     if let Some((index, signature)) = change.upload() {
@@ -162,22 +178,42 @@ pub async fn begin(
             continue;
         }
         let mut release = record.canaries.plan(change, id, &first_line(by), &sets)?;
-        let of_canary = release.message.filter(|_| matches!(change, Change::Promote {}));
+        let of_canary = release
+            .message
+            .filter(|_| matches!(change, Change::Promote {}));
         release.message = request.message.as_deref().map(first_line).or(of_canary);
         let releases = &mut record.canaries.releases;
         let changes = Changes::between(releases.current(), &release, &sets);
-        let before = releases.current().map(|it| with_steps(it, &sets)).unwrap_or_default();
+        let before = releases
+            .current()
+            .map(|it| with_steps(it, &sets))
+            .unwrap_or_default();
         super::open_runs::check(store, &before, &with_steps(&release, &sets)).await?;
         if matches!(change, Change::Deploy { .. }) && !request.beside_directories {
             check_directories(store, &release, &sets).await?;
         }
-        let (base, until_ms) = (releases.current().map(|current| current.id), record.now_ms + SLOT_LEASE_MS);
+        let (base, until_ms) = (
+            releases.current().map(|current| current.id),
+            record.now_ms + SLOT_LEASE_MS,
+        );
         // An unpin needs no file that the current release doesn't have, and the loss of another pin must not stop it.
         let (since_ms, loading) = (record.now_ms, matches!(change, Change::Unpin { .. }));
-        releases.pending = Some(Pending { release, base, until_ms, since_ms, verified: 0, loading, dry_run });
+        releases.pending = Some(Pending {
+            release,
+            base,
+            until_ms,
+            since_ms,
+            verified: 0,
+            loading,
+            dry_run,
+        });
         // Other changes add no file, and must work after the limit was lowered.
         if change.upload().is_some() {
-            let trimmed = if dry_run { &mut releases.clone() } else { releases };
+            let trimmed = if dry_run {
+                &mut releases.clone()
+            } else {
+                releases
+            };
             make_room(trimmed, &sets, settings.bytes)?;
         }
         if !record.write(store).await? {
@@ -195,7 +231,10 @@ pub async fn begin(
 
 /// The kinds that have steps in a stable version or a candidate.
 fn with_steps(release: &Release, sets: &Sets) -> Vec<hourhand_core::names::Name> {
-    let candidates = release.candidates.iter().filter_map(|(name, it)| it.place.module(name, sets));
+    let candidates = release
+        .candidates
+        .iter()
+        .filter_map(|(name, it)| it.place.module(name, sets));
     release
         .modules(sets)
         .unwrap_or_default()
@@ -207,38 +246,70 @@ fn with_steps(release: &Release, sets: &Sets) -> Vec<hourhand_core::names::Name>
 
 fn first_line(text: &str) -> String {
     let line = text.trim().lines().next().unwrap_or_default();
-    line.chars().filter(|char| !char.is_control()).take(LINE_CHARS_MAX).collect()
+    line.chars()
+        .filter(|char| !char.is_control())
+        .take(LINE_CHARS_MAX)
+        .collect()
 }
 
 /// The command to wait for, if there is one. A change that goes back takes the slot from a deploy.
-fn other_holder(releases: &Releases, request: &Begin, now_ms: u64) -> Result<Option<Holder>, CliError> {
+fn other_holder(
+    releases: &Releases,
+    request: &Begin,
+    now_ms: u64,
+) -> Result<Option<Holder>, CliError> {
     use Change::{Abort, ModuleRollback, Pin, Rollback};
-    let goes_back = matches!(request.change, Rollback { .. } | Abort {} | ModuleRollback { .. } | Pin { .. });
-    let pending =
-        releases.pending.as_ref().filter(|pending| !(goes_back && pending.release.what.is_deploy()));
+    let goes_back = matches!(
+        request.change,
+        Rollback { .. } | Abort {} | ModuleRollback { .. } | Pin { .. }
+    );
+    let pending = releases
+        .pending
+        .as_ref()
+        .filter(|pending| !(goes_back && pending.release.what.is_deploy()));
     let holder = pending.and_then(|pending| Holder::of(pending, now_ms));
     let holder = holder.filter(|holder| holder.id != request.id);
-    let Some(waited_for) = &request.waited_for else { return Ok(holder) };
-    if let Some(won) = releases.list.iter().find(|release| release.id == waited_for.id) {
+    let Some(waited_for) = &request.waited_for else {
+        return Ok(holder);
+    };
+    if let Some(won) = releases
+        .list
+        .iter()
+        .find(|release| release.id == waited_for.id)
+    {
         return Err(CliError::conflict(format!(
             "the {} by {} came first, and is release {}: to replace it, run the command again",
             won.what, won.by, won.number
         )));
     }
     match holder {
-        Some(Holder { what, by, .. }) if holder.as_ref() != Some(waited_for) => Err(CliError::conflict(
-            format!("the {what} by {by} is under way: run the command again when it has ended"),
-        )),
+        Some(Holder { what, by, .. }) if holder.as_ref() != Some(waited_for) => {
+            Err(CliError::conflict(format!(
+                "the {what} by {by} is under way: run the command again when it has ended"
+            )))
+        }
         _ => Ok(holder),
     }
 }
 
-async fn check_directories(store: &dyn Store, release: &Release, sets: &Sets) -> Result<(), CliError> {
+async fn check_directories(
+    store: &dyn Store,
+    release: &Release,
+    sets: &Sets,
+) -> Result<(), CliError> {
     let mut live = fleet::live(store).await?;
-    live.retain(|runner| runner.report.as_ref().is_none_or(|report| report.release.is_none()));
+    live.retain(|runner| {
+        runner
+            .report
+            .as_ref()
+            .is_none_or(|report| report.release.is_none())
+    });
     let modules = release.modules(sets).unwrap_or_default();
-    let kinds =
-        modules.values().flat_map(|it| it.kinds.iter().map(|kind| (kind.clone(), it.version().full_name())));
+    let kinds = modules.values().flat_map(|it| {
+        it.kinds
+            .iter()
+            .map(|kind| (kind.clone(), it.version().full_name()))
+    });
     let lines = elsewhere(&live, &kinds.collect());
     if lines.is_empty() {
         return Ok(());
@@ -252,13 +323,23 @@ async fn check_directories(store: &dyn Store, release: &Release, sets: &Sets) ->
 
 /// Drops old releases until the files of the others and of the pending one fit.
 fn make_room(releases: &mut Releases, sets: &Sets, bytes_max: u64) -> Result<(), CliError> {
-    if releases.drop_until(sets, |releases| bytes_of(&releases.files(sets)) <= bytes_max) {
+    if releases.drop_until(sets, |releases| {
+        bytes_of(&releases.files(sets)) <= bytes_max
+    }) {
         return Ok(());
     }
-    let kept = Vec::from_iter(releases.list.iter().map(|release| format!("release {}", release.number)));
+    let kept = Vec::from_iter(
+        releases
+            .list
+            .iter()
+            .map(|release| format!("release {}", release.number)),
+    );
     let beside = match kept.is_empty() {
         true => String::new(),
-        false => format!(" together with {}, which must stay for a rollback", kept.join(" and ")),
+        false => format!(
+            " together with {}, which must stay for a rollback",
+            kept.join(" and ")
+        ),
     };
     Err(CliError::usage(format!(
         "the set needs {} bytes{beside}, and deploy_bytes is {}: raise that setting, or deploy smaller modules",
@@ -279,13 +360,14 @@ pub async fn put(
     part: &[u8],
 ) -> Result<(), CliError> {
     renew(store, id, |_| ()).await?;
-    files::put(store, file, offset, part).await.map_err(|error| match error {
-        // Another try would take the room that new jobs need.
-        StoreError::Full(_) => {
-            CliError::failed(error.to_string()).and("the set doesn't fit: make room in the store")
-        }
-        _ => error.into(),
-    })
+    files::put(store, file, offset, part)
+        .await
+        .map_err(|error| match error {
+            // Another try would take the room that new jobs need.
+            StoreError::Full(_) => CliError::failed(error.to_string())
+                .and("the set doesn't fit: make room in the store"),
+            _ => error.into(),
+        })
 }
 
 /// Frees the slot and the room of an unfinished upload, so that the current release goes on serving. If the switch is made
@@ -297,8 +379,16 @@ pub async fn give_up(store: &dyn Store, id: u64) -> Result<Option<u64>, CliError
     // If this fails, the next change removes them.
     let _ = verify::remove_upload(store, id).await;
     update(store, |Record { canaries, .. }| {
-        canaries.releases.pending.take_if(|pending| pending.release.id == id);
-        Ok(canaries.releases.list.iter().find(|release| release.id == id).map(|release| release.number))
+        canaries
+            .releases
+            .pending
+            .take_if(|pending| pending.release.id == id);
+        Ok(canaries
+            .releases
+            .list
+            .iter()
+            .find(|release| release.id == id)
+            .map(|release| release.number))
     })
     .await
 }
@@ -314,12 +404,19 @@ impl Record {
     /// Fails for a record that this version can't read, so that it is never overwritten.
     async fn read(store: &dyn Store) -> Result<Self, CliError> {
         let (stored, counts) = tokio::try_join!(store.canaries(), store.counts_of(Counted::None))?;
-        Ok(Self { version: stored.version, canaries: Canaries::read(&stored.record)?, now_ms: counts.now_ms })
+        Ok(Self {
+            version: stored.version,
+            canaries: Canaries::read(&stored.record)?,
+            now_ms: counts.now_ms,
+        })
     }
 
     /// False if another writer came first.
     async fn write(&self, store: &dyn Store) -> Result<bool, CliError> {
-        Ok(store.change_canaries(self.version, &self.canaries.record()).await?.is_some())
+        Ok(store
+            .change_canaries(self.version, &self.canaries.record())
+            .await?
+            .is_some())
     }
 }
 
@@ -340,20 +437,31 @@ async fn update<T>(
 }
 
 /// Checks that a change still has the slot, renews its lease, and applies `change`. Returns the releases.
-async fn renew(store: &dyn Store, id: u64, change: impl Fn(&mut Pending)) -> Result<Releases, CliError> {
-    update(store, |&mut Record { ref mut canaries, now_ms, .. }| {
-        let pending = slot(&mut canaries.releases, id)?;
-        let unrenewed_ms = pending.until_ms.abs_diff(now_ms + SLOT_LEASE_MS);
-        if unrenewed_ms > SLOT_LEASE_MS * 3 / 4 {
-            pending.since_ms = now_ms;
-        }
-        // Every runner reads the record after each write, so not every step writes.
-        if unrenewed_ms > SLOT_LEASE_MS / 5 {
-            pending.until_ms = now_ms + SLOT_LEASE_MS;
-        }
-        change(pending);
-        Ok(canaries.releases.clone())
-    })
+async fn renew(
+    store: &dyn Store,
+    id: u64,
+    change: impl Fn(&mut Pending),
+) -> Result<Releases, CliError> {
+    update(
+        store,
+        |&mut Record {
+             ref mut canaries,
+             now_ms,
+             ..
+         }| {
+            let pending = slot(&mut canaries.releases, id)?;
+            let unrenewed_ms = pending.until_ms.abs_diff(now_ms + SLOT_LEASE_MS);
+            if unrenewed_ms > SLOT_LEASE_MS * 3 / 4 {
+                pending.since_ms = now_ms;
+            }
+            // Every runner reads the record after each write, so not every step writes.
+            if unrenewed_ms > SLOT_LEASE_MS / 5 {
+                pending.until_ms = now_ms + SLOT_LEASE_MS;
+            }
+            change(pending);
+            Ok(canaries.releases.clone())
+        },
+    )
     .await
 }
 

@@ -11,8 +11,8 @@ use hourhand_handlers::schedule::{
     Declared, Origin, Overlap, Record, SCHEDULES_FILE, Schedule, Slot, SlotJob, Spent, slot_id,
 };
 use hourhand_store::{
-    Change, Counted, Enqueued, JobRef, ListQuery, Page, Records, Retention, ScheduleChange, ScheduleChanged,
-    SessionSeen, Store, StoreError, StoredSchedule,
+    Change, Counted, Enqueued, JobRef, ListQuery, Page, Records, Retention, ScheduleChange,
+    ScheduleChanged, SessionSeen, Store, StoreError, StoredSchedule,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -54,7 +54,9 @@ pub struct ScheduleAnswer<'a> {
 type Unreadable = Vec<(Name, StoreError)>;
 
 /// All schedules in order of name, and the store's clock. Those that this version cannot read are returned as errors.
-pub async fn all(store: &dyn Records) -> Result<(Vec<(Name, Record)>, Unreadable, u64), StoreError> {
+pub async fn all(
+    store: &dyn Records,
+) -> Result<(Vec<(Name, Record)>, Unreadable, u64), StoreError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
     let (mut schedules, mut errors) = (Vec::new(), Vec::new());
     for stored in Page::all(|cursor| store.schedules(cursor)).await? {
@@ -75,9 +77,19 @@ pub async fn all(store: &dyn Records) -> Result<(Vec<(Name, Record)>, Unreadable
 /// When there is none of this name, or the store fails.
 pub async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), CliError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let stored = store.schedules_named(std::slice::from_ref(name)).await?.pop();
-    let record = stored.as_ref().map(Record::read).transpose()?.filter(|record| !record.is_removed());
-    Ok((follow(store, name, record.ok_or_else(|| unknown(name))?, now_ms).await?, now_ms))
+    let stored = store
+        .schedules_named(std::slice::from_ref(name))
+        .await?
+        .pop();
+    let record = stored
+        .as_ref()
+        .map(Record::read)
+        .transpose()?
+        .filter(|record| !record.is_removed());
+    Ok((
+        follow(store, name, record.ok_or_else(|| unknown(name))?, now_ms).await?,
+        now_ms,
+    ))
 }
 
 pub fn unknown(name: &Name) -> CliError {
@@ -120,10 +132,16 @@ pub async fn add(
         let Ok((stored, record)) = existing(known, name) else {
             let new = fresh().after(known.map(|(_, removed)| removed));
             let version = known.map_or(0, |(stored, _)| stored.version);
-            return Ok((done("added", &new), Some(new.look_after(name, version, now_ms, None)?)));
+            return Ok((
+                done("added", &new),
+                Some(new.look_after(name, version, now_ms, None)?),
+            ));
         };
         if record.schedule.yields_to(schedule) {
-            let added = Added { yielded: Some(record.yielded()), ..done("added", &fresh()) };
+            let added = Added {
+                yielded: Some(record.yielded()),
+                ..done("added", &fresh())
+            };
             return Ok((added, Some(record.yield_to(fresh(), stored, now_ms)?)));
         }
         if let Origin::Declared(Declared { file, .. }) = &record.origin {
@@ -132,13 +150,22 @@ pub async fn add(
             } else {
                 format!("to change it, add a table [{name}] to {SCHEDULES_FILE} beside it")
             };
-            return Err(CliError::conflict(format!("schedule {name} is in {file} of a runner: {how}")));
+            return Err(CliError::conflict(format!(
+                "schedule {name} is in {file} of a runner: {how}"
+            )));
         }
         if record.schedule == *schedule {
             return Ok((done("unchanged", record), None));
         }
-        let new = Record { schedule: schedule.clone(), origin: origin(), ..record.clone() };
-        Ok((done("changed", record), Some(record.change_to(new, stored, now_ms, None)?)))
+        let new = Record {
+            schedule: schedule.clone(),
+            origin: origin(),
+            ..record.clone()
+        };
+        Ok((
+            done("changed", record),
+            Some(record.change_to(new, stored, now_ms, None)?),
+        ))
     })
     .await?;
     if added.result != "unchanged" {
@@ -159,8 +186,14 @@ pub async fn remove(
     guard: Guard<'_>,
 ) -> Result<(), CliError> {
     let live = store.sessions().await?;
-    let is_live = |session: &str| live.iter().any(|seen: &SessionSeen| &*seen.session.0 == session);
-    if let Some(stored) = store.schedules_named(std::slice::from_ref(name)).await?.pop()
+    let is_live = |session: &str| {
+        live.iter()
+            .any(|seen: &SessionSeen| &*seen.session.0 == session)
+    };
+    if let Some(stored) = store
+        .schedules_named(std::slice::from_ref(name))
+        .await?
+        .pop()
         && Record::read(&stored).is_err()
     {
         // This version can't read the record, so it does not know which jobs wait. They stay.
@@ -170,7 +203,9 @@ pub async fn remove(
                 actions::report(format!("schedule {name} removed"));
                 Ok(())
             }
-            _ => Err(CliError::conflict(format!("schedule {name} has just changed: try again"))),
+            _ => Err(CliError::conflict(format!(
+                "schedule {name} has just changed: try again"
+            ))),
         };
     }
     let (record, now_ms) = change(store, name, guard, &[], |known, now_ms| {
@@ -183,7 +218,11 @@ pub async fn remove(
                 declared.file
             )));
         }
-        let record = Record { paused: false, ..record.clone() }.restored(now_ms);
+        let record = Record {
+            paused: false,
+            ..record.clone()
+        }
+        .restored(now_ms);
         let change = record.remove(stored, now_ms);
         Ok(((record, now_ms), Some(change)))
     })
@@ -191,11 +230,24 @@ pub async fn remove(
     actions::report(format!("schedule {name} removed"));
     let queue = &record.schedule.queue;
     // One by one, because a cancel would stop a job that has started since the list was read.
-    for slot in slots_left(store, name, &record, now_ms).await?.into_iter().rev() {
+    for slot in slots_left(store, name, &record, now_ms)
+        .await?
+        .into_iter()
+        .rev()
+    {
         if let (SlotJob::Waits { .. }, Some(id)) =
             (job_of(store, name, queue, slot).await?, slot_id(name, slot))
         {
-            store.change(&[JobRef { queue: queue.clone(), id }], Change::Cancel(retention), by).await?;
+            store
+                .change(
+                    &[JobRef {
+                        queue: queue.clone(),
+                        id,
+                    }],
+                    Change::Cancel(retention),
+                    by,
+                )
+                .await?;
         }
     }
     Ok(())
@@ -208,8 +260,14 @@ async fn slots_left(
     record: &Record,
     now_ms: u64,
 ) -> Result<BTreeSet<u64>, StoreError> {
-    let (lane, mut slots) = (record.lane(), BTreeSet::from_iter(record.followed.postponed(now_ms)));
-    for (state, pages) in [(State::Ready, usize::MAX), (State::Scheduled, SCHEDULED_PAGES)] {
+    let (lane, mut slots) = (
+        record.lane(),
+        BTreeSet::from_iter(record.followed.postponed(now_ms)),
+    );
+    for (state, pages) in [
+        (State::Ready, usize::MAX),
+        (State::Scheduled, SCHEDULED_PAGES),
+    ] {
         let mut query = ListQuery {
             queue: Some(lane.queue.clone()),
             kind: Some(lane.kind.clone()),
@@ -219,9 +277,16 @@ async fn slots_left(
         };
         for _ in 0..pages {
             let page = store.list(&query).await?;
-            let jobs = page.items.into_iter().map(|view| view.job).filter(|job| job.enqueued_ms <= now_ms);
+            let jobs = page
+                .items
+                .into_iter()
+                .map(|view| view.job)
+                .filter(|job| job.enqueued_ms <= now_ms);
             let all = jobs.filter_map(|job| Slot::of(&job.id, &job.meta));
-            slots.extend(all.filter(|slot| slot.schedule == *name).map(|slot| slot.slot_ms));
+            slots.extend(
+                all.filter(|slot| slot.schedule == *name)
+                    .map(|slot| slot.slot_ms),
+            );
             query.cursor = page.cursor;
             if query.cursor.is_none() {
                 break;
@@ -235,18 +300,29 @@ async fn slots_left(
 ///
 /// # Errors
 /// When there is none, or the store fails.
-pub async fn pause(store: &dyn Store, name: &Name, paused: bool, guard: Guard<'_>) -> Result<(), CliError> {
+pub async fn pause(
+    store: &dyn Store,
+    name: &Name,
+    paused: bool,
+    guard: Guard<'_>,
+) -> Result<(), CliError> {
     let was_paused = change(store, name, guard, &[], |known, now_ms| {
         let (stored, record) = existing(known, name)?;
         if record.paused == paused {
             return Ok((paused, None));
         }
-        let new = Record { paused, ..record.clone() };
+        let new = Record {
+            paused,
+            ..record.clone()
+        };
         Ok((!paused, Some(record.change_to(new, stored, now_ms, None)?)))
     })
     .await?;
     if was_paused != paused {
-        actions::report(format!("schedule {name} {}", if paused { "paused" } else { "resumed" }));
+        actions::report(format!(
+            "schedule {name} {}",
+            if paused { "paused" } else { "resumed" }
+        ));
     }
     Ok(())
 }
@@ -255,7 +331,10 @@ pub async fn pause(store: &dyn Store, name: &Name, paused: bool, guard: Guard<'_
 pub async fn restore(store: &dyn Store, name: &Name) -> Result<(), CliError> {
     change(store, name, ANY, &[], |known, now_ms| {
         let (stored, record) = existing(known, name)?;
-        Ok(((), Some(record.change_to(record.clone().restored(now_ms), stored, now_ms, None)?)))
+        Ok((
+            (),
+            Some(record.change_to(record.clone().restored(now_ms), stored, now_ms, None)?),
+        ))
     })
     .await?;
     actions::report(format!("cancelled times of schedule {name} restored"));
@@ -276,7 +355,10 @@ pub async fn trigger(
     let (record, now_ms) = find(store, name).await?;
     guard(&record)?;
     let times = record.schedule.times().map_err(CliError::failed)?;
-    let mut job = NewJob { source: by.to_owned(), ..record.schedule.job_now(name, &times, now_ms) };
+    let mut job = NewJob {
+        source: by.to_owned(),
+        ..record.schedule.job_now(name, &times, now_ms)
+    };
     if record.schedule.overlap == Overlap::Skip {
         if !force && let Some(holder) = holder_of(store, name, &record, now_ms).await? {
             return Err(CliError::conflict(format!(
@@ -288,10 +370,14 @@ pub async fn trigger(
         let overlap = if force { Overlap::Allow.as_str() } else { WAIT };
         job.meta.push((META_OVERLAP.to_owned(), overlap.to_owned()));
     }
-    let mut answers =
-        store.enqueue(&[job]).await.map_err(|error| CliError::unsure(error, "a job", "enqueued"))?;
+    let mut answers = store
+        .enqueue(&[job])
+        .await
+        .map_err(|error| CliError::unsure(error, "a job", "enqueued"))?;
     actions::report(format!("schedule {name} triggered"));
-    answers.pop().ok_or_else(|| CliError::failed("the store returned no answer for the job"))
+    answers
+        .pop()
+        .ok_or_else(|| CliError::failed("the store returned no answer for the job"))
 }
 
 /// The jobs of the coming slots of some schedules.
@@ -300,8 +386,14 @@ type NextJobs = Vec<(Name, Vec<(u64, SlotJob)>)>;
 /// Reads the next jobs of a queue's schedules, before a purge.
 pub async fn next_jobs(store: &dyn Store, queue: &Name) -> Result<NextJobs, CliError> {
     let ((all, _, now_ms), mut jobs) = (self::all(store).await?, Vec::new());
-    for (name, record) in all.iter().filter(|(_, record)| record.schedule.queue == *queue && !record.paused) {
-        jobs.push((name.clone(), jobs_of(store, name, record, |slot| slot > now_ms).await?));
+    for (name, record) in all
+        .iter()
+        .filter(|(_, record)| record.schedule.queue == *queue && !record.paused)
+    {
+        jobs.push((
+            name.clone(),
+            jobs_of(store, name, record, |slot| slot > now_ms).await?,
+        ));
     }
     Ok(jobs)
 }
@@ -310,8 +402,13 @@ pub async fn next_jobs(store: &dyn Store, queue: &Name) -> Result<NextJobs, CliE
 pub async fn renew(store: &dyn Store, purged: &NextJobs) -> Result<usize, CliError> {
     for (name, jobs) in purged {
         change(store, name, ANY, jobs, |known, now_ms| {
-            let Ok((stored, record)) = existing(known, name) else { return Ok(((), None)) };
-            Ok(((), Some(record.change_to(record.clone(), stored, now_ms, None)?)))
+            let Ok((stored, record)) = existing(known, name) else {
+                return Ok(((), None));
+            };
+            Ok((
+                (),
+                Some(record.change_to(record.clone(), stored, now_ms, None)?),
+            ))
         })
         .await?;
     }
@@ -320,8 +417,13 @@ pub async fn renew(store: &dyn Store, purged: &NextJobs) -> Result<usize, CliErr
 
 type Known<'a> = Option<(&'a StoredSchedule, &'a Record)>;
 
-fn existing<'a>(known: Known<'a>, name: &Name) -> Result<(&'a StoredSchedule, &'a Record), CliError> {
-    known.filter(|(_, record)| !record.is_removed()).ok_or_else(|| unknown(name))
+fn existing<'a>(
+    known: Known<'a>,
+    name: &Name,
+) -> Result<(&'a StoredSchedule, &'a Record), CliError> {
+    known
+        .filter(|(_, record)| !record.is_removed())
+        .ok_or_else(|| unknown(name))
 }
 
 /// Makes the change that `decide` wants of the schedule as it is, until the store has taken it. `purged` jobs count as not deleted.
@@ -337,14 +439,23 @@ async fn change<T>(
     let mut tried = None;
     loop {
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
-        let stored = store.schedules_named(std::slice::from_ref(name)).await?.pop();
+        let stored = store
+            .schedules_named(std::slice::from_ref(name))
+            .await?
+            .pop();
         let mut record = stored.as_ref().map(Record::read).transpose()?;
         // Also after a try: the schedule is then another's, who was first.
-        record.as_ref().filter(|record| !record.is_removed()).map_or(Ok(()), guard)?;
+        record
+            .as_ref()
+            .filter(|record| !record.is_removed())
+            .map_or(Ok(()), guard)?;
         if let Some(known) = record.take() {
             let mut jobs = jobs_of(store, name, &known, |_| true).await?;
             for gone in jobs.iter_mut().filter(|(_, job)| *job == SlotJob::Gone) {
-                *gone = *purged.iter().find(|(slot, _)| *slot == gone.0).unwrap_or(gone);
+                *gone = *purged
+                    .iter()
+                    .find(|(slot, _)| *slot == gone.0)
+                    .unwrap_or(gone);
             }
             record = Some(known.following(name, &jobs, now_ms));
         }
@@ -359,14 +470,18 @@ async fn change<T>(
         let changed = store.change_schedules(&[change]).await.map_err(unsure)?;
         let why = match changed.first() {
             Some(ScheduleChanged::Done) => return Ok(answer),
-            Some(ScheduleChanged::Held) => "a runner has prefetched its next job, and does not release it",
+            Some(ScheduleChanged::Held) => {
+                "a runner has prefetched its next job, and does not release it"
+            }
             _ => {
                 tried = Some(answer);
                 "others keep changing it"
             }
         };
         if monotonic().duration_since(began) > GIVE_BACK_MAX {
-            return Err(CliError::conflict(format!("schedule {name} was not changed: {why}. Try again")));
+            return Err(CliError::conflict(format!(
+                "schedule {name} was not changed: {why}. Try again"
+            )));
         }
         tokio::time::sleep(AGAIN_AFTER).await;
     }

@@ -83,7 +83,11 @@ impl Wanted {
         let Some(text) = text else { return self };
         let escape = |c: char| match c {
             c if c.is_ascii() => c.to_string(),
-            c => c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")).collect(),
+            c => c
+                .encode_utf16(&mut [0; 2])
+                .iter()
+                .map(|unit| format!("\\u{unit:04x}"))
+                .collect(),
         };
         let mut texts = vec![text.to_owned()];
         texts.extend((!text.is_ascii()).then(|| text.chars().map(escape).collect()));
@@ -100,24 +104,39 @@ impl Wanted {
     ) -> Result<Page<JobView>, StoreError> {
         let mut asked = query.clone();
         // A store knows no groups, so it filters only by their reason.
-        let group = query.error.as_deref().filter(|text| reason_of_group(text).is_some());
-        asked.error = group.and_then(reason_of_group).map(str::to_owned).or(asked.error);
+        let group = query
+            .error
+            .as_deref()
+            .filter(|text| reason_of_group(text).is_some());
+        asked.error = group
+            .and_then(reason_of_group)
+            .map(str::to_owned)
+            .or(asked.error);
         if self.retrying {
             asked.error = Some(String::new());
-            asked.states = if query.states.is_empty() { WAITING.to_vec() } else { asked.states };
+            asked.states = if query.states.is_empty() {
+                WAITING.to_vec()
+            } else {
+                asked.states
+            };
         }
         let mut page = store.list(&asked).await?;
-        page.items
-            .retain(|view| listing::wanted(view, query) || group.is_some_and(|it| is_of_group(view, it)));
+        page.items.retain(|view| {
+            listing::wanted(view, query) || group.is_some_and(|it| is_of_group(view, it))
+        });
         // `shown` removes the scope from the name of a batch.
         page.items.retain(|view| self.is_of_batch(&view.job));
-        page.items.retain_mut(|view| shown(view) && self.matches(view));
+        page.items
+            .retain_mut(|view| shown(view) && self.matches(view));
         Ok(page)
     }
 
     /// Whether about every job that the store returns matches.
     pub fn wants_all(&self) -> bool {
-        self.texts.is_empty() && self.group.is_none() && self.batch.is_none() && !self.names_a_runner()
+        self.texts.is_empty()
+            && self.group.is_none()
+            && self.batch.is_none()
+            && !self.names_a_runner()
     }
 
     pub fn names_a_runner(&self) -> bool {
@@ -144,22 +163,35 @@ impl Wanted {
             && (self.runner.is_none() || view.runner == self.runner)
             && (self.failed_on.is_none() || failures.any(|event| event.runner == self.failed_on))
             && (!self.retrying || is_retrying(view))
-            && self.group.as_ref().is_none_or(|group| error_group(view) == *group)
+            && self
+                .group
+                .as_ref()
+                .is_none_or(|group| error_group(view) == *group)
     }
 }
 
 /// Whether a job waits for another attempt after a failure. One that has snoozed since keeps its error, but waits on purpose.
 pub(super) fn is_retrying(view: &JobView) -> bool {
-    let last_end = view.history.iter().rfind(|event| event.reason.is_some() || event.event == "snoozed");
+    let last_end = view
+        .history
+        .iter()
+        .rfind(|event| event.reason.is_some() || event.event == "snoozed");
     let has_failed = view.attempt > 0 && view.error.is_some();
-    WAITING.contains(&view.state) && has_failed && last_end.is_some_and(|event| event.reason.is_some())
+    WAITING.contains(&view.state)
+        && has_failed
+        && last_end.is_some_and(|event| event.reason.is_some())
 }
 
 fn contains(bytes: &[u8], text: &str) -> bool {
     let text = text.as_bytes();
-    let Some(first) = text.first() else { return true };
+    let Some(first) = text.first() else {
+        return true;
+    };
     let mut from = 0;
-    while let Some(at) = bytes[from..].iter().position(|byte| byte.eq_ignore_ascii_case(first)) {
+    while let Some(at) = bytes[from..]
+        .iter()
+        .position(|byte| byte.eq_ignore_ascii_case(first))
+    {
         let rest = &bytes[from + at..];
         if rest.len() < text.len() {
             return false;
@@ -183,7 +215,11 @@ pub async fn search(
     let (began, limit) = (monotonic(), query.limit);
     let (mut found, mut bytes) = (FoundJobs::default(), 0);
     loop {
-        query.limit = if wanted.wants_all() { limit - found.items.len() } else { STEP };
+        query.limit = if wanted.wants_all() {
+            limit - found.items.len()
+        } else {
+            STEP
+        };
         let page = wanted.list(store, &query, &shown).await?;
         for mut view in page.items {
             if !wanted.keeps_payloads {
@@ -194,7 +230,8 @@ pub async fn search(
             found.items.push(view);
         }
         query.cursor = page.cursor;
-        let is_over = monotonic().saturating_duration_since(began) >= wanted.within || bytes >= PAYLOAD_BYTES;
+        let is_over =
+            monotonic().saturating_duration_since(began) >= wanted.within || bytes >= PAYLOAD_BYTES;
         if found.items.len() >= limit || query.cursor.is_none() || is_over {
             found.is_cut_short = is_over && found.items.len() < limit;
             found.reached = query.cursor.as_deref().and_then(listing::reached);
@@ -215,21 +252,43 @@ pub async fn search_each(
 ) -> Result<Option<FoundJobs>, StoreError> {
     let (from, cursor) = match query.cursor.as_deref().map(|cursor| cursor.split_once('/')) {
         None => (queues.first(), None),
-        Some(Some((queue, rest))) => {
-            (queues.iter().find(|own| own.as_str() == queue), (!rest.is_empty()).then(|| rest.to_owned()))
-        }
+        Some(Some((queue, rest))) => (
+            queues.iter().find(|own| own.as_str() == queue),
+            (!rest.is_empty()).then(|| rest.to_owned()),
+        ),
         Some(None) => (None, None),
     };
     let Some(from) = from else { return Ok(None) };
     let (began, mut items, mut cursor) = (monotonic(), Vec::new(), cursor);
-    let left = || wanted.within.saturating_sub(monotonic().saturating_duration_since(began));
+    let left = || {
+        wanted
+            .within
+            .saturating_sub(monotonic().saturating_duration_since(began))
+    };
     let mut queues = queues.range(from.clone()..).peekable();
     while let Some(queue) = queues.next() {
         let limit = query.limit - items.len();
-        let own = ListQuery { queue: Some(queue.clone()), cursor: cursor.take(), limit, ..query.clone() };
-        let mut found = search(store, own, &Wanted { within: left(), ..wanted.clone() }, &shown).await?;
+        let own = ListQuery {
+            queue: Some(queue.clone()),
+            cursor: cursor.take(),
+            limit,
+            ..query.clone()
+        };
+        let mut found = search(
+            store,
+            own,
+            &Wanted {
+                within: left(),
+                ..wanted.clone()
+            },
+            &shown,
+        )
+        .await?;
         items.append(&mut found.items);
-        let bytes: usize = items.iter().map(|view: &JobView| view.job.payload.len()).sum();
+        let bytes: usize = items
+            .iter()
+            .map(|view: &JobView| view.job.payload.len())
+            .sum();
         let is_full = items.len() >= query.limit || bytes >= PAYLOAD_BYTES;
         let cursor = match (found.cursor, queues.peek()) {
             (Some(cursor), _) => format!("{queue}/{cursor}"),
@@ -237,10 +296,20 @@ pub async fn search_each(
             (None, _) => continue,
         };
         // The time that it has reached holds for one queue only.
-        let reached = found.reached.filter(|_| queue == from && queues.peek().is_none());
-        return Ok(Some(FoundJobs { items, cursor: Some(cursor), is_cut_short: !is_full, reached }));
+        let reached = found
+            .reached
+            .filter(|_| queue == from && queues.peek().is_none());
+        return Ok(Some(FoundJobs {
+            items,
+            cursor: Some(cursor),
+            is_cut_short: !is_full,
+            reached,
+        }));
     }
-    Ok(Some(FoundJobs { items, ..FoundJobs::default() }))
+    Ok(Some(FoundJobs {
+        items,
+        ..FoundJobs::default()
+    }))
 }
 
 #[cfg(test)]
@@ -275,8 +344,13 @@ mod tests {
 
     #[test]
     fn a_group_is_that_of_the_error() {
-        let has =
-            |group: &str| Wanted { group: Some(group.to_owned()), ..Wanted::default() }.matches(&sample());
+        let has = |group: &str| {
+            Wanted {
+                group: Some(group.to_owned()),
+                ..Wanted::default()
+            }
+            .matches(&sample())
+        };
         assert!(has("panic: bad id #") && !has("panic: bad id"));
     }
 }

@@ -19,7 +19,9 @@ impl Since {
     /// # Errors
     /// When the text has another form.
     pub fn read(text: Option<&str>) -> Result<Self, String> {
-        let Some(text) = text else { return Ok(Self::Always) };
+        let Some(text) = text else {
+            return Ok(Self::Always);
+        };
         if let Ok(ms) = units::rounded_ms(text) {
             return Ok(Self::Ago(ms));
         }
@@ -32,7 +34,13 @@ impl Since {
     pub async fn ms(self, store: &dyn CountJobs) -> Result<Option<u64>, StoreError> {
         Ok(match self {
             Self::Always => None,
-            Self::Ago(ms) => Some(store.counts_of(Counted::None).await?.now_ms.saturating_sub(ms)),
+            Self::Ago(ms) => Some(
+                store
+                    .counts_of(Counted::None)
+                    .await?
+                    .now_ms
+                    .saturating_sub(ms),
+            ),
             Self::At(ms) => Some(ms),
         })
     }

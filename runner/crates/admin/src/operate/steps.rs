@@ -13,15 +13,28 @@ use crate::json::step_out::{StepOut, event_word};
 
 /// The stored steps of a job, then the one that is running, retrying or dead. Empty until the job has stored a step.
 pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>, StoreError> {
-    let mut steps =
-        if view.state == State::Completed { view.completed_steps() } else { stored(store, view).await? };
+    let mut steps = if view.state == State::Completed {
+        view.completed_steps()
+    } else {
+        stored(store, view).await?
+    };
     let is_retrying = is_retrying(view);
     let is_trying = is_retrying || matches!(view.state, State::Running | State::Dead);
     if is_trying && steps.last().is_some_and(|last| last.ended_ms.is_some()) {
-        let mut own = view.history.iter().rev().take_while(|event| event_word(event) != "step");
-        let failure = view.error.as_ref().filter(|_| own.any(|event| event.reason.is_some()));
+        let mut own = view
+            .history
+            .iter()
+            .rev()
+            .take_while(|event| event_word(event) != "step");
+        let failure = view
+            .error
+            .as_ref()
+            .filter(|_| own.any(|event| event.reason.is_some()));
         let error = failure.map(|failure| failure.message.clone());
-        let named = error.as_deref().and_then(Step::named_in).unwrap_or_default();
+        let named = error
+            .as_deref()
+            .and_then(Step::named_in)
+            .unwrap_or_default();
         steps.push(Step {
             error,
             attempts: view.attempt,
@@ -52,17 +65,25 @@ pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>,
     Ok(steps.into_iter().zip(1..).map(shown).collect())
 }
 
-async fn stored(store: &dyn Store, view @ JobView { job, .. }: &JobView) -> Result<Vec<Step>, StoreError> {
+async fn stored(
+    store: &dyn Store,
+    view @ JobView { job, .. }: &JobView,
+) -> Result<Vec<Step>, StoreError> {
     if !job.has_stepped() {
         return Ok(Vec::new());
     }
     // `ID~N` is either the job's id or its lasting name.
-    let original = job.id.as_str().rsplit_once('~').and_then(|(id, _)| id.parse().ok());
+    let original = job
+        .id
+        .as_str()
+        .rsplit_once('~')
+        .and_then(|(id, _)| id.parse().ok());
     for id in [job.id.clone()].into_iter().chain(original) {
         match Run::read(store, RunKey::of(&Job { id, ..job.clone() }), Head::of(job)).await {
             Ok(mut run) if !run.steps.is_empty() => {
                 let now_ms = store.counts_of(Counted::None).await?.now_ms;
-                run.catch_up(store, finished_us(view).map_or(now_ms, |us| us / 1_000)).await?;
+                run.catch_up(store, finished_us(view).map_or(now_ms, |us| us / 1_000))
+                    .await?;
                 return Ok(run.steps);
             }
             // Unreadable steps must not hide the job. Its next attempt reports them.
@@ -71,7 +92,11 @@ async fn stored(store: &dyn Store, view @ JobView { job, .. }: &JobView) -> Resu
         }
     }
     // The job may have completed since the view was read.
-    let now = store.find(Some(&job.queue), &job.id).await?.pop().filter(|now| now.state == State::Completed);
+    let now = store
+        .find(Some(&job.queue), &job.id)
+        .await?
+        .pop()
+        .filter(|now| now.state == State::Completed);
     Ok(now.map(|now| now.completed_steps()).unwrap_or_default())
 }
 
@@ -81,25 +106,46 @@ pub(super) fn awaited(steps: &[StepOut], now_ms: u64) -> Option<String> {
     let until = rfc3339(step.until_ms.filter(|ms| *ms > now_ms)?);
     Some(match step.kind {
         StepKind::Wait => format!("event \"{}\" until {until}", step.name),
-        StepKind::Call => format!("{} until {until}", counted(step.children.len() as u64, "child job")),
+        StepKind::Call => format!(
+            "{} until {until}",
+            counted(step.children.len() as u64, "child job")
+        ),
         _ => format!("the end of \"{}\": it sleeps until {until}", step.name),
     })
 }
 
 /// The warning after a retry, if the job is a run that had completed.
 pub(super) async fn starts_again(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
-    let view = store.find(Some(&job.queue), &job.id).await.ok()?.pop().filter(|view| view.job.is_run())?;
-    let mut before = view.history.iter().rev().skip_while(|event| event.event != "requeued").skip(1);
-    (before.find(|event| event.event != "edited")?.event == "completed")
-        .then(|| format!("{} repeats all its steps: send its events again, or its waits time out", job.id))
+    let view = store
+        .find(Some(&job.queue), &job.id)
+        .await
+        .ok()?
+        .pop()
+        .filter(|view| view.job.is_run())?;
+    let mut before = view
+        .history
+        .iter()
+        .rev()
+        .skip_while(|event| event.event != "requeued")
+        .skip(1);
+    (before.find(|event| event.event != "edited")?.event == "completed").then(|| {
+        format!(
+            "{} repeats all its steps: send its events again, or its waits time out",
+            job.id
+        )
+    })
 }
 
 /// What a reschedule does to a parked run, or a retry to one that has stopped.
 pub fn advice(steps: &[StepOut]) -> Option<String> {
     let (title, state) = steps.last().map(|step| (step.title(), step.state))?;
     match state {
-        "waiting" => Some(format!("the {title} can't end early by a reschedule, which can only postpone it")),
-        "dead" | "cancelled" => Some(format!("a retry goes on at {title}, and repeats no earlier step")),
+        "waiting" => Some(format!(
+            "the {title} can't end early by a reschedule, which can only postpone it"
+        )),
+        "dead" | "cancelled" => Some(format!(
+            "a retry goes on at {title}, and repeats no earlier step"
+        )),
         _ => None,
     }
 }

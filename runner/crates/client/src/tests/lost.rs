@@ -5,14 +5,33 @@ use super::*;
 
 #[tokio::test]
 async fn a_job_whose_reply_was_lost_is_there_once_whatever_it_asks_for() {
-    for on_conflict in [OnConflict::Keep, OnConflict::Replace, OnConflict::Reschedule, OnConflict::Reject] {
+    for on_conflict in [
+        OnConflict::Keep,
+        OnConflict::Replace,
+        OnConflict::Reschedule,
+        OnConflict::Reject,
+    ] {
         let world = World::new(Behaviour::LosesReply, 100);
         // Somebody else's comes in between: the repeat must not change the order.
         world.spooled(with_id("mine", "x", on_conflict)).await;
         world.store.set(Behaviour::Up);
-        world.store.take(&[with_id("theirs", "y", OnConflict::Keep)]).expect("taken");
-        assert_eq!(world.drain().await, Drained { sent: 1, ..Drained::default() }, "{on_conflict:?}");
-        assert_eq!(world.store.payloads(), ["mine", "theirs"], "{on_conflict:?}");
+        world
+            .store
+            .take(&[with_id("theirs", "y", OnConflict::Keep)])
+            .expect("taken");
+        assert_eq!(
+            world.drain().await,
+            Drained {
+                sent: 1,
+                ..Drained::default()
+            },
+            "{on_conflict:?}"
+        );
+        assert_eq!(
+            world.store.payloads(),
+            ["mine", "theirs"],
+            "{on_conflict:?}"
+        );
     }
     let world = World::new(Behaviour::LosesReply, 100);
     world.spooled(job("no id")).await;
@@ -23,22 +42,46 @@ async fn a_job_whose_reply_was_lost_is_there_once_whatever_it_asks_for() {
 
 #[tokio::test]
 async fn of_two_replacements_in_one_call_the_later_one_counts_after_a_lost_reply_too() {
-    let both = [with_id("v1", "x", OnConflict::Replace), with_id("v2", "x", OnConflict::Replace)];
+    let both = [
+        with_id("v1", "x", OnConflict::Replace),
+        with_id("v2", "x", OnConflict::Replace),
+    ];
     let world = World::new(Behaviour::LosesReply, 100);
     world.client.enqueue(&both).await.expect("spooled");
     assert_eq!(world.store.payloads(), ["v2"]);
-    world.store.take(&[with_id("theirs", "y", OnConflict::Keep)]).expect("taken");
+    world
+        .store
+        .take(&[with_id("theirs", "y", OnConflict::Keep)])
+        .expect("taken");
     world.store.set(Behaviour::Up);
-    assert_eq!(world.drain().await, Drained { sent: 2, ..Drained::default() });
-    assert_eq!(world.store.payloads(), ["v2", "theirs"], "neither came again");
+    assert_eq!(
+        world.drain().await,
+        Drained {
+            sent: 2,
+            ..Drained::default()
+        }
+    );
+    assert_eq!(
+        world.store.payloads(),
+        ["v2", "theirs"],
+        "neither came again"
+    );
     let world = World::new(Behaviour::LosesOne, 100);
     world.client.enqueue(&both).await.expect("stored");
     assert_eq!(world.store.payloads(), ["v2"]);
     // The later one was sent, and the earlier one was not.
     let world = World::new(Behaviour::Up, 100);
-    let [v1, v2] = &prepare::with_ids(&both).expect("ids")[..] else { panic!("two") };
-    world.spool.append("fake", std::slice::from_ref(v1), false, false).expect("room");
-    world.spool.append("fake", std::slice::from_ref(v2), true, false).expect("room");
+    let [v1, v2] = &prepare::with_ids(&both).expect("ids")[..] else {
+        panic!("two")
+    };
+    world
+        .spool
+        .append("fake", std::slice::from_ref(v1), false, false)
+        .expect("room");
+    world
+        .spool
+        .append("fake", std::slice::from_ref(v2), true, false)
+        .expect("room");
     world.store.take(std::slice::from_ref(v2)).expect("taken");
     assert_eq!(world.drain().await.sent, 2);
     assert_eq!(world.store.payloads(), ["v2"]);
@@ -48,11 +91,26 @@ async fn of_two_replacements_in_one_call_the_later_one_counts_after_a_lost_reply
 async fn a_link_that_is_too_slow_for_a_batch_is_drained_all_the_same() {
     let world = World::new(Behaviour::Full, 100);
     let hows = [OnConflict::Replace, OnConflict::Keep, OnConflict::Reject];
-    let jobs: Vec<NewJob> = (0..20).map(|n| with_id(&n.to_string(), &n.to_string(), hows[n % 3])).collect();
+    let jobs: Vec<NewJob> = (0..20)
+        .map(|n| with_id(&n.to_string(), &n.to_string(), hows[n % 3]))
+        .collect();
     world.client.enqueue(&jobs).await.expect("spooled");
     world.store.set(Behaviour::Slow);
-    assert_eq!(world.drain().await, Drained { sent: 20, ..Drained::default() });
-    assert!(world.store.payloads().into_iter().eq((0..20).map(|n| n.to_string())), "in order, each once");
+    assert_eq!(
+        world.drain().await,
+        Drained {
+            sent: 20,
+            ..Drained::default()
+        }
+    );
+    assert!(
+        world
+            .store
+            .payloads()
+            .into_iter()
+            .eq((0..20).map(|n| n.to_string())),
+        "in order, each once"
+    );
     assert_eq!(world.spool.list(0, 10).expect("a list"), []);
 }
 
@@ -61,27 +119,59 @@ async fn a_reschedule_that_may_have_been_done_is_not_set_aside() {
     let world = World::new(Behaviour::Up, 100);
     world.stored(with_id("theirs", "x", OnConflict::Keep)).await;
     world.store.set(Behaviour::LosesReply);
-    world.spooled(with_id("", "x", OnConflict::Reschedule)).await;
+    world
+        .spooled(with_id("", "x", OnConflict::Reschedule))
+        .await;
     // It was due, and runs.
     world.store.jobs.lock()[0].payload = RUNNING.into();
-    world.spooled(with_id("", "x", OnConflict::Reschedule)).await;
+    world
+        .spooled(with_id("", "x", OnConflict::Reschedule))
+        .await;
     world.store.set(Behaviour::Up);
     let drained = world.drain().await;
-    assert_eq!(drained, Drained { sent: 1, set_aside: 1, left: false }, "the second never was there");
+    assert_eq!(
+        drained,
+        Drained {
+            sent: 1,
+            set_aside: 1,
+            left: false
+        },
+        "the second never was there"
+    );
     // A drain that found no room has not brought one in.
     world.store.set(Behaviour::Full);
-    world.spooled(with_id("", "x", OnConflict::Reschedule)).await;
-    assert!(matches!(world.client.drain(None, false).await, Err(DrainError::Store(StoreError::Full(_)))));
+    world
+        .spooled(with_id("", "x", OnConflict::Reschedule))
+        .await;
+    assert!(matches!(
+        world.client.drain(None, false).await,
+        Err(DrainError::Store(StoreError::Full(_)))
+    ));
     world.store.set(Behaviour::Up);
-    assert_eq!(world.drain().await, Drained { set_aside: 1, ..Drained::default() });
+    assert_eq!(
+        world.drain().await,
+        Drained {
+            set_aside: 1,
+            ..Drained::default()
+        }
+    );
 }
 
 #[tokio::test]
 async fn a_refusal_after_a_lost_reply_leaves_open_what_became_of_the_jobs() {
     let world = World::new(Behaviour::LosesThenRefuses, 100);
-    let error = world.client.enqueue(&[job("1")]).await.expect_err("refused");
+    let error = world
+        .client
+        .enqueue(&[job("1")])
+        .await
+        .expect_err("refused");
     assert!(error.is_unsure(), "{error}");
-    assert!(error.to_string().contains("an answer was lost, and now: store refused: not you"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("an answer was lost, and now: store refused: not you"),
+        "{error}"
+    );
     assert_eq!(world.store.payloads(), ["1"]);
 }
 
@@ -95,11 +185,27 @@ async fn a_drain_that_dies_after_the_stores_answer_is_repeated_without_harm() {
         // The reply is lost, and what the drain knew is lost with it.
         world.store.set(Behaviour::LosesReply);
         let died = world.client.drain(None, false).await;
-        assert!(matches!(died, Err(DrainError::Store(StoreError::Unreachable(_)))), "{died:?}");
+        assert!(
+            matches!(died, Err(DrainError::Store(StoreError::Unreachable(_)))),
+            "{died:?}"
+        );
         assert_eq!(world.store.payloads(), ["a"], "a drain begins with one");
-        world.store.take(&[with_id("theirs", "y", OnConflict::Keep)]).expect("taken");
+        world
+            .store
+            .take(&[with_id("theirs", "y", OnConflict::Keep)])
+            .expect("taken");
         world.store.set(Behaviour::Up);
-        assert_eq!(world.drain().await, Drained { sent: 3, ..Drained::default() });
-        assert_eq!(world.store.payloads(), ["a", "theirs", "b", "c"], "a is where it was");
+        assert_eq!(
+            world.drain().await,
+            Drained {
+                sent: 3,
+                ..Drained::default()
+            }
+        );
+        assert_eq!(
+            world.store.payloads(),
+            ["a", "theirs", "b", "c"],
+            "a is where it was"
+        );
     }
 }

@@ -55,8 +55,12 @@ pub fn meta(text: &str) -> Result<(String, String), String> {
 pub(crate) fn due(delay: Option<&str>, at: Option<&str>) -> Result<Due, CliError> {
     let now_ms = clock::wall_ms();
     match (delay, at) {
-        (Some(text), _) => units::delay_ms(text, now_ms).map(Due::In).map_err(|e| flag("--delay", &e)),
-        (None, Some(text)) => units::due_instant_ms(text, now_ms).map(Due::At).map_err(|e| flag("--at", &e)),
+        (Some(text), _) => units::delay_ms(text, now_ms)
+            .map(Due::In)
+            .map_err(|e| flag("--delay", &e)),
+        (None, Some(text)) => units::due_instant_ms(text, now_ms)
+            .map(Due::At)
+            .map_err(|e| flag("--at", &e)),
         (None, None) => Ok(Due::NOW),
     }
 }
@@ -70,10 +74,20 @@ mod tests {
     #[test]
     fn an_empty_filter_is_none() {
         for text in ["", " ", "\t\n"] {
-            assert!(filter::<String>(text).is_err_and(|error| error.contains("an empty filter")), "{text:?}");
-            assert!(filter::<Name>(text).is_err_and(|error| error.contains("an empty filter")), "{text:?}");
+            assert!(
+                filter::<String>(text).is_err_and(|error| error.contains("an empty filter")),
+                "{text:?}"
+            );
+            assert!(
+                filter::<Name>(text).is_err_and(|error| error.contains("an empty filter")),
+                "{text:?}"
+            );
         }
-        assert_eq!(filter::<String>(" no route "), Ok(" no route ".to_owned()), "as it was typed");
+        assert_eq!(
+            filter::<String>(" no route "),
+            Ok(" no route ".to_owned()),
+            "as it was typed"
+        );
         assert!(filter::<Name>("a b").is_err_and(|error| error.contains("invalid name")));
     }
 }

@@ -21,15 +21,18 @@ pub fn read(payload: Option<&OsStr>, file: Option<&Path>) -> Result<Bytes, CliEr
     match payload.map(OsStrExt::as_bytes) {
         None => Ok(Bytes::new()),
         Some(b"-") => bounded(io::stdin().lock(), "stdin"),
-        Some([b'@', path @ ..]) if !path.is_empty() => from_file(Path::new(OsStr::from_bytes(path))),
+        Some([b'@', path @ ..]) if !path.is_empty() => {
+            from_file(Path::new(OsStr::from_bytes(path)))
+        }
         Some(text) => bounded(text, "PAYLOAD"),
     }
 }
 
 fn from_file(path: &Path) -> Result<Bytes, CliError> {
     let shown = path.display().to_string();
-    let unreadable =
-        |error: io::Error| CliError::usage(format!("cannot read the payload from {shown}: {error}"));
+    let unreadable = |error: io::Error| {
+        CliError::usage(format!("cannot read the payload from {shown}: {error}"))
+    };
     let file = File::open(path).map_err(unreadable)?;
     let facts = file.metadata().map_err(unreadable)?;
     if facts.is_dir() {
@@ -46,9 +49,14 @@ fn bounded(source: impl Read, shown: &str) -> Result<Bytes, CliError> {
     source
         .take(PAYLOAD_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)
-        .map_err(|error| CliError::usage(format!("cannot read the payload from {shown}: {error}")))?;
+        .map_err(|error| {
+            CliError::usage(format!("cannot read the payload from {shown}: {error}"))
+        })?;
     if bytes.len() > PAYLOAD_BYTES_MAX {
-        return Err(too_large(shown, &format!("more than {PAYLOAD_BYTES_MAX} bytes")));
+        return Err(too_large(
+            shown,
+            &format!("more than {PAYLOAD_BYTES_MAX} bytes"),
+        ));
     }
     Ok(bytes.into())
 }
@@ -73,7 +81,10 @@ mod tests {
         let at = format!("@{}", file.path().display());
         assert_eq!(&read(Some(OsStr::new(&at)), None).expect("read")[..], bytes);
         assert_eq!(&read(None, Some(file.path())).expect("read")[..], bytes);
-        assert_eq!(&read(Some(OsStr::from_bytes(bytes)), None).expect("read")[..], bytes);
+        assert_eq!(
+            &read(Some(OsStr::from_bytes(bytes)), None).expect("read")[..],
+            bytes
+        );
         assert_eq!(&read(Some(OsStr::new("@")), None).expect("read")[..], b"@");
         assert!(read(None, None).expect("read").is_empty());
     }
@@ -88,7 +99,10 @@ mod tests {
                 Ok(buffer.len())
             }
         }
-        assert_eq!(bounded(Endless(0), "x").expect_err("endless").code, ExitCode::Usage);
+        assert_eq!(
+            bounded(Endless(0), "x").expect_err("endless").code,
+            ExitCode::Usage
+        );
         assert!(bounded(&vec![0; PAYLOAD_BYTES_MAX][..], "x").is_ok());
         let error = read(None, Some(Path::new("/dev/zero"))).expect_err("endless");
         assert!(error.message.contains("1 MiB"), "{error}");
@@ -102,7 +116,10 @@ mod tests {
     fn what_cannot_be_read_is_named() {
         for path in ["/nowhere/at/all", "/"] {
             let error = read(None, Some(Path::new(path))).expect_err("unreadable");
-            assert!(error.code == ExitCode::Usage && error.message.contains(path), "{error}");
+            assert!(
+                error.code == ExitCode::Usage && error.message.contains(path),
+                "{error}"
+            );
         }
     }
 }

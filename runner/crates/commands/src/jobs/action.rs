@@ -22,13 +22,18 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, CliError> {
     let store = context.store()?;
     check_spool(context, &*store, ids, queue).await?;
-    let (mut answers, mut ended) = act(&*store, change, &context.machine.source(), ids, queue).await;
+    let (mut answers, mut ended) =
+        act(&*store, change, &context.machine.source(), ids, queue).await;
     for (answer, id) in answers.iter_mut().zip(ids) {
         if frees_ids && ended.is_ok() {
             ended = answer.free_id(&*store, id).await;
         }
     }
-    let worst = answers.iter().map(|a| a.code).max().unwrap_or(ExitCode::Done);
+    let worst = answers
+        .iter()
+        .map(|a| a.code)
+        .max()
+        .unwrap_or(ExitCode::Done);
     report(context, answers);
     ended.map(|()| worst)
 }
@@ -40,9 +45,15 @@ pub(super) async fn check_spool(
     ids: &[JobId],
     queue: Option<&Name>,
 ) -> Result<(), CliError> {
-    let spool = SpoolSettings::resolve(&context.layers, &context.machine).ok().as_ref().map(setup::spool);
+    let spool = SpoolSettings::resolve(&context.layers, &context.machine)
+        .ok()
+        .as_ref()
+        .map(setup::spool);
     let sent = check_sent(store, spool, (ids, queue), |_| true).await?;
-    sent.map_err(|message| CliError { code: ExitCode::Unavailable, message })
+    sent.map_err(|message| CliError {
+        code: ExitCode::Unavailable,
+        message,
+    })
 }
 
 /// Prints the answers to stdout, and errors to stderr.

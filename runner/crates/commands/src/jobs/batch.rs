@@ -42,11 +42,15 @@ pub async fn run(context: &mut Context, command: &BatchCommand) -> Result<ExitCo
     let store = context.store()?;
     let batches = Reach::new(&*store, None);
     match command {
-        BatchCommand::List { limit, cursor } => list(context, &batches, *limit, cursor.clone()).await?,
+        BatchCommand::List { limit, cursor } => {
+            list(context, &batches, *limit, cursor.clone()).await?
+        }
         BatchCommand::Show { name } => show(context, &batches, name).await?,
         BatchCommand::Delete { name } => {
             batches.delete(name).await?;
-            context.out.answer(&DeletedOut::new(name), &format!("{name} deleted"));
+            context
+                .out
+                .answer(&DeletedOut::new(name), &format!("{name} deleted"));
         }
     }
     Ok(ExitCode::Done)
@@ -60,7 +64,9 @@ async fn list(
 ) -> Result<(), CliError> {
     let mut all = Vec::new();
     loop {
-        let page = batches.page((limit - all.len() as u64).min(PAGE_MAX) as usize, cursor).await?;
+        let page = batches
+            .page((limit - all.len() as u64).min(PAGE_MAX) as usize, cursor)
+            .await?;
         all.extend(page.items);
         cursor = page.cursor;
         if cursor.is_none() || all.len() as u64 >= limit {
@@ -69,17 +75,43 @@ async fn list(
     }
     sort(&mut all);
     if context.out.json() {
-        context.out.value(&List { items: all.iter().map(BatchOut::from).collect(), cursor });
+        context.out.value(&List {
+            items: all.iter().map(BatchOut::from).collect(),
+            cursor,
+        });
         return Ok(());
     }
-    let mut table =
-        Table::new(&["name", "state", "jobs", "open", "completed", "dead", "cancelled", "changed"]);
+    let mut table = Table::new(&[
+        "name",
+        "state",
+        "jobs",
+        "open",
+        "completed",
+        "dead",
+        "cancelled",
+        "changed",
+    ]);
     for batch in &all {
         let out = BatchOut::from(batch);
-        let numbers = [out.jobs, batch.open, batch.completed, batch.dead, batch.cancelled];
+        let numbers = [
+            out.jobs,
+            batch.open,
+            batch.completed,
+            batch.dead,
+            batch.cancelled,
+        ];
         let [jobs, open, completed, dead, cancelled] = numbers.map(|number| number.to_string());
         let (name, state) = (batch.name.clone(), batch.state.as_str().to_owned());
-        table.row([name, state, jobs, open, completed, dead, cancelled, out.changed_at.unwrap_or_default()]);
+        table.row([
+            name,
+            state,
+            jobs,
+            open,
+            completed,
+            dead,
+            cancelled,
+            out.changed_at.unwrap_or_default(),
+        ]);
     }
     table.print_page(&mut context.out, "no batches", cursor);
     Ok(())
@@ -92,7 +124,10 @@ async fn show(context: &mut Context, batches: &Reach<'_>, name: &str) -> Result<
         context.out.value(&out);
         return Ok(());
     }
-    let mut fields = vec![("name", plain(&batch.name)), ("state", batch.state.as_str().to_owned())];
+    let mut fields = vec![
+        ("name", plain(&batch.name)),
+        ("state", batch.state.as_str().to_owned()),
+    ];
     let numbers = [
         ("jobs", out.jobs),
         ("open", batch.open),
@@ -102,8 +137,12 @@ async fn show(context: &mut Context, batches: &Reach<'_>, name: &str) -> Result<
     ];
     fields.extend(numbers.map(|(name, number)| (name, number.to_string())));
     fields.extend(out.changed_at.map(|at| ("changed", at)));
-    fields
-        .extend(batch.last_jobs.iter().map(|job| ("last job", format!("{} in queue {}", job.id, job.queue))));
+    fields.extend(
+        batch
+            .last_jobs
+            .iter()
+            .map(|job| ("last job", format!("{} in queue {}", job.id, job.queue))),
+    );
     context.out.fields(11, fields);
     Ok(())
 }

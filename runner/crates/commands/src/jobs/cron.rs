@@ -161,7 +161,10 @@ pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCod
         CronCommand::Add(args) => add(context, args).await?,
         CronCommand::Next(args) => next(context, args).await?,
         CronCommand::Remove { name } => {
-            let (by, retention) = (context.machine.source(), config::retention(&context.layers)?.finished);
+            let (by, retention) = (
+                context.machine.source(),
+                config::retention(&context.layers)?.finished,
+            );
             schedules::remove(&*context.store()?, name, &by, retention, schedules::ANY).await?;
             say(context, name, "removed");
         }
@@ -179,33 +182,54 @@ pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCod
         CronCommand::Trigger { name, force } => {
             let source = context.machine.source();
             let enqueued =
-                schedules::trigger(&*context.store()?, name, *force, &source, schedules::ANY).await?;
-            context.out.answer(&EnqueuedOut::from(&enqueued), enqueued.id.as_str());
+                schedules::trigger(&*context.store()?, name, *force, &source, schedules::ANY)
+                    .await?;
+            context
+                .out
+                .answer(&EnqueuedOut::from(&enqueued), enqueued.id.as_str());
         }
     }
     Ok(ExitCode::Done)
 }
 
 fn say(context: &mut Context, name: &Name, result: &'static str) {
-    let answer = ScheduleAnswer { name: name.as_str(), result, warnings: Vec::new() };
+    let answer = ScheduleAnswer {
+        name: name.as_str(),
+        result,
+        warnings: Vec::new(),
+    };
     context.out.answer(&answer, &format!("{name} {result}"));
 }
 
 async fn list(context: &mut Context) -> Result<(), CliError> {
     let store = context.store()?;
-    let Listed { schedules, broken, now_ms } = Listed::all(&*store).await?;
+    let Listed {
+        schedules,
+        broken,
+        now_ms,
+    } = Listed::all(&*store).await?;
     warn_of_piles(&*store, &schedules).await;
     let schedules = follow_next(&*store, schedules, now_ms).await?;
-    let items = schedules.iter().map(|(name, record)| ScheduleOut::new(name, record, now_ms));
+    let items = schedules
+        .iter()
+        .map(|(name, record)| ScheduleOut::new(name, record, now_ms));
     if context.out.json() {
-        context.out.value(&SchedulesOut { items: items.collect(), cursor: None, broken });
+        context.out.value(&SchedulesOut {
+            items: items.collect(),
+            cursor: None,
+            broken,
+        });
         return Ok(());
     }
-    let mut table = Table::new(&["name", "kind", "cron", "zone", "in words", "next", "last", "from"]);
+    let mut table = Table::new(&[
+        "name", "kind", "cron", "zone", "in words", "next", "last", "from",
+    ]);
     items.for_each(|item| table.row(item.cells()));
     table.print(&mut context.out, "no schedules");
     for broken in broken {
-        context.out.line(&format!("error: {}", plain(&broken.to_string())));
+        context
+            .out
+            .line(&format!("error: {}", plain(&broken.to_string())));
     }
     Ok(())
 }
@@ -215,8 +239,11 @@ async fn show(context: &mut Context, name: &Name) -> Result<(), CliError> {
     let listed = Listed::named(&*store, name).await?;
     let mut details = ScheduleDetails::new(name, listed.record(name)?, listed.now_ms);
     details.broken = listed.broken;
-    let lines: Vec<_> =
-        details.lines().iter().map(|(label, text)| format!("{label:8} {}", plain(text))).collect();
+    let lines: Vec<_> = details
+        .lines()
+        .iter()
+        .map(|(label, text)| format!("{label:8} {}", plain(text)))
+        .collect();
     context.out.answer(&details, &lines.join("\n"));
     warn_of_piles(&*store, &listed.schedules).await;
     Ok(())
@@ -224,7 +251,9 @@ async fn show(context: &mut Context, name: &Name) -> Result<(), CliError> {
 
 /// Warns of the schedules that go on adding jobs to a queue that was just paused.
 pub(super) async fn warn_of_piles_in(store: &dyn Store, queue: &Name) {
-    let Ok((mut schedules, ..)) = schedules::all(store).await else { return };
+    let Ok((mut schedules, ..)) = schedules::all(store).await else {
+        return;
+    };
     schedules.retain(|(_, record)| record.schedule.queue == *queue);
     warn_of_piles(store, &schedules).await;
 }
@@ -238,7 +267,10 @@ async fn warn_of_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
         ));
     }
     if piling.len() > PILES_SHOWN {
-        note(&format!("warning: the jobs of {} more schedules pile up too", piling.len() - PILES_SHOWN));
+        note(&format!(
+            "warning: the jobs of {} more schedules pile up too",
+            piling.len() - PILES_SHOWN
+        ));
     }
 }
 
@@ -274,13 +306,25 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     let (times, now_ms) = (times_of(&schedule)?, clock::wall_ms());
     // Last, so that wrong flags are reported before stdin is read.
     let payload = payload::read(args.payload.as_deref(), None)?;
-    let text = String::from_utf8(payload.to_vec())
-        .map_err(|_| CliError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload"))?;
+    let text = String::from_utf8(payload.to_vec()).map_err(|_| {
+        CliError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload")
+    })?;
     wanted.parts.insert("payload", text);
     let schedule = read(&wanted)?;
     let store = context.store_or_new()?;
-    let schedules::Added { result, is_paused, yielded, spent } =
-        schedules::add(&*store, &args.name, &schedule, &context.machine.source(), schedules::ANY).await?;
+    let schedules::Added {
+        result,
+        is_paused,
+        yielded,
+        spent,
+    } = schedules::add(
+        &*store,
+        &args.name,
+        &schedule,
+        &context.machine.source(),
+        schedules::ANY,
+    )
+    .await?;
     let mut warnings = schedule.warnings(now_ms);
     warnings.extend(yielded);
     for surprise in &warnings {
@@ -288,7 +332,14 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     }
     note_translation(&args.cron, &times);
     let name = args.name.as_str();
-    context.out.answer(&ScheduleAnswer { name, result, warnings }, &format!("{name} {result}"));
+    context.out.answer(
+        &ScheduleAnswer {
+            name,
+            result,
+            warnings,
+        },
+        &format!("{name} {result}"),
+    );
     if is_paused {
         note_paused(&args.name);
     } else if !context.out.json() {
@@ -306,12 +357,18 @@ fn times_of(schedule: &Schedule) -> Result<Times, CliError> {
 
 fn note_translation(written: &str, times: &Times) {
     if written.trim() != times.expression() {
-        note(&format!("read as {:?} in {}", times.expression(), times.zone()));
+        note(&format!(
+            "read as {:?} in {}",
+            times.expression(),
+            times.zone()
+        ));
     }
 }
 
 fn note_paused(name: &Name) {
-    note(&format!("{name} is paused and does not fire: hourhand cron resume {name}"));
+    note(&format!(
+        "{name} is paused and does not fire: hourhand cron resume {name}"
+    ));
 }
 
 async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
@@ -324,12 +381,17 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
         warnings: &'a [String],
     }
     let from_ms = match &args.from {
-        Some(text) => hourhand_util::units::instant_ms(text).map_err(|error| flag("--from", &error))?,
+        Some(text) => {
+            hourhand_util::units::instant_ms(text).map_err(|error| flag("--from", &error))?
+        }
         None => clock::wall_ms(),
     };
     let (cron, times, until_ms, spent) = match Name::new(&args.what) {
         Ok(name) if args.tz.is_some() => {
-            return Err(flag("--tz", &format!("expected an expression beside it, got the name {name}")));
+            return Err(flag(
+                "--tz",
+                &format!("expected an expression beside it, got the name {name}"),
+            ));
         }
         Ok(name) => {
             let (record, _) = schedules::find(&*context.store()?, &name).await?;
@@ -337,14 +399,24 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
                 note_paused(&name);
             }
             // All past times are spent, and `--from` may ask for them.
-            let spent = if args.from.is_none() { record.spent } else { Spent::default() };
-            (record.schedule.cron.clone(), times_of(&record.schedule)?, record.schedule.until_ms, spent)
+            let spent = if args.from.is_none() {
+                record.spent
+            } else {
+                Spent::default()
+            };
+            (
+                record.schedule.cron.clone(),
+                times_of(&record.schedule)?,
+                record.schedule.until_ms,
+                spent,
+            )
         }
         _ => {
-            let times = Times::parse(&args.what, args.tz.as_deref()).map_err(|(key, error)| match key {
-                "tz" => flag("--tz", &error),
-                _ => CliError::usage(error),
-            })?;
+            let times =
+                Times::parse(&args.what, args.tz.as_deref()).map_err(|(key, error)| match key {
+                    "tz" => flag("--tz", &error),
+                    _ => CliError::usage(error),
+                })?;
             note_translation(&args.what, &times);
             (args.what.clone(), times, None, Spent::default())
         }
@@ -352,11 +424,19 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
     let items = slots(&times, from_ms, args.count as usize, until_ms, &spent);
     let warnings = &times.surprises(from_ms, until_ms);
     if context.out.json() {
-        context.out.value(&Next { cron: &cron, tz: times.zone(), words: times.in_words(), items, warnings });
+        context.out.value(&Next {
+            cron: &cron,
+            tz: times.zone(),
+            words: times.in_words(),
+            items,
+            warnings,
+        });
     } else if items.is_empty() {
         note("it fires no more");
     } else {
-        items.iter().for_each(|slot| context.out.line(&format!("{}  {}", slot.at, slot.local)));
+        items
+            .iter()
+            .for_each(|slot| context.out.line(&format!("{}  {}", slot.at, slot.local)));
     }
     for surprise in warnings {
         note(&format!("warning: {surprise}"));

@@ -133,7 +133,11 @@ async fn list(
         return listing::jobs(context, &*store, query, &Wanted::default(), page.limit).await;
     };
     // People need the status codes. Programs rely on the groups without them.
-    let key = if matches!(by, By::Error) && !context.out.json() { By::Message } else { by };
+    let key = if matches!(by, By::Error) && !context.out.json() {
+        By::Message
+    } else {
+        by
+    };
     let mut groups = Groups::default();
     loop {
         let page = Wanted::default().list(&*store, &query, |_| true).await?;
@@ -154,8 +158,15 @@ struct Groups(BTreeMap<String, Group>);
 
 impl Groups {
     fn add(&mut self, key: String, at_ms: u64) {
-        let key = if self.0.len() < GROUPS_MAX || self.0.contains_key(&key) { key } else { OTHER.to_owned() };
-        self.0.entry(key).or_insert_with(|| Group::from(at_ms)).add(at_ms);
+        let key = if self.0.len() < GROUPS_MAX || self.0.contains_key(&key) {
+            key
+        } else {
+            OTHER.to_owned()
+        };
+        self.0
+            .entry(key)
+            .or_insert_with(|| Group::from(at_ms))
+            .add(at_ms);
     }
 
     /// Prints the groups: days in order, others with the largest first.
@@ -185,7 +196,12 @@ impl Groups {
         }
         let mut table = Table::new(&["count", name, "first", "last"]).uncut();
         for (key, group) in groups {
-            table.row([group.count.to_string(), key, rfc3339(group.first_ms), rfc3339(group.last_ms)]);
+            table.row([
+                group.count.to_string(),
+                key,
+                rfc3339(group.first_ms),
+                rfc3339(group.last_ms),
+            ]);
         }
         table.print(&mut context.out, "no dead letters");
     }
@@ -230,11 +246,21 @@ async fn change(
     selection: &DeadSelection,
 ) -> Result<ExitCode, CliError> {
     if !selection.id.is_empty() {
-        return action::run(context, to(u64::MAX), &selection.id, selection.filter.queue.as_ref(), false)
-            .await;
+        return action::run(
+            context,
+            to(u64::MAX),
+            &selection.id,
+            selection.filter.queue.as_ref(),
+            false,
+        )
+        .await;
     }
     let filter = &selection.filter;
-    if !selection.all && filter.kind.is_none() && filter.error.is_none() && selection.since.is_none() {
+    if !selection.all
+        && filter.kind.is_none()
+        && filter.error.is_none()
+        && selection.since.is_none()
+    {
         return Err(CliError::usage(
             "expected ids, --kind, --error, --since or --all: nothing selects the dead letters",
         ));
@@ -253,19 +279,39 @@ async fn change(
         |_| true,
     )
     .await;
-    let Counts { done, changed, later, superseded, .. } = counts;
+    let Counts {
+        done,
+        changed,
+        later,
+        superseded,
+        ..
+    } = counts;
     let warning = warning_text(superseded, counts.expired);
     let requeued = matches!(change, Change::RequeueDead(_)).then_some(done);
     let deleted = matches!(change, Change::DeleteDead(_)).then_some(done);
     context.out.answer(
-        &Changed { requeued, deleted, skipped: changed + later, warning: warning.clone() },
-        &format!("{done} {}", if requeued.is_some() { "requeued" } else { "deleted" }),
+        &Changed {
+            requeued,
+            deleted,
+            skipped: changed + later,
+            warning: warning.clone(),
+        },
+        &format!(
+            "{done} {}",
+            if requeued.is_some() {
+                "requeued"
+            } else {
+                "deleted"
+            }
+        ),
     );
     if let Some(warning) = warning {
         note(&format!("warning: {warning}"));
     }
     if changed > 0 {
-        note(&format!("{changed} skipped: another command has retried or deleted them"));
+        note(&format!(
+            "{changed} skipped: another command has retried or deleted them"
+        ));
     }
     if later > 0 {
         note(&format!(
@@ -301,6 +347,13 @@ mod tests {
         groups.add("3".to_owned(), 50_000);
         assert_eq!(groups.0.len(), GROUPS_MAX + 1);
         assert_eq!(groups.0[OTHER].count, 5);
-        assert_eq!((groups.0["3"].count, groups.0["3"].first_ms, groups.0["3"].last_ms), (2, 3, 50_000));
+        assert_eq!(
+            (
+                groups.0["3"].count,
+                groups.0["3"].first_ms,
+                groups.0["3"].last_ms
+            ),
+            (2, 3, 50_000)
+        );
     }
 }

@@ -38,10 +38,12 @@ use remarks::{kept_text, last_job_text, other_batch};
 
 /// Flags of `enqueue`.
 #[derive(Debug, Args)]
-#[command(after_help = "The payload is kept byte for byte. If its text starts with `@`, pass it on stdin \
+#[command(
+    after_help = "The payload is kept byte for byte. If its text starts with `@`, pass it on stdin \
                   or in a file.\nWith --wait, the exit code is 1 if the job did not complete. It is 5 if the job \
                   went to the spool, where it is not lost. With --ndjson, it is 4 if a job was rejected \
-                  because its id is taken.")]
+                  because its id is taken."
+)]
 pub struct EnqueueArgs {
     /// Kind of the job, which decides the handler
     #[arg(required_unless_present = "ndjson")]
@@ -53,7 +55,12 @@ pub struct EnqueueArgs {
     #[arg(long, value_name = "FILE")]
     payload_file: Option<PathBuf>,
     /// Time until the job is due, such as 30m or 1h30m: at most 100 years
-    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, conflicts_with = "at")]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        allow_hyphen_values = true,
+        conflicts_with = "at"
+    )]
     delay: Option<String>,
     /// Time at which the job is due, in RFC 3339; it may be in the past
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
@@ -126,7 +133,11 @@ impl InBatch<'_> {
     fn follower(self, source: &str) -> Option<NewJob> {
         let (name, kind) = self.name.zip(self.then)?;
         let id = JobId::new(&format!("after {name}")).ok();
-        let job = NewJob { id, source: source.to_owned(), ..NewJob::new(kind.clone()) };
+        let job = NewJob {
+            id,
+            source: source.to_owned(),
+            ..NewJob::new(kind.clone())
+        };
         Some(job.with_key(Key::AfterBatch(name)))
     }
 }
@@ -164,7 +175,10 @@ const SINGLE: [&str; 18] = [
 
 /// Runs `enqueue`.
 pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, CliError> {
-    let of_batch = InBatch { name: args.batch.as_deref(), then: args.then.as_ref() };
+    let of_batch = InBatch {
+        name: args.batch.as_deref(),
+        then: args.then.as_ref(),
+    };
     if let Some(path) = &args.ndjson {
         return ndjson::run(context, path, args.from_line.unwrap_or(1), of_batch).await;
     }
@@ -184,14 +198,24 @@ pub(super) async fn submit(
     }
     let store = context.store_or_new()?;
     let client = client(context, &store)?;
-    let meta = job.meta.iter().filter(|(key, _)| key == TraceContext::NAME).cloned();
+    let meta = job
+        .meta
+        .iter()
+        .filter(|(key, _)| key == TraceContext::NAME)
+        .cloned();
     let last = of_batch.follower(&job.source).map(|mut last| {
         last.meta.extend(meta);
         last
     });
     let jobs: Vec<NewJob> = std::iter::once(job.clone()).chain(last).collect();
-    let answers = client.enqueue_checked(&jobs).await.map_err(|error| unsure(error, &job))?;
-    let then = answers.get(1).inspect(|last| note(&last_job_text(last))).map(EnqueuedOut::from);
+    let answers = client
+        .enqueue_checked(&jobs)
+        .await
+        .map_err(|error| unsure(error, &job))?;
+    let then = answers
+        .get(1)
+        .inspect(|last| note(&last_job_text(last)))
+        .map(EnqueuedOut::from);
     let answer = match &answers[..] {
         [Accepted::Stored(answer), ..] => answer,
         [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, then, is_awaited),
@@ -200,7 +224,13 @@ pub(super) async fn submit(
     check_conflicts(&*store, &jobs, &answers).await?;
     let waits = is_awaited && context.out.json();
     if !waits {
-        context.out.answer(&WithLast { answer: EnqueuedOut::from(answer), then }, answer.id.as_str());
+        context.out.answer(
+            &WithLast {
+                answer: EnqueuedOut::from(answer),
+                then,
+            },
+            answer.id.as_str(),
+        );
         context.out.flush();
     }
     if answer.disposition == Disposition::Kept {
@@ -216,7 +246,11 @@ pub(super) async fn submit(
     if !answer.state.is_finished() {
         warn_unserved(&*store, [(&job.kind, Some(&job.queue))]).await;
     }
-    if is_awaited { wait(context, &*store, &job, answer).await } else { Ok(ExitCode::Done) }
+    if is_awaited {
+        wait(context, &*store, &job, answer).await
+    } else {
+        Ok(ExitCode::Done)
+    }
 }
 
 /// Fails at the first answer that is a conflict.
@@ -226,7 +260,13 @@ async fn check_conflicts(
     answers: &[Accepted],
 ) -> Result<(), CliError> {
     for (job, answer) in jobs.iter().zip(answers) {
-        if let Accepted::Stored(answer @ Enqueued { disposition: Disposition::Conflict, .. }) = answer {
+        if let Accepted::Stored(
+            answer @ Enqueued {
+                disposition: Disposition::Conflict,
+                ..
+            },
+        ) = answer
+        {
             return Err(conflict(store, job, answer).await);
         }
     }
@@ -240,10 +280,21 @@ fn say_spooled(
     then: Option<EnqueuedOut<'_>>,
     wait: bool,
 ) -> Result<ExitCode, CliError> {
-    context.out.answer(&WithLast { answer: EnqueuedOut::from(spooled), then }, spooled.id.as_str());
+    context.out.answer(
+        &WithLast {
+            answer: EnqueuedOut::from(spooled),
+            then,
+        },
+        spooled.id.as_str(),
+    );
     context.out.flush();
-    let Spooled { id, position, why, .. } = spooled;
-    note(&format!("spooled: {}; {id} waits on this machine, at position {position}", plain(why)));
+    let Spooled {
+        id, position, why, ..
+    } = spooled;
+    note(&format!(
+        "spooled: {}; {id} waits on this machine, at position {position}",
+        plain(why)
+    ));
     if wait {
         return Err(CliError {
             code: ExitCode::Unavailable,
@@ -257,11 +308,17 @@ fn say_spooled(
 
 fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     // clap requires a kind without --ndjson.
-    let kind = args.kind.clone().ok_or_else(|| CliError::usage("expected a KIND"))?;
+    let kind = args
+        .kind
+        .clone()
+        .ok_or_else(|| CliError::usage("expected a KIND"))?;
     let timeout = args.timeout.as_deref().map(units::rounded_ms).transpose();
     let mut keys = HashSet::new();
     if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
-        return Err(flag("--meta", &format!("expected each key once, got {key:?} twice")));
+        return Err(flag(
+            "--meta",
+            &format!("expected each key once, got {key:?} twice"),
+        ));
     }
     let mut meta = args.meta.clone();
     reserved::accept_given(&mut meta, &[]).map_err(|e| flag("--meta", &e))?;
@@ -280,7 +337,9 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     let now_ms = clock::wall_ms();
     if let Some(text) = &args.expires_in {
         let ms = units::rounded_ms(text).map_err(|e| flag("--expires-in", &e))?;
-        job = job.expiring_in(ms, now_ms).map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
+        job = job
+            .expiring_in(ms, now_ms)
+            .map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
     }
     if let Some(until) = args.id_until {
         job = job.id_until(until);
@@ -290,14 +349,18 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     }
     if let Some(text) = &args.deadline {
         let deadline = when(text, now_ms).map_err(|e| flag("--deadline", &e))?;
-        job = job.with_deadline(deadline, now_ms).map_err(|e| flag(&format!("--deadline {text}"), &e))?;
+        job = job
+            .with_deadline(deadline, now_ms)
+            .map_err(|e| flag(&format!("--deadline {text}"), &e))?;
     }
     let ordering = args.ordering_key.as_deref().map(Key::Ordering);
     if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
         job = job.with_key(key);
     }
     if let Some(batch) = &args.batch {
-        other_batch(&job, batch).iter().for_each(|warning| note(warning));
+        other_batch(&job, batch)
+            .iter()
+            .for_each(|warning| note(warning));
         job = job.in_batch(batch);
     }
     job.validate().map_err(CliError::usage)?;
@@ -319,11 +382,21 @@ async fn wait(
         context.out.value(&EnqueuedOut::from(answer));
     }
     let Some(view) = view? else {
-        note(&format!("the record of {} was removed by retention", answer.id));
+        note(&format!(
+            "the record of {} was removed by retention",
+            answer.id
+        ));
         // While a chosen id is taken, the store knows how its job ended.
-        let state = removed_job(store, &job.queue, &answer.id).await?.map_or(answer.state, |kept| kept.state);
-        let answer = Enqueued { state, ..answer.clone() };
-        context.out.answer(&EnqueuedOut::from(&answer), state.as_str());
+        let state = removed_job(store, &job.queue, &answer.id)
+            .await?
+            .map_or(answer.state, |kept| kept.state);
+        let answer = Enqueued {
+            state,
+            ..answer.clone()
+        };
+        context
+            .out
+            .answer(&EnqueuedOut::from(&answer), state.as_str());
         return Ok(code_of(state));
     };
     if context.out.json() {
@@ -332,9 +405,10 @@ async fn wait(
         context.out.line(&outcome_line(&view));
         match view.result.as_deref().map(std::str::from_utf8) {
             Some(Ok(text)) => context.out.line(text),
-            Some(Err(_)) => {
-                note(&format!("the result is not text: hourhand job show {} --json prints it", view.job.id))
-            }
+            Some(Err(_)) => note(&format!(
+                "the result is not text: hourhand job show {} --json prints it",
+                view.job.id
+            )),
             // If the job's result was not kept, prints why.
             None => completion_note(&view).into_iter().for_each(note),
         }
@@ -343,7 +417,11 @@ async fn wait(
 }
 
 fn code_of(state: State) -> ExitCode {
-    if state == State::Completed { ExitCode::Done } else { ExitCode::Failed }
+    if state == State::Completed {
+        ExitCode::Done
+    } else {
+        ExitCode::Failed
+    }
 }
 
 /// Waits until the job has finished. `None` if its record was removed first.

@@ -57,10 +57,20 @@ pub enum JobCommand {
         #[command(flatten)]
         job: OneJob,
         /// Time from now until the job is due
-        #[arg(long, value_name = "DURATION", allow_hyphen_values = true, required_unless_present = "at")]
+        #[arg(
+            long,
+            value_name = "DURATION",
+            allow_hyphen_values = true,
+            required_unless_present = "at"
+        )]
         delay: Option<String>,
         /// Time at which the job is due, in RFC 3339
-        #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "delay")]
+        #[arg(
+            long,
+            value_name = "TIME",
+            allow_hyphen_values = true,
+            conflicts_with = "delay"
+        )]
         at: Option<String>,
     },
     /// Change the payload or the deadline of a job that is not running
@@ -155,7 +165,9 @@ impl FromStr for StateWord {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        ListQuery::default().in_states([text]).map(|_| Self(text.to_owned()))
+        ListQuery::default()
+            .in_states([text])
+            .map(|_| Self(text.to_owned()))
     }
 }
 
@@ -167,25 +179,52 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
             let store = context.store()?;
             let view = match find(&*store, job.queue.as_ref(), &job.id).await {
                 Err(error) if error.code == ExitCode::NotFound && context.out.json() => {
-                    let gone = removed_jobs(&*store, job.queue.as_ref(), &job.id).await?.into_iter().next();
-                    gone.into_iter().for_each(|kept| context.out.value(&RemovedOut::new(&job.id, kept)));
+                    let gone = removed_jobs(&*store, job.queue.as_ref(), &job.id)
+                        .await?
+                        .into_iter()
+                        .next();
+                    gone.into_iter()
+                        .for_each(|kept| context.out.value(&RemovedOut::new(&job.id, kept)));
                     return Err(error);
                 }
                 found => found?,
             };
             show(context, &*store, &view).await
         }
-        JobCommand::Logs { job, follow } => logs::run(context, job.queue.as_ref(), &job.id, *follow).await,
+        JobCommand::Logs { job, follow } => {
+            logs::run(context, job.queue.as_ref(), &job.id, *follow).await
+        }
         JobCommand::Replay(args) => replay::run(context, args).await,
         JobCommand::Cancel(jobs) => {
             let retention = config::retention(&context.layers)?.finished;
-            action::run(context, Change::Cancel(retention), &jobs.id, jobs.queue.as_ref(), false).await
+            action::run(
+                context,
+                Change::Cancel(retention),
+                &jobs.id,
+                jobs.queue.as_ref(),
+                false,
+            )
+            .await
         }
         JobCommand::Retry(jobs) => {
-            action::run(context, Change::Requeue, &jobs.id, jobs.queue.as_ref(), false).await
+            action::run(
+                context,
+                Change::Requeue,
+                &jobs.id,
+                jobs.queue.as_ref(),
+                false,
+            )
+            .await
         }
         JobCommand::Delete { jobs, free_id } => {
-            action::run(context, Change::Delete, &jobs.id, jobs.queue.as_ref(), *free_id).await
+            action::run(
+                context,
+                Change::Delete,
+                &jobs.id,
+                jobs.queue.as_ref(),
+                *free_id,
+            )
+            .await
         }
         JobCommand::Edit(args) => edit(context, args).await,
         JobCommand::Reschedule { job, delay, at } => {
@@ -195,11 +234,17 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
 }
 
 /// Prints all details of a job, with what it waits for.
-async fn show(context: &mut Context, store: &dyn Store, view: &JobView) -> Result<ExitCode, CliError> {
+async fn show(
+    context: &mut Context,
+    store: &dyn Store,
+    view: &JobView,
+) -> Result<ExitCode, CliError> {
     let (waits, now_ms) = what_waits(store, view).await?;
     let steps = steps_of(store, view).await?;
     if context.out.json() {
-        context.out.value(&JobOut::from(view).waiting_for(&waits).with_steps(&steps));
+        context
+            .out
+            .value(&JobOut::from(view).waiting_for(&waits).with_steps(&steps));
     } else {
         show::job(&mut context.out, view, &waits, &steps, now_ms);
     }
@@ -216,8 +261,13 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
         cursor: args.page.cursor.clone(),
         ..ListQuery::default()
     };
-    let query = query.in_states(args.state.iter().map(|word| &*word.0)).map_err(CliError::usage)?;
-    let wanted = Wanted { retrying: args.retrying, ..Wanted::default() };
+    let query = query
+        .in_states(args.state.iter().map(|word| &*word.0))
+        .map_err(CliError::usage)?;
+    let wanted = Wanted {
+        retrying: args.retrying,
+        ..Wanted::default()
+    };
     if args.ndjson {
         return listing::jobs_ndjson(context, &*store, query, &wanted).await;
     }
@@ -226,13 +276,29 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
 
 async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, CliError> {
     let (text, file) = (args.payload.as_deref(), args.payload_file.as_deref());
-    let payload = (text.is_some() || file.is_some()).then(|| payload::read(text, file)).transpose()?;
-    let deadline = args.deadline.as_deref().map(|text| when(text, wall_ms())).transpose();
+    let payload = (text.is_some() || file.is_some())
+        .then(|| payload::read(text, file))
+        .transpose()?;
+    let deadline = args
+        .deadline
+        .as_deref()
+        .map(|text| when(text, wall_ms()))
+        .transpose();
     let deadline = deadline.map_err(|error| CliError::usage(format!("--deadline: {error}")))?;
     let store = context.store()?;
-    action::check_spool(context, &*store, slice::from_ref(&args.job.id), args.job.queue.as_ref()).await?;
+    action::check_spool(
+        context,
+        &*store,
+        slice::from_ref(&args.job.id),
+        args.job.queue.as_ref(),
+    )
+    .await?;
     let place = locate(&*store, args.job.queue.as_ref(), &args.job.id).await?;
-    let edit = Amendment { payload, meta: Vec::new(), requeue: args.retry };
+    let edit = Amendment {
+        payload,
+        meta: Vec::new(),
+        requeue: args.retry,
+    };
     let answer = act::edit(&*store, &place, edit, deadline, &context.machine.source()).await?;
     context.out.answer(&answer, &answer.message);
     if let Some(warning) = &answer.warning {
@@ -249,10 +315,19 @@ async fn reschedule(
 ) -> Result<ExitCode, CliError> {
     let due = due(delay, at)?;
     let store = context.store()?;
-    action::check_spool(context, &*store, slice::from_ref(&job.id), job.queue.as_ref()).await?;
+    action::check_spool(
+        context,
+        &*store,
+        slice::from_ref(&job.id),
+        job.queue.as_ref(),
+    )
+    .await?;
     let place = locate(&*store, job.queue.as_ref(), &job.id).await?;
     let Some(view) = act::reschedule(&*store, &place, due, &context.machine.source()).await? else {
-        note(&format!("{} was rescheduled, and has ended since: its record is gone", job.id));
+        note(&format!(
+            "{} was rescheduled, and has ended since: its record is gone",
+            job.id
+        ));
         return Ok(ExitCode::Done);
     };
     advice(&steps_of(&*store, &view).await.unwrap_or_default()).inspect(|text| note(text));
@@ -260,7 +335,11 @@ async fn reschedule(
         context.out.value(&JobOut::from(&view));
     } else {
         let due = hourhand_util::units::rfc3339(view.due_ms);
-        context.out.line(&format!("{} is {} and due {due}", view.job.id, view.state_word()));
+        context.out.line(&format!(
+            "{} is {} and due {due}",
+            view.job.id,
+            view.state_word()
+        ));
     }
     Ok(ExitCode::Done)
 }

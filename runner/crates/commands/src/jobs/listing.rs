@@ -58,8 +58,8 @@ async fn jobs_json(
             open = true;
         }
         for view in &page.items {
-            let text =
-                serde_json::to_string(&JobOut::from(view)).map_err(|e| CliError::failed(e.to_string()))?;
+            let text = serde_json::to_string(&JobOut::from(view))
+                .map_err(|e| CliError::failed(e.to_string()))?;
             context.out.bytes(format!("{separator}\n{text}").as_bytes());
             separator = ",";
         }
@@ -69,9 +69,12 @@ async fn jobs_json(
             break;
         }
     }
-    let cursor = serde_json::to_string(&query.cursor).map_err(|e| CliError::failed(e.to_string()))?;
+    let cursor =
+        serde_json::to_string(&query.cursor).map_err(|e| CliError::failed(e.to_string()))?;
     let newline = if separator.is_empty() { "" } else { "\n" };
-    context.out.line(&format!("{newline}],\"cursor\":{cursor}}}"));
+    context
+        .out
+        .line(&format!("{newline}],\"cursor\":{cursor}}}"));
     ended
 }
 
@@ -121,5 +124,8 @@ pub(super) async fn jobs_ndjson(
 
 /// Writes a complete list as one line of JSON.
 pub fn whole<T: Serialize>(context: &mut Context, items: Vec<T>) {
-    context.out.value(&List { items, cursor: None });
+    context.out.value(&List {
+        items,
+        cursor: None,
+    });
 }

@@ -21,7 +21,10 @@ pub struct Outage {
 impl Default for Outage {
     /// Starts as if the store had just answered.
     fn default() -> Self {
-        Self { answered: clock::monotonic(), noted: Throttled::new() }
+        Self {
+            answered: clock::monotonic(),
+            noted: Throttled::new(),
+        }
     }
 }
 
@@ -30,7 +33,10 @@ impl Outage {
     ///
     /// # Errors
     /// When the error is not transient, or the outage lasts over a minute.
-    pub(crate) fn bridge<T>(&mut self, answer: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    pub(crate) fn bridge<T>(
+        &mut self,
+        answer: Result<T, StoreError>,
+    ) -> Result<Option<T>, StoreError> {
         self.bridge_if(answer, StoreError::is_passing)
     }
 

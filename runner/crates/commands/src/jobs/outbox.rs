@@ -78,9 +78,18 @@ pub struct Selection {
 impl Selection {
     /// The name of the database, if the first word is one, and the numbers of the rows.
     fn split(&self, context: &Context) -> (Option<&str>, &[String]) {
-        let is_known = |word| context.layers.operator().databases.keys().any(|name| name.as_str() == word);
+        let is_known = |word| {
+            context
+                .layers
+                .operator()
+                .databases
+                .keys()
+                .any(|name| name.as_str() == word)
+        };
         match &self.words[..] {
-            [first, rows @ ..] if first.parse::<i64>().is_err() || is_known(first) => (Some(first), rows),
+            [first, rows @ ..] if first.parse::<i64>().is_err() || is_known(first) => {
+                (Some(first), rows)
+            }
             rows => (None, rows),
         }
     }
@@ -117,18 +126,37 @@ pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitC
     config::all_problems(&context.layers, &context.machine).or(())?;
     let (database, words) = match command {
         OutboxCommand::List { database, .. } => (database.as_deref(), &[][..]),
-        OutboxCommand::Retry(selection) | OutboxCommand::Delete(selection) => selection.split(context),
+        OutboxCommand::Retry(selection) | OutboxCommand::Delete(selection) => {
+            selection.split(context)
+        }
     };
     let table = table_of(context, database)?;
     let done = match *command {
-        OutboxCommand::List { state, limit, cursor, .. } => {
-            list(context, &table, state, limit as usize, cursor).await
-        }
+        OutboxCommand::List {
+            state,
+            limit,
+            cursor,
+            ..
+        } => list(context, &table, state, limit as usize, cursor).await,
         OutboxCommand::Retry(Selection { all, .. }) => {
-            change(context, &table, (words, all), "retried", outbox::Table::retry).await
+            change(
+                context,
+                &table,
+                (words, all),
+                "retried",
+                outbox::Table::retry,
+            )
+            .await
         }
         OutboxCommand::Delete(Selection { all, .. }) => {
-            change(context, &table, (words, all), "deleted", outbox::Table::delete).await
+            change(
+                context,
+                &table,
+                (words, all),
+                "deleted",
+                outbox::Table::delete,
+            )
+            .await
         }
     };
     table.close().await;
@@ -137,9 +165,17 @@ pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitC
 
 /// The table of the database with this name, or else the only one.
 fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, CliError> {
-    let all = || context.layers.operator().databases.values().filter(|settings| settings.outbox.is_some());
-    let named: Vec<_> =
-        all().filter(|settings| name.is_none_or(|name| name == settings.name.as_str())).collect();
+    let all = || {
+        context
+            .layers
+            .operator()
+            .databases
+            .values()
+            .filter(|settings| settings.outbox.is_some())
+    };
+    let named: Vec<_> = all()
+        .filter(|settings| name.is_none_or(|name| name == settings.name.as_str()))
+        .collect();
     if let [settings] = named[..] {
         return Ok(outbox::Table::new(Arc::clone(settings)));
     }
@@ -150,9 +186,17 @@ fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, CliE
         ));
     }
     // An invalid name is not quoted: it may be a URL with its password.
-    let got = name.map_or("no name", |name| if Name::new(name).is_ok() { name } else { "another text" });
+    let got = name.map_or("no name", |name| {
+        if Name::new(name).is_ok() {
+            name
+        } else {
+            "another text"
+        }
+    });
     let known = listed(all().map(|settings| &settings.name));
-    Err(CliError::usage(format!("expected the name of a database with an outbox ({known}), got {got}")))
+    Err(CliError::usage(format!(
+        "expected the name of a database with an outbox ({known}), got {got}"
+    )))
 }
 
 /// The error of a call. The table's check has the better message for a missing table, column or right.
@@ -164,7 +208,10 @@ async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result
         }
         Err(error) => (ExitCode::Failed, table.check().await.err().unwrap_or(error)),
     };
-    Err(CliError { code, message: format!("database {}: {error}", table.settings().name) })
+    Err(CliError {
+        code,
+        message: format!("database {}: {error}", table.settings().name),
+    })
 }
 
 async fn list(
@@ -175,15 +222,27 @@ async fn list(
     after: Option<i64>,
 ) -> Result<(), CliError> {
     let (rows, empty) = match listed {
-        Listed::Refused => (table.list(State::Refused, after, limit + 1).await, "no refused rows"),
-        Listed::Waiting => (table.list(State::Waiting, after, limit + 1).await, "no waiting rows"),
-        Listed::Ignored => (table.list_ignored(after, limit + 1).await, "no ignored rows"),
+        Listed::Refused => (
+            table.list(State::Refused, after, limit + 1).await,
+            "no refused rows",
+        ),
+        Listed::Waiting => (
+            table.list(State::Waiting, after, limit + 1).await,
+            "no waiting rows",
+        ),
+        Listed::Ignored => (
+            table.list_ignored(after, limit + 1).await,
+            "no ignored rows",
+        ),
     };
     let mut rows = explained(table, rows).await?;
     let cursor = (rows.len() > limit).then(|| rows[limit - 1].seq.to_string());
     rows.truncate(limit);
     if context.out.json() {
-        context.out.value(&List { items: rows.iter().map(RowOut::from).collect(), cursor });
+        context.out.value(&List {
+            items: rows.iter().map(RowOut::from).collect(),
+            cursor,
+        });
         return Ok(());
     }
     let mut shown = Table::new(&["row", "age", "action", "error", "job"]);
@@ -193,7 +252,13 @@ async fn list(
             job.replace_range(end.., "..");
         }
         let error = row.error.clone().unwrap_or_default();
-        shown.row([row.seq.to_string(), span(row.age()), row.action.clone(), error, job]);
+        shown.row([
+            row.seq.to_string(),
+            span(row.age()),
+            row.action.clone(),
+            error,
+            job,
+        ]);
     }
     shown.print_page(&mut context.out, empty, cursor);
     Ok(())
@@ -209,9 +274,15 @@ async fn change(
 ) -> Result<(), CliError> {
     let rows = match selection {
         ([], false) => {
-            return Err(CliError::usage("expected numbers of rows or --all: nothing selects the rows"));
+            return Err(CliError::usage(
+                "expected numbers of rows or --all: nothing selects the rows",
+            ));
         }
-        ([_, ..], true) => return Err(CliError::usage("expected numbers of rows or --all, got both")),
+        ([_, ..], true) => {
+            return Err(CliError::usage(
+                "expected numbers of rows or --all, got both",
+            ));
+        }
         ([], true) => explained(table, all_refused(table).await).await?,
         (words, false) => named(table, words, done).await?,
     };
@@ -223,15 +294,22 @@ async fn change(
                 rows.len()
             ))
         };
-        let count = explained(table, apply(table, page).await).await.map_err(so_far)?;
-        actions::report_many(count, format!("outbox rows of database {} {done}", table.settings().name));
+        let count = explained(table, apply(table, page).await)
+            .await
+            .map_err(so_far)?;
+        actions::report_many(
+            count,
+            format!("outbox rows of database {} {done}", table.settings().name),
+        );
         changed += count;
     }
     let skipped = (rows.len() as u64).saturating_sub(changed);
     let answer = json!({"database": table.settings().name, done: changed, "skipped": skipped});
     context.out.answer(&answer, &format!("{changed} {done}"));
     if skipped > 0 {
-        note(&format!("{skipped} skipped: another command has retried or deleted them"));
+        note(&format!(
+            "{skipped} skipped: another command has retried or deleted them"
+        ));
     }
     Ok(())
 }
@@ -240,7 +318,9 @@ async fn change(
 async fn all_refused(table: &outbox::Table) -> Result<Vec<i64>, Error> {
     let mut all = Vec::new();
     loop {
-        let page = table.list(State::Refused, all.last().copied(), PAGE_MAX as usize).await?;
+        let page = table
+            .list(State::Refused, all.last().copied(), PAGE_MAX as usize)
+            .await?;
         all.extend(page.iter().map(|row| row.seq));
         if page.len() < PAGE_MAX as usize {
             return Ok(all);
@@ -251,15 +331,27 @@ async fn all_refused(table: &outbox::Table) -> Result<Vec<i64>, Error> {
 /// The rows with these numbers, in order, if all are refused.
 async fn named(table: &outbox::Table, words: &[String], done: &str) -> Result<Vec<i64>, CliError> {
     let number = |(place, word): (usize, &String)| {
-        let wrong =
-            |_| CliError::usage(format!("expected numbers of rows, got another text in place {}", place + 1));
+        let wrong = |_| {
+            CliError::usage(format!(
+                "expected numbers of rows, got another text in place {}",
+                place + 1
+            ))
+        };
         word.parse::<i64>().map_err(wrong)
     };
-    let mut rows = words.iter().enumerate().map(number).collect::<Result<Vec<_>, _>>()?;
+    let mut rows = words
+        .iter()
+        .enumerate()
+        .map(number)
+        .collect::<Result<Vec<_>, _>>()?;
     rows.sort_unstable();
     rows.dedup();
     for &seq in &rows {
-        let found = explained(table, table.list(State::Refused, seq.checked_sub(1), 1).await).await?;
+        let found = explained(
+            table,
+            table.list(State::Refused, seq.checked_sub(1), 1).await,
+        )
+        .await?;
         if found.first().is_none_or(|row| row.seq != seq) {
             return Err(CliError::not_found(format!(
                 "database {} has no refused row {seq}, so nothing was {done}: `hourhand outbox list` has the numbers",

@@ -4,7 +4,9 @@ use clap::Subcommand;
 use hourhand_admin::json::stats_out::{QueueOut, StatsOut};
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::queues::{PausedOut, QueueDetails, details, look, pause, resume, unknown};
+use hourhand_admin::operate::queues::{
+    PausedOut, QueueDetails, details, look, pause, resume, unknown,
+};
 use hourhand_admin::operate::schedules::{next_jobs, renew};
 use hourhand_core::names::Name;
 use hourhand_store::{Counted, Registered, Store};
@@ -53,15 +55,26 @@ pub enum QueueCommand {
 pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCode, CliError> {
     // A pause may be the first write, so it creates a missing store.
     let pauses = matches!(command, QueueCommand::Pause { .. });
-    let store = if pauses { context.store_or_new()? } else { context.store()? };
+    let store = if pauses {
+        context.store_or_new()?
+    } else {
+        context.store()?
+    };
     match command {
         QueueCommand::List => {
             let (counts, Registered { sessions, reports }) = look(&*store, Counted::All).await?;
             if context.out.json() {
-                let items = counts.queues.iter().map(|q| details(q, &sessions, counts.now_ms)).collect();
+                let items = counts
+                    .queues
+                    .iter()
+                    .map(|q| details(q, &sessions, counts.now_ms))
+                    .collect();
                 listing::whole(context, items);
             } else {
-                queue_table(&mut context.out, &StatsOut::new(&counts, &sessions, &reports));
+                queue_table(
+                    &mut context.out,
+                    &StatsOut::new(&counts, &sessions, &reports),
+                );
             }
         }
         QueueCommand::Show { queue } => {
@@ -76,7 +89,9 @@ pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCo
         }
         QueueCommand::Pause { queue } => {
             if !pause(&*store, queue).await? {
-                note(&format!("queue {queue} has no job yet: later jobs will wait"));
+                note(&format!(
+                    "queue {queue} has no job yet: later jobs will wait"
+                ));
             }
             say_paused(context, queue, true);
             super::cron::warn_of_piles_in(&*store, queue).await;
@@ -92,13 +107,21 @@ pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCo
 
 fn say_paused(context: &mut Context, queue: &Name, paused: bool) {
     context.out.answer(
-        &PausedOut { queue: queue.as_str(), paused },
+        &PausedOut {
+            queue: queue.as_str(),
+            paused,
+        },
         &format!("{queue} {}", if paused { "paused" } else { "resumed" }),
     );
 }
 
 /// Deletes the waiting jobs of a queue. Asks first unless `yes`. Jobs that arrive meanwhile stay.
-async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool) -> Result<(), CliError> {
+async fn purge(
+    context: &mut Context,
+    store: &dyn Store,
+    queue: &Name,
+    yes: bool,
+) -> Result<(), CliError> {
     #[derive(Serialize)]
     struct Purged<'a> {
         queue: &'a str,
@@ -106,7 +129,11 @@ async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool
     }
     let waiting = async || {
         let counts = store.counts_of(Counted::One(queue)).await?;
-        counts.queues.first().map(|q| q.scheduled + q.ready + q.blocked).ok_or_else(|| unknown(queue))
+        counts
+            .queues
+            .first()
+            .map(|q| q.scheduled + q.ready + q.blocked)
+            .ok_or_else(|| unknown(queue))
     };
     let mark = store.purge_mark(queue).await?;
     if yes {
@@ -114,7 +141,9 @@ async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool
     } else {
         confirm("queue purge", async || {
             let waiting = waiting().await?;
-            Ok(format!("delete the {waiting} scheduled and ready jobs of {queue}? [y/N] "))
+            Ok(format!(
+                "delete the {waiting} scheduled and ready jobs of {queue}? [y/N] "
+            ))
         })
         .await?;
     }
@@ -139,13 +168,27 @@ async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool
             "the next jobs of {schedules} schedules were enqueued again: hourhand cron pause stops them"
         ));
     }
-    context.out.answer(&Purged { queue: queue.as_str(), deleted }, &format!("{deleted} deleted"));
+    context.out.answer(
+        &Purged {
+            queue: queue.as_str(),
+            deleted,
+        },
+        &format!("{deleted} deleted"),
+    );
     Ok(())
 }
 
 pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
-    let mut table =
-        Table::new(&["queue", "scheduled", "ready", "running", "dead", "completed", "oldest due", "notes"]);
+    let mut table = Table::new(&[
+        "queue",
+        "scheduled",
+        "ready",
+        "running",
+        "dead",
+        "completed",
+        "oldest due",
+        "notes",
+    ]);
     for queue in &stats.queues {
         table.row([
             queue.queue.to_owned(),
@@ -158,7 +201,14 @@ pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
             notes(queue),
         ]);
     }
-    table.print(out, if stats.more_queues { "no queue has jobs to run" } else { "no queues yet" });
+    table.print(
+        out,
+        if stats.more_queues {
+            "no queue has jobs to run"
+        } else {
+            "no queues yet"
+        },
+    );
 }
 
 /// The notes on a queue: paused, not served, and the number of blocked jobs.
@@ -189,12 +239,21 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
         ("dead", queue.dead.to_string()),
         ("completed", queue.completed.to_string()),
         ("cancelled", details.cancelled.to_string()),
-        ("oldest due", queue.oldest_due_at.clone().unwrap_or_else(|| "-".to_owned())),
+        (
+            "oldest due",
+            queue
+                .oldest_due_at
+                .clone()
+                .unwrap_or_else(|| "-".to_owned()),
+        ),
         (
             "total",
             format!(
                 "{} enqueued, {} completed, {} attempts failed, {} dead letters dropped by a limit",
-                queue.enqueued_total, queue.completed_total, queue.failed_total, queue.dead_dropped_total
+                queue.enqueued_total,
+                queue.completed_total,
+                queue.failed_total,
+                queue.dead_dropped_total
             ),
         ),
         ("notes", notes(queue)),
@@ -218,8 +277,14 @@ mod tests {
         queue_table(&mut out, &StatsOut::new(&counts, &[], &Default::default()));
         out.flush();
         let text = captured.text();
-        assert!(text.contains("kinds       order_close, order_notify\n"), "{text}");
-        assert!(text.contains("notes       paused, not served, 7 blocked\n"), "{text}");
+        assert!(
+            text.contains("kinds       order_close, order_notify\n"),
+            "{text}"
+        );
+        assert!(
+            text.contains("notes       paused, not served, 7 blocked\n"),
+            "{text}"
+        );
         assert!(text.contains(&rfc3339(NOW - 1)), "{text}");
     }
 
@@ -229,6 +294,9 @@ mod tests {
         let json = serde_json::to_value(details(&counts.queues[0], &[], NOW)).expect("serialises");
         assert_eq!(json["queue"], "orders");
         assert_eq!(json["cancelled"], 6);
-        assert_eq!(json["kinds"], serde_json::json!(["order_close", "order_notify"]));
+        assert_eq!(
+            json["kinds"],
+            serde_json::json!(["order_close", "order_notify"])
+        );
     }
 }

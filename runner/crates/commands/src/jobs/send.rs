@@ -44,6 +44,8 @@ pub async fn run(context: &mut Context, args: &SendArgs) -> Result<ExitCode, Cli
         source: context.machine.source(),
         ..NewJob::new(args.kind.clone())
     };
-    let event = job.into_event(&args.id, &args.event).map_err(CliError::usage)?;
+    let event = job
+        .into_event(&args.id, &args.event)
+        .map_err(CliError::usage)?;
     submit(context, event, InBatch::default(), args.wait).await
 }

@@ -64,7 +64,9 @@ pub async fn run(context: &mut Context, command: &SpoolCommand) -> Result<ExitCo
     match command {
         SpoolCommand::List { limit, cursor } => list(context, &spool, *limit, cursor.as_deref()),
         SpoolCommand::Drain { all } => drain(context, spool, *all).await,
-        SpoolCommand::Delete { id, queue, waiting } => delete(context, &spool, id, queue.as_ref(), *waiting),
+        SpoolCommand::Delete { id, queue, waiting } => {
+            delete(context, &spool, id, queue.as_ref(), *waiting)
+        }
     }
 }
 
@@ -89,7 +91,11 @@ impl<'a> From<&'a SpoolEntry> for EntryOut<'a> {
             id: &entry.id,
             queue: &entry.queue,
             kind: &entry.kind,
-            state: if entry.aside.is_some() { "set_aside" } else { "waiting" },
+            state: if entry.aside.is_some() {
+                "set_aside"
+            } else {
+                "waiting"
+            },
             store: &entry.store,
             accepted_at: rfc3339(entry.accepted_ms),
             due_at: rfc3339(entry.due_ms),
@@ -108,22 +114,31 @@ fn list(
     let after = match cursor {
         None => 0,
         Some(text) => place_in(text).ok_or_else(|| {
-            CliError::usage(format!("--cursor: expected the cursor of an earlier list, got {text:?}"))
+            CliError::usage(format!(
+                "--cursor: expected the cursor of an earlier list, got {text:?}"
+            ))
         })?,
     };
     let entries = spool.list(after, limit)?;
     let full = entries.len() as u64 == limit;
-    let cursor = entries.last().filter(|_| full).map(|last| last.place.to_string());
+    let cursor = entries
+        .last()
+        .filter(|_| full)
+        .map(|last| last.place.to_string());
     let items: Vec<EntryOut<'_>> = entries.iter().map(EntryOut::from).collect();
     if context.out.json() {
         context.out.value(&List { items, cursor });
         return Ok(ExitCode::Done);
     }
-    let mut table = Table::new(&["id", "queue", "kind", "state", "accepted", "due", "store", "reason"]);
+    let mut table = Table::new(&[
+        "id", "queue", "kind", "state", "accepted", "due", "store", "reason",
+    ]);
     for item in items {
         let reason = item.reason.unwrap_or_default();
         let (accepted, due) = (&item.accepted_at, &item.due_at);
-        table.row([item.id, item.queue, item.kind, item.state, accepted, due, item.store, reason]);
+        table.row([
+            item.id, item.queue, item.kind, item.state, accepted, due, item.store, reason,
+        ]);
     }
     table.print_page(&mut context.out, "the spool is empty", cursor);
     Ok(ExitCode::Done)
@@ -131,7 +146,10 @@ fn list(
 
 /// Parses a cursor into a position in the spool. The file stores positions as `i64`, so larger values are invalid.
 fn place_in(cursor: &str) -> Option<u64> {
-    cursor.parse().ok().filter(|place| i64::try_from(*place).is_ok())
+    cursor
+        .parse()
+        .ok()
+        .filter(|place| i64::try_from(*place).is_ok())
 }
 
 /// The error for a drain that a store error has interrupted, with the counts so far.
@@ -170,9 +188,19 @@ async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCod
     };
     let rest = spool.rest(&store.address())?;
     let waits = |rest: &SpoolRest| {
-        rest.waiting + if all { rest.others.iter().map(|(_, jobs)| jobs).sum() } else { 0 }
+        rest.waiting
+            + if all {
+                rest.others.iter().map(|(_, jobs)| jobs).sum()
+            } else {
+                0
+            }
     };
-    let (Drained { sent, set_aside, .. }, held) = match ended {
+    let (
+        Drained {
+            sent, set_aside, ..
+        },
+        held,
+    ) = match ended {
         Ok(drained) => drained,
         Err(DrainError::Spool(error)) => return Err(error.into()),
         Err(DrainError::Busy) => (Drained::default(), None),
@@ -188,7 +216,12 @@ async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCod
     }
     let others = rest.others.iter().map(|(_, jobs)| jobs).sum();
     context.out.answer(
-        &DrainedOut { drained: sent, set_aside, left: rest.waiting, for_other_stores: others },
+        &DrainedOut {
+            drained: sent,
+            set_aside,
+            left: rest.waiting,
+            for_other_stores: others,
+        },
         &format!("{sent} drained"),
     );
     for (other, jobs) in &rest.others {
@@ -198,9 +231,16 @@ async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCod
         ));
     }
     if rest.aside > 0 {
-        note(&format!("the store refused {}: hourhand spool list shows why", rest.aside));
+        note(&format!(
+            "the store refused {}: hourhand spool list shows why",
+            rest.aside
+        ));
     }
-    Ok(if rest.aside > 0 { ExitCode::Failed } else { ExitCode::Done })
+    Ok(if rest.aside > 0 {
+        ExitCode::Failed
+    } else {
+        ExitCode::Done
+    })
 }
 
 fn delete(
@@ -213,22 +253,28 @@ fn delete(
     let mut answers = Vec::with_capacity(ids.len());
     let mut worst = ExitCode::Done;
     for id in ids {
-        let (result, code, message) = match spool.delete(queue.map(Name::as_str), id.as_str(), waiting)? {
-            SpoolDeleted::Deleted(_) => ("deleted", ExitCode::Done, format!("{id} deleted")),
-            SpoolDeleted::NotFound => {
-                ("not_found", ExitCode::NotFound, format!("there is no job {id} in the spool"))
-            }
-            SpoolDeleted::Waiting => (
-                "conflict",
-                ExitCode::Conflict,
-                format!("{id} still waits for the store: --waiting deletes it too"),
-            ),
-            SpoolDeleted::Ambiguous(queues) => (
-                "ambiguous",
-                ExitCode::Conflict,
-                format!("{id} is in several queues: name the queue, one of {}", queues.join(", ")),
-            ),
-        };
+        let (result, code, message) =
+            match spool.delete(queue.map(Name::as_str), id.as_str(), waiting)? {
+                SpoolDeleted::Deleted(_) => ("deleted", ExitCode::Done, format!("{id} deleted")),
+                SpoolDeleted::NotFound => (
+                    "not_found",
+                    ExitCode::NotFound,
+                    format!("there is no job {id} in the spool"),
+                ),
+                SpoolDeleted::Waiting => (
+                    "conflict",
+                    ExitCode::Conflict,
+                    format!("{id} still waits for the store: --waiting deletes it too"),
+                ),
+                SpoolDeleted::Ambiguous(queues) => (
+                    "ambiguous",
+                    ExitCode::Conflict,
+                    format!(
+                        "{id} is in several queues: name the queue, one of {}",
+                        queues.join(", ")
+                    ),
+                ),
+            };
         worst = worst.max(code);
         answers.push(json!({ "id": id.as_str(), "result": result }));
         match (context.out.json(), code) {
@@ -251,7 +297,14 @@ mod tests {
     fn a_cursor_out_of_range_is_refused() {
         assert_eq!(place_in("0"), Some(0));
         assert_eq!(place_in("9223372036854775807"), Some(u64::MAX / 2));
-        for text in ["9223372036854775808", "18446744073709551615", "18446744073709551616", "-1", "x", ""] {
+        for text in [
+            "9223372036854775808",
+            "18446744073709551615",
+            "18446744073709551616",
+            "-1",
+            "x",
+            "",
+        ] {
             assert_eq!(place_in(text), None, "{text}");
         }
     }

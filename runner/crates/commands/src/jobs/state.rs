@@ -86,15 +86,25 @@ impl<'a> EntryOut<'a> {
             Ok(text) => ValueOut::Text(text),
             Err(_) => ValueOut::Bytes(BASE64.encode(&found.value)),
         };
-        Self { bucket: bucket.as_str(), key, value, version: found.version }
+        Self {
+            bucket: bucket.as_str(),
+            key,
+            value,
+            version: found.version,
+        }
     }
 }
 
 /// Runs `state`.
 pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, CliError> {
     // A handler of 0.3 may have filled a bucket with a reserved name. That one can still be read.
-    let writes = matches!(command, StateCommand::Set { .. } | StateCommand::Delete { .. });
-    if let StateCommand::List { bucket: Some(bucket) }
+    let writes = matches!(
+        command,
+        StateCommand::Set { .. } | StateCommand::Delete { .. }
+    );
+    if let StateCommand::List {
+        bucket: Some(bucket),
+    }
     | StateCommand::Get { bucket, .. }
     | StateCommand::Set { bucket, .. }
     | StateCommand::Delete { bucket, .. } = command
@@ -107,10 +117,16 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
     }
     // Setting an entry may be the first write, so it creates a missing store.
     let sets = matches!(command, StateCommand::Set { .. });
-    let store = if sets { context.store_or_new()? } else { context.store()? };
+    let store = if sets {
+        context.store_or_new()?
+    } else {
+        context.store()?
+    };
     match command {
         StateCommand::List { bucket: None } => list_buckets(context, &*store).await?,
-        StateCommand::List { bucket: Some(bucket) } => list_entries(context, &*store, bucket).await?,
+        StateCommand::List {
+            bucket: Some(bucket),
+        } => list_entries(context, &*store, bucket).await?,
         StateCommand::Get { bucket, key } => get(context, &*store, bucket, key).await?,
         StateCommand::Set { bucket, key, value } => {
             let value = payload::read(Some(value), None)?;
@@ -122,7 +138,11 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
                 &format!("{} set", entry_named(bucket, key)),
             );
         }
-        StateCommand::Delete { bucket, key: Some(key), .. } => {
+        StateCommand::Delete {
+            bucket,
+            key: Some(key),
+            ..
+        } => {
             let unsure = |error| CliError::unsure(error, &entry_named(bucket, key), "deleted");
             if !store.delete_state(bucket, key).await.map_err(unsure)? {
                 return Err(missing(bucket, key));
@@ -130,7 +150,11 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
             actions::report(format!("state in bucket {bucket} deleted"));
             say_deleted(context, bucket, 1);
         }
-        StateCommand::Delete { bucket, key: None, yes } => {
+        StateCommand::Delete {
+            bucket,
+            key: None,
+            yes,
+        } => {
             empty(context, &*store, bucket, *yes).await?;
         }
     }
@@ -155,13 +179,25 @@ async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result
     let mut buckets = Page::all(|cursor| store.buckets(cursor)).await?;
     buckets.retain(|seen| Bucket::named(&seen.bucket).is_none());
     if context.out.json() {
-        let out = |BucketSeen { bucket, entries, bytes }| BucketOut { bucket, entries, bytes };
+        let out = |BucketSeen {
+                       bucket,
+                       entries,
+                       bytes,
+                   }| BucketOut {
+            bucket,
+            entries,
+            bytes,
+        };
         listing::whole(context, buckets.into_iter().map(out).collect());
         return Ok(());
     }
     let mut table = Table::new(&["bucket", "entries", "bytes"]);
     for seen in buckets {
-        table.row([seen.bucket.to_string(), seen.entries.to_string(), seen.bytes.to_string()]);
+        table.row([
+            seen.bucket.to_string(),
+            seen.entries.to_string(),
+            seen.bytes.to_string(),
+        ]);
     }
     table.print(&mut context.out, "no state yet");
     Ok(())
@@ -174,19 +210,28 @@ async fn list_entries(
 ) -> Result<(), CliError> {
     // Two pages may have the same entry.
     let entries = Page::all(|cursor| store.state_page(bucket, cursor)).await?;
-    let entries: BTreeMap<String, StateValue> =
-        entries.into_iter().map(|StateEntry { key, found }| (key, found)).collect();
+    let entries: BTreeMap<String, StateValue> = entries
+        .into_iter()
+        .map(|StateEntry { key, found }| (key, found))
+        .collect();
     if entries.is_empty() {
         return Err(no_bucket(bucket));
     }
     if context.out.json() {
-        let items = entries.iter().map(|(key, found)| EntryOut::new(bucket, key, found)).collect();
+        let items = entries
+            .iter()
+            .map(|(key, found)| EntryOut::new(bucket, key, found))
+            .collect();
         listing::whole(context, items);
         return Ok(());
     }
     let mut table = Table::new(&["key", "version", "value"]);
     for (key, found) in &entries {
-        table.row([key.clone(), found.version.to_string(), bytes_shown(&found.value)]);
+        table.row([
+            key.clone(),
+            found.version.to_string(),
+            bytes_shown(&found.value),
+        ]);
     }
     table.print(&mut context.out, "");
     Ok(())
@@ -204,7 +249,9 @@ async fn get(
     key: &str,
 ) -> Result<(), CliError> {
     let mut found = store.read_state(bucket, &[key.to_owned()]).await?;
-    let Some(found) = found.values.pop().flatten() else { return Err(missing(bucket, key)) };
+    let Some(found) = found.values.pop().flatten() else {
+        return Err(missing(bucket, key));
+    };
     if context.out.json() {
         context.out.value(&EntryOut::new(bucket, key, &found));
     } else if context.out.columns().is_some() {
@@ -227,7 +274,10 @@ async fn empty(
         return Err(no_bucket(bucket));
     }
     if !yes {
-        let question = format!("delete the {} entries in bucket {bucket}? [y/N] ", held.entries);
+        let question = format!(
+            "delete the {} entries in bucket {bucket}? [y/N] ",
+            held.entries
+        );
         confirm("state delete", async || Ok(question)).await?;
         let entries = store.read_state(bucket, &[]).await?.entries;
         if entries > held.entries {
@@ -240,7 +290,9 @@ async fn empty(
     loop {
         let (count, more) = store.empty_bucket(bucket).await.map_err(|error| {
             if deleted > 0 {
-                note(&format!("entries deleted before the store failed: {deleted}"));
+                note(&format!(
+                    "entries deleted before the store failed: {deleted}"
+                ));
             }
             CliError::unsure(error, "more entries", "deleted")
         })?;
@@ -267,10 +319,19 @@ mod tests {
     fn a_value_that_is_not_text_is_base64() {
         let bucket = Name::new("b").expect("a name");
         let json = |value: &'static [u8]| {
-            let found = StateValue { value: value.into(), version: 7 };
+            let found = StateValue {
+                value: value.into(),
+                version: 7,
+            };
             serde_json::to_string(&EntryOut::new(&bucket, "k", &found)).expect("serialises")
         };
-        assert_eq!(json(b"1"), r#"{"bucket":"b","key":"k","value":"1","version":7}"#);
-        assert_eq!(json(b"\xff"), r#"{"bucket":"b","key":"k","value_base64":"/w==","version":7}"#);
+        assert_eq!(
+            json(b"1"),
+            r#"{"bucket":"b","key":"k","value":"1","version":7}"#
+        );
+        assert_eq!(
+            json(b"\xff"),
+            r#"{"bucket":"b","key":"k","value_base64":"/w==","version":7}"#
+        );
     }
 }

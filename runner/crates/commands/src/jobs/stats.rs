@@ -24,10 +24,15 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     let (verdict, seen) = Verdicts::once(context.store()?).await?;
     let mut counts = seen.counts.clone();
     by_attention(&mut counts, &seen.sessions);
-    let (stats, problems) =
-        (StatsOut::new(&counts, &seen.sessions, &seen.reports), ProblemsOut::new(&verdict));
+    let (stats, problems) = (
+        StatsOut::new(&counts, &seen.sessions, &seen.reports),
+        ProblemsOut::new(&verdict),
+    );
     if context.out.json() {
-        context.out.value(&Answer { stats: &stats, problems: &problems });
+        context.out.value(&Answer {
+            stats: &stats,
+            problems: &problems,
+        });
     } else {
         queue_table(&mut context.out, &stats);
         if stats.more_queues {

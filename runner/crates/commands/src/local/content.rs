@@ -53,7 +53,10 @@ pub fn value_of(bytes: &[u8]) -> Value {
 /// # Errors
 /// When the text is not base64.
 pub fn from_base64(text: &str) -> Result<Bytes, String> {
-    STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("expected base64, got {text:?}: {error}"))
+    STANDARD
+        .decode(text)
+        .map(Bytes::from)
+        .map_err(|error| format!("expected base64, got {text:?}: {error}"))
 }
 
 /// Reads a fixture.
@@ -61,7 +64,9 @@ pub fn from_base64(text: &str) -> Result<Bytes, String> {
 /// # Errors
 /// When it cannot be read, is too large, or is in another encoding than UTF-8 and UTF-16.
 pub fn read_text(file: &Path) -> Result<String, String> {
-    text::decoded(&hourhand_util::file::read(file, FIXTURE_BYTES_MAX).map_err(|error| error.to_string())?)
+    text::decoded(
+        &hourhand_util::file::read(file, FIXTURE_BYTES_MAX).map_err(|error| error.to_string())?,
+    )
 }
 
 /// Adds bytes to an answer: as text under `key`, or in base64 under `key_base64`. `None` becomes `null`.
@@ -69,17 +74,25 @@ pub fn put(object: &mut Map<String, Value>, key: &str, bytes: Option<&[u8]>) {
     match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
         None => object.insert(key.to_owned(), Value::Null),
         Some((_, Ok(text))) => object.insert(key.to_owned(), text.into()),
-        Some((bytes, Err(_))) => object.insert(format!("{key}_base64"), STANDARD.encode(bytes).into()),
+        Some((bytes, Err(_))) => {
+            object.insert(format!("{key}_base64"), STANDARD.encode(bytes).into())
+        }
     };
 }
 
 /// Whether two values are equal. 1 and 1.0 are.
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a == b || (a.as_f64() == b.as_f64() && !both_whole(a, b)),
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
+        (Value::Number(a), Value::Number(b)) => {
+            a == b || (a.as_f64() == b.as_f64() && !both_whole(a, b))
+        }
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))
+        }
         (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| same(a, b)))
+            a.len() == b.len()
+                && a.iter()
+                    .all(|(key, a)| b.get(key).is_some_and(|b| same(a, b)))
         }
         _ => a == b,
     }
@@ -96,22 +109,43 @@ mod tests {
 
     #[test]
     fn bytes_go_through_their_value_and_back() {
-        for bytes in
-            [&b"3"[..], b"\"Bob\"", b"{\"a\":[1,null]}", b"no json", b"\xff\x00", b"", b"{\"$text\":\"x\"}"]
-        {
-            assert_eq!(bytes_of(&value_of(bytes)).expect("a value"), bytes, "{bytes:?}");
+        for bytes in [
+            &b"3"[..],
+            b"\"Bob\"",
+            b"{\"a\":[1,null]}",
+            b"no json",
+            b"\xff\x00",
+            b"",
+            b"{\"$text\":\"x\"}",
+        ] {
+            assert_eq!(
+                bytes_of(&value_of(bytes)).expect("a value"),
+                bytes,
+                "{bytes:?}"
+            );
         }
-        assert!(bytes_of(&json!({ "$base64": "%" })).expect_err("no base64").contains("expected base64"));
+        assert!(
+            bytes_of(&json!({ "$base64": "%" }))
+                .expect_err("no base64")
+                .contains("expected base64")
+        );
     }
 
     #[test]
     fn a_fixture_may_be_utf_16_and_another_encoding_is_named() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let utf16: Vec<u8> = "\u{feff}a = 'ë'".encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let utf16: Vec<u8> = "\u{feff}a = 'ë'"
+            .encode_utf16()
+            .flat_map(u16::to_be_bytes)
+            .collect();
         std::fs::write(file.path(), utf16).expect("written");
         assert_eq!(read_text(file.path()).as_deref(), Ok("a = 'ë'"));
         std::fs::write(file.path(), b"a = '\xeb'").expect("written");
-        assert!(read_text(file.path()).expect_err("Latin-1").contains("got Windows-1252"));
+        assert!(
+            read_text(file.path())
+                .expect_err("Latin-1")
+                .contains("got Windows-1252")
+        );
     }
 
     #[test]
@@ -119,6 +153,9 @@ mod tests {
         assert!(same(&json!({"a": [1, 2.5]}), &json!({"a": [1.0, 2.5]})));
         assert!(!same(&json!(1), &json!(true)));
         assert!(!same(&json!({"a": 1}), &json!({"a": 1, "b": 2})));
-        assert!(!same(&json!(9_007_199_254_740_993_u64), &json!(9_007_199_254_740_992_u64)));
+        assert!(!same(
+            &json!(9_007_199_254_740_993_u64),
+            &json!(9_007_199_254_740_992_u64)
+        ));
     }
 }

@@ -12,8 +12,8 @@ use hourhand_core::outcome::{Reason, RunEnd, capped};
 use hourhand_sandbox::JobLog;
 use hourhand_sql::rules::{STATEMENTS_MAX, after_failure, ignored_failure, too_many_statements};
 use hourhand_sql::{
-    Access, Address, Attempt, Bounds, CallError, Control, Databases, Dialect, Grant, Peer, Rows, Settings,
-    Statement, UrlSource,
+    Access, Address, Attempt, Bounds, CallError, Control, Databases, Dialect, Grant, Peer, Rows,
+    Settings, Statement, UrlSource,
 };
 use parking_lot::Mutex;
 
@@ -57,27 +57,52 @@ impl DatabaseArgs {
         }
         let mut all = BTreeMap::new();
         for text in self.database.iter().filter(|text| !text.is_empty()) {
-            let settings =
-                settings(text, &context.layers.operator().databases).map_err(|why| flag(FLAG, &why))?;
+            let settings = settings(text, &context.layers.operator().databases)
+                .map_err(|why| flag(FLAG, &why))?;
             if let Some(twice) = all.insert(settings.name.clone(), Arc::new(settings)) {
-                return Err(flag(FLAG, &format!("expected each database once, got {} twice", twice.name)));
+                return Err(flag(
+                    FLAG,
+                    &format!("expected each database once, got {} twice", twice.name),
+                ));
             }
         }
-        Ok(RealDatabases { settings: all, pools: Arc::default() })
+        Ok(RealDatabases {
+            settings: all,
+            pools: Arc::default(),
+        })
     }
 }
 
 fn settings(text: &str, of_operator: &BTreeMap<Name, Arc<Settings>>) -> Result<Settings, String> {
-    let (name, url) = text.split_once('=').map_or((text, None), |(name, url)| (name, Some(url)));
-    let name = Name::new(name).map_err(|_| "expected NAME or NAME=URL, such as shop=sqlite:shop.db")?;
-    let url = url.map(Address::parse).transpose().map_err(|why| format!("{name}: {why}"))?;
-    let settings = match (url.map(|url| UrlSource::Given(Box::new(url))), of_operator.get(&name)) {
+    let (name, url) = text
+        .split_once('=')
+        .map_or((text, None), |(name, url)| (name, Some(url)));
+    let name =
+        Name::new(name).map_err(|_| "expected NAME or NAME=URL, such as shop=sqlite:shop.db")?;
+    let url = url
+        .map(Address::parse)
+        .transpose()
+        .map_err(|why| format!("{name}: {why}"))?;
+    let settings = match (
+        url.map(|url| UrlSource::Given(Box::new(url))),
+        of_operator.get(&name),
+    ) {
         (Some(url), None) => Settings::new(name, url),
-        (Some(url), Some(known)) => Settings { url, ..Settings::clone(known) },
+        (Some(url), Some(known)) => Settings {
+            url,
+            ..Settings::clone(known)
+        },
         (None, Some(known)) => Settings::clone(known),
-        (None, None) => return Err(format!("expected {name}=URL, or [databases.{name}] in hourhand.toml")),
+        (None, None) => {
+            return Err(format!(
+                "expected {name}=URL, or [databases.{name}] in hourhand.toml"
+            ));
+        }
     };
-    Ok(Settings { receipts: false, ..settings })
+    Ok(Settings {
+        receipts: false,
+        ..settings
+    })
 }
 
 impl RealDatabases {
@@ -88,21 +113,33 @@ impl RealDatabases {
     pub async fn check(&self, loaded: &LoadedHandlers) -> Result<(), CliError> {
         for (name, settings) in &self.settings {
             let grants = loaded.handlers().flat_map(|handler| &handler.grants.sql);
-            let Some(access) = grants.filter(|grant| grant.name == *name).map(|grant| grant.access).max()
+            let Some(access) = grants
+                .filter(|grant| grant.name == *name)
+                .map(|grant| grant.access)
+                .max()
             else {
                 return Err(flag(
                     FLAG,
-                    &format!("expected a database that the manifest's allow.sql grants, got {name}"),
+                    &format!(
+                        "expected a database that the manifest's allow.sql grants, got {name}"
+                    ),
                 ));
             };
-            let unavailable = |why| CliError::failed(format!("database {name} is unavailable: {why}"));
-            self.pools.get(settings).check(access).await.map_err(|trouble| unavailable(trouble.message))?;
+            let unavailable =
+                |why| CliError::failed(format!("database {name} is unavailable: {why}"));
+            self.pools
+                .get(settings)
+                .check(access)
+                .await
+                .map_err(|trouble| unavailable(trouble.message))?;
             note(&format!(
                 "using the database {name} at {}, and rolling back",
                 settings.address().map_err(unavailable)?
             ));
             let caveat = self.pools.get(settings).caveat();
-            caveat.into_iter().for_each(|caveat| note(&format!("warning: database {name}: {caveat}")));
+            caveat
+                .into_iter()
+                .for_each(|caveat| note(&format!("warning: database {name}: {caveat}")));
         }
         Ok(())
     }
@@ -128,12 +165,19 @@ struct State {
 }
 
 impl TrialDatabases {
-    pub(super) fn new(real: &RealDatabases, answers: Option<Vec<SqlAnswer>>, log: &Arc<JobLog>) -> Self {
+    pub(super) fn new(
+        real: &RealDatabases,
+        answers: Option<Vec<SqlAnswer>>,
+        log: &Arc<JobLog>,
+    ) -> Self {
         Self {
             real: real.settings.clone(),
             rehearsal: Attempt::rehearsal(Arc::clone(&real.pools), log.listener()),
             log: Arc::clone(log),
-            state: Mutex::new(State { answers, ..State::default() }),
+            state: Mutex::new(State {
+                answers,
+                ..State::default()
+            }),
         }
     }
 
@@ -147,10 +191,17 @@ impl TrialDatabases {
     pub(super) async fn end(&self, end: RunEnd) -> RunEnd {
         let why = self.rehearsal.try_commit().await;
         let state = &mut *self.state.lock();
-        let State { answers, statements, spoiled_by, is_ended, .. } = std::mem::take(state);
+        let State {
+            answers,
+            statements,
+            spoiled_by,
+            is_ended,
+            ..
+        } = std::mem::take(state);
         (state.answers, state.statements) = (answers, statements);
-        let why =
-            why.or(spoiled_by.map(|(error, name)| format!("database {name}: {}", ignored_failure(&error))));
+        let why = why
+            .or(spoiled_by
+                .map(|(error, name)| format!("database {name}: {}", ignored_failure(&error))));
         match why.filter(|_| is_ended || matches!(end, RunEnd::Completed(_))) {
             Some(why) => RunEnd::Failed {
                 reason: Reason::Error,
@@ -162,15 +213,24 @@ impl TrialDatabases {
     }
 
     /// Answers without a database, by the rules of a real attempt.
-    fn answer(&self, grant: &Grant, statement: Statement<'_>, state: &mut State) -> Result<Rows, CallError> {
+    fn answer(
+        &self,
+        grant: &Grant,
+        statement: Statement<'_>,
+        state: &mut State,
+    ) -> Result<Rows, CallError> {
         if state.count > STATEMENTS_MAX {
             return Err(CallError::Limit(too_many_statements()));
         }
         // The dialects differ only in rare forms of comments.
-        let control = statement.control(Dialect::Postgres, grant.access).map_err(CallError::Invalid)?;
+        let control = statement
+            .control(Dialect::Postgres, grant.access)
+            .map_err(CallError::Invalid)?;
         let is_write = grant.access == Access::Write;
-        if let Some((error, _)) =
-            state.spoiled_by.as_ref().filter(|_| is_write && control != Control::RollbackToSavepoint)
+        if let Some((error, _)) = state
+            .spoiled_by
+            .as_ref()
+            .filter(|_| is_write && control != Control::RollbackToSavepoint)
         {
             return Err(CallError::Invalid(after_failure(error)));
         }
@@ -179,7 +239,10 @@ impl TrialDatabases {
             None => Err(format!("add {FLAG} {}=URL", grant.name)),
         };
         let rows = answer.unwrap_or_else(|why| {
-            let text = brief(&self.log.scrub().marked(&one_line(statement.text)), STATEMENT_SHOWN_MAX);
+            let text = brief(
+                &self.log.scrub().marked(&one_line(statement.text)),
+                STATEMENT_SHOWN_MAX,
+            );
             let message = format!("nothing answers the statement \"{text}\": {why}");
             self.log.note(&message);
             Err(CallError::Invalid(message))
@@ -192,26 +255,48 @@ impl TrialDatabases {
 #[async_trait]
 impl Peer for TrialDatabases {
     fn dialect(&self, grant: &Grant) -> Option<Dialect> {
-        self.rehearsal.dialect(&Grant { settings: self.real.get(&grant.name).cloned(), ..grant.clone() })
+        self.rehearsal.dialect(&Grant {
+            settings: self.real.get(&grant.name).cloned(),
+            ..grant.clone()
+        })
     }
 
-    async fn run(&self, grant: &Grant, statement: Statement<'_>, bounds: Bounds) -> Result<Rows, CallError> {
+    async fn run(
+        &self,
+        grant: &Grant,
+        statement: Statement<'_>,
+        bounds: Bounds,
+    ) -> Result<Rows, CallError> {
         let settings = {
             let state = &mut *self.state.lock();
             state.count += 1;
             if state.count <= STATEMENTS_MAX {
-                state.statements.push(capped(statement.text.to_owned(), STATEMENT_BYTES_MAX));
+                state
+                    .statements
+                    .push(capped(statement.text.to_owned(), STATEMENT_BYTES_MAX));
             }
             let Some(settings) = self.real.get(&grant.name) else {
                 let answer = self.answer(grant, statement, state);
                 if let (Err(error), Access::Write) = (&answer, grant.access) {
-                    state.spoiled_by.get_or_insert_with(|| (error.to_string(), grant.name.clone()));
+                    state
+                        .spoiled_by
+                        .get_or_insert_with(|| (error.to_string(), grant.name.clone()));
                 }
                 return answer;
             };
             Some(Arc::clone(settings))
         };
-        let answer = self.rehearsal.run(&Grant { settings, ..grant.clone() }, statement, bounds).await;
+        let answer = self
+            .rehearsal
+            .run(
+                &Grant {
+                    settings,
+                    ..grant.clone()
+                },
+                statement,
+                bounds,
+            )
+            .await;
         self.state.lock().is_ended = answer == Err(CallError::Ends);
         answer
     }

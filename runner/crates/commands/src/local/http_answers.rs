@@ -94,7 +94,9 @@ pub struct Answers {
 pub fn read(file: &Path) -> Result<Vec<AnswerTable>, String> {
     let wrong = |message: String| format!("{}: {}", file.display(), message.trim_end());
     let text = content::read_text(file).map_err(wrong)?;
-    let is_json = file.extension().is_some_and(|extension| extension == "json");
+    let is_json = file
+        .extension()
+        .is_some_and(|extension| extension == "json");
     let said: Result<AnswersFile, String> = if is_json {
         serde_json::from_str(&text).map_err(|error| error.to_string())
     } else {
@@ -116,7 +118,10 @@ impl Answers {
                 .map_err(|error| format!("http answer {} ({}): {error}", at + 1, said.request.url))
         });
         let answers = answers.collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { answers: Mutex::new(answers), requests: Mutex::default() })
+        Ok(Self {
+            answers: Mutex::new(answers),
+            requests: Mutex::default(),
+        })
     }
 
     /// The requests so far, in order: `POST https://bank.example/charge`.
@@ -132,7 +137,9 @@ impl Answers {
             requests.push(line.clone());
         }
         let mut answers = self.answers.lock();
-        let fits = answers.iter_mut().find(|answer| answer.left != Some(0) && answer.is_for(request, &url));
+        let fits = answers
+            .iter_mut()
+            .find(|answer| answer.left != Some(0) && answer.is_for(request, &url));
         let Some(answer) = fits else {
             let body = brief(&String::from_utf8_lossy(request.body()), BODY_SHOWN_MAX);
             return Err(format!("no fixture answers {line} with the body {body:?}"));
@@ -167,7 +174,10 @@ impl Answer {
                 request.url
             ));
         }
-        let headers = request.headers.iter().map(|(name, value)| Ok((header_name(name)?, value.clone())));
+        let headers = request
+            .headers
+            .iter()
+            .map(|(name, value)| Ok((header_name(name)?, value.clone())));
         let reply = match (&said.response, &said.failure) {
             (Some(response), None) => Ok(reply(response)?),
             (None, Some(failure)) => Err(failure.clone()),
@@ -186,43 +196,67 @@ impl Answer {
     }
 
     fn is_for(&self, request: &Request<Bytes>, url: &str) -> bool {
-        let named = if self.is_prefix { url.starts_with(&self.url) } else { url == self.url };
+        let named = if self.is_prefix {
+            url.starts_with(&self.url)
+        } else {
+            url == self.url
+        };
         let text = || String::from_utf8_lossy(request.body());
         let header = |(name, value): &(HeaderName, String)| {
-            request.headers().get_all(name).iter().any(|got| got.as_bytes() == value.as_bytes())
+            request
+                .headers()
+                .get_all(name)
+                .iter()
+                .any(|got| got.as_bytes() == value.as_bytes())
         };
         named
-            && self.method.as_ref().is_none_or(|method| method == request.method())
+            && self
+                .method
+                .as_ref()
+                .is_none_or(|method| method == request.method())
             && self.headers.iter().all(header)
-            && self.body_contains.as_ref().is_none_or(|part| text().contains(part))
+            && self
+                .body_contains
+                .as_ref()
+                .is_none_or(|part| text().contains(part))
             && self.body.as_ref().is_none_or(|body| {
-                serde_json::from_slice(request.body()).is_ok_and(|got: Value| content::same(body, &got))
+                serde_json::from_slice(request.body())
+                    .is_ok_and(|got: Value| content::same(body, &got))
             })
     }
 }
 
 fn header_name(name: &str) -> Result<HeaderName, String> {
-    name.parse().map_err(|_| format!("headers: {name:?} is not a header name"))
+    name.parse()
+        .map_err(|_| format!("headers: {name:?} is not a header name"))
 }
 
 fn reply(said: &ResponseTable) -> Result<Response<Bytes>, String> {
-    let bodies = [said.body.is_some(), said.body_text.is_some(), said.body_base64.is_some()];
+    let bodies = [
+        said.body.is_some(),
+        said.body_text.is_some(),
+        said.body_base64.is_some(),
+    ];
     if bodies.iter().filter(|given| **given).count() > 1 {
         return Err("expected one of body, body_text and body_base64, got several".to_owned());
     }
     let body = match (&said.body, &said.body_text, &said.body_base64) {
         (Some(value), _, _) => Bytes::from(value.to_string()),
         (_, Some(text), _) => Bytes::from(text.clone()),
-        (_, _, Some(text)) => content::from_base64(text).map_err(|error| format!("body_base64: {error}"))?,
+        (_, _, Some(text)) => {
+            content::from_base64(text).map_err(|error| format!("body_base64: {error}"))?
+        }
         (None, None, None) => Bytes::new(),
     };
     let mut response = Response::new(body);
     let status = said.status.unwrap_or(200);
-    *response.status_mut() =
-        StatusCode::from_u16(status).map_err(|_| format!("status: expected 100 to 999, got {status}"))?;
+    *response.status_mut() = StatusCode::from_u16(status)
+        .map_err(|_| format!("status: expected 100 to 999, got {status}"))?;
     if said.body.is_some() {
         let json = HeaderValue::from_static("application/json");
-        response.headers_mut().insert(http::header::CONTENT_TYPE, json);
+        response
+            .headers_mut()
+            .insert(http::header::CONTENT_TYPE, json);
     }
     for (name, value) in &said.headers {
         let value = HeaderValue::from_bytes(value.as_bytes())
@@ -234,13 +268,24 @@ fn reply(said: &ResponseTable) -> Result<Response<Bytes>, String> {
 
 /// Normalises a URL: lower-case scheme and host, no default port, and a path.
 fn normal(url: &str) -> String {
-    let Ok(uri) = url.parse::<Uri>() else { return url.to_owned() };
-    let (Some(scheme), Some(host)) = (uri.scheme_str(), uri.host()) else { return url.to_owned() };
+    let Ok(uri) = url.parse::<Uri>() else {
+        return url.to_owned();
+    };
+    let (Some(scheme), Some(host)) = (uri.scheme_str(), uri.host()) else {
+        return url.to_owned();
+    };
     let usual = if scheme == "https" { 443 } else { 80 };
-    let port =
-        uri.port_u16().filter(|port| *port != usual).map(|port| format!(":{port}")).unwrap_or_default();
+    let port = uri
+        .port_u16()
+        .filter(|port| *port != usual)
+        .map(|port| format!(":{port}"))
+        .unwrap_or_default();
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    format!("{}://{}{port}{path}", scheme.to_lowercase(), host.to_lowercase())
+    format!(
+        "{}://{}{port}{path}",
+        scheme.to_lowercase(),
+        host.to_lowercase()
+    )
 }
 
 #[cfg(test)]
@@ -263,7 +308,9 @@ mod tests {
     "#;
 
     fn said(text: &str) -> Result<Vec<AnswerTable>, String> {
-        toml::from_str::<AnswersFile>(text).map(|file| file.http).map_err(|error| error.to_string())
+        toml::from_str::<AnswersFile>(text)
+            .map(|file| file.http)
+            .map_err(|error| error.to_string())
     }
 
     fn ask(
@@ -272,26 +319,46 @@ mod tests {
         url: &str,
         body: &'static str,
     ) -> Result<Response<Bytes>, String> {
-        let request = Request::builder().method(method).uri(url).header("key", "1");
+        let request = Request::builder()
+            .method(method)
+            .uri(url)
+            .header("key", "1");
         answers.find(&request.body(Bytes::from(body)).expect("a request"))
     }
 
     #[test]
     fn the_first_answer_that_fits_and_is_left_is_given() {
         let answers = Answers::new(&said(BANK).expect("answers")).expect("sound");
-        let charge = || ask(&answers, "POST", "https://bank.example/charge", "{ \"cents\": 7.0 }");
+        let charge = || {
+            ask(
+                &answers,
+                "POST",
+                "https://bank.example/charge",
+                "{ \"cents\": 7.0 }",
+            )
+        };
         let first = charge().expect("answered");
-        assert_eq!((first.status().as_u16(), &first.body()[..]), (503, &b"{\"error\":\"closed\"}"[..]));
+        assert_eq!(
+            (first.status().as_u16(), &first.body()[..]),
+            (503, &b"{\"error\":\"closed\"}"[..])
+        );
         assert_eq!(first.headers()["content-type"], "application/json");
         let second = charge().expect("answered");
-        assert_eq!((second.status().as_u16(), &second.body()[..]), (200, &b"ok"[..]));
+        assert_eq!(
+            (second.status().as_u16(), &second.body()[..]),
+            (200, &b"ok"[..])
+        );
         assert_eq!(second.headers()["retry-after"], "3");
         assert_eq!(
             ask(&answers, "GET", "https://bank.example/down", "").expect_err("fails"),
             "connection refused"
         );
-        let none = ask(&answers, "GET", "https://bank.example/else?a=1", "x").expect_err("no answer");
-        assert_eq!(none, "no fixture answers GET https://bank.example/else?a=1 with the body \"x\"");
+        let none =
+            ask(&answers, "GET", "https://bank.example/else?a=1", "x").expect_err("no answer");
+        assert_eq!(
+            none,
+            "no fixture answers GET https://bank.example/else?a=1 with the body \"x\""
+        );
         assert_eq!(answers.requests().len(), 4);
         assert_eq!(answers.requests()[0], "POST https://bank.example/charge");
     }
@@ -299,15 +366,42 @@ mod tests {
     #[test]
     fn wrong_answers_are_refused() {
         for (answer, part) in [
-            ("request = { url = '/pay' }\nresponse = {}", "expected one such as https://"),
-            ("request = { url = 'http://a', method = 'G T' }\nresponse = {}", "method: expected"),
-            ("request = { url = 'http://a' }", "either response or failure"),
-            ("request = { url = 'http://a' }\nresponse = {}\nfailure = 'x'", "either response or failure"),
-            ("request = { url = 'http://a' }\nresponse = { status = 7 }", "status: expected"),
-            ("request = { url = 'http://a' }\nresponse = { body = 1, body_text = '' }", "got several"),
-            ("request = { url = 'http://a' }\nresponse = { headers = { 'a b' = '' } }", "not a header name"),
-            ("request = { url = 'http://a' }\nresponse = { body_base64 = '%' }", "body_base64"),
-            ("request = { url = 'http://a', path = '/' }\nresponse = {}", "unknown field"),
+            (
+                "request = { url = '/pay' }\nresponse = {}",
+                "expected one such as https://",
+            ),
+            (
+                "request = { url = 'http://a', method = 'G T' }\nresponse = {}",
+                "method: expected",
+            ),
+            (
+                "request = { url = 'http://a' }",
+                "either response or failure",
+            ),
+            (
+                "request = { url = 'http://a' }\nresponse = {}\nfailure = 'x'",
+                "either response or failure",
+            ),
+            (
+                "request = { url = 'http://a' }\nresponse = { status = 7 }",
+                "status: expected",
+            ),
+            (
+                "request = { url = 'http://a' }\nresponse = { body = 1, body_text = '' }",
+                "got several",
+            ),
+            (
+                "request = { url = 'http://a' }\nresponse = { headers = { 'a b' = '' } }",
+                "not a header name",
+            ),
+            (
+                "request = { url = 'http://a' }\nresponse = { body_base64 = '%' }",
+                "body_base64",
+            ),
+            (
+                "request = { url = 'http://a', path = '/' }\nresponse = {}",
+                "unknown field",
+            ),
         ] {
             let text = format!("[[http]]\n{answer}");
             let message = match said(&text) {

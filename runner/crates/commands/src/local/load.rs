@@ -10,7 +10,9 @@ use hourhand_admin::operate::exit::CliError;
 use hourhand_admin::{config, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
-use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status, is_webhook, served_stem};
+use hourhand_handlers::{
+    Handler, Registry, RegistryConfig, Snapshot, Status, is_webhook, served_stem,
+};
 use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Format, Proxy, Sandbox, SandboxConfig};
 use tempfile::TempDir;
 
@@ -33,12 +35,19 @@ impl Artifact {
         let manifests = [&stem, served_stem(&stem)].map(|stem| folder.join(format!("{stem}.toml")));
         // A dangling symlink is an error, not a missing manifest.
         let is_there = |file: &PathBuf| file.symlink_metadata().is_ok_and(|file| !file.is_dir());
-        Self { module, manifest: manifests.into_iter().find(is_there) }
+        Self {
+            module,
+            manifest: manifests.into_iter().find(is_there),
+        }
     }
 
     /// The name of its file without the extension.
     pub fn stem(&self) -> String {
-        self.module.file_stem().unwrap_or_default().to_string_lossy().into_owned()
+        self.module
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
     }
 }
 
@@ -69,7 +78,10 @@ impl LoadedHandlers {
     ///
     /// # Errors
     /// When it does not load.
-    pub(crate) async fn load_for_replay(context: &Context, artifact: &Artifact) -> Result<Self, CliError> {
+    pub(crate) async fn load_for_replay(
+        context: &Context,
+        artifact: &Artifact,
+    ) -> Result<Self, CliError> {
         let mut operator = setup::operator_for_replays(context.layers.operator());
         if config::DeploySettings::resolve(&context.layers)?.is_from_store() {
             operator = operator.for_releases();
@@ -83,29 +95,48 @@ impl LoadedHandlers {
         artifacts: &[Artifact],
     ) -> Result<Self, CliError> {
         let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
-        let dir =
-            tempfile::tempdir().map_err(|e| CliError::failed(format!("cannot create a directory: {e}")))?;
+        let dir = tempfile::tempdir()
+            .map_err(|e| CliError::failed(format!("cannot create a directory: {e}")))?;
         let mut sources = BTreeMap::new();
         for artifact in artifacts {
             // A candidate that is named alone takes the place of its stable version.
             let stem = artifact.stem();
-            let stem = if artifacts.len() == 1 { served_stem(&stem) } else { &stem };
+            let stem = if artifacts.len() == 1 {
+                served_stem(&stem)
+            } else {
+                &stem
+            };
             sources.insert(place(artifact, stem, dir.path())?, &artifact.module);
         }
         let settings = context.layers.operator();
         // A replay sends nothing, and may lack the file with the proxy's password as it lacks other secrets.
-        let proxy = if operator.stands_in { None } else { config::proxy::resolve(&context.layers)? };
-        let config =
-            RegistryConfig { operator: Arc::new(operator), ..RegistryConfig::new(dir.path().to_owned()) };
+        let proxy = if operator.stands_in {
+            None
+        } else {
+            config::proxy::resolve(&context.layers)?
+        };
+        let config = RegistryConfig {
+            operator: Arc::new(operator),
+            ..RegistryConfig::new(dir.path().to_owned())
+        };
         let (registry, sandbox) = load(config, cache_dir, settings, proxy).await?;
         let snapshot = registry.snapshot();
-        let broken = snapshot.files.iter().filter(|file| file.status == Status::Broken);
+        let broken = snapshot
+            .files
+            .iter()
+            .filter(|file| file.status == Status::Broken);
         let problems: Vec<String> = broken
             .map(|file| {
-                let shown = sources.get(&file.file).unwrap_or(&&file.file).display().to_string();
+                let shown = sources
+                    .get(&file.file)
+                    .unwrap_or(&&file.file)
+                    .display()
+                    .to_string();
                 let error = file.error.as_deref().unwrap_or("it does not load");
-                match error.strip_prefix(&format!("{}:", file.file.file_name().unwrap_or_default().display()))
-                {
+                match error.strip_prefix(&format!(
+                    "{}:",
+                    file.file.file_name().unwrap_or_default().display()
+                )) {
                     Some(rest) => format!("{shown}:{rest}"),
                     None => format!("{shown}: {error}"),
                 }
@@ -116,7 +147,12 @@ impl LoadedHandlers {
             let place = format!("{}/", dir.path().display());
             return Err(CliError::usage(problems.join("\n").replace(&place, "")));
         }
-        Ok(Self { sandbox, snapshot, _registry: registry, _dir: dir })
+        Ok(Self {
+            sandbox,
+            snapshot,
+            _registry: registry,
+            _dir: dir,
+        })
     }
 
     /// All handlers.
@@ -130,14 +166,27 @@ impl LoadedHandlers {
     /// When there is no handler for the kind, or several without a kind.
     pub fn handler(&self, kind: Option<&Name>) -> Result<Arc<Handler>, String> {
         let handlers = &self.snapshot.handlers;
-        let all = || handlers.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
+        let all = || {
+            handlers
+                .keys()
+                .map(Name::as_str)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         match kind {
             Some(kind) => handlers
                 .get(kind)
                 .or_else(|| self.snapshot.by_pattern(kind))
-                .map(|handler| Arc::new(Handler { kind: kind.clone(), ..Handler::clone(handler) }))
+                .map(|handler| {
+                    Arc::new(Handler {
+                        kind: kind.clone(),
+                        ..Handler::clone(handler)
+                    })
+                })
                 .ok_or_else(|| format!("no handler serves {kind}: served kinds are {}", all())),
-            None if handlers.len() == 1 => Ok(handlers.values().next().cloned().expect("there is one")),
+            None if handlers.len() == 1 => {
+                Ok(handlers.values().next().cloned().expect("there is one"))
+            }
             None => Err(format!("expected a kind, as there are several: {}", all())),
         }
     }
@@ -171,8 +220,9 @@ pub fn sandbox(
 ) -> Result<Arc<Sandbox>, CliError> {
     let memory_bytes_max = setup::memory_bytes_max(settings);
     // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
-    let memory_bytes_total =
-        SandboxConfig::default().memory_bytes_total.max(BACKGROUND_MEMORY_PART * memory_bytes_max);
+    let memory_bytes_total = SandboxConfig::default()
+        .memory_bytes_total
+        .max(BACKGROUND_MEMORY_PART * memory_bytes_max);
     let sandbox = SandboxConfig {
         concurrency: 1,
         memory_bytes_max,
@@ -188,7 +238,10 @@ pub fn sandbox(
 /// before it loads a recent file, which may be incomplete. Returns the module's copy.
 fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, CliError> {
     let format = check_module(&artifact.module)?;
-    let files = [(Some(&artifact.module), format.extension()), (artifact.manifest.as_ref(), "toml")];
+    let files = [
+        (Some(&artifact.module), format.extension()),
+        (artifact.manifest.as_ref(), "toml"),
+    ];
     for (source, extension) in files {
         let Some(source) = source else { continue };
         let target = dir.join(format!("{stem}.{extension}"));
@@ -196,7 +249,9 @@ fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, CliErro
             let file = File::options().write(true).open(&target)?;
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(86_400))
         });
-        placed.map_err(|error| CliError::usage(format!("cannot read {}: {error}", source.display())))?;
+        placed.map_err(|error| {
+            CliError::usage(format!("cannot read {}: {error}", source.display()))
+        })?;
     }
     Ok(dir.join(format.file_name(stem)))
 }
@@ -207,8 +262,8 @@ fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, CliErro
 /// When it is not a file, or has another name than a module.
 pub fn check_module(file: &Path) -> Result<Format, CliError> {
     let shown = file.display();
-    let facts =
-        fs::metadata(file).map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
+    let facts = fs::metadata(file)
+        .map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
     if !facts.is_file() {
         return Err(CliError::usage(format!("cannot read {shown}: not a file")));
     }

@@ -90,19 +90,27 @@ impl Project {
         } else {
             return None;
         };
-        Some(Self { dir: dir.to_owned(), tool })
+        Some(Self {
+            dir: dir.to_owned(),
+            tool,
+        })
     }
 
     /// Whether all its handlers are webhooks.
     pub fn is_webhook(&self) -> bool {
         self.tool == Tool::Copy
-            && native_handlers_in(&self.dir).iter().all(|it| it.module.extension() == Some("toml".as_ref()))
+            && native_handlers_in(&self.dir)
+                .iter()
+                .all(|it| it.module.extension() == Some("toml".as_ref()))
     }
 
     /// Its name in messages.
     pub fn name(&self) -> String {
         let dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
-        dir.file_name().map_or_else(|| dir.display().to_string(), |name| name.to_string_lossy().into_owned())
+        dir.file_name().map_or_else(
+            || dir.display().to_string(),
+            |name| name.to_string_lossy().into_owned(),
+        )
     }
 
     /// The name of its build tool in messages.
@@ -139,10 +147,16 @@ impl Project {
                 self.dir.display()
             ),
             Tool::Npm | Tool::Script => {
-                format!("{}: no *.wasm in it, nor in its dist or build", self.dir.display())
+                format!(
+                    "{}: no *.wasm in it, nor in its dist or build",
+                    self.dir.display()
+                )
             }
             Tool::Copy => {
-                format!("{}: no NAME.sql with a NAME.toml in it, and no webhook", self.dir.display())
+                format!(
+                    "{}: no NAME.sql with a NAME.toml in it, and no webhook",
+                    self.dir.display()
+                )
             }
         }
     }
@@ -150,11 +164,15 @@ impl Project {
     fn cargo(&self, stop: &BuildStop) -> Result<Vec<Artifact>, BuildError> {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command.args(["build", "--release", "--target", "wasm32-wasip1"]);
-        command.arg("--message-format=json-render-diagnostics").stdout(Stdio::piped());
+        command
+            .arg("--message-format=json-render-diagnostics")
+            .stdout(Stdio::piped());
         let mut found = BTreeSet::new();
         let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone());
         self.wait(stop, &mut command, |child| {
-            let Some(stdout) = child.stdout.take() else { return };
+            let Some(stdout) = child.stdout.take() else {
+                return;
+            };
             // Other lines are output of build scripts.
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                 if let Ok(message) = serde_json::from_str::<Value>(&line) {
@@ -171,7 +189,9 @@ impl Project {
         command.envs(BINARY.iter().map(|binary| ("HOURHAND_BIN", binary)));
         let lacks_packages = self.tool == Tool::Npm && !self.dir.join("node_modules").exists();
         match self.wait(stop, command, |_| {}) {
-            Err(BuildError::Failed { .. }) if lacks_packages => Err(BuildError::NotInstalled(self.name())),
+            Err(BuildError::Failed { .. }) if lacks_packages => {
+                Err(BuildError::NotInstalled(self.name()))
+            }
             ended => ended.map(|()| self.modules_beside()),
         }
     }
@@ -184,11 +204,18 @@ impl Project {
     ) -> Result<(), BuildError> {
         let tool = command.get_program().to_string_lossy().into_owned();
         command.current_dir(&self.dir).stdin(Stdio::null());
-        let child = stop.spawn(command).map_err(|error| BuildError::NoTool { tool: tool.clone(), error })?;
-        let Some(mut child) = child else { return Err(BuildError::Stopped) };
+        let child = stop.spawn(command).map_err(|error| BuildError::NoTool {
+            tool: tool.clone(),
+            error,
+        })?;
+        let Some(mut child) = child else {
+            return Err(BuildError::Stopped);
+        };
         meanwhile(&mut child);
-        let status = wait_and_reap(&mut child, stop)
-            .map_err(|error| BuildError::NoTool { tool: tool.clone(), error })?;
+        let status = wait_and_reap(&mut child, stop).map_err(|error| BuildError::NoTool {
+            tool: tool.clone(),
+            error,
+        })?;
         match status {
             _ if stop.is_stopped() => Err(BuildError::Stopped),
             status if status.success() => Ok(()),
@@ -213,36 +240,60 @@ fn has_npm_build(dir: &Path) -> bool {
 /// The modules in a message of cargo, if it is about a handler below `dir`.
 fn modules_of(message: &Value, dir: &Path) -> Vec<Artifact> {
     let strings = |value: &Value| -> Vec<String> {
-        value.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
+        value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|v| v.as_str().map(str::to_owned))
+            .collect()
     };
     let kinds = strings(&message["target"]["kind"]);
     let is_handler = kinds.iter().any(|kind| kind == "cdylib" || kind == "bin");
     let manifest = Path::new(message["manifest_path"].as_str().unwrap_or_default());
     let manifest_dir = manifest.parent().unwrap_or(dir);
-    let ours = manifest_dir.canonicalize().is_ok_and(|found| found.starts_with(dir));
+    let ours = manifest_dir
+        .canonicalize()
+        .is_ok_and(|found| found.starts_with(dir));
     if message["reason"] != "compiler-artifact" || !is_handler || !ours {
         return Vec::new();
     }
-    let files = strings(&message["filenames"]).into_iter().map(PathBuf::from);
-    let modules = files.filter(|file| file.extension().is_some_and(|extension| extension == "wasm"));
-    modules.map(|module| Artifact::with_manifest_in(module, manifest_dir)).collect()
+    let files = strings(&message["filenames"])
+        .into_iter()
+        .map(PathBuf::from);
+    let modules = files.filter(|file| {
+        file.extension()
+            .is_some_and(|extension| extension == "wasm")
+    });
+    modules
+        .map(|module| Artifact::with_manifest_in(module, manifest_dir))
+        .collect()
 }
 
 /// The `.sql` files in `dir` that have a manifest, and the webhooks. Other files, such as a schema, are no handlers.
 fn native_handlers_in(dir: &Path) -> Vec<Artifact> {
-    let scripts = modules_in(Format::Sql, dir, dir).into_iter().filter(|it| it.manifest.is_some());
+    let scripts = modules_in(Format::Sql, dir, dir)
+        .into_iter()
+        .filter(|it| it.manifest.is_some());
     scripts
-        .chain(modules_in(Format::Webhook, dir, dir).into_iter().filter(|it| is_webhook(&it.module)))
+        .chain(
+            modules_in(Format::Webhook, dir, dir)
+                .into_iter()
+                .filter(|it| is_webhook(&it.module)),
+        )
         .collect()
 }
 
 /// The modules in `folder`, with their manifests in `manifests`.
 fn modules_in(format: Format, folder: &Path, manifests: &Path) -> Vec<Artifact> {
-    let Ok(entries) = std::fs::read_dir(folder) else { return Vec::new() };
+    let Ok(entries) = std::fs::read_dir(folder) else {
+        return Vec::new();
+    };
     let files = entries.filter_map(|entry| Some(entry.ok()?.path()));
     let is_module = |file: &PathBuf| Format::of_file(file) == Some(format) && file.is_file();
-    let mut modules: Vec<Artifact> =
-        files.filter(is_module).map(|module| Artifact::with_manifest_in(module, manifests)).collect();
+    let mut modules: Vec<Artifact> = files
+        .filter(is_module)
+        .map(|module| Artifact::with_manifest_in(module, manifests))
+        .collect();
     modules.sort();
     modules
 }
@@ -259,7 +310,8 @@ mod tests {
     fn a_project_is_known_by_its_files() {
         let dir = tempfile::tempdir().expect("a folder");
         let tool = || Project::find(dir.path()).map(|project| project.tool);
-        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("a file");
+        let write =
+            |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("a file");
         assert_eq!(tool(), None);
         write("build.sh", "");
         assert_eq!(tool(), Some(Tool::Script));
@@ -283,18 +335,31 @@ mod tests {
             })
         };
         let ours = dir.join("Cargo.toml");
-        let artifact = Artifact { module: "/t/greet.wasm".into(), manifest: Some(dir.join("greet.toml")) };
-        assert_eq!(modules_of(&message("cdylib", &ours), &dir), std::slice::from_ref(&artifact));
+        let artifact = Artifact {
+            module: "/t/greet.wasm".into(),
+            manifest: Some(dir.join("greet.toml")),
+        };
+        assert_eq!(
+            modules_of(&message("cdylib", &ours), &dir),
+            std::slice::from_ref(&artifact)
+        );
         assert_eq!(modules_of(&message("bin", &ours), &dir), [artifact]);
         assert_eq!(modules_of(&message("rlib", &ours), &dir), []);
-        assert_eq!(modules_of(&message("cdylib", Path::new("/elsewhere/Cargo.toml")), &dir), []);
+        assert_eq!(
+            modules_of(&message("cdylib", Path::new("/elsewhere/Cargo.toml")), &dir),
+            []
+        );
         assert_eq!(modules_of(&json!({"reason": "build-finished"}), &dir), []);
     }
 
     #[test]
     fn a_build_is_stopped_with_all_that_it_started() {
         let dir = tempfile::tempdir().expect("a folder");
-        fs::write(dir.path().join("build.sh"), "sleep 1000 & echo $! > child\nwait\n").expect("a script");
+        fs::write(
+            dir.path().join("build.sh"),
+            "sleep 1000 & echo $! > child\nwait\n",
+        )
+        .expect("a script");
         let project = Project::find(dir.path()).expect("a project");
         let stop = BuildStop::default();
         let building = {

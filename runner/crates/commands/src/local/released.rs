@@ -15,7 +15,12 @@ use hourhand_store::Store;
 use crate::print::output::{note, plain};
 
 fn fetcher<'a>(store: &'a dyn Store, settings: &'a DeploySettings) -> Fetcher<'a> {
-    Fetcher { store, at_hand: None, keys: &settings.keys, bytes_max: settings.bytes }
+    Fetcher {
+        store,
+        at_hand: None,
+        keys: &settings.keys,
+        bytes_max: settings.bytes,
+    }
 }
 
 fn failed(release: &Release, error: FetchError) -> CliError {
@@ -28,7 +33,14 @@ fn failed(release: &Release, error: FetchError) -> CliError {
 /// The places of a release's modules: first the stable ones, then the candidates.
 fn places(release: &Release, modules: impl Iterator<Item = String>) -> Vec<(String, Place)> {
     let stable = modules.map(|name| (name.clone(), release.place(&name)));
-    stable.chain(release.candidates.iter().map(|(name, it)| (name.clone(), it.place.clone()))).collect()
+    stable
+        .chain(
+            release
+                .candidates
+                .iter()
+                .map(|(name, it)| (name.clone(), it.place.clone())),
+        )
+        .collect()
 }
 
 /// Makes a registry of releases serve this one, or nothing. Modules that don't load are listed as broken.
@@ -44,24 +56,34 @@ pub async fn serve(
 ) -> Result<bool, CliError> {
     let (mut contents, mut unread, mut is_read) = (Contents::default(), Vec::new(), true);
     if let Some(release) = release {
-        let fetched = fetcher(store, settings).release(release).await.map_err(|it| failed(release, it))?;
+        let fetched = fetcher(store, settings)
+            .release(release)
+            .await
+            .map_err(|it| failed(release, it))?;
         (contents, is_read) = (fetched.contents, fetched.left_out.is_empty());
         for (name, error) in fetched.left_out {
             match name {
                 Some(name) => unread.push((name, error.to_string())),
                 None if contents.modules.is_empty() => return Err(failed(release, error)),
-                None => note(&plain(&format!("warning: release {}: {error}", release.number))),
+                None => note(&plain(&format!(
+                    "warning: release {}: {error}",
+                    release.number
+                ))),
             }
         }
     }
     let registry = registry.clone();
     let served = tokio::task::spawn_blocking(move || {
         let mut prepared = registry.prepare(&contents, &|_| true);
-        unread.iter().for_each(|(name, why)| prepared.add_broken(name, why));
+        unread
+            .iter()
+            .for_each(|(name, why)| prepared.add_broken(name, why));
         registry.serve(&prepared);
         is_read
     });
-    served.await.map_err(|error| CliError::failed(format!("cannot load the release: {error}")))
+    served
+        .await
+        .map_err(|error| CliError::failed(format!("cannot load the release: {error}")))
 }
 
 /// The version with the module `sha256` that served `kind` at `at_ms`, or else at the nearest time.
@@ -78,11 +100,14 @@ pub(crate) async fn version_at(
     let mut releases = canaries.releases.list;
     releases.sort_by_key(|release| (release.at_ms > at_ms, release.at_ms.abs_diff(at_ms)));
     for release in &releases {
-        for (name, place) in places(release, release.modules(&sets).unwrap_or_default().into_keys()) {
+        for (name, place) in places(
+            release,
+            release.modules(&sets).unwrap_or_default().into_keys(),
+        ) {
             let module = place.module(&name, &sets);
-            let Some(module) = module
-                .filter(|it| it.file.hash.as_str() == sha256 && it.kinds.iter().any(|it| covers(it, kind)))
-            else {
+            let Some(module) = module.filter(|it| {
+                it.file.hash.as_str() == sha256 && it.kinds.iter().any(|it| covers(it, kind))
+            }) else {
                 continue;
             };
             for set in place.sets() {
@@ -105,14 +130,27 @@ pub(crate) async fn version_at(
 /// When the store is unavailable.
 pub(crate) async fn manifests(store: &dyn Store) -> Result<Vec<(String, Vec<u8>)>, CliError> {
     let (canaries, sets) = list::read(store).await?;
-    let Some(release) = canaries.releases.current() else { return Ok(Vec::new()) };
+    let Some(release) = canaries.releases.current() else {
+        return Ok(Vec::new());
+    };
     let mut found = BTreeMap::new();
-    for (name, place) in places(release, release.modules(&sets).unwrap_or_default().into_keys()) {
-        let Some(file) = place.module(&name, &sets).and_then(|module| module.manifest) else { continue };
+    for (name, place) in places(
+        release,
+        release.modules(&sets).unwrap_or_default().into_keys(),
+    ) {
+        let Some(file) = place
+            .module(&name, &sets)
+            .and_then(|module| module.manifest)
+        else {
+            continue;
+        };
         if let Some(bytes) = files::read(store, &file).await? {
             found.insert(
                 (name.clone(), file.hash),
-                (format!("{name}.toml of release {}", release.number), bytes.into()),
+                (
+                    format!("{name}.toml of release {}", release.number),
+                    bytes.into(),
+                ),
             );
         }
     }

@@ -19,13 +19,25 @@ const SHOWN_MAX: usize = 400;
 pub fn outcome_words(outcome: &Outcome) -> String {
     let word = outcome.as_str();
     match outcome {
-        Outcome::Completed { .. } | Outcome::Cancelled | Outcome::NotStarted { .. } => word.to_owned(),
-        Outcome::Retry { reason, message, delay_ms } => {
-            format!("{word} in {}: {reason}: {}", span(*delay_ms), plain(message))
+        Outcome::Completed { .. } | Outcome::Cancelled | Outcome::NotStarted { .. } => {
+            word.to_owned()
+        }
+        Outcome::Retry {
+            reason,
+            message,
+            delay_ms,
+        } => {
+            format!(
+                "{word} in {}: {reason}: {}",
+                span(*delay_ms),
+                plain(message)
+            )
         }
         Outcome::Dead { reason, message } => format!("{word}: {reason}: {}", plain(message)),
         Outcome::Snoozed { delay_ms } => format!("{word} for {}", span(*delay_ms)),
-        Outcome::Released { message: Some(message) } => format!("{word}: {}", plain(message)),
+        Outcome::Released {
+            message: Some(message),
+        } => format!("{word}: {}", plain(message)),
         Outcome::Released { message: None } => word.to_owned(),
     }
 }
@@ -33,20 +45,30 @@ pub fn outcome_words(outcome: &Outcome) -> String {
 /// Reason, message and delay of an outcome.
 pub fn outcome_parts(outcome: &Outcome) -> (Option<&'static str>, Option<&str>, Option<u64>) {
     match outcome {
-        Outcome::Retry { reason, message, delay_ms } => {
-            (Some(reason.as_str()), Some(message), Some(*delay_ms))
-        }
+        Outcome::Retry {
+            reason,
+            message,
+            delay_ms,
+        } => (Some(reason.as_str()), Some(message), Some(*delay_ms)),
         Outcome::Dead { reason, message } => (Some(reason.as_str()), Some(message), None),
         Outcome::Snoozed { delay_ms } => (None, None, Some(*delay_ms)),
         Outcome::Released { message } => (None, message.as_deref(), None),
-        Outcome::Completed { .. } | Outcome::Cancelled | Outcome::NotStarted { .. } => (None, None, None),
+        Outcome::Completed { .. } | Outcome::Cancelled | Outcome::NotStarted { .. } => {
+            (None, None, None)
+        }
     }
 }
 
 /// Duration and memory of a trial: `0.371 ms` and `1.1 MiB`.
 pub fn cost(trial: &Trial) -> (String, String) {
     let ms = ms_of_us(trial.duration.as_micros() as u64);
-    (format!("{ms:.3} ms"), format!("{:.1} MiB", trial.memory_bytes_peak as f64 / f64::from(1 << 20)))
+    (
+        format!("{ms:.3} ms"),
+        format!(
+            "{:.1} MiB",
+            trial.memory_bytes_peak as f64 / f64::from(1 << 20)
+        ),
+    )
 }
 
 /// Writes the trial as text.
@@ -58,18 +80,54 @@ pub fn show(out: &mut Out, trial: &Trial) {
         ("outcome", outcome_words(&trial.outcome)),
         ("time", time),
         ("memory", memory),
-        ("attempt", format!("{attempt} of {max}, timeout {}", span(handler.limits.timeout_ms))),
+        (
+            "attempt",
+            format!(
+                "{attempt} of {max}, timeout {}",
+                span(handler.limits.timeout_ms)
+            ),
+        ),
         ("handler", format!("{} {}", handler.kind, handler.hash)),
     ];
-    lines.extend(trial.progress.last().map(|last| ("progress", progress_words(last))));
+    lines.extend(
+        trial
+            .progress
+            .last()
+            .map(|last| ("progress", progress_words(last))),
+    );
     for (words, step) in &trial.steps {
-        let error = step.error.as_ref().filter(|it| *it != TIMED_OUT).map(|error| format!(": {error}"));
-        let end = error.or(step.value.as_ref().map(|value| format!(" = {}", value.as_str())));
-        lines.push(("step", brief(&format!("{words}{}", end.unwrap_or_default()), SHOWN_MAX)));
+        let error = step
+            .error
+            .as_ref()
+            .filter(|it| *it != TIMED_OUT)
+            .map(|error| format!(": {error}"));
+        let end = error.or(step
+            .value
+            .as_ref()
+            .map(|value| format!(" = {}", value.as_str())));
+        lines.push((
+            "step",
+            brief(&format!("{words}{}", end.unwrap_or_default()), SHOWN_MAX),
+        ));
     }
-    lines.extend(trial.requests.iter().map(|request| ("request", plain(request))));
-    lines.extend(trial.statements.iter().map(|text| ("statement", brief(text, SHOWN_MAX))));
-    lines.extend(trial.children.iter().map(|child| ("enqueued", child_words(child))));
+    lines.extend(
+        trial
+            .requests
+            .iter()
+            .map(|request| ("request", plain(request))),
+    );
+    lines.extend(
+        trial
+            .statements
+            .iter()
+            .map(|text| ("statement", brief(text, SHOWN_MAX))),
+    );
+    lines.extend(
+        trial
+            .children
+            .iter()
+            .map(|child| ("enqueued", child_words(child))),
+    );
     lines.extend(state_lines(trial).into_iter().map(|line| ("state", line)));
     if let Some(result) = &trial.result {
         lines.push(("result", result_words(trial, result)));
@@ -90,17 +148,30 @@ fn progress_words(progress: &Progress) -> String {
 fn result_words(trial: &Trial, result: &[u8]) -> String {
     let text = match std::str::from_utf8(result) {
         Ok(text) => brief(text, SHOWN_MAX),
-        Err(_) => format!("({} bytes that are not text: --json prints them)", result.len()),
+        Err(_) => format!(
+            "({} bytes that are not text: --json prints them)",
+            result.len()
+        ),
     };
     if result.len() > RESULT_KEPT_BYTES && !trial.handler.keep_results {
-        return format!("{text} (over {RESULT_KEPT_BYTES} bytes: a runner keeps it only with keep_results)");
+        return format!(
+            "{text} (over {RESULT_KEPT_BYTES} bytes: a runner keeps it only with keep_results)"
+        );
     }
     text
 }
 
 fn child_words(child: &NewJob) -> String {
-    let id = child.id.as_ref().map(|id| format!(" {id}")).unwrap_or_default();
-    let queue = if child.queue == child.kind { String::new() } else { format!(" in {}", child.queue) };
+    let id = child
+        .id
+        .as_ref()
+        .map(|id| format!(" {id}"))
+        .unwrap_or_default();
+    let queue = if child.queue == child.kind {
+        String::new()
+    } else {
+        format!(" in {}", child.queue)
+    };
     let due = match child.due {
         Due::NOW => "now".to_owned(),
         Due::In(ms) => format!("in {}", span(ms)),
@@ -112,13 +183,21 @@ fn child_words(child: &NewJob) -> String {
 
 /// A line for each entry that has changed.
 fn state_lines(trial: &Trial) -> Vec<String> {
-    let (before, after) = (state::values(&trial.state_before), state::values(&trial.state_after));
+    let (before, after) = (
+        state::values(&trial.state_before),
+        state::values(&trial.state_after),
+    );
     let shown = |value: &Value| brief(&value.to_string(), SHOWN_MAX);
     let mut lines = Vec::new();
     for (key, value) in &after {
         match before.get(key) {
             Some(was) if was == value => {}
-            Some(was) => lines.push(format!("{} = {} (was {})", plain(key), shown(value), shown(was))),
+            Some(was) => lines.push(format!(
+                "{} = {} (was {})",
+                plain(key),
+                shown(value),
+                shown(was)
+            )),
             None => lines.push(format!("{} = {} (new)", plain(key), shown(value))),
         }
     }
@@ -149,12 +228,25 @@ pub fn value(trial: &Trial) -> Value {
     put("delay_ms", delay_ms.into());
     put("attempt", trial.attempt.0.into());
     put("max_attempts", trial.attempt.1.into());
-    put("duration_ms", ms_of_us(trial.duration.as_micros() as u64).into());
+    put(
+        "duration_ms",
+        ms_of_us(trial.duration.as_micros() as u64).into(),
+    );
     put("memory_bytes_peak", trial.memory_bytes_peak.into());
     put("log", trial.log.as_str().into());
     let progress = |p: &Progress| json!({"percent": p.percent, "message": p.message});
     put("progress", trial.progress.iter().map(progress).collect());
-    let step = |(_, Step { kind, name, value, error, wait_ms, .. }): &(String, Step)| {
+    let step = |(
+        _,
+        Step {
+            kind,
+            name,
+            value,
+            error,
+            wait_ms,
+            ..
+        },
+    ): &(String, Step)| {
         let (name, value) = (trial.scrub.marked(name), serde_json::to_value(value).ok());
         json!({"kind": kind, "name": name, "value": value, "error": error, "wait_ms": wait_ms})
     };
@@ -183,7 +275,11 @@ pub fn child_value(child: &NewJob) -> Value {
     put("at", at.into());
     put("max_attempts", child.max_attempts.into());
     put("timeout_ms", child.timeout_ms.into());
-    let meta: Map<String, Value> = child.meta.iter().map(|(k, v)| (k.clone(), v.as_str().into())).collect();
+    let meta: Map<String, Value> = child
+        .meta
+        .iter()
+        .map(|(k, v)| (k.clone(), v.as_str().into()))
+        .collect();
     put("meta", meta.into());
     content::put(&mut object, "payload", Some(&child.payload));
     Value::Object(object)

@@ -59,7 +59,9 @@ pub struct SqlAnswer {
 pub fn read(tables: &[Json]) -> Result<Vec<SqlAnswer>, String> {
     let read = |(at, table): (usize, &Json)| {
         let table = AnswerTable::deserialize(table).map_err(|error| error.to_string());
-        table.and_then(SqlAnswer::new).map_err(|error| format!("sql answer {}: {error}", at + 1))
+        table
+            .and_then(SqlAnswer::new)
+            .map_err(|error| format!("sql answer {}: {error}", at + 1))
     };
     tables.iter().enumerate().map(read).collect()
 }
@@ -75,12 +77,19 @@ pub(super) fn take(
 ) -> Result<Result<Rows, CallError>, String> {
     let (text, mut nearest) = (one_line(statement.text), None);
     for (number, answer) in (1..).zip(answers) {
-        if answer.database.as_ref().is_some_and(|name| *name != grant.name) || !fits(&answer.statement, &text)
+        if answer
+            .database
+            .as_ref()
+            .is_some_and(|name| *name != grant.name)
+            || !fits(&answer.statement, &text)
         {
             continue;
         }
         let why_not = match answer.other_parameter(statement.parameters) {
-            Some(place) => format!("parameter {} differs from that of answer {number}", place + 1),
+            Some(place) => format!(
+                "parameter {} differs from that of answer {number}",
+                place + 1
+            ),
             None if answer.left == Some(0) => format!("answer {number} is used up"),
             None => {
                 answer.left = answer.left.map(|left| left - 1);
@@ -89,7 +98,8 @@ pub(super) fn take(
         };
         nearest.get_or_insert(why_not);
     }
-    Err(nearest.unwrap_or_else(|| format!("add an answer [[sql]], or --database {}=URL", grant.name)))
+    Err(nearest
+        .unwrap_or_else(|| format!("add an answer [[sql]], or --database {}=URL", grant.name)))
 }
 
 /// A statement with one space in place of each run of white space.
@@ -99,14 +109,26 @@ pub fn one_line(text: &str) -> String {
 
 /// Whether a statement is the expected one, whose `*` at the end matches any text. Both come from [`one_line`].
 pub fn fits(expected: &str, statement: &str) -> bool {
-    expected.strip_suffix('*').map_or(expected == statement, |start| statement.starts_with(start))
+    expected
+        .strip_suffix('*')
+        .map_or(expected == statement, |start| statement.starts_with(start))
 }
 
 impl SqlAnswer {
     fn new(table: AnswerTable) -> Result<Self, String> {
-        let AnswerTable { database, statement, parameters, columns, rows, changed, last_id, error, times } =
-            table;
-        let has_answer = columns.is_some() || rows.is_some() || changed.is_some() || last_id.is_some();
+        let AnswerTable {
+            database,
+            statement,
+            parameters,
+            columns,
+            rows,
+            changed,
+            last_id,
+            error,
+            times,
+        } = table;
+        let has_answer =
+            columns.is_some() || rows.is_some() || changed.is_some() || last_id.is_some();
         let reply = match error {
             None if has_answer => {
                 let (columns, rows) = (columns.unwrap_or_default(), rows.unwrap_or_default());
@@ -117,10 +139,24 @@ impl SqlAnswer {
                     ));
                 }
                 let values = values("rows", &rows.concat())?;
-                let columns = columns.into_iter().map(|name| (name, String::new())).collect();
-                Ok(Rows { columns, values, changed: changed.unwrap_or(0), last_id, is_dropped: false })
+                let columns = columns
+                    .into_iter()
+                    .map(|name| (name, String::new()))
+                    .collect();
+                Ok(Rows {
+                    columns,
+                    values,
+                    changed: changed.unwrap_or(0),
+                    last_id,
+                    is_dropped: false,
+                })
             }
-            Some(ErrorTable { sqlstate, message, code, constraint }) if !has_answer => {
+            Some(ErrorTable {
+                sqlstate,
+                message,
+                code,
+                constraint,
+            }) if !has_answer => {
                 if sqlstate.len() != 5 {
                     return Err(format!(
                         "sqlstate: expected five characters, such as 23505, got {sqlstate:?}"
@@ -131,22 +167,40 @@ impl SqlAnswer {
                         "sqlstate: expected an error that handlers see, got {sqlstate}: the runner reruns such a job"
                     ));
                 }
-                Err(DbError { sqlstate, code, message, constraint })
+                Err(DbError {
+                    sqlstate,
+                    code,
+                    message,
+                    constraint,
+                })
             }
             _ => {
-                return Err("expected either error, or some of columns, rows, changed and last_id".to_owned());
+                return Err(
+                    "expected either error, or some of columns, rows, changed and last_id"
+                        .to_owned(),
+                );
             }
         };
-        let parameters = parameters.map(|parameters| values("parameters", &parameters)).transpose()?;
-        Ok(Self { database, statement: one_line(&statement), parameters, reply, left: times })
+        let parameters = parameters
+            .map(|parameters| values("parameters", &parameters))
+            .transpose()?;
+        Ok(Self {
+            database,
+            statement: one_line(&statement),
+            parameters,
+            reply,
+            left: times,
+        })
     }
 
     /// The place of the first parameter that differs.
     fn other_parameter(&self, got: &[Value]) -> Option<usize> {
         let expected = self.parameters.as_ref()?;
-        (0..expected.len().max(got.len())).find(|place| match (expected.get(*place), got.get(*place)) {
-            (Some(expected), Some(got)) => !is_same(expected, got),
-            _ => true,
+        (0..expected.len().max(got.len())).find(|place| {
+            match (expected.get(*place), got.get(*place)) {
+                (Some(expected), Some(got)) => !is_same(expected, got),
+                _ => true,
+            }
         })
     }
 }
@@ -163,11 +217,17 @@ fn is_same(one: &Value, other: &Value) -> bool {
     let is_text = matches!((one, other), (Value::Text(one), Value::Decimal(other) | Value::Time(other)) if one == other);
     one == other
         || is_text
-        || json(one).zip(json(other)).is_some_and(|(one, other)| content::same(&one, &other))
+        || json(one)
+            .zip(json(other))
+            .is_some_and(|(one, other)| content::same(&one, &other))
 }
 
 fn values(key: &str, values: &[Json]) -> Result<Vec<Value>, String> {
-    values.iter().map(value).collect::<Result<_, _>>().map_err(|error| format!("{key}: {error}"))
+    values
+        .iter()
+        .map(value)
+        .collect::<Result<_, _>>()
+        .map_err(|error| format!("{key}: {error}"))
 }
 
 fn value(json: &Json) -> Result<Value, String> {
@@ -176,22 +236,32 @@ fn value(json: &Json) -> Result<Value, String> {
         Value::Text(text) => Ok(Some(text)),
         _ => Err(format!("expected texts in {ARRAY}, got {json}")),
     };
-    Ok(match (json, content::only_entry(json).map(|(key, value)| (key.as_str(), value))) {
-        (_, Some((NULL, Json::Bool(true)))) => Value::Null,
-        (_, Some((BASE64, Json::String(text)))) => Value::Bytes(content::from_base64(text)?.into()),
-        (_, Some((ARRAY, Json::Array(all)))) => {
-            Value::Texts(all.iter().map(element).collect::<Result<_, _>>()?)
-        }
-        (Json::String(text), _) | (_, Some((TOML_TIME, Json::String(text)))) => Value::Text(text.clone()),
-        (_, Some((NULL | BASE64 | ARRAY, _))) | (Json::Null, _) => {
-            return Err(format!(
-                "expected a value, {{ \"{NULL}\" = true }}, {{ \"{BASE64}\" = \"...\" }} or {{ \"{ARRAY}\" = [...] }}, got {json}"
-            ));
-        }
-        (Json::Bool(value), _) => Value::Boolean(*value),
-        (Json::Number(number), _) => {
-            number.as_i64().map_or_else(|| Value::Real(number.as_f64().unwrap_or_default()), Value::Integer)
-        }
-        (Json::Array(_) | Json::Object(_), _) => Value::Json(json.to_string()),
-    })
+    Ok(
+        match (
+            json,
+            content::only_entry(json).map(|(key, value)| (key.as_str(), value)),
+        ) {
+            (_, Some((NULL, Json::Bool(true)))) => Value::Null,
+            (_, Some((BASE64, Json::String(text)))) => {
+                Value::Bytes(content::from_base64(text)?.into())
+            }
+            (_, Some((ARRAY, Json::Array(all)))) => {
+                Value::Texts(all.iter().map(element).collect::<Result<_, _>>()?)
+            }
+            (Json::String(text), _) | (_, Some((TOML_TIME, Json::String(text)))) => {
+                Value::Text(text.clone())
+            }
+            (_, Some((NULL | BASE64 | ARRAY, _))) | (Json::Null, _) => {
+                return Err(format!(
+                    "expected a value, {{ \"{NULL}\" = true }}, {{ \"{BASE64}\" = \"...\" }} or {{ \"{ARRAY}\" = [...] }}, got {json}"
+                ));
+            }
+            (Json::Bool(value), _) => Value::Boolean(*value),
+            (Json::Number(number), _) => number.as_i64().map_or_else(
+                || Value::Real(number.as_f64().unwrap_or_default()),
+                Value::Integer,
+            ),
+            (Json::Array(_) | Json::Object(_), _) => Value::Json(json.to_string()),
+        },
+    )
 }

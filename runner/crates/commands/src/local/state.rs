@@ -21,14 +21,20 @@ pub type Entries = BTreeMap<String, Bytes>;
 /// When a value is wrong.
 pub fn entries(values: &Map<String, Value>) -> Result<Entries, String> {
     let entry = |(key, value): (&String, &Value)| {
-        Ok((key.clone(), content::bytes_of(value).map_err(|error| format!("state entry {key:?}: {error}"))?))
+        Ok((
+            key.clone(),
+            content::bytes_of(value).map_err(|error| format!("state entry {key:?}: {error}"))?,
+        ))
     };
     values.iter().map(entry).collect()
 }
 
 /// The object of values for these entries.
 pub fn values(entries: &Entries) -> Map<String, Value> {
-    entries.iter().map(|(key, bytes)| (key.clone(), content::value_of(bytes))).collect()
+    entries
+        .iter()
+        .map(|(key, bytes)| (key.clone(), content::value_of(bytes)))
+        .collect()
 }
 
 /// The entries after these changes, as in a store.
@@ -47,7 +53,9 @@ pub(crate) fn changed(before: &Entries, effects: &StateEffects) -> Result<Entrie
             }
             StateChange::Add(by) => {
                 let sum = added(after.get(key), *by).ok_or_else(|| {
-                    format!("state entry {key:?}: expected a 64-bit integer to which {by} can be added")
+                    format!(
+                        "state entry {key:?}: expected a 64-bit integer to which {by} can be added"
+                    )
                 })?;
                 after.insert(key.clone(), Bytes::from(sum.to_string()));
             }
@@ -57,7 +65,9 @@ pub(crate) fn changed(before: &Entries, effects: &StateEffects) -> Result<Entrie
 }
 
 fn added(value: Option<&Bytes>, by: i64) -> Option<i64> {
-    let now = value.map_or(Some(0), |bytes| std::str::from_utf8(bytes).ok()?.parse::<i64>().ok())?;
+    let now = value.map_or(Some(0), |bytes| {
+        std::str::from_utf8(bytes).ok()?.parse::<i64>().ok()
+    })?;
     now.checked_add(by)
 }
 
@@ -74,7 +84,10 @@ const PROGRESS_MAX: usize = 100;
 impl LocalServices {
     /// With these entries in the handler's bucket.
     pub(crate) fn new(entries: Entries) -> Self {
-        Self { entries, progress: Mutex::default() }
+        Self {
+            entries,
+            progress: Mutex::default(),
+        }
     }
 
     /// The progress reports, in order.
@@ -86,11 +99,20 @@ impl LocalServices {
 #[async_trait]
 impl HostServices for LocalServices {
     async fn read_state(&self, _bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
-        let value = |key: &String| Some(StateValue { value: self.entries.get(key)?.clone(), version: 1 });
+        let value = |key: &String| {
+            Some(StateValue {
+                value: self.entries.get(key)?.clone(),
+                version: 1,
+            })
+        };
         Ok(StateFound {
             values: keys.iter().map(value).collect(),
             entries: self.entries.len() as u64,
-            bytes: self.entries.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum(),
+            bytes: self
+                .entries
+                .iter()
+                .map(|(key, value)| (key.len() + value.len()) as u64)
+                .sum(),
         })
     }
 
@@ -117,9 +139,18 @@ mod tests {
     async fn entries_are_found_with_their_sizes() {
         let services = LocalServices::new(of(&json!({"visits": 12, "first": "Bob"})));
         let keys = ["first".to_owned(), "none".to_owned()];
-        let found = services.read_state(&Name::new("b").expect("a name"), &keys).await.expect("found");
-        assert_eq!(found.values[0].as_ref().map(|found| &found.value[..]), Some(&b"\"Bob\""[..]));
-        assert_eq!((found.values[1].as_ref(), found.entries, found.bytes), (None, 2, 6 + 2 + 5 + 5));
+        let found = services
+            .read_state(&Name::new("b").expect("a name"), &keys)
+            .await
+            .expect("found");
+        assert_eq!(
+            found.values[0].as_ref().map(|found| &found.value[..]),
+            Some(&b"\"Bob\""[..])
+        );
+        assert_eq!(
+            (found.values[1].as_ref(), found.entries, found.bytes),
+            (None, 2, 6 + 2 + 5 + 5)
+        );
     }
 
     #[test]
@@ -128,14 +159,24 @@ mod tests {
         let changes = vec![
             ("a".to_owned(), StateChange::Add(-3)),
             ("b".to_owned(), StateChange::Delete),
-            ("c".to_owned(), StateChange::Set(Bytes::from_static(b"false"))),
+            (
+                "c".to_owned(),
+                StateChange::Set(Bytes::from_static(b"false")),
+            ),
             ("d".to_owned(), StateChange::Add(7)),
         ];
-        let effects = StateEffects { changes, ..StateEffects::unbounded(Name::new("b").expect("a name")) };
+        let effects = StateEffects {
+            changes,
+            ..StateEffects::unbounded(Name::new("b").expect("a name"))
+        };
         let after = changed(&before, &effects).expect("no conflict");
-        assert_eq!(Value::Object(values(&after)), json!({"a": -2, "c": false, "d": 7}));
+        assert_eq!(
+            Value::Object(values(&after)),
+            json!({"a": -2, "c": false, "d": 7})
+        );
         let changes = vec![("b".to_owned(), StateChange::Add(1))];
-        let conflict = changed(&before, &StateEffects { changes, ..effects }).expect_err("no number");
+        let conflict =
+            changed(&before, &StateEffects { changes, ..effects }).expect_err("no number");
         assert!(conflict.contains("\"b\""), "{conflict}");
     }
 }

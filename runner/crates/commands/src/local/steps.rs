@@ -24,19 +24,29 @@ pub struct Given {
 
 impl Given {
     pub(super) fn check(&self) -> Result<(), String> {
-        self.events.keys().try_for_each(|name| check_event_name(name))?;
-        self.events.values().try_for_each(|value| check_payload(value.to_string().as_bytes()))
+        self.events
+            .keys()
+            .try_for_each(|name| check_event_name(name))?;
+        self.events
+            .values()
+            .try_for_each(|value| check_payload(value.to_string().as_bytes()))
     }
 
     /// Ends a wait or a call. Without its event or the answer of a child, it times out.
     pub(super) fn answer(&mut self, step: &mut Step, children: usize) {
         if step.kind == StepKind::Wait {
-            step.value = self.events.remove(&step.name).map(|it| Json::of_event(it.to_string().as_bytes()));
+            step.value = self
+                .events
+                .remove(&step.name)
+                .map(|it| Json::of_event(it.to_string().as_bytes()));
             step.error = step.value.is_none().then(|| TIMED_OUT.to_owned());
         } else if step.kind == StepKind::Call {
             let left = self.calls.entry(step.name.clone()).or_default();
-            let missing = ChildAnswer::Error(format!("{TIMED_OUT}: give an answer with [calls] or --call"));
-            let answers = (0..children).map(|_| left.pop_front().unwrap_or_else(|| missing.clone()));
+            let missing = ChildAnswer::Error(format!(
+                "{TIMED_OUT}: give an answer with [calls] or --call"
+            ));
+            let answers =
+                (0..children).map(|_| left.pop_front().unwrap_or_else(|| missing.clone()));
             step.value = Some(Json::of(&Vec::from_iter(answers)));
         }
     }
@@ -44,14 +54,28 @@ impl Given {
     /// A warning for each event and each call's answers that are left.
     pub(super) fn unused(&self) -> impl Iterator<Item = String> {
         let calls = self.calls.iter().filter(|(_, left)| !left.is_empty());
-        let calls = calls.map(|(name, left)| format!("no child took {} of the answers {name:?}", left.len()));
-        self.events.keys().map(|name| format!("no wait took the event {name:?}")).chain(calls)
+        let calls = calls
+            .map(|(name, left)| format!("no child took {} of the answers {name:?}", left.len()));
+        self.events
+            .keys()
+            .map(|name| format!("no wait took the event {name:?}"))
+            .chain(calls)
     }
 }
 
 /// A step as a case expects it: `wait for "paid" 30m: timed out`.
 pub(super) fn words(step: &Step) -> String {
-    let length = step.wait_ms.map(|ms| format!(" {}", super::span(ms))).unwrap_or_default();
-    let failure = if step.error.as_deref() == Some(TIMED_OUT) { ": timed out" } else { ": failed" };
-    format!("{step}{length}{}", if step.error.is_some() { failure } else { "" })
+    let length = step
+        .wait_ms
+        .map(|ms| format!(" {}", super::span(ms)))
+        .unwrap_or_default();
+    let failure = if step.error.as_deref() == Some(TIMED_OUT) {
+        ": timed out"
+    } else {
+        ": failed"
+    };
+    format!(
+        "{step}{length}{}",
+        if step.error.is_some() { failure } else { "" }
+    )
 }

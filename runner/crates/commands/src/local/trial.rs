@@ -65,7 +65,10 @@ impl TrialJob {
             }
         }
         if !(1..=MAX_ATTEMPTS_MAX).contains(&self.attempt) {
-            return Err(format!("attempt: expected 1 to {MAX_ATTEMPTS_MAX}, got {}", self.attempt));
+            return Err(format!(
+                "attempt: expected 1 to {MAX_ATTEMPTS_MAX}, got {}",
+                self.attempt
+            ));
         }
         let job = NewJob {
             max_attempts: self.max_attempts,
@@ -123,13 +126,20 @@ pub async fn run(
     mut job: TrialJob,
     real: &RealDatabases,
 ) -> Result<Trial, String> {
-    let answers = job.http.as_deref().map(Answers::new).transpose()?.map(Arc::new);
+    let answers = job
+        .http
+        .as_deref()
+        .map(Answers::new)
+        .transpose()?
+        .map(Arc::new);
     let mut limits = handler.limits.clone();
     if let Some(timeout_ms) = job.timeout_ms {
         limits.timeout_ms = limits.timeout_ms.min(timeout_ms);
     }
     let max_attempts = job.max_attempts.unwrap_or(handler.max_attempts);
-    let max_attempts = handler.attempts_cap.map_or(max_attempts, |cap| max_attempts.min(cap));
+    let max_attempts = handler
+        .attempts_cap
+        .map_or(max_attempts, |cap| max_attempts.min(cap));
     let services = Arc::new(LocalServices::new(job.state.clone()));
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let databases = Arc::new(TrialDatabases::new(real, job.sql.clone(), &log));
@@ -139,13 +149,27 @@ pub async fn run(
         let offer = offer(handler, &services, answers.as_ref(), &databases);
         let guest_job = guest_job(handler, &job, max_attempts, now_ms, &steps);
         let (started, stop) = (clock::monotonic(), StopSignal::new());
-        let ran = sandbox.run_with(&handler.module, guest_job, &limits, offer, stop, Arc::clone(&log)).await;
+        let ran = sandbox
+            .run_with(
+                &handler.module,
+                guest_job,
+                &limits,
+                offer,
+                stop,
+                Arc::clone(&log),
+            )
+            .await;
         duration += clock::monotonic().duration_since(started);
         memory_bytes_peak = ran.memory_bytes_peak.max(memory_bytes_peak);
 
         let mut end = databases.end(ran.end).await;
-        let effects = ran.effects.filter(|_| matches!(end, RunEnd::Completed(_))).unwrap_or_default();
-        let Some(mut new) = ran.step else { break (end, effects) };
+        let effects = ran
+            .effects
+            .filter(|_| matches!(end, RunEnd::Completed(_)))
+            .unwrap_or_default();
+        let Some(mut new) = ran.step else {
+            break (end, effects);
+        };
         match &mut end {
             RunEnd::Completed(_) => job.given.answer(&mut new.step, effects.children.len()),
             RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. } => {
@@ -158,14 +182,24 @@ pub async fn run(
         let has_failed = !matches!(end, RunEnd::Completed(_));
         if has_failed && !new.catches {
             break (end, effects);
-        } else if !databases.rehearsal.end_step(if has_failed { &handler.grants.sql } else { &[] }).await {
+        } else if !databases
+            .rehearsal
+            .end_step(if has_failed { &handler.grants.sql } else { &[] })
+            .await
+        {
             break (RunEnd::Released(LOST.to_owned()), effects);
         }
         children.extend(effects.children);
     };
     let statements = databases.roll_back().await;
-    job.given.unused().for_each(|unused| log.note(&format!("mock: {unused}")));
-    let state_after = match effects.state.as_ref().map(|effects| state::changed(&job.state, effects)) {
+    job.given
+        .unused()
+        .for_each(|unused| log.note(&format!("mock: {unused}")));
+    let state_after = match effects
+        .state
+        .as_ref()
+        .map(|effects| state::changed(&job.state, effects))
+    {
         None => job.state.clone(),
         Some(Ok(after)) => after,
         // A runner would release the job after this state conflict, and every attempt would end the same way.
@@ -185,7 +219,12 @@ pub async fn run(
         backoff: handler.backoff,
         keep_results: handler.keep_results,
     };
-    let (scrub, requests) = (log.scrub(), answers.map(|answers| answers.requests()).unwrap_or_default());
+    let (scrub, requests) = (
+        log.scrub(),
+        answers
+            .map(|answers| answers.requests())
+            .unwrap_or_default(),
+    );
     Ok(Trial {
         handler: Arc::clone(handler),
         attempt: (job.attempt, max_attempts),
@@ -197,9 +236,18 @@ pub async fn run(
         children,
         state_before: job.state,
         state_after,
-        requests: requests.iter().map(|request| scrub.marked(request)).collect(),
-        statements: statements.iter().map(|text| one_line(&scrub.marked(text))).collect(),
-        steps: steps.into_iter().map(|step| (scrub.marked(&words(&step)), step)).collect(),
+        requests: requests
+            .iter()
+            .map(|request| scrub.marked(request))
+            .collect(),
+        statements: statements
+            .iter()
+            .map(|text| one_line(&scrub.marked(text)))
+            .collect(),
+        steps: steps
+            .into_iter()
+            .map(|step| (scrub.marked(&words(&step)), step))
+            .collect(),
         progress: services.progress(),
         scrub,
     })
@@ -214,18 +262,29 @@ fn offer(
     HostAccess {
         grants: Arc::clone(&handler.grants),
         services: Some(Arc::clone(services) as Arc<dyn hourhand_sandbox::HostServices>),
-        http_answers: answers.map(|answers| Arc::clone(answers) as Arc<dyn hourhand_sandbox::HttpAnswers>),
+        http_answers: answers
+            .map(|answers| Arc::clone(answers) as Arc<dyn hourhand_sandbox::HttpAnswers>),
         sql: Some(Arc::<TrialDatabases>::clone(databases)),
         recorder: None,
     }
 }
 
-fn guest_job(handler: &Handler, job: &TrialJob, max_attempts: u32, now_ms: u64, done: &[Step]) -> GuestJob {
+fn guest_job(
+    handler: &Handler,
+    job: &TrialJob,
+    max_attempts: u32,
+    now_ms: u64,
+    done: &[Step],
+) -> GuestJob {
     let kind = &handler.kind;
     let due_ms = job.due_ms.unwrap_or(now_ms);
     GuestJob {
         // Fixed, as the ids of enqueued jobs are derived from it.
-        run_id: RunId { record: 1, session: Arc::from("local"), token: 1 + done.len() as u64 },
+        run_id: RunId {
+            record: 1,
+            session: Arc::from("local"),
+            token: 1 + done.len() as u64,
+        },
         id: job.id.to_string(),
         kind: kind.to_string(),
         queue: job.queue.as_ref().unwrap_or(kind).to_string(),

@@ -13,15 +13,23 @@ pub(crate) async fn confirm(
     question: impl AsyncFnOnce() -> Result<String, CliError>,
 ) -> Result<(), CliError> {
     if !std::io::stdin().is_terminal() {
-        return Err(CliError::usage(format!("{command}: expected --yes, as there is no terminal to ask")));
+        return Err(CliError::usage(format!(
+            "{command}: expected --yes, as there is no terminal to ask"
+        )));
     }
-    if agrees(&question().await?) { Ok(()) } else { Err(CliError::failed("nothing was deleted")) }
+    if agrees(&question().await?) {
+        Ok(())
+    } else {
+        Err(CliError::failed("nothing was deleted"))
+    }
 }
 
 /// Prints a question, and returns whether the answer is yes. Blocking.
 pub fn agrees(question: &str) -> bool {
     let mut stderr = std::io::stderr();
-    let asked = stderr.write_all(question.as_bytes()).and_then(|()| stderr.flush());
+    let asked = stderr
+        .write_all(question.as_bytes())
+        .and_then(|()| stderr.flush());
     let mut answer = String::new();
     let read = asked.and_then(|()| std::io::stdin().lock().read_line(&mut answer));
     read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes")

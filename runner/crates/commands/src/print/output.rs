@@ -39,7 +39,13 @@ impl Out {
         // stdout itself would write line by line.
         let watched = Some(stdout.as_raw_fd());
         let answer = Box::new(BufWriter::with_capacity(64 << 10, stdout));
-        Self { answer, broken: None, json, columns, watched }
+        Self {
+            answer,
+            broken: None,
+            json,
+            columns,
+            watched,
+        }
     }
 
     /// Whether the answer is JSON.
@@ -55,7 +61,13 @@ impl Out {
     /// Writes bytes, escaped for a terminal.
     pub fn bytes(&mut self, bytes: &[u8]) {
         let text = self.columns.map(|_| String::from_utf8_lossy(bytes));
-        let shown = text.as_deref().map(|text| if self.json { escaped_json(text) } else { escaped(text) });
+        let shown = text.as_deref().map(|text| {
+            if self.json {
+                escaped_json(text)
+            } else {
+                escaped(text)
+            }
+        });
         let bytes = shown.as_deref().map_or(bytes, str::as_bytes);
         if self.broken.is_none()
             && let Err(error) = self.answer.write_all(bytes)
@@ -71,9 +83,17 @@ impl Out {
     }
 
     /// Writes a line for each name and its value. The names are padded to `width`.
-    pub fn fields<'a>(&mut self, width: usize, fields: impl IntoIterator<Item = (&'a str, String)>) {
+    pub fn fields<'a>(
+        &mut self,
+        width: usize,
+        fields: impl IntoIterator<Item = (&'a str, String)>,
+    ) {
         for (name, value) in fields {
-            if value.is_empty() { self.line(name) } else { self.line(&format!("{name:width$} {value}")) }
+            if value.is_empty() {
+                self.line(name)
+            } else {
+                self.line(&format!("{name:width$} {value}"))
+            }
         }
     }
 
@@ -87,7 +107,11 @@ impl Out {
 
     /// Writes an answer: `value` as one line of JSON, or else `text` as a line.
     pub fn answer(&mut self, value: &impl Serialize, text: &str) {
-        if self.json { self.value(value) } else { self.line(text) }
+        if self.json {
+            self.value(value)
+        } else {
+            self.line(text)
+        }
     }
 
     /// Flushes what was written so far.
@@ -111,9 +135,9 @@ impl Out {
     pub fn finish(&mut self) -> Result<(), CliError> {
         self.flush();
         match self.broken.take() {
-            Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                Err(CliError::failed(format!("cannot write the answer: {error}")))
-            }
+            Some(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(CliError::failed(
+                format!("cannot write the answer: {error}"),
+            )),
             _ => Ok(()),
         }
     }
@@ -121,7 +145,11 @@ impl Out {
 
 /// Whether the other end of a pipe, socket or terminal is closed. Never blocks.
 fn has_no_reader(fd: i32) -> bool {
-    let mut asked = libc::pollfd { fd, events: 0, revents: 0 };
+    let mut asked = libc::pollfd {
+        fd,
+        events: 0,
+        revents: 0,
+    };
     // SAFETY: poll() gets one valid pollfd that outlives the call, and its count.
     #[allow(unsafe_code, reason = "the standard library does not poll")]
     let answered = unsafe { libc::poll(&raw mut asked, 1, 0) };
@@ -136,12 +164,16 @@ pub fn note(text: &str) {
 /// Prints help, or what is wrong with `args`. A closed output is no error.
 pub fn explain(message: &clap::Error, args: &[OsString]) {
     let is_unsafe = |arg: &OsString| matches!(escaped(&arg.to_string_lossy()), Cow::Owned(_));
-    let urls: Vec<&str> =
-        args.iter().filter_map(|arg| arg.to_str()).filter(|arg| arg.contains("://")).collect();
+    let urls: Vec<&str> = args
+        .iter()
+        .filter_map(|arg| arg.to_str())
+        .filter(|arg| arg.contains("://"))
+        .collect();
     let _ = if message.use_stderr() && (args.iter().any(is_unsafe) || !urls.is_empty()) {
         // The message quotes the arguments, so it is redacted and escaped. Colours are escape sequences too, and are left out.
-        let text =
-            urls.iter().fold(message.render().to_string(), |text, url| text.replace(url, &redacted(url)));
+        let text = urls.iter().fold(message.render().to_string(), |text, url| {
+            text.replace(url, &redacted(url))
+        });
         io::stderr().lock().write_all(escaped(&text).as_bytes())
     } else {
         message.print()
@@ -150,7 +182,11 @@ pub fn explain(message: &clap::Error, args: &[OsString]) {
 
 /// Prints an error to stderr, with `error:` before each line.
 pub fn complain(error: &CliError) {
-    let text: String = error.message.lines().map(|line| format!("error: {line}\n")).collect();
+    let text: String = error
+        .message
+        .lines()
+        .map(|line| format!("error: {line}\n"))
+        .collect();
     let text = escaped(&text);
     if !telemetry::write_last(&text) {
         let _ = io::stderr().lock().write_all(text.as_bytes());
@@ -184,7 +220,10 @@ pub(crate) mod tests {
 
     impl Write for Captured {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().expect("not poisoned").extend_from_slice(bytes);
+            self.0
+                .lock()
+                .expect("not poisoned")
+                .extend_from_slice(bytes);
             Ok(bytes.len())
         }
 
@@ -195,7 +234,16 @@ pub(crate) mod tests {
 
     pub(crate) fn captured(json: bool, columns: Option<usize>) -> (Out, Captured) {
         let captured = Captured::default();
-        (Out { answer: Box::new(captured.clone()), broken: None, json, columns, watched: None }, captured)
+        (
+            Out {
+                answer: Box::new(captured.clone()),
+                broken: None,
+                json,
+                columns,
+                watched: None,
+            },
+            captured,
+        )
     }
 
     struct Failing(io::ErrorKind, usize);
@@ -214,7 +262,10 @@ pub(crate) mod tests {
 
     #[test]
     fn a_reader_that_goes_away_is_no_error_and_a_full_disk_is() {
-        for (kind, fine) in [(io::ErrorKind::BrokenPipe, true), (io::ErrorKind::StorageFull, false)] {
+        for (kind, fine) in [
+            (io::ErrorKind::BrokenPipe, true),
+            (io::ErrorKind::StorageFull, false),
+        ] {
             let mut out = Out {
                 answer: Box::new(Failing(kind, 0)),
                 broken: None,

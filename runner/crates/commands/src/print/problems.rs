@@ -26,7 +26,11 @@ impl ProblemsOut {
 
     pub(crate) fn print(&self, out: &mut Out) {
         for problem in &self.problems {
-            out.line(&format!("{}: {}", problem.state.as_str(), plain(&problem.text())));
+            out.line(&format!(
+                "{}: {}",
+                problem.state.as_str(),
+                plain(&problem.text())
+            ));
             out.line(&format!("  next step: {}", plain(&problem.next_step)));
         }
         if self.more_problems > 0 {

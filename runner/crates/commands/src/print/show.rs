@@ -28,7 +28,10 @@ pub(crate) fn job_row(table: &mut Table, view: &JobView) {
         view.state_word().to_owned(),
         format!("{}/{}", view.attempt, view.max_attempts),
         rfc3339(view.due_ms),
-        view.error.as_ref().map(|e| format!("{}: {}", e.reason, e.message)).unwrap_or_default(),
+        view.error
+            .as_ref()
+            .map(|e| format!("{}: {}", e.reason, e.message))
+            .unwrap_or_default(),
     ]);
 }
 
@@ -52,7 +55,11 @@ pub(crate) fn outcome_line(view: &JobView) -> String {
 
 /// The message of a job's `completed` event, such as a note that its result was not kept.
 pub(crate) fn completion_note(view: &JobView) -> Option<&str> {
-    view.history.last().filter(|event| event.event == "completed")?.message.as_deref()
+    view.history
+        .last()
+        .filter(|event| event.event == "completed")?
+        .message
+        .as_deref()
 }
 
 /// Writes all details of a job. `now_ms` is the store's clock.
@@ -65,51 +72,99 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], 
         ("queue", job.queue.to_string()),
         ("state", view.state_word().to_owned()),
         ("priority", job.priority.to_string()),
-        ("attempt", format!("{} of {}", view.attempt, view.max_attempts)),
+        (
+            "attempt",
+            format!("{} of {}", view.attempt, view.max_attempts),
+        ),
     ];
     if view.crashes > 0 {
         fields.push(("crashes", view.crashes.to_string()));
     }
-    fields.push(("enqueued", format!("{} by {}", ago(job.enqueued_ms), plain(&job.source))));
+    fields.push((
+        "enqueued",
+        format!("{} by {}", ago(job.enqueued_ms), plain(&job.source)),
+    ));
     fields.push(("due", ago(view.due_ms)));
     fields.extend(job.deadline_ms().map(|ms| ("deadline", ago(ms))));
     fields.extend(job.expires_ms().map(|ms| ("expires", ago(ms))));
     if let Some(Key::Ordering(key)) = job.key().filter(|_| !view.state.is_finished()) {
         fields.push((
             "order",
-            format!("by key {}, so no limit in [fleet.key] applies to this job", plain(key)),
+            format!(
+                "by key {}, so no limit in [fleet.key] applies to this job",
+                plain(key)
+            ),
         ));
     }
     fields.extend(waits.iter().map(|wait| ("waits for", plain(&wait.message))));
-    let times = [("started", view.started_us), ("finished", finished_us(view))];
-    fields.extend(times.into_iter().filter_map(|(name, us)| Some((name, ago(us? / 1_000)))));
-    let spans = [("lateness", view.lateness_us), ("duration", duration_us(view))];
-    fields.extend(spans.into_iter().filter_map(|(name, us)| Some((name, format!("{} ms", ms_of_us(us?))))));
+    let times = [
+        ("started", view.started_us),
+        ("finished", finished_us(view)),
+    ];
+    fields.extend(
+        times
+            .into_iter()
+            .filter_map(|(name, us)| Some((name, ago(us? / 1_000)))),
+    );
+    let spans = [
+        ("lateness", view.lateness_us),
+        ("duration", duration_us(view)),
+    ];
+    fields.extend(
+        spans
+            .into_iter()
+            .filter_map(|(name, us)| Some((name, format!("{} ms", ms_of_us(us?))))),
+    );
     if let Some(ms) = job.timeout_ms {
         fields.push(("timeout", format!("{ms} ms")));
     }
-    for (name, text) in
-        [("runner", &view.runner), ("handler", &view.handler), ("traceparent", &job.traceparent)]
-    {
+    for (name, text) in [
+        ("runner", &view.runner),
+        ("handler", &view.handler),
+        ("traceparent", &job.traceparent),
+    ] {
         fields.extend(text.as_ref().map(|t| (name, plain(t))));
     }
     if let Some(error) = &view.error {
         let at = rfc3339(error.at_us / 1_000);
         let message = plain(&error.message);
-        fields.push(("error", format!("{}: {message} (attempt {} at {at})", error.reason, error.attempt)));
+        fields.push((
+            "error",
+            format!(
+                "{}: {message} (attempt {} at {at})",
+                error.reason, error.attempt
+            ),
+        ));
     }
     if let count @ 1.. = view.warnings() {
         fields.push(("warnings", format!("{count}: see `hourhand job logs`")));
     }
-    fields.extend(view.may_have_worked().then(|| ("note", MAY_HAVE_WORKED.to_owned())));
-    fields.extend(advice(steps).filter(|_| view.state.is_finished()).map(|text| ("note", plain(&text))));
+    fields.extend(
+        view.may_have_worked()
+            .then(|| ("note", MAY_HAVE_WORKED.to_owned())),
+    );
+    fields.extend(
+        advice(steps)
+            .filter(|_| view.state.is_finished())
+            .map(|text| ("note", plain(&text))),
+    );
     if let Some(progress) = &view.progress {
         let at = rfc3339(progress.at_us / 1_000);
         let message = plain(&progress.message);
-        let said = if message.is_empty() { String::new() } else { format!(": {message}") };
-        fields.push(("progress", format!("{} %{said} (at {at})", progress.percent)));
+        let said = if message.is_empty() {
+            String::new()
+        } else {
+            format!(": {message}")
+        };
+        fields.push((
+            "progress",
+            format!("{} %{said} (at {at})", progress.percent),
+        ));
     }
-    fields.extend(job.shown_meta().map(|(k, v)| ("meta", format!("{}={}", plain(k), plain(v)))));
+    fields.extend(
+        job.shown_meta()
+            .map(|(k, v)| ("meta", format!("{}={}", plain(k), plain(v)))),
+    );
     fields.push(("payload", bytes_shown(&job.payload)));
     if let Some(result) = &view.result {
         fields.push(("result", bytes_shown(result)));
@@ -123,7 +178,9 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], 
 }
 
 fn step_table(steps: &[StepOut]) -> Table {
-    let mut table = Table::new(&["#", "step", "state", "started", "duration", "attempts", "value"]);
+    let mut table = Table::new(&[
+        "#", "step", "state", "started", "duration", "attempts", "value",
+    ]);
     for step in steps {
         let children = Vec::from_iter(step.children.iter().map(|(_, id)| id.as_str())).join(" ");
         table.row([
@@ -131,9 +188,17 @@ fn step_table(steps: &[StepOut]) -> Table {
             step.title(),
             step.state.to_owned(),
             step.started_ms.map(rfc3339).unwrap_or_default(),
-            step.duration_ms().map(|ms| format!("{ms} ms")).unwrap_or_default(),
+            step.duration_ms()
+                .map(|ms| format!("{ms} ms"))
+                .unwrap_or_default(),
             step.attempts.to_string(),
-            bytes_shown(step.error.as_ref().or(step.value.as_ref()).unwrap_or(&children).as_bytes()),
+            bytes_shown(
+                step.error
+                    .as_ref()
+                    .or(step.value.as_ref())
+                    .unwrap_or(&children)
+                    .as_bytes(),
+            ),
         ]);
     }
     table
@@ -169,7 +234,10 @@ pub(crate) fn bytes_shown(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Err(_) => format!("({count} bytes that are not text: --json prints them)"),
         Ok(text) => match text.char_indices().nth(TEXT_SHOWN_MAX) {
-            Some((end, _)) => format!("{}... ({count} bytes: --json prints all)", plain(&text[..end])),
+            Some((end, _)) => format!(
+                "{}... ({count} bytes: --json prints all)",
+                plain(&text[..end])
+            ),
             None => plain(text),
         },
     }
@@ -185,7 +253,11 @@ pub(crate) fn relative(ms: u64, now_ms: u64) -> String {
         3_600..86_400 => (distance / 3_600, "h"),
         _ => (distance / 86_400, "d"),
     };
-    if ms > now_ms { format!("in {number}{unit}") } else { format!("{number}{unit} ago") }
+    if ms > now_ms {
+        format!("in {number}{unit}")
+    } else {
+        format!("{number}{unit} ago")
+    }
 }
 
 #[cfg(test)]
@@ -237,7 +309,10 @@ mod tests {
     #[test]
     fn an_outcome_is_one_line() {
         let mut view = sample();
-        assert_eq!(outcome_line(&view), "dead: panic: bad id 7 (attempt 2 of 2)");
+        assert_eq!(
+            outcome_line(&view),
+            "dead: panic: bad id 7 (attempt 2 of 2)"
+        );
         (view.state, view.error) = (State::Completed, None);
         assert_eq!(outcome_line(&view), "completed in 2.066 ms, 1.234 ms late");
         view.state = State::Cancelled;

@@ -22,12 +22,19 @@ pub struct Table {
 impl Table {
     /// A table with these columns.
     pub fn new(header: &[&'static str]) -> Self {
-        Self { header: header.to_vec(), rows: Vec::new(), column_min: COLUMN_MIN }
+        Self {
+            header: header.to_vec(),
+            rows: Vec::new(),
+            column_min: COLUMN_MIN,
+        }
     }
 
     /// Cuts no cell, for texts that users pass to another command.
     pub fn uncut(self) -> Self {
-        Self { column_min: usize::MAX, ..self }
+        Self {
+            column_min: usize::MAX,
+            ..self
+        }
     }
 
     /// Adds a row, with a cell for each column.
@@ -70,7 +77,10 @@ impl Table {
             return self.blocks();
         }
         let header: Vec<String> = self.header.iter().map(|h| h.to_uppercase()).collect();
-        std::iter::once(&header).chain(&self.rows).map(|cells| aligned(cells, &widths)).collect()
+        std::iter::once(&header)
+            .chain(&self.rows)
+            .map(|cells| aligned(cells, &widths))
+            .collect()
     }
 
     fn blocks(&self) -> Vec<String> {
@@ -81,7 +91,11 @@ impl Table {
                 lines.push(String::new());
             }
             for (header, cell) in self.header.iter().zip(row) {
-                lines.push(format!("{:name$} {cell}", format!("{header}:")).trim_end().to_owned());
+                lines.push(
+                    format!("{:name$} {cell}", format!("{header}:"))
+                        .trim_end()
+                        .to_owned(),
+                );
             }
         }
         lines
@@ -96,8 +110,12 @@ fn fit(widths: &mut [usize], columns: usize, column_min: usize) -> bool {
         if total <= columns {
             return true;
         }
-        let Some(widest) = widths.iter_mut().filter(|w| **w > column_min).max() else { return false };
-        *widest -= (total - columns).min(*widest - column_min).min((*widest / 4).max(1));
+        let Some(widest) = widths.iter_mut().filter(|w| **w > column_min).max() else {
+            return false;
+        };
+        *widest -= (total - columns)
+            .min(*widest - column_min)
+            .min((*widest / 4).max(1));
     }
 }
 

@@ -19,9 +19,16 @@ pub enum AlertsCommand {
 }
 
 /// Runs `alerts`.
-pub async fn run(context: &mut Context, AlertsCommand::Test: &AlertsCommand) -> Result<ExitCode, CliError> {
-    let AlertSettings { name, after, webhooks, proxy } =
-        AlertSettings::resolve(&context.layers, &context.machine)?;
+pub async fn run(
+    context: &mut Context,
+    AlertsCommand::Test: &AlertsCommand,
+) -> Result<ExitCode, CliError> {
+    let AlertSettings {
+        name,
+        after,
+        webhooks,
+        proxy,
+    } = AlertSettings::resolve(&context.layers, &context.machine)?;
     let Some(webhook) = webhooks.first() else {
         return Err(CliError::usage(
             "alert_webhook is not set: give this command the runner's variables and settings file, or --alert-webhook",
@@ -30,9 +37,16 @@ pub async fn run(context: &mut Context, AlertsCommand::Test: &AlertsCommand) -> 
     if after.is_none() {
         note("warning: alert_after is off, so a runner with these settings sends no alerts");
     }
-    let has_variable = ["HTTPS_PROXY", "https_proxy"].iter().any(|name| std::env::var_os(name).is_some());
+    let has_variable = ["HTTPS_PROXY", "https_proxy"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some());
     let (format, lacks_proxy) = (webhook.format.as_str(), has_variable && proxy.is_none());
-    let Answer { status, answer, error, .. } = alerts::test(name, webhooks, proxy).await;
+    let Answer {
+        status,
+        answer,
+        error,
+        ..
+    } = alerts::test(name, webhooks, proxy).await;
     if context.out.json() {
         let accepted = error.is_none();
         context.out.value(&json!({"format": format, "accepted": accepted, "status": status, "answer": answer, "error": error}));
@@ -42,8 +56,12 @@ pub async fn run(context: &mut Context, AlertsCommand::Test: &AlertsCommand) -> 
             "the webhook accepted a message in the format {format}, with status {status}{colon}{answer}"
         ));
     }
-    let Some(error) = error else { return Ok(ExitCode::Done) };
-    let error = CliError::failed(format!("the test of the webhook failed, in the format {format}: {error}"));
+    let Some(error) = error else {
+        return Ok(ExitCode::Done);
+    };
+    let error = CliError::failed(format!(
+        "the test of the webhook failed, in the format {format}: {error}"
+    ));
     Err(match status {
         None if lacks_proxy => {
             error.and("HTTPS_PROXY is ignored: if only a proxy leads there, set HOURHAND_PROXY")

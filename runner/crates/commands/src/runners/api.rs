@@ -87,10 +87,23 @@ pub(crate) async fn sign_in_link(settings: &HttpSettings, state_dir: &Path) -> O
     {
         return None;
     }
-    let args = ApiArgs { path: "/v1/sign-in".to_owned(), method: Some(Method::POST), data: None };
-    let (status, body) =
-        timeout(LINK_WITHIN, send(settings, request(&args, Some(&token)).ok()?)).await.ok()?.ok()?;
-    if status.is_success() { serde_json::from_slice(&body).ok() } else { None }
+    let args = ApiArgs {
+        path: "/v1/sign-in".to_owned(),
+        method: Some(Method::POST),
+        data: None,
+    };
+    let (status, body) = timeout(
+        LINK_WITHIN,
+        send(settings, request(&args, Some(&token)).ok()?),
+    )
+    .await
+    .ok()?
+    .ok()?;
+    if status.is_success() {
+        serde_json::from_slice(&body).ok()
+    } else {
+        None
+    }
 }
 
 /// The token in `HOURHAND_TOKEN`.
@@ -130,16 +143,27 @@ fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, Cl
 }
 
 fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, CliError> {
-    let method = args.method.clone().unwrap_or(if args.data.is_some() { Method::POST } else { Method::GET });
-    let mut request = Request::builder().method(method).uri(&args.path).header(HOST, "localhost");
+    let method = args.method.clone().unwrap_or(if args.data.is_some() {
+        Method::POST
+    } else {
+        Method::GET
+    });
+    let mut request = Request::builder()
+        .method(method)
+        .uri(&args.path)
+        .header(HOST, "localhost");
     if let Some(token) = token {
         request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes());
     }
     if args.data.is_some() {
         request = request.header(CONTENT_TYPE, "application/json");
     }
-    let wrong =
-        |error| CliError::usage(format!("expected a path such as /v1/jobs, got {:?}: {error}", args.path));
+    let wrong = |error| {
+        CliError::usage(format!(
+            "expected a path such as /v1/jobs, got {:?}: {error}",
+            args.path
+        ))
+    };
     if !args.path.starts_with('/') {
         return Err(wrong("it does not begin with /".to_owned()));
     }
@@ -152,20 +176,33 @@ async fn send(
     request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, Bytes), CliError> {
     let Some(address) = &settings.address else {
-        return Err(CliError::usage("the HTTP API is off: --http says where it is"));
+        return Err(CliError::usage(
+            "the HTTP API is off: --http says where it is",
+        ));
     };
     let away = |error| {
-        unavailable(&format!("no runner serves the HTTP API at {address}: {error}. --http says where it is"))
+        unavailable(&format!(
+            "no runner serves the HTTP API at {address}: {error}. --http says where it is"
+        ))
     };
     match address {
-        HttpAddress::Unix(path) => exchange(UnixStream::connect(path).await.map_err(away)?, request).await,
+        HttpAddress::Unix(path) => {
+            exchange(UnixStream::connect(path).await.map_err(away)?, request).await
+        }
         HttpAddress::Tcp(to) => {
             let stream = TcpStream::connect(reached_here(*to)).await.map_err(away)?;
-            let Some(files) = &settings.tls else { return exchange(stream, request).await };
+            let Some(files) = &settings.tls else {
+                return exchange(stream, request).await;
+            };
             let tls = pinned::connector(files).map_err(CliError::usage)?;
-            let shaken = tls.connect(ServerName::from(to.ip()), stream).await.map_err(|error| {
-                unavailable(&format!("{error}: does {address} have the certificate in http_cert?"))
-            });
+            let shaken = tls
+                .connect(ServerName::from(to.ip()), stream)
+                .await
+                .map_err(|error| {
+                    unavailable(&format!(
+                        "{error}: does {address} have the certificate in http_cert?"
+                    ))
+                });
             exchange(shaken?, request).await
         }
     }
@@ -175,14 +212,28 @@ async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, Bytes), CliError> {
-    let failed = |error: hyper::Error| unavailable(&format!("the HTTP API does not answer: {error}"));
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
+    let failed =
+        |error: hyper::Error| unavailable(&format!("the HTTP API does not answer: {error}"));
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(failed)?;
     tokio::spawn(connection);
     let response = sender.send_request(request).await.map_err(failed)?;
     let status = response.status();
-    Ok((status, response.into_body().collect().await.map_err(failed)?.to_bytes()))
+    Ok((
+        status,
+        response
+            .into_body()
+            .collect()
+            .await
+            .map_err(failed)?
+            .to_bytes(),
+    ))
 }
 
 fn unavailable(message: &str) -> CliError {
-    CliError { code: ExitCode::Unavailable, message: message.to_owned() }
+    CliError {
+        code: ExitCode::Unavailable,
+        message: message.to_owned(),
+    }
 }

@@ -25,15 +25,26 @@ impl Beside {
         tasks: impl FnOnce(oneshot::Receiver<()>) -> F + Send + 'static,
     ) -> Result<Self, CliError> {
         let (stop, stopped) = oneshot::channel::<()>();
-        let failed = |error| CliError::failed(format!("cannot start what runs beside the runner: {error}"));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let failed =
+            |error| CliError::failed(format!("cannot start what runs beside the runner: {error}"));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(failed)?;
         let handle = runtime.handle().clone();
         let serve = move || {
             runtime.block_on(tasks(stopped));
             runtime.shutdown_background();
         };
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(serve).map_err(failed)?;
-        Ok(Self { runtime: handle, stop: Some(stop), thread: Some(thread) })
+        let thread = thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(serve)
+            .map_err(failed)?;
+        Ok(Self {
+            runtime: handle,
+            stop: Some(stop),
+            thread: Some(thread),
+        })
     }
 }
 

@@ -21,7 +21,8 @@ use crate::print::output::note;
 use crate::stop::Stop;
 
 /// Port 0 on localhost: the system picks a free port.
-pub const ANY_PORT: HttpAddress = HttpAddress::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
+pub const ANY_PORT: HttpAddress =
+    HttpAddress::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
 
 /// Runs `dashboard`.
 pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
@@ -29,18 +30,38 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     let retention = config::retention(&context.layers)?;
     let store = context.store()?;
     let mark = mark_of(&*store);
-    if let Some(link) = sign_in_link(&settings, &state_dir).await.filter(|link| link.store == mark)
+    if let Some(link) = sign_in_link(&settings, &state_dir)
+        .await
+        .filter(|link| link.store == mark)
         && let Some(url) = url_of(&settings)
     {
-        note(&format!("the runner on this machine serves the dashboard of {}", store.describe()));
+        note(&format!(
+            "the runner on this machine serves the dashboard of {}",
+            store.describe()
+        ));
         show(&url, &link.path);
         return Ok(ExitCode::Done);
     }
-    let certificate = settings.tls.as_ref().map(Certificate::load).transpose().map_err(CliError::usage)?;
-    note(&format!("no runner of this user serves {}: this command does, and runs no jobs", store.describe()));
+    let certificate = settings
+        .tls
+        .as_ref()
+        .map(Certificate::load)
+        .transpose()
+        .map_err(CliError::usage)?;
+    note(&format!(
+        "no runner of this user serves {}: this command does, and runs no jobs",
+        store.describe()
+    ));
     // Leaves the usual address to a runner, as programs enqueue there.
-    let is_named = context.layers.find("http").is_some_and(|http| http.origin.starts_with("--"));
-    let address = settings.address.clone().filter(|_| is_named).unwrap_or(ANY_PORT);
+    let is_named = context
+        .layers
+        .find("http")
+        .is_some_and(|http| http.origin.starts_with("--"));
+    let address = settings
+        .address
+        .clone()
+        .filter(|_| is_named)
+        .unwrap_or(ANY_PORT);
     if let HttpAddress::Tcp(at) = &address
         && let Err(error) = TcpListener::bind(at)
     {
@@ -49,17 +70,28 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
         )));
     }
     let local = LocalToken::new(&state_dir);
-    let failed = |error| CliError::failed(format!("cannot make {}: {error}", local.path().display()));
+    let failed =
+        |error| CliError::failed(format!("cannot make {}: {error}", local.path().display()));
     local.make().map_err(failed)?;
     let status = RunnerStatus::without_runner();
     let deploy = config::DeploySettings::resolve(&context.layers)?;
-    let api = Arc::new(Api::new(&settings, status, local.clone(), retention, deploy, &context.machine.host));
+    let api = Arc::new(Api::new(
+        &settings,
+        status,
+        local.clone(),
+        retention,
+        deploy,
+        &context.machine.host,
+    ));
     let client = Client::new(Arc::clone(&store));
     api.open(Arc::new(StoreView::new(store)), client);
     let router = dashboard::router(&api, store_flags(&StoreSettings::resolve(&context.layers)?));
     let mut stop = Stop::new()?;
     let opened = |url: Option<String>| {
-        let (url, path) = (url.unwrap_or_default(), api.own_sign_in_path().unwrap_or_default());
+        let (url, path) = (
+            url.unwrap_or_default(),
+            api.own_sign_in_path().unwrap_or_default(),
+        );
         show(&url, &path);
     };
     let requests = Beside::start("requests", |stopped| async { _ = stopped.await })?;
@@ -70,8 +102,14 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
 
 /// The URL of the runner on this machine.
 fn url_of(settings: &HttpSettings) -> Option<String> {
-    let Some(HttpAddress::Tcp(address)) = &settings.address else { return None };
-    let scheme = if settings.tls.is_some() { "https" } else { "http" };
+    let Some(HttpAddress::Tcp(address)) = &settings.address else {
+        return None;
+    };
+    let scheme = if settings.tls.is_some() {
+        "https"
+    } else {
+        "http"
+    };
     Some(format!("{scheme}://{}", reached_here(*address)))
 }
 
@@ -87,8 +125,12 @@ pub(crate) fn announce(api: &Api, url: Option<String>) {
 
 fn show(url: &str, path: &str) {
     if io::stderr().is_terminal() {
-        note(&format!("dashboard: {url}{path} (works once, for 5 minutes)"));
+        note(&format!(
+            "dashboard: {url}{path} (works once, for 5 minutes)"
+        ));
     } else {
-        note(&format!("dashboard: {url} (in a terminal, this command prints a link that signs in)"));
+        note(&format!(
+            "dashboard: {url} (in a terminal, this command prints a link that signs in)"
+        ));
     }
 }

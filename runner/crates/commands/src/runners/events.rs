@@ -34,7 +34,9 @@ pub async fn run(context: &mut Context, args: &EventsArgs) -> Result<ExitCode, C
     let store = context.store()?;
     if let Some(EventsCommand::Ack { id }) = &args.command {
         if !args.only.is_empty() {
-            return Err(CliError::usage("--only filters the list of events: leave it out for `events ack`"));
+            return Err(CliError::usage(
+                "--only filters the list of events: leave it out for `events ack`",
+            ));
         }
         let event = events::acknowledge(&*store, id, &context.machine.operator()).await?;
         let text = described(&event);

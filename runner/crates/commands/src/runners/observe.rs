@@ -53,14 +53,22 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
         Some(_) => load(config, cache_dir, operator, None).await?.0,
         None => Registry::of_releases(config, sandbox(cache_dir, operator, None)?),
     };
-    let mut observer =
-        Observer { settings, registry, view: StoreView::new(store), seen: BTreeMap::new(), release_ms: None };
+    let mut observer = Observer {
+        settings,
+        registry,
+        view: StoreView::new(store),
+        seen: BTreeMap::new(),
+        release_ms: None,
+    };
     if observer.settings.deploy.is_from_store() {
         observer.follow().await?;
     }
     let kinds: Vec<Name> = observer.kinds().into_iter().collect();
     let kinds: Vec<&str> = kinds.iter().map(Name::as_str).collect();
-    tracing::info!(kinds = kinds.join(","), "observing: this runner claims no jobs");
+    tracing::info!(
+        kinds = kinds.join(","),
+        "observing: this runner claims no jobs"
+    );
     // Notifies a service manager that waits for readiness.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     tokio::select! {
@@ -105,14 +113,23 @@ impl Observer {
     /// The kinds that it would claim.
     fn kinds(&self) -> BTreeSet<Name> {
         let handlers = &self.registry.snapshot().handlers;
-        let is_wanted = |kind: &&Name| self.settings.kinds.as_ref().is_none_or(|only| only.contains(*kind));
+        let is_wanted = |kind: &&Name| {
+            self.settings
+                .kinds
+                .as_ref()
+                .is_none_or(|only| only.contains(*kind))
+        };
         handlers.keys().filter(is_wanted).cloned().collect()
     }
 
     /// The jobs that the fleet has claimed since the last poll, by kind.
     async fn look(&mut self) -> Result<BTreeMap<String, Claimed>, StoreError> {
         let minute = self.view.look().await?.counts.now_ms / 60_000;
-        let runs = self.view.store().runs_since(minute.saturating_sub(2)).await?;
+        let runs = self
+            .view
+            .store()
+            .runs_since(minute.saturating_sub(2))
+            .await?;
         let mut claimed: BTreeMap<String, Claimed> = BTreeMap::new();
         let mut seen = BTreeMap::new();
         for counts in runs.iter().filter(|counts| !counts.is_of_canary()) {
@@ -135,10 +152,18 @@ impl Observer {
         let store = self.view.store();
         let canaries = Arc::new(Canaries::read(&store.canaries().await?.record)?);
         self.registry.follow(Arc::clone(&canaries));
-        let release = canaries.releases.current().filter(|_| self.settings.deploy.is_from_store());
+        let release = canaries
+            .releases
+            .current()
+            .filter(|_| self.settings.deploy.is_from_store());
         if let Some(release) = release.filter(|release| Some(release.at_ms) != self.release_ms) {
-            let is_read =
-                released::serve(&self.registry, &**store, &self.settings.deploy, Some(release)).await?;
+            let is_read = released::serve(
+                &self.registry,
+                &**store,
+                &self.settings.deploy,
+                Some(release),
+            )
+            .await?;
             self.release_ms = is_read.then_some(release.at_ms);
         }
         Ok(())
@@ -152,7 +177,11 @@ impl Observer {
         for (kind, Claimed { jobs, versions }) in claimed.iter().take(KINDS_MAX) {
             let handler = Name::new(kind).ok().filter(|kind| kinds.contains(kind));
             let handler = handler.and_then(|kind| snapshot.handlers.get(&kind));
-            let would_claim = if handler.is_some() { jobs * u64::from(self.settings.share) / 100 } else { 0 };
+            let would_claim = if handler.is_some() {
+                jobs * u64::from(self.settings.share) / 100
+            } else {
+                0
+            };
             let fleet: Vec<&str> = versions.iter().map(String::as_str).collect();
             let here = handler.map_or("none", |handler| &handler.hash);
             tracing::info!(
@@ -169,10 +198,22 @@ impl Observer {
 
     /// Logs queues with overdue jobs for which only this runner has a handler.
     async fn report_waiting(&self, kinds: &BTreeSet<Name>) {
-        let Ok(seen) = self.view.look().await else { return };
-        for queue in seen.counts.queues.iter().filter(|queue| queue.overdue > 0 && !queue.paused) {
+        let Ok(seen) = self.view.look().await else {
+            return;
+        };
+        for queue in seen
+            .counts
+            .queues
+            .iter()
+            .filter(|queue| queue.overdue > 0 && !queue.paused)
+        {
             let unserved = |kind: &&Name| !is_served(kind, &seen.sessions, seen.counts.now_ms);
-            if let Some(kind) = queue.kinds.iter().filter(unserved).find(|kind| kinds.contains(kind)) {
+            if let Some(kind) = queue
+                .kinds
+                .iter()
+                .filter(unserved)
+                .find(|kind| kinds.contains(kind))
+            {
                 tracing::info!(
                     %kind, queue = %queue.queue, overdue = queue.overdue,
                     "observed jobs that no other runner serves: this one would claim them"

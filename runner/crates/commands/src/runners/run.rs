@@ -27,9 +27,17 @@ pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, CliError
         .map_or(Ok(()), setup::check_handlers_dir)
         .map_err(|e| CliError::usage(format!("{e:#}")))?;
     let reread = Reread::new(&context.layers, &context.machine);
-    let certificate =
-        settings.http.tls.as_ref().map(Certificate::load).transpose().map_err(CliError::usage)?;
-    let runner = Runner::new(settings.clone()).rereading(reread).draining_outboxes(true).tracing();
+    let certificate = settings
+        .http
+        .tls
+        .as_ref()
+        .map(Certificate::load)
+        .transpose()
+        .map_err(CliError::usage)?;
+    let runner = Runner::new(settings.clone())
+        .rereading(reread)
+        .draining_outboxes(true)
+        .tracing();
     let status = runner.status();
     // No sign-in link with `--json`: a JSON log must contain only JSON lines.
     let shows_link = !context.out.json();
@@ -51,8 +59,21 @@ pub fn beside(
     shows_link: bool,
 ) -> Result<(Beside, Option<Beside>), CliError> {
     let local = LocalToken::new(&settings.state_dir);
-    let RunSettings { http, retention, deploy, host, .. } = &settings;
-    let api = Arc::new(Api::new(http, status.clone(), local.clone(), *retention, deploy.clone(), host));
+    let RunSettings {
+        http,
+        retention,
+        deploy,
+        host,
+        ..
+    } = &settings;
+    let api = Arc::new(Api::new(
+        http,
+        status.clone(),
+        local.clone(),
+        *retention,
+        deploy.clone(),
+        host,
+    ));
     let requests = settings.http.address.as_ref().map(|_| {
         let (api, status, settings) = (Arc::clone(&api), status.clone(), settings.clone());
         Beside::start("requests", move |stopped| async move {
@@ -63,7 +84,11 @@ pub fn beside(
         })
     });
     let requests = requests.transpose()?;
-    let http = settings.http.address.clone().zip(requests.as_ref().map(|thread| thread.runtime.clone()));
+    let http = settings
+        .http
+        .address
+        .clone()
+        .zip(requests.as_ref().map(|thread| thread.runtime.clone()));
     let beside = Beside::start("beside", move |stopped| async move {
         let stopped = async { _ = stopped.await };
         let alerts = async {
@@ -71,12 +96,18 @@ pub fn beside(
             alerts::watch(settings.alerts.clone(), view, Some(status.clone())).await;
         };
         let served = async {
-            let Some((address, requests)) = http else { return stopped.await };
+            let Some((address, requests)) = http else {
+                return stopped.await;
+            };
             if let Err(error) = local.make().and_then(|()| local.read()) {
                 tracing::warn!(%error, file = %local.path().display(), "cannot make the token of this machine's user");
                 Trouble::StateDir.begin("the local token", error);
             }
-            let routes = (Arc::clone(&api), dashboard::router(&api, store_flags(&settings.store)), requests);
+            let routes = (
+                Arc::clone(&api),
+                dashboard::router(&api, store_flags(&settings.store)),
+                requests,
+            );
             let opened = |url: Option<String>| announce(&api, url.filter(|_| shows_link));
             hourhand_web::api::serve(routes, address, certificate, opened, stopped).await;
         };
@@ -92,7 +123,10 @@ pub fn beside(
 /// Gives the API its store once the runner has opened it, and then its spool.
 async fn open_api(api: &Api, status: &RunnerStatus, settings: &RunSettings) {
     let store = store_beside(status, settings).await;
-    api.open(Arc::new(StoreView::new(Arc::clone(&store))), Client::new(store));
+    api.open(
+        Arc::new(StoreView::new(Arc::clone(&store))),
+        Client::new(store),
+    );
     follow_spool(api, status, &settings.spool).await;
 }
 

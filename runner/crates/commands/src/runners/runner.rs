@@ -35,8 +35,9 @@ pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitC
 
 /// Writes a table of runners, and what keeps them from serving alike.
 pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences: &[Difference]) {
-    let mut table =
-        Table::new(&["runner", "state", "running", "held", "slots", "failed", "seen", "version", "kinds"]);
+    let mut table = Table::new(&[
+        "runner", "state", "running", "held", "slots", "failed", "seen", "version", "kinds",
+    ]);
     for runner in runners {
         let number = |n: Option<u32>| n.map(|n| n.to_string()).unwrap_or_default();
         let state = match (runner.live, runner.stopping) {
@@ -45,28 +46,47 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
             (true, false) => "live",
         };
         let kinds: Vec<&str> = runner.kinds.iter().map(Name::as_str).collect();
-        let release = runner.release.map(|number| format!(", release {number}")).unwrap_or_default();
+        let release = runner
+            .release
+            .map(|number| format!(", release {number}"))
+            .unwrap_or_default();
         let runs = runner.work.as_ref().map(|work| work.runs);
         table.row([
             runner.runner.unwrap_or(runner.session).to_owned(),
-            runner.share.map_or(state.to_owned(), |share| format!("{state}, {share} %")),
+            runner
+                .share
+                .map_or(state.to_owned(), |share| format!("{state}, {share} %")),
             number(runner.running),
             number(runner.held),
             number(runner.concurrency),
-            runs.map(|runs| format!("{}/{}", runs.failed, runs.all)).unwrap_or_default(),
+            runs.map(|runs| format!("{}/{}", runs.failed, runs.all))
+                .unwrap_or_default(),
             runner.seen_at.clone().unwrap_or_default(),
             format!("{}{release}", runner.version.unwrap_or_default()),
             kinds.join(", "),
         ]);
     }
     table.print(out, "no runners");
-    differences.iter().for_each(|difference| out.line(&plain(&difference.message)));
+    differences
+        .iter()
+        .for_each(|difference| out.line(&plain(&difference.message)));
     for runner in runners.iter().filter(|runner| runner.live) {
         let name = runner.runner.unwrap_or(runner.session);
-        for wait in runner.origin_waits.iter().filter(|wait| wait.is_unavailable()) {
-            out.line(&plain(&format!("{} is unavailable on {name}: {}", wait.origin, wait.message)));
+        for wait in runner
+            .origin_waits
+            .iter()
+            .filter(|wait| wait.is_unavailable())
+        {
+            out.line(&plain(&format!(
+                "{} is unavailable on {name}: {}",
+                wait.origin, wait.message
+            )));
         }
-        for wait in runner.database_waits.iter().filter(|wait| wait.is_unavailable()) {
+        for wait in runner
+            .database_waits
+            .iter()
+            .filter(|wait| wait.is_unavailable())
+        {
             out.line(&plain(&format!(
                 "database {} is unavailable on {name}: {}",
                 wait.database, wait.message
@@ -86,7 +106,11 @@ mod tests {
     fn a_runner_that_went_silent_is_shown_as_such() {
         let sessions = [session(&["k"], 0), session(&["k"], 60_000)];
         let (mut out, captured) = captured(false, None);
-        runner_table(&mut out, &runners(&sessions, &Default::default(), NOW).items, &[]);
+        runner_table(
+            &mut out,
+            &runners(&sessions, &Default::default(), NOW).items,
+            &[],
+        );
         out.flush();
         let text = captured.text();
         assert!(text.contains("live") && text.contains("silent"), "{text}");

@@ -57,7 +57,13 @@ struct TokenOut<'a> {
 /// Runs `token`.
 pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCode, CliError> {
     match command {
-        TokenCommand::Add { name, role, kinds, queues, payloads } => {
+        TokenCommand::Add {
+            name,
+            role,
+            kinds,
+            queues,
+            payloads,
+        } => {
             check_name(name).map_err(CliError::usage)?;
             let queues = if queues.is_empty() { kinds } else { queues }.clone();
             if role.contains(&Role::Deploy) && !queues.is_empty() {
@@ -65,8 +71,14 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
                     "a token with the role deploy replaces the handlers of all kinds and queues: leave out --kinds and --queues",
                 ));
             }
-            let rights = Rights { roles: role.clone(), queues, kinds: kinds.clone(), payloads: *payloads };
-            let record = StoredRecord::new(rights.clone(), clock::wall_ms(), context.machine.source());
+            let rights = Rights {
+                roles: role.clone(),
+                queues,
+                kinds: kinds.clone(),
+                payloads: *payloads,
+            };
+            let record =
+                StoredRecord::new(rights.clone(), clock::wall_ms(), context.machine.source());
             let token = NewToken::new(name.clone(), record)
                 .map_err(|error| CliError::failed(format!("cannot make a token: {error}")))?;
             let store = context.store()?;
@@ -82,7 +94,13 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
                 name: &'a str,
                 token: &'a str,
             }
-            context.out.answer(&Added { name: name.as_str(), token: &token.text }, &token.text);
+            context.out.answer(
+                &Added {
+                    name: name.as_str(),
+                    token: &token.text,
+                },
+                &token.text,
+            );
             if let Some(warning) = weak_bounds(&rights, &others) {
                 note(&format!("warning: {warning}"));
             }
@@ -98,7 +116,13 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
                 name: &'a str,
                 revoked: bool,
             }
-            context.out.answer(&Revoked { name: name.as_str(), revoked: true }, &format!("{name} revoked"));
+            context.out.answer(
+                &Revoked {
+                    name: name.as_str(),
+                    revoked: true,
+                },
+                &format!("{name} revoked"),
+            );
         }
     }
     Ok(ExitCode::Done)
@@ -106,7 +130,10 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
 
 /// Says if the bounds of a new token hold back less than one would think.
 fn weak_bounds(new: &Rights, others: &[StoredToken]) -> Option<String> {
-    let starts_jobs = new.roles.iter().any(|role| matches!(role, Role::Enqueue | Role::Admin));
+    let starts_jobs = new
+        .roles
+        .iter()
+        .any(|role| matches!(role, Role::Enqueue | Role::Admin));
     if new.kinds.is_empty() {
         let any_kind = "this token can run every handler, because a job of any kind can go into its queues: limit that with --kinds";
         return (starts_jobs && !new.queues.is_empty()).then(|| any_kind.to_owned());
@@ -134,27 +161,48 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
             ));
             continue;
         };
-        let StoredRecord { rights, created_ms, created_by, .. } = record;
+        let StoredRecord {
+            rights,
+            created_ms,
+            created_by,
+            ..
+        } = record;
         let created_at = rfc3339(created_ms);
-        items.push(TokenOut { name: token.name.as_str(), rights, created_at, created_by });
+        items.push(TokenOut {
+            name: token.name.as_str(),
+            rights,
+            created_at,
+            created_by,
+        });
     }
     if context.out.json() {
         listing::whole(context, items);
         return Ok(());
     }
-    let mut table = Table::new(&["name", "roles", "queues", "kinds", "payloads", "created", "by"]);
+    let mut table = Table::new(&[
+        "name", "roles", "queues", "kinds", "payloads", "created", "by",
+    ]);
     for item in items {
         let roles: Vec<String> = item.rights.roles.iter().map(ToString::to_string).collect();
         let listed = |names: &[Name]| match names {
             [] => "all".to_owned(),
-            _ => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
+            _ => names
+                .iter()
+                .map(Name::as_str)
+                .collect::<Vec<_>>()
+                .join(", "),
         };
         table.row([
             item.name.to_owned(),
             roles.join(", "),
             listed(&item.rights.queues),
             listed(&item.rights.kinds),
-            if item.rights.reads_payloads() { "yes" } else { "no" }.to_owned(),
+            if item.rights.reads_payloads() {
+                "yes"
+            } else {
+                "no"
+            }
+            .to_owned(),
             item.created_at,
             item.created_by,
         ]);

@@ -14,11 +14,17 @@ use crate::stop::Stop;
 pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     let settings = AlertSettings::resolve(&context.layers, &context.machine)?;
     if settings.after.is_none() {
-        return Err(CliError::usage("alert_after is off: there is nothing to watch for"));
+        return Err(CliError::usage(
+            "alert_after is off: there is nothing to watch for",
+        ));
     }
     let store = context.store()?;
     let mut stop = Stop::new()?;
-    tracing::info!(store = store.describe(), webhook = !settings.webhooks.is_empty(), "watching the store");
+    tracing::info!(
+        store = store.describe(),
+        webhook = !settings.webhooks.is_empty(),
+        "watching the store"
+    );
     tokio::select! {
         () = alerts::watch(settings, Arc::new(StoreView::new(store)), None) => {}
         () = stop.requested() => {}

@@ -13,7 +13,9 @@ use hourhand_admin::observe::alerts;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::setup;
 use hourhand_core::clock::monotonic;
-use hourhand_store::maintain::copy::{self, CANARY, Past, Plan, SCHEDULE, Survey, TOKEN, Terms, Transfer};
+use hourhand_store::maintain::copy::{
+    self, CANARY, Past, Plan, SCHEDULE, Survey, TOKEN, Terms, Transfer,
+};
 use hourhand_store::{Counted, ExportJobs, Maintain, Retention, Store, StoreError};
 
 use self::report::{Named, Report};
@@ -79,15 +81,29 @@ pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCo
     }
     // If the target is unavailable, nobody need wait for the check of the source.
     to.export_source().await?;
-    let (watched, is_in_use) =
-        tokio::try_join!(RunnerWatch::start(from).await?.wait(from), has_live_runner(to))?;
+    let (watched, is_in_use) = tokio::try_join!(
+        RunnerWatch::start(from).await?.wait(from),
+        has_live_runner(to)
+    )?;
     let mut decided = decide(&stores, args, is_in_use).await?;
-    let changed = decided.plan.steps.values().filter(|step| step.takes).filter_map(|step| step.target_job());
-    let held: HashSet<u64> = changed.filter(|job| job.taken_back).map(|job| job.record).collect();
+    let changed = decided
+        .plan
+        .steps
+        .values()
+        .filter(|step| step.takes)
+        .filter_map(|step| step.target_job());
+    let held: HashSet<u64> = changed
+        .filter(|job| job.taken_back)
+        .map(|job| job.record)
+        .collect();
     let is_refused = |plan: &Plan| plan.is_refused(args.prefer.is_some());
     if !(held.is_empty() || is_in_use || args.dry_run || is_refused(&decided.plan)) {
         // A lost runner of the target holds jobs that have gone on in the source.
-        for lease in leases(to).await?.into_iter().filter(|seen| held.contains(&seen.lease.record)) {
+        for lease in leases(to)
+            .await?
+            .into_iter()
+            .filter(|seen| held.contains(&seen.lease.record))
+        {
             to.reclaim(&[lease], Retention::DEAD).await?;
         }
         decided = decide(&stores, args, is_in_use).await?;
@@ -95,12 +111,25 @@ pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCo
     if is_refused(&decided.plan) {
         let conflicts = lines(&Report::of(&decided.plan, &[], false).left_out);
         let way = ": make the stores agree on these, or add --prefer source or --prefer target";
-        let way = if decided.plan.is_refused(true) { "" } else { way };
-        return Err(CliError::conflict(format!("{conflicts}\nnothing is copied{way}")));
+        let way = if decided.plan.is_refused(true) {
+            ""
+        } else {
+            way
+        };
+        return Err(CliError::conflict(format!(
+            "{conflicts}\nnothing is copied{way}"
+        )));
     }
-    let Decided { mut plan, past, unread } = decided;
-    let journals =
-        if args.dry_run { 0 } else { write(&stores, &mut plan, past, unread.is_empty(), args).await? };
+    let Decided {
+        mut plan,
+        past,
+        unread,
+    } = decided;
+    let journals = if args.dry_run {
+        0
+    } else {
+        write(&stores, &mut plan, past, unread.is_empty(), args).await?
+    };
     watched.check_again(from).await?;
     let mut report = Report::of(&plan, &unread, args.dry_run);
     report.journals = journals;
@@ -151,13 +180,32 @@ async fn decide(stores: &Stores, args: &CopyArgs, in_use: bool) -> Result<Decide
     let (old, new) = (parts[0].export_source().await?, to.export_source().await?);
     let backup = old.name.is_some() && old.name == new.name;
     let source_wins = args.prefer == Some(Side::Source);
-    let terms = Terms { backup, is_ahead: backup && old.last > new.last, in_use, source_wins, now_ms };
+    let terms = Terms {
+        backup,
+        is_ahead: backup && old.last > new.last,
+        in_use,
+        source_wins,
+        now_ms,
+    };
     // A user who may not use gates has made no batch.
-    let unread = source.unread.iter().copied().filter(|what| *what != "batch").collect();
-    Ok(Decided { plan: Plan::new(source, target, &past, terms), past, unread })
+    let unread = source
+        .unread
+        .iter()
+        .copied()
+        .filter(|what| *what != "batch")
+        .collect();
+    Ok(Decided {
+        plan: Plan::new(source, target, &past, terms),
+        past,
+        unread,
+    })
 }
 
-async fn survey(store: &dyn Store, parts: &[&dyn Maintain], now_ms: u64) -> Result<Survey, StoreError> {
+async fn survey(
+    store: &dyn Store,
+    parts: &[&dyn Maintain],
+    now_ms: u64,
+) -> Result<Survey, StoreError> {
     let mut survey = Survey::default();
     let counts = store.counts().await?;
     survey.has_quarantine = counts.orphans + counts.quarantined > 0;
@@ -185,7 +233,10 @@ async fn write(
     has_read_all: bool,
     args: &CopyArgs,
 ) -> Result<u64, CliError> {
-    let (to, parts) = (&*stores.to, Vec::from_iter(stores.parts.iter().map(|part| &**part)));
+    let (to, parts) = (
+        &*stores.to,
+        Vec::from_iter(stores.parts.iter().map(|part| &**part)),
+    );
     let (mut sources, mut lines) = (Vec::new(), Vec::new());
     for part in &parts {
         let (source, mut line) = copy::begin(*part, to).await?.ok_or_else(same_store)?;
@@ -193,7 +244,14 @@ async fn write(
         sources.push(source);
         lines.push(line);
     }
-    let (transfer, mut said) = (Transfer { parts: &parts, lines: &lines, to }, monotonic());
+    let (transfer, mut said) = (
+        Transfer {
+            parts: &parts,
+            lines: &lines,
+            to,
+        },
+        monotonic(),
+    );
     let mut say = |written: usize| {
         if said.elapsed() > SAY_EVERY {
             said = monotonic();
@@ -213,14 +271,26 @@ async fn write(
         records::write(to, plan, &mut ledger, TOKEN).await?;
         transfer.write(plan, &mut ledger, &mut say).await?;
         records::write(to, plan, &mut ledger, SCHEDULE).await?;
-        if args.journals { transfer.write_journals(plan).await } else { Ok(0) }
+        if args.journals {
+            transfer.write_journals(plan).await
+        } else {
+            Ok(0)
+        }
     };
     let journals = written.await.map_err(|error| {
-        let copied = plan.steps.values().filter(|step| step.is_done && step.source_job().is_some()).count();
-        CliError::from(error)
-            .and(&format!("jobs copied before that: {copied}; run the same command again for the rest"))
+        let copied = plan
+            .steps
+            .values()
+            .filter(|step| step.is_done && step.source_job().is_some())
+            .count();
+        CliError::from(error).and(&format!(
+            "jobs copied before that: {copied}; run the same command again for the rest"
+        ))
     })?;
-    for source in sources.iter().filter(|source| !source.backup && has_read_all) {
+    for source in sources
+        .iter()
+        .filter(|source| !source.backup && has_read_all)
+    {
         to.import_done(source).await?;
     }
     Ok(journals)
@@ -247,7 +317,10 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
         None => vec![source.clone()],
     };
     // Without --namespace an empty store is fine: it may be an outbox that is copied every hour.
-    if context.layers.find("namespace").is_some_and(|found| found.origin == "--namespace")
+    if context
+        .layers
+        .find("namespace")
+        .is_some_and(|found| found.origin == "--namespace")
         && parts.len() == 1
         && is_empty(&*source).await?
     {
@@ -257,7 +330,12 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
         )));
     }
     if !args.dry_run || to.missing_file().is_none() {
-        return Ok(Stores { from: source, parts, to: open_or_create(&to)?, _folder: None });
+        return Ok(Stores {
+            from: source,
+            parts,
+            to: open_or_create(&to)?,
+            _folder: None,
+        });
     }
     let folder = tempfile::tempdir()
         .map_err(|error| CliError::failed(format!("cannot make a temporary directory: {error}")))?;
@@ -266,7 +344,12 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
         &args.from,
         &format!("sqlite://{}", folder.path().join("empty.db").display()),
     )?;
-    Ok(Stores { from: source, parts, to: setup::open_store(&to)?, _folder: Some(folder) })
+    Ok(Stores {
+        from: source,
+        parts,
+        to: setup::open_store(&to)?,
+        _folder: Some(folder),
+    })
 }
 
 /// Whether the namespace has nothing to export. Most likely its name is mistyped.

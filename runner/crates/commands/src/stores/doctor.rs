@@ -11,7 +11,9 @@ use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
 use hourhand_core::names::Name;
 use hourhand_store::maintain::examination::{Facts, Value};
-use hourhand_store::{Counted, Examination, Finding, Maintain, SetAside, Severity, Store, StoreError};
+use hourhand_store::{
+    Counted, Examination, Finding, Maintain, SetAside, Severity, Store, StoreError,
+};
 use hourhand_util::units;
 use serde::Serialize;
 
@@ -72,11 +74,17 @@ struct DoctorOut {
 /// Runs `doctor`.
 pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, CliError> {
     let within = args.within.as_deref().map(units::duration_ms).transpose();
-    let within_ms = within.map_err(|error| flag("--within", &error))?.unwrap_or(SMOKE_WITHIN_MS);
+    let within_ms = within
+        .map_err(|error| flag("--within", &error))?
+        .unwrap_or(SMOKE_WITHIN_MS);
     // The doctor's own smoke job may create the store, but only if a setting names it. A missing default store is most likely
     // not the one that the runners use.
     let may_be_new = args.smoke == Some(None) && context.layers.find("store").is_some();
-    let store = if may_be_new { context.store_or_new() } else { context.store() };
+    let store = if may_be_new {
+        context.store_or_new()
+    } else {
+        context.store()
+    };
     let looked = match store {
         Ok(store) => look(&*store, args.repair).await.map(|found| (store, found)),
         Err(error) => Err(error),
@@ -99,8 +107,14 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, C
         }
     };
     print_quarantined(&*store).await;
-    let left = data.iter().filter(|finding| finding.is_open_error()).count();
-    let damages = data.iter().filter(|finding| finding.severity == Severity::Error).count();
+    let left = data
+        .iter()
+        .filter(|finding| finding.is_open_error())
+        .count();
+    let damages = data
+        .iter()
+        .filter(|finding| finding.severity == Severity::Error)
+        .count();
     if damages > 0 {
         note(&summary(damages, left, args.repair));
     }
@@ -112,20 +126,34 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, C
         problems: ProblemsOut::default(),
         smoke: None,
     };
-    out.server.add("time_zones", hourhand_handlers::schedule::zone_data());
+    out.server
+        .add("time_zones", hourhand_handlers::schedule::zone_data());
     out.items.extend(server.findings);
     let mut is_neglected = false;
     // If the jobs cannot be counted and an error was found already, that finding explains it.
-    match tokio::try_join!(Verdicts::once(store.clone()), releases::look(&*store, &mut out.server)) {
+    match tokio::try_join!(
+        Verdicts::once(store.clone()),
+        releases::look(&*store, &mut out.server)
+    ) {
         Ok(((verdict, _), damaged)) => {
             // What runners report about an outbox table has the cause, so it replaces the doctor's own finding.
-            of_databases
-                .retain(|own| !verdict.problems.iter().any(|problem| outboxes::repeats(own, problem)));
-            out.items.extend(unserved::findings(&verdict.problems).into_iter().chain(damaged));
+            of_databases.retain(|own| {
+                !verdict
+                    .problems
+                    .iter()
+                    .any(|problem| outboxes::repeats(own, problem))
+            });
+            out.items.extend(
+                unserved::findings(&verdict.problems)
+                    .into_iter()
+                    .chain(damaged),
+            );
             out.problems = ProblemsOut::new(&verdict);
             is_neglected = verdict.problems.iter().any(fails_strict);
         }
-        Err(error) if out.items.iter().all(|finding| !finding.is_open_error()) => return Err(error.into()),
+        Err(error) if out.items.iter().all(|finding| !finding.is_open_error()) => {
+            return Err(error.into());
+        }
         Err(_) => {}
     }
     out.items.extend(of_databases);
@@ -153,11 +181,13 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, C
     };
     let fails = |finding: &Finding| finding.is_open_error() || args.strict && is_risk(finding);
     answer(context, &out, report::print);
-    Ok(if out.items.iter().any(fails) || args.strict && is_neglected {
-        ExitCode::Failed
-    } else {
-        ExitCode::Done
-    })
+    Ok(
+        if out.items.iter().any(fails) || args.strict && is_neglected {
+            ExitCode::Failed
+        } else {
+            ExitCode::Done
+        },
+    )
 }
 
 fn fails_strict(problem: &Problem) -> bool {
@@ -204,7 +234,9 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
         }
         Err(error) => {
             if repair {
-                note("some damage may have been repaired before the store failed: run the doctor again");
+                note(
+                    "some damage may have been repaired before the store failed: run the doctor again",
+                );
             }
             if refused.is_some() || server.findings.is_empty() {
                 return Err(error.into());
@@ -217,16 +249,31 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
 
 /// Prints the last quarantined entries. If the counts cannot be read, it prints nothing: the findings have the reason.
 async fn print_quarantined(store: &dyn Maintain) {
-    let Ok(counts) = store.counts_of(Counted::None).await else { return };
+    let Ok(counts) = store.counts_of(Counted::None).await else {
+        return;
+    };
     let count = counts.orphans + counts.quarantined;
     if count == 0 {
         return;
     }
-    note(&format!("warning: the store has {count} quarantined index entries; the last ones:"));
+    note(&format!(
+        "warning: the store has {count} quarantined index entries; the last ones:"
+    ));
     for aside in store.set_aside(ASIDE_SHOWN).await.unwrap_or_default() {
-        let SetAside { at_ms, place, entry, job, why } = aside;
-        let job = job.map(|job| format!(", job {} of queue {}", job.id, job.queue)).unwrap_or_default();
-        note(&plain(&format!("  {} {place}: {entry}{job}: {why}", units::rfc3339(at_ms))));
+        let SetAside {
+            at_ms,
+            place,
+            entry,
+            job,
+            why,
+        } = aside;
+        let job = job
+            .map(|job| format!(", job {} of queue {}", job.id, job.queue))
+            .unwrap_or_default();
+        note(&plain(&format!(
+            "  {} {place}: {entry}{job}: {why}",
+            units::rfc3339(at_ms)
+        )));
     }
 }
 
@@ -234,7 +281,9 @@ fn summary(all: usize, left: usize, repair: bool) -> String {
     match (left, repair) {
         (0, _) => format!("all {all} repaired"),
         (_, true) => format!("{} of {all} repaired, {left} left", all - left),
-        (_, false) => format!("{all} found: doctor --repair repairs what it can, and deletes nothing"),
+        (_, false) => {
+            format!("{all} found: doctor --repair repairs what it can, and deletes nothing")
+        }
     }
 }
 
@@ -254,7 +303,12 @@ mod tests {
             (State::Broken, Delay::Versions, 42, false),
             (State::Waiting, Delay::Rate, 42, false),
         ] {
-            let problem = Problem { state, cause, age: Some(Duration::from_secs(seconds)), ..any.clone() };
+            let problem = Problem {
+                state,
+                cause,
+                age: Some(Duration::from_secs(seconds)),
+                ..any.clone()
+            };
             assert_eq!(fails_strict(&problem), fails, "{problem:?}");
         }
     }

@@ -52,17 +52,29 @@ pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitC
         context.out.value(&sharding);
         return Ok(ExitCode::Done);
     }
-    let mut table =
-        Table::new(&["shard", "slot", "node", "waiting", "running", "outbox", "enqueued", "notes"]);
+    let mut table = Table::new(&[
+        "shard", "slot", "node", "waiting", "running", "outbox", "enqueued", "notes",
+    ]);
     for seen in &sharding.items {
-        let names = [seen.shard.to_string(), seen.slot.to_string(), seen.node.clone()];
-        let counts = [seen.waiting, seen.running, seen.outbox, seen.enqueued_total].map(|n| n.to_string());
-        let notes = if seen.shard < sharding.shards { "" } else { "gets no new jobs" };
+        let names = [
+            seen.shard.to_string(),
+            seen.slot.to_string(),
+            seen.node.clone(),
+        ];
+        let counts =
+            [seen.waiting, seen.running, seen.outbox, seen.enqueued_total].map(|n| n.to_string());
+        let notes = if seen.shard < sharding.shards {
+            ""
+        } else {
+            "gets no new jobs"
+        };
         table.row(names.into_iter().chain(counts).chain([notes.to_owned()]));
     }
     table.print(&mut context.out, "");
     for (queue, buckets) in &sharding.buckets {
-        context.out.line(&format!("queue {queue} has {buckets} buckets"));
+        context
+            .out
+            .line(&format!("queue {queue} has {buckets} buckets"));
     }
     Ok(ExitCode::Done)
 }

@@ -34,11 +34,16 @@ impl BatchScope {
 
     /// The scope of a stored job with this metadata, if it stems from a bound token, or an operator has put it into a batch of one.
     pub fn of(meta: &[(String, String)]) -> Option<Self> {
-        meta.iter().filter(|(key, _)| names_batch(key) || key == META_BATCHES).find_map(|(_, name)| {
-            let suffix = name.get(name.len().checked_sub(SUFFIX_BYTES)?..)?;
-            let digits = suffix.strip_prefix(MARK)?;
-            digits.bytes().all(|digit| digit.is_ascii_hexdigit()).then(|| Self(suffix.to_owned()))
-        })
+        meta.iter()
+            .filter(|(key, _)| names_batch(key) || key == META_BATCHES)
+            .find_map(|(_, name)| {
+                let suffix = name.get(name.len().checked_sub(SUFFIX_BYTES)?..)?;
+                let digits = suffix.strip_prefix(MARK)?;
+                digits
+                    .bytes()
+                    .all(|digit| digit.is_ascii_hexdigit())
+                    .then(|| Self(suffix.to_owned()))
+            })
     }
 
     /// What the stored names of its batches end with.
@@ -100,13 +105,19 @@ mod tests {
     #[test]
     fn a_name_comes_back_as_it_was_given_even_if_it_looks_like_a_stored_one() {
         let (own, other) = (BatchScope::new(&[1; 32]), BatchScope::new(&[2; 32]));
-        for name in ["import".to_owned(), "é/1".to_owned(), format!("x{}", other.0), format!("x{}", own.0)] {
+        for name in [
+            "import".to_owned(),
+            "é/1".to_owned(),
+            format!("x{}", other.0),
+            format!("x{}", own.0),
+        ] {
             let given = job().in_batch("next").with_key(Key::AfterBatch(&name));
             let mut stored = given.clone();
             own.add_to(&mut stored).expect("room");
             assert_eq!(BatchScope::of(&stored.meta), Some(own.clone()));
             let counts = |name: &str| format!(r#"{{"batch":"{name}","jobs":2}}"#);
-            let mut payload = counts(&stored.key().expect("a key").as_str().replace('/', "\\/")).into();
+            let mut payload =
+                counts(&stored.key().expect("a key").as_str().replace('/', "\\/")).into();
             own.remove_from(&mut stored.meta, &mut payload);
             assert_eq!((stored.meta, payload), (given.meta, counts(&name).into()));
         }

@@ -10,12 +10,19 @@ fn read(text: &str, enqueued_ms: u64) -> Option<u64> {
         Some(digits) => (digits, 0, DUE_MS_MAX),
         None => (text, enqueued_ms, DELAY_MS_MAX),
     };
-    let ms = digits.parse().ok().filter(|ms| *ms <= max && !digits.starts_with('+'))?;
+    let ms = digits
+        .parse()
+        .ok()
+        .filter(|ms| *ms <= max && !digits.starts_with('+'))?;
     from_ms.checked_add(ms)
 }
 
 pub(super) fn check(text: &str) -> Result<(), String> {
-    expect(read(text, 0).is_some(), "milliseconds, at most 100 years, or @ and milliseconds since 1970", text)
+    expect(
+        read(text, 0).is_some(),
+        "milliseconds, at most 100 years, or @ and milliseconds since 1970",
+        text,
+    )
 }
 
 impl NewJob {
@@ -33,9 +40,10 @@ impl NewJob {
         let (accepted_ms, due_ms) = self.times(now_ms);
         match self.deadline_ms(now_ms) {
             None => Err("expected at most 100 years".to_owned()),
-            Some(ms) if ms <= due_ms && (accepted_ms < due_ms || deadline == Due::NOW) => {
-                Err("expected later than the job's due time: a duration counts from the enqueue".to_owned())
-            }
+            Some(ms) if ms <= due_ms && (accepted_ms < due_ms || deadline == Due::NOW) => Err(
+                "expected later than the job's due time: a duration counts from the enqueue"
+                    .to_owned(),
+            ),
             Some(_) => Ok(self),
         }
     }
@@ -54,14 +62,20 @@ impl Job {
 
     /// The time that `expires_in` has set for its first start, in milliseconds since 1970.
     pub fn expires_ms(&self) -> Option<u64> {
-        self.enqueued_ms.checked_add(value(&self.meta, META_EXPIRES)?.parse().ok()?)
+        self.enqueued_ms
+            .checked_add(value(&self.meta, META_EXPIRES)?.parse().ok()?)
     }
 
     /// The time after which the job has expired. `is_untouched`: it has neither started nor been requeued.
     ///
     /// A reschedule beyond `expires_in` lifts that expiry. Waiting for an earlier job of its id does not.
     pub fn start_by_ms(&self, due_ms: u64, is_untouched: bool) -> Option<u64> {
-        let holds = |ms: &u64| is_untouched && (due_ms <= *ms || value(&self.meta, META_FOLLOWS).is_some());
-        self.expires_ms().filter(holds).into_iter().chain(self.deadline_ms()).min()
+        let holds =
+            |ms: &u64| is_untouched && (due_ms <= *ms || value(&self.meta, META_FOLLOWS).is_some());
+        self.expires_ms()
+            .filter(holds)
+            .into_iter()
+            .chain(self.deadline_ms())
+            .min()
     }
 }

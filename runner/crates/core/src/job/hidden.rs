@@ -66,7 +66,8 @@ pub fn is_hidden(key: &str) -> bool {
 
 /// Whether a requeue has stored what it knew of the job's last completion.
 pub fn has_life(meta: &[(String, String)]) -> bool {
-    meta.iter().any(|(key, _)| key == META_COMPLETED || key == META_UNSURE)
+    meta.iter()
+        .any(|(key, _)| key == META_COMPLETED || key == META_UNSURE)
 }
 
 /// Marks `source` as that of a job for which a command waits. The job's record is kept briefly after its end, regardless of retention.
@@ -87,13 +88,23 @@ pub fn set_request(job: &mut NewJob, hashes: &str) {
 
 /// Stores which jobs of an attempt have one of the ids that it generated with this prefix.
 pub fn set_made_ids(jobs: &mut [NewJob], prefix: &str) {
-    let is_made = |job: &&mut NewJob| job.id.as_ref().is_some_and(|id| id.as_str().starts_with(prefix));
-    jobs.iter_mut().filter(is_made).for_each(|job| add(job, META_MADE_ID, prefix));
+    let is_made = |job: &&mut NewJob| {
+        job.id
+            .as_ref()
+            .is_some_and(|id| id.as_str().starts_with(prefix))
+    };
+    jobs.iter_mut()
+        .filter(is_made)
+        .for_each(|job| add(job, META_MADE_ID, prefix));
 }
 
 /// Adds a pair if the producer's metadata leaves room. Otherwise the job has only the mark in its `source`.
 fn add(job: &mut NewJob, key: &str, value: &str) {
-    let used: usize = job.meta.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let used: usize = job
+        .meta
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
     if used + key.len() + value.len() <= META_BYTES_MAX {
         job.meta.push((key.to_owned(), value.to_owned()));
     }
@@ -126,7 +137,8 @@ impl Job {
 
     /// The hashes that [`set_request`] got, if a request with an `Idempotency-Key` enqueued the job.
     pub fn request(&self) -> Option<&str> {
-        value(&self.meta, META_REQUEST).or_else(|| self.source.rsplit_once(REQUEST_MARK)?.1.split(' ').next())
+        value(&self.meta, META_REQUEST)
+            .or_else(|| self.source.rsplit_once(REQUEST_MARK)?.1.split(' ').next())
     }
 
     /// When a claimed job last completed before its claim at `taken_ms`, in microseconds since 1970; 0 if it never has.
@@ -135,43 +147,68 @@ impl Job {
     /// overtaken this one.
     pub fn completed_us(&self, history: &[HistoryEvent], taken_ms: u64) -> u64 {
         let stored = value(&self.meta, META_COMPLETED).and_then(|us| us.parse().ok());
-        let completions = history.iter().filter(|event| event.event == State::Completed.as_str());
-        let earlier = completions.map(|event| event.at_us).filter(|at_us| at_us / 1_000 < taken_ms);
+        let completions = history
+            .iter()
+            .filter(|event| event.event == State::Completed.as_str());
+        let earlier = completions
+            .map(|event| event.at_us)
+            .filter(|at_us| at_us / 1_000 < taken_ms);
         earlier.chain(stored).max().unwrap_or(0)
     }
 
     /// Like [`completed_us`](Self::completed_us), but no earlier than a completion that the history may have dropped.
     pub fn life_us(&self, history: &[HistoryEvent], taken_ms: u64) -> u64 {
         let unsure = value(&self.meta, META_UNSURE).and_then(|us| us.parse().ok());
-        self.completed_us(history, taken_ms).max(unsure.unwrap_or(0))
+        self.completed_us(history, taken_ms)
+            .max(unsure.unwrap_or(0))
     }
 
     /// The runner's explanation, if an event in the job's view is a completion whose result was not kept.
     pub fn unkept_result<'a>(&self, event: &'a HistoryEvent) -> Option<&'a str> {
         let is_unkept = event.event == State::Completed.as_str()
-            && self.meta.iter().any(|(key, us)| key == META_UNKEPT && us.parse() == Ok(event.at_us));
+            && self
+                .meta
+                .iter()
+                .any(|(key, us)| key == META_UNKEPT && us.parse() == Ok(event.at_us));
         // The store may have appended a note of its own.
-        event.message.as_deref().filter(|_| is_unkept)?.split("; ").next()
+        event
+            .message
+            .as_deref()
+            .filter(|_| is_unkept)?
+            .split("; ")
+            .next()
     }
 }
 
 /// The part of a completion's message that counts the warnings in the log.
 pub fn warnings_note(event: &HistoryEvent) -> Option<&str> {
-    let message = event.message.as_deref().filter(|_| event.event == State::Completed.as_str())?;
-    message.split("; ").take(2).find(|part| part.starts_with(WARNINGS_NOTE))
+    let message = event
+        .message
+        .as_deref()
+        .filter(|_| event.event == State::Completed.as_str())?;
+    message
+        .split("; ")
+        .take(2)
+        .find(|part| part.starts_with(WARNINGS_NOTE))
 }
 
 impl JobView {
     /// How many warnings of a database the log of its completed attempt has.
     pub fn warnings(&self) -> u64 {
         let note = self.history.last().and_then(warnings_note);
-        note.and_then(|note| note[WARNINGS_NOTE.len()..].parse().ok()).unwrap_or(0)
+        note.and_then(|note| note[WARNINGS_NOTE.len()..].parse().ok())
+            .unwrap_or(0)
     }
 
     /// Whether it is dead or cancelled after an attempt whose end is unknown.
     pub fn may_have_worked(&self) -> bool {
-        let mut life = self.history.iter().rev().take_while(|event| event.event != State::Completed.as_str());
-        matches!(self.state, State::Dead | State::Cancelled) && life.any(|event| event.event == "reclaimed")
+        let mut life = self
+            .history
+            .iter()
+            .rev()
+            .take_while(|event| event.event != State::Completed.as_str());
+        matches!(self.state, State::Dead | State::Cancelled)
+            && life.any(|event| event.event == "reclaimed")
     }
 }
 
@@ -184,8 +221,19 @@ mod tests {
         NewJob::new(Name::new("k").unwrap())
     }
 
-    fn stored(NewJob { kind, queue, priority, meta, source, payload, .. }: NewJob) -> Job {
-        let (id, max_attempts, timeout_ms, traceparent) = (JobId::new("1").unwrap(), None, None, None);
+    fn stored(
+        NewJob {
+            kind,
+            queue,
+            priority,
+            meta,
+            source,
+            payload,
+            ..
+        }: NewJob,
+    ) -> Job {
+        let (id, max_attempts, timeout_ms, traceparent) =
+            (JobId::new("1").unwrap(), None, None, None);
         Job {
             id,
             kind,
@@ -208,11 +256,17 @@ mod tests {
     #[test]
     fn the_facts_need_no_source_and_are_not_shown() {
         let own = ("a".to_owned(), "b".to_owned());
-        let mut job = NewJob { meta: vec![own.clone()], ..new_job() };
+        let mut job = NewJob {
+            meta: vec![own.clone()],
+            ..new_job()
+        };
         assert_eq!(facts(&stored(job.clone())), (false, None));
         set_request(&mut job, "1f.2e");
         set_awaited(&mut job);
-        let job = stored(NewJob { source: String::new(), ..job });
+        let job = stored(NewJob {
+            source: String::new(),
+            ..job
+        });
         assert_eq!(facts(&job), (true, Some("1f.2e")));
         assert_eq!(Vec::from_iter(job.shown_meta()), [&own]);
     }
@@ -224,13 +278,22 @@ mod tests {
             ("http:shop key:1f.2e spool:abc", (false, Some("1f.2e"))),
             ("cli:ada@web-1 doctor --smoke", (true, None)),
         ] {
-            assert_eq!(facts(&stored(NewJob { source: source.to_owned(), ..new_job() })), expected);
+            assert_eq!(
+                facts(&stored(NewJob {
+                    source: source.to_owned(),
+                    ..new_job()
+                })),
+                expected
+            );
         }
     }
 
     #[test]
     fn a_job_with_full_metadata_stays_valid() {
-        let mut job = NewJob { meta: vec![("a".to_owned(), "b".repeat(META_BYTES_MAX - 1))], ..new_job() };
+        let mut job = NewJob {
+            meta: vec![("a".to_owned(), "b".repeat(META_BYTES_MAX - 1))],
+            ..new_job()
+        };
         set_request(&mut job, "1f.2e");
         job.source = awaited(&job.source);
         set_awaited(&mut job);
@@ -239,8 +302,12 @@ mod tests {
     }
 
     #[test]
-    fn a_completion_in_the_history_counts_if_it_is_later_than_the_stored_one_and_before_the_claim() {
-        let job = stored(NewJob { meta: vec![(META_COMPLETED.to_owned(), "5000".to_owned())], ..new_job() });
+    fn a_completion_in_the_history_counts_if_it_is_later_than_the_stored_one_and_before_the_claim()
+    {
+        let job = stored(NewJob {
+            meta: vec![(META_COMPLETED.to_owned(), "5000".to_owned())],
+            ..new_job()
+        });
         let history = [2_000, 7_000, 9_000].map(|at_us| HistoryEvent {
             at_us,
             event: "completed".to_owned(),
@@ -250,7 +317,13 @@ mod tests {
             reason: None,
             message: None,
         });
-        assert_eq!([6, 9].map(|taken_ms| job.completed_us(&history, taken_ms)), [5_000, 7_000]);
-        assert_eq!([2, 6].map(|taken_ms| stored(new_job()).completed_us(&history, taken_ms)), [0, 2_000]);
+        assert_eq!(
+            [6, 9].map(|taken_ms| job.completed_us(&history, taken_ms)),
+            [5_000, 7_000]
+        );
+        assert_eq!(
+            [2, 6].map(|taken_ms| stored(new_job()).completed_us(&history, taken_ms)),
+            [0, 2_000]
+        );
     }
 }

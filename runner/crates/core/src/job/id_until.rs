@@ -33,7 +33,11 @@ impl IdUntil {
 }
 
 pub(super) fn check(text: &str) -> Result<(), String> {
-    expect(IdUntil::read(text).is_some(), "started, ended or milliseconds", text)
+    expect(
+        IdUntil::read(text).is_some(),
+        "started, ended or milliseconds",
+        text,
+    )
 }
 
 /// The `id_until` in a job's metadata, if there is a valid one.

@@ -1,6 +1,8 @@
 //! Job keys, which group jobs that must run in order or share a limit.
 
-use super::reserved::{META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, set, value};
+use super::reserved::{
+    META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, set, value,
+};
 use super::{Job, NewJob};
 use crate::names::{JobId, NAME_BYTES_MAX, shortened};
 
@@ -85,10 +87,18 @@ impl NewJob {
         if let Some(batch) = self.batch() {
             check_batch(batch)?;
         }
-        let mut keys = self.meta.iter().filter(|(name, _)| NAMES.contains(&name.as_str()));
-        let Some((_, key)) = keys.next() else { return Ok(()) };
+        let mut keys = self
+            .meta
+            .iter()
+            .filter(|(name, _)| NAMES.contains(&name.as_str()));
+        let Some((_, key)) = keys.next() else {
+            return Ok(());
+        };
         if keys.next().is_some() {
-            return Err("ordering key, limit key and after_batch: expected one of them, got more".to_owned());
+            return Err(
+                "ordering key, limit key and after_batch: expected one of them, got more"
+                    .to_owned(),
+            );
         }
         check(key)?;
         if let Some(Key::AfterBatch(batch)) = self.key() {

@@ -70,7 +70,10 @@ const RESERVED: [(&str, SetBy); 19] = [
     (META_AT_LATEST, SetBy::Anyone(milliseconds)),
     (META_DEPTH, SetBy::Anyone(depth)),
     (META_SCHEDULED_FOR, SetBy::Anyone(instant)),
-    (META_TO, SetBy::Anyone(|id| JobId::new(id).map(drop).map_err(|error| error.to_string()))),
+    (
+        META_TO,
+        SetBy::Anyone(|id| JobId::new(id).map(drop).map_err(|error| error.to_string())),
+    ),
     (META_EVENT, SetBy::Anyone(check_event_name)),
     (META_SCHEDULE, SetBy::Hourhand),
     (META_OVERLAP, SetBy::Hourhand),
@@ -93,11 +96,16 @@ pub fn keys() -> impl Iterator<Item = &'static str> {
 ///
 /// # Errors
 /// When a reserved key is unknown, has a wrong value, or is for Hourhand alone. The message begins with the key.
-pub fn check_given(meta: &[(String, String)], inherited: &[(String, String)]) -> Result<(), String> {
+pub fn check_given(
+    meta: &[(String, String)],
+    inherited: &[(String, String)],
+) -> Result<(), String> {
     for pair @ (name, value) in meta.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
         match RESERVED.iter().find(|(known, _)| known == name) {
             _ if is_hidden(name) || inherited.contains(pair) => {}
-            Some((_, SetBy::Anyone(check))) => check(value).map_err(|error| format!("{name}: {error}"))?,
+            Some((_, SetBy::Anyone(check))) => {
+                check(value).map_err(|error| format!("{name}: {error}"))?
+            }
             Some((_, SetBy::Hourhand)) => {
                 return Err(format!("{name}: only Hourhand sets this key: leave it out"));
             }
@@ -111,21 +119,26 @@ pub fn check_given(meta: &[(String, String)], inherited: &[(String, String)]) ->
 ///
 /// # Errors
 /// As [`check_given`].
-pub fn accept_given(meta: &mut Vec<(String, String)>, inherited: &[(String, String)]) -> Result<(), String> {
+pub fn accept_given(
+    meta: &mut Vec<(String, String)>,
+    inherited: &[(String, String)],
+) -> Result<(), String> {
     meta.retain(|(name, _)| !is_hidden(name));
     check_given(meta, inherited)
 }
 
 /// Checks the times that the stores themselves read.
 pub(super) fn check_stored(meta: &[(String, String)]) -> Result<(), String> {
-    let mut read = meta
-        .iter()
-        .filter(|(name, _)| [META_ID_UNTIL, META_AT_LATEST, META_DEADLINE].contains(&name.as_str()));
+    let mut read = meta.iter().filter(|(name, _)| {
+        [META_ID_UNTIL, META_AT_LATEST, META_DEADLINE].contains(&name.as_str())
+    });
     read.try_for_each(|pair| check_given(std::slice::from_ref(pair), &[]))
 }
 
 fn unknown(name: &str) -> String {
-    let open = RESERVED.iter().filter(|(_, by)| matches!(by, SetBy::Anyone(_)));
+    let open = RESERVED
+        .iter()
+        .filter(|(_, by)| matches!(by, SetBy::Anyone(_)));
     let open: Vec<&str> = open.map(|(name, _)| *name).collect();
     format!(
         "{}: keys that begin with {PREFIX:?} are reserved: choose another key, or one of {}",
@@ -136,7 +149,9 @@ fn unknown(name: &str) -> String {
 
 /// The value of a key; the first if there are several.
 pub fn value<'a>(meta: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    meta.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    meta.iter()
+        .find(|(key, _)| key == name)
+        .map(|(_, value)| value.as_str())
 }
 
 /// Sets a key, as the last pair.
@@ -146,7 +161,11 @@ pub fn set(meta: &mut Vec<(String, String)>, name: &str, value: String) {
 }
 
 pub(super) fn expect(is_valid: bool, expected: &str, text: &str) -> Result<(), String> {
-    if is_valid { Ok(()) } else { Err(format!("expected {expected}, got {}", shortened(text))) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(format!("expected {expected}, got {}", shortened(text)))
+    }
 }
 
 fn milliseconds(text: &str) -> Result<(), String> {
@@ -154,7 +173,11 @@ fn milliseconds(text: &str) -> Result<(), String> {
 }
 
 fn expiry(text: &str) -> Result<(), String> {
-    expect(text.parse::<u64>().is_ok_and(|ms| ms <= DELAY_MS_MAX), "milliseconds, at most 100 years", text)
+    expect(
+        text.parse::<u64>().is_ok_and(|ms| ms <= DELAY_MS_MAX),
+        "milliseconds, at most 100 years",
+        text,
+    )
 }
 
 fn depth(text: &str) -> Result<(), String> {
@@ -162,7 +185,11 @@ fn depth(text: &str) -> Result<(), String> {
 }
 
 fn instant(text: &str) -> Result<(), String> {
-    expect(text.parse::<jiff::Timestamp>().is_ok(), "an instant such as 2026-12-01T09:00:00Z", text)
+    expect(
+        text.parse::<jiff::Timestamp>().is_ok(),
+        "an instant such as 2026-12-01T09:00:00Z",
+        text,
+    )
 }
 
 #[cfg(test)]
@@ -189,13 +216,22 @@ mod tests {
         ] {
             assert_eq!(check_given(&one(name, good), &[]), Ok(()));
             let refused = check_given(&one(name, bad), &[]).expect_err(name);
-            assert!(refused.starts_with(name) && refused.contains("expected"), "{refused}");
+            assert!(
+                refused.starts_with(name) && refused.contains("expected"),
+                "{refused}"
+            );
         }
     }
 
     #[test]
     fn a_key_of_hourhand_can_only_be_passed_on_unchanged() {
-        for name in [META_SCHEDULE, META_OVERLAP, META_PARENT, META_EDITED_FROM, "hourhand.orderin_key"] {
+        for name in [
+            META_SCHEDULE,
+            META_OVERLAP,
+            META_PARENT,
+            META_EDITED_FROM,
+            "hourhand.orderin_key",
+        ] {
             let meta = one(name, "x");
             assert!(check_given(&meta, &[]).expect_err(name).contains(name));
             assert!(check_given(&meta, &one(name, "y")).is_err());
@@ -206,12 +242,20 @@ mod tests {
 
     #[test]
     fn the_manual_has_every_key() {
-        let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/guide/enqueuing.md"));
+        let page = std::fs::read_to_string(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../../docs/guide/enqueuing.md"
+        ));
         let page = page.expect("the page");
         for (name, by) in &RESERVED {
-            let row = page.lines().find(|line| line.starts_with('|') && line.contains(&format!("`{name}`")));
-            let who = if matches!(by, SetBy::Hourhand) { "| Hourhand |" } else { "| anyone |" };
+            let row = page
+                .lines()
+                .find(|line| line.starts_with('|') && line.contains(&format!("`{name}`")));
+            let who = if matches!(by, SetBy::Hourhand) {
+                "| Hourhand |"
+            } else {
+                "| anyone |"
+            };
             assert!(row.is_some_and(|row| row.ends_with(who)), "{name}: {row:?}");
         }
     }

@@ -46,7 +46,11 @@ pub struct JobView {
 impl JobView {
     /// The word for its state. `blocked` jobs are [`State::Ready`].
     pub fn state_word(&self) -> &'static str {
-        if self.blocked.is_some() { BLOCKED } else { self.state.as_str() }
+        if self.blocked.is_some() {
+            BLOCKED
+        } else {
+            self.state.as_str()
+        }
     }
 }
 

@@ -31,7 +31,10 @@ spelled! {
 /// A message that says what was expected and what was found.
 pub fn check_event_name(name: &str) -> Result<(), String> {
     if name.contains('@') {
-        return Err(format!("invalid name {}: expected no @ in the name of an event", shortened(name)));
+        return Err(format!(
+            "invalid name {}: expected no @ in the name of an event",
+            shortened(name)
+        ));
     }
     check_name(name)
 }
@@ -42,9 +45,13 @@ pub fn check_event_name(name: &str) -> Result<(), String> {
 /// A message that says what was expected and what was found.
 pub fn check_payload(payload: &[u8]) -> Result<(), String> {
     if payload.len() > EVENT_BYTES_MAX {
-        return Err(format!("event of {} bytes: expected at most {EVENT_BYTES_MAX}", payload.len()));
+        return Err(format!(
+            "event of {} bytes: expected at most {EVENT_BYTES_MAX}",
+            payload.len()
+        ));
     }
-    let text = std::str::from_utf8(payload).map_err(|_| "event that is not UTF-8: expected JSON")?;
+    let text =
+        std::str::from_utf8(payload).map_err(|_| "event that is not UTF-8: expected JSON")?;
     // Other text arrives as a string. A run would keep a mistyped object, and ignore its correction.
     match serde_json::from_str::<super::Json>(text) {
         Err(error) if text.trim_start().starts_with(['{', '[']) => {
@@ -56,8 +63,15 @@ pub fn check_payload(payload: &[u8]) -> Result<(), String> {
 
 /// The id of an event's job: `ID@NAME`, with a hash in place of an id that leaves no room.
 pub fn event_id(to: &JobId, name: &str) -> JobId {
-    let hashed = || JobId::new(&format!("{}@{name}", hex::encode(Sha256::digest(to.as_str()))));
-    JobId::new(&format!("{to}@{name}")).or_else(|_| hashed()).unwrap_or_else(|_| to.clone())
+    let hashed = || {
+        JobId::new(&format!(
+            "{}@{name}",
+            hex::encode(Sha256::digest(to.as_str()))
+        ))
+    };
+    JobId::new(&format!("{to}@{name}"))
+        .or_else(|_| hashed())
+        .unwrap_or_else(|_| to.clone())
 }
 
 impl NewJob {
@@ -69,16 +83,24 @@ impl NewJob {
         check_event_name(name)?;
         check_payload(&self.payload)?;
         let settings = [
-            ("id", self.id.as_ref().is_some_and(|id| *id != event_id(to, name))),
+            (
+                "id",
+                self.id.as_ref().is_some_and(|id| *id != event_id(to, name)),
+            ),
             ("due time", self.due != Due::NOW),
             ("key", self.key().is_some()),
             ("priority", self.priority == Priority::Low),
             ("timeout", self.timeout_ms.is_some()),
-            ("id_until", value(&self.meta, META_ID_UNTIL).is_some_and(|until| until != "ended")),
+            (
+                "id_until",
+                value(&self.meta, META_ID_UNTIL).is_some_and(|until| until != "ended"),
+            ),
             ("on_conflict", self.on_conflict != OnConflict::Keep),
         ];
         match settings.iter().find(|(_, is_set)| *is_set) {
-            Some((setting, _)) => Err(format!("an event has no {setting} of its own: leave it out")),
+            Some((setting, _)) => Err(format!(
+                "an event has no {setting} of its own: leave it out"
+            )),
             None => Ok(addressed(self, to, name)),
         }
     }
@@ -86,10 +108,18 @@ impl NewJob {
 
 /// Makes an event without checks. Its id is free at its end, because a later run may have the same id as this one.
 pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
-    for (key, value) in [(META_TO, to.as_str()), (META_EVENT, name), (META_ID_UNTIL, "ended")] {
+    for (key, value) in [
+        (META_TO, to.as_str()),
+        (META_EVENT, name),
+        (META_ID_UNTIL, "ended"),
+    ] {
         set(&mut job.meta, key, value.to_owned());
     }
-    NewJob { id: Some(event_id(to, name)), priority: Priority::High, ..job }
+    NewJob {
+        id: Some(event_id(to, name)),
+        priority: Priority::High,
+        ..job
+    }
 }
 
 /// Completes a job whose metadata makes it an event. Any other job stays as it is.
@@ -97,10 +127,15 @@ pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
 /// # Errors
 /// As [`NewJob::into_event`].
 pub fn from_meta(job: NewJob) -> Result<NewJob, String> {
-    match (value(&job.meta, META_TO).map(JobId::new), value(&job.meta, META_EVENT).map(str::to_owned)) {
+    match (
+        value(&job.meta, META_TO).map(JobId::new),
+        value(&job.meta, META_EVENT).map(str::to_owned),
+    ) {
         (None, None) => Ok(job),
         (Some(to), Some(name)) => job.into_event(&to.map_err(|error| error.to_string())?, &name),
-        _ => Err(format!("{META_TO} and {META_EVENT}: expected both, got one")),
+        _ => Err(format!(
+            "{META_TO} and {META_EVENT}: expected both, got one"
+        )),
     }
 }
 

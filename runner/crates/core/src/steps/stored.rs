@@ -44,7 +44,9 @@ impl RunKey {
 
     /// The keys of all pages that the run can have.
     pub fn pages(&self) -> Vec<String> {
-        (0..PAGES).map(|page| format!("{}/{page}", self.0)).collect()
+        (0..PAGES)
+            .map(|page| format!("{}/{page}", self.0))
+            .collect()
     }
 
     /// The key of an event.
@@ -73,18 +75,30 @@ impl Head {
     /// The head of a run without steps.
     pub fn of(job: &Job) -> Self {
         let (queue, kind, id) = (job.queue.clone(), job.kind.clone(), job.id.clone());
-        Self { format: FORMAT, queue, kind, id, record: 0, life_us: job.life_us(&[], 0), sent_ms: None }
+        Self {
+            format: FORMAT,
+            queue,
+            kind,
+            id,
+            record: 0,
+            life_us: job.life_us(&[], 0),
+            sent_ms: None,
+        }
     }
 
     /// The head's line, then `body`.
     pub fn with(&self, body: &[u8]) -> Bytes {
-        [Json::of(self).as_str().as_bytes(), b"\n", body].concat().into()
+        [Json::of(self).as_str().as_bytes(), b"\n", body]
+            .concat()
+            .into()
     }
 
     /// Splits what [`Self::with`] has joined. `None` if it is damaged, or of a newer version.
     pub fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let end = bytes.iter().position(|byte| *byte == b'\n')?;
-        let head = serde_json::from_slice::<Self>(&bytes[..end]).ok().filter(|head| head.format == FORMAT)?;
+        let head = serde_json::from_slice::<Self>(&bytes[..end])
+            .ok()
+            .filter(|head| head.format == FORMAT)?;
         Some((head, &bytes[end + 1..]))
     }
 }
@@ -93,17 +107,26 @@ impl Head {
 pub fn note_with_summary(steps: &[Step], note: Option<&str>) -> String {
     let brief = |step: &Step| Step {
         value: None,
-        error: step.error.clone().map(|error| crate::outcome::capped(error, 100)),
+        error: step
+            .error
+            .clone()
+            .map(|error| crate::outcome::capped(error, 100)),
         children: Vec::new(),
         ..step.clone()
     };
     let summary = Json::of(&steps.iter().map(brief).collect::<Vec<_>>());
-    format!("{SUMMARY_MARK}{}{SUMMARY_MARK}{}", summary.as_str(), note.unwrap_or_default())
+    format!(
+        "{SUMMARY_MARK}{}{SUMMARY_MARK}{}",
+        summary.as_str(),
+        note.unwrap_or_default()
+    )
 }
 
 /// The summary in a completion's note, and the rest of the note.
 pub fn split_summary(note: &str) -> (Option<&str>, &str) {
-    let parts = note.strip_prefix(SUMMARY_MARK).and_then(|rest| rest.split_once(SUMMARY_MARK));
+    let parts = note
+        .strip_prefix(SUMMARY_MARK)
+        .and_then(|rest| rest.split_once(SUMMARY_MARK));
     parts.map_or((None, note), |(summary, rest)| (Some(summary), rest))
 }
 
@@ -124,6 +147,8 @@ impl JobView {
     /// The steps of its last completion, without values and children.
     pub fn completed_steps(&self) -> Vec<Step> {
         let summary = value(&self.job.meta, META_SUMMARY);
-        summary.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+        summary
+            .and_then(|json| serde_json::from_str(json).ok())
+            .unwrap_or_default()
     }
 }

@@ -40,8 +40,12 @@ impl Policy {
     /// When the cryptography supports no safe version of TLS.
     pub fn client(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
         let provider = super::provider();
-        let verifier = Verifier { policy: self, algorithms: provider.signature_verification_algorithms };
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let verifier = Verifier {
+            policy: self,
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let builder =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         Ok(builder
             .map_err(|error| error.to_string())?
             .dangerous()
@@ -62,7 +66,9 @@ impl Trusted {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
         let provider = super::provider();
-        let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok()?;
+        let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+            .build()
+            .ok()?;
         Some(Self { web, listed })
     }
 }
@@ -90,26 +96,41 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let trusted = match &self.policy {
-            Policy::Web(trusted) | Policy::NameOrSubject(trusted) | Policy::AnyName(trusted) => trusted,
+            Policy::Web(trusted) | Policy::NameOrSubject(trusted) | Policy::AnyName(trusted) => {
+                trusted
+            }
             Policy::Pinned(pinned) if pinned != certificate => {
                 return Err(CertificateError::ApplicationVerificationFailure.into());
             }
             Policy::Pinned(_) | Policy::Any => return Ok(ServerCertVerified::assertion()),
         };
-        let why = match trusted.web.verify_server_cert(certificate, intermediates, name, ocsp, now) {
-            Err(Error::InvalidCertificate(why)) if is_authority(&why) => CertificateError::UnknownIssuer,
+        let why = match trusted
+            .web
+            .verify_server_cert(certificate, intermediates, name, ocsp, now)
+        {
+            Err(Error::InvalidCertificate(why)) if is_authority(&why) => {
+                CertificateError::UnknownIssuer
+            }
             Err(Error::InvalidCertificate(why)) => why,
             other => return other,
         };
         // webpki checks the dates first, so these errors mean that the dates are valid.
-        let is_current =
-            matches!(why, CertificateError::UnknownIssuer | CertificateError::NotValidForNameContext { .. });
+        let is_current = matches!(
+            why,
+            CertificateError::UnknownIssuer | CertificateError::NotValidForNameContext { .. }
+        );
         let is_listed = trusted.listed.iter().any(|listed| listed == certificate);
-        let checked = if is_current && is_listed { verify_name(certificate, name) } else { Err(why.into()) };
+        let checked = if is_current && is_listed {
+            verify_name(certificate, name)
+        } else {
+            Err(why.into())
+        };
         // The name is checked last, so this error means that all else is valid.
         let has_other_name = matches!(
             checked,
-            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }))
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForNameContext { .. }
+            ))
         );
         match self.policy {
             Policy::NameOrSubject(_) if has_other_name => verify_name(certificate, name)?,
@@ -155,23 +176,38 @@ pub fn is_readable(certificate: &CertificateDer<'_>) -> bool {
 
 /// Whether the certificate was refused because it is that of an authority.
 fn is_authority(why: &CertificateError) -> bool {
-    let CertificateError::Other(other) = why else { return false };
-    matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+    let CertificateError::Other(other) = why else {
+        return false;
+    };
+    matches!(
+        other.0.downcast_ref(),
+        Some(webpki::Error::CaUsedAsEndEntity)
+    )
 }
 
 /// Checks the name against the certificate's alternative names (SAN), or against its common name if it has none.
 fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
     match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
-        Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { expected, presented }))
-            if presented.is_empty() =>
-        {
+        Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        })) if presented.is_empty() => {
             let parsed = webpki::EndEntityCert::try_from(certificate).ok();
-            let common = parsed.as_ref().and_then(|parsed| common_name(parsed.subject()));
+            let common = parsed
+                .as_ref()
+                .and_then(|parsed| common_name(parsed.subject()));
             if common.is_some_and(|common| names(common, name)) {
                 return Ok(());
             }
-            let presented = common.iter().map(|common| format!("CN={common:?}")).collect();
-            Err(CertificateError::NotValidForNameContext { expected, presented }.into())
+            let presented = common
+                .iter()
+                .map(|common| format!("CN={common:?}"))
+                .collect();
+            Err(CertificateError::NotValidForNameContext {
+                expected,
+                presented,
+            }
+            .into())
         }
         other => other,
     }
@@ -181,9 +217,9 @@ fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Resul
 fn names(common: &str, name: &ServerName<'_>) -> bool {
     let text = name.to_str();
     match (common.strip_prefix("*."), name) {
-        (Some(parent), ServerName::DnsName(_)) => {
-            text.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent))
-        }
+        (Some(parent), ServerName::DnsName(_)) => text
+            .split_once('.')
+            .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
         _ => common.eq_ignore_ascii_case(&text),
     }
 }
@@ -211,7 +247,9 @@ pub fn signature_algorithm(mut certificate: &[u8]) -> Option<&[u8]> {
 /// Removes the first element from `der`, and returns its value without tag and length.
 fn take_value<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, rest) = match *der {
-        [_, length @ ..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => (usize::from(*length), rest),
+        [_, length @ ..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => {
+            (usize::from(*length), rest)
+        }
         [_, 0x82, high, low, rest @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), rest),
         _ => return None,
     };

@@ -117,7 +117,11 @@ impl CanaryKeeper {
         *self.versions.borrow() != self.served.canaries.get().version
     }
 
-    async fn look(&self, examples_due: &mut Monotonic, orphans: &mut Orphans) -> Result<(), StoreError> {
+    async fn look(
+        &self,
+        examples_due: &mut Monotonic,
+        orphans: &mut Orphans,
+    ) -> Result<(), StoreError> {
         if self.is_behind() {
             known::read(&self.link, &self.served).await?;
         }
@@ -138,21 +142,37 @@ impl CanaryKeeper {
     }
 
     fn has_examples(&self) -> bool {
-        self.served.canaries.get().canaries.kinds.values().any(|canary| !canary.shadow.examples.is_empty())
+        self.served
+            .canaries
+            .get()
+            .canaries
+            .kinds
+            .values()
+            .any(|canary| !canary.shadow.examples.is_empty())
     }
 
     /// Every runner does this, because there is no judge once the candidate's file is removed.
     async fn remove_expired_examples(&self) -> Result<(), StoreError> {
-        let Some(now_ms) = self.link.now_ms() else { return Ok(()) };
+        let Some(now_ms) = self.link.now_ms() else {
+            return Ok(());
+        };
         let (known, mut expired) = (self.served.canaries.get(), Vec::new());
-        for example in known.canaries.kinds.values().flat_map(|canary| &canary.shadow.examples) {
+        for example in known
+            .canaries
+            .kinds
+            .values()
+            .flat_map(|canary| &canary.shadow.examples)
+        {
             if example.has_expired(&*self.link.store, now_ms).await? {
                 expired.push(example);
             }
         }
         self.change(|canaries, _, _| {
             for canary in canaries.kinds.values_mut() {
-                canary.shadow.examples.retain(|example| !expired.contains(&example));
+                canary
+                    .shadow
+                    .examples
+                    .retain(|example| !expired.contains(&example));
             }
         })
         .await
@@ -167,14 +187,28 @@ impl CanaryKeeper {
         }
         self.change(|canaries, now_ms, version| {
             for (kind, trial) in &snapshot.trials {
-                let Trial { module, kinds, versions, .. } = &**trial;
-                let ramp = snapshot.candidates.get(kind).and_then(|candidate| candidate.ramp.as_ref());
+                let Trial {
+                    module,
+                    kinds,
+                    versions,
+                    ..
+                } = &**trial;
+                let ramp = snapshot
+                    .candidates
+                    .get(kind)
+                    .and_then(|candidate| candidate.ramp.as_ref());
                 // The record may be ahead of the release that serves here.
                 let is_past = snapshot.sources.get(kind) == Some(&Source::Release)
                     && !canaries.releases.has_candidate(kinds, versions);
-                if let Some(ramp) = ramp.filter(|_| !is_past && !canaries.has_tried(kinds, versions)) {
+                if let Some(ramp) =
+                    ramp.filter(|_| !is_past && !canaries.has_tried(kinds, versions))
+                {
                     let canary = Canary::new(versions.clone(), ramp.clone(), now_ms, version);
-                    canaries.begin(kinds, canary.of_module(Some(module.clone())), "its manifest has a ramp");
+                    canaries.begin(
+                        kinds,
+                        canary.of_module(Some(module.clone())),
+                        "its manifest has a ramp",
+                    );
                 } else if let Some(canary) = canaries.of_mut(kinds, versions) {
                     canary.add_kinds(std::slice::from_ref(kind));
                 }
@@ -191,7 +225,8 @@ impl CanaryKeeper {
         }
         let live = fleet::live(&*self.link.store).await?;
         for orphan in orphans.look(&known.canaries, &snapshot, &live, monotonic()) {
-            self.change(|canaries, now_ms, version| orphan.settle(canaries, now_ms, version)).await?;
+            self.change(|canaries, now_ms, version| orphan.settle(canaries, now_ms, version))
+                .await?;
         }
         // The next look may come only after the files have changed again.
         orphans.update(&self.served.canaries.get().canaries, &snapshot, monotonic());
@@ -200,8 +235,14 @@ impl CanaryKeeper {
 
     async fn judge(&self) -> Result<(), StoreError> {
         let known = self.served.canaries.get();
-        let running = known.canaries.kinds.values().filter(|canary| canary.state == State::Running);
-        let Some(since) = running.map(Canary::counts_since).min() else { return Ok(()) };
+        let running = known
+            .canaries
+            .kinds
+            .values()
+            .filter(|canary| canary.state == State::Running);
+        let Some(since) = running.map(Canary::counts_since).min() else {
+            return Ok(());
+        };
         let minutes = self.link.store.runs_since(since).await?;
         self.change(|canaries, now_ms, version| {
             for canary in canaries.kinds.values_mut() {
@@ -240,8 +281,12 @@ impl CanaryKeeper {
         let (known, snapshot) = (self.served.canaries.get(), self.served.registry.snapshot());
         // Later releases replace a promoted version on all runners, and a canary may begin with the switch to its release.
         let follows_release = |kind: &Name, canary: &Canary| {
-            let is_coming = known.canaries.releases.has_candidate(&canary.kinds, &canary.versions);
-            (is_coming || !canary.is_undecided()) && snapshot.sources.get(kind) == Some(&Source::Release)
+            let is_coming = known
+                .canaries
+                .releases
+                .has_candidate(&canary.kinds, &canary.versions);
+            (is_coming || !canary.is_undecided())
+                && snapshot.sources.get(kind) == Some(&Source::Release)
         };
         let without = known
             .canaries

@@ -59,10 +59,18 @@ pub(crate) async fn read(link: &StoreLink, served: &Served) -> Result<(), StoreE
     let canaries = Canaries::read(&record);
     Trouble::StoreCalls.set("reading the canaries", canaries.as_ref().err());
     let known = match canaries {
-        Ok(canaries) => Known { version, canaries: Arc::new(canaries), is_foreign: false },
+        Ok(canaries) => Known {
+            version,
+            canaries: Arc::new(canaries),
+            is_foreign: false,
+        },
         Err(error) => {
             tracing::warn!(%error, "cannot read the canaries: the stable versions run all jobs of this runner");
-            Known { version, is_foreign: true, ..Known::default() }
+            Known {
+                version,
+                is_foreign: true,
+                ..Known::default()
+            }
         }
     };
     adopt(link, served, known).await;
@@ -93,7 +101,9 @@ pub(crate) async fn change(
     served: &Served,
     mut change: impl FnMut(&mut Canaries, u64, u64),
 ) -> Result<(), StoreError> {
-    let Some(now_ms) = link.now_ms() else { return Ok(()) };
+    let Some(now_ms) = link.now_ms() else {
+        return Ok(());
+    };
     for _ in 0..TRIES {
         let one = served.canaries.asking.lock().await;
         let known = served.canaries.get();
@@ -103,18 +113,45 @@ pub(crate) async fn change(
             return Ok(());
         }
         let has_promoted = canaries.release_promoted(now_ms);
-        if let Some(version) = link.store.change_canaries(known.version, &canaries.record()).await? {
+        if let Some(version) = link
+            .store
+            .change_canaries(known.version, &canaries.record())
+            .await?
+        {
             for (kind, canary) in &canaries.kinds {
-                let before = known.canaries.kinds.get(kind).and_then(|canary| canary.events.last());
+                let before = known
+                    .canaries
+                    .kinds
+                    .get(kind)
+                    .and_then(|canary| canary.events.last());
                 if let Some(event) = canary.events.last().filter(|last| Some(*last) != before) {
                     link.metrics.canary_decided(event.what);
                     log(kind, event);
                 }
             }
-            let current = canaries.releases.current().filter(|_| has_promoted).cloned();
-            adopt(link, served, Known { version, canaries: Arc::new(canaries), is_foreign: false }).await;
+            let current = canaries
+                .releases
+                .current()
+                .filter(|_| has_promoted)
+                .cloned();
+            adopt(
+                link,
+                served,
+                Known {
+                    version,
+                    canaries: Arc::new(canaries),
+                    is_foreign: false,
+                },
+            )
+            .await;
             drop(one);
-            note_switch(&*link.store, known.canaries.releases.current(), current.as_ref(), None).await;
+            note_switch(
+                &*link.store,
+                known.canaries.releases.current(),
+                current.as_ref(),
+                None,
+            )
+            .await;
             return Ok(());
         }
         drop(one);
@@ -136,7 +173,12 @@ async fn adopt(link: &StoreLink, served: &Served, known: Known) {
 }
 
 fn log(kind: &Name, event: &Event) {
-    let (Event { what, percent, why, .. }, candidate) = (event, event.candidate_name());
+    let (
+        Event {
+            what, percent, why, ..
+        },
+        candidate,
+    ) = (event, event.candidate_name());
     match what {
         What::Aborted => {
             tracing::warn!(%kind, candidate, percent, why, "canary aborted: the stable version runs all jobs");

@@ -52,19 +52,38 @@ impl Orphans {
     /// Notes which canaries this runner has the versions of.
     pub(super) fn update(&mut self, canaries: &Canaries, snapshot: &Snapshot, now: Monotonic) {
         let mut before = std::mem::take(&mut self.0);
-        for (key, canary) in canaries.kinds.iter().filter(|(_, canary)| canary.is_undecided()) {
-            let known = before.remove(key).filter(|known| known.versions == canary.versions);
-            if known.is_none() && !canary.kinds.iter().any(|kind| snapshot.handlers.contains_key(kind)) {
+        for (key, canary) in canaries
+            .kinds
+            .iter()
+            .filter(|(_, canary)| canary.is_undecided())
+        {
+            let known = before
+                .remove(key)
+                .filter(|known| known.versions == canary.versions);
+            if known.is_none()
+                && !canary
+                    .kinds
+                    .iter()
+                    .any(|kind| snapshot.handlers.contains_key(kind))
+            {
                 continue;
             }
-            let is_here =
-                trial_here(canary, snapshot).is_some_and(|it| canary.versions.matches(&it.versions));
+            let is_here = trial_here(canary, snapshot)
+                .is_some_and(|it| canary.versions.matches(&it.versions));
             let (lost, fate) = match known {
                 Some(known) if known.is_here => (Some(now), None),
                 Some(known) => (known.lost, known.fate),
                 None => (None, None),
             };
-            self.0.insert(key.clone(), Watched { versions: canary.versions.clone(), is_here, lost, fate });
+            self.0.insert(
+                key.clone(),
+                Watched {
+                    versions: canary.versions.clone(),
+                    is_here,
+                    lost,
+                    fate,
+                },
+            );
         }
     }
 
@@ -89,12 +108,22 @@ impl Orphans {
         let mut orphans = Vec::new();
         for (key, watched) in self.0.iter_mut().filter(|(_, watched)| !watched.is_here) {
             let before = watched.fate.take();
-            let Some(fate) = canaries.kinds.get(key).and_then(|canary| fate(canary, snapshot, live)) else {
+            let Some(fate) = canaries
+                .kinds
+                .get(key)
+                .and_then(|canary| fate(canary, snapshot, live))
+            else {
                 continue;
             };
-            let since = before.filter(|(before, _)| *before == fate).map_or(now, |(_, since)| since);
+            let since = before
+                .filter(|(before, _)| *before == fate)
+                .map_or(now, |(_, since)| since);
             let saw_it_go = watched.lost.is_some_and(|lost| since <= lost + GONE_WITHIN);
-            let wait = if fate == Fate::Ends && !saw_it_go { RESTARTED_WITHIN } else { AGREED_FOR };
+            let wait = if fate == Fate::Ends && !saw_it_go {
+                RESTARTED_WITHIN
+            } else {
+                AGREED_FOR
+            };
             if now >= since + wait {
                 orphans.push(Orphan {
                     key: key.clone(),
@@ -111,28 +140,54 @@ impl Orphans {
 impl Orphan {
     /// Applies its fate, unless another writer was faster. `version` is the record's next version.
     pub(super) fn settle(&self, canaries: &mut Canaries, now_ms: u64, version: u64) {
-        let is_it = |canary: &&mut Canary| canary.is_undecided() && canary.versions == self.versions;
-        let Some(canary) = canaries.kinds.get_mut(&self.key).filter(is_it) else { return };
-        let Fate::BeginsAgain(Trial { module, kinds, versions, .. }) = &self.fate else {
+        let is_it =
+            |canary: &&mut Canary| canary.is_undecided() && canary.versions == self.versions;
+        let Some(canary) = canaries.kinds.get_mut(&self.key).filter(is_it) else {
+            return;
+        };
+        let Fate::BeginsAgain(Trial {
+            module,
+            kinds,
+            versions,
+            ..
+        }) = &self.fate
+        else {
             return canary.end(now_ms);
         };
         let (new, old) = (versions.stable_name(), self.versions.stable_name());
         let again = Canary::new(versions.clone(), canary.ramp.clone(), now_ms, version);
         let again = again.of_module(Some(module.clone())).in_state(canary.state);
-        canaries.begin(kinds, again, &format!("{new} has replaced the stable version {old}"));
+        canaries.begin(
+            kinds,
+            again,
+            &format!("{new} has replaced the stable version {old}"),
+        );
     }
 }
 
 /// This runner's trial of a canary's module, with any versions.
 fn trial_here<'a>(canary: &Canary, snapshot: &'a Snapshot) -> Option<&'a Trial> {
-    canary.kinds.iter().find_map(|kind| snapshot.trials.get(kind)).map(|trial| &**trial)
+    canary
+        .kinds
+        .iter()
+        .find_map(|kind| snapshot.trials.get(kind))
+        .map(|trial| &**trial)
 }
 
 /// Whether this runner serves the module of a canary that should have an effect on it, and has other versions.
 pub(super) fn is_missing(canary: &Canary, snapshot: &Snapshot) -> bool {
-    let Some(serves) = canary.kinds.iter().find_map(|kind| snapshot.handlers.get(kind)) else { return false };
-    let has_it = trial_here(canary, snapshot).is_some_and(|trial| canary.versions.matches(&trial.versions));
-    canary.state != State::Aborted && !has_it && !canary.versions.is_candidate(&serves.version.full_name())
+    let Some(serves) = canary
+        .kinds
+        .iter()
+        .find_map(|kind| snapshot.handlers.get(kind))
+    else {
+        return false;
+    };
+    let has_it =
+        trial_here(canary, snapshot).is_some_and(|trial| canary.versions.matches(&trial.versions));
+    canary.state != State::Aborted
+        && !has_it
+        && !canary.versions.is_candidate(&serves.version.full_name())
 }
 
 /// `None` while a runner has the canary's versions, may still load them, or differs from the others.
@@ -146,8 +201,12 @@ fn fate(canary: &Canary, snapshot: &Snapshot, live: &[LiveRunner]) -> Option<Fat
     let Some(here) = trial_here(canary, snapshot).filter(|trial| has_candidate(trial)) else {
         return trials.is_empty().then_some(Fate::Ends);
     };
-    let mut serving = live.iter().filter_map(|runner| runner.serving(&canary.kinds));
-    let agree = trials.iter().all(|trial| here.versions.matches(&trial.versions))
+    let mut serving = live
+        .iter()
+        .filter_map(|runner| runner.serving(&canary.kinds));
+    let agree = trials
+        .iter()
+        .all(|trial| here.versions.matches(&trial.versions))
         && serving.all(|serving| here.versions.is_stable(&serving.version));
     agree.then(|| Fate::BeginsAgain(here.clone()))
 }

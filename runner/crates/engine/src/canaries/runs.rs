@@ -61,7 +61,12 @@ impl CanaryRuns {
         if ends.is_empty() {
             return None;
         }
-        let End { counted_as, counts, seen, is_retry } = ends.remove(&settlement.lease.token)?;
+        let End {
+            counted_as,
+            counts,
+            seen,
+            is_retry,
+        } = ends.remove(&settlement.lease.token)?;
         let instead = match answer {
             Settled::Done => return Some((counted_as, counts)),
             Settled::Conflict => CanaryCount::TakenBack,
@@ -91,10 +96,19 @@ impl CanaryRuns {
 
 /// Counts the start of a run, unless it is a retry or belongs to no canary.
 pub(crate) fn begun(executor: &Executor, job: &ActiveJob, version: &Version) {
-    let Some(counted_as) = version.counted_as.as_ref().filter(|_| job.attempt <= 1) else { return };
+    let Some(counted_as) = version.counted_as.as_ref().filter(|_| job.attempt <= 1) else {
+        return;
+    };
     let now_us = job.clock.now_us();
-    let count = CanaryCount::Begun { delay_us: now_us.saturating_sub(job.ready_ms().saturating_mul(1_000)) };
-    executor.link.runs.of_canary(now_us / 60_000_000, &counted_as.kind, &counted_as.name, count);
+    let count = CanaryCount::Begun {
+        delay_us: now_us.saturating_sub(job.ready_ms().saturating_mul(1_000)),
+    };
+    executor.link.runs.of_canary(
+        now_us / 60_000_000,
+        &counted_as.kind,
+        &counted_as.name,
+        count,
+    );
 }
 
 /// Remembers the end of a run until its job is settled.
@@ -105,11 +119,17 @@ pub(crate) async fn ended(
     report: &RunReport,
     duration_us: u64,
 ) {
-    let (runs, kind, is_retry) = (&executor.link.runs.of_canaries, job.job.kind.as_str(), job.attempt > 1);
+    let (runs, kind, is_retry) = (
+        &executor.link.runs.of_canaries,
+        job.job.kind.as_str(),
+        job.attempt > 1,
+    );
     let mut seen = Vec::new();
     // An id fixes the side, so its jobs are no independent samples.
     let mut is_new = |how: &str| {
-        runs.see((kind, job.job.id.as_str(), &counted_as.name, how)).map(|it| seen.push(it)).is_some()
+        runs.see((kind, job.job.id.as_str(), &counted_as.name, how))
+            .map(|it| seen.push(it))
+            .is_some()
     };
     if matches!(report.end, RunEnd::Snoozed(_)) {
         runs.see(kind);
@@ -121,30 +141,50 @@ pub(crate) async fn ended(
             CanaryCount::FailedAgain
         }
         _ if is_retry => return,
-        RunEnd::Completed(_) if is_new("completed") => {
-            CanaryCount::Completed { duration_us, memory_bytes: report.memory_bytes_peak }
-        }
+        RunEnd::Completed(_) if is_new("completed") => CanaryCount::Completed {
+            duration_us,
+            memory_bytes: report.memory_bytes_peak,
+        },
         RunEnd::Completed(_) => CanaryCount::CompletedAgain,
         RunEnd::Failed { .. } | RunEnd::Permanent { .. } => CanaryCount::Failed,
-        RunEnd::Snoozed(_) if is_new("snoozed") && has_snoozed(executor, job).await == Some(false) => {
+        RunEnd::Snoozed(_)
+            if is_new("snoozed") && has_snoozed(executor, job).await == Some(false) =>
+        {
             CanaryCount::Snoozed
         }
         RunEnd::Snoozed(_) | RunEnd::Cancelled => CanaryCount::TakenBack,
         RunEnd::Released(_) | RunEnd::NoRoom(_) => CanaryCount::Released,
     };
     let mut counts = vec![count];
-    let has_ended =
-        matches!(count, CanaryCount::Completed { .. } | CanaryCount::CompletedAgain | CanaryCount::Failed);
+    let has_ended = matches!(
+        count,
+        CanaryCount::Completed { .. } | CanaryCount::CompletedAgain | CanaryCount::Failed
+    );
     // Only kinds that snooze pay for a read of the store.
-    if has_ended && runs.has_seen(kind) && has_snoozed(executor, job).await == Some(true) && is_new("ended") {
+    if has_ended
+        && runs.has_seen(kind)
+        && has_snoozed(executor, job).await == Some(true)
+        && is_new("ended")
+    {
         counts.push(CanaryCount::EndedAfterSnooze);
     }
-    runs.ends.lock().insert(job.token(), End { counted_as, counts, seen, is_retry });
+    runs.ends.lock().insert(
+        job.token(),
+        End {
+            counted_as,
+            counts,
+            seen,
+            is_retry,
+        },
+    );
 }
 
 /// Whether an earlier run has snoozed. A snooze keeps the number of the attempt, so only the store knows.
 async fn has_snoozed(executor: &Executor, job: &ActiveJob) -> Option<bool> {
-    let last = history(executor, job).await?.into_iter().rfind(|it| it.event == "snoozed");
+    let last = history(executor, job)
+        .await?
+        .into_iter()
+        .rfind(|it| it.event == "snoozed");
     // The store has the end of a handler's step as a snooze, and the next step begins without any.
     Some(last.is_some_and(|it| it.message.as_deref().and_then(Step::named_in).is_none()))
 }
@@ -152,13 +192,26 @@ async fn has_snoozed(executor: &Executor, job: &ActiveJob) -> Option<bool> {
 /// When the run began that ended the job's first attempt.
 async fn began_ms(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     let history = history(executor, job).await?;
-    Some(history.iter().rfind(|it| it.event == "started" && it.attempt == 1)?.at_us / 1_000)
+    Some(
+        history
+            .iter()
+            .rfind(|it| it.event == "started" && it.attempt == 1)?
+            .at_us
+            / 1_000,
+    )
 }
 
 /// `None` if the store doesn't answer.
 async fn history(executor: &Executor, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
-    let (store, queue, id) = (executor.link.store.clone(), job.job.queue.clone(), job.job.id.clone());
-    let find = async move { tokio::time::timeout(ANSWER_WITHIN, store.find(Some(&queue), &id)).await };
-    let Ok(Ok(Ok(mut found))) = executor.start_check.io.spawn(find).await else { return None };
+    let (store, queue, id) = (
+        executor.link.store.clone(),
+        job.job.queue.clone(),
+        job.job.id.clone(),
+    );
+    let find =
+        async move { tokio::time::timeout(ANSWER_WITHIN, store.find(Some(&queue), &id)).await };
+    let Ok(Ok(Ok(mut found))) = executor.start_check.io.spawn(find).await else {
+        return None;
+    };
     Some(found.pop()?.history)
 }

@@ -16,8 +16,8 @@ use hourhand_core::outcome::RunEnd;
 use hourhand_handlers::Handler;
 use hourhand_handlers::canary::{Example, Shadow, Versions};
 use hourhand_sandbox::{
-    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Recorder, Sandbox, Scrub,
-    StopSignal,
+    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Recorder, Sandbox,
+    Scrub, StopSignal,
 };
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -67,22 +67,42 @@ impl Shadows {
             arrived: Arc::default(),
             waiting_bytes: Arc::default(),
         };
-        let Worker { results, arrived, waiting_bytes, .. } = worker.clone();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let Worker {
+            results,
+            arrived,
+            waiting_bytes,
+            ..
+        } = worker.clone();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let work = move || {
             lower_priority();
             runtime.block_on(worker.work(to_run));
             runtime.shutdown_background();
         };
-        thread::Builder::new().name("shadows".to_owned()).spawn(work)?;
-        Ok(Self { runs, waiting_bytes, results, arrived })
+        thread::Builder::new()
+            .name("shadows".to_owned())
+            .spawn(work)?;
+        Ok(Self {
+            runs,
+            waiting_bytes,
+            results,
+            arrived,
+        })
     }
 
     /// Queues a shadow run. Counts it as left out if `run` is `None` or the queue is full. Never blocks.
     pub(crate) fn offer(&self, of: ShadowOf, run: Option<ShadowRun>) {
-        let (size, waiting) =
-            (run.as_ref().map_or(0, |run| run.journal.size()), self.waiting_bytes.load(Relaxed));
-        let place = self.runs.try_reserve().ok().filter(|_| waiting + size <= WAITING_BYTES_MAX);
+        let (size, waiting) = (
+            run.as_ref().map_or(0, |run| run.journal.size()),
+            self.waiting_bytes.load(Relaxed),
+        );
+        let place = self
+            .runs
+            .try_reserve()
+            .ok()
+            .filter(|_| waiting + size <= WAITING_BYTES_MAX);
         match (place, run) {
             (Some(place), Some(run)) => {
                 self.waiting_bytes.fetch_add(size, Relaxed);
@@ -104,7 +124,9 @@ impl Shadows {
     pub(crate) fn put_back(&self, results: BTreeMap<Name, (Versions, Shadow)>) {
         let mut all = self.results.lock();
         for (kind, (versions, shadow)) in results {
-            let known = all.entry(kind).or_insert_with(|| (versions.clone(), Shadow::default()));
+            let known = all
+                .entry(kind)
+                .or_insert_with(|| (versions.clone(), Shadow::default()));
             if known.0 == versions {
                 known.1.add(shadow);
             }
@@ -137,14 +159,23 @@ impl Worker {
         let slots = Arc::new(Semaphore::new(BACKGROUND_RUNS_MAX));
         while let Some((of, mut run)) = to_run.recv().await {
             run.journal.replay_with_steps(of.candidate.steps);
-            let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
+            let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
+                return;
+            };
             self.waiting_bytes.fetch_sub(run.journal.size(), Relaxed);
             let worker = self.clone();
             tokio::spawn(async move {
                 // Real jobs have priority: skip the shadow while more than half of the memory is in use.
                 let has_room = worker.sandbox.memory_in_use() <= worker.sandbox.memory_cap() / 2;
-                let compared = if has_room { compare(&worker.sandbox, &of, &run).await } else { None };
-                let shadow = compared.unwrap_or(Shadow { left_out: 1, ..Shadow::default() });
+                let compared = if has_room {
+                    compare(&worker.sandbox, &of, &run).await
+                } else {
+                    None
+                };
+                let shadow = compared.unwrap_or(Shadow {
+                    left_out: 1,
+                    ..Shadow::default()
+                });
                 put(&worker.results, &of, |all| all.add(shadow));
                 worker.arrived.notify_one();
                 drop(slot);
@@ -156,7 +187,10 @@ impl Worker {
 /// Replays a run on the candidate and compares. `None` if there was no room for it, it was stopped, or it left no journal.
 async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Shadow> {
     let candidate = &of.candidate;
-    let (recorder, job) = (Recorder::replay(&run.journal, Scrub::default()), run.journal.guest_job());
+    let (recorder, job) = (
+        Recorder::replay(&run.journal, Scrub::default()),
+        run.journal.guest_job(),
+    );
     let access = HostAccess {
         grants: Arc::clone(&candidate.grants),
         services: Some(Arc::clone(&run.services)),
@@ -164,16 +198,23 @@ async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Sh
         sql: None,
         recorder: Some(Arc::clone(&recorder)),
     };
-    let (log, stop) = (Arc::new(JobLog::new(run.limits.log_bytes)), StopSignal::new());
+    let (log, stop) = (
+        Arc::new(JobLog::new(run.limits.log_bytes)),
+        StopSignal::new(),
+    );
     let began = monotonic();
-    let report = sandbox.run_with(&candidate.module, job, &run.limits, access, stop, log).await;
+    let report = sandbox
+        .run_with(&candidate.module, job, &run.limits, access, stop, log)
+        .await;
     let took: Duration = monotonic().saturating_duration_since(began);
     if matches!(report.end, RunEnd::NoRoom(_) | RunEnd::Released(_)) {
         return None;
     }
     let again = recorder.journal(&report, took).ok()?;
-    let (duration_us, memory_bytes) =
-        ([run.journal.duration_us, again.duration_us], [run.journal.memory_bytes, again.memory_bytes]);
+    let (duration_us, memory_bytes) = (
+        [run.journal.duration_us, again.duration_us],
+        [run.journal.memory_bytes, again.memory_bytes],
+    );
     let example = difference(of, &run.journal, again).map(|difference| Example {
         job: format!("{}/{}", run.journal.job.queue, run.journal.job.id),
         enqueued_ms: run.journal.job.enqueued_ms,
@@ -192,7 +233,10 @@ fn difference(of: &ShadowOf, before: &Journal, mut again: Journal) -> Option<Str
     }
     // Each version has scrubbed its message by its own manifest, which is no difference between the runs.
     again.outputs.message.clone_from(&before.outputs.message);
-    before.outputs.difference(&again.outputs).map(|_| "a value that is not shown".to_owned())
+    before
+        .outputs
+        .difference(&again.outputs)
+        .map(|_| "a value that is not shown".to_owned())
 }
 
 /// Lets all other threads go first.

@@ -27,7 +27,12 @@ pub(crate) struct Version {
 
 impl From<Arc<Handler>> for Version {
     fn from(handler: Arc<Handler>) -> Self {
-        Self { handler, is_trial: false, counted_as: None, shadow: None }
+        Self {
+            handler,
+            is_trial: false,
+            counted_as: None,
+            shadow: None,
+        }
     }
 }
 
@@ -36,7 +41,8 @@ impl Served {
     pub(crate) fn version_for(&self, job: &ClaimedJob) -> Option<Version> {
         let (snapshot, kind) = (self.registry.snapshot(), &job.job.kind);
         let stable = snapshot.handlers.get(kind)?;
-        let Some((trial, candidate)) = snapshot.trials.get(kind).zip(snapshot.candidates.get(kind)) else {
+        let Some((trial, candidate)) = snapshot.trials.get(kind).zip(snapshot.candidates.get(kind))
+        else {
             return Some(Arc::clone(stable).into());
         };
         let known = self.canaries.get();
@@ -59,15 +65,24 @@ impl Served {
             State::Running if job.attempt == 1 => {
                 let is_trial = canary.has(&job.job.id);
                 let handler = Arc::clone(if is_trial { candidate } else { stable });
-                Version { handler, is_trial, counted_as: counted_as(is_trial), shadow: None }
+                Version {
+                    handler,
+                    is_trial,
+                    counted_as: counted_as(is_trial),
+                    shadow: None,
+                }
             }
             // Its retry shows whether the stable version does any better.
-            State::Running if job.attempt == 2 => {
-                Version { counted_as: counted_as(canary.has(&job.job.id)), ..Arc::clone(stable).into() }
-            }
+            State::Running if job.attempt == 2 => Version {
+                counted_as: counted_as(canary.has(&job.job.id)),
+                ..Arc::clone(stable).into()
+            },
             State::Shadow => {
                 let shadow = Some((canary.versions.clone(), Arc::clone(candidate)));
-                Version { shadow, ..Arc::clone(stable).into() }
+                Version {
+                    shadow,
+                    ..Arc::clone(stable).into()
+                }
             }
             State::Running | State::Aborted | State::Promoted => Arc::clone(stable).into(),
         })
@@ -77,9 +92,20 @@ impl Served {
     pub(crate) fn candidates(&self) -> Vec<CandidateSeen> {
         let snapshot = self.registry.snapshot();
         let seen = |(kind, trial): (&Name, &Arc<Trial>)| {
-            let Versions { stable, candidate, .. } = trial.versions.clone();
-            CandidateSeen { kind: kind.clone(), stable, candidate }
+            let Versions {
+                stable, candidate, ..
+            } = trial.versions.clone();
+            CandidateSeen {
+                kind: kind.clone(),
+                stable,
+                candidate,
+            }
         };
-        snapshot.trials.iter().map(seen).take(CANDIDATES_MAX).collect()
+        snapshot
+            .trials
+            .iter()
+            .map(seen)
+            .take(CANDIDATES_MAX)
+            .collect()
     }
 }

@@ -178,8 +178,15 @@ impl Claimer {
             room.ahead = 0;
         }
         // Where no prefetched job would have a slot, jobs that are not due yet are left to other runners.
-        let look_ahead_ms = if room.ahead > 0 { self.look_ahead_ms() } else { 0 };
-        let horizon_ms = self.link.now_ms().map_or(0, |now_ms| now_ms + look_ahead_ms);
+        let look_ahead_ms = if room.ahead > 0 {
+            self.look_ahead_ms()
+        } else {
+            0
+        };
+        let horizon_ms = self
+            .link
+            .now_ms()
+            .map_or(0, |now_ms| now_ms + look_ahead_ms);
         let window = match self.window(&mut room, horizon_ms, look_ahead_ms) {
             Ok(window) => window,
             Err(Next::Later(_)) if self.is_behind => {
@@ -251,16 +258,30 @@ impl Claimer {
                 is_held.set(true);
                 return Some(0);
             }
-            let most = [self.executor.most_now(kind), self.heartbeat.share.room(kind)];
+            let most = [
+                self.executor.most_now(kind),
+                self.heartbeat.share.room(kind),
+            ];
             if most[0] == Some(0) {
                 next_due.served.obstacles.no_room_for(kind, monotonic());
             }
             most.into_iter().flatten().min()
         };
         let mut known = next_due.lanes();
-        let shares = next_due.served.shares_of_origins(known.open_kinds(), most, &self.in_flight);
-        let Window { mut lanes, held_back, late } = known.window(CLAIM_LANES_MAX, |kind| {
-            shares.most.get(kind).copied().or_else(|| most(kind)).filter(|most| (*most as usize) < all)
+        let shares = next_due
+            .served
+            .shares_of_origins(known.open_kinds(), most, &self.in_flight);
+        let Window {
+            mut lanes,
+            held_back,
+            late,
+        } = known.window(CLAIM_LANES_MAX, |kind| {
+            shares
+                .most
+                .get(kind)
+                .copied()
+                .or_else(|| most(kind))
+                .filter(|most| (*most as usize) < all)
         });
         drop(known);
         if !lanes.is_empty() {
@@ -270,17 +291,34 @@ impl Claimer {
         let suspects = next_due.lanes().has_suspects();
         // With a limited share, due jobs are left to other runners on purpose.
         let late = late && !is_held.get() && !self.heartbeat.share.is_limited();
-        self.stalled.check(if late { Some(Cause::Limits) } else { suspects.then_some(Cause::Suspects) });
+        self.stalled.check(if late {
+            Some(Cause::Limits)
+        } else {
+            suspects.then_some(Cause::Suspects)
+        });
         let next = next_due.lanes().next_ms().zip(self.link.clock());
         let at = next.map(|(due_ms, clock)| clock.instant_of(due_ms.saturating_sub(look_ahead_ms)));
         let at = at.into_iter().chain(shares.opens_at).min();
-        Err(if held_back || suspects { Next::Slot(at) } else { Next::Later(at) })
+        Err(if held_back || suspects {
+            Next::Slot(at)
+        } else {
+            Next::Later(at)
+        })
     }
 
     /// Handles the reply to a claim: starts the due jobs and prefetches the others.
-    fn take(&mut self, request: &ClaimRequest, claimed: Claimed, clock: StoreClock, horizon_ms: u64) {
+    fn take(
+        &mut self,
+        request: &ClaimRequest,
+        claimed: Claimed,
+        clock: StoreClock,
+        horizon_ms: u64,
+    ) {
         self.log_damage(claimed.damaged);
-        self.next_due.served.obstacles.claimed(&request.lanes, &claimed, monotonic);
+        self.next_due
+            .served
+            .obstacles
+            .claimed(&request.lanes, &claimed, monotonic);
         if !claimed.jobs.is_empty() {
             self.stalled.over();
         }
@@ -288,12 +326,20 @@ impl Claimer {
             let mut lanes = self.next_due.lanes();
             lanes.served(&request.lanes, &claimed.jobs);
             let suspect = request.suspect && !claimed.jobs.iter().any(ClaimedJob::is_suspect);
-            lanes.looked(&request.lanes, &claimed.heads, &claimed.jobs, (horizon_ms, suspect));
+            lanes.looked(
+                &request.lanes,
+                &claimed.heads,
+                &claimed.jobs,
+                (horizon_ms, suspect),
+            );
         }
         let is_due = |job: &ClaimedJob| job.due_ms.saturating_mul(1_000) <= claimed.now_us;
         let (mut due, mut later) = (Vec::with_capacity(claimed.jobs.len()), Vec::new());
         for job in claimed.jobs {
-            let (starts, job) = (is_due(&job), self.executor.activate(job, clock, claimed.now_us / 1_000));
+            let (starts, job) = (
+                is_due(&job),
+                self.executor.activate(job, clock, claimed.now_us / 1_000),
+            );
             if self.shutdown.is_begun() {
                 // Without a timer: it is released below.
                 self.in_flight.prefetch(&job);
@@ -321,7 +367,11 @@ impl Claimer {
     /// periodic read is due.
     async fn list_lanes(&mut self) -> Result<(), StoreError> {
         let generation = self.next_due.served.registry.snapshot().generation;
-        if let Some(Listed { at, took, generation: known }) = self.listed
+        if let Some(Listed {
+            at,
+            took,
+            generation: known,
+        }) = self.listed
             && known == generation
         {
             let pause = match self.next_due.wanted() {
@@ -337,7 +387,11 @@ impl Claimer {
         let began = monotonic();
         self.next_due.read_list(&*self.link.store).await?;
         let at = monotonic();
-        self.listed = Some(Listed { at, took: at.duration_since(began), generation });
+        self.listed = Some(Listed {
+            at,
+            took: at.duration_since(began),
+            generation,
+        });
         Ok(())
     }
 
@@ -383,7 +437,13 @@ impl Claimer {
     /// takes the normal path and returns nothing.
     fn no_lane(&self) -> LaneClaim {
         let name = Name::new(&self.session.id.0).expect("hex digits are a name");
-        LaneClaim::new(Lane { queue: name.clone(), kind: name }, 1)
+        LaneClaim::new(
+            Lane {
+                queue: name.clone(),
+                kind: name,
+            },
+            1,
+        )
     }
 
     /// Marks claims as failing while they are held up by another store call that fails.
@@ -397,7 +457,10 @@ impl Claimer {
         self.link.health.failed(verb, error);
         self.next_due.served.obstacles.claim_failed(error);
         self.health.failed(error);
-        let undone = matches!(error, StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_));
+        let undone = matches!(
+            error,
+            StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
+        );
         if verb == "claim" && !undone {
             // Record the loss before ending the claim, or a shutdown might see neither a pending nor a lost claim.
             self.session.lose_claim();

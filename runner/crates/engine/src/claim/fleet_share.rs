@@ -33,7 +33,10 @@ pub(crate) struct FleetShare {
 
 impl FleetShare {
     pub(crate) fn new(percent: u8) -> Self {
-        Self { percent: percent.into(), credits: Mutex::default() }
+        Self {
+            percent: percent.into(),
+            credits: Mutex::default(),
+        }
     }
 
     pub(crate) fn is_limited(&self) -> bool {
@@ -70,10 +73,14 @@ impl FleetShare {
         now_ms: u64,
     ) {
         if self.is_limited() {
-            let others: Vec<SessionSeen> =
-                sessions.iter().filter(|seen| seen.session != *own).cloned().collect();
-            let free: Vec<&RunnerInfo> =
-                serving(&others, now_ms).filter(|info| info.share.is_none()).collect();
+            let others: Vec<SessionSeen> = sessions
+                .iter()
+                .filter(|seen| seen.session != *own)
+                .cloned()
+                .collect();
+            let free: Vec<&RunnerInfo> = serving(&others, now_ms)
+                .filter(|info| info.share.is_none())
+                .collect();
             // Shared means that unlimited runners serve the kind in every queue that this runner serves.
             let is_shared = |kind: &Name| {
                 let of_kind = || free.iter().filter(|info| info.kinds.contains(kind));
@@ -94,8 +101,11 @@ impl FleetShare {
     /// Adds the credit for `jobs` runs of a kind in the fleet.
     fn ran(&self, kind: &str, jobs: u64) {
         let mut credits = self.credits.lock();
-        if let Some((_, Some(credit))) = credits.iter_mut().find(|(known, _)| known.as_str() == kind) {
-            *credit = (*credit + jobs * self.percent).min(SAVED_MAX.max(jobs * self.percent / JOB) * JOB);
+        if let Some((_, Some(credit))) =
+            credits.iter_mut().find(|(known, _)| known.as_str() == kind)
+        {
+            *credit =
+                (*credit + jobs * self.percent).min(SAVED_MAX.max(jobs * self.percent / JOB) * JOB);
         }
     }
 }
@@ -116,7 +126,10 @@ pub(crate) async fn follow_fleet(
         if let Some(now_ms) = link.now_ms() {
             let blocked = monitored.blocked_on_os();
             // Runners report their runs some seconds later.
-            let runs = link.store.runs_since((now_ms / 60_000).saturating_sub(1)).await;
+            let runs = link
+                .store
+                .runs_since((now_ms / 60_000).saturating_sub(1))
+                .await;
             drop(blocked);
             match runs {
                 Ok(runs) => {
@@ -125,8 +138,11 @@ pub(crate) async fn follow_fleet(
                         let place = (counts.minute, counts.kind.clone(), counts.handler.clone());
                         (place, counts.runs())
                     };
-                    let now: HashMap<_, _> =
-                        runs.iter().filter(|counts| !counts.is_of_canary()).map(known).collect();
+                    let now: HashMap<_, _> = runs
+                        .iter()
+                        .filter(|counts| !counts.is_of_canary())
+                        .map(known)
+                        .collect();
                     // Runs from before this runner started earn no credit.
                     if let Some(seen) = &seen {
                         for (place, runs) in &now {
@@ -156,7 +172,10 @@ mod tests {
         let own = session(&["a", "b"], 0);
         let about = own.info.clone().expect("info");
         let look = |other: &SessionSeen| {
-            let other = SessionSeen { session: SessionId("other".into()), ..other.clone() };
+            let other = SessionSeen {
+                session: SessionId("other".into()),
+                ..other.clone()
+            };
             share.look_around((&own.session, &about), &[own.clone(), other], NOW);
             (share.room(&name("a")), share.room(&name("b")))
         };

@@ -61,8 +61,11 @@ impl IdleWatch {
     async fn has_nothing_left(&self, looks_at_jobs: bool) -> Result<bool, StoreError> {
         let (store, served) = (&*self.link.store, &self.next_due.served);
         let token = self.session.next_token();
-        let is_at_rest =
-            || !self.session.is_claiming() && self.in_flight.is_empty() && self.session.next_token() == token;
+        let is_at_rest = || {
+            !self.session.is_claiming()
+                && self.in_flight.is_empty()
+                && self.session.next_token() == token
+        };
         let only_schedules = looks_at_jobs
             && is_at_rest()
             && !leases::any_served(store, served).await?
@@ -84,9 +87,15 @@ impl IdleWatch {
 
     /// Whether a served lane has a job that will start by itself, other than the upcoming job of a schedule.
     async fn has_work_waiting(&self) -> Result<bool, StoreError> {
-        let Some(now_ms) = self.link.now_ms() else { return Ok(true) };
+        let Some(now_ms) = self.link.now_ms() else {
+            return Ok(true);
+        };
         let states = vec![State::Scheduled, State::Ready];
-        let mut query = ListQuery { states, limit: 1_000, ..ListQuery::default() };
+        let mut query = ListQuery {
+            states,
+            limit: 1_000,
+            ..ListQuery::default()
+        };
         let mut paused = HashSet::new();
         loop {
             let page = self.link.store.list(&query).await?;
@@ -94,10 +103,16 @@ impl IdleWatch {
                 let job = &view.job;
                 let is_next = view.due_ms > now_ms && Slot::of(&job.id, &job.meta).is_some();
                 // The job that blocks it counts by itself, unless it is a dead letter or waits for another runner.
-                let waits_for_another = view.blocked.as_ref().is_some_and(|blocked| blocked.by.is_some());
+                let waits_for_another = view
+                    .blocked
+                    .as_ref()
+                    .is_some_and(|blocked| blocked.by.is_some());
                 !is_next
                     && !waits_for_another
-                    && self.next_due.served.has(&Lane { queue: job.queue.clone(), kind: job.kind.clone() })
+                    && self.next_due.served.has(&Lane {
+                        queue: job.queue.clone(),
+                        kind: job.kind.clone(),
+                    })
             };
             for view in page.items.iter().filter(|view| is_work(view)) {
                 let queue = &view.job.queue;
@@ -123,7 +138,10 @@ impl IdleWatch {
         for some in lanes.chunks(CLAIM_LANES_MAX) {
             let look = ClaimRequest {
                 session: self.session.id.clone(),
-                lanes: some.iter().map(|lane| LaneClaim::new(lane.clone(), 1)).collect(),
+                lanes: some
+                    .iter()
+                    .map(|lane| LaneClaim::new(lane.clone(), 1))
+                    .collect(),
                 due_max: 0,
                 ahead_max: 0,
                 look_ahead_ms: 0,
@@ -131,7 +149,15 @@ impl IdleWatch {
                 first_token: 0,
                 beat: 0,
             };
-            if self.link.store.claim(&look).await?.heads.iter().any(|head| *head != LaneHead::default()) {
+            if self
+                .link
+                .store
+                .claim(&look)
+                .await?
+                .heads
+                .iter()
+                .any(|head| *head != LaneHead::default())
+            {
                 return Ok(true);
             }
         }

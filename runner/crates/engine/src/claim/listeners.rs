@@ -24,7 +24,9 @@ pub(crate) async fn listen_to_store(
     let mut wakes = link.store.wakes();
     loop {
         let idle = monitored.idle();
-        let Some(wake) = wakes.recv().await else { return };
+        let Some(wake) = wakes.recv().await else {
+            return;
+        };
         drop(idle);
         match wake {
             Wake::Due { lane, due_ms } => next_due.signalled(&lane, due_ms),
@@ -51,7 +53,10 @@ pub(crate) async fn follow_handlers(
     let mut generations = registry.subscribe();
     let mut loads = Loads::default();
     loop {
-        metrics.handlers(&executor.served.kinds(), loads.count(&registry.snapshot().files));
+        metrics.handlers(
+            &executor.served.kinds(),
+            loads.count(&registry.snapshot().files),
+        );
         let idle = monitored.idle();
         if generations.changed().await.is_err() {
             return;
@@ -61,7 +66,10 @@ pub(crate) async fn follow_handlers(
         executor.release_prefetched(|job| !snapshot.handlers.contains_key(&job.job.kind));
         for (kind, handler) in &snapshot.handlers {
             // If a kind's limit was lowered, its running jobs continue and its prefetched jobs are released.
-            if handler.concurrency.is_some_and(|most| executor.in_flight.busy(kind) > most) {
+            if handler
+                .concurrency
+                .is_some_and(|most| executor.in_flight.busy(kind) > most)
+            {
                 executor.release_prefetched(|job| job.job.kind == *kind);
             }
         }

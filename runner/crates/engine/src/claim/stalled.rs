@@ -37,8 +37,12 @@ impl Stalled {
 
     /// Logs `cause` if due jobs have been stalled for long enough. `None` means that nothing is stalled.
     pub(crate) fn check(&mut self, cause: Option<Cause>) {
-        let Some(cause) = cause else { return self.over() };
-        let Some(waited) = self.waits(monotonic()) else { return };
+        let Some(cause) = cause else {
+            return self.over();
+        };
+        let Some(waited) = self.waits(monotonic()) else {
+            return;
+        };
         let why = match cause {
             Cause::Slots(slots) => format!("all {slots} slots are busy (see --concurrency)"),
             Cause::Outcomes => "too many outcomes wait for the store".to_owned(),
@@ -49,14 +53,19 @@ impl Stalled {
             }
             Cause::Suspects => "runners crashed with them twice, so they run one after the other".to_owned(),
         };
-        tracing::warn!(seconds = waited.as_secs(), why, "jobs are due, but none has started for a while");
+        tracing::warn!(
+            seconds = waited.as_secs(),
+            why,
+            "jobs are due, but none has started for a while"
+        );
     }
 
     /// How long jobs have been waiting, if that is to be logged now.
     fn waits(&mut self, now: Monotonic) -> Option<Duration> {
         let waited = now.saturating_duration_since(*self.since.get_or_insert(now));
-        let was_logged =
-            self.logged.is_some_and(|logged| now.saturating_duration_since(logged) < AGAIN_AFTER);
+        let was_logged = self
+            .logged
+            .is_some_and(|logged| now.saturating_duration_since(logged) < AGAIN_AFTER);
         if waited < PATIENCE || was_logged {
             return None;
         }
@@ -73,7 +82,9 @@ mod tests {
     fn it_is_logged_after_five_seconds_and_once_a_minute() {
         let (mut stalled, start) = (Stalled::default(), monotonic());
         let at = |seconds| start + Duration::from_secs(seconds);
-        let logged: Vec<u64> = (0..130).filter(|second| stalled.waits(at(*second)).is_some()).collect();
+        let logged: Vec<u64> = (0..130)
+            .filter(|second| stalled.waits(at(*second)).is_some())
+            .collect();
         assert_eq!(logged, [5, 65, 125]);
         stalled.over();
         assert_eq!(stalled.waits(at(200)), None, "it starts again");

@@ -23,7 +23,11 @@ pub(crate) struct Contact {
 impl Contact {
     /// In contact from now on.
     pub(crate) fn new(lease: Duration) -> Self {
-        Self { lease, known: Mutex::new(boot_time()), doubtful: AtomicBool::new(false) }
+        Self {
+            lease,
+            known: Mutex::new(boot_time()),
+            doubtful: AtomicBool::new(false),
+        }
     }
 
     /// How long this runner may be out of contact.

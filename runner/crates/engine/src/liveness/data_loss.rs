@@ -23,22 +23,36 @@ pub(crate) async fn report(store: Arc<dyn Store>, why: &str, whole_ms: u64) {
 
 /// Compares a Redis store's identity with that at the last start on this machine: a reboot can empty Redis and restart all its
 /// runners. An embedded store is empty only if a user has deleted it.
-pub(crate) fn compare_with_last_start(settings: &RunSettings, store: Arc<dyn Store>, identity: String) {
+pub(crate) fn compare_with_last_start(
+    settings: &RunSettings,
+    store: Arc<dyn Store>,
+    identity: String,
+) {
     if settings.store.url.file().is_some() {
         return;
     }
     let dir = settings.state_dir.join("stores");
     let file = dir.join(&sha256_of(store.describe().as_bytes())[..16]);
-    let last = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<(String, u64)>(&bytes).ok());
+    let last = fs::read(&file)
+        .ok()
+        .and_then(|bytes| serde_json::from_slice::<(String, u64)>(&bytes).ok());
     tokio::spawn(async move {
         if let Some((_, whole_ms)) = last.filter(|(known, _)| *known != identity) {
-            report(store.clone(), "it is another store than at a runner's last start", whole_ms).await;
+            report(
+                store.clone(),
+                "it is another store than at a runner's last start",
+                whole_ms,
+            )
+            .await;
         }
-        let Ok(counts) = store.counts_of(Counted::None).await else { return };
+        let Ok(counts) = store.counts_of(Counted::None).await else {
+            return;
+        };
         let text = serde_json::json!([identity, counts.now_ms]).to_string();
         // The session's lock reports a state directory that can't be written.
         tokio::task::spawn_blocking(move || {
-            own_dir::make(&dir).and_then(|_| own_dir::write_whole(&file, text.as_bytes(), fs::File::sync_all))
+            own_dir::make(&dir)
+                .and_then(|_| own_dir::write_whole(&file, text.as_bytes(), fs::File::sync_all))
         });
     });
 }

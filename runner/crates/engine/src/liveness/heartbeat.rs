@@ -116,7 +116,10 @@ impl Heartbeat {
     ///
     /// # Errors
     /// The store's error, from the heartbeat or from restoring a job. The next heartbeat retries the restore.
-    pub(crate) async fn send(&self, monitored: Option<&MonitoredLoop>) -> Result<Pulse, StoreError> {
+    pub(crate) async fn send(
+        &self,
+        monitored: Option<&MonitoredLoop>,
+    ) -> Result<Pulse, StoreError> {
         // The previous heartbeat may be restoring jobs, which takes many calls.
         let idle = monitored.map(MonitoredLoop::idle);
         let _one = self.sending.lock().await;
@@ -129,27 +132,51 @@ impl Heartbeat {
         let (mut info, report) = self.info();
         self.older_peers.adapt(&mut info, &report);
         let said = (&info, Some(&*report));
-        let reply = store.exchange_reports(&self.session.id, said, before.beat, &lanes).await;
+        let reply = store
+            .exchange_reports(&self.session.id, said, before.beat, &lanes)
+            .await;
         let (pulse, reports) = reply.inspect_err(|_| holds.interrupt())?;
-        self.link.metrics.heartbeat(monotonic().duration_since(asked));
+        self.link
+            .metrics
+            .heartbeat(monotonic().duration_since(asked));
         self.link.read_clock(pulse.now_us, asked);
-        self.reporter.choose(&self.session.id, &pulse.sessions, pulse.now_us / 1_000);
+        self.reporter
+            .choose(&self.session.id, &pulse.sessions, pulse.now_us / 1_000);
         let fleet = with_runnable_kinds(&pulse.sessions, &reports);
-        self.share.look_around((&self.session.id, &info), &fleet, pulse.now_us / 1_000);
-        self.next_due.served.steps.beat(&self.session.id, &pulse, &reports, &self.next_due);
+        self.share
+            .look_around((&self.session.id, &info), &fleet, pulse.now_us / 1_000);
+        self.next_due
+            .served
+            .steps
+            .beat(&self.session.id, &pulse, &reports, &self.next_due);
         self.answered.notify_waiters();
         let now_ms = pulse.now_us / 1_000;
-        self.older_peers.note(pulse.sessions.iter().filter(|seen| is_live(seen, now_ms)), &reports);
+        self.older_peers.note(
+            pulse.sessions.iter().filter(|seen| is_live(seen, now_ms)),
+            &reports,
+        );
         let about = (&self.session.id, &info);
-        self.next_due.lanes().turns.learn(self.link.store.clone(), about, &fleet, now_ms);
+        self.next_due
+            .lanes()
+            .turns
+            .learn(self.link.store.clone(), about, &fleet, now_ms);
         // A period that ends in the future is from before the store's clock was set back.
         let away = pulse.away.filter(|away| away.to_ms <= now_ms);
-        let last = self.schedules.send_replace(SchedulesSeen { now_ms, wake_ms: pulse.schedules_ms, away });
-        self.canaries.send_if_modified(|known| std::mem::replace(known, pulse.canaries) != pulse.canaries);
-        let _ = self.started_ms.compare_exchange(0, pulse.now_us / 1_000, SeqCst, SeqCst);
+        let last = self.schedules.send_replace(SchedulesSeen {
+            now_ms,
+            wake_ms: pulse.schedules_ms,
+            away,
+        });
+        self.canaries
+            .send_if_modified(|known| std::mem::replace(known, pulse.canaries) != pulse.canaries);
+        let _ = self
+            .started_ms
+            .compare_exchange(0, pulse.now_us / 1_000, SeqCst, SeqCst);
         let forgotten = || {
             self.session.distrust_claims();
-            self.session.contact.set_doubtful(!self.in_flight.is_empty());
+            self.session
+                .contact
+                .set_doubtful(!self.in_flight.is_empty());
         };
         let was_restoring = self.rollback.is_pending();
         if let Some(why) = self.rollback.check(before, &pulse, forgotten) {
@@ -157,7 +184,10 @@ impl Heartbeat {
             if !was_restoring {
                 tokio::spawn(data_loss::report(self.link.store.clone(), why, last.now_ms));
             }
-            let identity = self.rollback.restore(store, &self.in_flight, why, monitored).await?;
+            let identity = self
+                .rollback
+                .restore(store, &self.in_flight, why, monitored)
+                .await?;
             self.store_name.send_if_modified(|known| {
                 let is_new = *known != identity;
                 *known = identity;
@@ -231,19 +261,26 @@ impl Heartbeat {
         let (counts, served) = (self.in_flight.counts(), &self.next_due.served);
         // Read before `said`: once `loading` is false, `kinds` must be complete.
         let loading = !served.registry.is_settled();
-        served
-            .obstacles
-            .count(|kind| self.in_flight.busy(kind), |kind| Some(served.handler(kind)?.fleet.limits.kind));
+        served.obstacles.count(
+            |kind| self.in_flight.busy(kind),
+            |kind| Some(served.handler(kind)?.fleet.limits.kind),
+        );
         let said = served.said();
         let now_ms = self.link.now_ms().unwrap_or(0);
         let report = Report {
             obstacles: served.obstacles.at(monotonic()),
             databases: served.database_waits(),
-            origins: served.origins.waits(&served.registry.snapshot(), monotonic()),
+            origins: served
+                .origins
+                .waits(&served.registry.snapshot(), monotonic()),
             outboxes: self.link.metrics.outboxes.reports(),
             holds: self.link.holds.report(),
             troubles: hourhand_core::troubles::current(),
-            work: Some(self.link.runs.work(now_ms / 60_000, self.in_flight.slots_by_kind(now_ms))),
+            work: Some(
+                self.link
+                    .runs
+                    .work(now_ms / 60_000, self.in_flight.slots_by_kind(now_ms)),
+            ),
             ..said.report.clone()
         };
         let (kinds, report) = report.write();

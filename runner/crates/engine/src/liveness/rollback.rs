@@ -115,8 +115,20 @@ impl RollbackGuard {
         let mut state = self.state.lock();
         state.detector.set_identity(&identity);
         state.lost = None;
-        let Tally { kept, restored, taken, refused } = tally;
-        tracing::warn!(why, kept, restored, taken, refused, "store lost data: jobs in flight were restored");
+        let Tally {
+            kept,
+            restored,
+            taken,
+            refused,
+        } = tally;
+        tracing::warn!(
+            why,
+            kept,
+            restored,
+            taken,
+            refused,
+            "store lost data: jobs in flight were restored"
+        );
         Ok(identity)
     }
 }
@@ -140,8 +152,14 @@ async fn restore_batch(
         // One of them may be at fault: restore each alone.
         Err(_) if jobs.len() > 1 => {
             for job in jobs {
-                Box::pin(restore_batch(store, in_flight, std::slice::from_ref(job), monitored, tally))
-                    .await?;
+                Box::pin(restore_batch(
+                    store,
+                    in_flight,
+                    std::slice::from_ref(job),
+                    monitored,
+                    tally,
+                ))
+                .await?;
             }
             Ok(())
         }

@@ -83,7 +83,10 @@ impl StoreHealth {
     pub(crate) fn log_pending(&self) {
         let line = self.state.lock().pending(monotonic());
         match line {
-            Some(Line::Available { outage_ms, failures }) => {
+            Some(Line::Available {
+                outage_ms,
+                failures,
+            }) => {
                 tracing::info!(outage_ms, failures, "store available again");
             }
             Some(Line::Rejected { jobs }) => {
@@ -124,13 +127,16 @@ impl State {
                 failures,
             });
         }
-        (self.rejected > 0 && self.may_log(now))
-            .then(|| Line::Rejected { jobs: std::mem::take(&mut self.rejected) })
+        (self.rejected > 0 && self.may_log(now)).then(|| Line::Rejected {
+            jobs: std::mem::take(&mut self.rejected),
+        })
     }
 
     /// True at most once in [`LINE_EVERY`].
     fn may_log(&mut self, now: Monotonic) -> bool {
-        let may = self.logged.is_none_or(|logged| now.duration_since(logged) >= LINE_EVERY);
+        let may = self
+            .logged
+            .is_none_or(|logged| now.duration_since(logged) >= LINE_EVERY);
         if may {
             self.logged = Some(now);
         }
@@ -150,7 +156,9 @@ impl RetryDelay {
         let longest_ms = 50u64 << self.failures.min(5);
         self.failures = self.failures.saturating_add(1);
         let longest_ms = longest_ms.min(1_000);
-        Duration::from_millis(longest_ms / 2 + (crate::random_unit() * (longest_ms as f64) / 2.0) as u64)
+        Duration::from_millis(
+            longest_ms / 2 + (crate::random_unit() * (longest_ms as f64) / 2.0) as u64,
+        )
     }
 
     /// Starts over after a success.
@@ -166,9 +174,14 @@ mod tests {
     #[test]
     fn the_delay_grows_to_a_second_and_is_reset() {
         let mut delay = RetryDelay::default();
-        let waits: Vec<u64> = (0..12).map(|_| delay.after_failure().as_millis() as u64).collect();
+        let waits: Vec<u64> = (0..12)
+            .map(|_| delay.after_failure().as_millis() as u64)
+            .collect();
         assert!((25..=50).contains(&waits[0]), "{waits:?}");
-        assert!(waits[6..].iter().all(|w| (500..=1_000).contains(w)), "{waits:?}");
+        assert!(
+            waits[6..].iter().all(|w| (500..=1_000).contains(w)),
+            "{waits:?}"
+        );
         delay.reset();
         assert!(delay.after_failure().as_millis() <= 50);
     }
@@ -191,12 +204,24 @@ mod tests {
     fn the_end_is_logged_once_every_call_succeeds_and_not_in_a_hurry() {
         let (mut state, start) = (State::default(), monotonic());
         let at = |ms| start + Duration::from_millis(ms);
-        assert_eq!(state.failed("claim", at(0)), Some(Line::Unavailable { seconds: 0, failures: 1 }));
+        assert_eq!(
+            state.failed("claim", at(0)),
+            Some(Line::Unavailable {
+                seconds: 0,
+                failures: 1
+            })
+        );
         assert_eq!(state.failed("settle", at(10)), None);
         state.succeeded("claim", at(1_000));
         assert_eq!(state.pending(at(4_000)), None, "settle still fails");
         state.succeeded("settle", at(5_000));
-        assert_eq!(state.pending(at(5_000)), Some(Line::Available { outage_ms: 5_000, failures: 2 }));
+        assert_eq!(
+            state.pending(at(5_000)),
+            Some(Line::Available {
+                outage_ms: 5_000,
+                failures: 2
+            })
+        );
         assert_eq!(state.pending(at(9_000)), None);
     }
 
@@ -207,6 +232,9 @@ mod tests {
         assert_eq!(state.pending(start), Some(Line::Rejected { jobs: 60 }));
         state.rejected += 1;
         assert_eq!(state.pending(start + Duration::from_secs(1)), None);
-        assert_eq!(state.pending(start + Duration::from_secs(3)), Some(Line::Rejected { jobs: 1 }));
+        assert_eq!(
+            state.pending(start + Duration::from_secs(3)),
+            Some(Line::Rejected { jobs: 1 })
+        );
     }
 }

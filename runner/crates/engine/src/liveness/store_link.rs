@@ -27,8 +27,21 @@ pub(crate) struct StoreLink {
 impl StoreLink {
     pub(crate) fn new(store: Arc<dyn Store>, status: &RunnerStatus) -> Self {
         let (metrics, ends) = (Arc::clone(&status.metrics), Arc::clone(&status.ends));
-        let (health, runs, slots) = (StoreHealth::default(), RunCounts::default(), SlotRuns::default());
-        Self { store, health, metrics, ends, runs, slots, holds: Holds::default(), clock: Mutex::default() }
+        let (health, runs, slots) = (
+            StoreHealth::default(),
+            RunCounts::default(),
+            SlotRuns::default(),
+        );
+        Self {
+            store,
+            health,
+            metrics,
+            ends,
+            runs,
+            slots,
+            holds: Holds::default(),
+            clock: Mutex::default(),
+        }
     }
 
     /// Records a reading of the store's clock, in microseconds since 1970, from a call that was sent at `asked` and has just

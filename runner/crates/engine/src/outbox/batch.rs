@@ -50,7 +50,12 @@ impl Batches {
             return Ok((rows, is_full));
         };
         // An unknown row has committed late, maybe with its cancel. An earlier one waits again.
-        if !is_full || first < self.first || named.iter().any(|(place, _)| !self.index.contains_key(place)) {
+        if !is_full
+            || first < self.first
+            || named
+                .iter()
+                .any(|(place, _)| !self.index.contains_key(place))
+        {
             (self.index, self.last) = (named.iter().copied().collect(), first);
         }
         self.first = first;
@@ -102,7 +107,9 @@ impl Batches {
                 return (later, Some(first));
             }
             let (before, mut of_id, mut rows) = (weight, 0, Vec::new());
-            for (&(_, seq), &(of_row, is_change)) in self.index.range((id, first)..=(id, i64::MAX)).skip(1) {
+            for (&(_, seq), &(of_row, is_change)) in
+                self.index.range((id, first)..=(id, i64::MAX)).skip(1)
+            {
                 of_id += usize::from(of_row);
                 if of_id > LATER_WEIGHT_MAX {
                     break;

@@ -23,7 +23,12 @@ pub(crate) struct Drainers {
 }
 
 impl Drainers {
-    pub(crate) fn new(settings: &RunSettings, core: &Arc<Core>, loops: &LoopMonitor, yields: bool) -> Self {
+    pub(crate) fn new(
+        settings: &RunSettings,
+        core: &Arc<Core>,
+        loops: &LoopMonitor,
+        yields: bool,
+    ) -> Self {
         Self {
             settings: settings.clone(),
             core: core.clone(),
@@ -34,22 +39,36 @@ impl Drainers {
     }
 
     /// Starts, changes and ends drainers. Returns `may_have_rows` of each new one.
-    pub(crate) fn follow(&mut self, databases: &BTreeMap<Name, Arc<Settings>>) -> Vec<Arc<AtomicBool>> {
+    pub(crate) fn follow(
+        &mut self,
+        databases: &BTreeMap<Name, Arc<Settings>>,
+    ) -> Vec<Arc<AtomicBool>> {
         let (mut before, mut started) = (std::mem::take(&mut self.running), Vec::new());
         for (name, database) in databases {
-            let Some(rules) = &database.outbox else { continue };
+            let Some(rules) = &database.outbox else {
+                continue;
+            };
             self.core.link.holds.add_own(name, rules);
             let sender = before.remove(name).unwrap_or_else(|| {
                 let (sender, wanted) = watch::channel(Arc::clone(database));
-                let drainer = OutboxDrainer::new(database, rules, &self.settings, &self.core, self.yields);
+                let drainer =
+                    OutboxDrainer::new(database, rules, &self.settings, &self.core, self.yields);
                 started.push(Arc::clone(&drainer.may_have_rows));
-                tokio::spawn(drainer.run(wanted, self.core.shutdown.clone(), self.loops.enter("outbox")));
+                tokio::spawn(drainer.run(
+                    wanted,
+                    self.core.shutdown.clone(),
+                    self.loops.enter("outbox"),
+                ));
                 sender
             });
-            sender.send_if_modified(|known| std::mem::replace(known, Arc::clone(database)) != *database);
+            sender.send_if_modified(|known| {
+                std::mem::replace(known, Arc::clone(database)) != *database
+            });
             self.running.insert(name.clone(), sender);
         }
-        before.keys().for_each(|name| self.core.link.holds.remove_own(name));
+        before
+            .keys()
+            .for_each(|name| self.core.link.holds.remove_own(name));
         started
     }
 }

@@ -16,8 +16,13 @@ pub(super) struct Fold<'a> {
 
 impl<'a> Fold<'a> {
     pub(super) fn of(requests: &'a [Request], offset_ms: i64) -> Self {
-        let mut fold = Self { by_id: HashMap::new(), offset_ms };
-        requests.iter().for_each(|request| fold.by_id.entry(&request.id).or_default().push(request));
+        let mut fold = Self {
+            by_id: HashMap::new(),
+            offset_ms,
+        };
+        requests
+            .iter()
+            .for_each(|request| fold.by_id.entry(&request.id).or_default().push(request));
         fold
     }
 
@@ -25,12 +30,18 @@ impl<'a> Fold<'a> {
     pub(super) fn around(&self, request: &Request) -> (&[&'a Request], &[&'a Request]) {
         let all = &self.by_id[&request.id];
         let before = |seq| all.partition_point(|other| other.origin.seq < seq);
-        (&all[..before(request.origin.seq)], &all[before(request.origin.seq.saturating_add(1))..])
+        (
+            &all[..before(request.origin.seq)],
+            &all[before(request.origin.seq.saturating_add(1))..],
+        )
     }
 
     /// Leaves out a request that will be refused.
     pub(super) fn remove(&mut self, request: &'a Request) {
-        self.by_id.entry(&request.id).or_default().retain(|other| other.origin != request.origin);
+        self.by_id
+            .entry(&request.id)
+            .or_default()
+            .retain(|other| other.origin != request.origin);
     }
 
     /// The [`decider`](Self::decider) for the job that a row enqueues.
@@ -82,5 +93,6 @@ pub(super) fn has_made(requests: &[&Request], job: &Job) -> bool {
 }
 
 pub(super) fn means(target: &Target, kind: &Name, queue: &Name) -> bool {
-    target.kind.as_ref().is_none_or(|own| own == kind) && target.queue.as_ref().is_none_or(|own| own == queue)
+    target.kind.as_ref().is_none_or(|own| own == kind)
+        && target.queue.as_ref().is_none_or(|own| own == queue)
 }

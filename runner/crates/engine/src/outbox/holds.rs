@@ -52,20 +52,42 @@ struct Drainer {
 impl State {
     /// The time up to which a table must be drained.
     fn needed_ms(&self, now_ms: u64) -> u64 {
-        self.since_ms.unwrap_or(u64::MAX).max(now_ms.saturating_sub(BEHIND_MS_MAX))
+        self.since_ms
+            .unwrap_or(u64::MAX)
+            .max(now_ms.saturating_sub(BEHIND_MS_MAX))
     }
 
     /// Takes in the reports of the live drainers. Returns their tables.
     fn learn(&mut self, pulse: &Pulse, reports: &Reports) -> BTreeSet<Name> {
         let mut drained = self.own.clone();
-        for seen in pulse.sessions.iter().filter(|seen| is_live(seen, pulse.now_us / 1_000)) {
-            let text = reports.get(&seen.session).map(|it| it.get()).filter(|it| it.contains("outboxes"));
-            let Some(Ok(Drainer { outboxes, mut holds })) = text.map(serde_json::from_str) else { continue };
+        for seen in pulse
+            .sessions
+            .iter()
+            .filter(|seen| is_live(seen, pulse.now_us / 1_000))
+        {
+            let text = reports
+                .get(&seen.session)
+                .map(|it| it.get())
+                .filter(|it| it.contains("outboxes"));
+            let Some(Ok(Drainer {
+                outboxes,
+                mut holds,
+            })) = text.map(serde_json::from_str)
+            else {
+                continue;
+            };
             for (name, report) in outboxes {
-                let (hold, theirs) = (self.tables.entry(name.clone()).or_default(), holds.remove(&name));
+                let (hold, theirs) = (
+                    self.tables.entry(name.clone()).or_default(),
+                    holds.remove(&name),
+                );
                 // Version 0.3 reports only the age of the oldest row.
-                let by_age = report.behind_ms().map_or(0, |ms| seen.beat_ms.saturating_sub(ms));
-                hold.drained_ms = hold.drained_ms.max(theirs.as_ref().map_or(by_age, |it| it.drained_ms));
+                let by_age = report
+                    .behind_ms()
+                    .map_or(0, |ms| seen.beat_ms.saturating_sub(ms));
+                hold.drained_ms = hold
+                    .drained_ms
+                    .max(theirs.as_ref().map_or(by_age, |it| it.drained_ms));
                 if let Some(theirs) = theirs.filter(|_| !self.own.contains(&name)) {
                     (hold.kinds, hold.max_ms) = (theirs.kinds, theirs.max_ms);
                 }
@@ -81,7 +103,10 @@ impl Holds {
     pub(crate) fn holds(&self, kind: &Name, now_ms: impl FnOnce() -> u64) -> bool {
         self.has_tables.load(SeqCst) && {
             let (now_ms, state) = (now_ms(), self.state.lock());
-            state.tables.values().any(|hold| hold.drained_ms < state.needed_ms(now_ms) && hold.covers(kind))
+            state
+                .tables
+                .values()
+                .any(|hold| hold.drained_ms < state.needed_ms(now_ms) && hold.covers(kind))
         }
     }
 
@@ -104,7 +129,10 @@ impl Holds {
         let mut state = self.state.lock();
         // A store that is unavailable may come back without the last rows.
         let (needed_ms, is_up) = (state.needed_ms(now_ms), state.since_ms.is_some());
-        let hold = state.tables.get_mut(database).filter(|hold| is_up && hold.drained_ms < at_ms);
+        let hold = state
+            .tables
+            .get_mut(database)
+            .filter(|hold| is_up && hold.drained_ms < at_ms);
         hold.is_some_and(|hold| std::mem::replace(&mut hold.drained_ms, at_ms) < needed_ms)
     }
 
@@ -136,7 +164,8 @@ impl Holds {
 
     /// Takes in the reply to a heartbeat. Returns the tables whose hold has just expired without a live drainer.
     pub(crate) fn beat(&self, pulse: &Pulse, reports: &Reports) -> Vec<Name> {
-        let (mut state, now_ms, mut abandoned) = (self.state.lock(), pulse.now_us / 1_000, Vec::new());
+        let (mut state, now_ms, mut abandoned) =
+            (self.state.lock(), pulse.now_us / 1_000, Vec::new());
         let last_ms = Some(std::mem::replace(&mut state.beat_ms, now_ms)).filter(|ms| *ms > 0);
         let step_ms = last_ms.map_or(0, |ms| now_ms.saturating_sub(ms).min(STEP_MS_MAX));
         // The store's clock can be set back.

@@ -50,28 +50,51 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    pub(super) async fn read(store: &dyn HandlerState, database: &Name) -> Result<Self, StoreError> {
+    pub(super) async fn read(
+        store: &dyn HandlerState,
+        database: &Name,
+    ) -> Result<Self, StoreError> {
         let found = own::read(store, &[OutboxMark(database, 0), OutboxMark(database, 1)]).await?;
         let entry = |at: usize| serde_json::from_slice(found.get(at)?.as_ref()?).ok();
-        Ok(Self::of([0, 1].map(|at| entry(at).unwrap_or_default()), database.clone()))
+        Ok(Self::of(
+            [0, 1].map(|at| entry(at).unwrap_or_default()),
+            database.clone(),
+        ))
     }
 
     fn of(entries: [Entry; 2], database: Name) -> Self {
         let newer = usize::from(entries[1].sent_ms > entries[0].sent_ms);
-        let valid = if entries[newer].before_ms == entries[1 - newer].sent_ms { newer } else { 1 - newer };
-        Self { entry: entries[valid], database, next_key: 1 - valid }
+        let valid = if entries[newer].before_ms == entries[1 - newer].sent_ms {
+            newer
+        } else {
+            1 - newer
+        };
+        Self {
+            entry: entries[valid],
+            database,
+            next_key: 1 - valid,
+        }
     }
 
     /// The offset between the clocks for a batch whose oldest row is from `oldest_ms`. Measurements jitter. The offset falls by
     /// no more than the time since the last batch, so that a later row never gets an earlier time.
     pub(super) fn offset_ms(&self, measured_ms: i64, oldest_ms: u64) -> i64 {
-        let gap_ms = oldest_ms.saturating_sub(self.entry.sent_ms.max(self.entry.newest_ms)).cast_signed();
-        self.entry.offset_ms.saturating_sub(gap_ms).clamp(measured_ms, measured_ms + OFFSET_EXCESS_MS_MAX)
+        let gap_ms = oldest_ms
+            .saturating_sub(self.entry.sent_ms.max(self.entry.newest_ms))
+            .cast_signed();
+        self.entry
+            .offset_ms
+            .saturating_sub(gap_ms)
+            .clamp(measured_ms, measured_ms + OFFSET_EXCESS_MS_MAX)
     }
 
     /// A time before which this row cannot have been inserted, by the rows of the last batch.
     pub(super) fn earliest_ms(&self, row: i64) -> u64 {
-        if row > self.entry.last_row { self.entry.newest_ms } else { 0 }
+        if row > self.entry.last_row {
+            self.entry.newest_ms
+        } else {
+            0
+        }
     }
 
     /// Notes that the store has one more batch. Returns its `sent_at`.
@@ -112,8 +135,19 @@ pub(super) struct LossWatch {
 
 impl LossWatch {
     pub(super) fn new(heartbeat: Arc<Heartbeat>, is_cluster: bool) -> Self {
-        let every = if is_cluster { READ_IN_CLUSTER_EVERY } else { READ_EVERY };
-        Self { heartbeat, every, read_at: monotonic(), seen_ms: None, losses: 0, doubt_ms: Some(u64::MAX) }
+        let every = if is_cluster {
+            READ_IN_CLUSTER_EVERY
+        } else {
+            READ_EVERY
+        };
+        Self {
+            heartbeat,
+            every,
+            read_at: monotonic(),
+            seen_ms: None,
+            losses: 0,
+            doubt_ms: Some(u64::MAX),
+        }
     }
 
     pub(super) async fn look(&mut self, link: &StoreLink, database: &Name) {
@@ -126,13 +160,26 @@ impl LossWatch {
         }
         let mark = tokio::time::timeout(READ_EVERY, Mark::read(&*link.store, database)).await;
         self.read_at = monotonic() + self.every;
-        let Ok(Ok(Mark { entry: Entry { sent_ms, .. }, .. })) = mark else { return };
+        let Ok(Ok(Mark {
+            entry: Entry { sent_ms, .. },
+            ..
+        })) = mark
+        else {
+            return;
+        };
         let [older, newer] = self.seen_ms.unwrap_or([sent_ms; 2]);
         if sent_ms < newer {
             self.doubt(u64::MAX);
         }
         // During an outage, a loss may not have been reported yet.
-        self.seen_ms = Some([if link.health.is_failing() { older } else { newer }, sent_ms]);
+        self.seen_ms = Some([
+            if link.health.is_failing() {
+                older
+            } else {
+                newer
+            },
+            sent_ms,
+        ]);
     }
 
     fn doubt(&mut self, after_ms: u64) {
@@ -178,7 +225,11 @@ mod tests {
             ([(0, 0), (50, 40)], 0, 1),
         ] {
             let mark = mark(entries);
-            assert_eq!((mark.entry.sent_ms, mark.next_key), (sent_ms, next_key), "{entries:?}");
+            assert_eq!(
+                (mark.entry.sent_ms, mark.next_key),
+                (sent_ms, next_key),
+                "{entries:?}"
+            );
         }
     }
 

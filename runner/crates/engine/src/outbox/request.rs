@@ -6,7 +6,9 @@ use hourhand_admin::json::job_in::{self, Target};
 use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::hex;
 use hourhand_core::job::hidden::META_OUTBOX_AFTER;
-use hourhand_core::job::reserved::{self, META_AT_LATEST, META_DEADLINE, META_EXPIRES, META_OUTBOX_ROW};
+use hourhand_core::job::reserved::{
+    self, META_AT_LATEST, META_DEADLINE, META_EXPIRES, META_OUTBOX_ROW,
+};
 use hourhand_core::job::{AGE_MS_MAX, Due, Job, JobView, Key, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::HistoryEvent;
@@ -68,7 +70,10 @@ impl Origin {
 
     fn read(job: &Job, key: &str) -> Option<Self> {
         let (seq, created_ms) = reserved::value(&job.meta, key)?.split_once('/')?;
-        Some(Self { seq: seq.parse().ok()?, created_ms: created_ms.parse().ok()? })
+        Some(Self {
+            seq: seq.parse().ok()?,
+            created_ms: created_ms.parse().ok()?,
+        })
     }
 
     /// The pair for a job's metadata.
@@ -85,11 +90,24 @@ impl Origin {
 impl Request {
     /// # Errors
     /// Why the row is refused.
-    pub(super) fn read(row: &Row, in_turn_ms: u64, database: &Name, rules: &Outbox) -> Result<Self, String> {
+    pub(super) fn read(
+        row: &Row,
+        in_turn_ms: u64,
+        database: &Name,
+        rules: &Outbox,
+    ) -> Result<Self, String> {
         if row.is_cut {
-            return Err(format!("job: expected at most {ROW_BYTES_MAX} bytes (2 MiB), got more"));
+            return Err(format!(
+                "job: expected at most {ROW_BYTES_MAX} bytes (2 MiB), got more"
+            ));
         }
-        let (origin, age) = (Origin { seq: row.seq, created_ms: row.created_ms }, (row.age(), monotonic()));
+        let (origin, age) = (
+            Origin {
+                seq: row.seq,
+                created_ms: row.created_ms,
+            },
+            (row.age(), monotonic()),
+        );
         let inserted_ms = clock::wall_ms().saturating_sub(age.0.as_millis() as u64);
         let target = || {
             let target = job_in::parse_target(&row.job, inserted_ms)?;
@@ -109,11 +127,15 @@ impl Request {
             "cancel" => target().map(|target| (target.id.clone(), Action::Cancel(target)))?,
             "reschedule" => {
                 let target = target()?;
-                let due = target.due.ok_or("delay: expected delay or at for a reschedule, got neither")?;
+                let due = target
+                    .due
+                    .ok_or("delay: expected delay or at for a reschedule, got neither")?;
                 (target.id.clone(), Action::Reschedule(target, due))
             }
             other => {
-                return Err(format!("action: expected enqueue, cancel or reschedule, got {other:?}"));
+                return Err(format!(
+                    "action: expected enqueue, cancel or reschedule, got {other:?}"
+                ));
             }
         };
         Ok(Self {
@@ -143,7 +165,9 @@ impl Request {
     /// The new due time of a job, for a call of the store that is made now.
     pub(super) fn due_now(&self, due: Due, view: &JobView, offset_ms: i64) -> Due {
         match (due, self.age_ms()) {
-            (Due::In(ms), age_ms) if ms > age_ms && !is_ordered(view.job.key()) => Due::In(ms - age_ms),
+            (Due::In(ms), age_ms) if ms > age_ms && !is_ordered(view.job.key()) => {
+                Due::In(ms - age_ms)
+            }
             (Due::NOW, _) => Due::At(self.due_ms(due, offset_ms).min(view.due_ms)),
             _ => Due::At(self.due_ms(due, offset_ms)),
         }
@@ -154,7 +178,11 @@ impl Request {
         let (mut job, age_ms) = (job.clone(), self.age_ms());
         job.age_ms = age_ms.min(AGE_MS_MAX);
         let excess_ms = age_ms - job.age_ms;
-        for (_, text) in job.meta.iter_mut().filter(|(key, _)| key == META_EXPIRES || key == META_DEADLINE) {
+        for (_, text) in job
+            .meta
+            .iter_mut()
+            .filter(|(key, _)| key == META_EXPIRES || key == META_DEADLINE)
+        {
             if let Ok(ms) = text.parse::<u64>() {
                 *text = ms.saturating_sub(excess_ms).max(1).to_string();
             }
@@ -165,10 +193,24 @@ impl Request {
         }
         let at = |request: &Self, due| request.due_ms(due, offset_ms);
         job.due = match (decider, job.due) {
-            (Some(later @ Self { action: Action::Reschedule(_, Due::NOW), .. }), due) => {
-                Due::At(at(later, Due::NOW).min(at(self, due)))
-            }
-            (Some(later @ Self { action: Action::Reschedule(_, due), .. }), _) => Due::At(at(later, *due)),
+            (
+                Some(
+                    later @ Self {
+                        action: Action::Reschedule(_, Due::NOW),
+                        ..
+                    },
+                ),
+                due,
+            ) => Due::At(at(later, Due::NOW).min(at(self, due))),
+            (
+                Some(
+                    later @ Self {
+                        action: Action::Reschedule(_, due),
+                        ..
+                    },
+                ),
+                _,
+            ) => Due::At(at(later, *due)),
             (Some(_), due) if at(self, due) < at(self, Due::In(age_ms + DOOMED_DELAY_MS)) => {
                 Due::In(job.age_ms + DOOMED_DELAY_MS)
             }
@@ -185,7 +227,10 @@ impl Request {
 
     /// Whether this row was the last to reschedule the job. To do it again would cut short the pause before a retry.
     pub(super) fn has_moved(&self, view: &JobView, database: &Name) -> bool {
-        let last = view.history.iter().rfind(|event| event.event == "rescheduled");
+        let last = view
+            .history
+            .iter()
+            .rfind(|event| event.event == "rescheduled");
         last.and_then(|event| event.message.as_deref()?.strip_prefix("by "))
             .is_some_and(|by| by == self.by(database))
     }
@@ -193,12 +238,17 @@ impl Request {
     /// Whether this row's `job` would change that of a later row which is still to start. Rows apply in insert order.
     pub(super) fn is_superseded_by(&self, job: &NewJob, view: &JobView, offset_ms: i64) -> bool {
         let now_ms = self.due_ms(Due::In(self.age_ms()), offset_ms);
-        matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)
-            && Origin::of(&view.job).is_some_and(|row| row.is_from(self.origin))
+        matches!(
+            job.on_conflict,
+            OnConflict::Replace | OnConflict::Reschedule
+        ) && Origin::of(&view.job).is_some_and(|row| row.is_from(self.origin))
             && view.job.kind == job.kind
             && view.started_us.is_none()
             && !view.state.is_finished()
-            && view.job.start_by_ms(view.due_ms, true).is_none_or(|ms| ms >= now_ms)
+            && view
+                .job
+                .start_by_ms(view.due_ms, true)
+                .is_none_or(|ms| ms >= now_ms)
     }
 
     /// Whether the job was enqueued, or retried by an operator, after this row was inserted. A cancel or a reschedule then doesn't
@@ -207,13 +257,20 @@ impl Request {
         let is_later = |ms: u64| ms > self.due_ms(Due::In(NEWER_BY_MS), offset_ms);
         let overrules = |event: &&HistoryEvent| match (&*event.event, &self.action) {
             ("requeued", _) => true,
-            ("rescheduled", Action::Reschedule(..)) => {
-                event.message.as_ref().is_some_and(|by| !by.trim_start_matches("by ").starts_with(SOURCE))
-            }
+            ("rescheduled", Action::Reschedule(..)) => event
+                .message
+                .as_ref()
+                .is_some_and(|by| !by.trim_start_matches("by ").starts_with(SOURCE)),
             _ => false,
         };
-        Origin::of(&view.job).map_or_else(|| is_later(view.job.enqueued_ms), |row| row.is_from(self.origin))
-            || view.history.iter().filter(overrules).any(|event| is_later(event.at_us / 1_000))
+        Origin::of(&view.job).map_or_else(
+            || is_later(view.job.enqueued_ms),
+            |row| row.is_from(self.origin),
+        ) || view
+            .history
+            .iter()
+            .filter(overrules)
+            .any(|event| is_later(event.at_us / 1_000))
     }
 }
 
@@ -229,17 +286,29 @@ pub(super) fn source(database: &Name) -> String {
 
 /// The id for a row without one.
 fn id_of(row: &Row) -> Result<JobId, String> {
-    let hash = Sha256::new().chain_update(row.created_ms.to_le_bytes()).chain_update(&row.job).finalize();
+    let hash = Sha256::new()
+        .chain_update(row.created_ms.to_le_bytes())
+        .chain_update(&row.job)
+        .finalize();
     let digits = hex::encode(&hash[..6]);
     JobId::new(&format!("row-{}-{digits}", row.seq)).map_err(|error| error.to_string())
 }
 
 /// Checks that the setting `outbox` lists a kind and a queue.
-pub(super) fn check(rules: &Outbox, kind: Option<&Name>, queue: Option<&Name>) -> Result<(), String> {
-    for (key, listed, name) in [("kind", &rules.kinds, kind), ("queue", &rules.queues, queue)] {
-        if let Some(name) =
-            name.filter(|name| !listed.iter().any(|pattern| kind_covers(pattern, name.as_str())))
-        {
+pub(super) fn check(
+    rules: &Outbox,
+    kind: Option<&Name>,
+    queue: Option<&Name>,
+) -> Result<(), String> {
+    for (key, listed, name) in [
+        ("kind", &rules.kinds, kind),
+        ("queue", &rules.queues, queue),
+    ] {
+        if let Some(name) = name.filter(|name| {
+            !listed
+                .iter()
+                .any(|pattern| kind_covers(pattern, name.as_str()))
+        }) {
             let listed = listed.join(", ");
             return Err(format!(
                 "{key}: got {name}: add it to outbox.{key}s in hourhand.toml; expected one of {listed}"

@@ -46,13 +46,20 @@ pub(super) struct Sender<'a> {
 impl Sender<'_> {
     /// Sends enqueues together, and then cancels and reschedules together, up to the next row with the id of one of those,
     /// or the next job with an ordering key that could overtake a rescheduled one.
-    pub(super) async fn send(&self, drain: &mut Drain, requests: &[Request]) -> Result<Answers, Stop> {
+    pub(super) async fn send(
+        &self,
+        drain: &mut Drain,
+        requests: &[Request],
+    ) -> Result<Answers, Stop> {
         let (mut answers, fold, mut full) = (Answers::new(), self.fold(requests).await?, None);
         let mut requests = &self.line_up(requests, &fold)[..];
         while !requests.is_empty() {
             let mut starts_job = false;
             let (mut enqueues, mut changes, mut changed) = (Vec::new(), Vec::new(), HashSet::new());
-            while let Some(&request) = requests.first().filter(|request| !changed.contains(&request.id)) {
+            while let Some(&request) = requests
+                .first()
+                .filter(|request| !changed.contains(&request.id))
+            {
                 match &request.action {
                     Action::Enqueue(job, _) if starts_job && is_ordered(job.key()) => break,
                     Action::Enqueue(job, _) => enqueues.push((request, &**job)),
@@ -75,7 +82,8 @@ impl Sender<'_> {
                 }
             }
             for call in changes.chunks(BATCH_MAX) {
-                self.change(drain, call, &fold, full.is_some(), &mut answers).await?;
+                self.change(drain, call, &fold, full.is_some(), &mut answers)
+                    .await?;
             }
         }
         full.map_or(Ok(answers), Err)
@@ -104,8 +112,14 @@ impl Sender<'_> {
         let keeps = |later: &&Request| matches!(&later.action, Action::Enqueue(job, _) if job.on_conflict == OnConflict::Keep);
         let due = match &request.action {
             Action::Reschedule(_, due) if fold.around(request).1.iter().all(keeps) => *due,
-            Action::Enqueue(job, _) if is_ordered(job.key()) => match fold.decider_of(request, job) {
-                Some(later @ Request { action: Action::Reschedule(..), .. }) => {
+            Action::Enqueue(job, _) if is_ordered(job.key()) => match fold.decider_of(request, job)
+            {
+                Some(
+                    later @ Request {
+                        action: Action::Reschedule(..),
+                        ..
+                    },
+                ) => {
                     return self.due_since(later, fold);
                 }
                 Some(_) => return None,
@@ -120,13 +134,23 @@ impl Sender<'_> {
     /// A row whose id is in several queues will be refused, so it must not change the rows before it.
     async fn fold<'a>(&self, requests: &'a [Request]) -> Result<Fold<'a>, StoreError> {
         let mut fold = Fold::of(requests, self.offset_ms);
-        let checks = requests.iter().map(|request| self.is_ambiguous(request, fold.around(request).0));
+        let checks = requests
+            .iter()
+            .map(|request| self.is_ambiguous(request, fold.around(request).0));
         let ambiguous = all(checks.collect()).await?;
-        requests.iter().zip(ambiguous).filter(|(_, is)| *is).for_each(|(request, _)| fold.remove(request));
+        requests
+            .iter()
+            .zip(ambiguous)
+            .filter(|(_, is)| *is)
+            .for_each(|(request, _)| fold.remove(request));
         Ok(fold)
     }
 
-    async fn is_ambiguous(&self, request: &Request, before: &[&Request]) -> Result<bool, StoreError> {
+    async fn is_ambiguous(
+        &self,
+        request: &Request,
+        before: &[&Request],
+    ) -> Result<bool, StoreError> {
         let (Action::Cancel(target) | Action::Reschedule(target, _)) = &request.action else {
             return Ok(false);
         };
@@ -145,8 +169,16 @@ impl Sender<'_> {
                 _ => {}
             }
         }
-        let queues: HashSet<_> = lanes.iter().filter(|it| means(target, it.0, it.1)).map(|it| it.1).collect();
-        Ok(queues.len() > 1 && target.kind.as_ref().is_none_or(|kind| !queues.contains(kind)))
+        let queues: HashSet<_> = lanes
+            .iter()
+            .filter(|it| means(target, it.0, it.1))
+            .map(|it| it.1)
+            .collect();
+        Ok(queues.len() > 1
+            && target
+                .kind
+                .as_ref()
+                .is_none_or(|kind| !queues.contains(kind)))
     }
 
     async fn enqueue(
@@ -163,14 +195,20 @@ impl Sender<'_> {
             drain.hold().await?;
             let job_now = |(request, job): &(&Request, &NewJob)| {
                 let mut job = request.job_now(job, self.offset_ms, fold.decider_of(request, job));
-                job.meta.extend(overtakers.get(&request.origin.seq).map(|row| row.under(META_OUTBOX_AFTER)));
+                job.meta.extend(
+                    overtakers
+                        .get(&request.origin.seq)
+                        .map(|row| row.under(META_OUTBOX_AFTER)),
+                );
                 job
             };
             let jobs: Vec<NewJob> = part.iter().map(job_now).collect();
             match (prefetched::enqueue(self.store, &jobs).await, part) {
                 (Ok(replies), _) => {
-                    let each =
-                        part.iter().zip(replies).map(|((it, job), reply)| self.answer(it, job, reply, fold));
+                    let each = part
+                        .iter()
+                        .zip(replies)
+                        .map(|((it, job), reply)| self.answer(it, job, reply, fold));
                     let each = all(each.collect()).await?;
                     answers.extend(part.iter().map(|(request, _)| request.origin.seq).zip(each));
                 }
@@ -196,20 +234,32 @@ impl Sender<'_> {
         fold: &Fold<'_>,
         answers: &mut Answers,
     ) -> Result<HashMap<i64, Origin>, Stop> {
-        let holders =
-            all(call.iter().map(|(request, job)| self.holder(request, job, fold)).collect()).await?;
-        let makers = |job| [Origin::of(job), Origin::last_of(job)].into_iter().flatten();
-        let numbers = call.iter().zip(&holders).flat_map(|((request, _), holder)| {
-            holder
-                .iter()
-                .flat_map(|view| makers(&view.job))
-                .filter(|row| *row != request.origin)
-                .map(|row| row.seq)
-        });
+        let holders = all(call
+            .iter()
+            .map(|(request, job)| self.holder(request, job, fold))
+            .collect())
+        .await?;
+        let makers = |job| {
+            [Origin::of(job), Origin::last_of(job)]
+                .into_iter()
+                .flatten()
+        };
+        let numbers = call
+            .iter()
+            .zip(&holders)
+            .flat_map(|((request, _), holder)| {
+                holder
+                    .iter()
+                    .flat_map(|view| makers(&view.job))
+                    .filter(|row| *row != request.origin)
+                    .map(|row| row.seq)
+            });
         let rows = drain.numbered(&Vec::from_iter(numbers)).await?;
         let mut overtakers = HashMap::new();
         for ((request, job), holder) in call.iter().zip(&holders) {
-            let (Some(view), own) = (holder, request.origin) else { continue };
+            let (Some(view), own) = (holder, request.origin) else {
+                continue;
+            };
             if makers(&view.job).any(|maker| is_repeat(request, maker, &rows)) {
                 answers.insert(own.seq, Ok(id_taken(request, &view.job, fold)));
             } else if request.is_superseded_by(job, view, self.offset_ms) {
@@ -236,8 +286,14 @@ impl Sender<'_> {
         if self.keeps_ids && job.on_conflict == OnConflict::Keep && !frees_id && is_last {
             return Ok(None);
         }
-        let mut found = self.store.find(Some(&job.queue), &request.id).await?.into_iter();
-        Ok(found.find(|view| Origin::last_of(&view.job).is_some_and(|row| row.seq >= request.origin.seq)))
+        let mut found = self
+            .store
+            .find(Some(&job.queue), &request.id)
+            .await?
+            .into_iter();
+        Ok(found.find(|view| {
+            Origin::last_of(&view.job).is_some_and(|row| row.seq >= request.origin.seq)
+        }))
     }
 
     async fn answer(
@@ -249,20 +305,28 @@ impl Sender<'_> {
     ) -> Result<Answer, StoreError> {
         let holder = || self.store.find(Some(&job.queue), &request.id);
         let waits = |view: &JobView| view.job.kind == job.kind && reply.state != State::Running;
-        let is_put_off = job.on_conflict != OnConflict::Reject && fold.decider_of(request, job).is_some();
+        let is_put_off =
+            job.on_conflict != OnConflict::Reject && fold.decider_of(request, job).is_some();
         Ok(Ok(match reply.disposition {
             // The delay that was to keep the job from starting is beyond its deadline.
-            Disposition::Conflict if is_put_off && holder().await?.iter().any(waits) => RowResult::Superseded,
-            Disposition::Conflict => return Ok(Err(conflict(self.store, job, &reply).await.message)),
+            Disposition::Conflict if is_put_off && holder().await?.iter().any(waits) => {
+                RowResult::Superseded
+            }
+            Disposition::Conflict => {
+                return Ok(Err(conflict(self.store, job, &reply).await.message));
+            }
             Disposition::Created => RowResult::Created,
             Disposition::Replaced => RowResult::Replaced,
             Disposition::Rescheduled => RowResult::Rescheduled,
-            Disposition::Kept if matches!(request.action, Action::Enqueue(_, false)) => RowResult::Created,
+            Disposition::Kept if matches!(request.action, Action::Enqueue(_, false)) => {
+                RowResult::Created
+            }
             // The row keeps its first result.
             Disposition::Kept if request.was_sent => RowResult::Kept,
-            Disposition::Kept => {
-                holder().await?.first().map_or(RowResult::Kept, |view| id_taken(request, &view.job, fold))
-            }
+            Disposition::Kept => holder()
+                .await?
+                .first()
+                .map_or(RowResult::Kept, |view| id_taken(request, &view.job, fold)),
         }))
     }
 
@@ -275,7 +339,11 @@ impl Sender<'_> {
         is_full: bool,
         answers: &mut Answers,
     ) -> Result<(), Stop> {
-        let found = all(call.iter().map(|(request, target, _)| self.find(request, target)).collect()).await?;
+        let found = all(call
+            .iter()
+            .map(|(request, target, _)| self.find(request, target))
+            .collect())
+        .await?;
         let (mut cancels, mut reschedules) = (Vec::new(), Vec::new());
         for ((request, _, due), found) in call.iter().zip(&found) {
             let seq = request.origin.seq;
@@ -283,15 +351,24 @@ impl Sender<'_> {
                 (Err(answer), _) => _ = answers.insert(seq, answer),
                 (Ok(view), None) => cancels.push((seq, place_of(&view.job))),
                 // An earlier time could start a job that an unsent row replaces.
-                (Ok(view), Some(due)) if is_full && request.due_ms(*due, self.offset_ms) <= view.due_ms => {}
-                (Ok(view), Some(due)) => reschedules.push((seq, self.reschedule(request, view, *due, fold))),
+                (Ok(view), Some(due))
+                    if is_full && request.due_ms(*due, self.offset_ms) <= view.due_ms => {}
+                (Ok(view), Some(due)) => {
+                    reschedules.push((seq, self.reschedule(request, view, *due, fold)))
+                }
             }
         }
         drain.hold().await?;
         let (rows, jobs): (Vec<_>, Vec<_>) = cancels.into_iter().unzip();
         if !jobs.is_empty() {
-            let verdicts =
-                self.store.change(&jobs, Change::Cancel(self.retention), &source(self.database)).await?;
+            let verdicts = self
+                .store
+                .change(
+                    &jobs,
+                    Change::Cancel(self.retention),
+                    &source(self.database),
+                )
+                .await?;
             let result = |verdict| match verdict {
                 Verdict::Done | Verdict::Asked => Ok(RowResult::Cancelled),
                 Verdict::NotFound | Verdict::Conflict(_) => Ok(RowResult::TooLate),
@@ -311,15 +388,22 @@ impl Sender<'_> {
         fold: &Fold<'_>,
     ) -> Result<Answer, StoreError> {
         let (job, due_ms) = (&view.job, request.due_ms(due, self.offset_ms));
-        if let Some(ms) = job.deadline_ms().filter(|ms| *ms < due_ms && !view.state.is_finished()) {
+        if let Some(ms) = job
+            .deadline_ms()
+            .filter(|ms| *ms < due_ms && !view.state.is_finished())
+        {
             let [deadline, due] = [ms, due_ms].map(rfc3339);
             return Ok(Err(format!(
                 "expected a time by the job's deadline {deadline}, got {due}: enqueue it with a new deadline"
             )));
         }
         // A job that has started may have freed its id, so that a later enqueue makes a second job.
-        let overrides = |later: &Request| view.attempt == 0 || !matches!(later.action, Action::Enqueue(..));
-        if fold.decider(request, &job.kind, &job.queue, job.deadline_ms()).is_some_and(overrides) {
+        let overrides =
+            |later: &Request| view.attempt == 0 || !matches!(later.action, Action::Enqueue(..));
+        if fold
+            .decider(request, &job.kind, &job.queue, job.deadline_ms())
+            .is_some_and(overrides)
+        {
             return Ok(Ok(RowResult::Superseded));
         }
         // Such a job was enqueued with this due time, and may have started.
@@ -329,23 +413,31 @@ impl Sender<'_> {
         if is_folded && view.attempt > 0 || request.has_moved(view, self.database) {
             return Ok(Ok(RowResult::Rescheduled));
         }
-        let (place, by, mut may_be_held) =
-            ([place_of(job)], request.by(self.database), request.age_ms() > BEHIND_MS_MAX);
+        let (place, by, mut may_be_held) = (
+            [place_of(job)],
+            request.by(self.database),
+            request.age_ms() > BEHIND_MS_MAX,
+        );
         loop {
             let change = Change::Reschedule(request.due_now(due, view, self.offset_ms));
-            return Ok(match change_released_all(self.store, &place, change, &by).await.as_deref() {
-                Ok([Verdict::Done]) => Ok(RowResult::Rescheduled),
-                Ok(_) if is_folded => Ok(RowResult::Rescheduled),
-                Ok([Verdict::Asked]) => {
-                    Err("a runner has prefetched the job, and did not release it".to_owned())
-                }
-                Ok([Verdict::Conflict(State::Running)]) if std::mem::take(&mut may_be_held) => {
-                    tokio::time::sleep(RELEASE_WITHIN).await;
-                    continue;
-                }
-                Ok(_) => Ok(RowResult::TooLate),
-                Err(error) => Err(of_one_job(error.clone())?),
-            });
+            return Ok(
+                match change_released_all(self.store, &place, change, &by)
+                    .await
+                    .as_deref()
+                {
+                    Ok([Verdict::Done]) => Ok(RowResult::Rescheduled),
+                    Ok(_) if is_folded => Ok(RowResult::Rescheduled),
+                    Ok([Verdict::Asked]) => {
+                        Err("a runner has prefetched the job, and did not release it".to_owned())
+                    }
+                    Ok([Verdict::Conflict(State::Running)]) if std::mem::take(&mut may_be_held) => {
+                        tokio::time::sleep(RELEASE_WITHIN).await;
+                        continue;
+                    }
+                    Ok(_) => Ok(RowResult::TooLate),
+                    Err(error) => Err(of_one_job(error.clone())?),
+                },
+            );
         }
     }
 
@@ -353,8 +445,13 @@ impl Sender<'_> {
     async fn find(&self, request: &Request, target: &Target) -> Result<Vec<JobView>, StoreError> {
         let is_meant = |view: &JobView| means(target, &view.job.kind, &view.job.queue);
         // Most jobs are in the queue of their kind, which spares a search of all queues.
-        let mut found = self.store.find(target.queue.as_ref().or(target.kind.as_ref()), &request.id).await?;
-        let is_found = found.iter().any(|view| is_meant(view) && self.is_open(request, view));
+        let mut found = self
+            .store
+            .find(target.queue.as_ref().or(target.kind.as_ref()), &request.id)
+            .await?;
+        let is_found = found
+            .iter()
+            .any(|view| is_meant(view) && self.is_open(request, view));
         if target.queue.is_none() && target.kind.is_some() && !is_found {
             found = self.store.find(None, &request.id).await?;
         }
@@ -369,22 +466,34 @@ impl Sender<'_> {
 
     /// Whether a row can change this job.
     fn is_open(&self, request: &Request, view: &JobView) -> bool {
-        self.check(view).is_ok() && !view.state.is_finished() && !request.is_older_than(view, self.offset_ms)
+        self.check(view).is_ok()
+            && !view.state.is_finished()
+            && !request.is_older_than(view, self.offset_ms)
     }
 
     /// The one among these jobs that a cancel or a reschedule means, or else the row's answer.
     fn job_of<'a>(&self, request: &Request, found: &'a [JobView]) -> Result<&'a JobView, Answer> {
         let mut open = found.iter().filter(|view| self.is_open(request, view));
-        match (open.next().or_else(|| found.iter().find(|view| self.check(view).is_ok())), open.next()) {
+        match (
+            open.next()
+                .or_else(|| found.iter().find(|view| self.check(view).is_ok())),
+            open.next(),
+        ) {
             (Some(one), Some(two)) => Err(Err(format!(
                 "queue: expected the queue of the job, got none, and {} is in both {} and {}",
                 request.id, one.job.queue, two.job.queue
             ))),
-            (Some(view), _) if request.is_older_than(view, self.offset_ms) => Err(Ok(RowResult::Superseded)),
+            (Some(view), _) if request.is_older_than(view, self.offset_ms) => {
+                Err(Ok(RowResult::Superseded))
+            }
             (Some(view), _) => Ok(view),
             (None, _) => {
-                let mut unlisted = found.iter().filter(|view| !request.was_sent && !view.state.is_finished());
-                Err(unlisted.try_for_each(|view| self.check(view)).map(|()| RowResult::NotFound))
+                let mut unlisted = found
+                    .iter()
+                    .filter(|view| !request.was_sent && !view.state.is_finished());
+                Err(unlisted
+                    .try_for_each(|view| self.check(view))
+                    .map(|()| RowResult::NotFound))
             }
         }
     }
@@ -393,7 +502,9 @@ impl Sender<'_> {
 /// Whether a job of the row `maker` shows that the store has had this row. That of a later row does only if both wait for the
 /// same reason: their marks were not written, or were taken back. Otherwise this row has committed late.
 fn is_repeat(request: &Request, maker: Origin, rows: &[Row]) -> bool {
-    let row = rows.iter().find(|row| (row.seq, row.created_ms) == (maker.seq, maker.created_ms));
+    let row = rows
+        .iter()
+        .find(|row| (row.seq, row.created_ms) == (maker.seq, maker.created_ms));
     maker == request.origin
         || maker.seq >= request.origin.seq
             && row.is_some_and(|row| row.is_waiting && (request.was_sent || !row.was_sent))
@@ -409,18 +520,27 @@ fn id_taken(request: &Request, job: &Job, fold: &Fold<'_>) -> RowResult {
 }
 
 fn place_of(job: &Job) -> JobRef {
-    JobRef { queue: job.queue.clone(), id: job.id.clone() }
+    JobRef {
+        queue: job.queue.clone(),
+        id: job.id.clone(),
+    }
 }
 
 /// Runs calls of the store side by side, and keeps their order.
-async fn all<T>(calls: Vec<impl Future<Output = Result<T, StoreError>>>) -> Result<Vec<T>, StoreError> {
-    stream::iter(calls).buffered(CALLS_AT_ONCE).try_collect().await
+async fn all<T>(
+    calls: Vec<impl Future<Output = Result<T, StoreError>>>,
+) -> Result<Vec<T>, StoreError> {
+    stream::iter(calls)
+        .buffered(CALLS_AT_ONCE)
+        .try_collect()
+        .await
 }
 
 /// The reason for refusing a row, if one job can have caused the error. A store that refuses everything also refuses the mark,
 /// so no row is marked then.
 fn of_one_job(error: StoreError) -> Result<String, StoreError> {
-    let is_general = error.is_unsure() || error.is_locked_out() || error.is_caused_by(Cause::Permission);
+    let is_general =
+        error.is_unsure() || error.is_locked_out() || error.is_caused_by(Cause::Permission);
     match &error {
         StoreError::Invalid(_) => Ok(error.text().trim_start_matches("job 0: ").to_owned()),
         StoreError::Refused(_) if !is_general => Ok(error.to_string()),

@@ -45,7 +45,11 @@ impl Runner {
             .name("runner".to_owned())
             .spawn(move || self.run(parts, stopped))
             .context("cannot start the runner's thread")?;
-        Ok(RunnerHandle { thread: Some(thread), stop: Some(stop), ready })
+        Ok(RunnerHandle {
+            thread: Some(thread),
+            stop: Some(stop),
+            ready,
+        })
     }
 }
 
@@ -59,7 +63,9 @@ impl RunnerHandle {
     /// As [`ready`](Self::ready), for a thread that may block.
     pub fn wait_ready(&mut self) -> Option<Parts> {
         let (_, never) = oneshot::channel();
-        std::mem::replace(&mut self.ready, never).blocking_recv().ok()
+        std::mem::replace(&mut self.ready, never)
+            .blocking_recv()
+            .ok()
     }
 
     /// Asks the runner to stop, as SIGTERM would.

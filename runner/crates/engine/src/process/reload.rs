@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use hourhand_admin::config::machine::Machine;
-use hourhand_admin::config::{self, Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings};
+use hourhand_admin::config::{
+    self, Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings,
+};
 use hourhand_admin::observe::status::RunnerStatus;
 use hourhand_client::Spool;
 use hourhand_core::troubles::Trouble;
@@ -23,7 +25,10 @@ pub struct Reread {
 impl Reread {
     /// Keeps the flags and variables of `layers`, and rereads its file.
     pub fn new(layers: &Layers, machine: &Machine) -> Self {
-        Self { layers: layers.clone(), machine: machine.clone() }
+        Self {
+            layers: layers.clone(),
+            machine: machine.clone(),
+        }
     }
 
     /// The current settings, and the keys of those that have changed since startup.
@@ -42,7 +47,9 @@ impl Reread {
 
 /// The spool that a runner drains, if it drains one.
 pub(crate) fn drained(settings: &SpoolSettings) -> Option<Spool> {
-    settings.drained.then(|| hourhand_admin::setup::spool(settings))
+    settings
+        .drained
+        .then(|| hourhand_admin::setup::spool(settings))
 }
 
 /// The parts of a runner that change while it runs.
@@ -79,7 +86,9 @@ impl Reloader {
 
     /// Wrong settings change nothing.
     fn reload(&mut self) -> Result<(), String> {
-        let Some(reread) = &self.reread else { return Ok(()) };
+        let Some(reread) = &self.reread else {
+            return Ok(());
+        };
         let (settings, mut changed) = reread.read().map_err(|problems| problems.0.join("; "))?;
         let is_same_store = self.rotation.follow(&settings)?;
         changed.retain(|key| !(key.starts_with("spool") || *key == "store" && is_same_store));

@@ -22,7 +22,8 @@ use crate::shared::served::Served;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// The same while a value is new or rejected. At this rate, an idle runner uses a fifth more CPU time.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
-const NEW_PIPE: &str = "expected a regular file, got a pipe: a runner reads those only when it starts";
+const NEW_PIPE: &str =
+    "expected a regular file, got a pipe: a runner reads those only when it starts";
 
 pub(crate) struct Rotation {
     served: Arc<Served>,
@@ -56,14 +57,29 @@ struct Values {
 impl Sources {
     /// Blocking.
     fn read(&self, current: &Operator) -> Values {
-        let secrets = self.operator.secrets.iter().filter_map(|(name, (source, _))| {
-            let old = current.secrets.get(name).and_then(Option::as_ref);
-            Some((name.clone(), changed_secret(source, old).transpose()?))
-        });
-        let databases = self.operator.databases.iter().filter_map(|(name, written)| {
-            Some((name.clone(), changed_database(written, current.databases.get(name)).transpose()?))
-        });
-        Values { store: self.store.reread(), secrets: secrets.collect(), databases: databases.collect() }
+        let secrets = self
+            .operator
+            .secrets
+            .iter()
+            .filter_map(|(name, (source, _))| {
+                let old = current.secrets.get(name).and_then(Option::as_ref);
+                Some((name.clone(), changed_secret(source, old).transpose()?))
+            });
+        let databases = self
+            .operator
+            .databases
+            .iter()
+            .filter_map(|(name, written)| {
+                Some((
+                    name.clone(),
+                    changed_database(written, current.databases.get(name)).transpose()?,
+                ))
+            });
+        Values {
+            store: self.store.reread(),
+            secrets: secrets.collect(),
+            databases: databases.collect(),
+        }
     }
 }
 
@@ -72,8 +88,15 @@ fn is_pipe(source: &SecretSource) -> bool {
     matches!(source, SecretSource::File(path) if path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir()))
 }
 
-fn changed_secret(source: &SecretSource, old: Option<&SecretText>) -> Result<Option<SecretText>, String> {
-    let new = if is_pipe(source) { old.ok_or(NEW_PIPE)?.clone() } else { SecretText(source.read()?) };
+fn changed_secret(
+    source: &SecretSource,
+    old: Option<&SecretText>,
+) -> Result<Option<SecretText>, String> {
+    let new = if is_pipe(source) {
+        old.ok_or(NEW_PIPE)?.clone()
+    } else {
+        SecretText(source.read()?)
+    };
     match source {
         _ if Some(&new) == old => Ok(None),
         SecretSource::File(path) if is_open_for_writing(path) == Some(true) => {
@@ -88,9 +111,10 @@ fn changed_database(
     old: Option<&Arc<Settings>>,
 ) -> Result<Option<Arc<Settings>>, String> {
     let new = match &written.url {
-        UrlSource::Secret(source) if is_pipe(source) => {
-            Arc::new(Settings { url: old.ok_or(NEW_PIPE)?.url.clone(), ..written.clone() })
-        }
+        UrlSource::Secret(source) if is_pipe(source) => Arc::new(Settings {
+            url: old.ok_or(NEW_PIPE)?.url.clone(),
+            ..written.clone()
+        }),
         _ => written.resolved()?,
     };
     Ok(Some(new).filter(|new| Some(new) != old))
@@ -104,9 +128,16 @@ async fn check_outbox(database: &Arc<Settings>) -> Result<(), String> {
 }
 
 impl Rotation {
-    pub(crate) fn new(settings: &RunSettings, served: Arc<Served>, drainers: Option<Drainers>) -> Self {
+    pub(crate) fn new(
+        settings: &RunSettings,
+        served: Arc<Served>,
+        drainers: Option<Drainers>,
+    ) -> Self {
         let store = settings.store.clone();
-        let sources = Arc::new(Sources { store: store.url.clone(), operator: settings.operator.clone() });
+        let sources = Arc::new(Sources {
+            store: store.url.clone(),
+            operator: settings.operator.clone(),
+        });
         let accepted = store.url.expose().to_owned();
         Self {
             served,
@@ -127,10 +158,15 @@ impl Rotation {
     pub(super) fn follow(&mut self, settings: &RunSettings) -> Result<bool, String> {
         let mut next = Arc::unwrap_or_clone(self.served.registry.operator());
         // The limits of the start still apply.
-        let operator = OperatorSettings { limits: next.limits.clone(), ..settings.operator.clone() };
+        let operator = OperatorSettings {
+            limits: next.limits.clone(),
+            ..settings.operator.clone()
+        };
         operator.exposed_urls().next().map_or(Ok(()), Err)?;
-        next.secrets.retain(|name, _| operator.secrets.contains_key(name));
-        next.databases.retain(|name, _| operator.databases.contains_key(name));
+        next.secrets
+            .retain(|name, _| operator.secrets.contains_key(name));
+        next.databases
+            .retain(|name, _| operator.databases.contains_key(name));
         self.serve(next)?;
         let url = &settings.store.url;
         let is_same = self.store.url.redis.has_place_of(url.expose());
@@ -141,13 +177,19 @@ impl Rotation {
 
     /// The time until the next look.
     pub(super) fn pause(&self) -> Duration {
-        if self.is_steady && self.faults.is_empty() { LOOK_EVERY } else { LOOK_AGAIN_AFTER }
+        if self.is_steady && self.faults.is_empty() {
+            LOOK_EVERY
+        } else {
+            LOOK_AGAIN_AFTER
+        }
     }
 
     /// Reads all sources. A file may be half written, so their values count only if the last look found the same.
     pub(super) async fn look(&mut self) {
         let (sources, current) = (Arc::clone(&self.sources), self.served.registry.operator());
-        let Ok(values) = tokio::task::spawn_blocking(move || sources.read(&current)).await else { return };
+        let Ok(values) = tokio::task::spawn_blocking(move || sources.read(&current)).await else {
+            return;
+        };
         self.is_steady = self.last_read.replace(values.clone()).as_ref() == Some(&values);
         if self.is_steady {
             let outcomes = self.take(values).await;
@@ -161,19 +203,36 @@ impl Rotation {
         let mut outcomes = BTreeMap::new();
         for (name, value) in values.secrets {
             let tried = value.map(|value| next.clone().with_secret(&name, value));
-            let tried = tried.and_then(|with| self.served.registry.objection_to(&with).map_or(Ok(with), Err));
+            let tried = tried.and_then(|with| {
+                self.served
+                    .registry
+                    .objection_to(&with)
+                    .map_or(Ok(with), Err)
+            });
             outcomes.insert(format!("secrets.{name}"), tried.map(|with| next = with));
         }
         for (name, new) in values.databases {
             let tried = async { self.try_database(new?, next.databases.get(&name)).await }.await;
-            outcomes
-                .insert(format!("databases.{name}"), tried.map(|new| _ = next.databases.insert(name, new)));
+            outcomes.insert(
+                format!("databases.{name}"),
+                tried.map(|new| _ = next.databases.insert(name, new)),
+            );
         }
         if let Err(why) = self.serve(next) {
-            outcomes.values_mut().filter(|it| it.is_ok()).for_each(|outcome| *outcome = Err(why.clone()));
+            outcomes
+                .values_mut()
+                .filter(|it| it.is_ok())
+                .for_each(|outcome| *outcome = Err(why.clone()));
         }
-        if !values.store.as_ref().is_ok_and(|url| url.expose() == self.accepted) {
-            outcomes.insert("store".to_owned(), async { self.try_store(values.store?).await }.await);
+        if !values
+            .store
+            .as_ref()
+            .is_ok_and(|url| url.expose() == self.accepted)
+        {
+            outcomes.insert(
+                "store".to_owned(),
+                async { self.try_store(values.store?).await }.await,
+            );
         }
         outcomes
     }
@@ -186,8 +245,8 @@ impl Rotation {
     ) -> Result<Arc<Settings>, String> {
         if let Some(old) = old.filter(|old| old.url != new.url) {
             let mut in_use = self.served.databases_in_use().into_iter();
-            let works =
-                in_use.find(|(old, access)| *old.name() == new.name && old.trouble(*access).is_none());
+            let works = in_use
+                .find(|(old, access)| *old.name() == new.name && old.trouble(*access).is_none());
             let access = works.map_or(Access::Read, |(_, access)| access);
             // No job gets this connection: in MySQL, it would lack the rights that are granted after a failed try.
             let apart = Databases::default();
@@ -208,11 +267,17 @@ impl Rotation {
     async fn try_store(&mut self, url: StoreUrl) -> Result<(), String> {
         if !self.store.url.redis.has_place_of(url.expose()) {
             return Err(
-                "expected only another user or password, got another store: that needs a restart".into()
+                "expected only another user or password, got another store: that needs a restart"
+                    .into(),
             );
         }
-        let alone = StoreSettings { url: StoreUrl::new(url.expose())?, ..self.store.clone() };
-        async { setup::open_again(&alone)?.lanes().await }.await.map_err(|error| error.to_string())?;
+        let alone = StoreSettings {
+            url: StoreUrl::new(url.expose())?,
+            ..self.store.clone()
+        };
+        async { setup::open_again(&alone)?.lanes().await }
+            .await
+            .map_err(|error| error.to_string())?;
         self.store.url.redis.renew(url.expose());
         self.accepted = url.expose().to_owned();
         Ok(())

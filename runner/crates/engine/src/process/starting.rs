@@ -58,7 +58,11 @@ pub(crate) async fn start(
         log_warnings(store).await;
     }
     reclaim_own(store, settings, &identity, &status.metrics).await;
-    Ok(Started { sandbox, registry, identity })
+    Ok(Started {
+        sandbox,
+        registry,
+        identity,
+    })
 }
 
 fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig {
@@ -67,7 +71,9 @@ fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig 
         memory_bytes_max: setup::memory_bytes_max(&settings.operator),
         memory_bytes_total: settings.memory_bytes_total,
         cache_dir: settings.cache_dir.clone(),
-        compile_memory_bytes_max: settings.memory_bytes_total.clamp(COMPILE_BYTES.0, COMPILE_BYTES.1),
+        compile_memory_bytes_max: settings
+            .memory_bytes_total
+            .clamp(COMPILE_BYTES.0, COMPILE_BYTES.1),
         io: Some(tokio::runtime::Handle::current()),
         resolver: None,
         proxy: settings.proxy.clone(),
@@ -76,14 +82,21 @@ fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig 
     }
 }
 
-fn registry_config(settings: &RunSettings, operator: Arc<Operator>, loops: &LoopMonitor) -> RegistryConfig {
+fn registry_config(
+    settings: &RunSettings,
+    operator: Arc<Operator>,
+    loops: &LoopMonitor,
+) -> RegistryConfig {
     RegistryConfig {
         scan_every: settings.handlers_scan,
         events: settings.handlers_events,
         // `run --until-idle` and `dev` are to run the newest code.
         stands_in: !settings.until_idle && settings.handlers_follow.is_none(),
         follow: settings.handlers_follow.unwrap_or(FOLLOW),
-        versions: settings.cache_dir.as_deref().map(|dir| Versions::of_folder(dir, &settings.handlers)),
+        versions: settings
+            .cache_dir
+            .as_deref()
+            .map(|dir| Versions::of_folder(dir, &settings.handlers)),
         operator,
         loops: loops.clone(),
         ..RegistryConfig::new(settings.handlers.clone())
@@ -119,7 +132,9 @@ async fn first_contact(
 /// Logs warnings about the store's configuration. The runner starts in any case.
 async fn log_warnings(store: &dyn ExamineStore) {
     match store.warnings().await {
-        Ok(warnings) => warnings.iter().for_each(|warning| tracing::warn!("{warning}")),
+        Ok(warnings) => warnings
+            .iter()
+            .for_each(|warning| tracing::warn!("{warning}")),
         Err(error) => tracing::warn!(%error, "cannot check how the store is set up"),
     }
 }
@@ -136,7 +151,9 @@ async fn reclaim_own(store: &dyn Store, settings: &RunSettings, identity: &str, 
     };
     match reclaim_all(store, &gone.sessions(), settings.retention.dead, metrics).await {
         Ok(()) => gone.forget(),
-        Err(error) => tracing::warn!(%error, "earlier sessions of this host are left to their lease"),
+        Err(error) => {
+            tracing::warn!(%error, "earlier sessions of this host are left to their lease")
+        }
     }
 }
 
@@ -151,7 +168,9 @@ async fn reclaim_all(
     }
     let leases = leases::all(store).await?;
     for session in gone {
-        if let Some(event) = leases::reclaim(store, session, None, &leases, dead, "restart", metrics).await? {
+        if let Some(event) =
+            leases::reclaim(store, session, None, &leases, dead, "restart", metrics).await?
+        {
             events::note(store, event).await;
         }
     }
@@ -161,7 +180,8 @@ async fn reclaim_all(
 /// A new, random session id.
 pub(crate) fn new_session() -> anyhow::Result<SessionId> {
     let mut bytes = [0u8; 12];
-    getrandom::fill(&mut bytes).map_err(|e| anyhow::anyhow!("no randomness from the system: {e}"))?;
+    getrandom::fill(&mut bytes)
+        .map_err(|e| anyhow::anyhow!("no randomness from the system: {e}"))?;
     let text = hex::encode(bytes);
     Ok(SessionId(text.into()))
 }

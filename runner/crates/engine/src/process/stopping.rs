@@ -43,7 +43,11 @@ pub(crate) struct Stopping {
 impl Stopping {
     /// Ends the runner once `completer` has written every outcome, if the store lets it. A second signal cuts
     /// it short.
-    pub(crate) async fn stop(self, completer: JoinHandle<()>, signals: &mut StopSignals) -> RunnerEnd {
+    pub(crate) async fn stop(
+        self,
+        completer: JoinHandle<()>,
+        signals: &mut StopSignals,
+    ) -> RunnerEnd {
         let end = self.finish(completer, signals).await;
         self.executor.dead_letters.log_last();
         match end {
@@ -57,7 +61,11 @@ impl Stopping {
         self.shutdown.begin();
         self.executor.release_prefetched(|_| true);
         let running = self.executor.in_flight.counts().running;
-        tracing::info!(running, grace_ms = self.grace.as_millis() as u64, "the runner stops");
+        tracing::info!(
+            running,
+            grace_ms = self.grace.as_millis() as u64,
+            "the runner stops"
+        );
         let patience = tokio::select! {
             () = self.finish_jobs(&completer) => AFTER_GRACE,
             () = signals.second() => {
@@ -72,7 +80,11 @@ impl Stopping {
         self.executor.close();
         if !done {
             let left = self.executor.in_flight.counts();
-            tracing::warn!(running = left.running, unsettled = left.ending, "jobs are left to recovery");
+            tracing::warn!(
+                running = left.running,
+                unsettled = left.ending,
+                "jobs are left to recovery"
+            );
             return RunnerEnd::Unsettled;
         }
         if !completer.is_finished() {
@@ -144,7 +156,10 @@ impl Stopping {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer".to_owned(),
         };
-        tracing::warn!(error, "cannot end the session: it stays listed until its lease is over");
+        tracing::warn!(
+            error,
+            "cannot end the session: it stays listed until its lease is over"
+        );
         RunnerEnd::Clean
     }
 
@@ -161,7 +176,9 @@ impl Stopping {
     /// Releases every lease of this session, which has no jobs in flight any more.
     async fn release_leases(&self) -> Result<(), StoreError> {
         let leases = leases::all(&*self.link.store).await?;
-        let own = leases.iter().filter(|seen| seen.lease.session == self.executor.session.id);
+        let own = leases
+            .iter()
+            .filter(|seen| seen.lease.session == self.executor.session.id);
         leases::release(&*self.link.store, &self.executor.policy, own, || {}).await
     }
 }

@@ -55,12 +55,20 @@ impl ServiceManager {
     /// When its thread cannot be made.
     pub(crate) fn find() -> std::io::Result<Self> {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
-            return Ok(Self { notifications: None, watchdog: None });
+            return Ok(Self {
+                notifications: None,
+                watchdog: None,
+            });
         }
         let (notifications, to_send) = sync_channel(WAITING_MAX);
-        thread::Builder::new().name("service".to_owned()).spawn(move || send_all(&to_send))?;
+        thread::Builder::new()
+            .name("service".to_owned())
+            .spawn(move || send_all(&to_send))?;
         let watchdog = sd_notify::watchdog_enabled().filter(|period| !period.is_zero());
-        Ok(Self { notifications: Some(notifications), watchdog })
+        Ok(Self {
+            notifications: Some(notifications),
+            watchdog,
+        })
     }
 
     /// A line for people, such as `systemctl status` shows.
@@ -75,7 +83,9 @@ impl ServiceManager {
 
     /// Reports that a graceful shutdown has begun.
     pub(crate) fn stopping(&self, running: usize) {
-        self.notify(Notification::Stopping(format!("stopping; running: {running}")));
+        self.notify(Notification::Stopping(format!(
+            "stopping; running: {running}"
+        )));
     }
 
     /// Waits, for a moment at most, until everything is sent: the process is about to end.
@@ -88,14 +98,18 @@ impl ServiceManager {
 
     /// False when it will not be sent: there is no manager, or it does not read.
     fn notify(&self, notification: Notification) -> bool {
-        self.notifications.as_ref().is_some_and(|sender| sender.try_send(notification).is_ok())
+        self.notifications
+            .as_ref()
+            .is_some_and(|sender| sender.try_send(notification).is_ok())
     }
 
     /// Logs stalled loops. With `serving`, also updates the status and pings the watchdog, but pings only if every loop has
     /// made progress since the last ping. Never returns.
     pub(crate) async fn watch(&self, runner: &Reported, serving: bool) {
         // Four checks per watchdog period: a busy machine may delay some of them.
-        let every = self.watchdog.map_or(LOOK_EVERY, |period| (period / 4).min(LOOK_EVERY));
+        let every = self
+            .watchdog
+            .map_or(LOOK_EVERY, |period| (period / 4).min(LOOK_EVERY));
         let mut watch = Watch::default();
         let mut reported = String::new();
         loop {
@@ -127,7 +141,10 @@ impl Reported {
         }
         let counts = self.in_flight.counts();
         let kinds = self.served.kinds().len();
-        format!("serving; kinds: {kinds}, running: {}, held: {}", counts.running, counts.prefetched)
+        format!(
+            "serving; kinds: {kinds}, running: {}, held: {}",
+            counts.running, counts.prefetched
+        )
     }
 }
 
@@ -137,7 +154,9 @@ fn send_all(to_send: &Receiver<Notification>) {
     while let Ok(notification) = to_send.recv() {
         let sent = match &notification {
             Notification::Status(line) => sd_notify::notify(&[NotifyState::Status(line)]),
-            Notification::Ready(line) => sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(line)]),
+            Notification::Ready(line) => {
+                sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(line)])
+            }
             Notification::Stopping(line) => {
                 sd_notify::notify(&[NotifyState::Stopping, NotifyState::Status(line)])
             }

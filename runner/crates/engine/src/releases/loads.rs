@@ -44,7 +44,10 @@ struct Loaded {
 
 impl Loaded {
     fn failed(error: impl ToString) -> Self {
-        Self { error: Some(error.to_string()), ..Self::default() }
+        Self {
+            error: Some(error.to_string()),
+            ..Self::default()
+        }
     }
 
     fn lacks_only_candidates(&self) -> bool {
@@ -80,7 +83,11 @@ pub(super) struct Loads {
 
 impl Loader {
     async fn load(self: Arc<Self>, release: Release) -> Loaded {
-        let Fetched { contents, files, left_out } = match self.fetch(&release).await {
+        let Fetched {
+            contents,
+            files,
+            left_out,
+        } = match self.fetch(&release).await {
             Ok(fetched) => fetched,
             Err(error) => return Loaded::failed(error),
         };
@@ -91,11 +98,18 @@ impl Loader {
         let served = Arc::clone(&self.served);
         let loaded = spawn_blocking(move || {
             self.copy.keep(files);
-            let prepared = self.served.registry.prepare(&contents, &|kind| self.served.wants(kind));
+            let prepared = self
+                .served
+                .registry
+                .prepare(&contents, &|kind| self.served.wants(kind));
             let mut problems = Vec::from_iter(left_out.iter().map(|(_, error)| error.to_string()));
             problems.extend_from_slice(prepared.problems());
             let broken = prepared.lacking().iter().cloned().map(Some);
-            let mut lacking = left_out.iter().map(|(name, _)| name.clone()).chain(broken).collect();
+            let mut lacking = left_out
+                .iter()
+                .map(|(name, _)| name.clone())
+                .chain(broken)
+                .collect();
             if problems.is_empty() {
                 // A pin can bring back a kind that another module has by now, which only `check` finds.
                 (problems, lacking) = (release::check(&contents), None);
@@ -111,9 +125,14 @@ impl Loader {
         });
         let loaded = loaded.await.unwrap_or_else(Loaded::failed);
         let is_due = release.number == 0 && release.what.is_deploy() && loaded.error.is_none();
-        let Some(prepared) = loaded.prepared.as_ref().filter(|_| is_due) else { return loaded };
+        let Some(prepared) = loaded.prepared.as_ref().filter(|_| is_due) else {
+            return loaded;
+        };
         match review(prepared, &served).await {
-            Ok(warnings) => Loaded { warnings: Some(warnings), ..loaded },
+            Ok(warnings) => Loaded {
+                warnings: Some(warnings),
+                ..loaded
+            },
             Err(error) => Loaded::failed(error),
         }
     }
@@ -141,14 +160,23 @@ impl Loader {
     /// Writes the record without a change. That makes the other runners compare the store's files with their copies.
     async fn ask_for_files(&self) -> Result<(), StoreError> {
         let stored = self.store.canaries().await?;
-        self.store.change_canaries(stored.version, &stored.record).await.map(drop)
+        self.store
+            .change_canaries(stored.version, &stored.record)
+            .await
+            .map(drop)
     }
 }
 
 impl Load {
     fn start(loader: &Arc<Loader>, release: &Release) -> Self {
         let (task, last) = (JoinSet::new(), Loaded::default());
-        let mut load = Self { release: release.clone(), task, last, ended: monotonic(), pause: RETRY.0 };
+        let mut load = Self {
+            release: release.clone(),
+            task,
+            last,
+            ended: monotonic(),
+            pause: RETRY.0,
+        };
         load.task.spawn(Arc::clone(loader).load(release.clone()));
         load
     }
@@ -167,11 +195,21 @@ impl Load {
 
     /// Resolves when a try ends. Safe to cancel.
     async fn end(load: &mut Option<Self>, serves: Option<u64>) {
-        let Some(load) = load else { return std::future::pending().await };
-        let Some(loaded) = load.task.join_next().await else { return std::future::pending().await };
+        let Some(load) = load else {
+            return std::future::pending().await;
+        };
+        let Some(loaded) = load.task.join_next().await else {
+            return std::future::pending().await;
+        };
         let loaded = loaded.unwrap_or_else(Loaded::failed);
-        if let Some(error) = loaded.error.as_ref().filter(|_| loaded.error != load.last.error) {
-            let Release { number, what, by, .. } = &load.release;
+        if let Some(error) = loaded
+            .error
+            .as_ref()
+            .filter(|_| loaded.error != load.last.error)
+        {
+            let Release {
+                number, what, by, ..
+            } = &load.release;
             let release = Some(*number).filter(|number| *number > 0);
             tracing::warn!(release, %what, by, serves, error, "release does not load");
         }
@@ -181,7 +219,12 @@ impl Load {
 
 impl Loads {
     pub(super) fn new(loader: Arc<Loader>) -> Self {
-        Self { loader, serving: None, current: None, pending: None }
+        Self {
+            loader,
+            serving: None,
+            current: None,
+            pending: None,
+        }
     }
 
     /// The release that serves, in whole or in part.
@@ -206,11 +249,18 @@ impl Loads {
     }
 
     /// Starts and drops loads, and serves the current release if it has loaded.
-    pub(super) fn follow(&mut self, current: Option<&Release>, pending: Option<&Release>) -> ReleaseReport {
+    pub(super) fn follow(
+        &mut self,
+        current: Option<&Release>,
+        pending: Option<&Release>,
+    ) -> ReleaseReport {
         if let Some(release) = current {
             self.follow_current(release);
         }
-        let is_busy = self.current.as_ref().is_some_and(|load| load.progress() == Progress::Loading);
+        let is_busy = self
+            .current
+            .as_ref()
+            .is_some_and(|load| load.progress() == Progress::Loading);
         let registry = &self.loader.served.registry;
         if !is_busy && self.serving.is_none() && !registry.is_settled() {
             if current.is_none() {
@@ -220,11 +270,16 @@ impl Loads {
         }
         // A replaced version is listed until its last job has ended.
         if let Some(serving) = &self.serving
-            && registry.snapshot().files.iter().any(|file| file.status == Status::Draining)
+            && registry
+                .snapshot()
+                .files
+                .iter()
+                .any(|file| file.status == Status::Draining)
         {
             registry.serve(&serving.prepared);
         }
-        self.pending.take_if(|load| pending.is_none_or(|release| !load.is_of(release)));
+        self.pending
+            .take_if(|load| pending.is_none_or(|release| !load.is_of(release)));
         // The current release comes first: jobs wait for it, and the pending one may reuse its modules.
         if self.pending.is_none() && !is_busy {
             self.pending = pending.map(|release| Load::start(&self.loader, release));
@@ -233,16 +288,42 @@ impl Loads {
             Progress::Failed(why) if self.loses_nothing(load) => Progress::Part(why),
             progress => progress,
         };
-        let of_pending = pending.map(|it| (it.id, self.pending.as_ref().map_or(Progress::Loading, progress)));
+        let of_pending = pending.map(|it| {
+            (
+                it.id,
+                self.pending.as_ref().map_or(Progress::Loading, progress),
+            )
+        });
         let is_part = |it: &&Serving| !it.is_whole && !registry.snapshot().handlers.is_empty();
         ReleaseReport {
-            serves: self.serving.as_ref().filter(|it| it.is_whole).map(|it| it.release.number),
-            part: self.serving.as_ref().filter(is_part).map(|it| it.release.number),
+            serves: self
+                .serving
+                .as_ref()
+                .filter(|it| it.is_whole)
+                .map(|it| it.release.number),
+            part: self
+                .serving
+                .as_ref()
+                .filter(is_part)
+                .map(|it| it.release.number),
             has_stable: self.serving.as_ref().is_some_and(|it| it.has_stable),
             current: current.map(|release| release.number),
-            keys: self.loader.settings.keys.iter().map(ToString::to_string).collect(),
-            next: of_pending.or_else(|| self.current.as_ref().map(|it| (it.release.number, it.progress()))),
-            warnings: self.pending.as_ref().and_then(|load| load.last.warnings.clone()),
+            keys: self
+                .loader
+                .settings
+                .keys
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            next: of_pending.or_else(|| {
+                self.current
+                    .as_ref()
+                    .map(|it| (it.release.number, it.progress()))
+            }),
+            warnings: self
+                .pending
+                .as_ref()
+                .and_then(|load| load.last.warnings.clone()),
         }
     }
 
@@ -250,7 +331,10 @@ impl Loads {
     fn loses_nothing(&self, load: &Load) -> bool {
         let (served, snapshot) = (&self.loader.served, self.loader.served.registry.snapshot());
         let keeps_all = |lacking: &BTreeSet<String>| {
-            !snapshot.handlers.iter().any(|(kind, it)| served.wants(kind) && lacking.contains(&it.name))
+            !snapshot
+                .handlers
+                .iter()
+                .any(|(kind, it)| served.wants(kind) && lacking.contains(&it.name))
         };
         self.serving.as_ref().is_some_and(|it| !it.is_whole)
             && load.last.lacking.as_ref().is_some_and(keeps_all)
@@ -269,8 +353,12 @@ impl Loads {
         let may_serve_part = serving.is_some() || registry.snapshot().handlers.is_empty();
         let load = self.current.take().filter(|load| load.is_of(release));
         // A deploy may have switched without this runner. Its checks don't hold for the current release.
-        let is_past_checks = |load: &Load| !release.what.is_deploy() || load.progress() == Progress::Ready;
-        let load = load.or_else(|| self.pending.take_if(|load| load.is_of(release) && is_past_checks(load)));
+        let is_past_checks =
+            |load: &Load| !release.what.is_deploy() || load.progress() == Progress::Ready;
+        let load = load.or_else(|| {
+            self.pending
+                .take_if(|load| load.is_of(release) && is_past_checks(load))
+        });
         let mut load = load.unwrap_or_else(|| Load::start(&self.loader, release));
         load.release.clone_from(release);
         let is_whole = load.last.error.is_none();
@@ -280,16 +368,24 @@ impl Loads {
             let prepared = prepared.released_at(if load.last.has_gaps { 0 } else { release.at_ms });
             registry.serve(&prepared);
             let has_stable = is_whole || load.last.lacks_only_candidates();
-            self.serving = Some(Serving { release: release.clone(), prepared, is_whole, has_stable });
+            self.serving = Some(Serving {
+                release: release.clone(),
+                prepared,
+                is_whole,
+                has_stable,
+            });
             if is_whole {
-                let Release { number, what, by, .. } = release;
+                let Release {
+                    number, what, by, ..
+                } = release;
                 tracing::info!(release = number, %what, by, "release serves");
                 return;
             }
         }
         if load.task.is_empty() && monotonic() >= load.ended + load.pause {
             load.pause = (load.pause * 2).min(RETRY.1);
-            load.task.spawn(Arc::clone(&self.loader).load(release.clone()));
+            load.task
+                .spawn(Arc::clone(&self.loader).load(release.clone()));
         }
         self.current = Some(load);
     }

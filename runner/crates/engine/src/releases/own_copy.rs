@@ -33,11 +33,24 @@ pub(super) struct OwnCopy {
 impl OwnCopy {
     /// The key is made of settings, because a store that loses its data also loses its identity. Does no IO.
     pub(super) fn new(settings: &RunSettings) -> Self {
-        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
+        let absolute = |path: &Path| {
+            std::path::absolute(path)
+                .unwrap_or_default()
+                .display()
+                .to_string()
+        };
         let url = &settings.store.url;
         let store = url.file().map_or_else(|| url.to_string(), absolute);
-        let key = format!("{store}\n{}\n{}", settings.store.namespace, absolute(&settings.state_dir));
-        let dir = |cache: &PathBuf| cache.join("releases").join(&sha256_of(key.as_bytes())[..16]);
+        let key = format!(
+            "{store}\n{}\n{}",
+            settings.store.namespace,
+            absolute(&settings.state_dir)
+        );
+        let dir = |cache: &PathBuf| {
+            cache
+                .join("releases")
+                .join(&sha256_of(key.as_bytes())[..16])
+        };
         Self {
             dir: settings.cache_dir.as_ref().map(dir),
             bytes_max: settings.deploy.bytes,
@@ -48,13 +61,21 @@ impl OwnCopy {
 
     /// The list that was kept last.
     pub(super) fn list(&self) -> Releases {
-        self.read(LIST_FILE).and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+        self.read(LIST_FILE)
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default()
     }
 
     pub(super) fn keep_list(&self, list: &[Release]) {
-        let releases = Releases { list: list.to_vec(), pending: None };
+        let releases = Releases {
+            list: list.to_vec(),
+            pending: None,
+        };
         // Cannot fail: all keys are strings.
-        self.write(LIST_FILE, &serde_json::to_vec(&releases).unwrap_or_default());
+        self.write(
+            LIST_FILE,
+            &serde_json::to_vec(&releases).unwrap_or_default(),
+        );
     }
 
     /// A file, which may be damaged.
@@ -65,12 +86,14 @@ impl OwnCopy {
 
     /// A file, if it has its hash.
     pub(super) fn file(&self, hash: &FileHash) -> Option<Bytes> {
-        self.unchecked(hash).filter(|bytes| FileHash::of(bytes) == *hash)
+        self.unchecked(hash)
+            .filter(|bytes| FileHash::of(bytes) == *hash)
     }
 
     pub(super) fn keep(&self, files: BTreeMap<FileHash, Bytes>) {
         for (hash, bytes) in files {
-            if self.unchecked(&hash).as_ref() != Some(&bytes) && !self.write(hash.as_str(), &bytes) {
+            if self.unchecked(&hash).as_ref() != Some(&bytes) && !self.write(hash.as_str(), &bytes)
+            {
                 self.in_memory.lock().insert(hash, bytes);
             }
         }
@@ -86,11 +109,17 @@ impl OwnCopy {
     /// Removes all files but those of the releases `in_use`. On disk, those of the newest releases of `list` stay too, as far
     /// as `deploy_bytes` has room.
     pub(super) fn trim(&self, in_use: &[Release], list: &[Release]) {
-        let sizes = |release| self.files_of(release).map(|file| (file.hash.to_string(), file.bytes));
+        let sizes = |release| {
+            self.files_of(release)
+                .map(|file| (file.hash.to_string(), file.bytes))
+        };
         let mut kept: BTreeMap<String, u64> = in_use.iter().flat_map(sizes).collect();
-        self.in_memory.lock().retain(|hash, _| kept.contains_key(hash.as_str()));
+        self.in_memory
+            .lock()
+            .retain(|hash, _| kept.contains_key(hash.as_str()));
         for release in list.iter().rev() {
-            let more: BTreeMap<String, u64> = kept.clone().into_iter().chain(sizes(release)).collect();
+            let more: BTreeMap<String, u64> =
+                kept.clone().into_iter().chain(sizes(release)).collect();
             if more.values().sum::<u64>() <= self.bytes_max {
                 kept = more;
             }
@@ -99,7 +128,8 @@ impl OwnCopy {
         for entry in entries(&dir) {
             let name = entry.file_name().to_string_lossy().into_owned();
             let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
-            let is_being_written = name.starts_with('.') && age().is_none_or(|age| age < ABANDONED_AFTER);
+            let is_being_written =
+                name.starts_with('.') && age().is_none_or(|age| age < ABANDONED_AFTER);
             if name != LIST_FILE && !kept.contains_key(&name) && !is_being_written {
                 let _ = fs::remove_file(entry.path());
             }
@@ -109,13 +139,19 @@ impl OwnCopy {
     /// Removes the oldest copies for other stores beyond [`OTHERS_MAX`].
     pub(super) fn trim_others(&self) {
         let Some(own) = &self.dir else { return };
-        let Some(root) = own.parent().and_then(|root| own_dir::check(root).ok()) else { return };
+        let Some(root) = own.parent().and_then(|root| own_dir::check(root).ok()) else {
+            return;
+        };
         let mut others =
             Vec::from_iter(entries(&root).filter(|it| Some(&*it.file_name()) != own.file_name()));
-        others.sort_by_cached_key(|other| Reverse(other.metadata().and_then(|it| it.modified()).ok()));
+        others.sort_by_cached_key(|other| {
+            Reverse(other.metadata().and_then(|it| it.modified()).ok())
+        });
         let mut bytes = 0;
         for (newer, other) in others.iter().enumerate() {
-            bytes += entries(&other.path()).filter_map(|file| Some(file.metadata().ok()?.len())).sum::<u64>();
+            bytes += entries(&other.path())
+                .filter_map(|file| Some(file.metadata().ok()?.len()))
+                .sum::<u64>();
             if newer >= OTHERS_MAX.0 || bytes > OTHERS_MAX.1 {
                 let _ = fs::remove_dir_all(other.path());
             }
@@ -139,7 +175,9 @@ impl OwnCopy {
         let warn = |error: &io::Error| {
             tracing::warn!(%error, dir = %dir.display(), "cannot keep the releases on disk: keeping them in memory");
         };
-        written.inspect_err(|error| self.warned.call_once(|| warn(error))).is_ok()
+        written
+            .inspect_err(|error| self.warned.call_once(|| warn(error)))
+            .is_ok()
     }
 }
 

@@ -59,7 +59,12 @@ impl ReleaseKeeper {
         served: Arc<Served>,
     ) -> Self {
         let (store, copy) = (Arc::clone(&link.store), OwnCopy::new(settings));
-        let loader = Arc::new(Loader { store, served, copy, settings: settings.deploy.clone() });
+        let loader = Arc::new(Loader {
+            store,
+            served,
+            copy,
+            settings: settings.deploy.clone(),
+        });
         Self {
             link,
             heartbeat,
@@ -83,7 +88,12 @@ impl ReleaseKeeper {
         self.with_copy(OwnCopy::trim_others).await;
         loop {
             let version = *versions.borrow_and_update();
-            if self.is_in_doubt || self.stored.as_ref().is_none_or(|stored| stored.version != version) {
+            if self.is_in_doubt
+                || self
+                    .stored
+                    .as_ref()
+                    .is_none_or(|stored| stored.version != version)
+            {
                 match self.read().await {
                     Ok(()) => self.link.health.succeeded("releases"),
                     Err(error) => self.link.health.failed("releases", &error),
@@ -124,7 +134,10 @@ impl ReleaseKeeper {
     /// The release that a live command wants loaded.
     fn pending(&self) -> Option<&Release> {
         let pending = self.known.loading()?;
-        self.link.now_ms().is_none_or(|now_ms| pending.is_held(now_ms)).then_some(&pending.release)
+        self.link
+            .now_ms()
+            .is_none_or(|now_ms| pending.is_held(now_ms))
+            .then_some(&pending.release)
     }
 
     async fn with_copy<T: Default + Send + 'static>(
@@ -132,22 +145,29 @@ impl ReleaseKeeper {
         work: impl FnOnce(&OwnCopy) -> T + Send + 'static,
     ) -> T {
         let loader = Arc::clone(&self.loader);
-        tokio::task::spawn_blocking(move || work(&loader.copy)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || work(&loader.copy))
+            .await
+            .unwrap_or_default()
     }
 
     async fn read(&mut self) -> Result<(), StoreError> {
         let stored = self.link.store.canaries().await?;
         // A runner that lacks files writes the record without a change.
-        let is_asked = |last: &StoredCanaries| last.version != stored.version && last.record == stored.record;
+        let is_asked =
+            |last: &StoredCanaries| last.version != stored.version && last.record == stored.record;
         let is_asked = self.stored.as_ref().is_some_and(is_asked);
         let canaries = Canaries::read(&stored.record);
         (self.stored, self.is_in_doubt, self.restored) = (Some(stored), false, None);
         // The keeper of canaries logs a record that this version can't read. The known release goes on serving.
-        let Ok(mut canaries) = canaries else { return Ok(()) };
+        let Ok(mut canaries) = canaries else {
+            return Ok(());
+        };
         if canaries.releases.restore(&self.known) {
             self.restored = Some(canaries.record());
         }
-        self.check = self.check.max(Some(if is_asked { Check::Read } else { Check::Listed }));
+        self.check = self
+            .check
+            .max(Some(if is_asked { Check::Read } else { Check::Listed }));
         let before = std::mem::replace(&mut self.known, canaries.releases);
         let (list, is_new) = (self.known.list.clone(), before.list != self.known.list);
         let in_use = [self.known.current(), self.pending(), self.loads.serving()];
@@ -185,14 +205,22 @@ impl ReleaseKeeper {
     async fn restore(&mut self, check: Check) -> Result<(), StoreError> {
         let (store, list) = (Arc::clone(&self.link.store), self.known.list.clone());
         let all = move |copy: &OwnCopy| {
-            list.iter().flat_map(|it| copy.files_of(it)).map(|file| (file.hash.clone(), file)).collect()
+            list.iter()
+                .flat_map(|it| copy.files_of(it))
+                .map(|file| (file.hash.clone(), file))
+                .collect()
         };
         let all: BTreeMap<FileHash, File> = self.with_copy(all).await;
-        let catalog = if all.is_empty() { BTreeMap::new() } else { files::catalog(&*store).await? };
+        let catalog = if all.is_empty() {
+            BTreeMap::new()
+        } else {
+            files::catalog(&*store).await?
+        };
         let mut written = 0;
         for (hash, file) in all {
             let is_listed = catalog.get(&hash).is_some_and(|listed| listed.is_whole);
-            if is_listed && (check == Check::Listed || files::read(&*store, &file).await?.is_some()) {
+            if is_listed && (check == Check::Listed || files::read(&*store, &file).await?.is_some())
+            {
                 continue;
             }
             if let Some(bytes) = self.with_copy(move |copy| copy.file(&file.hash)).await {
@@ -203,12 +231,20 @@ impl ReleaseKeeper {
         let mut list = false;
         if let Some((stored, record)) = self.stored.as_ref().zip(self.restored.as_ref()) {
             // After a conflict, the next heartbeat brings the other writer's version.
-            list = store.change_canaries(stored.version, record).await?.is_some();
+            list = store
+                .change_canaries(stored.version, record)
+                .await?
+                .is_some();
             (self.restored, self.is_in_doubt) = (None, true);
         }
         if list || written > 0 {
             let release = self.known.current().map(|release| release.number);
-            tracing::warn!(release, list, files = written, "store lost releases: they were restored");
+            tracing::warn!(
+                release,
+                list,
+                files = written,
+                "store lost releases: they were restored"
+            );
         }
         Ok(())
     }

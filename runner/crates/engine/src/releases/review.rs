@@ -46,12 +46,25 @@ pub(super) async fn review(prepared: &Prepared, served: &Served) -> Result<Vec<S
         if let (Some(script), [grant]) = (handler.module.script(), &handler.grants.sql[..])
             && let Some(settings) = &grant.settings
         {
-            let (_, files) = databases.entry(&grant.name).or_insert((settings, Files::new()));
+            let (_, files) = databases
+                .entry(&grant.name)
+                .or_insert((settings, Files::new()));
             let file = files.entry(handler.module.format().file_name(&handler.name));
-            file.or_insert(File { script, access: grant.access, is_wanted }).is_wanted |= is_wanted;
+            file.or_insert(File {
+                script,
+                access: grant.access,
+                is_wanted,
+            })
+            .is_wanted |= is_wanted;
         }
     }
-    for found in join_all(databases.values().map(|(settings, files)| in_database(settings, files))).await {
+    for found in join_all(
+        databases
+            .values()
+            .map(|(settings, files)| in_database(settings, files)),
+    )
+    .await
+    {
         errors.extend(found.errors);
         warnings.extend(found.warnings);
     }
@@ -59,23 +72,38 @@ pub(super) async fn review(prepared: &Prepared, served: &Served) -> Result<Vec<S
         return Err(errors.join("; "));
     }
     let more = warnings.len().saturating_sub(WARNINGS_MAX);
-    let first = warnings.into_iter().take(WARNINGS_MAX).map(|warning| capped(warning, NOTE_BYTES_MAX));
-    Ok(first.chain((more > 0).then(|| format!("there are {more} more warnings"))).collect())
+    let first = warnings
+        .into_iter()
+        .take(WARNINGS_MAX)
+        .map(|warning| capped(warning, NOTE_BYTES_MAX));
+    Ok(first
+        .chain((more > 0).then(|| format!("there are {more} more warnings")))
+        .collect())
 }
 
 async fn in_database(settings: &Settings, files: &Files<'_>) -> Findings {
     let mut found = Findings::default();
     let prepared = tokio::time::timeout(TIME_MAX, prepare(settings, files, &mut found)).await;
-    if let Err(why) = prepared.unwrap_or_else(|_| Err(format!("it took more than {} s", TIME_MAX.as_secs())))
+    if let Err(why) =
+        prepared.unwrap_or_else(|_| Err(format!("it took more than {} s", TIME_MAX.as_secs())))
         && files.values().any(|file| file.is_wanted)
     {
-        found.warnings.push(format!("database {} has not checked all statements: {why}", settings.name));
+        found.warnings.push(format!(
+            "database {} has not checked all statements: {why}",
+            settings.name
+        ));
     }
     found
 }
 
-async fn prepare(settings: &Settings, files: &Files<'_>, found: &mut Findings) -> Result<(), String> {
-    let mut preparer = Preparer::connect(settings).await.map_err(|trouble| trouble.message)?;
+async fn prepare(
+    settings: &Settings,
+    files: &Files<'_>,
+    found: &mut Findings,
+) -> Result<(), String> {
+    let mut preparer = Preparer::connect(settings)
+        .await
+        .map_err(|trouble| trouble.message)?;
     for (name, file) in files {
         for (error, text) in file.script.prepare(&mut preparer, file.access).await? {
             match error {
@@ -85,11 +113,20 @@ async fn prepare(settings: &Settings, files: &Files<'_>, found: &mut Findings) -
             }
         }
     }
-    let access = files.values().filter(|file| file.is_wanted).map(|file| file.access).max();
+    let access = files
+        .values()
+        .filter(|file| file.is_wanted)
+        .map(|file| file.access)
+        .max();
     if access > Some(Access::Read)
-        && let Err(error) = preparer.check_writes(settings.receipts && access == Some(Access::Write)).await
+        && let Err(error) = preparer
+            .check_writes(settings.receipts && access == Some(Access::Write))
+            .await
     {
-        found.warnings.push(format!("jobs that write to database {} will wait: {error}", settings.name));
+        found.warnings.push(format!(
+            "jobs that write to database {} will wait: {error}",
+            settings.name
+        ));
     }
     preparer.close().await;
     Ok(())

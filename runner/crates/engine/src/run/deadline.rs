@@ -29,7 +29,9 @@ pub(super) async fn check(executor: &Executor, job: &ActiveJob) -> Timing {
     }
     // `expires_in` goes by the claim, as in the stores: a job that was taken in time keeps its id, so it must run.
     let by_ms = job.job.start_by_ms(job.due_ms, job.attempt <= 1);
-    let Some(by_ms) = by_ms.filter(|ms| *ms < job.taken_ms) else { return Timing::InTime };
+    let Some(by_ms) = by_ms.filter(|ms| *ms < job.taken_ms) else {
+        return Timing::InTime;
+    };
     match Box::pin(stored_life(executor, job)).await {
         Some(life) if life.has_run || life.was_requeued => Timing::InTime,
         Some(_) => Timing::Expired(by_ms),
@@ -39,14 +41,28 @@ pub(super) async fn check(executor: &Executor, job: &ActiveJob) -> Timing {
 
 /// The job's `deadline`, if it has passed.
 pub(super) fn passed(job: &ActiveJob) -> Option<u64> {
-    job.job.deadline_ms().filter(|ms| *ms < job.taken_ms.max(job.clock.now_us() / 1_000))
+    job.job
+        .deadline_ms()
+        .filter(|ms| *ms < job.taken_ms.max(job.clock.now_us() / 1_000))
 }
 
 /// `None` if the store doesn't answer, or has lost the job.
 pub(super) async fn stored_life(executor: &Executor, job: &ActiveJob) -> Option<Life> {
     let id = lasting_name(&job.job.id, job.current_lease().record);
-    let (store, place) = (executor.link.store.clone(), JobRef { queue: job.job.queue.clone(), id });
-    executor.state.io.spawn(async move { store.life(&place).await }).await.ok()?.ok()?
+    let (store, place) = (
+        executor.link.store.clone(),
+        JobRef {
+            queue: job.job.queue.clone(),
+            id,
+        },
+    );
+    executor
+        .state
+        .io
+        .spawn(async move { store.life(&place).await })
+        .await
+        .ok()?
+        .ok()?
 }
 
 /// Lets an expired run return if it has no step left, because its work is done. `None` for any other job.
@@ -56,19 +72,42 @@ pub(super) async fn return_of_run(
     handler: &Handler,
 ) -> Option<RunReport> {
     job.steps.get()?.done.last()?.ended_ms?;
-    let access = HostAccess { grants: handler.grants.clone(), ..HostAccess::default() };
+    let access = HostAccess {
+        grants: handler.grants.clone(),
+        ..HostAccess::default()
+    };
     let (guest, limits) = (guest_job(job, handler), limits(job, handler));
-    let ran =
-        executor.sandbox.run_with(&handler.module, guest, &limits, access, job.stop.clone(), job.log.clone());
-    Some(ran.await)
-        .filter(|it| matches!(it.end, RunEnd::Completed(_) | RunEnd::Released(_) | RunEnd::NoRoom(_)))
+    let ran = executor.sandbox.run_with(
+        &handler.module,
+        guest,
+        &limits,
+        access,
+        job.stop.clone(),
+        job.log.clone(),
+    );
+    Some(ran.await).filter(|it| {
+        matches!(
+            it.end,
+            RunEnd::Completed(_) | RunEnd::Released(_) | RunEnd::NoRoom(_)
+        )
+    })
 }
 
 /// Ends a job as expired, and frees its id unless it has stored a step.
 pub(super) fn expired(executor: &Executor, job: &ActiveJob, by_ms: u64) -> Settlement {
-    let subject = if job.job.has_stepped() { "its next step" } else { "it" };
+    let subject = if job.job.has_stepped() {
+        "its next step"
+    } else {
+        "it"
+    };
     let message = format!("{subject} was to start by {}", rfc3339(by_ms));
-    let mut settlement = executor.without_run(job, Outcome::NotStarted { reason: Reason::Expired, message });
+    let mut settlement = executor.without_run(
+        job,
+        Outcome::NotStarted {
+            reason: Reason::Expired,
+            message,
+        },
+    );
     if !job.job.is_run() {
         settlement.id_memory.age_ms = 0;
     }
@@ -78,15 +117,22 @@ pub(super) fn expired(executor: &Executor, job: &ActiveJob, by_ms: u64) -> Settl
 /// Shortens a retry or snooze, so that the job ends when it expires, and frees its key and its batch.
 pub(super) fn bound_wait(job: &ActiveJob, settlement: &mut Settlement) {
     let is_start = settlement.is_start();
-    let (Outcome::Retry { delay_ms, .. } | Outcome::Snoozed { delay_ms }) = &mut settlement.outcome else {
+    let (Outcome::Retry { delay_ms, .. } | Outcome::Snoozed { delay_ms }) = &mut settlement.outcome
+    else {
         return;
     };
     let now_ms = job.clock.now_us() / 1_000;
     if let Some(deadline_ms) = job.job.deadline_ms() {
-        *delay_ms = (deadline_ms + MARGIN_MS).saturating_sub(now_ms).min(*delay_ms);
+        *delay_ms = (deadline_ms + MARGIN_MS)
+            .saturating_sub(now_ms)
+            .min(*delay_ms);
     }
     // A due time beyond `expires_in` would lift it.
-    if let Some(expires_ms) = job.job.expires_ms().filter(|ms| !is_start && job.taken_ms <= *ms) {
+    if let Some(expires_ms) = job
+        .job
+        .expires_ms()
+        .filter(|ms| !is_start && job.taken_ms <= *ms)
+    {
         match expires_ms.checked_sub(now_ms) {
             Some(left_ms) => *delay_ms = left_ms.min(*delay_ms),
             None => settlement.outcome = Outcome::Released { message: None },

@@ -85,10 +85,23 @@ impl Executor {
     }
 
     /// Wraps a claimed job. `clock` is the store's clock as of the claim, and `claimed_ms` the store's time of the claim.
-    pub(crate) fn activate(&self, claimed: ClaimedJob, clock: StoreClock, claimed_ms: u64) -> Arc<ActiveJob> {
+    pub(crate) fn activate(
+        &self,
+        claimed: ClaimedJob,
+        clock: StoreClock,
+        claimed_ms: u64,
+    ) -> Arc<ActiveJob> {
         let handler = self.served.handler(&claimed.job.kind);
-        let log_bytes = handler.map_or(Limits::default().log_bytes, |handler| handler.limits.log_bytes);
-        Arc::new(ActiveJob::new(claimed, clock, claimed_ms, log_bytes, self.state.clone()))
+        let log_bytes = handler.map_or(Limits::default().log_bytes, |handler| {
+            handler.limits.log_bytes
+        });
+        Arc::new(ActiveJob::new(
+            claimed,
+            clock,
+            claimed_ms,
+            log_bytes,
+            self.state.clone(),
+        ))
     }
 
     /// Starts jobs that are due, in this order; releases those for which no slot is left.
@@ -118,7 +131,10 @@ impl Executor {
 
     fn run(self: &Arc<Self>, jobs: Vec<Arc<ActiveJob>>) {
         if !jobs.is_empty() {
-            self.pool.push(jobs.into_iter().map(|job| (Arc::clone(self), job)), run_in_slot);
+            self.pool.push(
+                jobs.into_iter().map(|job| (Arc::clone(self), job)),
+                run_in_slot,
+            );
         }
     }
 
@@ -126,13 +142,19 @@ impl Executor {
     /// shows them itself.
     pub(crate) fn log_dead_letters(&self, settlements: &[Settlement], answers: &[Settled]) {
         if self.events.is_none() {
-            self.dead_letters.settled(settlements, answers, &self.in_flight);
+            self.dead_letters
+                .settled(settlements, answers, &self.in_flight);
         }
     }
 
     /// The settlement of a job whose history gets no run.
     pub(super) fn without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
-        self.policy.settlement(job, self.served.handler(&job.job.kind).as_deref(), outcome, None)
+        self.policy.settlement(
+            job,
+            self.served.handler(&job.job.kind).as_deref(),
+            outcome,
+            None,
+        )
     }
 
     /// Releases a job that never started.
@@ -142,7 +164,10 @@ impl Executor {
 
     /// Releases the prefetched jobs that are `wanted`.
     pub(crate) fn release_prefetched(&self, wanted: impl Fn(&ClaimedJob) -> bool) {
-        self.in_flight.take_prefetched(wanted).iter().for_each(|job| self.release(job));
+        self.in_flight
+            .take_prefetched(wanted)
+            .iter()
+            .for_each(|job| self.release(job));
     }
 
     /// Releases a prefetched job that an operator or an enqueue has recalled.
@@ -153,9 +178,12 @@ impl Executor {
 
     /// Settles a prefetched job as cancelled. False when there is none with this token.
     pub(crate) fn cancel_prefetched(&self, token: u64) -> bool {
-        let taken = self.in_flight.take_prefetched(|job| job.lease.token == token);
+        let taken = self
+            .in_flight
+            .take_prefetched(|job| job.lease.token == token);
         for job in &taken {
-            self.outcomes.send(self.without_run(job, Outcome::Cancelled), None);
+            self.outcomes
+                .send(self.without_run(job, Outcome::Cancelled), None);
         }
         !taken.is_empty()
     }
@@ -163,14 +191,24 @@ impl Executor {
     /// How many more jobs of a kind may start now, by its manifest, its databases, and the memory and open files that
     /// are left. `None` if there is no limit.
     pub(crate) fn most_now(&self, kind: &Name) -> Option<u32> {
-        let Some(handler) = self.served.handler(kind) else { return Some(0) };
-        let by_manifest = handler.concurrency.map(|most| most.saturating_sub(self.in_flight.busy(kind)));
+        let Some(handler) = self.served.handler(kind) else {
+            return Some(0);
+        };
+        let by_manifest = handler
+            .concurrency
+            .map(|most| most.saturating_sub(self.in_flight.busy(kind)));
         if by_manifest == Some(0) {
             return by_manifest;
         }
         let by_room = self.memory.most(kind, || {
-            let memory_left = self.sandbox.memory_cap().saturating_sub(self.sandbox.memory_in_use());
-            let memory_needed = handler.module.memory_needed().min(handler.limits.memory_bytes);
+            let memory_left = self
+                .sandbox
+                .memory_cap()
+                .saturating_sub(self.sandbox.memory_in_use());
+            let memory_needed = handler
+                .module
+                .memory_needed()
+                .min(handler.limits.memory_bytes);
             let files_needed = handler.module.files_needed();
             Room {
                 jobs: (memory_left / memory_needed.max(1))
@@ -179,6 +217,9 @@ impl Executor {
             }
         });
         let by_databases = self.served.room_in_databases(&handler, &self.in_flight);
-        [by_manifest, by_databases, by_room].into_iter().flatten().min()
+        [by_manifest, by_databases, by_room]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

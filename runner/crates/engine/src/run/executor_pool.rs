@@ -42,15 +42,24 @@ impl<J: Send + 'static> ExecutorPool<J> {
         threads: usize,
         guests_compute: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        let inner = Mutex::new(Inner { queue: VecDeque::new(), working: 0 });
-        Self { guests, most: threads.max(1), guests_compute: Box::new(guests_compute), inner }
+        let inner = Mutex::new(Inner {
+            queue: VecDeque::new(),
+            working: 0,
+        });
+        Self {
+            guests,
+            most: threads.max(1),
+            guests_compute: Box::new(guests_compute),
+            inner,
+        }
     }
 
     /// Whether all guest threads have work now.
     pub(crate) fn is_saturated(&self) -> bool {
         let metrics = self.guests.metrics();
         // The count is odd while a thread sleeps.
-        (0..metrics.num_workers()).all(|thread| metrics.worker_park_unpark_count(thread).is_multiple_of(2))
+        (0..metrics.num_workers())
+            .all(|thread| metrics.worker_park_unpark_count(thread).is_multiple_of(2))
     }
 
     /// Queues the jobs in this order. Workers call `run` for each.
@@ -61,7 +70,10 @@ impl<J: Send + 'static> ExecutorPool<J> {
         let more = {
             let mut inner = self.inner.lock();
             inner.queue.extend(jobs);
-            let more = inner.queue.len().min(self.most.saturating_sub(inner.working));
+            let more = inner
+                .queue
+                .len()
+                .min(self.most.saturating_sub(inner.working));
             inner.working += more;
             more
         };
@@ -74,7 +86,12 @@ impl<J: Send + 'static> ExecutorPool<J> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut place = Place { pool: self, run, taken: true, in_a_row };
+        let mut place = Place {
+            pool: self,
+            run,
+            taken: true,
+            in_a_row,
+        };
         loop {
             if place.in_a_row >= JOBS_IN_A_ROW {
                 place.in_a_row = 0;
@@ -128,8 +145,14 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
             another
         };
         if another {
-            let in_a_row = if (self.pool.guests_compute)() { 0 } else { self.in_a_row + WAITING_JOB_ADDS };
-            self.pool.guests.spawn(Arc::clone(&self.pool).work(self.run, in_a_row));
+            let in_a_row = if (self.pool.guests_compute)() {
+                0
+            } else {
+                self.in_a_row + WAITING_JOB_ADDS
+            };
+            self.pool
+                .guests
+                .spawn(Arc::clone(&self.pool).work(self.run, in_a_row));
         }
     }
 
@@ -170,7 +193,11 @@ mod tests {
     }
 
     fn threads(count: usize) -> tokio::runtime::Runtime {
-        tokio::runtime::Builder::new_multi_thread().worker_threads(count).enable_all().build().unwrap()
+        tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(count)
+            .enable_all()
+            .build()
+            .unwrap()
     }
 
     #[test]
@@ -181,10 +208,12 @@ mod tests {
         let mut wake = Vec::new();
         let mut jobs: Vec<Job> = Vec::new();
         for number in 0..300 {
-            let until = (number % 3 == 0).then(oneshot::channel::<()>).map(|(sender, receiver)| {
-                wake.push(sender);
-                receiver
-            });
+            let until = (number % 3 == 0)
+                .then(oneshot::channel::<()>)
+                .map(|(sender, receiver)| {
+                    wake.push(sender);
+                    receiver
+                });
             jobs.push((number, until, done.clone()));
         }
         pool.push(jobs, run);
@@ -199,7 +228,11 @@ mod tests {
                 assert_eq!(ended.recv().await.unwrap() % 3, 0);
             }
             pool.push([(300, None, done)], run);
-            assert_eq!(ended.recv().await, Some(300), "and workers are there for what comes later");
+            assert_eq!(
+                ended.recv().await,
+                Some(300),
+                "and workers are there for what comes later"
+            );
         });
         assert_eq!(pool.inner.lock().queue.len(), 0);
     }
@@ -248,7 +281,10 @@ mod tests {
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
         for _ in 0..3 {
-            pool.push((0..3).map(|number| (number, None, done.clone())), panics_at_first);
+            pool.push(
+                (0..3).map(|number| (number, None, done.clone())),
+                panics_at_first,
+            );
             for number in 1..3 {
                 assert_eq!(runtime.block_on(ended.recv()), Some(number));
             }

@@ -19,12 +19,20 @@ pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
     let job = &claimed.job;
     // The jobs that it enqueues inherit this, and its journal has it for replays.
     let of_attempt = claimed.trace.get().map(|trace| trace.context.to_string());
-    let traceparent = of_attempt.or_else(|| job.traceparent.clone()).map(|t| ("traceparent".to_owned(), t));
+    let traceparent = of_attempt
+        .or_else(|| job.traceparent.clone())
+        .map(|t| ("traceparent".to_owned(), t));
     // From the id, because a random number would cost every job a system call.
-    let draw = BuildHasherDefault::<DefaultHasher>::new().hash_one(job.id.as_str()) as f64 / u64::MAX as f64;
-    let facts =
-        traceparent.into_iter().chain([backoff_fact(&handler.backoff, claimed.attempt, draw)]).collect();
-    let (mut meta, mut payload) = (job.shown_meta().cloned().collect::<Vec<_>>(), job.payload.clone());
+    let draw = BuildHasherDefault::<DefaultHasher>::new().hash_one(job.id.as_str()) as f64
+        / u64::MAX as f64;
+    let facts = traceparent
+        .into_iter()
+        .chain([backoff_fact(&handler.backoff, claimed.attempt, draw)])
+        .collect();
+    let (mut meta, mut payload) = (
+        job.shown_meta().cloned().collect::<Vec<_>>(),
+        job.payload.clone(),
+    );
     if let Some(scope) = BatchScope::of(&meta) {
         scope.remove_from(&mut meta, &mut payload);
     }
@@ -61,11 +69,20 @@ pub(super) fn limits(claimed: &ClaimedJob, handler: &Handler) -> Limits {
 pub(super) fn in_scope_of(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
     if let Some(effects) = &mut report.effects
         && let Some(scope) = BatchScope::of(&parent.job.meta)
-        && let Err(error) = effects.children.iter_mut().try_for_each(|child| scope.add_to(child))
+        && let Err(error) = effects
+            .children
+            .iter_mut()
+            .try_for_each(|child| scope.add_to(child))
     {
         // Needs no scrubber: the sandbox has validated the job, so the error has only sizes, and no text of the handler.
         let message = format!("cannot enqueue a job: {error}");
-        (report.end, report.effects) = (RunEnd::Permanent { reason: Reason::Permanent, message }, None);
+        (report.end, report.effects) = (
+            RunEnd::Permanent {
+                reason: Reason::Permanent,
+                message,
+            },
+            None,
+        );
     }
     report
 }

@@ -58,12 +58,28 @@ impl<'a> Provisions<'a> {
             true => None,
             false => Some(Box::pin(SqlRun::start(executor, job, handler, may_have_run)).await?),
         };
-        Some(Self { executor, job, handler, sql, webhook })
+        Some(Self {
+            executor,
+            job,
+            handler,
+            sql,
+            webhook,
+        })
     }
 
     /// Runs the handler, unless a database keeps it from starting.
-    pub(super) async fn run(&self, guest_job: GuestJob, recorder: Option<Arc<Recorder>>) -> RunReport {
-        let Self { executor, job, handler, sql, .. } = self;
+    pub(super) async fn run(
+        &self,
+        guest_job: GuestJob,
+        recorder: Option<Arc<Recorder>>,
+    ) -> RunReport {
+        let Self {
+            executor,
+            job,
+            handler,
+            sql,
+            ..
+        } = self;
         let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
         let access = HostAccess {
             grants: Arc::clone(&handler.grants),
@@ -76,7 +92,10 @@ impl<'a> Provisions<'a> {
             return RunReport::before_start(RunEnd::Released(String::new()));
         }
         let (limits, stop, log) = (limits(job, handler), job.stop.clone(), Arc::clone(&job.log));
-        executor.sandbox.run_with(&handler.module, guest_job, &limits, access, stop, log).await
+        executor
+            .sandbox
+            .run_with(&handler.module, guest_job, &limits, access, stop, log)
+            .await
     }
 
     /// Whether a statement with `autocommit` may have written.

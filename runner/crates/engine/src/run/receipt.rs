@@ -42,12 +42,16 @@ pub(super) fn key_of_step(run: &RunSteps) -> Option<Key> {
 /// For the last job of a batch: what identifies it without its payload. The store makes that from the batch's counts, which
 /// can differ after a restore. The job keeps the key that it had first.
 pub(crate) fn alias_of(namespace: &Name, job: &Job) -> Option<Key> {
-    reserved::value(&job.meta, META_AFTER_BATCH).map(|_| hash(namespace, job, META_AFTER_BATCH.as_bytes()))
+    reserved::value(&job.meta, META_AFTER_BATCH)
+        .map(|_| hash(namespace, job, META_AFTER_BATCH.as_bytes()))
 }
 
 fn hash(namespace: &Name, job: &Job, payload: &[u8]) -> Key {
     // After a loss of data, the runner enqueues a child, or the job of a slot or a row, again, at another time.
-    let origin = match (reserved::value(&job.meta, META_RECEIPT), Slot::of(&job.id, &job.meta)) {
+    let origin = match (
+        reserved::value(&job.meta, META_RECEIPT),
+        Slot::of(&job.id, &job.meta),
+    ) {
         (Some(origin), _) => format!("child {origin}"),
         (None, Some(slot)) => format!("slot {}", slot.slot_ms),
         (None, None) => match reserved::value(&job.meta, META_OUTBOX_ROW) {
@@ -55,25 +59,49 @@ fn hash(namespace: &Name, job: &Job, payload: &[u8]) -> Key {
             None => format!("enqueued {}", job.enqueued_ms),
         },
     };
-    let parts = [namespace.as_str(), job.queue.as_str(), job.kind.as_str(), job.id.as_str(), &origin];
-    let part =
-        |hash: Sha256, part: &&str| hash.chain_update((part.len() as u64).to_le_bytes()).chain_update(part);
-    parts.iter().fold(Sha256::new(), part).chain_update(payload).finalize().into()
+    let parts = [
+        namespace.as_str(),
+        job.queue.as_str(),
+        job.kind.as_str(),
+        job.id.as_str(),
+        &origin,
+    ];
+    let part = |hash: Sha256, part: &&str| {
+        hash.chain_update((part.len() as u64).to_le_bytes())
+            .chain_update(part)
+    };
+    parts
+        .iter()
+        .fold(Sha256::new(), part)
+        .chain_update(payload)
+        .finalize()
+        .into()
 }
 
 /// The column `job`: `STORE/RECORD/QUEUE/ID`. Only that store shows whether an old receipt is still needed, and only the
 /// record finds a job whose id a newer one has taken. It is ASCII, which every encoding of a database has.
 pub(crate) fn label(store: &str, record: u64, job: &Job) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
-    format!("{store}/{record}/{}/{}", job.queue, utf8_percent_encode(job.id.as_str(), ESCAPED))
+    format!(
+        "{store}/{record}/{}/{}",
+        job.queue,
+        utf8_percent_encode(job.id.as_str(), ESCAPED)
+    )
 }
 
 /// Record, queue and id in a [`label`].
 pub(crate) fn job_in(label: &str) -> Option<(u64, Name, JobId)> {
     let mut parts = label.splitn(4, '/').skip(1);
-    let (record, queue, id) =
-        (parts.next()?, parts.next()?, percent_decode_str(parts.next()?).decode_utf8().ok()?);
-    Some((record.parse().ok()?, Name::new(queue).ok()?, JobId::new(&id).ok()?))
+    let (record, queue, id) = (
+        parts.next()?,
+        parts.next()?,
+        percent_decode_str(parts.next()?).decode_utf8().ok()?,
+    );
+    Some((
+        record.parse().ok()?,
+        Name::new(queue).ok()?,
+        JobId::new(&id).ok()?,
+    ))
 }
 
 /// The outcome of an attempt that has committed.
@@ -137,17 +165,27 @@ impl Written {
             meta: job.meta.clone(),
             payload: STANDARD.encode(&job.payload),
         };
-        let (result, jobs) = (STANDARD.encode(&self.result), self.children.iter().map(stored).collect());
+        let (result, jobs) = (
+            STANDARD.encode(&self.result),
+            self.children.iter().map(stored).collect(),
+        );
         let (format, steps) = (format(&self.steps), self.steps.clone());
         // Serializing strings and numbers to JSON can't fail.
-        serde_json::to_vec(&Stored { format, taken_ms: self.taken_ms, result, jobs, steps })
-            .unwrap_or_default()
+        serde_json::to_vec(&Stored {
+            format,
+            taken_ms: self.taken_ms,
+            result,
+            jobs,
+            steps,
+        })
+        .unwrap_or_default()
     }
 
     /// Reads the column. Whoever may write to the database may have written it.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let stored =
-            serde_json::from_slice::<Stored>(bytes).ok().filter(|it| it.format == format(&it.steps))?;
+        let stored = serde_json::from_slice::<Stored>(bytes)
+            .ok()
+            .filter(|it| it.format == format(&it.steps))?;
         let child = |job: StoredJob| {
             Some(NewJob {
                 id: Some(JobId::new(&job.id).ok()?),
@@ -181,10 +219,15 @@ impl Written {
 
     /// The children with the metadata that gives each the same key, however often it is enqueued from this receipt.
     pub(crate) fn marked_children(&self, parent: &Key) -> Vec<NewJob> {
-        let hash = Sha256::new().chain_update(parent).chain_update(self.taken_ms.to_le_bytes()).finalize();
+        let hash = Sha256::new()
+            .chain_update(parent)
+            .chain_update(self.taken_ms.to_le_bytes())
+            .finalize();
         let origin = hex::encode(&hash[..12]);
         let mut children = self.children.clone();
-        children.iter_mut().for_each(|child| child.meta.push((META_RECEIPT.to_owned(), origin.clone())));
+        children
+            .iter_mut()
+            .for_each(|child| child.meta.push((META_RECEIPT.to_owned(), origin.clone())));
         children
     }
 }
@@ -201,9 +244,17 @@ mod tests {
     fn a_stored_outcome_reads_as_it_was_written() {
         let stored = r#"{"format":1,"taken_ms":5,"result":"/w==","jobs":[{"kind":"k","queue":"q","id":"a/b","priority":"low","due":{"in":7},"max_attempts":2,"timeout_ms":null,"meta":[["a","b"]],"payload":"e30="}]}"#;
         let written = Written::read(stored.as_bytes()).unwrap();
-        assert_eq!((&written.result[..], &written.children[0].payload[..]), (&[255][..], &b"{}"[..]));
+        assert_eq!(
+            (&written.result[..], &written.children[0].payload[..]),
+            (&[255][..], &b"{}"[..])
+        );
         assert_eq!(String::from_utf8(written.bytes()).unwrap(), stored);
-        for other in ["", "{}", r#"{"format":2,"taken_ms":5}"#, &stored.replace("\"k\"", "\"k k\"")] {
+        for other in [
+            "",
+            "{}",
+            r#"{"format":2,"taken_ms":5}"#,
+            &stored.replace("\"k\"", "\"k k\""),
+        ] {
             assert_eq!(Written::read(other.as_bytes()), None, "{other}");
         }
     }
@@ -224,8 +275,14 @@ mod tests {
             payload: Bytes::from_static(b"{}"),
         };
         let hex = hex::encode(key_of(&name("hourhand"), &job));
-        assert_eq!(hex, "6d6ebc8ab4498a5c1b0a4a1310cf0554fe06947b2807d70980994ec7c0ca87d0");
-        let job = Job { id: JobId::new("é/%41").unwrap(), ..job };
+        assert_eq!(
+            hex,
+            "6d6ebc8ab4498a5c1b0a4a1310cf0554fe06947b2807d70980994ec7c0ca87d0"
+        );
+        let job = Job {
+            id: JobId::new("é/%41").unwrap(),
+            ..job
+        };
         assert_eq!(label("5f", 9, &job), "5f/9/orders/%C3%A9/%2541");
         assert_eq!(job_in(&label("5f", 9, &job)), Some((9, job.queue, job.id)));
     }

@@ -17,7 +17,9 @@ use crate::shared::active_job::ActiveJob;
 /// A recorder, if the manifest or a shadow needs a journal.
 pub(super) fn begin(version: &Version, guest_job: &GuestJob) -> Option<Arc<Recorder>> {
     let is_recorded = version.shadow.is_some() || version.handler.record != Record::Off;
-    is_recorded.then(|| Recorder::record(&version.handler.sha256, guest_job)).flatten()
+    is_recorded
+        .then(|| Recorder::record(&version.handler.sha256, guest_job))
+        .flatten()
 }
 
 /// Keeps the journal of a run that has completed or failed, and queues its shadow run.
@@ -29,17 +31,31 @@ pub(super) fn end(
     outcome: &Outcome,
 ) {
     let has_failed = matches!(outcome, Outcome::Retry { .. } | Outcome::Dead { .. });
-    let Some(journal) = journal.filter(|_| has_failed || matches!(outcome, Outcome::Completed { .. })) else {
+    let Some(journal) =
+        journal.filter(|_| has_failed || matches!(outcome, Outcome::Completed { .. }))
+    else {
         return;
     };
     if let Err(why) = keep_journal(job, &version.handler, journal.as_ref(), has_failed) {
-        job.log.note(&format!("no journal of this attempt is kept: {why}"));
+        job.log
+            .note(&format!("no journal of this attempt is kept: {why}"));
     }
     if let Some((versions, candidate)) = version.shadow.clone() {
         let (limits, services) = (limits(job, &candidate), Arc::<ActiveJob>::clone(job));
         // Without a journal, the job is counted as left out.
-        let run = journal.ok().map(|journal| ShadowRun { journal, limits, services });
-        executor.shadows.offer(ShadowOf { versions, stable: Arc::clone(&version.handler), candidate }, run);
+        let run = journal.ok().map(|journal| ShadowRun {
+            journal,
+            limits,
+            services,
+        });
+        executor.shadows.offer(
+            ShadowOf {
+                versions,
+                stable: Arc::clone(&version.handler),
+                candidate,
+            },
+            run,
+        );
     }
 }
 
@@ -59,7 +75,10 @@ fn keep_journal(
     let [cleaned] = Scrub::new(&[&handler.grants]).clean([journal.map_err(Clone::clone)?.clone()]);
     let bytes = cleaned.bytes();
     if bytes.len() > JOURNAL_BYTES_MAX {
-        return Err(format!("it has {} bytes, over the limit of {JOURNAL_BYTES_MAX}", bytes.len()));
+        return Err(format!(
+            "it has {} bytes, over the limit of {JOURNAL_BYTES_MAX}",
+            bytes.len()
+        ));
     }
     job.set_journal(bytes);
     Ok(())

@@ -24,26 +24,36 @@ pub struct Attempt {
 /// The outcome of a run that ended with `end`. `draw` gives a uniform number in 0.0..1.0 for the jitter.
 pub fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f64) -> Outcome {
     match end {
-        RunEnd::Completed(result) => Outcome::Completed { result: kept(result, attempt.keep_results) },
-        RunEnd::Failed { reason, message, .. } if attempt.number >= attempt.max => {
-            Outcome::Dead { reason, message: capped(message, MESSAGE_BYTES_MAX) }
-        }
-        RunEnd::Failed { reason, message, after_ms } => Outcome::Retry {
+        RunEnd::Completed(result) => Outcome::Completed {
+            result: kept(result, attempt.keep_results),
+        },
+        RunEnd::Failed {
+            reason, message, ..
+        } if attempt.number >= attempt.max => Outcome::Dead {
+            reason,
+            message: capped(message, MESSAGE_BYTES_MAX),
+        },
+        RunEnd::Failed {
+            reason,
+            message,
+            after_ms,
+        } => Outcome::Retry {
             reason,
             message: capped(message, MESSAGE_BYTES_MAX),
             delay_ms: after_ms
                 .unwrap_or_else(|| attempt.backoff.delay_ms(attempt.number, draw()))
                 .min(hourhand_core::job::DELAY_MS_MAX),
         },
-        RunEnd::Permanent { reason, message } => {
-            Outcome::Dead { reason, message: capped(message, MESSAGE_BYTES_MAX) }
-        }
-        RunEnd::Snoozed(ms) => {
-            Outcome::Snoozed { delay_ms: ms.clamp(SNOOZE_MS_MIN, hourhand_core::job::DELAY_MS_MAX) }
-        }
-        RunEnd::Released(message) | RunEnd::NoRoom(message) => {
-            Outcome::Released { message: Some(capped(message, MESSAGE_BYTES_MAX)) }
-        }
+        RunEnd::Permanent { reason, message } => Outcome::Dead {
+            reason,
+            message: capped(message, MESSAGE_BYTES_MAX),
+        },
+        RunEnd::Snoozed(ms) => Outcome::Snoozed {
+            delay_ms: ms.clamp(SNOOZE_MS_MIN, hourhand_core::job::DELAY_MS_MAX),
+        },
+        RunEnd::Released(message) | RunEnd::NoRoom(message) => Outcome::Released {
+            message: Some(capped(message, MESSAGE_BYTES_MAX)),
+        },
         RunEnd::Cancelled => Outcome::Cancelled,
     }
 }
@@ -51,20 +61,34 @@ pub fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f64) -> 
 /// The fact that tells a handler the backoff after this attempt. With it, the handler can bound a delay that a server
 /// asks for. `draw` is in 0.0..1.0, and its jitter only adds. A WASI program gets it as `HOURHAND_BACKOFF_MS`.
 pub fn backoff_fact(backoff: &Backoff, attempt: u32, draw: f64) -> (String, String) {
-    (GuestJob::BACKOFF_FACT.to_owned(), backoff.delay_ms(attempt, 0.5 + draw / 2.0).to_string())
+    (
+        GuestJob::BACKOFF_FACT.to_owned(),
+        backoff.delay_ms(attempt, 0.5 + draw / 2.0).to_string(),
+    )
 }
 
 /// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a permanent failure or the last attempt.
 pub(crate) fn retried_on_stable(end: RunEnd, attempt: Attempt) -> (RunEnd, Attempt) {
     let (reason, message, after_ms) = match end {
-        RunEnd::Failed { reason, message, after_ms } => (reason, message, after_ms),
+        RunEnd::Failed {
+            reason,
+            message,
+            after_ms,
+        } => (reason, message, after_ms),
         RunEnd::Permanent { reason, message } => (reason, message, None),
         end => return (end, attempt),
     };
     let message = format!("{message} (on a candidate: the stable version retries it)");
     (
-        RunEnd::Failed { reason, message, after_ms },
-        Attempt { max: attempt.max.max(attempt.number + 1), ..attempt },
+        RunEnd::Failed {
+            reason,
+            message,
+            after_ms,
+        },
+        Attempt {
+            max: attempt.max.max(attempt.number + 1),
+            ..attempt
+        },
     )
 }
 
@@ -79,7 +103,9 @@ fn fits(result: &Bytes, keep_large: bool) -> bool {
 
 /// Why the record has no result, if the run had one that is not kept.
 pub(crate) fn unkept(end: &RunEnd, attempt: Attempt) -> Option<String> {
-    let RunEnd::Completed(result) = end else { return None };
+    let RunEnd::Completed(result) = end else {
+        return None;
+    };
     (!fits(result, attempt.keep_results)).then(|| {
         format!(
             "its result of {} bytes was not kept: `results = true` under [retention] in the handler's manifest keeps \
@@ -96,22 +122,48 @@ mod tests {
     use super::*;
 
     fn attempt(number: u32, max: u32) -> Attempt {
-        let backoff = Backoff { base_ms: 1_000, max_ms: 60_000, jitter: 0.0 };
-        Attempt { number, max, backoff, keep_results: false }
+        let backoff = Backoff {
+            base_ms: 1_000,
+            max_ms: 60_000,
+            jitter: 0.0,
+        };
+        Attempt {
+            number,
+            max,
+            backoff,
+            keep_results: false,
+        }
     }
 
     fn failed(after_ms: Option<u64>) -> RunEnd {
-        RunEnd::Failed { reason: Reason::Error, message: "no".to_owned(), after_ms }
+        RunEnd::Failed {
+            reason: Reason::Error,
+            message: "no".to_owned(),
+            after_ms,
+        }
     }
 
     #[test]
     fn a_failure_is_tried_again_by_the_backoff_until_attempts_are_used_up() {
-        let retry = |delay_ms| Outcome::Retry { reason: Reason::Error, message: "no".to_owned(), delay_ms };
-        assert_eq!(outcome_of(failed(None), attempt(1, 3), || 0.5), retry(1_000));
-        assert_eq!(outcome_of(failed(None), attempt(2, 3), || 0.5), retry(2_000));
+        let retry = |delay_ms| Outcome::Retry {
+            reason: Reason::Error,
+            message: "no".to_owned(),
+            delay_ms,
+        };
+        assert_eq!(
+            outcome_of(failed(None), attempt(1, 3), || 0.5),
+            retry(1_000)
+        );
+        assert_eq!(
+            outcome_of(failed(None), attempt(2, 3), || 0.5),
+            retry(2_000)
+        );
         assert_eq!(
             outcome_of(failed(None), attempt(3, 3), || 0.5),
-            Outcome::Dead { reason: Reason::Error, message: "no".to_owned() }
+            Outcome::Dead {
+                reason: Reason::Error,
+                message: "no".to_owned()
+            }
         );
     }
 
@@ -125,16 +177,29 @@ mod tests {
 
     #[test]
     fn jitter_only_adds_to_the_backoff_that_a_handler_is_told() {
-        let backoff = Backoff { base_ms: 1_000, max_ms: 60_000, jitter: 0.5 };
-        assert_eq!([0.0, 0.5, 1.0].map(|draw| backoff_fact(&backoff, 2, draw).1), ["2000", "2500", "3000"]);
+        let backoff = Backoff {
+            base_ms: 1_000,
+            max_ms: 60_000,
+            jitter: 0.5,
+        };
+        assert_eq!(
+            [0.0, 0.5, 1.0].map(|draw| backoff_fact(&backoff, 2, draw).1),
+            ["2000", "2500", "3000"]
+        );
     }
 
     #[test]
     fn a_permanent_failure_never_retries() {
-        let end = RunEnd::Permanent { reason: Reason::Decode, message: "bad".to_owned() };
+        let end = RunEnd::Permanent {
+            reason: Reason::Decode,
+            message: "bad".to_owned(),
+        };
         assert!(matches!(
             outcome_of(end, attempt(1, 10), || 0.5),
-            Outcome::Dead { reason: Reason::Decode, .. }
+            Outcome::Dead {
+                reason: Reason::Decode,
+                ..
+            }
         ));
     }
 
@@ -149,13 +214,28 @@ mod tests {
     #[test]
     fn a_large_result_is_kept_only_if_the_kind_asks() {
         let large = RunEnd::Completed(Bytes::from(vec![7; RESULT_KEPT_BYTES + 1]));
-        assert_eq!(outcome_of(large.clone(), attempt(1, 1), || 0.5), Outcome::Completed { result: None });
+        assert_eq!(
+            outcome_of(large.clone(), attempt(1, 1), || 0.5),
+            Outcome::Completed { result: None }
+        );
         let note = unkept(&large, attempt(1, 1)).expect("the record has the reason");
-        assert!(note.starts_with("its result of 4097 bytes was not kept: `results = true`"), "{note}");
-        let asks = Attempt { keep_results: true, ..attempt(1, 1) };
+        assert!(
+            note.starts_with("its result of 4097 bytes was not kept: `results = true`"),
+            "{note}"
+        );
+        let asks = Attempt {
+            keep_results: true,
+            ..attempt(1, 1)
+        };
         assert_eq!(unkept(&large, asks), None);
-        assert!(matches!(outcome_of(large, asks, || 0.5), Outcome::Completed { result: Some(_) }));
+        assert!(matches!(
+            outcome_of(large, asks, || 0.5),
+            Outcome::Completed { result: Some(_) }
+        ));
         let exact = RunEnd::Completed(Bytes::from(vec![7; RESULT_KEPT_BYTES]));
-        assert!(matches!(outcome_of(exact, attempt(1, 1), || 0.5), Outcome::Completed { result: Some(_) }));
+        assert!(matches!(
+            outcome_of(exact, attempt(1, 1), || 0.5),
+            Outcome::Completed { result: Some(_) }
+        ));
     }
 }

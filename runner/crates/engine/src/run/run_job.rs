@@ -33,13 +33,19 @@ use crate::steps::turn::{Attempted, Turn};
 pub(crate) async fn run_in_slot((executor, job): Slot) {
     executor.link.slots.begun(&job);
     let refusal = match deadline::check(&executor, &job).await {
-        Timing::InTime => executor.start_check.refusal(&job).await.map(|it| executor.without_run(&job, it)),
+        Timing::InTime => executor
+            .start_check
+            .refusal(&job)
+            .await
+            .map(|it| executor.without_run(&job, it)),
         Timing::Expired(by_ms) => Some(Box::pin(end_late(&executor, &job, by_ms)).await),
         Timing::Unknown => Some(executor.policy.release(&job)),
     };
     if let Some(mut settlement) = refusal {
         deadline::bound_wait(&job, &mut settlement);
-        executor.in_flight.returned(job.token(), job.log.bytes() + settlement_bytes(&settlement));
+        executor
+            .in_flight
+            .returned(job.token(), job.log.bytes() + settlement_bytes(&settlement));
         let with_log = settlement.run.is_some().then_some(job);
         return executor.outcomes.send(settlement, with_log);
     }
@@ -56,26 +62,41 @@ pub(crate) async fn run_in_slot((executor, job): Slot) {
         tracer.end(trace, &job, &job.log, &settlement);
     }
     events.inspect(|events| events.ended(&settlement));
-    executor.start_check.ended(&job, settlement.is_start()).await;
-    executor.in_flight.returned(job.token(), job.log.bytes() + settlement_bytes(&settlement));
+    executor
+        .start_check
+        .ended(&job, settlement.is_start())
+        .await;
+    executor
+        .in_flight
+        .returned(job.token(), job.log.bytes() + settlement_bytes(&settlement));
     executor.outcomes.send(settlement, Some(job));
 }
 
 /// Ends a job that has expired. If it has a receipt, it completes. Even a first attempt may have one, after a loss of data.
 async fn end_late(executor: &Arc<Executor>, job: &Arc<ActiveJob>, by_ms: u64) -> Settlement {
-    let handler = match executor.served.version_for(job).filter(|_| job.job.has_stepped()) {
+    let handler = match executor
+        .served
+        .version_for(job)
+        .filter(|_| job.job.has_stepped())
+    {
         Some(version) => match guard::admit(executor, job, version).await {
             Ok(version) => Some(version.handler),
             Err(_) => return deadline::expired(executor, job, by_ms),
         },
         None => executor.served.handler(&job.job.kind),
     };
-    let Some(handler) = handler else { return executor.policy.release(job) };
+    let Some(handler) = handler else {
+        return executor.policy.release(job);
+    };
     if with_receipts(&handler).is_none() && !handler.steps || job.job.event().is_some() {
         return deadline::expired(executor, job, by_ms);
     }
     let ending = without_new_work(executor, job, &handler, by_ms);
-    if handler.steps { Turn::new(executor, job, &handler).take(ending, true).await } else { ending.await.0 }
+    if handler.steps {
+        Turn::new(executor, job, &handler).take(ending, true).await
+    } else {
+        ending.await.0
+    }
 }
 
 async fn without_new_work(
@@ -89,24 +110,45 @@ async fn without_new_work(
     if with_receipts(handler).is_some() {
         finished = match SqlRun::start(executor, job, handler, true).await {
             Some(run) if run.peer().is_some() => None,
-            Some(run) => Some(run.finish(RunReport::before_start(RunEnd::Released(String::new()))).await),
+            Some(run) => Some(
+                run.finish(RunReport::before_start(RunEnd::Released(String::new())))
+                    .await,
+            ),
             None => return (executor.policy.release(job), None),
         };
     }
     if finished.is_none() {
-        finished = deadline::return_of_run(executor, job, handler).await.map(Finished::Now);
+        finished = deadline::return_of_run(executor, job, handler)
+            .await
+            .map(Finished::Now);
     }
-    let Some(finished) = finished else { return (deadline::expired(executor, job, by_ms), None) };
+    let Some(finished) = finished else {
+        return (deadline::expired(executor, job, by_ms), None);
+    };
     let (Finished::Earlier(mut report) | Finished::Now(mut report)) = finished else {
         return (executor.policy.release(job), None);
     };
     send_result(job, &mut report);
     // If the receipts can't be read, the job becomes a dead letter: a retry would lift `expires_in`.
-    let last = Attempt { max: job.attempt, keep_results: handler.keep_results, ..attempt(job) };
-    let (outcome, facts) =
-        (outcome_of(report.end, last, random_unit), facts(executor, job, handler, started, began));
-    let settlement = executor.policy.settlement(job, Some(handler), outcome, Some(facts));
-    (Settlement { effects: report.effects, ..settlement }, report.step)
+    let last = Attempt {
+        max: job.attempt,
+        keep_results: handler.keep_results,
+        ..attempt(job)
+    };
+    let (outcome, facts) = (
+        outcome_of(report.end, last, random_unit),
+        facts(executor, job, handler, started, began),
+    );
+    let settlement = executor
+        .policy
+        .settlement(job, Some(handler), outcome, Some(facts));
+    (
+        Settlement {
+            effects: report.effects,
+            ..settlement
+        },
+        report.step,
+    )
 }
 
 async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
@@ -116,10 +158,16 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
         // The store rejects the release if another runner has the job. Otherwise the job can be claimed again.
         _ if !executor.session.may_start(job.token()) => executor.policy.release(job),
         // Its claim may have waited through an outage.
-        _ if executor.link.holds.holds(&job.job.kind, || job.clock.now_us() / 1_000) => {
+        _ if executor
+            .link
+            .holds
+            .holds(&job.job.kind, || job.clock.now_us() / 1_000) =>
+        {
             executor.policy.release(job)
         }
-        Some(version) if version.handler.steps || job.job.has_stepped() || job.job.event().is_some() => {
+        Some(version)
+            if version.handler.steps || job.job.has_stepped() || job.job.event().is_some() =>
+        {
             Box::pin(run_with_steps(executor, job, version)).await
         }
         Some(version) => run_on(executor, job, version).await.0,
@@ -127,7 +175,11 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
     }
 }
 
-async fn run_with_steps(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Settlement {
+async fn run_with_steps(
+    executor: &Arc<Executor>,
+    job: &Arc<ActiveJob>,
+    version: Version,
+) -> Settlement {
     let version = match guard::admit(executor, job, version).await {
         Ok(version) => version,
         Err(outcome) => return executor.without_run(job, outcome),
@@ -135,7 +187,10 @@ async fn run_with_steps(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version:
     let turn = Turn::new(executor, job, &version.handler);
     match job.job.event() {
         Some(_) => turn.deliver().await,
-        None => turn.take(Box::pin(run_on(executor, job, version)), false).await,
+        None => {
+            turn.take(Box::pin(run_on(executor, job, version)), false)
+                .await
+        }
     }
 }
 
@@ -165,8 +220,11 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     };
     let finished = provisions.finish(report).await;
     let has_started = !matches!(finished, Finished::Unstarted(_));
-    let mut attempt =
-        Attempt { backoff: handler.backoff, keep_results: handler.keep_results, ..attempt(job) };
+    let mut attempt = Attempt {
+        backoff: handler.backoff,
+        keep_results: handler.keep_results,
+        ..attempt(job)
+    };
     if matches!(finished, Finished::NeverLast(_)) {
         attempt.max = u32::MAX;
     }
@@ -181,11 +239,24 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
         Finished::Earlier(report) => (report, None, None),
     };
 
-    let note =
-        if matches!(report.end, RunEnd::Completed(_)) { note(job, &report.end, attempt) } else { waits_for };
-    let facts = RunFacts { note, ..facts(executor, job, handler, started, began) };
+    let note = if matches!(report.end, RunEnd::Completed(_)) {
+        note(job, &report.end, attempt)
+    } else {
+        waits_for
+    };
+    let facts = RunFacts {
+        note,
+        ..facts(executor, job, handler, started, began)
+    };
     if let Some(counted_as) = counted_as {
-        Box::pin(runs::ended(executor, job, counted_as.clone(), &report, facts.duration_us)).await;
+        Box::pin(runs::ended(
+            executor,
+            job,
+            counted_as.clone(),
+            &report,
+            facts.duration_us,
+        ))
+        .await;
     }
     if !has_started {
         return (executor.policy.release(job), None);
@@ -193,8 +264,16 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     send_result(job, &mut report);
     let outcome = outcome(job, &version.handler, gets_another, report.end, attempt);
     recording::end(executor, job, &version, journal, &outcome);
-    let settlement = executor.policy.settlement(job, Some(handler), outcome, Some(facts));
-    (Settlement { effects: report.effects, ..settlement }, report.step)
+    let settlement = executor
+        .policy
+        .settlement(job, Some(handler), outcome, Some(facts));
+    (
+        Settlement {
+            effects: report.effects,
+            ..settlement
+        },
+        report.step,
+    )
 }
 
 /// The note for the event of a completion.
@@ -202,7 +281,10 @@ fn note(job: &ActiveJob, end: &RunEnd, attempt: Attempt) -> Option<String> {
     let count = job.log.warnings();
     let warnings = (count > 0).then(|| format!("{WARNINGS_NOTE}{count}"));
     let unkept = unkept(end, attempt).or_else(|| job.log.unkept());
-    unkept.into_iter().chain(warnings).reduce(|first, second| first + "; " + &second)
+    unkept
+        .into_iter()
+        .chain(warnings)
+        .reduce(|first, second| first + "; " + &second)
 }
 
 /// What becomes of the job after this end of its run.
@@ -214,7 +296,11 @@ fn outcome(
     attempt: Attempt,
 ) -> Outcome {
     let end = whose_timeout(end, job, handler);
-    let (end, attempt) = if gets_another { retried_on_stable(end, attempt) } else { (end, attempt) };
+    let (end, attempt) = if gets_another {
+        retried_on_stable(end, attempt)
+    } else {
+        (end, attempt)
+    };
     outcome_of(end, attempt, random_unit)
 }
 
@@ -241,7 +327,14 @@ pub(crate) fn attempt(claimed: &ClaimedJob) -> Attempt {
 
 /// Adds to a timeout's message whether the job's or the handler's limit applied.
 fn whose_timeout(end: RunEnd, claimed: &ClaimedJob, handler: &Handler) -> RunEnd {
-    let RunEnd::Failed { reason: Reason::Timeout, message, after_ms } = end else { return end };
+    let RunEnd::Failed {
+        reason: Reason::Timeout,
+        message,
+        after_ms,
+    } = end
+    else {
+        return end;
+    };
     let whose = match claimed.job.timeout_ms {
         Some(ms) if ms < handler.limits.timeout_ms => "the job's own timeout".to_owned(),
         Some(ms) if ms > handler.limits.timeout_ms => {
@@ -249,7 +342,11 @@ fn whose_timeout(end: RunEnd, claimed: &ClaimedJob, handler: &Handler) -> RunEnd
         }
         _ => "the handler's timeout".to_owned(),
     };
-    RunEnd::Failed { reason: Reason::Timeout, message: format!("{message} ({whose})"), after_ms }
+    RunEnd::Failed {
+        reason: Reason::Timeout,
+        message: format!("{message} ({whose})"),
+        after_ms,
+    }
 }
 
 /// The run's metadata, with times on the store's clock. `began` is the same moment as `started`, on the boot clock: a run's

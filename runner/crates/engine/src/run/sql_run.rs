@@ -44,9 +44,12 @@ impl Repeats {
     fn count(&self, record: u64, verdict: Option<&Verdict>) -> u32 {
         let mut counts = self.0.lock();
         let before = counts.remove(&record);
-        let Some(verdict @ (Verdict::Wait(_) | Verdict::Again(_))) = verdict else { return 0 };
-        let count =
-            1 + before.filter(|(last, _)| *last == discriminant(verdict)).map_or(0, |(_, count)| count);
+        let Some(verdict @ (Verdict::Wait(_) | Verdict::Again(_))) = verdict else {
+            return 0;
+        };
+        let count = 1 + before
+            .filter(|(last, _)| *last == discriminant(verdict))
+            .map_or(0, |(_, count)| count);
         if counts.len() >= COUNTED_JOBS_MAX {
             counts.clear();
         }
@@ -88,8 +91,13 @@ impl SqlRun {
             let alias = alias_of(&served.namespace, &job.job).filter(|_| of_step.is_none());
             let key = match alias.zip(with_receipts(handler)) {
                 Some((alias, settings)) => {
-                    let (database, now) =
-                        (served.databases.get(settings), Receipt { key: &key, job: &label });
+                    let (database, now) = (
+                        served.databases.get(settings),
+                        Receipt {
+                            key: &key,
+                            job: &label,
+                        },
+                    );
                     first_key(&served.databases, &database, &alias, now).await
                 }
                 None => Ok(key),
@@ -114,7 +122,11 @@ impl SqlRun {
                 }
                 Err(verdict) => Err(verdict),
             };
-            Self { job: of_sql, handler: Arc::clone(handler), attempt: attempt.map(Arc::new) }
+            Self {
+                job: of_sql,
+                handler: Arc::clone(handler),
+                attempt: attempt.map(Arc::new),
+            }
         };
         tokio::select! {
             biased;
@@ -126,9 +138,15 @@ impl SqlRun {
     /// What answers the handler's statements; `None` if the handler must not start.
     pub(super) fn peer(&self) -> Option<Arc<dyn Peer>> {
         let peer = Arc::clone(self.attempt.as_ref().ok()?);
-        let Some(trace) = self.job.job.trace.get() else { return Some(peer) };
+        let Some(trace) = self.job.job.trace.get() else {
+            return Some(peer);
+        };
         let databases = Arc::clone(&self.job.executor.served.databases);
-        Some(Arc::new(Traced { peer, trace: Arc::clone(trace), databases }))
+        Some(Arc::new(Traced {
+            peer,
+            trace: Arc::clone(trace),
+            databases,
+        }))
     }
 
     /// Commits or rolls back.
@@ -141,16 +159,32 @@ impl SqlRun {
         let verdict = self.after_a_commit(verdict, &report.end);
         let count = executor.repeats.count(job.lease.record, verdict.as_ref());
         let scrubbed = |message| job.log.scrub().message(message, MESSAGE_BYTES_MAX);
-        let failed =
-            |message| RunEnd::Failed { reason: Reason::Error, message: scrubbed(message), after_ms: None };
+        let failed = |message| RunEnd::Failed {
+            reason: Reason::Error,
+            message: scrubbed(message),
+            after_ms: None,
+        };
         // A commit without an answer may have written.
         let waits = |end, why, report: RunReport| match report.end {
-            RunEnd::Completed(_) => Finished::Now(RunReport { end, effects: None, ..report }),
-            _ => Finished::Waits(RunReport { end, effects: None, ..report }, scrubbed(why)),
+            RunEnd::Completed(_) => Finished::Now(RunReport {
+                end,
+                effects: None,
+                ..report
+            }),
+            _ => Finished::Waits(
+                RunReport {
+                    end,
+                    effects: None,
+                    ..report
+                },
+                scrubbed(why),
+            ),
         };
         let end = match verdict {
             None => return Finished::Now(report),
-            Some(Verdict::Receipt(outcome)) => return Finished::Earlier(self.of_receipt(&outcome, report)),
+            Some(Verdict::Receipt(outcome)) => {
+                return Finished::Earlier(self.of_receipt(&outcome, report));
+            }
             Some(_) if report.end == RunEnd::Cancelled => RunEnd::Cancelled,
             Some(Verdict::Again(why)) if count >= REPEATS_MAX => {
                 failed(format!("{why}, {REPEATS_MAX} times in a row"))
@@ -164,11 +198,17 @@ impl SqlRun {
             }
             Some(Verdict::Failed(why)) => failed(why),
         };
-        Finished::Now(RunReport { end, effects: None, ..report })
+        Finished::Now(RunReport {
+            end,
+            effects: None,
+            ..report
+        })
     }
 
     pub(super) fn has_committed(&self) -> bool {
-        self.attempt.as_ref().is_ok_and(|attempt| attempt.has_committed())
+        self.attempt
+            .as_ref()
+            .is_ok_and(|attempt| attempt.has_committed())
     }
 
     /// Once a statement has committed, a repetition counts as an attempt. A module that is released at a shutdown is
@@ -184,7 +224,9 @@ impl SqlRun {
             }
             _ => return verdict,
         };
-        Some(Verdict::Failed(format!("{why}; a statement may have committed, so this counts as an attempt")))
+        Some(Verdict::Failed(format!(
+            "{why}; a statement may have committed, so this counts as an attempt"
+        )))
     }
 
     async fn end(&self, attempt: &Attempt, mut report: RunReport) -> (RunReport, Option<Verdict>) {
@@ -199,8 +241,13 @@ impl SqlRun {
             return (report, attempt.stop().await);
         }
         let mut outcome = Vec::new();
-        if let (RunEnd::Completed(result), true) = (&report.end, with_receipts(&self.handler).is_some()) {
-            let result = kept(result.clone(), self.handler.keep_results || is_called(&job.job));
+        if let (RunEnd::Completed(result), true) =
+            (&report.end, with_receipts(&self.handler).is_some())
+        {
+            let result = kept(
+                result.clone(),
+                self.handler.keep_results || is_called(&job.job),
+            );
             let written = Written {
                 taken_ms: job.taken_ms,
                 result: result.filter(|_| report.step.is_none()).unwrap_or_default(),
@@ -210,7 +257,11 @@ impl SqlRun {
                     .flat_map(|new| after.into_iter().chain([&new.step]))
                     .cloned()
                     .collect(),
-                children: report.effects.take().map(|effects| effects.children).unwrap_or_default(),
+                children: report
+                    .effects
+                    .take()
+                    .map(|effects| effects.children)
+                    .unwrap_or_default(),
             };
             outcome = written.bytes();
             report = self.with_children(&written, report);
@@ -219,10 +270,19 @@ impl SqlRun {
         let report = in_scope_of(job, report);
         let verdict = match &report.end {
             RunEnd::Completed(_) => self.commit(attempt, &outcome).await,
-            RunEnd::Failed { reason: Reason::Timeout, .. } => {
-                attempt.fail(Some(Duration::from_millis(limits(job, &self.handler).timeout_ms))).await
+            RunEnd::Failed {
+                reason: Reason::Timeout,
+                ..
+            } => {
+                attempt
+                    .fail(Some(Duration::from_millis(
+                        limits(job, &self.handler).timeout_ms,
+                    )))
+                    .await
             }
-            RunEnd::Failed { .. } | RunEnd::Permanent { .. } | RunEnd::Snoozed(_) => attempt.fail(None).await,
+            RunEnd::Failed { .. } | RunEnd::Permanent { .. } | RunEnd::Snoozed(_) => {
+                attempt.fail(None).await
+            }
             RunEnd::Released(_) | RunEnd::NoRoom(_) | RunEnd::Cancelled => attempt.stop().await,
         };
         (report, verdict)
@@ -230,7 +290,12 @@ impl SqlRun {
 
     async fn commit(&self, attempt: &Attempt, outcome: &[u8]) -> Option<Verdict> {
         let span = self.job.job.trace.get().and_then(|trace| {
-            let grant = self.handler.grants.sql.iter().find(|grant| grant.access == Access::Write)?;
+            let grant = self
+                .handler
+                .grants
+                .sql
+                .iter()
+                .find(|grant| grant.access == Access::Write)?;
             sql_spans::begin(trace, &self.job.executor.served.databases, grant, "COMMIT")
         });
         let verdict = attempt.commit(outcome).await.err();
@@ -253,17 +318,23 @@ impl SqlRun {
         };
         if let Some(step) = written.steps.pop() {
             if !handler.steps {
-                let why =
-                    format!("it has written its {step}: deploy a version with steps, and retry the job");
+                let why = format!(
+                    "it has written its {step}: deploy a version with steps, and retry the job"
+                );
                 return dead(Reason::Permanent, why, report);
             }
-            report.step = Some(Box::new(NewStep { step, catches: false, after: written.steps.pop() }));
+            report.step = Some(Box::new(NewStep {
+                step,
+                catches: false,
+                after: written.steps.pop(),
+            }));
         }
         let children = std::mem::take(&mut written.children);
         match enqueued_again(&guest_job(job, handler), &handler.grants, children) {
             Ok(children) => written.children = children,
             Err(why) => {
-                let why = format!("it has written, but a job in its receipt cannot be enqueued: {why}");
+                let why =
+                    format!("it has written, but a job in its receipt cannot be enqueued: {why}");
                 return dead(Reason::Denied, why, report);
             }
         }
@@ -271,15 +342,28 @@ impl SqlRun {
         job.log.note(&format!(
             "an earlier attempt has written to the database: the {part} completes from its receipt"
         ));
-        let report = RunReport { end: RunEnd::Completed(written.result.clone()), ..report };
+        let report = RunReport {
+            end: RunEnd::Completed(written.result.clone()),
+            ..report
+        };
         in_scope_of(job, self.with_children(&written, report))
     }
 
     fn with_children(&self, written: &Written, report: RunReport) -> RunReport {
-        let effects = Effects { children: written.marked_children(&self.job.key), state: None };
+        let effects = Effects {
+            children: written.marked_children(&self.job.key),
+            state: None,
+        };
         match effects.validate() {
-            Ok(()) => RunReport { effects: (!effects.is_empty()).then(|| Box::new(effects)), ..report },
-            Err(why) => dead(Reason::Permanent, format!("with the metadata of its receipt, {why}"), report),
+            Ok(()) => RunReport {
+                effects: (!effects.is_empty()).then(|| Box::new(effects)),
+                ..report
+            },
+            Err(why) => dead(
+                Reason::Permanent,
+                format!("with the metadata of its receipt, {why}"),
+                report,
+            ),
         }
     }
 }
@@ -295,13 +379,21 @@ pub(crate) async fn record_caught(
         && let Some(run) = SqlRun::start(executor, job, handler, false).await
     {
         let report = RunReport::before_start(RunEnd::Completed(Default::default()));
-        run.finish(RunReport { step: Some(Box::new(new)), ..report }).await;
+        run.finish(RunReport {
+            step: Some(Box::new(new)),
+            ..report
+        })
+        .await;
     }
 }
 
 /// The database in which the handler's jobs have receipts.
 pub(super) fn with_receipts(handler: &Handler) -> Option<&Arc<Settings>> {
-    let write = handler.grants.sql.iter().find(|grant| grant.access == Access::Write)?;
+    let write = handler
+        .grants
+        .sql
+        .iter()
+        .find(|grant| grant.access == Access::Write)?;
     write.settings.as_ref().filter(|settings| settings.receipts)
 }
 
@@ -311,18 +403,31 @@ pub(super) async fn views_of(executor: &Executor, job: &ActiveJob) -> Result<Vec
     // A newer job may have its id.
     let name = lasting_name(&job.job.id, job.current_lease().record);
     // Not on the guests' threads: they may all be computing when the store answers.
-    let finding = executor.state.io.spawn(async move { store.find(Some(&queue), &name).await });
-    finding.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    let finding = executor
+        .state
+        .io
+        .spawn(async move { store.find(Some(&queue), &name).await });
+    finding
+        .await
+        .map_err(|error| error.to_string())?
+        .map_err(|error| error.to_string())
 }
 
 fn dead(reason: Reason, message: String, report: RunReport) -> RunReport {
-    RunReport { end: RunEnd::Permanent { reason, message }, effects: None, ..report }
+    RunReport {
+        end: RunEnd::Permanent { reason, message },
+        effects: None,
+        ..report
+    }
 }
 
 #[async_trait]
 impl hourhand_sql::Job for SqlJob {
     fn receipt(&self) -> Receipt<'_> {
-        Receipt { key: &self.key, job: &self.label }
+        Receipt {
+            key: &self.key,
+            job: &self.label,
+        }
     }
 
     fn is_leased(&self) -> bool {
@@ -330,10 +435,15 @@ impl hourhand_sql::Job for SqlJob {
     }
 
     async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, String> {
-        let Some(written) = Written::read(outcome) else { return Ok(false) };
+        let Some(written) = Written::read(outcome) else {
+            return Ok(false);
+        };
         let views = views_of(&self.executor, &self.job).await?;
-        let completed_us = |view: &JobView| self.job.job.completed_us(&view.history, self.job.taken_ms);
-        Ok(views.iter().any(|view| written.is_of_an_earlier_life(completed_us(view))))
+        let completed_us =
+            |view: &JobView| self.job.job.completed_us(&view.history, self.job.taken_ms);
+        Ok(views
+            .iter()
+            .any(|view| written.is_of_an_earlier_life(completed_us(view))))
     }
 }
 
@@ -343,13 +453,27 @@ mod tests {
 
     #[test]
     fn only_the_same_verdicts_of_one_job_count_in_a_row() {
-        let (repeats, again, wait) =
-            (Repeats::default(), Verdict::Again(String::new()), Verdict::Wait(String::new()));
-        let counts = |verdict, times| (0..times).map(|_| repeats.count(7, verdict)).collect::<Vec<u32>>();
-        assert_eq!(counts(Some(&again), 12), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 1, 2]);
+        let (repeats, again, wait) = (
+            Repeats::default(),
+            Verdict::Again(String::new()),
+            Verdict::Wait(String::new()),
+        );
+        let counts = |verdict, times| {
+            (0..times)
+                .map(|_| repeats.count(7, verdict))
+                .collect::<Vec<u32>>()
+        };
+        assert_eq!(
+            counts(Some(&again), 12),
+            [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 1, 2]
+        );
         assert_eq!(repeats.count(8, Some(&again)), 1);
         assert_eq!(
-            [counts(Some(&wait), 2), counts(None, 2), counts(Some(&wait), 2)],
+            [
+                counts(Some(&wait), 2),
+                counts(None, 2),
+                counts(Some(&wait), 2)
+            ],
             [[1, 2], [0, 0], [1, 2]]
         );
     }

@@ -7,7 +7,9 @@ use hourhand_sandbox::{Attribute, OpenSpan, Trace};
 use hourhand_sql::{Bounds, CallError, Databases, Dialect, Grant, Peer, Rows, Server, Statement};
 
 /// The first words that name a span. No other text of a handler gets into a name.
-const OPERATIONS: [&str; 8] = ["CALL", "COMMIT", "DELETE", "INSERT", "MERGE", "SELECT", "UPDATE", "WITH"];
+const OPERATIONS: [&str; 8] = [
+    "CALL", "COMMIT", "DELETE", "INSERT", "MERGE", "SELECT", "UPDATE", "WITH",
+];
 
 /// Answers statements like its peer, each within a span.
 pub(super) struct Traced {
@@ -22,7 +24,12 @@ impl Peer for Traced {
         self.peer.dialect(grant)
     }
 
-    async fn run(&self, grant: &Grant, statement: Statement<'_>, bounds: Bounds) -> Result<Rows, CallError> {
+    async fn run(
+        &self,
+        grant: &Grant,
+        statement: Statement<'_>,
+        bounds: Bounds,
+    ) -> Result<Rows, CallError> {
         let span = begin(&self.trace, &self.databases, grant, statement.text);
         let answer = self.peer.run(grant, statement, bounds).await;
         // As OpenTelemetry's conventions have it: the SQLSTATE only for PostgreSQL.
@@ -52,16 +59,26 @@ pub(super) fn begin(
     grant: &Grant,
     text: &str,
 ) -> Option<OpenSpan> {
-    let address = databases.get(grant.settings.as_ref()?).known_address().ok()?;
+    let address = databases
+        .get(grant.settings.as_ref()?)
+        .known_address()
+        .ok()?;
     let dialect = address.dialect();
     trace.call(|| {
         let shape = Statement::of(text).shape(dialect);
         let first = shape.split([' ', '(']).next().unwrap_or_default();
-        let name = match OPERATIONS.into_iter().find(|word| word.eq_ignore_ascii_case(first)) {
+        let name = match OPERATIONS
+            .into_iter()
+            .find(|word| word.eq_ignore_ascii_case(first))
+        {
             Some(operation) => format!("{operation} {}", grant.name),
             None => grant.name.to_string(),
         };
-        let system = if dialect == Dialect::Postgres { "postgresql" } else { dialect.as_str() };
+        let system = if dialect == Dialect::Postgres {
+            "postgresql"
+        } else {
+            dialect.as_str()
+        };
         let mut attributes = vec![
             ("db.system.name", Attribute::text(system)),
             ("db.query.text", Attribute::text(shape)),

@@ -41,14 +41,19 @@ impl Timer {
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared::default());
         let of_thread = Arc::clone(&shared);
-        thread::Builder::new().name("timer".to_owned()).spawn(move || run(&of_thread, &monitored, fire))?;
+        thread::Builder::new()
+            .name("timer".to_owned())
+            .spawn(move || run(&of_thread, &monitored, fire))?;
         Ok(Self { shared })
     }
 
     /// Fires `token` at `at`, or at once when that is past.
     pub(crate) fn at(&self, at: Monotonic, token: u64) {
         let mut state = self.shared.state.lock();
-        let is_first = state.pending.peek().is_none_or(|Reverse((first, _))| at < *first);
+        let is_first = state
+            .pending
+            .peek()
+            .is_none_or(|Reverse((first, _))| at < *first);
         state.pending.push(Reverse((at, token)));
         if is_first {
             self.shared.sooner.notify_one();

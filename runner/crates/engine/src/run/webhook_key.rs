@@ -36,10 +36,15 @@ async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
         _ = job.stop.stopped() => return None,
     };
     let history: &[HistoryEvent] = views.first().map_or(&[], |view| &view.history);
-    let is_end = |event: &HistoryEvent| matches!(event.event.parse(), Ok(State::Completed | State::Dead));
+    let is_end =
+        |event: &HistoryEvent| matches!(event.event.parse(), Ok(State::Completed | State::Dead));
     let is_unknown = !has_life(&job.job.meta)
         && history.len() >= HISTORY_FIRST + HISTORY_LAST
         && !history[HISTORY_FIRST..].iter().any(is_end)
         && stored_life(executor, job).await?.was_requeued;
-    Some(if is_unknown { job.taken_ms } else { job.job.life_us(history, job.taken_ms) })
+    Some(if is_unknown {
+        job.taken_ms
+    } else {
+        job.job.life_us(history, job.taken_ms)
+    })
 }

@@ -23,22 +23,42 @@ pub(super) struct WebhookRun<'a> {
 
 impl<'a> WebhookRun<'a> {
     /// Counts the request at the origin of the stable version, for which the job was claimed.
-    pub(super) fn begin(served: &'a Served, job: &ActiveJob, handler: &Handler) -> Option<Box<Self>> {
+    pub(super) fn begin(
+        served: &'a Served,
+        job: &ActiveJob,
+        handler: &Handler,
+    ) -> Option<Box<Self>> {
         let stable = served.handler(&job.job.kind)?;
         let (origins, origin) = (&served.origins, origin_of(&stable)?.clone());
         let request = Some(origins.begin(&origin, &job.job.kind, &stable.name, job.lease.record));
         let has_other_way = stable.version != handler.version && way(&stable) != way(handler);
-        Some(Box::new(Self { origins, origin, request, has_other_way }))
+        Some(Box::new(Self {
+            origins,
+            origin,
+            request,
+            has_other_way,
+        }))
     }
 
-    pub(super) fn finish(&mut self, job: &ActiveJob, handler: &Handler, report: RunReport) -> Finished {
+    pub(super) fn finish(
+        &mut self,
+        job: &ActiveJob,
+        handler: &Handler,
+        report: RunReport,
+    ) -> Finished {
         let why = match &report.end {
             RunEnd::Completed(_) => None,
-            RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. } => Some(message.clone()),
+            RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. } => {
+                Some(message.clone())
+            }
             RunEnd::Snoozed(_) => Some(String::new()),
-            RunEnd::Released(_) | RunEnd::NoRoom(_) | RunEnd::Cancelled => return Finished::Now(report),
+            RunEnd::Released(_) | RunEnd::NoRoom(_) | RunEnd::Cancelled => {
+                return Finished::Now(report);
+            }
         };
-        let Some(to) = &handler.grants.webhook else { return Finished::Now(report) };
+        let Some(to) = &handler.grants.webhook else {
+            return Finished::Now(report);
+        };
         let prefix = format!("POST {}: ", to.url);
         let counts = |delivery: &Delivery| match delivery {
             Delivery::Answered => true,
@@ -56,28 +76,46 @@ impl<'a> WebhookRun<'a> {
         match self.end(end) {
             Verdict::Counts => Finished::Now(report),
             Verdict::NeverLast => Finished::NeverLast(report),
-            Verdict::Waits => Finished::Unstarted(RunReport { end: RunEnd::Released(why), ..report }),
+            Verdict::Waits => Finished::Unstarted(RunReport {
+                end: RunEnd::Released(why),
+                ..report
+            }),
             Verdict::StepsAside(time) => {
                 job.log.note(&why);
                 // A job that crashes its receiver must not meet the same others each time.
                 let time = time.mul_f64(1.0 - crate::random_unit() / 2.0);
-                let report = RunReport { end: RunEnd::Snoozed(time.as_millis() as u64), ..report };
+                let report = RunReport {
+                    end: RunEnd::Snoozed(time.as_millis() as u64),
+                    ..report
+                };
                 // After a dropped connection, the application may have done the work.
                 let is_start = report.delivery == Some(Delivery::Dropped);
-                if is_start { Finished::Now(report) } else { Finished::Waits(report, why) }
+                if is_start {
+                    Finished::Now(report)
+                } else {
+                    Finished::Waits(report, why)
+                }
             }
         }
     }
 
     fn end(&mut self, end: Option<End>) -> Verdict {
-        self.request.take().map_or(Verdict::Counts, |request| self.origins.end(&self.origin, request, end))
+        self.request.take().map_or(Verdict::Counts, |request| {
+            self.origins.end(&self.origin, request, end)
+        })
     }
 }
 
 /// The settings that decide whether a request gets through.
 fn way(handler: &Handler) -> Option<impl PartialEq> {
     let to = handler.grants.webhook.as_ref()?;
-    Some((&to.url, &to.secrets, &to.headers, to.requires_outcome, &handler.grants.secrets))
+    Some((
+        &to.url,
+        &to.secrets,
+        &to.headers,
+        to.requires_outcome,
+        &handler.grants.secrets,
+    ))
 }
 
 impl Drop for WebhookRun<'_> {

@@ -80,7 +80,12 @@ struct Compared {
 
 impl DeclaredSchedules {
     /// `home` is this runner's machine and directory of handlers, or [`RELEASES`].
-    pub(crate) fn new(served: Arc<Served>, session: &SessionId, runner: &str, home: String) -> Self {
+    pub(crate) fn new(
+        served: Arc<Served>,
+        session: &SessionId,
+        runner: &str,
+        home: String,
+    ) -> Self {
         let registry = &served.registry;
         Self {
             file: registry.schedules(),
@@ -122,27 +127,48 @@ impl DeclaredSchedules {
         let (file, snapshot): (Arc<FileSchedules>, _) = both(self.file.borrow_and_update());
         let release_ms = (self.me.home == RELEASES).then_some(file.changed_ms);
         self.release_ms = release_ms;
-        self.served.report_schedules(false, file.errors.iter().cloned().collect());
+        self.served
+            .report_schedules(false, file.errors.iter().cloned().collect());
         let of_modules: Vec<(Name, Schedule, PathBuf)> = snapshot
             .handlers
             .values()
             .filter_map(|handler| {
-                Some((handler.kind.clone(), handler.schedule.clone()?, handler.file.clone()))
+                Some((
+                    handler.kind.clone(),
+                    handler.schedule.clone()?,
+                    handler.file.clone(),
+                ))
             })
             .collect();
-        self.files = snapshot.files.iter().map(|file| name_of(&file.file)).collect();
+        self.files = snapshot
+            .files
+            .iter()
+            .map(|file| name_of(&file.file))
+            .collect();
         if file.changed_ms > 0 || !file.schedules.is_empty() {
             self.files.insert(SCHEDULES_FILE.to_owned());
         }
-        let broken = snapshot.files.iter().filter(|file| file.status == Status::Broken);
+        let broken = snapshot
+            .files
+            .iter()
+            .filter(|file| file.status == Status::Broken);
         let mut unreadable: BTreeSet<String> = broken.map(|file| name_of(&file.file)).collect();
         // A network file system may block for any time.
-        let entries = move || of_modules.into_iter().map(|module| of_module(module, release_ms)).collect();
+        let entries = move || {
+            of_modules
+                .into_iter()
+                .map(|module| of_module(module, release_ms))
+                .collect()
+        };
         let read = tokio::task::spawn_blocking(entries);
         let mut told: BTreeMap<Name, Option<Entry>> = read.await.unwrap_or_default();
         told.extend(file.schedules.iter().map(|(name, schedule)| {
             let file_ms = file.changed_ms;
-            let entry = |schedule| Entry { schedule, file: SCHEDULES_FILE.to_owned(), file_ms };
+            let entry = |schedule| Entry {
+                schedule,
+                file: SCHEDULES_FILE.to_owned(),
+                file_ms,
+            };
             (name.clone(), schedule.clone().map(entry))
         }));
         if !file.is_whole {
@@ -162,7 +188,11 @@ impl DeclaredSchedules {
     }
 
     /// Compares the files with the store, if a comparison is due, and writes the differences.
-    pub(crate) async fn bring(&mut self, store: &dyn Store, seen: SchedulesSeen) -> Result<(), StoreError> {
+    pub(crate) async fn bring(
+        &mut self,
+        store: &dyn Store,
+        seen: SchedulesSeen,
+    ) -> Result<(), StoreError> {
         let now = monotonic();
         let is_due = self.due.map_or(seen.wake_ms.is_some(), |due| due <= now);
         if !self.is_loaded || !is_due {
@@ -170,32 +200,57 @@ impl DeclaredSchedules {
         }
         let live = live(store).await?;
         let stored = Page::all(|cursor| store.schedules(cursor)).await?;
-        let known: BTreeMap<_, _> = stored.into_iter().map(|stored| (stored.name.clone(), stored)).collect();
+        let known: BTreeMap<_, _> = stored
+            .into_iter()
+            .map(|stored| (stored.name.clone(), stored))
+            .collect();
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
         let mut records = Vec::with_capacity(known.len());
         for (name, stored) in &known {
-            let Ok(record) = Record::read(stored) else { continue };
+            let Ok(record) = Record::read(stored) else {
+                continue;
+            };
             let differs = match (self.told.get(name), &record.origin) {
                 (Some(Some(entry)), _) => entry.schedule != record.schedule,
-                (None, Origin::Declared(declared)) => self.had(declared) || declared.left_ms.is_some(),
+                (None, Origin::Declared(declared)) => {
+                    self.had(declared) || declared.left_ms.is_some()
+                }
                 _ => false,
             };
             let may_change = differs || record.is_ahead(now_ms);
-            records
-                .push((stored, if may_change { follow(store, name, record, now_ms).await? } else { record }));
+            records.push((
+                stored,
+                if may_change {
+                    follow(store, name, record, now_ms).await?
+                } else {
+                    record
+                },
+            ));
         }
         // `store copy` can bring the schedules of a later release without that release.
         let is_current = records.iter().any(|(_, record)| self.is_behind(record)) && {
             let releases = Canaries::read(&store.canaries().await?.record)?.releases;
             releases.current().map(|release| release.at_ms) == self.release_ms
         };
-        let compared = self.compare(&known, records, &live, is_current, SchedulesSeen { now_ms, ..seen });
-        let is_done =
-            write(store, &compared.changes).await?.iter().all(|answer| *answer == ScheduleChanged::Done);
+        let compared = self.compare(
+            &known,
+            records,
+            &live,
+            is_current,
+            SchedulesSeen { now_ms, ..seen },
+        );
+        let is_done = write(store, &compared.changes)
+            .await?
+            .iter()
+            .all(|answer| *answer == ScheduleChanged::Done);
         log_changes(&compared);
         // Retry at once unless all changes were made: another writer may have interfered, or a prefetched job must be released first.
         let is_watched = !known.is_empty() || !self.told.is_empty();
-        self.due = if is_done { is_watched.then(|| now + COMPARE_EVERY) } else { Some(now) };
+        self.due = if is_done {
+            is_watched.then(|| now + COMPARE_EVERY)
+        } else {
+            Some(now)
+        };
         Ok(())
     }
 
@@ -209,8 +264,13 @@ impl DeclaredSchedules {
     ) -> Compared {
         let (mut compared, now_ms) = (Compared::default(), seen.now_ms);
         for (name, entry) in &self.told {
-            let Some(entry) = entry.clone().filter(|_| !known.contains_key(name)) else { continue };
-            compared.changes.extend(self.new_record(entry, now_ms).look_after(name, 0, now_ms, None));
+            let Some(entry) = entry.clone().filter(|_| !known.contains_key(name)) else {
+                continue;
+            };
+            compared.changes.extend(
+                self.new_record(entry, now_ms)
+                    .look_after(name, 0, now_ms, None),
+            );
             compared.added.push(name.clone());
         }
         for (stored, record) in records {
@@ -220,7 +280,9 @@ impl DeclaredSchedules {
             match (&record.origin, told) {
                 (_, Some(Some(entry))) if record.is_removed() => {
                     let new = self.new_record(entry, now_ms).after(Some(&record));
-                    compared.changes.extend(new.look_after(name, stored.version, now_ms, None));
+                    compared
+                        .changes
+                        .extend(new.look_after(name, stored.version, now_ms, None));
                     compared.added.push(name.clone());
                 }
                 _ if record.is_removed() => {
@@ -233,18 +295,31 @@ impl DeclaredSchedules {
                     if self.had(declared)
                         && (told == Some(None) || self.unreadable.contains(&declared.file)) =>
                 {
-                    let file_ms = declared.upheld.iter().map(|by| by.file_ms).max().unwrap_or_default();
+                    let file_ms = declared
+                        .upheld
+                        .iter()
+                        .map(|by| by.file_ms)
+                        .max()
+                        .unwrap_or_default();
                     let upheld = self.upheld(declared, live, Some(file_ms));
-                    compared.changes.extend(with_upheld(&record, declared, upheld, stored));
+                    compared
+                        .changes
+                        .extend(with_upheld(&record, declared, upheld, stored));
                 }
                 (_, Some(Some(entry))) if record.schedule.yields_to(&entry.schedule) => {
                     if self.warned.insert(name.clone()) {
                         tracing::warn!(schedule = %name, file = entry.file, "{}", record.yielded());
                     }
-                    compared.changes.extend(record.yield_to(self.new_record(entry, now_ms), stored, now_ms));
+                    compared.changes.extend(record.yield_to(
+                        self.new_record(entry, now_ms),
+                        stored,
+                        now_ms,
+                    ));
                     compared.added.push(name.clone());
                 }
-                (_, Some(Some(entry))) => self.compare_one(&mut compared, stored, &record, entry, live, seen),
+                (_, Some(Some(entry))) => {
+                    self.compare_one(&mut compared, stored, &record, entry, live, seen)
+                }
                 // Only a runner whose files declared the schedule may remove it at once.
                 (Origin::Declared(declared), None) if self.had(declared) => {
                     let others = self.upheld(declared, live, None);
@@ -252,16 +327,25 @@ impl DeclaredSchedules {
                         compared.changes.push(record.remove(stored, now_ms));
                         compared.removed.push(name.clone());
                     } else {
-                        compared.changes.extend(with_upheld(&record, declared, others, stored));
+                        compared
+                            .changes
+                            .extend(with_upheld(&record, declared, others, stored));
                     }
                 }
-                (Origin::Declared(declared), None) if self.upheld(declared, live, None).is_empty() => {
+                (Origin::Declared(declared), None)
+                    if self.upheld(declared, live, None).is_empty() =>
+                {
                     self.compare_left(&mut compared, stored, &record, declared, now_ms);
                 }
                 _ => {}
             }
             if record.is_ahead(now_ms) && compared.changes.len() == before {
-                compared.changes.extend(record.change_to(record.clone(), stored, now_ms, seen.away));
+                compared.changes.extend(record.change_to(
+                    record.clone(),
+                    stored,
+                    now_ms,
+                    seen.away,
+                ));
             }
         }
         compared
@@ -279,13 +363,25 @@ impl DeclaredSchedules {
     ) {
         let (name, file) = (&stored.name, &declared.file);
         let Some(left_ms) = declared.left_ms else {
-            let origin = Origin::Declared(Declared { left_ms: Some(now_ms), ..declared.clone() });
-            return compared.changes.push(Record { origin, ..record.clone() }.noted(stored));
+            let origin = Origin::Declared(Declared {
+                left_ms: Some(now_ms),
+                ..declared.clone()
+            });
+            return compared.changes.push(
+                Record {
+                    origin,
+                    ..record.clone()
+                }
+                .noted(stored),
+            );
         };
         if now_ms < left_ms + LEFT_MS {
             return;
         }
-        if self.served.has(&record.lane()) && self.files.contains(file) && !self.unreadable.contains(file) {
+        if self.served.has(&record.lane())
+            && self.files.contains(file)
+            && !self.unreadable.contains(file)
+        {
             compared.changes.push(record.remove(stored, now_ms));
             compared.removed.push(name.clone());
         } else if self.warned.insert(name.clone()) {
@@ -295,8 +391,9 @@ impl DeclaredSchedules {
 
     /// Whether a runner with a later release has declared the schedule.
     fn is_behind(&self, record: &Record) -> bool {
-        let is_later =
-            |by: &Upheld| by.home == RELEASES && self.release_ms.is_some_and(|own| own < by.file_ms);
+        let is_later = |by: &Upheld| {
+            by.home == RELEASES && self.release_ms.is_some_and(|own| own < by.file_ms)
+        };
         matches!(&record.origin, Origin::Declared(declared) if declared.upheld.iter().any(is_later))
     }
 
@@ -309,10 +406,15 @@ impl DeclaredSchedules {
     fn upheld(&self, declared: &Declared, live: &Live, file_ms: Option<u64>) -> Vec<Upheld> {
         let mut upheld = declared.upheld.clone();
         // A runner that is stopping no longer updates its entry. If it has this runner's files, this runner's entry counts.
-        let counts =
-            |by: &Upheld| live.get(&by.session).is_some_and(|stops| !stops || by.home != self.me.home);
+        let counts = |by: &Upheld| {
+            live.get(&by.session)
+                .is_some_and(|stops| !stops || by.home != self.me.home)
+        };
         upheld.retain(|by| by.session != self.me.session && counts(by));
-        upheld.extend(file_ms.map(|file_ms| Upheld { file_ms, ..self.me.clone() }));
+        upheld.extend(file_ms.map(|file_ms| Upheld {
+            file_ms,
+            ..self.me.clone()
+        }));
         // Sorted, so that every runner computes the same list.
         upheld.sort_unstable_by(|a, b| a.session.cmp(&b.session));
         upheld
@@ -341,9 +443,17 @@ impl DeclaredSchedules {
         let is_same = record.schedule == entry.schedule;
         // Ignore runners with the same host and directory: they just haven't reread the file yet.
         let elsewhere = others.iter().filter(|by| by.home != self.me.home);
-        let newest = elsewhere.max_by_key(|by| by.rank()).filter(|_| !is_same).cloned();
-        let mine = Upheld { file_ms: entry.file_ms, ..self.me.clone() };
-        let counts = newest.as_ref().is_none_or(|other| other.rank() < mine.rank());
+        let newest = elsewhere
+            .max_by_key(|by| by.rank())
+            .filter(|_| !is_same)
+            .cloned();
+        let mine = Upheld {
+            file_ms: entry.file_ms,
+            ..self.me.clone()
+        };
+        let counts = newest
+            .as_ref()
+            .is_none_or(|other| other.rank() < mine.rank());
         let runner = &self.me.runner;
         if let Some(other) = newest.map(|other| other.runner)
             && self.warned.insert(name.clone())
@@ -372,20 +482,30 @@ impl DeclaredSchedules {
             }
         } else {
             let upheld = self.upheld(declared, live, Some(entry.file_ms));
-            compared.changes.extend(with_upheld(record, declared, upheld, stored));
+            compared
+                .changes
+                .extend(with_upheld(record, declared, upheld, stored));
         }
     }
 
     /// The record of a schedule that only this runner has declared so far.
     fn new_record(&self, entry: Entry, now_ms: u64) -> Record {
-        let mine = Upheld { file_ms: entry.file_ms, ..self.me.clone() };
+        let mine = Upheld {
+            file_ms: entry.file_ms,
+            ..self.me.clone()
+        };
         let origin = self.origin(&entry, vec![mine]);
         Record::new(entry.schedule, origin, now_ms)
     }
 
     fn origin(&self, entry: &Entry, upheld: Vec<Upheld>) -> Origin {
         let (file, runner) = (entry.file.clone(), self.me.runner.clone());
-        Origin::Declared(Declared { file, runner, upheld, left_ms: None })
+        Origin::Declared(Declared {
+            file,
+            runner,
+            upheld,
+            left_ms: None,
+        })
     }
 }
 
@@ -396,29 +516,67 @@ fn with_upheld(
     upheld: Vec<Upheld>,
     stored: &StoredSchedule,
 ) -> Option<ScheduleChange> {
-    let mut new = Declared { upheld, left_ms: None, ..declared.clone() };
+    let mut new = Declared {
+        upheld,
+        left_ms: None,
+        ..declared.clone()
+    };
     // The runner named in the record may be gone.
-    if let Some(last) = new.upheld.last().filter(|_| new.upheld.iter().all(|by| by.runner != new.runner)) {
+    if let Some(last) = new
+        .upheld
+        .last()
+        .filter(|_| new.upheld.iter().all(|by| by.runner != new.runner))
+    {
         new.runner = last.runner.clone();
     }
     let is_new = new != *declared;
-    is_new.then(|| Record { origin: Origin::Declared(new), ..record.clone() }.noted(stored))
+    is_new.then(|| {
+        Record {
+            origin: Origin::Declared(new),
+            ..record.clone()
+        }
+        .noted(stored)
+    })
 }
 
 fn of_module(
     (name, schedule, path): (Name, Schedule, PathBuf),
     release_ms: Option<u64>,
 ) -> (Name, Option<Entry>) {
-    let modified = || std::fs::metadata(&path).ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok();
+    let modified = || {
+        std::fs::metadata(&path)
+            .ok()?
+            .modified()
+            .ok()?
+            .duration_since(UNIX_EPOCH)
+            .ok()
+    };
     let file_ms = release_ms.unwrap_or_else(|| modified().unwrap_or_default().as_millis() as u64);
-    (name, Some(Entry { schedule, file: name_of(&path), file_ms }))
+    (
+        name,
+        Some(Entry {
+            schedule,
+            file: name_of(&path),
+            file_ms,
+        }),
+    )
 }
 
 async fn live(store: &dyn RunnerSessions) -> Result<Live, StoreError> {
     let sessions = store.sessions().await?.into_iter();
-    Ok(sessions.map(|seen| (seen.session.to_string(), seen.info.is_some_and(|info| info.stopping))).collect())
+    Ok(sessions
+        .map(|seen| {
+            (
+                seen.session.to_string(),
+                seen.info.is_some_and(|info| info.stopping),
+            )
+        })
+        .collect())
 }
 
 fn name_of(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    path.file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned()
 }

@@ -165,7 +165,10 @@ impl ScheduleKeeper {
                     Err(error) => {
                         self.link.slots.log_refused(&error);
                         // A runner of a later version would have updated it by now.
-                        if stored.wake_ms.is_some_and(|wake_ms| wake_ms + AWAY_MS < seen.now_ms) {
+                        if stored
+                            .wake_ms
+                            .is_some_and(|wake_ms| wake_ms + AWAY_MS < seen.now_ms)
+                        {
                             stuck.insert(stored.name.to_string(), why(error));
                         }
                     }
@@ -195,11 +198,22 @@ async fn change_of(
         let surplus = record.surplus(stored, now_ms, away);
         jobs.retain(|(slot, job)| surplus.contains(slot) && matches!(job, SlotJob::Waits { .. }));
         let ids = jobs.iter().filter_map(|(slot, _)| slot_id(name, *slot));
-        let places: Vec<_> = ids.map(|id| JobRef { queue: record.schedule.queue.clone(), id }).collect();
-        store.change(&places, Change::Cancel(retention), &source_of(name)).await?;
+        let places: Vec<_> = ids
+            .map(|id| JobRef {
+                queue: record.schedule.queue.clone(),
+                id,
+            })
+            .collect();
+        store
+            .change(&places, Change::Cancel(retention), &source_of(name))
+            .await?;
     }
-    let change =
-        record.clone().look_after(name, stored.version, now_ms, unseen(stored.wake_ms, now_ms, away))?;
+    let change = record.clone().look_after(
+        name,
+        stored.version,
+        now_ms,
+        unseen(stored.wake_ms, now_ms, away),
+    )?;
     Ok((record, change))
 }
 
@@ -272,7 +286,11 @@ fn calls(changes: &[ScheduleChange]) -> impl Iterator<Item = &[ScheduleChange]> 
         let (mut jobs, mut bytes) = (0, 0);
         let fit = rest.iter().take(BATCH_MAX).take_while(|change| {
             jobs += change.jobs.len() + change.withdrawn.len();
-            bytes += change.jobs.iter().map(|job| job.payload.len()).sum::<usize>();
+            bytes += change
+                .jobs
+                .iter()
+                .map(|job| job.payload.len())
+                .sum::<usize>();
             jobs <= BATCH_MAX && bytes <= BATCH_PAYLOAD_BYTES_MAX
         });
         let (call, left) = rest.split_at_checked(fit.count().max(1))?;

@@ -35,7 +35,10 @@ impl SlotRuns {
         if !job.job.meta.is_empty()
             && let Some(slot) = Slot::of(&job.job.id, &job.job.meta)
         {
-            self.running.lock().insert(job.token(), ((slot.schedule, job.job.queue.clone()), slot.slot_ms));
+            self.running.lock().insert(
+                job.token(),
+                ((slot.schedule, job.job.queue.clone()), slot.slot_ms),
+            );
         }
     }
 
@@ -53,7 +56,9 @@ impl SlotRuns {
             return;
         }
         for (settlement, answer) in settlements.iter().zip(answers) {
-            let Some((schedule, slot_ms)) = running.remove(&settlement.lease.token) else { continue };
+            let Some((schedule, slot_ms)) = running.remove(&settlement.lease.token) else {
+                continue;
+            };
             let state = match &settlement.outcome {
                 Outcome::Completed { .. } | Outcome::Dead { .. } | Outcome::Cancelled
                     if *answer == Settled::Done =>
@@ -62,9 +67,16 @@ impl SlotRuns {
                 }
                 _ => continue,
             };
-            let last = LastRun { slot_ms, ended_ms: now_ms, state: state.to_owned() };
+            let last = LastRun {
+                slot_ms,
+                ended_ms: now_ms,
+                state: state.to_owned(),
+            };
             let mut ended = self.ended.lock();
-            if ended.get(&schedule).is_none_or(|known| replaces(&last, known)) {
+            if ended
+                .get(&schedule)
+                .is_none_or(|known| replaces(&last, known))
+            {
                 ended.insert(schedule, last);
             }
         }
@@ -76,7 +88,11 @@ impl SlotRuns {
         loop {
             let some: BTreeMap<InQueue, LastRun> = {
                 let ended = self.ended.lock();
-                ended.iter().take(BATCH_MAX).map(|(name, last)| (name.clone(), last.clone())).collect()
+                ended
+                    .iter()
+                    .take(BATCH_MAX)
+                    .map(|(name, last)| (name.clone(), last.clone()))
+                    .collect()
             };
             if some.is_empty() {
                 return Ok(());
@@ -86,7 +102,9 @@ impl SlotRuns {
                 return written.map(drop);
             }
             let again = written.unwrap_or_default();
-            self.ended.lock().retain(|key, last| again.contains(&key.0) || some.get(key) != Some(last));
+            self.ended
+                .lock()
+                .retain(|key, last| again.contains(&key.0) || some.get(key) != Some(last));
         }
     }
 }
@@ -97,21 +115,41 @@ fn replaces(run: &LastRun, known: &LastRun) -> bool {
 }
 
 /// Writes the last runs. Returns the schedules that need a retry because of a concurrent change.
-async fn write(store: &dyn Schedules, some: &BTreeMap<InQueue, LastRun>) -> Result<Vec<Name>, StoreError> {
+async fn write(
+    store: &dyn Schedules,
+    some: &BTreeMap<InQueue, LastRun>,
+) -> Result<Vec<Name>, StoreError> {
     let mut names: Vec<Name> = some.keys().map(|(name, _)| name.clone()).collect();
     names.dedup();
     let mut changes = Vec::with_capacity(names.len());
     for stored in store.schedules_named(&names).await? {
-        let Ok(record) = Record::read(&stored) else { continue };
-        let Some(last) = some.get(&(stored.name.clone(), record.schedule.queue.clone())) else { continue };
-        if record.last.as_ref().is_none_or(|known| replaces(last, known)) {
-            changes.push(Record { last: Some(last.clone()), ..record }.noted(&stored));
+        let Ok(record) = Record::read(&stored) else {
+            continue;
+        };
+        let Some(last) = some.get(&(stored.name.clone(), record.schedule.queue.clone())) else {
+            continue;
+        };
+        if record
+            .last
+            .as_ref()
+            .is_none_or(|known| replaces(last, known))
+        {
+            changes.push(
+                Record {
+                    last: Some(last.clone()),
+                    ..record
+                }
+                .noted(&stored),
+            );
         }
     }
     if changes.is_empty() {
         return Ok(Vec::new());
     }
     let answers = store.change_schedules(&changes).await?;
-    let stale = changes.into_iter().zip(answers).filter(|(_, answer)| *answer != ScheduleChanged::Done);
+    let stale = changes
+        .into_iter()
+        .zip(answers)
+        .filter(|(_, answer)| *answer != ScheduleChanged::Done);
     Ok(stale.map(|(change, _)| change.name).collect())
 }

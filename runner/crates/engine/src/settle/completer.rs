@@ -45,10 +45,14 @@ impl Outcomes {
     pub(crate) fn send(&self, mut settlement: Settlement, job: Option<Arc<ActiveJob>>) {
         mark_made_ids(&mut settlement);
         let outcomes = self.0.lock();
-        let sent = outcomes.as_ref().is_some_and(|it| it.send(PendingOutcome { settlement, job }).is_ok());
+        let sent = outcomes
+            .as_ref()
+            .is_some_and(|it| it.send(PendingOutcome { settlement, job }).is_ok());
         if !sent {
             // The process ends, and the lease is reclaimed like that of a lost runner.
-            tracing::warn!("an outcome came after the end of the runner: its job is left to recovery");
+            tracing::warn!(
+                "an outcome came after the end of the runner: its job is left to recovery"
+            );
         }
     }
 
@@ -101,13 +105,23 @@ impl Completer {
         let mut pending = PendingOutcomes::default();
         loop {
             let idle = self.monitored.idle();
-            let Some(batch) = self.next(&mut pending, &mut outcomes).await else { return };
+            let Some(batch) = self.next(&mut pending, &mut outcomes).await else {
+                return;
+            };
             drop(idle);
-            let retried =
-                batch.outcomes.first().filter(|_| batch.is_retry).map(|first| first.settlement.lane.clone());
-            let (settlements, jobs): (Vec<_>, Vec<_>) =
-                batch.outcomes.into_iter().map(|outcome| (outcome.settlement, outcome.job)).unzip();
-            let refused = self.write(settlements, jobs.into_iter().flatten().collect()).await;
+            let retried = batch
+                .outcomes
+                .first()
+                .filter(|_| batch.is_retry)
+                .map(|first| first.settlement.lane.clone());
+            let (settlements, jobs): (Vec<_>, Vec<_>) = batch
+                .outcomes
+                .into_iter()
+                .map(|outcome| (outcome.settlement, outcome.job))
+                .unzip();
+            let refused = self
+                .write(settlements, jobs.into_iter().flatten().collect())
+                .await;
             if let Some(lane) = retried.filter(|_| refused.is_empty()) {
                 pending.accept(&lane);
                 self.next_due.lanes().unbar(&lane.clone().served());
@@ -132,7 +146,11 @@ impl Completer {
     }
 
     /// The next batch; `None` when all is written and nothing will come.
-    async fn next(&self, pending: &mut PendingOutcomes, outcomes: &mut OutcomeReceiver) -> Option<Batch> {
+    async fn next(
+        &self,
+        pending: &mut PendingOutcomes,
+        outcomes: &mut OutcomeReceiver,
+    ) -> Option<Batch> {
         loop {
             let mut batch = Gathering::default();
             while let ended @ 1.. = self.executor.in_flight.counts().ending
@@ -191,7 +209,9 @@ impl Completer {
                     if rejected.is_empty() || !self.was_restored_since(restored).await {
                         // Normal after a reclaim: nothing was changed, and the store counts them.
                         self.link.health.rejected(rejected.len() as u64);
-                        self.executor.in_flight.settled(rejected.iter().map(|s| s.lease.token));
+                        self.executor
+                            .in_flight
+                            .settled(rejected.iter().map(|s| s.lease.token));
                         return Vec::new();
                     }
                     // The leases may have been restored: settle again.
@@ -200,8 +220,10 @@ impl Completer {
                     logs_written = false;
                 }
                 Err(StoreError::Invalid(message)) if settlements.len() == 1 => {
-                    if matches!(settlements[0].outcome, Outcome::Completed { .. } | Outcome::Retry { .. })
-                        || settlements[0].is_step()
+                    if matches!(
+                        settlements[0].outcome,
+                        Outcome::Completed { .. } | Outcome::Retry { .. }
+                    ) || settlements[0].is_step()
                     {
                         self.fail_without_effects(&mut settlements[0], &message);
                         continue;
@@ -209,7 +231,9 @@ impl Completer {
                     // A retry would not help. Drop the job from those in flight: the rescuer then releases its lease.
                     tracing::error!(%message, "the store does not accept an outcome");
                     self.executor.session.lose_claim();
-                    self.executor.in_flight.settled(settlements.iter().map(|s| s.lease.token));
+                    self.executor
+                        .in_flight
+                        .settled(settlements.iter().map(|s| s.lease.token));
                     return Vec::new();
                 }
                 Err(error @ StoreError::Refused(_)) if settlements.len() == 1 => {
@@ -245,12 +269,19 @@ impl Completer {
         let answers = answers?;
         self.link.metrics.settled(settlements, &answers);
         if let Some(now_ms) = self.link.now_ms() {
-            self.link.runs.settled(settlements, &answers, now_ms / 60_000);
+            self.link
+                .runs
+                .settled(settlements, &answers, now_ms / 60_000);
             self.link.slots.settled(settlements, &answers, now_ms);
         }
         self.executor.log_dead_letters(settlements, &answers);
-        let done = settlements.iter().zip(&answers).filter(|(_, answer)| **answer != Settled::Stale);
-        self.executor.in_flight.settled(done.map(|(settlement, _)| settlement.lease.token));
+        let done = settlements
+            .iter()
+            .zip(&answers)
+            .filter(|(_, answer)| **answer != Settled::Stale);
+        self.executor
+            .in_flight
+            .settled(done.map(|(settlement, _)| settlement.lease.token));
         Ok(answers)
     }
 
@@ -260,7 +291,9 @@ impl Completer {
         let restored = self.heartbeat.rollback.times_restored();
         match self.write_logs_once(jobs).await {
             // Rejected because of a missing lease, which may have been restored since.
-            Ok(true) if self.was_restored_since(restored).await => self.write_logs_once(jobs).await.is_ok(),
+            Ok(true) if self.was_restored_since(restored).await => {
+                self.write_logs_once(jobs).await.is_ok()
+            }
             written => written.is_ok(),
         }
     }
@@ -273,10 +306,15 @@ impl Completer {
             let blocked = self.monitored.blocked_on_os();
             let written = self.link.store.write_journals(&some).await;
             drop(blocked);
-            Trouble::StoreCalls.set("journals", written.as_ref().err().filter(|error| !error.is_passing()));
+            Trouble::StoreCalls.set(
+                "journals",
+                written.as_ref().err().filter(|error| !error.is_passing()),
+            );
             match written {
                 Ok(_) => self.link.health.succeeded("write_journals"),
-                Err(error) if error.is_passing() => self.link.health.failed("write_journals", &error),
+                Err(error) if error.is_passing() => {
+                    self.link.health.failed("write_journals", &error)
+                }
                 Err(error) => {
                     self.link.health.succeeded("write_journals");
                     if let Some(left_out) = self.refusals_logged.admit(monotonic()) {
@@ -289,14 +327,18 @@ impl Completer {
 
     /// Writes the logs without a retry. True if the store rejected one for a stale lease.
     async fn write_logs_once(&self, jobs: &[Arc<ActiveJob>]) -> Result<bool, StoreError> {
-        let logs = jobs.iter().filter(|job| job.log_version() > 0).map(|job| job.log_write());
+        let logs = jobs
+            .iter()
+            .filter(|job| job.log_version() > 0)
+            .map(|job| job.log_write());
         let mut rejected = false;
         for some in calls(logs, |log| log.text.len()) {
             self.monitored.step();
             let blocked = self.monitored.blocked_on_os();
             let written = self.link.store.write_logs(&some).await;
             drop(blocked);
-            let answers = written.inspect_err(|error| self.link.health.failed("write_logs", error))?;
+            let answers =
+                written.inspect_err(|error| self.link.health.failed("write_logs", error))?;
             rejected |= answers.contains(&Settled::Stale);
         }
         self.link.health.succeeded("write_logs");
@@ -328,8 +370,14 @@ impl Completer {
             format!("the store does not accept the jobs and state that it wrote: {why}"),
             MESSAGE_BYTES_MAX,
         );
-        settlement.retention = self.executor.policy.dead_of(self.next_due.served.handler(&kind).as_deref());
-        settlement.outcome = Outcome::Dead { reason: Reason::Error, message };
+        settlement.retention = self
+            .executor
+            .policy
+            .dead_of(self.next_due.served.handler(&kind).as_deref());
+        settlement.outcome = Outcome::Dead {
+            reason: Reason::Error,
+            message,
+        };
         settlement.effects = None;
     }
 
@@ -339,13 +387,18 @@ impl Completer {
         let answered = settlements.iter().zip(answers);
         for (settlement, _) in answered.filter(|(_, answer)| **answer == Settled::Conflict) {
             // An event that comes while its run parks is expected.
-            let state = settlement.commits().and_then(|effects| effects.state.as_ref());
+            let state = settlement
+                .commits()
+                .and_then(|effects| effects.state.as_ref());
             if state.is_some_and(|state| state.bucket.as_str() == stored::BUCKET) {
                 continue;
             }
             self.conflicts += 1;
-            let (kind, record, total) =
-                (settlement.lane.served_kind(), settlement.lease.record, self.conflicts);
+            let (kind, record, total) = (
+                settlement.lane.served_kind(),
+                settlement.lease.record,
+                self.conflicts,
+            );
             match self.conflicts_logged.admit(monotonic()) {
                 Some(left_out) => {
                     tracing::warn!(%kind, record, total, left_out, "state changed while a job ran: the job runs again");
@@ -361,5 +414,8 @@ impl Completer {
 /// The settlements whose lease is no longer held.
 fn rejected(settlements: Vec<Settlement>, answers: &[Settled]) -> Vec<Settlement> {
     let answered = settlements.into_iter().zip(answers);
-    answered.filter(|(_, answer)| **answer == Settled::Stale).map(|(settlement, _)| settlement).collect()
+    answered
+        .filter(|(_, answer)| **answer == Settled::Stale)
+        .map(|(settlement, _)| settlement)
+        .collect()
 }

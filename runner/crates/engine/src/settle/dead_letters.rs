@@ -53,9 +53,15 @@ struct Rest {
 
 impl DeadLetterLog {
     /// Logs the dead letters among settled jobs, which are still in flight.
-    pub(crate) fn settled(&self, settlements: &[Settlement], answers: &[Settled], in_flight: &InFlight) {
+    pub(crate) fn settled(
+        &self,
+        settlements: &[Settlement],
+        answers: &[Settled],
+        in_flight: &InFlight,
+    ) {
         for (settlement, answer) in settlements.iter().zip(answers) {
-            if let (Outcome::Dead { reason, message }, Settled::Done) = (&settlement.outcome, answer)
+            if let (Outcome::Dead { reason, message }, Settled::Done) =
+                (&settlement.outcome, answer)
                 && let Some(job) = in_flight.get(settlement.lease.token)
             {
                 self.died(&job, *reason, message);
@@ -65,8 +71,20 @@ impl DeadLetterLog {
 
     fn died(&self, claimed: &ActiveJob, reason: Reason, message: &str) {
         let job = &claimed.job;
-        if self.0.lock().has_line(&job.kind, reason, message, monotonic()) {
-            log(&job.kind, &job.queue, job.id.as_str(), claimed.attempt, reason, message, claimed.trace_id());
+        if self
+            .0
+            .lock()
+            .has_line(&job.kind, reason, message, monotonic())
+        {
+            log(
+                &job.kind,
+                &job.queue,
+                job.id.as_str(),
+                claimed.attempt,
+                reason,
+                message,
+                claimed.trace_id(),
+            );
         }
     }
 
@@ -74,7 +92,10 @@ impl DeadLetterLog {
     pub(crate) fn log_pending(&self) {
         let now = monotonic();
         let mut state = self.0.lock();
-        if state.since.is_some_and(|since| now.saturating_duration_since(since) >= PERIOD) {
+        if state
+            .since
+            .is_some_and(|since| now.saturating_duration_since(since) >= PERIOD)
+        {
             let rest = state.take_rest();
             drop(state);
             log_rest(rest);
@@ -97,7 +118,12 @@ impl State {
             return true;
         }
         let others = self.others.entry((kind.clone(), reason));
-        others.or_insert_with(|| Others { jobs: 0, error: one_line(reason, message) }).jobs += 1;
+        others
+            .or_insert_with(|| Others {
+                jobs: 0,
+                error: one_line(reason, message),
+            })
+            .jobs += 1;
         false
     }
 
@@ -106,8 +132,15 @@ impl State {
         (self.since, self.lines) = (None, 0);
         let others = std::mem::take(&mut self.others);
         let jobs = others.values().map(|others| others.jobs).sum();
-        let ((kind, reason), commonest) = others.into_iter().max_by_key(|(_, others)| others.jobs)?;
-        Some(Rest { jobs, kind, reason, alike: commonest.jobs, error: commonest.error })
+        let ((kind, reason), commonest) =
+            others.into_iter().max_by_key(|(_, others)| others.jobs)?;
+        Some(Rest {
+            jobs,
+            kind,
+            reason,
+            alike: commonest.jobs,
+            error: commonest.error,
+        })
     }
 }
 
@@ -128,10 +161,28 @@ pub(crate) async fn log_lost(store: &dyn FindJobs, leases: &[LeaseSeen], dead: u
             ..ListQuery::default()
         };
         // If the call fails, the log has only the number of dead letters.
-        let newest = store.list(&query).await.map(|page| page.items).unwrap_or_default();
-        for JobView { job, attempt, error, .. } in newest {
+        let newest = store
+            .list(&query)
+            .await
+            .map(|page| page.items)
+            .unwrap_or_default();
+        for JobView {
+            job,
+            attempt,
+            error,
+            ..
+        } in newest
+        {
             if let Some(error) = error.filter(|error| error.reason == Reason::Lost) {
-                log(&job.kind, &job.queue, job.id.as_str(), attempt, error.reason, &error.message, None);
+                log(
+                    &job.kind,
+                    &job.queue,
+                    job.id.as_str(),
+                    attempt,
+                    error.reason,
+                    &error.message,
+                    None,
+                );
                 left -= 1;
             }
         }
@@ -153,7 +204,14 @@ fn log(
 }
 
 fn log_rest(rest: Option<Rest>) {
-    if let Some(Rest { jobs, kind, reason, alike, error }) = rest {
+    if let Some(Rest {
+        jobs,
+        kind,
+        reason,
+        alike,
+        error,
+    }) = rest
+    {
         tracing::warn!(jobs, %kind, %reason, alike, error, "more jobs became dead letters; this is the commonest reason");
     }
 }
@@ -162,7 +220,8 @@ fn log_rest(rest: Option<Rest>) {
 fn one_line(reason: Reason, message: &str) -> String {
     if reason == Reason::Decode {
         // The message quotes the payload, which must never be logged.
-        return "the payload is not what the handler expects: `hourhand job show` has the details".to_owned();
+        return "the payload is not what the handler expects: `hourhand job show` has the details"
+            .to_owned();
     }
     let line = message.trim().replace(char::is_control, " ");
     capped(line, ERROR_BYTES_MAX)
@@ -191,14 +250,20 @@ mod tests {
         assert_eq!((rest.kind, rest.reason), (close.clone(), Reason::Error));
         assert_eq!(rest.error, "bank is  [2Jdown");
         assert_eq!(state.take_rest(), None, "all are logged");
-        assert!(state.has_line(&close, Reason::Error, "", now), "a new period");
+        assert!(
+            state.has_line(&close, Reason::Error, "", now),
+            "a new period"
+        );
     }
 
     #[test]
     fn a_message_is_one_line_of_bounded_length() {
         assert_eq!(one_line(Reason::Error, "bad\r\nid\n"), "bad  id");
         let quoted = "invalid type: integer `4111111111111111`, expected a string";
-        assert!(!one_line(Reason::Decode, quoted).contains("4111"), "no log has a payload");
+        assert!(
+            !one_line(Reason::Decode, quoted).contains("4111"),
+            "no log has a payload"
+        );
         assert!(one_line(Reason::Error, &"é".repeat(5_000)).len() <= ERROR_BYTES_MAX);
     }
 }

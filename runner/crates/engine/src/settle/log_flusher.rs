@@ -35,10 +35,13 @@ pub(crate) async fn flush_logs(
         let running = in_flight.running();
         flushed.retain(|token, _| running.iter().any(|job| job.token() == *token));
         // Read the versions before the logs, so that the next flush writes any lines added in between.
-        let versions: HashMap<u64, u64> =
-            running.iter().map(|job| (job.token(), job.log_version())).collect();
-        let is_new =
-            |job: &&Arc<ActiveJob>| versions[&job.token()] > flushed.get(&job.token()).copied().unwrap_or(0);
+        let versions: HashMap<u64, u64> = running
+            .iter()
+            .map(|job| (job.token(), job.log_version()))
+            .collect();
+        let is_new = |job: &&Arc<ActiveJob>| {
+            versions[&job.token()] > flushed.get(&job.token()).copied().unwrap_or(0)
+        };
         let logs = running.iter().filter(is_new).map(|job| job.log_write());
         for some in calls(logs, |log| log.text.len()) {
             monitored.step();
@@ -48,7 +51,10 @@ pub(crate) async fn flush_logs(
             match written {
                 Ok(_) => {
                     link.health.succeeded("write_logs");
-                    flushed.extend(some.iter().map(|log| (log.lease.token, versions[&log.lease.token])));
+                    flushed.extend(
+                        some.iter()
+                            .map(|log| (log.lease.token, versions[&log.lease.token])),
+                    );
                 }
                 Err(error) => {
                     link.health.failed("write_logs", &error);

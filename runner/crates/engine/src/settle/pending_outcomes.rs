@@ -46,13 +46,20 @@ impl PendingOutcomes {
     /// Queues an outcome that the store refused. Its log is already written.
     pub(crate) fn refuse(&mut self, settlement: Settlement, now: Monotonic) {
         let lane = settlement.lane.clone();
-        self.refused.entry(lane).or_default().push_back(PendingOutcome { settlement, job: None });
+        self.refused
+            .entry(lane)
+            .or_default()
+            .push_back(PendingOutcome {
+                settlement,
+                job: None,
+            });
         self.retry_at = Some(now + self.delay.after_failure());
     }
 
     /// Requeues a lane's refused outcomes at once, because the store has accepted one of them.
     pub(crate) fn accept(&mut self, lane: &Lane) {
-        self.fresh.extend(self.refused.remove(lane).unwrap_or_default());
+        self.fresh
+            .extend(self.refused.remove(lane).unwrap_or_default());
         self.delay.reset();
     }
 
@@ -64,7 +71,8 @@ impl PendingOutcomes {
         }
         for mut outcome in std::mem::take(&mut self.refused).into_values().flatten() {
             let message = Some("the store refused its outcome".to_owned());
-            (outcome.settlement.outcome, outcome.settlement.effects) = (Outcome::Released { message }, None);
+            (outcome.settlement.outcome, outcome.settlement.effects) =
+                (Outcome::Released { message }, None);
             self.fresh.push_back(outcome);
         }
         true
@@ -91,13 +99,21 @@ impl PendingOutcomes {
             self.round = self.refused.keys().rev().cloned().collect();
         }
         while let Some(lane) = self.round.pop() {
-            let Some(of_lane) = self.refused.get_mut(&lane) else { continue };
+            let Some(of_lane) = self.refused.get_mut(&lane) else {
+                continue;
+            };
             let outcomes = of_lane.pop_front().into_iter().collect();
             self.refused.retain(|_, of_lane| !of_lane.is_empty());
-            return Some(Batch { outcomes, is_retry: true });
+            return Some(Batch {
+                outcomes,
+                is_retry: true,
+            });
         }
         let outcomes = next_batch(&mut self.fresh);
-        (!outcomes.is_empty()).then_some(Batch { outcomes, is_retry: false })
+        (!outcomes.is_empty()).then_some(Batch {
+            outcomes,
+            is_retry: false,
+        })
     }
 }
 
@@ -125,20 +141,31 @@ fn size(settlement: &Settlement) -> (usize, usize) {
     let (mut writes, mut bytes) = (1, result_bytes(&settlement.outcome));
     if let Some(effects) = &settlement.effects {
         // The note of a run's completion has the summary of its steps.
-        bytes += settlement.run.as_ref().and_then(|run| run.note.as_ref()).map_or(0, String::len);
+        bytes += settlement
+            .run
+            .as_ref()
+            .and_then(|run| run.note.as_ref())
+            .map_or(0, String::len);
         writes += effects.children.len();
         bytes += effects.children.iter().map(child_bytes).sum::<usize>();
         if let Some(state) = &effects.state {
             writes += state.reads.len() + state.changes.len();
-            bytes +=
-                state.changes.iter().map(|(key, change)| key.len() + change_bytes(change)).sum::<usize>();
+            bytes += state
+                .changes
+                .iter()
+                .map(|(key, change)| key.len() + change_bytes(change))
+                .sum::<usize>();
         }
     }
     (writes, bytes)
 }
 
 fn child_bytes(child: &NewJob) -> usize {
-    let meta: usize = child.meta.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let meta: usize = child
+        .meta
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
     child.payload.len() + meta
 }
 
@@ -151,7 +178,9 @@ fn change_bytes(change: &StateChange) -> usize {
 
 fn result_bytes(outcome: &Outcome) -> usize {
     match outcome {
-        Outcome::Completed { result: Some(result) } => result.len(),
+        Outcome::Completed {
+            result: Some(result),
+        } => result.len(),
         Outcome::Retry { message, .. } | Outcome::Dead { message, .. } => message.len(),
         _ => 0,
     }
@@ -171,11 +200,24 @@ mod tests {
 
     fn ended(token: u64, children: usize, child_bytes: usize) -> PendingOutcome {
         let kind = Name::new("k").unwrap();
-        let child = NewJob { payload: Bytes::from(vec![0; child_bytes]), ..NewJob::new(kind.clone()) };
-        let effects = Effects { children: vec![child; children], state: None };
+        let child = NewJob {
+            payload: Bytes::from(vec![0; child_bytes]),
+            ..NewJob::new(kind.clone())
+        };
+        let effects = Effects {
+            children: vec![child; children],
+            state: None,
+        };
         let settlement = Settlement {
-            lease: Lease { record: 1, session: SessionId(Arc::from("s")), token },
-            lane: Lane { queue: kind.clone(), kind },
+            lease: Lease {
+                record: 1,
+                session: SessionId(Arc::from("s")),
+                token,
+            },
+            lane: Lane {
+                queue: kind.clone(),
+                kind,
+            },
             outcome: Outcome::Completed { result: None },
             run: None,
             retention: Retention::FINISHED,
@@ -183,7 +225,10 @@ mod tests {
             effects: (children > 0).then(|| Box::new(effects)),
             receipt: Bytes::new(),
         };
-        PendingOutcome { settlement, job: None }
+        PendingOutcome {
+            settlement,
+            job: None,
+        }
     }
 
     fn batches(sizes: &[(usize, usize)]) -> Vec<usize> {
@@ -197,19 +242,30 @@ mod tests {
 
     #[test]
     fn plain_outcomes_travel_by_the_batch() {
-        assert_eq!(batches(&vec![(0, 0); 2 * BATCH_MAX + 1]), [BATCH_MAX, BATCH_MAX, 1]);
+        assert_eq!(
+            batches(&vec![(0, 0); 2 * BATCH_MAX + 1]),
+            [BATCH_MAX, BATCH_MAX, 1]
+        );
     }
 
     #[test]
     fn children_count_and_many_of_them_travel_alone() {
         assert_eq!(batches(&[(0, 0), (1_000, 0), (0, 0), (0, 0)]), [1, 1, 2]);
         assert_eq!(batches(&[(100, 0), (100, 0), (100, 0)]), [2, 1]);
-        assert_eq!(batches(&[(2, 100 << 10), (1, 50 << 10), (1, 50 << 10)]), [2, 1]);
+        assert_eq!(
+            batches(&[(2, 100 << 10), (1, 50 << 10), (1, 50 << 10)]),
+            [2, 1]
+        );
         assert_eq!(batches(&[(2, 1 << 20), (0, 0)]), [1, 1]);
     }
 
     fn tokens(batch: Option<Batch>) -> Vec<u64> {
-        batch.map_or(Vec::new(), |it| it.outcomes.iter().map(|ended| ended.settlement.lease.token).collect())
+        batch.map_or(Vec::new(), |it| {
+            it.outcomes
+                .iter()
+                .map(|ended| ended.settlement.lease.token)
+                .collect()
+        })
     }
 
     #[test]
@@ -221,10 +277,17 @@ mod tests {
         for token in 3..=5 {
             waiting.push(ended(token, 0, 0));
         }
-        assert_eq!(tokens(waiting.next(start)), [3, 4, 5], "the others do not wait");
+        assert_eq!(
+            tokens(waiting.next(start)),
+            [3, 4, 5],
+            "the others do not wait"
+        );
         assert_eq!(tokens(waiting.next(start)), [0; 0], "not at once");
         let at = waiting.retry_at().expect("a time");
-        assert!(at > start && at <= start + Duration::from_secs(1), "but soon");
+        assert!(
+            at > start && at <= start + Duration::from_secs(1),
+            "but soon"
+        );
         let batch = waiting.next(at).expect("its time has come");
         assert!(batch.is_retry);
         assert_eq!(tokens(Some(batch)), [1], "one alone");
@@ -244,13 +307,25 @@ mod tests {
             waiting.refuse(ended.settlement, start);
         }
         let at = waiting.retry_at().expect("a time");
-        assert_eq!((tokens(waiting.next(at)), tokens(waiting.next(at))), (vec![1], vec![3]));
-        waiting.accept(&Lane { queue: Name::new("b").unwrap(), kind: Name::new("k").unwrap() });
-        assert_eq!((tokens(waiting.next(at)), tokens(waiting.next(at))), (vec![4], vec![]));
+        assert_eq!(
+            (tokens(waiting.next(at)), tokens(waiting.next(at))),
+            (vec![1], vec![3])
+        );
+        waiting.accept(&Lane {
+            queue: Name::new("b").unwrap(),
+            kind: Name::new("k").unwrap(),
+        });
+        assert_eq!(
+            (tokens(waiting.next(at)), tokens(waiting.next(at))),
+            (vec![4], vec![])
+        );
         // At the end the rest is released, once.
         assert!(waiting.release_refused() && !waiting.release_refused());
         let batch = waiting.next(at).expect("released");
-        assert!(matches!(batch.outcomes[0].settlement.outcome, Outcome::Released { .. }));
+        assert!(matches!(
+            batch.outcomes[0].settlement.outcome,
+            Outcome::Released { .. }
+        ));
     }
 
     #[test]
@@ -263,7 +338,10 @@ mod tests {
         assert_eq!(tokens(waiting.next(at)), [1]);
         waiting.accept(&ended(1, 0, 0).settlement.lane);
         assert_eq!(tokens(waiting.next(at)), [2, 3]);
-        assert_eq!((tokens(waiting.next(at)), waiting.retry_at()), (vec![], None));
+        assert_eq!(
+            (tokens(waiting.next(at)), waiting.retry_at()),
+            (vec![], None)
+        );
         assert!(!waiting.has_refused());
     }
 }

@@ -79,12 +79,18 @@ impl ActiveJob {
 
     /// The lease, with the current record number.
     pub(crate) fn current_lease(&self) -> Lease {
-        Lease { record: self.record.load(Ordering::SeqCst), ..self.claimed.lease.clone() }
+        Lease {
+            record: self.record.load(Ordering::SeqCst),
+            ..self.claimed.lease.clone()
+        }
     }
 
     /// The job as it was claimed, with the current record number.
     pub(crate) fn current(&self) -> ClaimedJob {
-        ClaimedJob { lease: self.current_lease(), ..self.claimed.clone() }
+        ClaimedJob {
+            lease: self.current_lease(),
+            ..self.claimed.clone()
+        }
     }
 
     /// Sets the record number. True if it changed.
@@ -109,12 +115,18 @@ impl ActiveJob {
     /// The journal, for the store.
     pub(crate) fn journal(&self) -> Option<JournalWrite> {
         let journal = self.journal.lock().clone()?;
-        Some(JournalWrite { lease: self.current_lease(), attempt: self.claimed.attempt, journal })
+        Some(JournalWrite {
+            lease: self.current_lease(),
+            attempt: self.claimed.attempt,
+            journal,
+        })
     }
 
     /// The id of its trace, for log lines.
     pub(crate) fn trace_id(&self) -> Option<String> {
-        self.trace.get().map(|trace| format!("{:032x}", trace.context.trace_id))
+        self.trace
+            .get()
+            .map(|trace| format!("{:032x}", trace.context.trace_id))
     }
 
     /// Grows with each write to its log and each progress that it reports; 0 while there was none.
@@ -133,7 +145,11 @@ impl ActiveJob {
             lease: self.current_lease(),
             attempt: self.claimed.attempt,
             text,
-            progress: if has_progress { self.progress.lock().clone() } else { None },
+            progress: if has_progress {
+                self.progress.lock().clone()
+            } else {
+                None
+            },
         }
     }
 }
@@ -151,11 +167,16 @@ impl HostServices for ActiveJob {
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
         let (store, bucket, keys) = (self.state.store.clone(), bucket.clone(), keys.to_vec());
         // Not on the guests' threads: they may all be computing when the store answers.
-        let reading = self.state.io.spawn(async move { store.read_state(&bucket, &keys).await });
+        let reading = self
+            .state
+            .io
+            .spawn(async move { store.read_state(&bucket, &keys).await });
         match AbortOnDrop(reading).join().await {
             Ok(Ok(found)) => Ok(found),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("the runner failed while it read the state; its log has the reason".to_owned()),
+            Err(_) => {
+                Err("the runner failed while it read the state; its log has the reason".to_owned())
+            }
         }
     }
 

@@ -16,7 +16,10 @@ impl Served {
         let mut waits: BTreeMap<(DatabaseState, Name, String), BTreeSet<Name>> = BTreeMap::new();
         for (kind, database, trouble) in self.waiting_for_databases() {
             let message = capped(trouble.message, MESSAGE_BYTES_MAX);
-            waits.entry((DatabaseState::Unavailable, database, message)).or_default().insert(kind);
+            waits
+                .entry((DatabaseState::Unavailable, database, message))
+                .or_default()
+                .insert(kind);
         }
         for (database, _) in self.databases_in_use() {
             let (name, Usage { busy, max, .. }) = (database.name(), database.usage());
@@ -28,8 +31,9 @@ impl Served {
                  `connections` in [databases.{name}]"
             );
             let uses_it = |kind: &Name| {
-                self.handler(kind)
-                    .is_some_and(|handler| handler.grants.sql.iter().any(|grant| grant.name == *name))
+                self.handler(kind).is_some_and(|handler| {
+                    handler.grants.sql.iter().any(|grant| grant.name == *name)
+                })
             };
             waits.insert(
                 (DatabaseState::Busy, name.clone(), message),

@@ -22,7 +22,10 @@ pub(crate) struct Gathering {
 impl Gathering {
     /// Whether to wait another [`STEP`] for a batch that has `gathered` jobs by now.
     pub(crate) fn goes_on(&mut self, executor: &Executor, gathered: usize) -> bool {
-        let (slots, running) = (executor.in_flight.slots(), executor.in_flight.counts().running);
+        let (slots, running) = (
+            executor.in_flight.slots(),
+            executor.in_flight.counts().running,
+        );
         if executor.served.databases.have_a_queue() {
             return self.decide(gathered, slots, slots);
         }
@@ -44,12 +47,19 @@ mod tests {
     /// How many steps it waits while the batch has these sizes.
     fn steps(sizes: &[usize], slots: usize, running: usize) -> usize {
         let mut batch = Gathering::default();
-        sizes.iter().take_while(|size| batch.decide(**size, slots, running)).count()
+        sizes
+            .iter()
+            .take_while(|size| batch.decide(**size, slots, running))
+            .count()
     }
 
     #[test]
     fn it_waits_only_while_a_small_batch_grows_and_most_slots_are_taken() {
-        assert_eq!(steps(&[1, 9, 31, 32, 33], 128, 90), 3, "a quarter of the slots is enough");
+        assert_eq!(
+            steps(&[1, 9, 31, 32, 33], 128, 90),
+            3,
+            "a quarter of the slots is enough"
+        );
         assert_eq!(steps(&[1, 2, 2, 3], 128, 90), 2, "long jobs add nothing");
         assert_eq!(steps(&[1, 2, 3, 4, 5, 6, 7], 128, 90), 5);
         assert_eq!(steps(&[1, 2], 128, 63), 0);

@@ -115,10 +115,18 @@ impl InFlight {
     pub(crate) fn room(&self) -> Room {
         let inner = self.inner.lock();
         if inner.ending() >= 4 * self.slots + 1_000 || inner.ending_bytes >= ENDING_BYTES_MAX {
-            return Room { due: 0, ahead: 0, suspect: false };
+            return Room {
+                due: 0,
+                ahead: 0,
+                suspect: false,
+            };
         }
         let due = self.slots - inner.running.min(self.slots);
-        Room { due, ahead: due.saturating_sub(inner.prefetched), suspect: inner.suspects == 0 }
+        Room {
+            due,
+            ahead: due.saturating_sub(inner.prefetched),
+            suspect: inner.suspects == 0,
+        }
     }
 
     /// Jobs of a kind that are prefetched or run.
@@ -141,7 +149,14 @@ impl InFlight {
     pub(crate) fn start(&self, job: &Arc<ActiveJob>) -> bool {
         let mut inner = self.inner.lock();
         let has_slot = inner.running < self.slots;
-        inner.add(job, if has_slot { Place::Running } else { Place::Ending });
+        inner.add(
+            job,
+            if has_slot {
+                Place::Running
+            } else {
+                Place::Ending
+            },
+        );
         drop(inner);
         self.note_arrival();
         has_slot
@@ -172,7 +187,9 @@ impl InFlight {
     pub(crate) fn take_due(&self, token: u64) -> Due {
         let mut inner = self.inner.lock();
         let has_slot = inner.running < self.slots;
-        let Some(job) = inner.take_prefetched(token) else { return Due::Gone };
+        let Some(job) = inner.take_prefetched(token) else {
+            return Due::Gone;
+        };
         if !has_slot {
             return Due::NoSlot(job);
         }
@@ -181,18 +198,31 @@ impl InFlight {
     }
 
     /// Takes out the prefetched jobs that are `wanted`, to be released.
-    pub(crate) fn take_prefetched(&self, wanted: impl Fn(&ClaimedJob) -> bool) -> Vec<Arc<ActiveJob>> {
+    pub(crate) fn take_prefetched(
+        &self,
+        wanted: impl Fn(&ClaimedJob) -> bool,
+    ) -> Vec<Arc<ActiveJob>> {
         let mut inner = self.inner.lock();
         let is_wanted = |entry: &&Entry| entry.place == Place::Prefetched && wanted(&entry.job);
-        let tokens: Vec<u64> =
-            inner.entries.values().filter(is_wanted).map(|entry| entry.job.token()).collect();
-        tokens.into_iter().filter_map(|token| inner.take_prefetched(token)).collect()
+        let tokens: Vec<u64> = inner
+            .entries
+            .values()
+            .filter(is_wanted)
+            .map(|entry| entry.job.token())
+            .collect();
+        tokens
+            .into_iter()
+            .filter_map(|token| inner.take_prefetched(token))
+            .collect()
     }
 
     /// Frees the slot of a job whose guest has returned. `bytes` is the size of its unsettled outcome.
     pub(crate) fn returned(&self, token: u64, bytes: usize) {
         let mut inner = self.inner.lock();
-        let entry = inner.entries.get(&token).filter(|entry| entry.place == Place::Running);
+        let entry = inner
+            .entries
+            .get(&token)
+            .filter(|entry| entry.place == Place::Running);
         if let Some(entry) = entry {
             // Set the size first, so that `ending_bytes` grows now by as much as it shrinks when the job leaves.
             entry.job.set_outcome_bytes(bytes);
@@ -231,8 +261,13 @@ impl InFlight {
 
     /// All jobs, in the order of their records.
     pub(crate) fn all(&self) -> Vec<ClaimedJob> {
-        let mut jobs: Vec<ClaimedJob> =
-            self.inner.lock().entries.values().map(|entry| entry.job.current()).collect();
+        let mut jobs: Vec<ClaimedJob> = self
+            .inner
+            .lock()
+            .entries
+            .values()
+            .map(|entry| entry.job.current())
+            .collect();
         jobs.sort_unstable_by_key(|job| job.lease.record);
         jobs
     }
@@ -240,7 +275,10 @@ impl InFlight {
     /// Sets the record number of a job.
     pub(crate) fn renumber(&self, token: u64, record: u64) {
         let mut inner = self.inner.lock();
-        let has_changed = inner.entries.get(&token).is_some_and(|entry| entry.job.renumber(record));
+        let has_changed = inner
+            .entries
+            .get(&token)
+            .is_some_and(|entry| entry.job.renumber(record));
         inner.renumbered |= has_changed;
     }
 
@@ -258,7 +296,9 @@ impl InFlight {
     /// the store, which rejects it.
     pub(crate) fn give_up(&self, token: u64) {
         let mut inner = self.inner.lock();
-        let Some(entry) = inner.entries.get(&token) else { return };
+        let Some(entry) = inner.entries.get(&token) else {
+            return;
+        };
         match entry.place {
             Place::Running => entry.job.stop.stop(Stop::Lost),
             Place::Prefetched => {
@@ -273,7 +313,10 @@ impl InFlight {
     /// The tokens of the prefetched and running jobs.
     pub(crate) fn working(&self) -> HashSet<u64> {
         let inner = self.inner.lock();
-        let working = inner.entries.iter().filter(|(_, entry)| entry.place != Place::Ending);
+        let working = inner
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.place != Place::Ending);
         working.map(|(token, _)| *token).collect()
     }
 
@@ -296,7 +339,10 @@ impl InFlight {
     /// All running jobs.
     pub(crate) fn running(&self) -> Vec<Arc<ActiveJob>> {
         let inner = self.inner.lock();
-        let running = inner.entries.values().filter(|entry| entry.place == Place::Running);
+        let running = inner
+            .entries
+            .values()
+            .filter(|entry| entry.place == Place::Running);
         running.map(|entry| Arc::clone(&entry.job)).collect()
     }
 
@@ -305,14 +351,21 @@ impl InFlight {
         let mut kinds: BTreeMap<Name, SlotUse> = BTreeMap::new();
         for job in self.running() {
             let oldest_seconds = now_ms.saturating_sub(job.taken_ms) / 1_000;
-            kinds.entry(job.job.kind.clone()).or_default().add(SlotUse { jobs: 1, oldest_seconds });
+            kinds.entry(job.job.kind.clone()).or_default().add(SlotUse {
+                jobs: 1,
+                oldest_seconds,
+            });
         }
         kinds
     }
 
     /// The job with this token.
     pub(crate) fn get(&self, token: u64) -> Option<Arc<ActiveJob>> {
-        self.inner.lock().entries.get(&token).map(|entry| Arc::clone(&entry.job))
+        self.inner
+            .lock()
+            .entries
+            .get(&token)
+            .map(|entry| Arc::clone(&entry.job))
     }
 
     /// Whether a job with this token is here.
@@ -323,13 +376,25 @@ impl InFlight {
     /// The number of jobs in each stage.
     pub(crate) fn counts(&self) -> InFlightCounts {
         let inner = self.inner.lock();
-        InFlightCounts { prefetched: inner.prefetched, running: inner.running, ending: inner.ending() }
+        InFlightCounts {
+            prefetched: inner.prefetched,
+            running: inner.running,
+            ending: inner.ending(),
+        }
     }
 
     /// Slot usage, for metrics.
     pub(crate) fn use_of_slots(&self) -> Slots {
-        let InFlightCounts { prefetched, running, .. } = self.counts();
-        Slots { all: self.slots, running, prefetched }
+        let InFlightCounts {
+            prefetched,
+            running,
+            ..
+        } = self.counts();
+        Slots {
+            all: self.slots,
+            running,
+            prefetched,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -345,7 +410,13 @@ impl Inner {
     fn add(&mut self, job: &Arc<ActiveJob>, place: Place) {
         self.suspects += usize::from(job.is_suspect());
         self.count(job, place, true);
-        self.entries.insert(job.token(), Entry { job: Arc::clone(job), place });
+        self.entries.insert(
+            job.token(),
+            Entry {
+                job: Arc::clone(job),
+                place,
+            },
+        );
     }
 
     fn remove(&mut self, token: u64) {
@@ -357,8 +428,13 @@ impl Inner {
 
     /// Moves a job to another stage.
     fn put(&mut self, token: u64, place: Place) {
-        let Some(entry) = self.entries.get_mut(&token) else { return };
-        let (job, before) = (Arc::clone(&entry.job), std::mem::replace(&mut entry.place, place));
+        let Some(entry) = self.entries.get_mut(&token) else {
+            return;
+        };
+        let (job, before) = (
+            Arc::clone(&entry.job),
+            std::mem::replace(&mut entry.place, place),
+        );
         self.count(&job, before, false);
         self.count(&job, place, true);
     }
@@ -382,7 +458,10 @@ impl Inner {
     }
 
     fn take_prefetched(&mut self, token: u64) -> Option<Arc<ActiveJob>> {
-        let entry = self.entries.get(&token).filter(|entry| entry.place == Place::Prefetched)?;
+        let entry = self
+            .entries
+            .get(&token)
+            .filter(|entry| entry.place == Place::Prefetched)?;
         let job = Arc::clone(&entry.job);
         self.put(token, Place::Ending);
         Some(job)

@@ -84,7 +84,10 @@ impl Lanes {
         all: bool,
     ) {
         let terms = |kind: &Name| handlers.get(kind).map(|handler| Terms::of(handler));
-        let own = handlers.keys().map(|kind| Lane { queue: kind.clone(), kind: kind.clone() });
+        let own = handlers.keys().map(|kind| Lane {
+            queue: kind.clone(),
+            kind: kind.clone(),
+        });
         self.renew(listed.into_iter().chain(own).filter(serves), terms, all);
     }
 
@@ -95,21 +98,34 @@ impl Lanes {
         all: bool,
     ) {
         let mut before = std::mem::take(&mut self.kinds);
-        let least = before.values().map(|kind| kind.served).min_by(f64::total_cmp).unwrap_or(0.0);
+        let least = before
+            .values()
+            .map(|kind| kind.served)
+            .min_by(f64::total_cmp)
+            .unwrap_or(0.0);
         let mut wanted: BTreeMap<Name, BTreeSet<Name>> = BTreeMap::new();
         for lane in listed {
             wanted.entry(lane.kind).or_default().insert(lane.queue);
         }
         for (name, kind) in &before {
-            let busy = kind.lanes.iter().filter(|(_, known)| **known != Known::Empty);
-            wanted.entry(name.clone()).or_default().extend(busy.map(|(queue, _)| queue.clone()));
+            let busy = kind
+                .lanes
+                .iter()
+                .filter(|(_, known)| **known != Known::Empty);
+            wanted
+                .entry(name.clone())
+                .or_default()
+                .extend(busy.map(|(queue, _)| queue.clone()));
         }
         (self.later, self.all, self.watched) = (BTreeSet::new(), Vec::new(), 0);
         for (name, queues) in wanted {
             let Some(terms) = terms(&name) else { continue };
             let known = before.remove(&name);
             // Under other limits, jobs may start earlier than known. Only a claim tells the store of them.
-            let all = all || known.as_ref().is_some_and(|kind| kind.terms.fleet != terms.fleet);
+            let all = all
+                || known
+                    .as_ref()
+                    .is_some_and(|kind| kind.terms.fleet != terms.fleet);
             // Each kind keeps its lead over the least served kind. A new kind starts level with that one.
             let served = known.as_ref().map_or(0.0, |kind| kind.served - least);
             let mut kind = Kind {
@@ -136,7 +152,10 @@ impl Lanes {
                     }
                     Known::Empty | Known::Claiming(_) | Known::Barred => {}
                 }
-                self.all.push(Lane { queue: queue.clone(), kind: name.clone() });
+                self.all.push(Lane {
+                    queue: queue.clone(),
+                    kind: name.clone(),
+                });
                 kind.lanes.insert(queue, state);
             }
             self.kinds.insert(name, kind);
@@ -145,7 +164,9 @@ impl Lanes {
 
     /// Handles a signal that the lane's first job of some priority is due at `due_ms`. False if the kind is not known yet.
     pub(crate) fn signalled(&mut self, lane: &Lane, due_ms: u64) -> bool {
-        let Some(kind) = self.kinds.get_mut(&lane.kind) else { return false };
+        let Some(kind) = self.kinds.get_mut(&lane.kind) else {
+            return false;
+        };
         if !kind.lanes.contains_key(&lane.queue) {
             self.all.push(lane.clone());
         }
@@ -157,8 +178,14 @@ impl Lanes {
                 *signalled = Some(signalled.map_or(due_ms, |before| before.min(due_ms)))
             }
             // The earlier job may already have been claimed.
-            Known::Later { due_ms: before, look_ms: planned } if *before <= due_ms => {
-                let known = Known::Later { due_ms: *before, look_ms: look_ms.min(*planned) };
+            Known::Later {
+                due_ms: before,
+                look_ms: planned,
+            } if *before <= due_ms => {
+                let known = Known::Later {
+                    due_ms: *before,
+                    look_ms: look_ms.min(*planned),
+                };
                 self.put(lane, known);
             }
             Known::Later { .. } | Known::Empty => self.put(lane, Known::Later { due_ms, look_ms }),
@@ -170,20 +197,26 @@ impl Lanes {
 
     /// Changes the state of a lane.
     fn put(&mut self, lane: &Lane, now: Known) {
-        let Some(kind) = self.kinds.get_mut(&lane.kind) else { return };
-        let Some(known) = kind.lanes.get_mut(&lane.queue) else { return };
+        let Some(kind) = self.kinds.get_mut(&lane.kind) else {
+            return;
+        };
+        let Some(known) = kind.lanes.get_mut(&lane.queue) else {
+            return;
+        };
         let before = std::mem::replace(known, now);
         if before == now {
             return;
         }
         if let Known::Later { look_ms, .. } = before {
-            self.later.remove(&(look_ms, lane.kind.clone(), lane.queue.clone()));
+            self.later
+                .remove(&(look_ms, lane.kind.clone(), lane.queue.clone()));
         }
         match now {
             Known::Due => kind.due.push_back(lane.queue.clone()),
             Known::Unseen => kind.unseen.push_back(lane.queue.clone()),
             Known::Later { look_ms, .. } => {
-                self.later.insert((look_ms, lane.kind.clone(), lane.queue.clone()));
+                self.later
+                    .insert((look_ms, lane.kind.clone(), lane.queue.clone()));
             }
             Known::Empty | Known::Claiming(_) | Known::Barred => {}
         }
@@ -220,14 +253,23 @@ impl Lanes {
     }
 
     fn later_at(&self, lane: &Lane, due_ms: u64) -> Known {
-        Known::Later { due_ms, look_ms: due_ms + self.turns.delay_ms(lane, due_ms) }
+        Known::Later {
+            due_ms,
+            look_ms: due_ms + self.turns.delay_ms(lane, due_ms),
+        }
     }
 
     /// Lanes whose first job falls due by `horizon_ms` count as due; with `suspect`, so do those with waiting
     /// suspects.
     pub(crate) fn ripen(&mut self, horizon_ms: u64, suspect: bool) {
-        while self.later.first().is_some_and(|(look_ms, ..)| *look_ms <= horizon_ms) {
-            let Some((_, kind, queue)) = self.later.pop_first() else { break };
+        while self
+            .later
+            .first()
+            .is_some_and(|(look_ms, ..)| *look_ms <= horizon_ms)
+        {
+            let Some((_, kind, queue)) = self.later.pop_first() else {
+                break;
+            };
             self.put(&Lane { queue, kind }, Known::Due);
         }
         if suspect {
@@ -271,16 +313,23 @@ impl Lanes {
         jobs: &[ClaimedJob],
         (horizon_ms, suspect): (u64, bool),
     ) {
-        let got: HashSet<(&Name, &Name)> = jobs.iter().map(|job| (&job.job.queue, &job.job.kind)).collect();
+        let got: HashSet<(&Name, &Name)> = jobs
+            .iter()
+            .map(|job| (&job.job.queue, &job.job.kind))
+            .collect();
         let (served, others): (Vec<_>, Vec<_>) = window
             .iter()
             .zip(heads)
             .partition(|(claim, _)| got.contains(&(&claim.lane.queue, &claim.lane.kind)));
         for (LaneClaim { lane, .. }, head) in others.into_iter().chain(served) {
-            let Some(Known::Claiming(signalled)) = self.known(lane) else { continue };
+            let Some(Known::Claiming(signalled)) = self.known(lane) else {
+                continue;
+            };
             let mut next = [head.due_ms, signalled].into_iter().flatten().min();
             match head.suspect_ms {
-                Some(due_ms) if suspect => next = Some(next.map_or(due_ms, |next| next.min(due_ms))),
+                Some(due_ms) if suspect => {
+                    next = Some(next.map_or(due_ms, |next| next.min(due_ms)))
+                }
                 Some(_) => _ = self.suspects.insert(lane.clone()),
                 None => {}
             }
@@ -327,7 +376,12 @@ impl Lanes {
             Some(Known::Unseen | Known::Due | Known::Claiming(_) | Known::Barred) => 0,
             Some(Known::Empty) | None => u64::MAX,
         };
-        if lanes.iter().map(known).min().is_some_and(|known| next_ms < known) {
+        if lanes
+            .iter()
+            .map(known)
+            .min()
+            .is_some_and(|known| next_ms < known)
+        {
             lanes.iter().for_each(|lane| self.put(lane, Known::Unseen));
         }
     }
@@ -335,7 +389,17 @@ impl Lanes {
 
 impl Terms {
     fn of(handler: &Handler) -> Self {
-        let Handler { max_attempts, attempts_cap, weight, .. } = *handler;
-        Self { max_attempts, attempts_cap, weight, fleet: handler.fleet.claimed() }
+        let Handler {
+            max_attempts,
+            attempts_cap,
+            weight,
+            ..
+        } = *handler;
+        Self {
+            max_attempts,
+            attempts_cap,
+            weight,
+            fleet: handler.fleet.claimed(),
+        }
     }
 }

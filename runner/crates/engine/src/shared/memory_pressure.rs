@@ -110,12 +110,19 @@ impl MemoryPressure {
 
 impl State {
     fn refused(&mut self, kind: &Name, now: Monotonic) {
-        self.kinds.entry(kind.clone()).or_insert(Short { since: now, last: now }).last = now;
+        self.kinds
+            .entry(kind.clone())
+            .or_insert(Short {
+                since: now,
+                last: now,
+            })
+            .last = now;
     }
 
     /// How many more jobs of a kind may start now, where there is a bound.
     fn most(&mut self, kind: &Name, now: Monotonic, room: impl FnOnce() -> Room) -> Option<u32> {
-        self.kinds.retain(|_, short| now.duration_since(short.last) < REMEMBERED_FOR);
+        self.kinds
+            .retain(|_, short| now.duration_since(short.last) < REMEMBERED_FOR);
         let short = self.kinds.get(kind).copied();
         // Of two short kinds, the one that has been short for longer goes first.
         let is_waited_for = self.kinds.iter().any(|(other, other_short)| {
@@ -133,7 +140,9 @@ impl State {
             return Some(0);
         }
         let Room { jobs, unused } = room();
-        let fit = u32::try_from(jobs).unwrap_or(u32::MAX).max(u32::from(unused));
+        let fit = u32::try_from(jobs)
+            .unwrap_or(u32::MAX)
+            .max(u32::from(unused));
         if fit > 0 {
             self.next = Some(now + ONE_EVERY);
         }
@@ -153,9 +162,18 @@ mod tests {
     fn a_kind_that_was_refused_waits_for_room_and_the_others_do_not() {
         let (mut state, start) = (State::default(), monotonic());
         let at = |ms| start + Duration::from_millis(ms);
-        let memory = |left: u64, unused| move || Room { jobs: left / 60, unused };
+        let memory = |left: u64, unused| {
+            move || Room {
+                jobs: left / 60,
+                unused,
+            }
+        };
         let (big, small) = (name("big"), name("small"));
-        assert_eq!(state.most(&big, at(0), memory(0, false)), None, "nobody was refused");
+        assert_eq!(
+            state.most(&big, at(0), memory(0, false)),
+            None,
+            "nobody was refused"
+        );
         state.refused(&big, at(0));
         assert_eq!(state.most(&big, at(1), memory(59, false)), Some(0));
         assert_eq!(state.most(&small, at(1), memory(59, false)), None);
@@ -165,14 +183,25 @@ mod tests {
             Some(0),
             "those may not have taken theirs yet"
         );
-        assert_eq!(state.most(&big, at(300), memory(0, true)), Some(1), "alone it runs, whatever it needs");
-        assert_eq!(state.most(&big, at(5_001), memory(0, false)), None, "it is tried again");
+        assert_eq!(
+            state.most(&big, at(300), memory(0, true)),
+            Some(1),
+            "alone it runs, whatever it needs"
+        );
+        assert_eq!(
+            state.most(&big, at(5_001), memory(0, false)),
+            None,
+            "it is tried again"
+        );
     }
 
     #[test]
     fn of_two_that_are_short_the_one_that_waits_for_longer_goes_first() {
         let (mut state, start) = (State::default(), monotonic());
-        let room = || Room { jobs: 1, unused: false };
+        let room = || Room {
+            jobs: 1,
+            unused: false,
+        };
         state.refused(&name("z"), start);
         let later = start + Duration::from_secs(11);
         state.refused(&name("a"), later);
@@ -184,7 +213,10 @@ mod tests {
     #[test]
     fn others_wait_now_and_then_for_a_kind_that_is_short_for_long() {
         let (mut state, start) = (State::default(), monotonic());
-        let memory = || Room { jobs: 0, unused: false };
+        let memory = || Room {
+            jobs: 0,
+            unused: false,
+        };
         let waits: Vec<u64> = (0..40)
             .filter(|second| {
                 let now = start + Duration::from_secs(*second) + Duration::from_millis(1);
@@ -194,6 +226,10 @@ mod tests {
                 state.most(&name("small"), now, memory) == Some(0)
             })
             .collect();
-        assert_eq!(waits, [10, 11, 12, 20, 21, 22, 23, 24], "for a quarter of the time, at each doubling");
+        assert_eq!(
+            waits,
+            [10, 11, 12, 20, 21, 22, 23, 24],
+            "for a quarter of the time, at each doubling"
+        );
     }
 }

@@ -71,9 +71,14 @@ impl NextDue {
     pub(crate) fn told(&self, heads: &[(Lane, Option<u64>)]) {
         let mut lanes = self.lanes();
         let before = lanes.next_ms();
-        heads.iter().for_each(|(lane, next_ms)| lanes.told(lane, *next_ms));
+        heads
+            .iter()
+            .for_each(|(lane, next_ms)| lanes.told(lane, *next_ms));
         // This runner may be among the first to check for the new first job, which can be earlier than its planned wake-up.
-        if lanes.next_ms().is_some_and(|next| before.is_none_or(|before| next < before)) {
+        if lanes
+            .next_ms()
+            .is_some_and(|next| before.is_none_or(|before| next < before))
+        {
             self.wake();
         }
     }
@@ -92,7 +97,10 @@ impl NextDue {
 
     /// Whether the store's list of lanes must be reread, and whether all lanes must then be rechecked.
     pub(crate) fn wanted(&self) -> (bool, bool) {
-        (self.list_wanted.load(Relaxed), self.all_wanted.load(Relaxed))
+        (
+            self.list_wanted.load(Relaxed),
+            self.all_wanted.load(Relaxed),
+        )
     }
 
     /// Reads the store's list of lanes.
@@ -104,7 +112,10 @@ impl NextDue {
         self.list_wanted.store(false, Relaxed);
         let all = self.all_wanted.swap(false, Relaxed);
         let snapshot = self.served.registry.snapshot();
-        let versions = snapshot.handlers.values().chain(snapshot.candidates.values());
+        let versions = snapshot
+            .handlers
+            .values()
+            .chain(snapshot.candidates.values());
         let with_state = versions.filter(|handler| handler.steps || handler.grants.state.is_some());
         with_state.for_each(|it| store.expect_state(&it.kind));
         let listed = store.lanes().await.inspect_err(|_| {
@@ -112,10 +123,18 @@ impl NextDue {
             self.all_wanted.fetch_or(all, Relaxed);
         })?;
         // New kinds make a new snapshot, for which the list is read again.
-        self.served
-            .registry
-            .cover(listed.iter().map(|lane| &lane.kind).filter(|kind| self.served.wants(kind)));
-        self.lanes().learn(listed, &snapshot.handlers, |lane| self.served.has(lane), all);
+        self.served.registry.cover(
+            listed
+                .iter()
+                .map(|lane| &lane.kind)
+                .filter(|kind| self.served.wants(kind)),
+        );
+        self.lanes().learn(
+            listed,
+            &snapshot.handlers,
+            |lane| self.served.has(lane),
+            all,
+        );
         Ok(())
     }
 }

@@ -49,9 +49,17 @@ impl Shares {
             (room.due, room.ahead) = (room.due.min(*places as usize), 0);
             // All other lanes keep their positions.
             let turn = |claim: &LaneClaim| kinds.iter().position(|kind| *kind == claim.lane.kind);
-            let mut own: Vec<LaneClaim> = lanes.iter().filter(|it| turn(it).is_some()).cloned().collect();
+            let mut own: Vec<LaneClaim> = lanes
+                .iter()
+                .filter(|it| turn(it).is_some())
+                .cloned()
+                .collect();
             own.sort_by_cached_key(turn);
-            lanes.iter_mut().filter(|it| turn(it).is_some()).zip(own).for_each(|(at, claim)| *at = claim);
+            lanes
+                .iter_mut()
+                .filter(|it| turn(it).is_some())
+                .zip(own)
+                .for_each(|(at, claim)| *at = claim);
         }
     }
 }
@@ -71,7 +79,9 @@ impl Served {
         let (snapshot, mut shares) = (self.registry.snapshot(), Shares::default());
         let mut all: HashMap<&Origin, Vec<Want<'_>>> = HashMap::new();
         for (kind, handler) in kinds.filter_map(|kind| snapshot.handlers.get_key_value(kind)) {
-            let Some(origin) = origin_of(handler) else { continue };
+            let Some(origin) = origin_of(handler) else {
+                continue;
+            };
             let (most, busy) = (most(kind).unwrap_or(u32::MAX), in_flight.busy(kind));
             shares.most.insert(kind.clone(), 0);
             if most > 0 {
@@ -85,16 +95,28 @@ impl Served {
             }
         }
         for (origin, mut wants) in all {
-            let its = || snapshot.handlers.iter().filter(|(_, handler)| origin_of(handler) == Some(origin));
-            let fixed = its().filter_map(|(_, handler)| handler.grants.webhook.as_ref()?.parallel).min();
+            let its = || {
+                snapshot
+                    .handlers
+                    .iter()
+                    .filter(|(_, handler)| origin_of(handler) == Some(origin))
+            };
+            let fixed = its()
+                .filter_map(|(_, handler)| handler.grants.webhook.as_ref()?.parallel)
+                .min();
             let busy = its().map(|(kind, _)| in_flight.busy(kind)).sum();
             let now = monotonic();
-            let (free, opens_at) =
-                self.origins.with(origin, |it| (it.share(&mut wants, busy, fixed, now), it.opens_at(now)));
+            let (free, opens_at) = self.origins.with(origin, |it| {
+                (it.share(&mut wants, busy, fixed, now), it.opens_at(now))
+            });
             shares.opens_at = shares.opens_at.into_iter().chain(opens_at).min();
-            shares.most.extend(wants.iter().map(|want| (want.kind.clone(), want.most)));
+            shares
+                .most
+                .extend(wants.iter().map(|want| (want.kind.clone(), want.most)));
             if wants.iter().map(|want| want.most).sum::<u32>() > free {
-                shares.contested.push((free, wants.iter().map(|want| want.kind.clone()).collect()));
+                shares
+                    .contested
+                    .push((free, wants.iter().map(|want| want.kind.clone()).collect()));
             }
         }
         shares
@@ -107,8 +129,16 @@ impl Origins {
     }
 
     /// Counts the request of the job with this record number, until [`Self::end`].
-    pub(crate) fn begin(&self, origin: &Origin, kind: &Name, manifest: &str, record: u64) -> Request {
-        self.with(origin, |server| server.begin(kind, manifest, record, monotonic()))
+    pub(crate) fn begin(
+        &self,
+        origin: &Origin,
+        kind: &Name,
+        manifest: &str,
+        record: u64,
+    ) -> Request {
+        self.with(origin, |server| {
+            server.begin(kind, manifest, record, monotonic())
+        })
     }
 
     /// Closes a request, and logs the beginning and the end of an outage.
@@ -135,18 +165,35 @@ impl Origins {
         for (origin, server) in &*servers {
             let busy = format!("it takes no more requests now, with {} open", server.open());
             for (name, kind) in &server.kinds {
-                let Some(handler) = snapshot.handlers.get(name).filter(|it| origin_of(it) == Some(origin))
+                let Some(handler) = snapshot
+                    .handlers
+                    .get(name)
+                    .filter(|it| origin_of(it) == Some(origin))
                 else {
                     continue;
                 };
                 let (state, why) = match server.trouble(&handler.name) {
                     Some(why) => (State::Unavailable, why),
-                    None if kind.refused.is_some_and(|at| now < at + BUSY_FOR) => (State::Busy, &*busy),
+                    None if kind.refused.is_some_and(|at| now < at + BUSY_FOR) => {
+                        (State::Busy, &*busy)
+                    }
                     None => continue,
                 };
-                let (origin, message) = (origin.to_string(), capped(why.to_owned(), MESSAGE_BYTES_MAX));
-                let new = OriginWait { origin: origin.clone(), state, kinds: Vec::new(), message };
-                waits.entry((state, origin, why.to_owned())).or_insert(new).kinds.push(name.clone());
+                let (origin, message) = (
+                    origin.to_string(),
+                    capped(why.to_owned(), MESSAGE_BYTES_MAX),
+                );
+                let new = OriginWait {
+                    origin: origin.clone(),
+                    state,
+                    kinds: Vec::new(),
+                    message,
+                };
+                waits
+                    .entry((state, origin, why.to_owned()))
+                    .or_insert(new)
+                    .kinds
+                    .push(name.clone());
             }
         }
         waits.into_values().collect()

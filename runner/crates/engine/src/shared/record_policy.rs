@@ -22,7 +22,11 @@ pub(crate) struct RecordPolicy {
 impl RecordPolicy {
     pub(crate) fn new(settings: &RunSettings) -> Self {
         let retention = &settings.retention;
-        Self { finished: retention.finished, dead: retention.dead, id_memory: settings.store.id_memory }
+        Self {
+            finished: retention.finished,
+            dead: retention.dead,
+            id_memory: settings.store.id_memory,
+        }
     }
 
     /// Builds the settlement of a claimed job. `handler` is the version that serves its kind, if any.
@@ -35,9 +39,16 @@ impl RecordPolicy {
     ) -> Settlement {
         let retention = match outcome {
             Outcome::Dead { .. } => self.dead_of(handler),
-            _ => handler.map(|handler| handler.retention_finished).unwrap_or_default().over(self.finished),
+            _ => handler
+                .map(|handler| handler.retention_finished)
+                .unwrap_or_default()
+                .over(self.finished),
         };
-        let retention = if claimed.job.is_awaited() { retention.for_awaited() } else { retention };
+        let retention = if claimed.job.is_awaited() {
+            retention.for_awaited()
+        } else {
+            retention
+        };
         Settlement {
             lease: claimed.lease.clone(),
             lane: claimed.lane.clone(),
@@ -71,7 +82,10 @@ impl RecordPolicy {
 
     /// How long a dead letter of a kind is kept.
     pub(crate) fn dead_of(&self, handler: Option<&Handler>) -> Retention {
-        handler.map(|handler| handler.retention_dead).unwrap_or_default().over(self.dead)
+        handler
+            .map(|handler| handler.retention_dead)
+            .unwrap_or_default()
+            .over(self.dead)
     }
 
     /// How long a finished job's id is remembered. The job's own `id_until` comes first. An id that the sandbox generated is
@@ -79,19 +93,36 @@ impl RecordPolicy {
     /// id memory to ids that users chose.
     fn id_memory_of(&self, job: &Job) -> IdMemory {
         if let Some(age_ms) = job.id_stays_ms(clock::wall_ms()) {
-            return IdMemory { age_ms, ..self.id_memory };
+            return IdMemory {
+                age_ms,
+                ..self.id_memory
+            };
         }
-        if job.has_made_id() { IdMemory { age_ms: 0, ..self.id_memory } } else { self.id_memory }
+        if job.has_made_id() {
+            IdMemory {
+                age_ms: 0,
+                ..self.id_memory
+            }
+        } else {
+            self.id_memory
+        }
     }
 }
 
 /// Marks the follow-up jobs whose ids the attempt has generated. Journals and receipts have those jobs without the mark.
 pub(crate) fn mark_made_ids(Settlement { lease, effects, .. }: &mut Settlement) {
-    if let Some(effects) = effects.as_mut().filter(|effects| !effects.children.is_empty()) {
+    if let Some(effects) = effects
+        .as_mut()
+        .filter(|effects| !effects.children.is_empty())
+    {
         set_made_ids(&mut effects.children, &run_id(lease).id_prefix());
     }
 }
 
 pub(crate) fn run_id(lease: &Lease) -> RunId {
-    RunId { record: lease.record, session: lease.session.0.clone(), token: lease.token }
+    RunId {
+        record: lease.record,
+        session: lease.session.0.clone(),
+        token: lease.token,
+    }
 }

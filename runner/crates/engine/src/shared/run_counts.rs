@@ -78,15 +78,29 @@ impl RunCounts {
             let kind = settlement.lane.served_kind();
             if *answer != Settled::Stale {
                 let handler = settlement.run.as_ref().map_or("", |run| &run.handler);
-                waiting.of(minute, &kind, handler, |counts| counts.settled(settlement, *answer));
-                if matches!(settlement.outcome, Outcome::NotStarted { reason: Reason::Expired, .. }) {
-                    *self.expired.lock().entry((minute, Name::clone(&kind))).or_default() += 1;
+                waiting.of(minute, &kind, handler, |counts| {
+                    counts.settled(settlement, *answer)
+                });
+                if matches!(
+                    settlement.outcome,
+                    Outcome::NotStarted {
+                        reason: Reason::Expired,
+                        ..
+                    }
+                ) {
+                    *self
+                        .expired
+                        .lock()
+                        .entry((minute, Name::clone(&kind)))
+                        .or_default() += 1;
                     *waiting.expired.entry(Name::clone(&kind)).or_default() += 1;
                 }
             }
             if let Some((counted_as, ends)) = self.of_canaries.settled(settlement, *answer) {
                 for end in ends {
-                    waiting.of(minute, &counted_as.kind, &counted_as.name, |counts| counts.of_canary(end));
+                    waiting.of(minute, &counted_as.kind, &counted_as.name, |counts| {
+                        counts.of_canary(end)
+                    });
                 }
             }
         }
@@ -96,7 +110,9 @@ impl RunCounts {
 
     /// Counts for a canary at once.
     pub(crate) fn of_canary(&self, minute: u64, kind: &Name, counted_as: &str, count: CanaryCount) {
-        self.waiting.lock().of(minute, kind, counted_as, |counts| counts.of_canary(count));
+        self.waiting
+            .lock()
+            .of(minute, kind, counted_as, |counts| counts.of_canary(count));
         self.arrived.notify_one();
     }
 
@@ -133,7 +149,10 @@ impl RunCounts {
                 }
                 report.number += 1;
             }
-            if let Err(error) = store.count_runs(session, report.number, &report.counts).await {
+            if let Err(error) = store
+                .count_runs(session, report.number, &report.counts)
+                .await
+            {
                 tracing::debug!(%error, "cannot report counts of runs");
                 if error.is_passing() {
                     // Retry under the same number, so that the store can deduplicate the report.
@@ -145,7 +164,11 @@ impl RunCounts {
                 self.unfolded.fetch_min(counts.minute, Relaxed);
                 if !counts.is_of_canary() {
                     let runs = Runs::of(&counts);
-                    self.reported.lock().entry((counts.minute, counts.kind)).or_default().add(runs);
+                    self.reported
+                        .lock()
+                        .entry((counts.minute, counts.kind))
+                        .or_default()
+                        .add(runs);
                 }
             }
         }
@@ -156,7 +179,11 @@ impl Waiting {
     /// Calls `count` with the counts of a kind and handler.
     fn of(&mut self, minute: u64, kind: &Name, handler: &str, count: impl FnOnce(&mut KindMinute)) {
         let is_it = |it: &&mut KindMinute| it.minute == minute && it.handler == handler;
-        if let Some(known) = self.own.get_mut(kind).and_then(|own| own.iter_mut().find(is_it)) {
+        if let Some(known) = self
+            .own
+            .get_mut(kind)
+            .and_then(|own| own.iter_mut().find(is_it))
+        {
             return count(known);
         }
         if self.len < WAITING_MAX {
@@ -178,14 +205,20 @@ impl Waiting {
     }
 
     fn into_counts(self) -> Vec<KindMinute> {
-        self.own.into_values().flatten().chain(self.others).collect()
+        self.own
+            .into_values()
+            .flatten()
+            .chain(self.others)
+            .collect()
     }
 }
 
 /// Folds the counts of all runners into the history. Returns whether it wrote a step. After a failure, the next call makes up
 /// for this one while the store has the minutes.
 pub(crate) async fn fold_runs(link: &StoreLink) -> bool {
-    let Some(now_ms) = link.now_ms() else { return false };
+    let Some(now_ms) = link.now_ms() else {
+        return false;
+    };
     let open = (now_ms / 60_000).saturating_sub(MINUTES_OPEN);
     // The store's clock may have been set back.
     let since = link.runs.unfolded.load(Relaxed).min(open);
@@ -208,7 +241,10 @@ pub(crate) async fn report_runs(
     while !shutdown.is_over() {
         let idle = monitored.idle();
         let until_fold = fold_at.saturating_duration_since(monotonic());
-        if tokio::time::timeout(until_fold, link.runs.arrived.notified()).await.is_ok() {
+        if tokio::time::timeout(until_fold, link.runs.arrived.notified())
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(REPORT_EVERY).await;
         }
         drop(idle);
@@ -238,11 +274,22 @@ mod tests {
             note: None,
         };
         Settlement {
-            lease: Lease { record: 1, session: SessionId("s".into()), token: 1 },
-            lane: Lane { queue: name.clone(), kind: name },
+            lease: Lease {
+                record: 1,
+                session: SessionId("s".into()),
+                token: 1,
+            },
+            lane: Lane {
+                queue: name.clone(),
+                kind: name,
+            },
             outcome: Outcome::Completed { result: None },
             run: Some(run),
-            retention: Retention { age_ms: None, count: None, bytes: None },
+            retention: Retention {
+                age_ms: None,
+                count: None,
+                bytes: None,
+            },
             id_memory: IdMemory::default(),
             effects: None,
             receipt: bytes::Bytes::new(),
@@ -252,25 +299,46 @@ mod tests {
     #[test]
     fn runs_are_counted_by_minute_and_handler_and_rejected_outcomes_are_not() {
         let counts = RunCounts::default();
-        let batch = [settlement("a", "one"), settlement("a", "two"), settlement("a", "one")];
-        counts.settled(&batch, &[Settled::Done, Settled::Stale, Settled::Conflict], 7);
+        let batch = [
+            settlement("a", "one"),
+            settlement("a", "two"),
+            settlement("a", "one"),
+        ];
+        counts.settled(
+            &batch,
+            &[Settled::Done, Settled::Stale, Settled::Conflict],
+            7,
+        );
         counts.settled(&batch[..1], &[Settled::Done], 8);
         let waiting = std::mem::take(&mut *counts.waiting.lock()).into_counts();
-        let seen: Vec<_> =
-            waiting.iter().map(|it| (it.minute, &*it.handler, it.outcomes, it.runs())).collect();
-        assert_eq!(seen, [(7, "one", [1, 0, 0, 0, 0, 0, 1], 2), (8, "one", [1, 0, 0, 0, 0, 0, 0], 1)]);
+        let seen: Vec<_> = waiting
+            .iter()
+            .map(|it| (it.minute, &*it.handler, it.outcomes, it.runs()))
+            .collect();
+        assert_eq!(
+            seen,
+            [
+                (7, "one", [1, 0, 0, 0, 0, 0, 1], 2),
+                (8, "one", [1, 0, 0, 0, 0, 0, 0], 1)
+            ]
+        );
     }
 
     #[test]
     fn what_waits_for_a_report_has_a_limit() {
         let counts = RunCounts::default();
         for minute in 0..2 * MINUTES_KEPT {
-            let batch: Vec<Settlement> = (0..20).map(|n| settlement(&format!("kind{n}"), "one")).collect();
+            let batch: Vec<Settlement> = (0..20)
+                .map(|n| settlement(&format!("kind{n}"), "one"))
+                .collect();
             counts.settled(&batch, &[Settled::Done; 20], minute);
         }
         let waiting = std::mem::take(&mut *counts.waiting.lock()).into_counts();
         assert_eq!(waiting.len(), WAITING_MAX + MINUTES_KEPT as usize);
         let last = waiting.last().expect("the others");
-        assert_eq!((last.minute, &*last.kind, last.runs()), (2 * MINUTES_KEPT - 1, OTHERS, 20));
+        assert_eq!(
+            (last.minute, &*last.kind, last.runs()),
+            (2 * MINUTES_KEPT - 1, OTHERS, 20)
+        );
     }
 }

@@ -66,7 +66,10 @@ impl Served {
     }
 
     fn wants_pattern_of(&self, kind: &Name) -> bool {
-        self.registry.snapshot().by_pattern(kind).is_some_and(|handler| self.kinds.contains(&handler.kind))
+        self.registry
+            .snapshot()
+            .by_pattern(kind)
+            .is_some_and(|handler| self.kinds.contains(&handler.kind))
     }
 
     /// Whether this runner claims from a lane.
@@ -74,7 +77,8 @@ impl Served {
         let snapshot = self.registry.snapshot();
         self.wants(&lane.kind)
             && (self.queues.is_empty() || self.queues.contains(&lane.queue))
-            && (snapshot.handlers.contains_key(&lane.kind) || snapshot.by_pattern(&lane.kind).is_some())
+            && (snapshot.handlers.contains_key(&lane.kind)
+                || snapshot.by_pattern(&lane.kind).is_some())
     }
 
     /// The kinds that are served now, in order.

@@ -41,7 +41,11 @@ impl Shutdown {
     /// Resolves once shutdown has begun.
     pub(crate) async fn begun(&self) {
         // Cannot fail: `self` holds the sender.
-        let _ = self.0.subscribe().wait_for(|phase| *phase >= Phase::Stopping).await;
+        let _ = self
+            .0
+            .subscribe()
+            .wait_for(|phase| *phase >= Phase::Stopping)
+            .await;
     }
 
     fn reach(&self, phase: Phase) {

@@ -44,7 +44,9 @@ impl Turns {
                 && info.running < info.concurrency
                 && !info.kinds.is_empty()
         };
-        let live = sessions.iter().filter(|seen| seen.session != *own && is_live(seen, now_ms));
+        let live = sessions
+            .iter()
+            .filter(|seen| seen.session != *own && is_live(seen, now_ms));
         let all: Vec<(u64, &RunnerInfo)> = live
             .filter_map(|seen| Some((number(&seen.session), seen.info.as_ref().filter(can_start)?)))
             .collect();
@@ -52,7 +54,9 @@ impl Turns {
         self.others.clear();
         for kind in about.kinds.iter().filter(|_| all.len() > SMALL) {
             let of_kind = all.iter().filter(|(_, info)| info.kinds.contains(kind));
-            let others: Vec<_> = of_kind.map(|(number, info)| (*number, info.queues.clone())).collect();
+            let others: Vec<_> = of_kind
+                .map(|(number, info)| (*number, info.queues.clone()))
+                .collect();
             if others.len() > SMALL {
                 self.others.insert(kind.clone(), others);
             }
@@ -67,14 +71,26 @@ impl Turns {
 
     /// How long after its due time this runner looks for a job, in milliseconds.
     pub(crate) fn delay_ms(&self, lane: &Lane, due_ms: u64) -> u64 {
-        let Some(others) = self.others.get(&lane.kind) else { return 0 };
+        let Some(others) = self.others.get(&lane.kind) else {
+            return 0;
+        };
         // Don't wait if the store sends no `Wake::Heads` for this lane: the runner must check it itself.
-        if !self.signals.as_ref().is_some_and(|signals| signals.tells_heads_of(lane)) {
+        if !self
+            .signals
+            .as_ref()
+            .is_some_and(|signals| signals.tells_heads_of(lane))
+        {
             return 0;
         }
-        let place = |number: u64| (number ^ due_ms).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(23);
+        let place = |number: u64| {
+            (number ^ due_ms)
+                .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+                .rotate_left(23)
+        };
         let own = place(self.own);
-        let serve = others.iter().filter(|(_, queues)| queues.is_empty() || queues.contains(&lane.queue));
+        let serve = others
+            .iter()
+            .filter(|(_, queues)| queues.is_empty() || queues.contains(&lane.queue));
         let before = serve.filter(|(number, _)| place(*number) < own).count();
         ((before / AT_ONCE) as u64 * APART_MS).min(LAST_MS)
     }
@@ -123,7 +139,10 @@ mod tests {
     fn fleet(count: usize, change: impl Fn(usize, &mut RunnerInfo)) -> Vec<Turns> {
         let all: Vec<SessionSeen> = (0..count)
             .map(|number| {
-                let mut seen = SessionSeen { session: id(number), ..session(&["k"], 500) };
+                let mut seen = SessionSeen {
+                    session: id(number),
+                    ..session(&["k"], 500)
+                };
                 change(number, seen.info.as_mut().expect("it tells"));
                 seen
             })
@@ -131,14 +150,22 @@ mod tests {
         let of = |number: usize| {
             let mut turns = Turns::default();
             let about = all[number].info.as_ref().expect("it tells");
-            turns.learn(Arc::new(Signals::default()), (&id(number), about), &all, NOW);
+            turns.learn(
+                Arc::new(Signals::default()),
+                (&id(number), about),
+                &all,
+                NOW,
+            );
             turns
         };
         (0..count).map(of).collect()
     }
 
     fn lane(queue: &str) -> Lane {
-        Lane { queue: name(queue), kind: name("k") }
+        Lane {
+            queue: name(queue),
+            kind: name("k"),
+        }
     }
 
     #[test]
@@ -146,8 +173,10 @@ mod tests {
         let runners = fleet(40, |_, _| {});
         let mut first = [0; 40];
         for due_ms in NOW..NOW + 1_000 {
-            let mut delays: Vec<u64> =
-                runners.iter().map(|turns| turns.delay_ms(&lane("q"), due_ms)).collect();
+            let mut delays: Vec<u64> = runners
+                .iter()
+                .map(|turns| turns.delay_ms(&lane("q"), due_ms))
+                .collect();
             for (number, _) in delays.iter().enumerate().filter(|(_, delay)| **delay == 0) {
                 first[number] += 1;
             }
@@ -156,29 +185,48 @@ mod tests {
             assert_eq!(delays, wanted, "each has its turn");
         }
         // 100 of 1,000 each, by chance some more or less.
-        assert!(first.iter().all(|count| (50..=150).contains(count)), "{first:?}");
+        assert!(
+            first.iter().all(|count| (50..=150).contains(count)),
+            "{first:?}"
+        );
     }
 
     #[test]
     fn all_look_at_once_where_few_can_start_a_job_or_nobody_tells_what_is_left() {
         let delays = |runners: &[Turns], queue: &str| -> u64 {
             (NOW..NOW + 50)
-                .flat_map(|due_ms| runners.iter().map(move |t| t.delay_ms(&lane(queue), due_ms)))
+                .flat_map(|due_ms| {
+                    runners
+                        .iter()
+                        .map(move |t| t.delay_ms(&lane(queue), due_ms))
+                })
                 .sum()
         };
         assert_eq!(delays(&fleet(8, |_, _| {}), "q"), 0, "a small fleet");
         assert!(delays(&fleet(9, |_, _| {}), "q") > 0);
         assert_eq!(delays(&fleet(20, |_, _| {}), "silent"), 0);
-        let busy = fleet(20, |number, info| info.running = if number < 8 { 0 } else { info.concurrency });
+        let busy = fleet(20, |number, info| {
+            info.running = if number < 8 { 0 } else { info.concurrency }
+        });
         assert_eq!(delays(&busy[..8], "q"), 0, "the others are full");
         let elsewhere = fleet(20, |number, info| {
-            info.queues = if number < 2 { Vec::new() } else { vec![name("other")] };
+            info.queues = if number < 2 {
+                Vec::new()
+            } else {
+                vec![name("other")]
+            };
         });
-        assert_eq!(delays(&elsewhere[..2], "q"), 0, "the others serve another queue");
+        assert_eq!(
+            delays(&elsewhere[..2], "q"),
+            0,
+            "the others serve another queue"
+        );
         let limited = fleet(20, |number, info| info.share = (number == 0).then_some(10));
         assert_eq!(delays(&limited[..1], "q"), 0, "its own share is limited");
         assert!(delays(&limited[1..], "q") > 0);
-        let older = fleet(20, |number, info| info.kinds = vec![name(if number < 8 { "k" } else { "j" })]);
+        let older = fleet(20, |number, info| {
+            info.kinds = vec![name(if number < 8 { "k" } else { "j" })]
+        });
         assert_eq!(delays(&older[..8], "q"), 0, "the others serve another kind");
     }
 }

@@ -40,7 +40,12 @@ impl Caller {
     pub(super) fn waiting(run: &Run) -> Option<Self> {
         let step = run.open().filter(|step| step.kind == StepKind::Call)?;
         let call = format!("{}-{}", run.steps.len(), step.started_ms);
-        Some(Self { run: run.key.clone(), head: run.head.clone(), call, child: None })
+        Some(Self {
+            run: run.key.clone(),
+            head: run.head.clone(),
+            call,
+            child: None,
+        })
     }
 
     pub(super) fn batch(&self) -> String {
@@ -48,11 +53,18 @@ impl Caller {
     }
 
     fn event_name(&self, child: Option<usize>) -> String {
-        child.map_or_else(|| format!("call@{}", self.call), |child| format!("result-{child}@{}", self.call))
+        child.map_or_else(
+            || format!("call@{}", self.call),
+            |child| format!("result-{child}@{}", self.call),
+        )
     }
 
     fn marked(&self, mut job: NewJob) -> NewJob {
-        set(&mut job.meta, META_CALLER, Json::of(self).as_str().to_owned());
+        set(
+            &mut job.meta,
+            META_CALLER,
+            Json::of(self).as_str().to_owned(),
+        );
         match self.child {
             Some(_) => job.in_batch(&self.batch()),
             None => job.with_key(Key::AfterBatch(&self.batch())),
@@ -60,8 +72,15 @@ impl Caller {
     }
 
     fn event(&self, payload: Bytes) -> NewJob {
-        let Head { queue, kind, id, .. } = self.head.clone();
-        let job = NewJob { queue, payload, source: "call".to_owned(), ..NewJob::new(kind) };
+        let Head {
+            queue, kind, id, ..
+        } = self.head.clone();
+        let job = NewJob {
+            queue,
+            payload,
+            source: "call".to_owned(),
+            ..NewJob::new(kind)
+        };
         self.marked(addressed(job, &id, &self.event_name(self.child)))
     }
 }
@@ -73,22 +92,43 @@ pub(crate) fn is_called(job: &Job) -> bool {
 
 /// Makes these jobs the children of the run's new call.
 pub(super) fn begin(run: &mut Run, jobs: &mut Vec<NewJob>) {
-    let (Some(caller), Some(step)) = (Caller::waiting(run), run.steps.last_mut()) else { return };
+    let (Some(caller), Some(step)) = (Caller::waiting(run), run.steps.last_mut()) else {
+        return;
+    };
     if jobs.is_empty() {
         (step.value, step.ended_ms) = (Json::of_text(b"[]"), Some(step.started_ms));
         return;
     }
-    step.children = jobs.iter().filter_map(|job| Some((job.queue.clone(), job.id.clone()?))).collect();
-    let child = |(at, job)| Caller { child: Some(at), ..caller.clone() }.marked(job);
-    *jobs = jobs.drain(..).enumerate().map(child).chain([caller.event(Bytes::new())]).collect();
+    step.children = jobs
+        .iter()
+        .filter_map(|job| Some((job.queue.clone(), job.id.clone()?)))
+        .collect();
+    let child = |(at, job)| {
+        Caller {
+            child: Some(at),
+            ..caller.clone()
+        }
+        .marked(job)
+    };
+    *jobs = jobs
+        .drain(..)
+        .enumerate()
+        .map(child)
+        .chain([caller.event(Bytes::new())])
+        .collect();
 }
 
 /// Lets the completion of a child send its result.
 pub(crate) fn send_result(job: &ActiveJob, report: &mut RunReport) {
-    if let (RunEnd::Completed(result), None, Some(caller)) = (&report.end, &report.step, Caller::of(&job.job))
+    if let (RunEnd::Completed(result), None, Some(caller)) =
+        (&report.end, &report.step, Caller::of(&job.job))
         && job.log.unkept().is_none()
     {
-        report.effects.get_or_insert_default().children.push(caller.event(result.clone()));
+        report
+            .effects
+            .get_or_insert_default()
+            .children
+            .push(caller.event(result.clone()));
     }
 }
 
@@ -99,10 +139,20 @@ pub(super) async fn collect(
     run: &mut Run,
     now_ms: u64,
 ) -> Result<Option<u64>, StoreError> {
-    let (Some(caller), Some(step)) = (Caller::waiting(run), run.open().cloned()) else { return Ok(None) };
-    if run.take_events(store, &[caller.event_name(None)]).await?[0].is_none() && now_ms < step.until_ms() {
+    let (Some(caller), Some(step)) = (Caller::waiting(run), run.open().cloned()) else {
+        return Ok(None);
+    };
+    if run.take_events(store, &[caller.event_name(None)]).await?[0].is_none()
+        && now_ms < step.until_ms()
+    {
         // An operator may have cancelled the batch's last job together with the run, and retried only the run.
-        if is_open(store, &run.head.queue, &event_id(&run.head.id, &caller.event_name(None))).await? {
+        if is_open(
+            store,
+            &run.head.queue,
+            &event_id(&run.head.id, &caller.event_name(None)),
+        )
+        .await?
+        {
             return Ok(None);
         }
         for (queue, id) in &step.children {
@@ -115,10 +165,16 @@ pub(super) async fn collect(
             }
         }
     }
-    let names: Vec<String> = (0..step.children.len()).map(|child| caller.event_name(Some(child))).collect();
+    let names: Vec<String> = (0..step.children.len())
+        .map(|child| caller.event_name(Some(child)))
+        .collect();
     let mut answers = Vec::new();
-    for ((event, name), child) in
-        run.take_events(store, &names).await?.into_iter().zip(&names).zip(&step.children)
+    for ((event, name), child) in run
+        .take_events(store, &names)
+        .await?
+        .into_iter()
+        .zip(&names)
+        .zip(&step.children)
     {
         answers.push(match event {
             Some(event) => Answer::of_result(&event.payload),
@@ -132,7 +188,11 @@ pub(super) async fn collect(
 }
 
 async fn is_open(store: &dyn Store, queue: &Name, id: &JobId) -> Result<bool, StoreError> {
-    Ok(store.find(Some(queue), id).await?.iter().any(|view| !view.state.is_finished()))
+    Ok(store
+        .find(Some(queue), id)
+        .await?
+        .iter()
+        .any(|view| !view.state.is_finished()))
 }
 
 /// The answer of a child whose result has not come. The result may be under way, and a runner of version 0.3 sends none.
@@ -143,21 +203,33 @@ async fn look_up(
     event: &str,
 ) -> Result<Answer, StoreError> {
     let child = store.find(Some(queue), id).await?.pop();
-    if let Some(event) = store.find(Some(&run.queue), &event_id(&run.id, event)).await?.pop() {
+    if let Some(event) = store
+        .find(Some(&run.queue), &event_id(&run.id, event))
+        .await?
+        .pop()
+    {
         return Ok(Answer::of_result(&event.job.payload));
     }
     let why = match child {
         None => "deleted, or ended without a record".to_owned(),
-        Some(JobView { state: State::Completed, job, history, result, .. }) => {
-            match history.last().and_then(|event| job.unkept_result(event)) {
-                Some(why) => format!("completed, but {why}"),
-                None => return Ok(Answer::of_result(&result.unwrap_or_default())),
-            }
-        }
+        Some(JobView {
+            state: State::Completed,
+            job,
+            history,
+            result,
+            ..
+        }) => match history.last().and_then(|event| job.unkept_result(event)) {
+            Some(why) => format!("completed, but {why}"),
+            None => return Ok(Answer::of_result(&result.unwrap_or_default())),
+        },
         Some(JobView { state, .. }) if !state.is_finished() => {
             format!("timed out: the job is {state}, and may still complete")
         }
-        Some(JobView { state, error: Some(error), .. }) => format!("{state}: {}", error.message),
+        Some(JobView {
+            state,
+            error: Some(error),
+            ..
+        }) => format!("{state}: {}", error.message),
         Some(JobView { state, .. }) => state.to_string(),
     };
     Ok(Answer::Error(capped(why, ERROR_BYTES_MAX)))

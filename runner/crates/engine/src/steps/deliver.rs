@@ -28,44 +28,78 @@ impl Turn {
                 None => turn.to_run(to, name).await,
             }
         };
-        self.on_io(delivering).await.unwrap_or_else(|error| self.after_error(&error))
+        self.on_io(delivering)
+            .await
+            .unwrap_or_else(|error| self.after_error(&error))
     }
 
     async fn to_run(&self, to: &str, name: &str) -> Result<Settlement, StoreError> {
         let (store, event) = (&*self.executor.link.store, &self.job.job);
         // The Lua script and `job edit` check none of this.
-        check_event_name(name).and(check_payload(&event.payload)).map_err(StoreError::Invalid)?;
+        check_event_name(name)
+            .and(check_payload(&event.payload))
+            .map_err(StoreError::Invalid)?;
         let id = JobId::new(to).map_err(|error| StoreError::Invalid(error.to_string()))?;
         let why = match store.find(Some(&event.queue), &id).await?.pop() {
             Some(view) if view.job.kind != event.kind => {
-                format!("job {to:?} is not of kind {}: send the event to the kind of its run", event.kind)
+                format!(
+                    "job {to:?} is not of kind {}: send the event to the kind of its run",
+                    event.kind
+                )
             }
 
             Some(view) if view.job.has_stepped() || self.kind_has_steps() => {
                 return self.to_wait(view, name).await;
             }
-            Some(_) => format!("kind {} has no steps, so its jobs take no events", event.kind),
+            Some(_) => format!(
+                "kind {} has no steps, so its jobs take no events",
+                event.kind
+            ),
             None if !store.kept_ids(Some(&event.queue), &id).await?.is_empty() => {
                 return Ok(self.ends(Delivery::Unknown));
             }
-            None => format!("there is no run {to:?} in queue {}: check the id and the queue", event.queue),
+            None => format!(
+                "there is no run {to:?} in queue {}: check the id and the queue",
+                event.queue
+            ),
         };
-        let failed = RunEnd::Failed { reason: Reason::Error, message: why, after_ms: None };
-        let attempt = Attempt { backoff: self.handler.backoff, ..attempt(&self.job) };
+        let failed = RunEnd::Failed {
+            reason: Reason::Error,
+            message: why,
+            after_ms: None,
+        };
+        let attempt = Attempt {
+            backoff: self.handler.backoff,
+            ..attempt(&self.job)
+        };
         Ok(self.settlement(outcome_of(failed, attempt, random_unit), self.facts()))
     }
 
     /// In a canary, the run may get another version than its event.
     fn kind_has_steps(&self) -> bool {
         self.handler.steps
-            || self.executor.served.said().report.steps.iter().flatten().any(|it| *it == self.job.job.kind)
+            || self
+                .executor
+                .served
+                .said()
+                .report
+                .steps
+                .iter()
+                .flatten()
+                .any(|it| *it == self.job.job.kind)
     }
 
     /// Looks at the run before and after it stores the event. Only the run and this job delete a stored event.
     async fn to_wait(&self, mut view: JobView, name: &str) -> Result<Settlement, StoreError> {
         let (store, own_ms) = (&*self.executor.link.store, self.job.job.enqueued_ms);
         let (key, head, mut has_stored) = (RunKey::of(&view.job), Head::of(&view.job), false);
-        let verdict = |sent_ms| if sent_ms == own_ms { Delivery::Delivered } else { Delivery::Repeat };
+        let verdict = |sent_ms| {
+            if sent_ms == own_ms {
+                Delivery::Delivered
+            } else {
+                Delivery::Repeat
+            }
+        };
         loop {
             let (mut run, stored) =
                 Run::read_with_event(store, key.clone(), head.clone(), Some(name)).await?;
@@ -89,10 +123,14 @@ impl Turn {
             }
             let wait = run.steps.iter().rfind(|step| step.is_wait_for(name));
             let stored_ms = stored.map(|event| event.sent_ms);
-            if let Some(sent_ms) = wait.and_then(|wait| wait.sent_ms).or(stored_ms.filter(|ms| *ms != own_ms))
+            if let Some(sent_ms) = wait
+                .and_then(|wait| wait.sent_ms)
+                .or(stored_ms.filter(|ms| *ms != own_ms))
             {
                 // A copy can bring an event without waking its run.
-                if wait.is_some_and(|wait| wait.ended_ms.is_none() && wait.until_ms() == view.due_ms) {
+                if wait
+                    .is_some_and(|wait| wait.ended_ms.is_none() && wait.until_ms() == view.due_ms)
+                {
                     self.wake(view, &format!("event \"{name}\"")).await?;
                 }
                 return Ok(self.ends(verdict(sent_ms)));
@@ -102,12 +140,18 @@ impl Turn {
             if has_expired || matches!(view.state, State::Completed | State::Cancelled) {
                 let was_taken =
                     stored_ms.is_some() && !store.delete_state(&bucket(), &key.event(name)).await?;
-                return Ok(self.ends(if was_taken { Delivery::Delivered } else { Delivery::TooLate }));
+                return Ok(self.ends(if was_taken {
+                    Delivery::Delivered
+                } else {
+                    Delivery::TooLate
+                }));
             }
             match (wait, stored_ms) {
                 // Neither "delivered" nor "too_late" is true yet.
                 (Some(wait), _) if wait.ended_ms.is_some() => {
-                    return Ok(self.again("its wait has timed out, and the run may wait for it again"));
+                    return Ok(
+                        self.again("its wait has timed out, and the run may wait for it again")
+                    );
                 }
                 (_, None) => self.store(&key, &run.head, name).await?,
                 (Some(_), Some(_)) => return self.wake(view, &format!("event \"{name}\"")).await,
@@ -150,11 +194,22 @@ impl Turn {
 
     /// A running job needs no waking: it reads the event, or its commit conflicts.
     async fn wake(&self, run: JobView, by: &str) -> Result<Settlement, StoreError> {
-        let place = JobRef { queue: run.job.queue, id: run.job.id };
-        Ok(match self.executor.link.store.change(&[place], Change::Reschedule(Due::NOW), by).await?[..] {
-            [Verdict::Asked] => self.again("a runner has prefetched its run"),
-            _ => self.ends(Delivery::Delivered),
-        })
+        let place = JobRef {
+            queue: run.job.queue,
+            id: run.job.id,
+        };
+        Ok(
+            match self
+                .executor
+                .link
+                .store
+                .change(&[place], Change::Reschedule(Due::NOW), by)
+                .await?[..]
+            {
+                [Verdict::Asked] => self.again("a runner has prefetched its run"),
+                _ => self.ends(Delivery::Delivered),
+            },
+        )
     }
 
     fn again(&self, why: &str) -> Settlement {
@@ -163,7 +218,15 @@ impl Turn {
     }
 
     fn ends(&self, delivery: Delivery) -> Settlement {
-        let facts = RunFacts { handler: String::new(), ..self.facts() };
-        self.settlement(Outcome::Completed { result: Some(format!("\"{delivery}\"").into()) }, facts)
+        let facts = RunFacts {
+            handler: String::new(),
+            ..self.facts()
+        };
+        self.settlement(
+            Outcome::Completed {
+                result: Some(format!("\"{delivery}\"").into()),
+            },
+            facts,
+        )
     }
 }

@@ -28,14 +28,27 @@ type Orphans = HashMap<RunKey, (Head, Vec<(String, u64)>)>;
 
 /// Makes a pass when this runner becomes the one that sweeps, and then hourly. Without runs, a pass is one read.
 pub(crate) async fn sweep(link: Arc<StoreLink>, served: Arc<Served>) {
-    while served.steps.sweeps.subscribe().wait_for(|sweeps| *sweeps).await.is_ok() {
+    while served
+        .steps
+        .sweeps
+        .subscribe()
+        .wait_for(|sweeps| *sweeps)
+        .await
+        .is_ok()
+    {
         let passed = pass(&link).await;
         if let Err(error) = passed.as_ref()
             && !error.is_passing()
         {
-            hourhand_core::troubles::Trouble::StoreCalls.recur("deleting the steps of ended runs", error);
+            hourhand_core::troubles::Trouble::StoreCalls
+                .recur("deleting the steps of ended runs", error);
         }
-        tokio::time::sleep(Duration::from_millis(if passed.is_ok() { APART_MS } else { 60_000 })).await;
+        tokio::time::sleep(Duration::from_millis(if passed.is_ok() {
+            APART_MS
+        } else {
+            60_000
+        }))
+        .await;
     }
 }
 
@@ -47,11 +60,18 @@ async fn pass(link: &StoreLink) -> Result<(), StoreError> {
         for StateEntry { key, found } in page.items {
             let run = RunKey(key.split(['/', '@']).next().unwrap_or_default().to_owned());
             if key.starts_with('!') {
-                marks.insert(key, serde_json::from_slice::<(u64, u64)>(&found.value).unwrap_or_default());
+                marks.insert(
+                    key,
+                    serde_json::from_slice::<(u64, u64)>(&found.value).unwrap_or_default(),
+                );
             } else if let Some((head, _)) = Head::split(&found.value)
                 && !has_job(store, &run, &head).await?
             {
-                orphans.entry(run).or_insert((head, Vec::new())).1.push((key, found.version));
+                orphans
+                    .entry(run)
+                    .or_insert((head, Vec::new()))
+                    .1
+                    .push((key, found.version));
             }
         }
         next = page.cursor.map(Some);
@@ -59,20 +79,41 @@ async fn pass(link: &StoreLink) -> Result<(), StoreError> {
     spare_renamed(store, &mut orphans).await?;
     for (run, (head, entries)) in &orphans {
         for (key, version) in BTreeSet::from_iter(entries) {
-            let (mark, Some(now_ms)) = (format!("!{key}"), link.now_ms()) else { continue };
-            let since_ms = marks.remove(&mark).filter(|(seen, _)| seen == version).map(|(_, ms)| ms);
+            let (mark, Some(now_ms)) = (format!("!{key}"), link.now_ms()) else {
+                continue;
+            };
+            let since_ms = marks
+                .remove(&mark)
+                .filter(|(seen, _)| seen == version)
+                .map(|(_, ms)| ms);
             // The walk may have taken minutes.
             let is_back = has_job(store, run, head).await?;
-            let keys = if key.contains('@') { vec![key.clone()] } else { run.pages() };
+            let keys = if key.contains('@') {
+                vec![key.clone()]
+            } else {
+                run.pages()
+            };
             let values = store.read_state(&bucket, &keys).await?.values;
-            if is_back || values[0].as_ref().is_none_or(|entry| entry.version != *version) {
+            if is_back
+                || values[0]
+                    .as_ref()
+                    .is_none_or(|entry| entry.version != *version)
+            {
                 store.delete_state(&bucket, &mark).await?;
             } else if since_ms.is_none() {
                 // A full store refuses marks, and must still get the deletions.
-                drop(store.set_state(&bucket, &mark, format!("[{version},{now_ms}]").as_bytes()).await);
+                drop(
+                    store
+                        .set_state(&bucket, &mark, format!("[{version},{now_ms}]").as_bytes())
+                        .await,
+                );
             } else if since_ms.is_some_and(|ms| now_ms.saturating_sub(ms) >= APART_MS) {
                 // The first page goes last, because only it names the job.
-                for key in keys[..values.iter().flatten().count()].iter().rev().chain([&mark]) {
+                for key in keys[..values.iter().flatten().count()]
+                    .iter()
+                    .rev()
+                    .chain([&mark])
+                {
                     store.delete_state(&bucket, key).await?;
                 }
             }
@@ -85,7 +126,9 @@ async fn pass(link: &StoreLink) -> Result<(), StoreError> {
 }
 
 async fn has_job(store: &dyn Store, run: &RunKey, head: &Head) -> Result<bool, StoreError> {
-    let has_job = paced(find_job(store, run, head)).await?.is_some_and(|view| view.state != State::Completed);
+    let has_job = paced(find_job(store, run, head))
+        .await?
+        .is_some_and(|view| view.state != State::Completed);
     if has_job {
         tokio::time::sleep(AFTER_OPEN_RUN).await;
     }
@@ -95,19 +138,43 @@ async fn has_job(store: &dyn Store, run: &RunKey, head: &Head) -> Result<bool, S
 /// Only a list finds a job that has lost its id to a newer one, and has got another record in a copy.
 async fn spare_renamed(store: &dyn Store, orphans: &mut Orphans) -> Result<(), StoreError> {
     let heads = || orphans.values().map(|(head, _)| head.clone());
-    let ids = std::collections::BTreeMap::from_iter(heads().map(|head| (head.id.to_string(), head.id)));
-    let states = Vec::from_iter(State::ALL.into_iter().filter(|state| *state != State::Completed));
-    for (queue, kind) in BTreeSet::from_iter(heads().map(|head| (Some(head.queue), Some(head.kind)))) {
-        let query = ListQuery { queue, kind, states: states.clone(), limit: 100, ..ListQuery::default() };
+    let ids =
+        std::collections::BTreeMap::from_iter(heads().map(|head| (head.id.to_string(), head.id)));
+    let states = Vec::from_iter(
+        State::ALL
+            .into_iter()
+            .filter(|state| *state != State::Completed),
+    );
+    for (queue, kind) in
+        BTreeSet::from_iter(heads().map(|head| (Some(head.queue), Some(head.kind))))
+    {
+        let query = ListQuery {
+            queue,
+            kind,
+            states: states.clone(),
+            limit: 100,
+            ..ListQuery::default()
+        };
         let mut next = Some(None);
         while let Some(cursor) = next {
-            let page = paced(store.list(&ListQuery { cursor, ..query.clone() })).await?;
+            let page = paced(store.list(&ListQuery {
+                cursor,
+                ..query.clone()
+            }))
+            .await?;
             for JobView { job, .. } in page.items {
                 // A lasting name may have only the start of a long id.
-                let Some((start, _)) = job.id.as_str().rsplit_once('~') else { continue };
-                let ids = ids.range(start.to_owned()..).take_while(|(id, _)| id.starts_with(start));
+                let Some((start, _)) = job.id.as_str().rsplit_once('~') else {
+                    continue;
+                };
+                let ids = ids
+                    .range(start.to_owned()..)
+                    .take_while(|(id, _)| id.starts_with(start));
                 for (_, id) in ids.filter(|(_, id)| is_lasting_name_of(&job.id, id)) {
-                    orphans.remove(&RunKey::of(&Job { id: id.clone(), ..job.clone() }));
+                    orphans.remove(&RunKey::of(&Job {
+                        id: id.clone(),
+                        ..job.clone()
+                    }));
                 }
             }
             next = page.cursor.map(Some);

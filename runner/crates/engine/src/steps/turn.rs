@@ -40,8 +40,16 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    pub(crate) fn new(executor: &Arc<Executor>, job: &Arc<ActiveJob>, handler: &Arc<Handler>) -> Self {
-        Self { executor: Arc::clone(executor), job: Arc::clone(job), handler: Arc::clone(handler) }
+    pub(crate) fn new(
+        executor: &Arc<Executor>,
+        job: &Arc<ActiveJob>,
+        handler: &Arc<Handler>,
+    ) -> Self {
+        Self {
+            executor: Arc::clone(executor),
+            job: Arc::clone(job),
+            handler: Arc::clone(handler),
+        }
     }
 
     /// Makes the run's next step with `attempt`, unless it still waits. A run that `has_expired` doesn't wait.
@@ -55,19 +63,30 @@ impl Turn {
             if run.open().is_some() && !has_expired {
                 return self.on_io(self.clone().go_on_waiting(run)).await;
             }
-            let key =
-                hex::encode(key_of_run(&self.executor.served.namespace, &self.job.job, run.head.life_us));
-            self.job.steps.get_or_init(|| RunSteps { key, done: run.steps.as_slice().into(), has_expired });
+            let key = hex::encode(key_of_run(
+                &self.executor.served.namespace,
+                &self.job.job,
+                run.head.life_us,
+            ));
+            self.job.steps.get_or_init(|| RunSteps {
+                key,
+                done: run.steps.as_slice().into(),
+                has_expired,
+            });
             self.end(run, attempt.await).await
         };
-        taking.await.unwrap_or_else(|error| self.after_error(&error))
+        taking
+            .await
+            .unwrap_or_else(|error| self.after_error(&error))
     }
 
     async fn read(self) -> Result<Run, StoreError> {
         let (store, job) = (&*self.executor.link.store, &self.job.job);
         let mut run = Run::read(store, RunKey::of(job), Head::of(job)).await?;
         if job.has_stepped() && run.steps.is_empty() {
-            self.job.log.note("the store has no earlier steps of this run, so it starts from the top");
+            self.job
+                .log
+                .note("the store has no earlier steps of this run, so it starts from the top");
         }
         run.head.record = self.job.current_lease().record;
         run.catch_up(store, self.now_ms()).await?;
@@ -99,9 +118,16 @@ impl Turn {
     /// Takes the event of a new wait, or hastens it. True if the run must do that again: an event that has come after a timeout
     /// stays pending until this wait is stored.
     async fn begin_wait(self, mut run: Run) -> Result<(Run, bool), StoreError> {
-        run.catch_up(&*self.executor.link.store, self.now_ms()).await?;
-        let Some(Step { name, .. }) = run.open() else { return Ok((run, false)) };
-        let waits = run.steps.iter().filter(|step| step.is_wait_for(name)).count();
+        run.catch_up(&*self.executor.link.store, self.now_ms())
+            .await?;
+        let Some(Step { name, .. }) = run.open() else {
+            return Ok((run, false));
+        };
+        let waits = run
+            .steps
+            .iter()
+            .filter(|step| step.is_wait_for(name))
+            .count();
         let is_pending = self.hastens_event(name).await? && waits > 1;
         Ok((run, is_pending))
     }
@@ -109,22 +135,43 @@ impl Turn {
     /// Makes the job of an event due, if it is under way. After an outage, it starts together with the timeout, and must win.
     async fn hastens_event(&self, name: &str) -> Result<bool, StoreError> {
         let (store, job) = (&self.executor.link.store, &self.job.job);
-        let place = JobRef { queue: job.queue.clone(), id: event_id(&job.id, name) };
+        let place = JobRef {
+            queue: job.queue.clone(),
+            id: event_id(&job.id, name),
+        };
         let event = store.find(Some(&place.queue), &place.id).await?.pop();
-        let event =
-            event.filter(|it| !it.state.is_finished() && it.job.kind == job.kind && it.job.event().is_some());
-        if event.as_ref().is_some_and(|event| event.due_ms > self.now_ms()) {
+        let event = event.filter(|it| {
+            !it.state.is_finished() && it.job.kind == job.kind && it.job.event().is_some()
+        });
+        if event
+            .as_ref()
+            .is_some_and(|event| event.due_ms > self.now_ms())
+        {
             store.reschedule(&place, Due::NOW).await?;
         }
         // One that waits for the run's own key would never come.
         Ok(event.is_some_and(|event| event.job.key().is_none()))
     }
 
-    async fn end(&self, mut run: Run, (mut settlement, new): Attempted) -> Result<Settlement, StoreError> {
-        let Some(facts) = &mut settlement.run else { return Ok(settlement) };
-        let Some(NewStep { mut step, catches, after }) = new.map(|new| *new) else {
+    async fn end(
+        &self,
+        mut run: Run,
+        (mut settlement, new): Attempted,
+    ) -> Result<Settlement, StoreError> {
+        let Some(facts) = &mut settlement.run else {
+            return Ok(settlement);
+        };
+        let Some(NewStep {
+            mut step,
+            catches,
+            after,
+        }) = new.map(|new| *new)
+        else {
             if matches!(settlement.outcome, Outcome::Completed { .. }) && !run.steps.is_empty() {
-                facts.note = Some(note_with_summary(&std::mem::take(&mut run.steps), facts.note.as_deref()));
+                facts.note = Some(note_with_summary(
+                    &std::mem::take(&mut run.steps),
+                    facts.note.as_deref(),
+                ));
                 settlement.effects.get_or_insert_default().state = Some(run.into_effects());
             }
             return Ok(settlement);
@@ -135,12 +182,19 @@ impl Turn {
             Outcome::Completed { .. } => after.into_iter().for_each(|wait| run.restore_last(wait)),
             Outcome::Dead { message, .. } if catches => {
                 (step.value, step.error) = (None, Some(std::mem::take(message)));
-                let new = NewStep { step: step.clone(), catches, after };
+                let new = NewStep {
+                    step: step.clone(),
+                    catches,
+                    after,
+                };
                 Box::pin(record_caught(&self.executor, &self.job, &self.handler, new)).await;
             }
             Outcome::Dead { message, .. } | Outcome::Retry { message, .. } => {
                 *message = capped(
-                    format!("{}: {message}", self.job.log.scrub().marked(&step.to_string())),
+                    format!(
+                        "{}: {message}",
+                        self.job.log.scrub().marked(&step.to_string())
+                    ),
                     MESSAGE_BYTES_MAX,
                 );
                 return Ok(settlement);
@@ -159,7 +213,10 @@ impl Turn {
             handler: facts.handler.clone(),
             ..step
         });
-        let mut jobs = settlement.effects.map(|effects| effects.children).unwrap_or_default();
+        let mut jobs = settlement
+            .effects
+            .map(|effects| effects.children)
+            .unwrap_or_default();
         match kind {
             StepKind::Call => call::begin(&mut run, &mut jobs),
             StepKind::Wait => {
@@ -180,7 +237,9 @@ impl Turn {
         facts: RunFacts,
         delay_ms: Option<u64>,
     ) -> Result<Settlement, StoreError> {
-        let left_ms = run.open().map_or(0, |step| step.until_ms().saturating_sub(facts.ended_ms()));
+        let left_ms = run
+            .open()
+            .map_or(0, |step| step.until_ms().saturating_sub(facts.ended_ms()));
         // The sandbox has checked a step before its transaction committed, but it doesn't see events and answers.
         if let Some(step) = run.steps.last().filter(|step| step.kind != StepKind::Step) {
             check_size(&run.steps).map_err(|why| StoreError::Invalid(format!("{step}: {why}")))?;
@@ -189,20 +248,31 @@ impl Turn {
             Some(error) => format!("{step}: {error}"),
             None => step.to_string(),
         });
-        let effects = Effects { children, state: Some(run.into_effects()) };
+        let effects = Effects {
+            children,
+            state: Some(run.into_effects()),
+        };
         effects.validate().map_err(StoreError::Invalid)?;
         let parked = self.settlement(
-            Outcome::Snoozed { delay_ms: delay_ms.unwrap_or(left_ms) },
+            Outcome::Snoozed {
+                delay_ms: delay_ms.unwrap_or(left_ms),
+            },
             RunFacts { note, ..facts },
         );
-        Ok(Settlement { effects: Some(Box::new(effects)), ..parked })
+        Ok(Settlement {
+            effects: Some(Box::new(effects)),
+            ..parked
+        })
     }
 
     /// Only invalid data is the job's fault.
     pub(super) fn after_error(&self, error: &StoreError) -> Settlement {
         match error {
             StoreError::Invalid(_) => self.settlement(
-                Outcome::Dead { reason: Reason::Permanent, message: error.to_string() },
+                Outcome::Dead {
+                    reason: Reason::Permanent,
+                    message: error.to_string(),
+                },
                 self.facts(),
             ),
             _ => self.waits(AGAIN_MS, error.to_string()),
@@ -211,16 +281,30 @@ impl Turn {
 
     /// Postpones the job, and commits nothing.
     pub(super) fn waits(&self, delay_ms: u64, why: String) -> Settlement {
-        self.settlement(Outcome::Snoozed { delay_ms }, RunFacts { note: Some(why), ..self.facts() })
+        self.settlement(
+            Outcome::Snoozed { delay_ms },
+            RunFacts {
+                note: Some(why),
+                ..self.facts()
+            },
+        )
     }
 
     pub(super) fn settlement(&self, outcome: Outcome, facts: RunFacts) -> Settlement {
-        self.executor.policy.settlement(&self.job, Some(&self.handler), outcome, Some(facts))
+        self.executor
+            .policy
+            .settlement(&self.job, Some(&self.handler), outcome, Some(facts))
     }
 
     /// The facts of an attempt without a sandbox.
     pub(super) fn facts(&self) -> RunFacts {
-        facts(&self.executor, &self.job, &self.handler, monotonic(), boot_time())
+        facts(
+            &self.executor,
+            &self.job,
+            &self.handler,
+            monotonic(),
+            boot_time(),
+        )
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -232,6 +316,11 @@ impl Turn {
         &self,
         calls: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.executor.state.io.spawn(calls).await.map_err(|error| StoreError::NotReady(error.to_string()))?
+        self.executor
+            .state
+            .io
+            .spawn(calls)
+            .await
+            .map_err(|error| StoreError::NotReady(error.to_string()))?
     }
 }

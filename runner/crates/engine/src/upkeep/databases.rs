@@ -46,10 +46,14 @@ pub(crate) async fn keep_databases(
         for (database, access) in in_use.clone() {
             let (name, settings) = (database.name().clone(), database.settings());
             let every = SWEEP_AT_LEAST_EVERY.min(settings.keep_receipts / 2);
-            let is_due =
-                sweeps.get(&name).is_none_or(|(began, task)| began.elapsed() >= every && task.is_finished());
+            let is_due = sweeps
+                .get(&name)
+                .is_none_or(|(began, task)| began.elapsed() >= every && task.is_finished());
             let caveat = database.caveat();
-            if let Some(why) = caveat.as_ref().filter(|_| caveats.get(&name) != Some(&caveat)) {
+            if let Some(why) = caveat
+                .as_ref()
+                .filter(|_| caveats.get(&name) != Some(&caveat))
+            {
                 tracing::warn!(
                     database = name.as_str(),
                     why,
@@ -64,7 +68,12 @@ pub(crate) async fn keep_databases(
                 && is_due
                 && database.trouble(access).is_none()
             {
-                let task = tasks.spawn(sweep(Arc::clone(&served), Arc::clone(&store), database, every));
+                let task = tasks.spawn(sweep(
+                    Arc::clone(&served),
+                    Arc::clone(&store),
+                    database,
+                    every,
+                ));
                 sweeps.insert(name, (monotonic(), task));
             }
         }
@@ -77,9 +86,19 @@ pub(crate) async fn keep_databases(
 }
 
 /// Retries while the database is in use and available, so that a failure is reported as long as it lasts.
-async fn sweep(served: Arc<Served>, store: Arc<dyn Store>, database: Arc<Database>, every: Duration) {
+async fn sweep(
+    served: Arc<Served>,
+    store: Arc<dyn Store>,
+    database: Arc<Database>,
+    every: Duration,
+) {
     let name = database.name().as_str();
-    let is_in_use = || served.databases_in_use().iter().any(|(used, _)| Arc::ptr_eq(used, &database));
+    let is_in_use = || {
+        served
+            .databases_in_use()
+            .iter()
+            .any(|(used, _)| Arc::ptr_eq(used, &database))
+    };
     while is_in_use() && database.trouble(Access::Write).is_none() {
         match delete_old(&served, &*store, &database).await {
             Ok(deleted) => {
@@ -97,19 +116,33 @@ async fn sweep(served: Arc<Served>, store: Arc<dyn Store>, database: Arc<Databas
 }
 
 /// Deletes the old receipts of this store, except those that a job may still need.
-async fn delete_old(served: &Served, store: &dyn Store, database: &Database) -> anyhow::Result<u64> {
-    let (old, prefix) = (Old::of(&served.databases, database)?, format!("{}/", store.identity().await?));
+async fn delete_old(
+    served: &Served,
+    store: &dyn Store,
+    database: &Database,
+) -> anyhow::Result<u64> {
+    let (old, prefix) = (
+        Old::of(&served.databases, database)?,
+        format!("{}/", store.identity().await?),
+    );
     let (mut kept, mut deleted) = (0, 0);
     loop {
         let began = monotonic();
         let page = old.page(&prefix, kept).await?;
         let listed = page.len();
-        let lookups =
-            stream::iter(page).map(|(key, label)| unless_needed(store, &served.namespace, key, label));
-        let keys: Vec<Option<Vec<u8>>> = lookups.buffer_unordered(LOOKUPS_AT_ONCE).try_collect().await?;
+        let lookups = stream::iter(page)
+            .map(|(key, label)| unless_needed(store, &served.namespace, key, label));
+        let keys: Vec<Option<Vec<u8>>> = lookups
+            .buffer_unordered(LOOKUPS_AT_ONCE)
+            .try_collect()
+            .await?;
         let keys: Vec<Vec<u8>> = keys.into_iter().flatten().collect();
         kept += listed - keys.len();
-        let gone = if keys.is_empty() { None } else { Some(old.delete(keys).await?) };
+        let gone = if keys.is_empty() {
+            None
+        } else {
+            Some(old.delete(keys).await?)
+        };
         // Without a deletion, another runner sweeps these pages, or the rows are protected.
         if listed == 0 || gone == Some(0) {
             return Ok(deleted);
@@ -127,9 +160,15 @@ async fn unless_needed(
     key: Vec<u8>,
     label: String,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    let Some((record, queue, id)) = job_in(&label) else { return Ok(Some(key)) };
+    let Some((record, queue, id)) = job_in(&label) else {
+        return Ok(Some(key));
+    };
     let is_open = |view: &JobView| view.state != State::Completed;
-    let is_needed = match store.find(Some(&queue), &lasting_name(&id, record)).await?.first() {
+    let is_needed = match store
+        .find(Some(&queue), &lasting_name(&id, record))
+        .await?
+        .first()
+    {
         Some(view) => is_open(view),
         // After a loss of data, the job may have another record.
         None => {

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use hourhand_admin::observe::events::{Event, Sort};
 use hourhand_admin::observe::metrics::Metrics;
 use hourhand_store::{
-    BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SessionSeen, SettleJobs,
-    Settlement, Store, StoreError,
+    BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SessionSeen,
+    SettleJobs, Settlement, Store, StoreError,
 };
 
 use crate::settle::dead_letters::log_lost;
@@ -19,8 +19,15 @@ pub(crate) async fn all(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, Store
 }
 
 /// Whether any runner has a job of a lane that is served here.
-pub(crate) async fn any_served(store: &dyn ReclaimJobs, served: &Served) -> Result<bool, StoreError> {
-    let lanes: HashSet<_> = all(store).await?.into_iter().map(|seen| seen.lane).collect();
+pub(crate) async fn any_served(
+    store: &dyn ReclaimJobs,
+    served: &Served,
+) -> Result<bool, StoreError> {
+    let lanes: HashSet<_> = all(store)
+        .await?
+        .into_iter()
+        .map(|seen| seen.lane)
+        .collect();
     Ok(lanes.iter().any(|lane| served.has(lane)))
 }
 
@@ -32,10 +39,14 @@ pub(crate) async fn release<'a>(
     step: impl Fn(),
 ) -> Result<(), StoreError> {
     let leases = leases.into_iter();
-    let releases: Vec<Settlement> =
-        leases.map(|seen| policy.release_lease(seen.lease.clone(), seen.lane.clone())).collect();
+    let releases: Vec<Settlement> = leases
+        .map(|seen| policy.release_lease(seen.lease.clone(), seen.lane.clone()))
+        .collect();
     for batch in releases.chunks(BATCH_MAX) {
-        tracing::info!(jobs = batch.len(), "releasing jobs whose claim reply was lost");
+        tracing::info!(
+            jobs = batch.len(),
+            "releasing jobs whose claim reply was lost"
+        );
         step();
         store.settle(batch).await?;
     }
@@ -56,7 +67,11 @@ pub(crate) async fn reclaim(
     why: &str,
     metrics: &Metrics,
 ) -> Result<Option<Event>, StoreError> {
-    let theirs: Vec<LeaseSeen> = leases.iter().filter(|l| l.lease.session == *session).cloned().collect();
+    let theirs: Vec<LeaseSeen> = leases
+        .iter()
+        .filter(|l| l.lease.session == *session)
+        .cloned()
+        .collect();
     for batch in theirs.chunks(BATCH_MAX) {
         // Other runners' jobs may have died in the same lanes a moment ago.
         let since_ms = store.counts_of(Counted::None).await?.now_ms;
@@ -71,17 +86,33 @@ pub(crate) async fn reclaim(
         );
         log_lost(store, batch, done.dead, since_ms).await;
     }
-    let seen = store.sessions().await?.into_iter().find(|seen| seen.session == *session);
+    let seen = store
+        .sessions()
+        .await?
+        .into_iter()
+        .find(|seen| seen.session == *session);
     store.end_session(session).await?;
-    Ok(seen.filter(|seen| beat.is_none_or(|beat| beat == seen.beat)).and_then(lost_runner))
+    Ok(seen
+        .filter(|seen| beat.is_none_or(|beat| beat == seen.beat))
+        .and_then(lost_runner))
 }
 
 /// `None` for a runner that was stopping: it is not missed.
 fn lost_runner(seen: SessionSeen) -> Option<Event> {
     let info = seen.info.filter(|info| !info.stopping)?;
-    let text = format!("runner {} on {} vanished without stopping", info.name, info.host);
+    let text = format!(
+        "runner {} on {} vanished without stopping",
+        info.name, info.host
+    );
     let event = Event::new(Sort::RunnerLost, info.name, text).after(seen.beat_ms);
     // A first heartbeat has no start time yet.
-    let started_ms = if info.started_ms == 0 { seen.beat_ms } else { info.started_ms };
-    Some(Event { started_ms: Some(started_ms), ..event })
+    let started_ms = if info.started_ms == 0 {
+        seen.beat_ms
+    } else {
+        info.started_ms
+    };
+    Some(Event {
+        started_ms: Some(started_ms),
+        ..event
+    })
 }

@@ -42,7 +42,10 @@ pub(crate) async fn prune(
                 Ok(pruned) => {
                     link.health.succeeded("prune");
                     log_dropped(&mut dropped, &pruned);
-                    due += pruned.again_ms.map_or(PRUNE_AT_LEAST, Duration::from_millis).min(PRUNE_AT_LEAST);
+                    due += pruned
+                        .again_ms
+                        .map_or(PRUNE_AT_LEAST, Duration::from_millis)
+                        .min(PRUNE_AT_LEAST);
                     if pruned.more {
                         pause = Duration::from_millis(10);
                     }

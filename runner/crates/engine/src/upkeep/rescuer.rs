@@ -132,7 +132,9 @@ impl Rescuer {
     /// Records that this runner owned every job in flight at `sent`, and extends the time in which jobs may make calls.
     fn confirm_contact(&self, sent: BootTime) {
         self.session.contact.confirmed(sent);
-        self.executor.sandbox.allow_calls_until(self.session.contact.until());
+        self.executor
+            .sandbox
+            .allow_calls_until(self.session.contact.until());
     }
 
     /// Logs, once per loss of contact, that the lease has expired.
@@ -149,7 +151,11 @@ impl Rescuer {
         // Read the counters first, so that a concurrent restore or lost claim counts as later than the snapshot.
         let restored = self.heartbeat.rollback.times_restored();
         let lost_claims = self.session.lost_claims();
-        Before { working: self.in_flight.working(), restored, lost_claims }
+        Before {
+            working: self.in_flight.working(),
+            restored,
+            lost_claims,
+        }
     }
 
     /// One walk over all leases.
@@ -170,7 +176,9 @@ impl Rescuer {
         let lost_claims = before.lost_claims;
         self.give_up_taken(before, &leases);
         let holders = leases.iter().map(|seen| seen.lease.session.clone());
-        let lost = self.detector.observe(boot_time(), &self.session.id, &pulse.sessions, holders);
+        let lost = self
+            .detector
+            .observe(boot_time(), &self.session.id, &pulse.sessions, holders);
         if self.release_unknown(&leases).await? {
             self.session.audit_claims(lost_claims);
         }
@@ -178,9 +186,13 @@ impl Rescuer {
             self.monitored.step();
             // The runner may be back by now: the store compares the beat in the same step.
             let seen = pulse.sessions.iter().find(|seen| seen.session == session);
-            let (beat, dead) = (Some(seen.map_or(0, |seen| seen.beat)), self.executor.policy.dead);
+            let (beat, dead) = (
+                Some(seen.map_or(0, |seen| seen.beat)),
+                self.executor.policy.dead,
+            );
             let StoreLink { store, metrics, .. } = &*self.link;
-            let event = leases::reclaim(&**store, &session, beat, &leases, dead, "lost", metrics).await?;
+            let event =
+                leases::reclaim(&**store, &session, beat, &leases, dead, "lost", metrics).await?;
             if let Some(event) = event {
                 // The next heartbeat doesn't wait for this.
                 let store = Arc::clone(store);
@@ -195,7 +207,10 @@ impl Rescuer {
     /// restore got the store's answer for each job.
     fn give_up_taken(&mut self, before: Before, leases: &[LeaseSeen]) {
         let mut gone = before.working;
-        for seen in leases.iter().filter(|seen| seen.lease.session == self.session.id) {
+        for seen in leases
+            .iter()
+            .filter(|seen| seen.lease.session == self.session.id)
+        {
             gone.remove(&seen.lease.token);
         }
         if self.heartbeat.rollback.times_restored() != before.restored {
@@ -220,9 +235,15 @@ impl Rescuer {
         };
         let unknown: Vec<&LeaseSeen> = leases.iter().filter(is_unknown).collect();
         let before = std::mem::take(&mut self.unknown);
-        self.unknown.extend(unknown.iter().map(|seen| seen.lease.token));
-        let sure = unknown.into_iter().filter(|seen| before.contains(&seen.lease.token));
-        leases::release(&*self.link.store, &self.executor.policy, sure, || self.monitored.step()).await?;
+        self.unknown
+            .extend(unknown.iter().map(|seen| seen.lease.token));
+        let sure = unknown
+            .into_iter()
+            .filter(|seen| before.contains(&seen.lease.token));
+        leases::release(&*self.link.store, &self.executor.policy, sure, || {
+            self.monitored.step()
+        })
+        .await?;
         Ok(before.is_empty() && self.unknown.is_empty())
     }
 

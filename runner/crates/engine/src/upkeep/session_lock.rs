@@ -51,19 +51,29 @@ impl LockedFile {
         make_private(&dir)?;
         // Lock before the rename, so that no other runner ever finds the file unlocked.
         let unnamed = dir.join(format!("{session}.new"));
-        let mut file = OpenOptions::new().write(true).create_new(true).open(&unnamed)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .open(&unnamed)?;
         file.lock()?;
         file.write_all(SystemClock.boot_id().as_bytes())?;
         let path = dir.join(format!("{session}.session"));
         fs::rename(&unnamed, &path)?;
-        Ok(Self { path, _locked: file })
+        Ok(Self {
+            path,
+            _locked: file,
+        })
     }
 }
 
 impl SessionLock {
     /// Creates no file yet: `take` does.
     pub(crate) fn new(state_dir: &Path, session: &SessionId) -> Self {
-        Self { state_dir: state_dir.to_owned(), session: session.clone(), file: Mutex::new(None) }
+        Self {
+            state_dir: state_dir.to_owned(),
+            session: session.clone(),
+            file: Mutex::new(None),
+        }
     }
 
     /// Creates the lock file for this store identity, and removes the previous one. If that fails (on a read-only system, say),
@@ -71,7 +81,10 @@ impl SessionLock {
     pub(crate) fn take(&self, store_identity: &str) {
         let mut kept = self.file.lock();
         let dir = folder(&self.state_dir, store_identity);
-        if kept.as_ref().is_some_and(|file| file.path.parent() == Some(&*dir)) {
+        if kept
+            .as_ref()
+            .is_some_and(|file| file.path.parent() == Some(&*dir))
+        {
             return;
         }
         let made = LockedFile::create(&self.state_dir, store_identity, &self.session);
@@ -140,8 +153,12 @@ impl GoneSessions {
         };
         for entry in entries {
             let path = entry?.path();
-            let Some(session) = session_of(&path) else { continue };
-            let Ok(mut file) = OpenOptions::new().read(true).write(true).open(&path) else { continue };
+            let Some(session) = session_of(&path) else {
+                continue;
+            };
+            let Ok(mut file) = OpenOptions::new().read(true).write(true).open(&path) else {
+                continue;
+            };
             match file.try_lock() {
                 Ok(()) if is_of_boot(&mut file, boot)? => found.push((session, path, file)),
                 Ok(()) if is_old(&file)? => fs::remove_file(&path)?,
@@ -155,7 +172,10 @@ impl GoneSessions {
 
     /// The ids of the dead sessions.
     pub(crate) fn sessions(&self) -> Vec<SessionId> {
-        self.found.iter().map(|(session, _, _)| session.clone()).collect()
+        self.found
+            .iter()
+            .map(|(session, _, _)| session.clone())
+            .collect()
     }
 
     /// Removes the files. Call it once the sessions' jobs are reclaimed.
@@ -179,7 +199,9 @@ fn is_of_boot(file: &mut File, boot: &str) -> io::Result<bool> {
 
 fn is_old(file: &File) -> io::Result<bool> {
     let modified = file.metadata()?.modified()?;
-    let modified_ms = modified.duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_millis());
+    let modified_ms = modified
+        .duration_since(std::time::UNIX_EPOCH)
+        .map_or(0, |since| since.as_millis());
     Ok(u128::from(clock::wall_ms()).saturating_sub(modified_ms) > OTHER_BOOT_KEPT_MS)
 }
 
@@ -195,7 +217,10 @@ fn session_of(path: &Path) -> Option<SessionId> {
 
 fn make_private(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
 }
 
 #[cfg(test)]
@@ -224,7 +249,10 @@ mod tests {
         gone.forget();
         assert!(!path.exists());
         drop(live);
-        assert_eq!(GoneSessions::find(dir.path(), "store1").unwrap().sessions(), []);
+        assert_eq!(
+            GoneSessions::find(dir.path(), "store1").unwrap().sessions(),
+            []
+        );
     }
 
     #[test]
@@ -237,7 +265,10 @@ mod tests {
         let bytes = fs::read(&path).unwrap();
         drop(file);
         fs::write(&path, bytes).unwrap();
-        assert_eq!(GoneSessions::find(dir.path(), "store1").unwrap().sessions(), []);
+        assert_eq!(
+            GoneSessions::find(dir.path(), "store1").unwrap().sessions(),
+            []
+        );
         assert!(path.exists(), "it may be in use");
         let gone = GoneSessions::of_boot(dir.path(), "store1", "another boot").unwrap();
         assert_eq!(gone.sessions(), [id("theirs")]);
@@ -245,14 +276,19 @@ mod tests {
         for unknown in ["", clock::BOOT_UNKNOWN] {
             fs::write(&path, unknown).unwrap();
             assert_eq!(
-                GoneSessions::of_boot(dir.path(), "store1", unknown).unwrap().sessions(),
+                GoneSessions::of_boot(dir.path(), "store1", unknown)
+                    .unwrap()
+                    .sessions(),
                 [],
                 "{unknown:?}"
             );
         }
         let long_ago = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
         File::open(&path).unwrap().set_modified(long_ago).unwrap();
-        assert_eq!(GoneSessions::find(dir.path(), "store1").unwrap().sessions(), []);
+        assert_eq!(
+            GoneSessions::find(dir.path(), "store1").unwrap().sessions(),
+            []
+        );
         assert!(!path.exists(), "the lease has dealt with it");
     }
 
@@ -277,13 +313,22 @@ mod tests {
     #[test]
     fn another_store_and_foreign_files_are_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(GoneSessions::find(dir.path(), "none").unwrap().sessions(), []);
+        assert_eq!(
+            GoneSessions::find(dir.path(), "none").unwrap().sessions(),
+            []
+        );
         let folder = folder(dir.path(), "store1");
         fs::create_dir_all(&folder).unwrap();
         for name in ["notes.txt", ".session", "a b.session", "..session"] {
             fs::write(folder.join(name), "").unwrap();
         }
-        assert_eq!(GoneSessions::find(dir.path(), "store1").unwrap().sessions(), []);
-        assert_eq!(GoneSessions::find(dir.path(), "store2").unwrap().sessions(), []);
+        assert_eq!(
+            GoneSessions::find(dir.path(), "store1").unwrap().sessions(),
+            []
+        );
+        assert_eq!(
+            GoneSessions::find(dir.path(), "store2").unwrap().sessions(),
+            []
+        );
     }
 }

@@ -43,7 +43,15 @@ impl SpoolDrainer {
         waits: Arc<AtomicBool>,
         monitored: MonitoredLoop,
     ) -> Self {
-        Self { link, heartbeat, shutdown, monitored, waits, unusable: None, refused: None }
+        Self {
+            link,
+            heartbeat,
+            shutdown,
+            monitored,
+            waits,
+            unusable: None,
+            refused: None,
+        }
     }
 
     /// Drains the `wanted` spool until the runner is over.
@@ -79,7 +87,10 @@ impl SpoolDrainer {
 
     /// Sends spooled jobs for up to `DRAIN_FOR`. True if more can be sent at once.
     async fn drain(&mut self, client: &Client) -> bool {
-        let (drained, refused) = match client.drain_with_refusal(Some(monotonic() + DRAIN_FOR), false).await {
+        let (drained, refused) = match client
+            .drain_with_refusal(Some(monotonic() + DRAIN_FOR), false)
+            .await
+        {
             Ok(drained) => drained,
             Err(error) => {
                 // Jobs that the store refuses, and an unusable spool, need an operator.
@@ -103,7 +114,10 @@ impl SpoolDrainer {
         };
         self.waits.store(drained.left, SeqCst);
         self.link.metrics.spooled_rejected(drained.set_aside);
-        if let Some(error) = refused.as_ref().filter(|error| self.refused.as_ref() != Some(error)) {
+        if let Some(error) = refused
+            .as_ref()
+            .filter(|error| self.refused.as_ref() != Some(error))
+        {
             tracing::warn!(%error, "the store refuses some jobs from the spool for now: they wait there, and the others are sent");
         }
         Trouble::Spool.set("sending", refused.as_ref());
@@ -121,7 +135,12 @@ impl SpoolDrainer {
     /// Jobs that the store has refused for good stay in the spool until an operator deletes them.
     async fn report_quarantined(&self, spool: Spool) {
         let store = self.link.store.describe();
-        let Ok(Ok(rest)) = tokio::task::spawn_blocking(move || spool.rest(&store)).await else { return };
-        Trouble::Spool.set("jobs that the store has refused", Some(rest.aside).filter(|jobs| *jobs > 0));
+        let Ok(Ok(rest)) = tokio::task::spawn_blocking(move || spool.rest(&store)).await else {
+            return;
+        };
+        Trouble::Spool.set(
+            "jobs that the store has refused",
+            Some(rest.aside).filter(|jobs| *jobs > 0),
+        );
     }
 }

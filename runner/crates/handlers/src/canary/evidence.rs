@@ -18,7 +18,8 @@ pub(super) fn evidence(of_candidate: u64, all: u64, share: f64) -> f64 {
     // The log of the probability that a Beta(`a`, `b`) variable exceeds the share. The probability is 0 for a candidate that is
     // much better.
     let above = |a: f64, b: f64| beta_reg(b, a, 1.0 - share).ln();
-    let likelihood = ln_beta(a + x, b + n - x) - ln_beta(a, b) + above(a + x, b + n - x) - above(a, b);
+    let likelihood =
+        ln_beta(a + x, b + n - x) - ln_beta(a, b) + above(a + x, b + n - x) - above(a, b);
     likelihood - x * share.ln() - (n - x) * (1.0 - share).ln()
 }
 

@@ -26,10 +26,16 @@ impl Example {
     /// # Errors
     /// When the store is unavailable.
     pub async fn has_expired(&self, store: &dyn FindJobs, now_ms: u64) -> Result<bool, StoreError> {
-        let Some((queue, id)) = self.job.split_once('/') else { return Ok(true) };
-        let (Ok(queue), Ok(id)) = (Name::new(queue), JobId::new(id)) else { return Ok(true) };
+        let Some((queue, id)) = self.job.split_once('/') else {
+            return Ok(true);
+        };
+        let (Ok(queue), Ok(id)) = (Name::new(queue), JobId::new(id)) else {
+            return Ok(true);
+        };
         let keeps_it = |view: &JobView| {
-            let is_recent = view.ended_us.is_none_or(|us| now_ms.saturating_sub(us / 1_000) < JOURNAL_MS_MAX);
+            let is_recent = view
+                .ended_us
+                .is_none_or(|us| now_ms.saturating_sub(us / 1_000) < JOURNAL_MS_MAX);
             view.job.enqueued_ms == self.enqueued_ms && is_recent
         };
         Ok(!store.find(Some(&queue), &id).await?.iter().any(keeps_it))

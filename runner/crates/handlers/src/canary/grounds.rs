@@ -35,8 +35,14 @@ pub enum Ground {
 }
 
 impl Ground {
-    const ALL: [Self; 6] =
-        [Self::Failed, Self::Snoozed, Self::Slow, Self::Fat, Self::Unfinished, Self::StillSnoozing];
+    const ALL: [Self; 6] = [
+        Self::Failed,
+        Self::Snoozed,
+        Self::Slow,
+        Self::Fat,
+        Self::Unfinished,
+        Self::StillSnoozing,
+    ];
 
     /// The chance of a false abort over a whole ramp: 1 % in all. Failures get most of it, because small differences in them
     /// must show.
@@ -82,9 +88,17 @@ impl Sides {
             Ground::Slow => (self.slow(), self.both(Tally::samples)),
             Ground::Fat => (self.fat(), self.both(Tally::samples)),
             Ground::Unfinished => (self.both(Tally::unfinished), self.both(Tally::begun)),
-            Ground::StillSnoozing => (self.both(Tally::still_snoozing), self.both(|side| side.snoozed)),
+            Ground::StillSnoozing => (
+                self.both(Tally::still_snoozing),
+                self.both(|side| side.snoozed),
+            ),
             Ground::FailedAlone => {
-                let Tally { runs, failed, failed_again, .. } = self.candidate;
+                let Tally {
+                    runs,
+                    failed,
+                    failed_again,
+                    ..
+                } = self.candidate;
                 ([failed_again.min(failed), failed], [failed, runs])
             }
         };
@@ -94,7 +108,8 @@ impl Sides {
     /// The first ground with enough evidence for an abort, if the candidate gets this share of the jobs. The chance of a false
     /// abort is divided among so many `tests`.
     pub(super) fn abort(&self, share: f64, tests: usize) -> Option<Ground> {
-        let [stable, candidate] = [&self.stable, &self.candidate].map(|it| part(it.completed(), it.jobs()));
+        let [stable, candidate] =
+            [&self.stable, &self.candidate].map(|it| part(it.completed(), it.jobs()));
         let is_fix = candidate - stable >= BROKEN;
         let running = self.both(Tally::running);
         Ground::ALL.into_iter().find(|ground| {
@@ -111,7 +126,9 @@ impl Sides {
 
     /// The first ground on which the candidate looks worse. The two sides may have run at different times.
     pub(super) fn doubt(&self, tests: usize) -> Option<Ground> {
-        Ground::ALL.into_iter().find(|ground| self.has_doubt(*ground, tests))
+        Ground::ALL
+            .into_iter()
+            .find(|ground| self.has_doubt(*ground, tests))
     }
 
     pub(super) fn has_doubt(&self, ground: Ground, tests: usize) -> bool {
@@ -125,7 +142,9 @@ impl Sides {
     }
 
     pub(super) fn numbers(&self, ground: Ground) -> String {
-        let [stable, candidate] = self.against(ground).map(|(some, all)| format!("{some} of {all}"));
+        let [stable, candidate] = self
+            .against(ground)
+            .map(|(some, all)| format!("{some} of {all}"));
         format!("{candidate} on the candidate, {stable} on the stable version")
     }
 
@@ -156,7 +175,8 @@ impl Sides {
             Ground::Slow | Ground::Fat => self.both(|side| side.failed + side.snoozed),
         };
         let graver = [graver[0] + may_fail[0], graver[1] + may_fail[1]];
-        let stable = stable + graver[0].saturating_sub((graver[1] as f64 * (1.0 - share) / share) as u64);
+        let stable =
+            stable + graver[0].saturating_sub((graver[1] as f64 * (1.0 - share) / share) as u64);
         let excess = part(candidate, candidate_all) - part(stable, stable_all);
         (evidence(candidate, stable + candidate, share), excess)
     }

@@ -47,7 +47,11 @@ pub(super) struct Count {
 
 impl Count {
     pub(super) fn new(number: u64, now_ms: u64) -> Self {
-        Self { number, minute: (now_ms / 60_000).saturating_sub(1), ..Self::default() }
+        Self {
+            number,
+            minute: (now_ms / 60_000).saturating_sub(1),
+            ..Self::default()
+        }
     }
 
     pub(super) fn number(&self) -> u64 {
@@ -56,7 +60,11 @@ impl Count {
 
     /// The counts of a kind in this step and all earlier ones.
     fn of_ramp(&self, kind: &Name, step: &Sides) -> Sides {
-        self.earlier.get(kind).cloned().unwrap_or_default().plus(step)
+        self.earlier
+            .get(kind)
+            .cloned()
+            .unwrap_or_default()
+            .plus(step)
     }
 }
 
@@ -95,18 +103,39 @@ impl Canary {
         if closed < self.count.minute + KEPT_MINUTES {
             return Judged::Same;
         }
-        let (step, earlier) = (self.step_until(closed, minutes), std::mem::take(&mut self.count.earlier));
-        self.count = Count { number: self.count.number, minute: closed, step, earlier, ..Count::default() };
+        let (step, earlier) = (
+            self.step_until(closed, minutes),
+            std::mem::take(&mut self.count.earlier),
+        );
+        self.count = Count {
+            number: self.count.number,
+            minute: closed,
+            step,
+            earlier,
+            ..Count::default()
+        };
         Judged::Counted
     }
 
     /// The counts of each kind in this step, before the minute `end`.
     fn step_until(&self, end: u64, minutes: &[KindMinute]) -> ByKind {
-        let Count { number, minute, step, sides, before, .. } = &self.count;
+        let Count {
+            number,
+            minute,
+            step,
+            sides,
+            before,
+            ..
+        } = &self.count;
         let mut of_0_2 = sides.clone().plus(before);
         let of_kind = |kind: &Name| {
-            let is_it = |it: &&KindMinute| (*minute..end).contains(&it.minute) && it.kind == kind.as_str();
-            let mut sides = step.get(kind).cloned().unwrap_or_default().plus(&std::mem::take(&mut of_0_2));
+            let is_it =
+                |it: &&KindMinute| (*minute..end).contains(&it.minute) && it.kind == kind.as_str();
+            let mut sides = step
+                .get(kind)
+                .cloned()
+                .unwrap_or_default()
+                .plus(&std::mem::take(&mut of_0_2));
             sides.add(*number, minutes.iter().filter(is_it));
             (kind.clone(), sides)
         };
@@ -117,13 +146,20 @@ impl Canary {
     fn decide_by(&mut self, step: &ByKind, now_ms: u64, version: u64) -> bool {
         let percent = self.percent();
         let abort = |sides: &Sides, tests: usize| {
-            sides.abort(f64::from(percent) / 100.0, tests * self.ramp.steps.len().max(1))
+            sides.abort(
+                f64::from(percent) / 100.0,
+                tests * self.ramp.steps.len().max(1),
+            )
         };
         if let Some(why) = first_ground(step, abort) {
             self.decide(State::Aborted, now_ms, &why);
             return true;
         }
-        if self.ramp.dwell_ms.is_none_or(|dwell| now_ms.saturating_sub(self.since_ms) < dwell) {
+        if self
+            .ramp
+            .dwell_ms
+            .is_none_or(|dwell| now_ms.saturating_sub(self.since_ms) < dwell)
+        {
             return false;
         }
         let (compared, is_last) = (self.compared(step), self.step + 1 >= self.ramp.steps.len());
@@ -131,13 +167,22 @@ impl Canary {
         if let Some(why) = self.hindrance(step, &compared).or_else(unproven) {
             return self.wait(why, now_ms);
         }
-        let why = format!("no worse at {percent} %: {}", pooled(&compared).numbers(Ground::Failed));
+        let why = format!(
+            "no worse at {percent} %: {}",
+            pooled(&compared).numbers(Ground::Failed)
+        );
         if is_last {
             self.decide(State::Promoted, now_ms, &why);
             return true;
         }
-        let earlier = step.iter().map(|(kind, it)| (kind.clone(), self.count.of_ramp(kind, it))).collect();
-        self.count = Count { earlier, ..Count::new(version, now_ms) };
+        let earlier = step
+            .iter()
+            .map(|(kind, it)| (kind.clone(), self.count.of_ramp(kind, it)))
+            .collect();
+        self.count = Count {
+            earlier,
+            ..Count::new(version, now_ms)
+        };
         (self.step, self.since_ms) = (self.step + 1, now_ms);
         self.note(What::Raised, now_ms, why);
         true
@@ -178,16 +223,19 @@ impl Canary {
         let of_retries = |sides: &Sides, tests| {
             Some(Ground::FailedAlone).filter(|it| is_alone && sides.has_doubt(*it, tests))
         };
-        let why = first_ground(compared, Sides::doubt).or_else(|| first_ground(step, of_retries))?;
+        let why =
+            first_ground(compared, Sides::doubt).or_else(|| first_ground(step, of_retries))?;
         Some(format!("more {why}"))
     }
 
     /// A kind that has had jobs in this ramp, and that the candidate is not known to do. A rare one has too few for any test.
     fn unproven(&self, step: &ByKind) -> Option<String> {
-        let mut kinds = step.iter().map(|(kind, sides)| (kind, self.count.of_ramp(kind, sides)));
+        let mut kinds = step
+            .iter()
+            .map(|(kind, sides)| (kind, self.count.of_ramp(kind, sides)));
         let (kind, sides) = kinds.find(|(_, sides)| !sides.is_proven())?;
-        let [candidate, stable] =
-            [sides.candidate, sides.stable].map(|side| format!("{} of {}", side.completed(), side.begun()));
+        let [candidate, stable] = [sides.candidate, sides.stable]
+            .map(|side| format!("{} of {}", side.completed(), side.begun()));
         Some(format!(
             "too few jobs of {kind} have completed: {candidate} on the candidate, {stable} on the stable version"
         ))
@@ -195,7 +243,11 @@ impl Canary {
 
     /// Notes why the ramp waits, if the reason has changed in more than its numbers. Returns whether it did.
     fn wait(&mut self, why: String, now_ms: u64) -> bool {
-        let of_step = self.events.iter().rev().take_while(|event| event.what == What::Waiting);
+        let of_step = self
+            .events
+            .iter()
+            .rev()
+            .take_while(|event| event.what == What::Waiting);
         let is_said = of_step.enumerate().any(|(later, event)| {
             let is_recent = later == 0 || now_ms < event.at_ms + REPEAT_AFTER_MS;
             is_recent && event.why.split(':').next() == why.split(':').next()
@@ -213,14 +265,20 @@ fn pooled(by_kind: &ByKind) -> Sides {
 
 /// Applies a test to all kinds together, and then to each alone, because a busy kind would hide a rare one. The test also gets
 /// the number of these applications. Returns the first ground that it finds, with the numbers.
-fn first_ground(by_kind: &ByKind, test: impl Fn(&Sides, usize) -> Option<Ground>) -> Option<String> {
+fn first_ground(
+    by_kind: &ByKind,
+    test: impl Fn(&Sides, usize) -> Option<Ground>,
+) -> Option<String> {
     let alone = if by_kind.len() > 1 { by_kind.len() } else { 0 };
     let all = pooled(by_kind);
     if let Some(ground) = test(&all, 1 + alone) {
         return Some(all.why(ground));
     }
     let why = |(kind, sides): (&Name, &Sides)| {
-        Some(format!("{}, of kind {kind}", sides.why(test(sides, 1 + alone)?)))
+        Some(format!(
+            "{}, of kind {kind}",
+            sides.why(test(sides, 1 + alone)?)
+        ))
     };
     by_kind.iter().take(alone).find_map(why)
 }

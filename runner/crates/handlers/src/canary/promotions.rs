@@ -33,7 +33,9 @@ impl Canaries {
         if has_chain(&standing, versions) {
             return Promotion::Stands;
         }
-        let stands_elsewhere = standing.iter().any(|promoted| promoted.has_candidate_of(versions));
+        let stands_elsewhere = standing
+            .iter()
+            .any(|promoted| promoted.has_candidate_of(versions));
         if has_chain(&all, versions) || (!stands_elsewhere && self.has_seen(kinds, versions)) {
             return Promotion::Withdrawn;
         }
@@ -42,7 +44,9 @@ impl Canaries {
 
     /// Whether a promotion over the module with this hash stands. The hash has at least 12 hex digits.
     pub fn has_successor(&self, kinds: &[Name], stable_hash: &str) -> bool {
-        standing(&self.promotions(kinds)).iter().any(|promoted| stable_hash.starts_with(&promoted.stable))
+        standing(&self.promotions(kinds))
+            .iter()
+            .any(|promoted| stable_hash.starts_with(&promoted.stable))
     }
 
     /// The promotions of a module that no operator has withdrawn, oldest first.
@@ -51,8 +55,14 @@ impl Canaries {
         let mut current: Vec<&Canary> = self.entries(kinds).map(|(_, canary)| canary).collect();
         current.retain(|canary| is_promoted(canary));
         current.sort_by_key(|canary| canary.since_ms);
-        let earlier = self.keys(kinds).into_iter().filter_map(|key| self.promoted.get(&key)).flatten();
-        let mut all: Vec<&Versions> = earlier.chain(current.iter().map(|canary| &canary.versions)).collect();
+        let earlier = self
+            .keys(kinds)
+            .into_iter()
+            .filter_map(|key| self.promoted.get(&key))
+            .flatten();
+        let mut all: Vec<&Versions> = earlier
+            .chain(current.iter().map(|canary| &canary.versions))
+            .collect();
         // Hourhand 0.2 drops the manifests when it rewrites the record.
         all.retain(|promoted| !promoted.is_of_manifest() || promoted.stable_manifest.is_some());
         all.retain(|promoted| self.of(kinds, promoted).is_none_or(is_promoted));
@@ -67,24 +77,41 @@ pub(super) fn follows(next: &Versions, before: &Versions) -> bool {
 
 /// Whether the stable version of a promotion is this one. An unknown manifest matches any.
 fn starts_at(promoted: &Versions, module: &str, manifest: Option<&str>) -> bool {
-    promoted.stable == module && promoted.stable_manifest.as_deref().zip(manifest).is_none_or(|(a, b)| a == b)
+    promoted.stable == module
+        && promoted
+            .stable_manifest
+            .as_deref()
+            .zip(manifest)
+            .is_none_or(|(a, b)| a == b)
 }
 
 /// Leaves out the promotions over a version that was itself promoted later.
 fn standing<'a>(all: &[&'a Versions]) -> Vec<&'a Versions> {
-    let stands = |place: &usize| !all[place + 1..].iter().any(|later| follows(all[*place], later));
-    (0..all.len()).filter(stands).map(|place| all[place]).collect()
+    let stands = |place: &usize| {
+        !all[place + 1..]
+            .iter()
+            .any(|later| follows(all[*place], later))
+    };
+    (0..all.len())
+        .filter(stands)
+        .map(|place| all[place])
+        .collect()
 }
 
 /// Whether these promotions, in their order, lead from the stable version of `versions` to their candidate.
 fn has_chain(promotions: &[&Versions], versions: &Versions) -> bool {
     let mut reached: Vec<&Versions> = Vec::new();
     for promoted in promotions {
-        if starts_at(promoted, &versions.stable, versions.stable_manifest.as_deref())
-            || reached.iter().any(|before| follows(promoted, before))
+        if starts_at(
+            promoted,
+            &versions.stable,
+            versions.stable_manifest.as_deref(),
+        ) || reached.iter().any(|before| follows(promoted, before))
         {
             reached.push(promoted);
         }
     }
-    reached.iter().any(|promoted| promoted.has_candidate_of(versions))
+    reached
+        .iter()
+        .any(|promoted| promoted.has_candidate_of(versions))
 }

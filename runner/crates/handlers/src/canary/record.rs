@@ -55,7 +55,9 @@ impl Canaries {
         }
         let mut all: Self = serde_json::from_str(record).map_err(|error| {
             let error = hourhand_util::problems::cut_short(error.to_string());
-            StoreError::Refused(format!("the canaries cannot be read by this version: {error}"))
+            StoreError::Refused(format!(
+                "the canaries cannot be read by this version: {error}"
+            ))
         })?;
         for (kind, canary) in &mut all.kinds {
             canary.add_kinds(std::slice::from_ref(kind));
@@ -83,7 +85,9 @@ impl Canaries {
 
     /// Whether any canary is running, and so needs judging.
     pub fn any_running(&self) -> bool {
-        self.kinds.values().any(|canary| canary.state == State::Running)
+        self.kinds
+            .values()
+            .any(|canary| canary.state == State::Running)
     }
 
     /// The canary of the module with these kinds, if these are its versions.
@@ -99,19 +103,24 @@ impl Canaries {
 
     /// The latest canary of the module with these kinds, and the kind under which it is stored.
     pub fn latest(&self, kinds: &[Name]) -> Option<(&Name, &Canary)> {
-        let last = self.entries(kinds).max_by_key(|(_, canary)| canary.since_ms)?;
+        let last = self
+            .entries(kinds)
+            .max_by_key(|(_, canary)| canary.since_ms)?;
         self.most_careful(kinds, &last.1.versions).or(Some(last))
     }
 
     /// Whether this candidate has or had a canary, beside any stable version. Then its ramp does not begin by itself.
     pub fn has_tried(&self, kinds: &[Name], versions: &Versions) -> bool {
-        self.last_sight(kinds, versions).is_some_and(|is_open| !is_open)
+        self.last_sight(kinds, versions)
+            .is_some_and(|is_open| !is_open)
     }
 
     /// Begins a canary in place of the one before. `kinds` are those of the module: at least one.
     pub fn begin(&mut self, kinds: &[Name], mut canary: Canary, why: &str) {
         let before = self.latest(kinds).map(|(_, before)| before.clone());
-        let Some(key) = self.retire(kinds, &canary.versions) else { return };
+        let Some(key) = self.retire(kinds, &canary.versions) else {
+            return;
+        };
         if let Some(before) = before {
             canary.events = before.events;
             if before.versions.matches(&canary.versions) {
@@ -119,7 +128,10 @@ impl Canaries {
             }
         }
         for kind in kinds {
-            remember(self.tried.entry(kind.clone()).or_default(), canary.versions.candidate.clone());
+            remember(
+                self.tried.entry(kind.clone()).or_default(),
+                canary.versions.candidate.clone(),
+            );
         }
         canary.add_kinds(kinds);
         canary.note(canary.state.begun(), canary.since_ms, why.to_owned());
@@ -146,11 +158,23 @@ impl Canaries {
 
     /// Forgets what was decided about these versions. Runners that serve their candidate go back to the stable version.
     pub fn forget(&mut self, kinds: &[Name], versions: &Versions) {
-        let Some(key) = self.retire(kinds, versions) else { return };
-        for (_, tried) in self.tried.iter_mut().filter(|(kind, _)| kinds.contains(kind)) {
+        let Some(key) = self.retire(kinds, versions) else {
+            return;
+        };
+        for (_, tried) in self
+            .tried
+            .iter_mut()
+            .filter(|(kind, _)| kinds.contains(kind))
+        {
             tried.retain(|module| *module != versions.candidate);
         }
-        remember(self.earlier.entry(key).or_default(), Earlier { versions: versions.clone(), is_open: true });
+        remember(
+            self.earlier.entry(key).or_default(),
+            Earlier {
+                versions: versions.clone(),
+                is_open: true,
+            },
+        );
     }
 
     /// Whether the record mentions this candidate.
@@ -161,15 +185,28 @@ impl Canaries {
     /// Whether the ramp of this candidate may begin again; `None` if the record does not mention the candidate.
     fn last_sight(&self, kinds: &[Name], versions: &Versions) -> Option<bool> {
         let keys = self.keys(kinds);
-        let earlier = keys.iter().filter_map(|key| self.earlier.get(key)).flatten();
-        let current = self.entries(kinds).map(|(_, canary)| (&canary.versions, canary.is_gone));
-        let mut known: Vec<_> = earlier.map(|it| (&it.versions, it.is_open)).chain(current).collect();
+        let earlier = keys
+            .iter()
+            .filter_map(|key| self.earlier.get(key))
+            .flatten();
+        let current = self
+            .entries(kinds)
+            .map(|(_, canary)| (&canary.versions, canary.is_gone));
+        let mut known: Vec<_> = earlier
+            .map(|it| (&it.versions, it.is_open))
+            .chain(current)
+            .collect();
         known.retain(|(known, _)| known.candidate == versions.candidate);
         if known.is_empty() && !versions.is_of_manifest() {
             let mut tried = keys.iter().filter_map(|key| self.tried.get(key));
-            return tried.any(|tried| tried.contains(&versions.candidate)).then_some(false);
+            return tried
+                .any(|tried| tried.contains(&versions.candidate))
+                .then_some(false);
         }
-        known.iter().rfind(|(known, _)| known.has_candidate_of(versions)).map(|(_, is_open)| *is_open)
+        known
+            .iter()
+            .rfind(|(known, _)| known.has_candidate_of(versions))
+            .map(|(_, is_open)| *is_open)
     }
 
     /// The entries of the module with these kinds. Only Hourhand 0.2 writes more than one.
@@ -179,20 +216,40 @@ impl Canaries {
 
     /// The kinds under which the past of a module may be stored.
     pub(super) fn keys(&self, kinds: &[Name]) -> BTreeSet<Name> {
-        kinds.iter().chain(self.entries(kinds).map(|(key, _)| key)).cloned().collect()
+        kinds
+            .iter()
+            .chain(self.entries(kinds).map(|(key, _)| key))
+            .cloned()
+            .collect()
     }
 
     /// Of the entries with these versions, the one that gives the candidate the fewest jobs.
     fn most_careful(&self, kinds: &[Name], versions: &Versions) -> Option<(&Name, &Canary)> {
-        let found = self.entries(kinds).filter(|(_, canary)| canary.versions.matches(versions));
-        found.min_by_key(|(_, it)| (it.percent(), it.state != State::Aborted, it.state == State::Promoted))
+        let found = self
+            .entries(kinds)
+            .filter(|(_, canary)| canary.versions.matches(versions));
+        found.min_by_key(|(_, it)| {
+            (
+                it.percent(),
+                it.state != State::Aborted,
+                it.state == State::Promoted,
+            )
+        })
     }
 
     /// Moves the module's canary into its past, and withdraws any promotion of `versions`. Returns the kind that now has the past.
     fn retire(&mut self, kinds: &[Name], versions: &Versions) -> Option<Name> {
-        let key = kinds.iter().find(|kind| self.kinds.contains_key(*kind)).or(kinds.first())?.clone();
+        let key = kinds
+            .iter()
+            .find(|kind| self.kinds.contains_key(*kind))
+            .or(kinds.first())?
+            .clone();
         let mut promoted: Vec<Versions> = Vec::new();
-        for known in self.promotions(kinds).into_iter().filter(|known| !known.matches(versions)) {
+        for known in self
+            .promotions(kinds)
+            .into_iter()
+            .filter(|known| !known.matches(versions))
+        {
             promoted.retain(|before| before != known);
             promoted.push(known.clone());
         }
@@ -203,10 +260,18 @@ impl Canaries {
             earlier.extend(self.earlier.remove(key).unwrap_or_default());
         }
         for canary in keys.iter().filter_map(|key| self.kinds.remove(key)) {
-            remember(&mut earlier, Earlier { versions: canary.versions, is_open: canary.is_gone });
+            remember(
+                &mut earlier,
+                Earlier {
+                    versions: canary.versions,
+                    is_open: canary.is_gone,
+                },
+            );
         }
-        self.promoted.extend((!promoted.is_empty()).then(|| (key.clone(), promoted)));
-        self.earlier.extend((!earlier.is_empty()).then(|| (key.clone(), earlier)));
+        self.promoted
+            .extend((!promoted.is_empty()).then(|| (key.clone(), promoted)));
+        self.earlier
+            .extend((!earlier.is_empty()).then(|| (key.clone(), earlier)));
         Some(key)
     }
 }

@@ -30,7 +30,14 @@ impl Shadow {
     /// One compared run, with its example if the candidate did something else.
     pub fn of(example: Option<Example>, duration_us: [u64; 2], memory_bytes: [u64; 2]) -> Self {
         let (different, examples) = (u64::from(example.is_some()), example.into_iter().collect());
-        Self { compared: 1, different, left_out: 0, duration_us, memory_bytes, examples }
+        Self {
+            compared: 1,
+            different,
+            left_out: 0,
+            duration_us,
+            memory_bytes,
+            examples,
+        }
     }
 
     /// Adds the runs of another one.

@@ -115,13 +115,22 @@ impl Tally {
     }
 
     fn add(&mut self, counts: &KindMinute) {
-        let [completed, failed, released, snoozed, taken_back, failed_again, ended_after_snooze] =
-            counts.outcomes;
+        let [
+            completed,
+            failed,
+            released,
+            snoozed,
+            taken_back,
+            failed_again,
+            ended_after_snooze,
+        ] = counts.outcomes;
         let begun = counts.start_delay.iter().sum();
         let [duration, memory] = counts
             .fine
             .as_deref()
-            .map_or_else(Default::default, |fine| fine.each_ref().map(|it| trimmed(it)));
+            .map_or_else(Default::default, |fine| {
+                fine.each_ref().map(|it| trimmed(it))
+            });
         let runs = completed + failed;
         self.join(&Self {
             runs,
@@ -146,9 +155,14 @@ impl Tally {
         self.released += more.released;
         self.taken_back += more.taken_back;
         self.begun += more.begun;
-        for (sum, more) in [(&mut self.duration, &more.duration), (&mut self.memory, &more.memory)] {
+        for (sum, more) in [
+            (&mut self.duration, &more.duration),
+            (&mut self.memory, &more.memory),
+        ] {
             sum.resize(sum.len().max(more.len()), 0);
-            sum.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+            sum.iter_mut()
+                .zip(more)
+                .for_each(|(sum, more)| *sum += more);
         }
     }
 }
@@ -161,7 +175,9 @@ impl Tally {
 fn beyond_usual([stable, candidate]: [&[u64]; 2]) -> [u64; 2] {
     /// Fine buckets between a value and its double.
     const TWICE: usize = 2;
-    let (Some(median), Some(tail)) = (percentile(stable, 50), percentile(stable, 95)) else { return [0, 0] };
+    let (Some(median), Some(tail)) = (percentile(stable, 50), percentile(stable, 95)) else {
+        return [0, 0];
+    };
     let typical = Some(median + 2 * TWICE).filter(|limit| percentile(candidate, 50) > Some(*limit));
     let limit = typical.unwrap_or(usize::MAX).min(tail + TWICE);
     [stable, candidate].map(|side| side.iter().skip(limit + 1).sum())
@@ -177,6 +193,9 @@ fn percentile(counts: &[u64], percent: u64) -> Option<usize> {
 }
 
 fn trimmed(counts: &[u64]) -> Vec<u64> {
-    let end = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
+    let end = counts
+        .iter()
+        .rposition(|count| *count > 0)
+        .map_or(0, |last| last + 1);
     counts[..end].to_vec()
 }

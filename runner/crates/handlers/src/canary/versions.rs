@@ -43,13 +43,22 @@ impl Versions {
             stable,
             candidate,
             stable_manifest: stable_manifest.filter(|_| has_same_module),
-            candidate_manifest: if has_own_manifest { own } else { Some(SHARED.to_owned()) },
+            candidate_manifest: if has_own_manifest {
+                own
+            } else {
+                Some(SHARED.to_owned())
+            },
         })
     }
 
     /// Two modules with any manifests.
     pub fn of_modules(stable: String, candidate: String) -> Self {
-        Self { stable, candidate, stable_manifest: None, candidate_manifest: None }
+        Self {
+            stable,
+            candidate,
+            stable_manifest: None,
+            candidate_manifest: None,
+        }
     }
 
     /// Whether these recorded versions are the ones that a runner has `here`.
@@ -77,7 +86,9 @@ impl Versions {
 
     /// The hash of the candidate's manifest, if it has its own.
     pub fn own_manifest(&self) -> Option<&str> {
-        self.candidate_manifest.as_deref().filter(|manifest| *manifest != SHARED)
+        self.candidate_manifest
+            .as_deref()
+            .filter(|manifest| *manifest != SHARED)
     }
 
     /// Whether the version with this [full name](VersionKey::full_name) is the stable one.
@@ -102,5 +113,8 @@ impl Versions {
 }
 
 pub(super) fn name(module: &str, manifest: Option<&str>) -> String {
-    manifest.map_or_else(|| module.to_owned(), |manifest| format!("{module}+{manifest}"))
+    manifest.map_or_else(
+        || module.to_owned(),
+        |manifest| format!("{module}+{manifest}"),
+    )
 }

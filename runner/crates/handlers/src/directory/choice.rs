@@ -37,7 +37,11 @@ impl Directory {
     ) -> Choice {
         let (follow, stands_in) = (self.follow, self.stands_in);
         let mut candidates = BTreeMap::new();
-        updates.extend(self.removed.drain(..).map(|path| HistoryUpdate::new(&path, HistoryChange::Removed)));
+        updates.extend(
+            self.removed
+                .drain(..)
+                .map(|path| HistoryUpdate::new(&path, HistoryChange::Removed)),
+        );
         for (path, entry) in self.iter_mut() {
             entry.pair_up(path, follow, now, wall_ms, &|version| agree(path, version));
             if let Some(stable) = stable_stem(&entry.stem) {
@@ -46,42 +50,79 @@ impl Directory {
                 candidates.insert(stable.to_owned(), Next { version, is_open });
             }
         }
-        for (path, entry) in self.iter_mut().filter(|(_, entry)| stable_stem(&entry.stem).is_none()) {
+        for (path, entry) in self
+            .iter_mut()
+            .filter(|(_, entry)| stable_stem(&entry.stem).is_none())
+        {
             let next = candidates.remove(&entry.stem).unwrap_or_default();
             let change = entry.follow_promotions(&next, canaries);
             updates.extend(change.map(|change| HistoryUpdate::new(path, change)));
-            let loaded = [next.version.as_ref(), entry.last.as_ref()].into_iter().flatten();
-            let loaded = loaded.map(|version| &version.module).chain(&entry.module.module);
-            entry.promoted.pair_up(path, loaded, wall_ms, |version| agree(path, version));
+            let loaded = [next.version.as_ref(), entry.last.as_ref()]
+                .into_iter()
+                .flatten();
+            let loaded = loaded
+                .map(|version| &version.module)
+                .chain(&entry.module.module);
+            entry
+                .promoted
+                .pair_up(path, loaded, wall_ms, |version| agree(path, version));
             // Without stand-ins, a new stable file is awaited, because it would end the promotion.
             let may_end = !stands_in && entry.module.awaited && entry.promoted.usable.is_some();
             let may_come =
                 next.is_open && (entry.promoted.problem.is_some() || entry.has_successor(canaries));
-            entry.awaits_promotion = !entry.has_begun && (may_end || may_come || entry.promoted.is_open());
+            entry.awaits_promotion =
+                !entry.has_begun && (may_end || may_come || entry.promoted.is_open());
         }
-        let decision = decide(&self.iter().map(|(_, entry)| entry.versions(now)).collect::<Vec<_>>());
-        let chosen = self.iter_mut().zip(&decision.sources).map(|((path, entry), source)| {
-            let chosen = entry.chosen(path, (*source)?)?;
-            entry.last = Some(chosen.version.clone());
-            entry.has_begun |= canaries.is_some();
-            Some(chosen)
-        });
+        let decision = decide(
+            &self
+                .iter()
+                .map(|(_, entry)| entry.versions(now))
+                .collect::<Vec<_>>(),
+        );
+        let chosen = self
+            .iter_mut()
+            .zip(&decision.sources)
+            .map(|((path, entry), source)| {
+                let chosen = entry.chosen(path, (*source)?)?;
+                entry.last = Some(chosen.version.clone());
+                entry.has_begun |= canaries.is_some();
+                Some(chosen)
+            });
         let chosen = chosen.collect();
-        let broken = self.iter().flat_map(|(path, entry)| entry.broken_files(path, now)).collect();
-        let idle = self.iter().zip(&decision.sources).filter(|(_, source)| source.is_none());
-        let reserved = idle.flat_map(|((_, entry), _)| entry.intended_kinds(now)).collect();
-        Choice { chosen, decision, broken, reserved }
+        let broken = self
+            .iter()
+            .flat_map(|(path, entry)| entry.broken_files(path, now))
+            .collect();
+        let idle = self
+            .iter()
+            .zip(&decision.sources)
+            .filter(|(_, source)| source.is_none());
+        let reserved = idle
+            .flat_map(|((_, entry), _)| entry.intended_kinds(now))
+            .collect();
+        Choice {
+            chosen,
+            decision,
+            broken,
+            reserved,
+        }
     }
 }
 
 impl Entry {
     /// The version that serves for a stable file that can't.
     fn stand_in(&self) -> Option<&LoadedVersion> {
-        self.last.as_ref().filter(|_| self.pinned.is_none() && self.promoted.promotions.stable().is_none())
+        self.last
+            .as_ref()
+            .filter(|_| self.pinned.is_none() && self.promoted.promotions.stable().is_none())
     }
 
     /// Returns what is to be remembered, if the promotions have changed.
-    fn follow_promotions(&mut self, next: &Next, canaries: Option<&Canaries>) -> Option<HistoryChange> {
+    fn follow_promotions(
+        &mut self,
+        next: &Next,
+        canaries: Option<&Canaries>,
+    ) -> Option<HistoryChange> {
         if next.version.is_none() && self.promoted.promotions.stable().is_none() {
             return None;
         }
@@ -93,14 +134,22 @@ impl Entry {
         };
         let promotions = &mut self.promoted.promotions;
         let withdrawn = promotions.follow(&found, canaries);
-        (*promotions != before).then(|| HistoryChange::Promotions(Box::new(promotions.clone()), withdrawn))
+        (*promotions != before)
+            .then(|| HistoryChange::Promotions(Box::new(promotions.clone()), withdrawn))
     }
 
     /// Whether the store knows of a version that was promoted over the stable one here.
     fn has_successor(&self, canaries: Option<&Canaries>) -> bool {
-        let stable = self.promoted.usable.as_ref().or(self.pairing.usable()).or(self.stand_in());
+        let stable = self
+            .promoted
+            .usable
+            .as_ref()
+            .or(self.pairing.usable())
+            .or(self.stand_in());
         let both = canaries.zip(stable);
-        both.is_some_and(|(all, stable)| all.has_successor(&stable.kinds, &stable.module.sha256()[..12]))
+        both.is_some_and(|(all, stable)| {
+            all.has_successor(&stable.kinds, &stable.module.sha256()[..12])
+        })
     }
 
     fn versions(&self, now: Monotonic) -> Candidates<'_> {
@@ -117,13 +166,17 @@ impl Entry {
         let kinds = LoadedVersion::kinds;
         Candidates {
             stem: &self.stem,
-            pinned: Candidate::of(pinned.is_some(), pinned.and_then(|it| it.usable.as_ref()).map(kinds)),
+            pinned: Candidate::of(
+                pinned.is_some(),
+                pinned.and_then(|it| it.usable.as_ref()).map(kinds),
+            ),
             promoted: match self.awaits_promotion {
                 _ if !self.module.is_there() => Candidate::Missing,
                 true => Candidate::Awaited,
-                false => {
-                    Candidate::of(promoted.promotions.stable().is_some(), promoted.usable.as_ref().map(kinds))
-                }
+                false => Candidate::of(
+                    promoted.promotions.stable().is_some(),
+                    promoted.usable.as_ref().map(kinds),
+                ),
             },
             directory: Candidate::of(self.module.is_there(), in_directory.map(kinds)),
             last: Candidate::of(false, self.last.as_ref().map(kinds)),
@@ -139,7 +192,8 @@ impl Entry {
             Source::Directory | Source::Release => self.pairing.usable(),
             Source::Last => self.last.as_ref(),
         };
-        let is_ignored = |stable: &LoadedVersion| self.promoted.promotions.ignores(&stable.outline());
+        let is_ignored =
+            |stable: &LoadedVersion| self.promoted.promotions.ignores(&stable.outline());
         let note = (source == Source::Promoted && self.pairing.usable().is_some_and(is_ignored)).then(|| {
             format!(
                 "the changes in {stem}.toml have no effect: the promoted version has a manifest of its own. Put that module \
@@ -169,10 +223,19 @@ impl Entry {
     /// The statuses of files that fail to load or conflict, and of pinned and promoted versions that can't serve.
     fn broken_files(&self, path: &Path, now: Monotonic) -> Vec<HandlerStatus> {
         let (mut all, toml) = (Vec::new(), manifest_of(path));
-        let mut add = |file: &Path, Problem { sha256, message, since_ms }: &Problem| {
+        let mut add = |file: &Path,
+                       Problem {
+                           sha256,
+                           message,
+                           since_ms,
+                       }: &Problem| {
             let stem = served_stem(&self.stem);
-            let broken = HandlerStatus::broken(file.to_owned(), stem, sha256.clone(), message, *since_ms);
-            all.push(HandlerStatus { pin: self.pin_status(), ..broken });
+            let broken =
+                HandlerStatus::broken(file.to_owned(), stem, sha256.clone(), message, *since_ms);
+            all.push(HandlerStatus {
+                pin: self.pin_status(),
+                ..broken
+            });
         };
         // A webhook's one file is listed once.
         let is_listed = *path == toml && self.manifest.problem(now).is_some();
@@ -182,15 +245,32 @@ impl Entry {
         if let Some((file, problem)) = &self.ignored {
             add(file, problem);
         }
-        let of_pin = self.pinned.as_ref().and_then(|it| Some((it.problem.clone()?, it.pin.since_ms)));
+        let of_pin = self
+            .pinned
+            .as_ref()
+            .and_then(|it| Some((it.problem.clone()?, it.pin.since_ms)));
         for (message, since_ms) in of_pin.into_iter().chain(self.promoted.problem.clone()) {
-            add(path, &Problem { sha256: None, message, since_ms });
+            add(
+                path,
+                &Problem {
+                    sha256: None,
+                    message,
+                    since_ms,
+                },
+            );
         }
         if let Some(problem) = self.manifest.problem(now) {
             add(&toml, problem);
         }
         if let Some(problem) = &self.pairing.problem {
-            add(if problem.sha256.is_some() { path } else { &toml }, problem);
+            add(
+                if problem.sha256.is_some() {
+                    path
+                } else {
+                    &toml
+                },
+                problem,
+            );
         }
         all
     }

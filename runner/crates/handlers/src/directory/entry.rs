@@ -68,15 +68,33 @@ impl Entry {
     }
 
     /// Applies the result of a scan. `at_start` is true for the runner's first scan.
-    pub(crate) fn take_in(&mut self, seen: &ScannedName, at_start: bool, now: Monotonic, wall_ms: u64) {
+    pub(crate) fn take_in(
+        &mut self,
+        seen: &ScannedName,
+        at_start: bool,
+        now: Monotonic,
+        wall_ms: u64,
+    ) {
         self.take_in_pin(seen);
         self.at_start |= at_start;
-        self.manifest.take_in(&seen.path, &seen.manifest, now, wall_ms);
-        if self.module.take_in(&seen.path, &seen.module, at_start, now, wall_ms) {
+        self.manifest
+            .take_in(&seen.path, &seen.manifest, now, wall_ms);
+        if self
+            .module
+            .take_in(&seen.path, &seen.module, at_start, now, wall_ms)
+        {
             // The module was deleted. Reset the entry, but keep the pin and the state that it needs.
             let fresh = Self::new(self.stem.clone(), now);
-            let Self { manifest, pinned, promoted, last, restore, .. } = std::mem::replace(self, fresh);
-            (self.manifest, self.pinned, self.last, self.restore) = (manifest, pinned, last, restore);
+            let Self {
+                manifest,
+                pinned,
+                promoted,
+                last,
+                restore,
+                ..
+            } = std::mem::replace(self, fresh);
+            (self.manifest, self.pinned, self.last, self.restore) =
+                (manifest, pinned, last, restore);
             self.promoted = promoted;
         }
         self.log_new_problem(&seen.path, now);
@@ -84,11 +102,20 @@ impl Entry {
     }
 
     fn take_in_ignored(&mut self, seen: &ScannedName, since_ms: u64) {
-        let Some(file) = &seen.ignored else { return self.ignored = None };
+        let Some(file) = &seen.ignored else {
+            return self.ignored = None;
+        };
         self.ignored.get_or_insert_with(|| {
             let message = module_path::ignored_for(&seen.path);
             tracing::error!(file = %file.display(), error = message, "handler does not serve");
-            (file.clone(), Problem { sha256: None, message, since_ms })
+            (
+                file.clone(),
+                Problem {
+                    sha256: None,
+                    message,
+                    since_ms,
+                },
+            )
         });
     }
 
@@ -129,9 +156,19 @@ impl Entry {
         }
         let is_whole = format_of(path) == Format::Webhook && self.module.timing.moved_in;
         let follow = if is_whole { Duration::ZERO } else { follow };
-        let refused = self.pairing.update(self.module.state(now), manifest, follow, now, wall_ms, agree);
-        if let Some(Problem { sha256: Some(_), message, .. }) =
-            self.pairing.problem.as_ref().filter(|_| refused)
+        let refused = self.pairing.update(
+            self.module.state(now),
+            manifest,
+            follow,
+            now,
+            wall_ms,
+            agree,
+        );
+        if let Some(Problem {
+            sha256: Some(_),
+            message,
+            ..
+        }) = self.pairing.problem.as_ref().filter(|_| refused)
         {
             tracing::error!(file = %path.display(), error = message, "handler does not serve");
         }
@@ -141,7 +178,11 @@ impl Entry {
     pub(crate) fn awaited(&self) -> &[Name] {
         let pin_is_open = self.pinned.as_ref().is_some_and(PinnedVersion::is_open);
         let is_awaited = self.module.awaited || self.at_start && pin_is_open;
-        match (self.promoted.promotions.stable(), &self.last, self.pairing.usable()) {
+        match (
+            self.promoted.promotions.stable(),
+            &self.last,
+            self.pairing.usable(),
+        ) {
             (Some(promoted), ..) if self.awaits_promotion => &promoted.kinds,
             (_, Some(stable), _) | (_, _, Some(stable)) if self.awaits_promotion => &stable.kinds,
             (_, None, _) if is_awaited => &self.expected,
@@ -152,7 +193,10 @@ impl Entry {
     /// Whether the module was present at startup and its kinds are still unknown. False for a file that keeps changing.
     pub(crate) fn is_unread(&self, now: Monotonic) -> bool {
         let is_new = self.at_start && self.last.is_none() && self.pairing.usable().is_none();
-        is_new && !self.module.is_held() && !self.module.is_compiling() && self.keeps_the_start_waiting(now)
+        is_new
+            && !self.module.is_held()
+            && !self.module.is_compiling()
+            && self.keeps_the_start_waiting(now)
     }
 
     /// Whether only a version from before this runner started can serve. With `stands_in`, that includes the time in
@@ -213,7 +257,9 @@ impl Entry {
             }
             (Which::Pinned(pin), Some(pinned)) => pinned.loaded(&order.path, pin, restored),
             (Which::Pinned(_), None) | (Which::WithSteps(_), _) => {}
-            (Which::Promoted(sha256), _) => self.promoted.loaded(&order.path, sha256, restored, wall_ms),
+            (Which::Promoted(sha256), _) => {
+                self.promoted.loaded(&order.path, sha256, restored, wall_ms)
+            }
         }
     }
 
@@ -234,7 +280,8 @@ impl Entry {
     pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
         let manifest_waits = self.manifest.keeps_the_start_waiting(now);
         // With a manifest that keeps changing, the pinned version may never be known.
-        let manifest_is_settled = manifest_waits || !matches!(self.manifest.state(now), FileState::Pending);
+        let manifest_is_settled =
+            manifest_waits || !matches!(self.manifest.state(now), FileState::Pending);
         self.module.keeps_the_start_waiting(now)
             || self.promoted.is_open()
             || self.at_start && manifest_waits
@@ -267,18 +314,28 @@ impl Entry {
     }
 
     /// Records that the module needs compiling, which may take minutes. `declared` lists its handlers.
-    pub(crate) fn compiles(&mut self, order: &LoadOrder, declared: &[HandlerMetadata], now: Monotonic) {
+    pub(crate) fn compiles(
+        &mut self,
+        order: &LoadOrder,
+        declared: &[HandlerMetadata],
+        now: Monotonic,
+    ) {
         if self.module.compiles(order)
             && let FileState::Ready(parsed, _) = self.manifest.state(now)
         {
             let manifest = parsed.as_ref().map(|parsed| &parsed.manifest);
-            self.expected = manifest::kinds(served_stem(&self.stem), declared, manifest).unwrap_or_default();
+            self.expected =
+                manifest::kinds(served_stem(&self.stem), declared, manifest).unwrap_or_default();
         }
     }
 
     /// The kinds that it is meant to serve, as far as its files can be read.
     pub(crate) fn intended_kinds(&self, now: Monotonic) -> Vec<Name> {
-        let declared = self.module.module.as_ref().map_or(&[][..], |module| module.declared());
+        let declared = self
+            .module
+            .module
+            .as_ref()
+            .map_or(&[][..], |module| module.declared());
         let kinds = match self.manifest.state(now) {
             _ if stable_stem(&self.stem).is_some() => return Vec::new(),
             FileState::Ready(Some(parsed), _) => {
@@ -289,14 +346,23 @@ impl Entry {
         [kinds.unwrap_or_default(), self.expected.clone()].concat()
     }
 
-    pub(crate) fn loaded(&mut self, order: &LoadOrder, loaded: Loaded, now: Monotonic, wall_ms: u64) {
+    pub(crate) fn loaded(
+        &mut self,
+        order: &LoadOrder,
+        loaded: Loaded,
+        now: Monotonic,
+        wall_ms: u64,
+    ) {
         self.module.loaded(order, loaded, now, wall_ms);
         self.log_new_problem(&order.path, now);
     }
 
     fn log_new_problem(&mut self, path: &Path, now: Monotonic) {
         if let Some(Problem { message, .. }) = self.module.new_problem(now) {
-            let serving = self.last.as_ref().map_or("none", |last| &last.module.sha256()[..12]);
+            let serving = self
+                .last
+                .as_ref()
+                .map_or("none", |last| &last.module.sha256()[..12]);
             tracing::error!(file = %path.display(), error = message, serving, "handler does not load");
         }
     }
@@ -306,15 +372,24 @@ impl Entry {
         if let Some(wait) = self.module.timing.next_look_if_missing() {
             return Some(wait);
         }
-        let restore = self.restore.next_check(now).filter(|_| self.needs_restore(true, now));
+        let restore = self
+            .restore
+            .next_check(now)
+            .filter(|_| self.needs_restore(true, now));
         let checks = [
             self.module.next_check(now),
             self.manifest.next_check(now),
             self.pairing.next_check(follow, now),
-            self.pinned.as_ref().and_then(|pinned| pinned.next_check(now)),
+            self.pinned
+                .as_ref()
+                .and_then(|pinned| pinned.next_check(now)),
             self.promoted.next_check(now),
             restore,
         ];
-        checks.into_iter().flatten().min().map(|wait| wait.max(SCAN_PAUSE))
+        checks
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|wait| wait.max(SCAN_PAUSE))
     }
 }

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use hourhand_core::names::Name;
 use hourhand_sandbox::{
-    Format, HandlerMetadata, Inspection, SCRIPT_BYTES_MAX, Script, check_script, declared_in, inspect,
+    Format, HandlerMetadata, Inspection, SCRIPT_BYTES_MAX, Script, check_script, declared_in,
+    inspect,
 };
 use hourhand_util::problems::Problems;
 
@@ -52,37 +53,60 @@ pub fn check_file(
     let is_ignored = format_of(&first) != format && first.exists();
     let refusal = refused_unread(format, &stem, bytes.len() as u64, MODULE_BYTES_MAX)
         .or_else(|| {
-            (format == Format::Webhook && !module_path::is_webhook(path)).then(|| NO_WEBHOOK.to_owned())
+            (format == Format::Webhook && !module_path::is_webhook(path))
+                .then(|| NO_WEBHOOK.to_owned())
         })
         .or_else(|| inspection.refusal.as_ref().map(ToString::to_string))
         .or_else(|| Format::of_file(path).is_none().then(unseen))
         .or_else(|| is_ignored.then(|| module_path::ignored_for(&first)));
-    let mut check =
-        FileCheck { inspection, kinds: Vec::new(), effective: Vec::new(), refusal, warnings: Vec::new() };
+    let mut check = FileCheck {
+        inspection,
+        kinds: Vec::new(),
+        effective: Vec::new(),
+        refusal,
+        warnings: Vec::new(),
+    };
     if is_reserved(&stem) {
         return check;
     }
     let declared = &check.inspection.declared;
     let served = manifest_beside(path).and_then(|manifest| {
         check.kinds = manifest::kinds(served_stem(&stem), declared, manifest.as_ref())?;
-        effective_of(format, &stem, &check.kinds, declared, manifest.as_ref(), operator)
+        effective_of(
+            format,
+            &stem,
+            &check.kinds,
+            declared,
+            manifest.as_ref(),
+            operator,
+        )
     });
     match served {
         Ok(effective) => check.effective = effective,
         Err(problems) => check.refusal = check.refusal.or(Some(problems.to_string())),
     }
-    let script = (format == Format::Sql).then(|| Script::read(bytes).ok()).flatten();
+    let script = (format == Format::Sql)
+        .then(|| Script::read(bytes).ok())
+        .flatten();
     match review(script.as_ref(), &check.effective) {
         Ok(warnings) => check.warnings = warnings,
         // Without the database, an error may be that of another dialect.
         Err(why) => {
-            check.refusal = check.refusal.filter(|_| check.inspection.refusal.is_none()).or(Some(why))
+            check.refusal = check
+                .refusal
+                .filter(|_| check.inspection.refusal.is_none())
+                .or(Some(why))
         }
     }
     if let Some(stable) = stable_of(path) {
         let served = kinds_of_file(&stable).unwrap_or_default();
-        let unserved = check.kinds.first().filter(|_| check.kinds.iter().all(|kind| !served.contains(kind)));
-        check.refusal = check.refusal.or_else(|| unserved.map(|kind| without_stable(path, kind)));
+        let unserved = check
+            .kinds
+            .first()
+            .filter(|_| check.kinds.iter().all(|kind| !served.contains(kind)));
+        check.refusal = check
+            .refusal
+            .or_else(|| unserved.map(|kind| without_stable(path, kind)));
     }
     check
 }
@@ -95,20 +119,27 @@ pub(crate) fn review(
     script: Option<&Script>,
     effective: &[(Name, Effective)],
 ) -> Result<Vec<String>, String> {
-    let grant = effective.first().and_then(|(_, effective)| effective.grants.sql.first());
-    script.zip(grant).map_or(Ok(Vec::new()), |(script, grant)| script.review(grant))
+    let grant = effective
+        .first()
+        .and_then(|(_, effective)| effective.grants.sql.first());
+    script
+        .zip(grant)
+        .map_or(Ok(Vec::new()), |(script, grant)| script.review(grant))
 }
 
 /// The kinds that another module of the directory would serve.
 fn kinds_of_file(path: &Path) -> Option<Vec<Name>> {
-    let (bytes, manifest) =
-        (crate::files::read::whole(path, MODULE_BYTES_MAX).ok()?, manifest_beside(path).ok()?);
+    let (bytes, manifest) = (
+        crate::files::read::whole(path, MODULE_BYTES_MAX).ok()?,
+        manifest_beside(path).ok()?,
+    );
     kinds_of(format_of(path), &stem_of(path), &bytes, manifest.as_ref()).ok()
 }
 
 /// The name of a module file without the extension; `None` for a file that runners ignore.
 pub(crate) fn stem(name: &str) -> Option<&str> {
-    name.strip_suffix(Format::of_file(Path::new(name))?.extension())?.strip_suffix('.')
+    name.strip_suffix(Format::of_file(Path::new(name))?.extension())?
+        .strip_suffix('.')
 }
 
 /// The format of any file. One that runners ignore counts as WebAssembly.
@@ -128,7 +159,12 @@ fn is_reserved(stem: &str) -> bool {
 }
 
 /// Why a file is refused by its name or size alone, without reading it.
-pub(crate) fn refused_unread(format: Format, stem: &str, len: u64, bytes_max: u64) -> Option<String> {
+pub(crate) fn refused_unread(
+    format: Format,
+    stem: &str,
+    len: u64,
+    bytes_max: u64,
+) -> Option<String> {
     if is_reserved(stem) {
         Some(format!("the name {stem:?} is reserved"))
     } else if format == Format::Sql && len > SCRIPT_BYTES_MAX {
@@ -171,7 +207,9 @@ pub(crate) fn kinds_of(
 /// Checks that the manifest sets no variable that the module has read during its build.
 pub(crate) fn check_early_reads(bytes: &[u8], manifest: Option<&Manifest>) -> Result<(), String> {
     let declared = declared_in(bytes).unwrap_or_default();
-    manifest::early_reads::check(&declared, manifest, &[]).map(drop).map_err(|error| error.to_string())
+    manifest::early_reads::check(&declared, manifest, &[])
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 /// The limits and grants of the kinds of a module.
@@ -189,7 +227,10 @@ pub(crate) fn effective_of(
 ) -> Result<Vec<(Name, Effective)>, Problems> {
     check_format(format, stem, manifest).map_err(Problems::one)?;
     let all = manifest::effective_of(kinds, declared, manifest, operator)?;
-    match all.iter().find(|(_, effective)| format == Format::Sql && effective.grants.sql.is_empty()) {
+    match all
+        .iter()
+        .find(|(_, effective)| format == Format::Sql && effective.grants.sql.is_empty())
+    {
         Some((_, effective)) => Err(Problems::one(format!(
             "a .sql handler needs its database, and the operator does not allow it: {}",
             effective.notes.join("; ")
@@ -201,16 +242,23 @@ pub(crate) fn effective_of(
 /// Whether the manifest suits the format. The statements of a `.sql` handler name no database, so its manifest must name
 /// exactly one.
 fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Result<(), String> {
-    let named =
-        manifest.and_then(|manifest| manifest.allow.sql.databases.as_ref()).map_or(0, |all| all.len());
-    let file =
-        || manifest.map_or_else(|| format!("{}.toml", served_stem(stem)), |manifest| manifest.file.clone());
+    let named = manifest
+        .and_then(|manifest| manifest.allow.sql.databases.as_ref())
+        .map_or(0, |all| all.len());
+    let file = || {
+        manifest.map_or_else(
+            || format!("{}.toml", served_stem(stem)),
+            |manifest| manifest.file.clone(),
+        )
+    };
     match (format, named) {
-        (Format::Wasm | Format::Sql, _) if manifest.is_some_and(|it| it.webhook.is_some()) => Err(format!(
-            "{} has [webhook], and there is also the module {}: remove one of the two",
-            file(),
-            format.file_name(stem)
-        )),
+        (Format::Wasm | Format::Sql, _) if manifest.is_some_and(|it| it.webhook.is_some()) => {
+            Err(format!(
+                "{} has [webhook], and there is also the module {}: remove one of the two",
+                file(),
+                format.file_name(stem)
+            ))
+        }
         (Format::Webhook, _) if manifest.is_none_or(|it| it.webhook.is_none()) => Err(format!(
             "{stem}.toml has no table [webhook], and there is no {stem}.wasm or {stem}.sql: add one of them, or remove \
              the file"
@@ -221,13 +269,19 @@ fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Resu
              handler, move it to another directory",
             file()
         )),
-        (Format::Sql, _) => {
-            Err(format!("{}: allow.sql: expected one database for a .sql handler, got {named}", file()))
-        }
+        (Format::Sql, _) => Err(format!(
+            "{}: allow.sql: expected one database for a .sql handler, got {named}",
+            file()
+        )),
     }
 }
 
 /// The kinds for which a module declares steps.
 pub(crate) fn kinds_with_steps(bytes: &[u8]) -> Vec<Name> {
-    declared_in(bytes).into_iter().flatten().filter(|it| it.steps).map(|it| it.kind).collect()
+    declared_in(bytes)
+        .into_iter()
+        .flatten()
+        .filter(|it| it.steps)
+        .map(|it| it.kind)
+        .collect()
 }

@@ -45,7 +45,13 @@ pub(crate) enum ManifestRead {
 
 impl ManifestFile {
     pub(crate) fn new(now: Monotonic) -> Self {
-        Self { timing: LoadTiming::new(now), good: None, problem: None, is_held: false, unreadable: None }
+        Self {
+            timing: LoadTiming::new(now),
+            good: None,
+            problem: None,
+            is_held: false,
+            unreadable: None,
+        }
     }
 
     /// The state of the manifest in the directory. It is `Ready` with `None` if there is no file.
@@ -55,14 +61,18 @@ impl ManifestFile {
             _ if self.problem(now).is_some() => FileState::Broken,
             _ if is_pending => FileState::Pending,
             None => FileState::Ready(None, None),
-            Some(id) if self.timing.read == Some(id) => FileState::Ready(self.good.clone(), Some(id)),
+            Some(id) if self.timing.read == Some(id) => {
+                FileState::Ready(self.good.clone(), Some(id))
+            }
             Some(_) => FileState::Pending,
         }
     }
 
     /// What is wrong with the newest contents.
     pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
-        self.unreadable.as_ref().map_or(self.problem.as_ref(), |unreadable| unreadable.problem(now))
+        self.unreadable
+            .as_ref()
+            .map_or(self.problem.as_ref(), |unreadable| unreadable.problem(now))
     }
 
     pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
@@ -101,7 +111,10 @@ impl ManifestFile {
 
     /// The file state to read now, if a read is due.
     pub(crate) fn due(&self, now: Monotonic) -> Option<FileId> {
-        let id = self.timing.id.filter(|id| self.timing.read != Some(*id) && !self.timing.is_missing())?;
+        let id = self
+            .timing
+            .id
+            .filter(|id| self.timing.read != Some(*id) && !self.timing.is_missing())?;
         self.timing.is_due(RETRY, true, true, now).then_some(id)
     }
 
@@ -134,8 +147,16 @@ impl ManifestFile {
     }
 
     fn report(&mut self, message: String, since_ms: u64) {
-        if self.problem.as_ref().is_none_or(|before| before.message != message) {
-            self.problem = Some(Problem { sha256: None, message, since_ms });
+        if self
+            .problem
+            .as_ref()
+            .is_none_or(|before| before.message != message)
+        {
+            self.problem = Some(Problem {
+                sha256: None,
+                message,
+                since_ms,
+            });
         }
     }
 
@@ -154,7 +175,10 @@ pub(crate) fn read(path: &Path, id: &FileId) -> ManifestRead {
     let path = manifest_of(path);
     let shown = path.file_name().unwrap_or_default().to_string_lossy();
     if id.len > MANIFEST_BYTES_MAX {
-        let message = format!("{shown}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}", id.len);
+        let message = format!(
+            "{shown}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
+            id.len
+        );
         return ManifestRead::Broken(message);
     }
     let text = match crate::files::read::unchanged(&path, id, FileId::eq) {
@@ -180,15 +204,21 @@ pub(crate) fn manifest_beside(path: &Path) -> Result<Option<Manifest>, Problems>
         PathState::File(id) => id,
         PathState::Missing => return Ok(None),
         PathState::Unreadable(why) => {
-            return Err(Problems::one(format!("{}: cannot be accessed: {why}", toml.display())));
+            return Err(Problems::one(format!(
+                "{}: cannot be accessed: {why}",
+                toml.display()
+            )));
         }
     };
     match read(path, &id) {
         ManifestRead::Good(parsed) => Ok(Some(parsed.manifest.clone())),
-        ManifestRead::Broken(message) | ManifestRead::Unreadable(message) => Err(Problems::one(message)),
-        ManifestRead::Changed => {
-            Err(Problems::one(format!("{}: it has just changed: try again", toml.display())))
+        ManifestRead::Broken(message) | ManifestRead::Unreadable(message) => {
+            Err(Problems::one(message))
         }
+        ManifestRead::Changed => Err(Problems::one(format!(
+            "{}: it has just changed: try again",
+            toml.display()
+        ))),
     }
 }
 
@@ -216,10 +246,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (module, manifest) = (dir.path().join("k.wasm"), dir.path().join("k.toml"));
         let text = "\u{feff}timeout = '3s'\r\n";
-        fs::write(&manifest, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
-        assert_eq!(manifest_beside(&module).unwrap().unwrap().timeout_ms, Some(3_000));
+        fs::write(
+            &manifest,
+            text.encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect::<Vec<u8>>(),
+        )
+        .unwrap();
+        assert_eq!(
+            manifest_beside(&module).unwrap().unwrap().timeout_ms,
+            Some(3_000)
+        );
         fs::write(&manifest, b"# f\xfcr Zo\xeb\n").unwrap();
         let problems = manifest_beside(&module).unwrap_err().to_string();
-        assert!(problems.starts_with("k.toml: line 1: expected UTF-8, got Windows-1252"), "{problems}");
+        assert!(
+            problems.starts_with("k.toml: line 1: expected UTF-8, got Windows-1252"),
+            "{problems}"
+        );
     }
 }

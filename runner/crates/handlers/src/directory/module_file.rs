@@ -93,7 +93,8 @@ impl ModuleFile {
                 }
             }
             PathState::Unreadable(why) => {
-                self.unreadable.get_or_insert_with(|| UnreadablePath::new(path, why, now, wall_ms));
+                self.unreadable
+                    .get_or_insert_with(|| UnreadablePath::new(path, why, now, wall_ms));
             }
         }
         self.timing.is_there();
@@ -128,7 +129,9 @@ impl ModuleFile {
 
     /// Why the newest contents do not load.
     pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
-        self.unreadable.as_ref().map_or(self.problem.as_ref(), |unreadable| unreadable.problem(now))
+        self.unreadable
+            .as_ref()
+            .map_or(self.problem.as_ref(), |unreadable| unreadable.problem(now))
     }
 
     /// The problem, if it is new since the last call.
@@ -150,15 +153,24 @@ impl ModuleFile {
         let is_known = self.timing.id == self.timing.read || self.touched;
         let is_pending = self.loading.is_some() || self.held.is_some() || self.unreadable.is_some();
         match &self.module {
-            Some(module) if is_known && !is_pending => FileState::Ready(Arc::clone(module), self.timing.read),
+            Some(module) if is_known && !is_pending => {
+                FileState::Ready(Arc::clone(module), self.timing.read)
+            }
             _ => FileState::Pending,
         }
     }
 
     /// The hash of the latest contents that were read, if any.
     pub(crate) fn sha256(&self) -> Option<String> {
-        let of_problem = self.problem.as_ref().and_then(|problem| problem.sha256.clone());
-        of_problem.or_else(|| self.module.as_ref().map(|module| module.sha256().to_owned()))
+        let of_problem = self
+            .problem
+            .as_ref()
+            .and_then(|problem| problem.sha256.clone());
+        of_problem.or_else(|| {
+            self.module
+                .as_ref()
+                .map(|module| module.sha256().to_owned())
+        })
     }
 
     /// Whether a load failure is being held back.
@@ -173,7 +185,9 @@ impl ModuleFile {
     /// Whether startup must wait for this file's first load. The wait for a file that keeps changing ends after
     /// [`RESTLESS`]. The wait for a queued or running load has no limit.
     pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
-        let restless = self.changing_since.is_some_and(|since| now.duration_since(since) >= RESTLESS);
+        let restless = self
+            .changing_since
+            .is_some_and(|since| now.duration_since(since) >= RESTLESS);
         self.awaited && (self.loading.is_some() || !restless)
     }
 
@@ -194,7 +208,10 @@ impl ModuleFile {
         now: Monotonic,
         wall_ms: u64,
     ) -> Option<LoadOrder> {
-        let id = self.timing.id.filter(|_| self.loading.is_none() && self.unreadable.is_none())?;
+        let id = self
+            .timing
+            .id
+            .filter(|_| self.loading.is_none() && self.unreadable.is_none())?;
         if let Some((problem, _)) = self.held.take_if(|(_, report_at)| *report_at <= now) {
             self.report(problem);
             self.awaited = false;
@@ -205,16 +222,29 @@ impl ModuleFile {
         if let Some(message) =
             file_check::refused_unread(file_check::format_of(path), stem, id.len, bytes_max)
         {
-            self.report(Problem { sha256: None, message, since_ms: wall_ms });
+            self.report(Problem {
+                sha256: None,
+                message,
+                since_ms: wall_ms,
+            });
             self.timing.read = Some(id);
             self.awaited = false;
             return None;
         }
         self.loading = Some((id, now));
         self.timing.tried(now);
-        let of_module = self.module.as_ref().map(|module| module.sha256().to_owned());
-        let of_problems = [self.problem.as_ref(), self.held.as_ref().map(|(problem, _)| problem)];
-        let of_problems = of_problems.into_iter().flatten().filter_map(|problem| problem.sha256.clone());
+        let of_module = self
+            .module
+            .as_ref()
+            .map(|module| module.sha256().to_owned());
+        let of_problems = [
+            self.problem.as_ref(),
+            self.held.as_ref().map(|(problem, _)| problem),
+        ];
+        let of_problems = of_problems
+            .into_iter()
+            .flatten()
+            .filter_map(|problem| problem.sha256.clone());
         Some(LoadOrder {
             path: path.to_owned(),
             stem: stem.to_owned(),
@@ -229,7 +259,12 @@ impl ModuleFile {
     fn is_due(&self, now: Monotonic) -> bool {
         // If the length is stable, the contents most likely are too.
         let length_stands = now.duration_since(self.length_changed_at) >= RETRY;
-        self.timing.is_due(self.compilations.pause(), self.held.is_none(), length_stands, now)
+        self.timing.is_due(
+            self.compilations.pause(),
+            self.held.is_none(),
+            length_stands,
+            now,
+        )
     }
 
     /// Records that the load needs a compilation. Returns false if the order is stale.
@@ -239,8 +274,16 @@ impl ModuleFile {
         is_current
     }
 
-    pub(crate) fn loaded(&mut self, order: &LoadOrder, loaded: Loaded, now: Monotonic, wall_ms: u64) {
-        let Some((_, since)) = self.loading.take_if(|(id, _)| *id == order.id) else { return };
+    pub(crate) fn loaded(
+        &mut self,
+        order: &LoadOrder,
+        loaded: Loaded,
+        now: Monotonic,
+        wall_ms: u64,
+    ) {
+        let Some((_, since)) = self.loading.take_if(|(id, _)| *id == order.id) else {
+            return;
+        };
         if let Some(changing) = &mut self.changing_since {
             *changing += now.duration_since(since.max(*changing));
         }
@@ -259,7 +302,11 @@ impl ModuleFile {
             Loaded::Changed => {}
             Loaded::ReadOnce(sha256) => self.read_hash = Some(sha256),
             Loaded::Known(sha256) => {
-                if self.module.as_ref().is_some_and(|module| module.sha256() == sha256) {
+                if self
+                    .module
+                    .as_ref()
+                    .is_some_and(|module| module.sha256() == sha256)
+                {
                     (self.problem, self.held) = (None, None);
                 }
                 self.timing.read = Some(order.id);
@@ -272,15 +319,30 @@ impl ModuleFile {
             Loaded::Failed { sha256, error } => self.failed(order, sha256, &error, now, wall_ms),
             Loaded::Unreadable(why) => {
                 let message = format!("cannot be read: {why}");
-                self.report(Problem { sha256: None, message, since_ms: wall_ms });
+                self.report(Problem {
+                    sha256: None,
+                    message,
+                    since_ms: wall_ms,
+                });
             }
-            Loaded::NotNow(message) => self.report(Problem { sha256: None, message, since_ms: wall_ms }),
+            Loaded::NotNow(message) => self.report(Problem {
+                sha256: None,
+                message,
+                since_ms: wall_ms,
+            }),
         }
         self.touched = !changed;
         self.awaited &= changed || self.held.is_some();
     }
 
-    fn failed(&mut self, order: &LoadOrder, sha256: String, error: &LoadError, now: Monotonic, wall_ms: u64) {
+    fn failed(
+        &mut self,
+        order: &LoadOrder,
+        sha256: String,
+        error: &LoadError,
+        now: Monotonic,
+        wall_ms: u64,
+    ) {
         let age = match self.in_place {
             true => now.duration_since(self.timing.changed_at),
             false => Duration::from_millis(order.id.age_ms(wall_ms)),
@@ -289,8 +351,15 @@ impl ModuleFile {
             LoadError::Incomplete(_) => HOLD_BACK_INCOMPLETE,
             _ => HOLD_BACK,
         };
-        let problem = Problem { sha256: Some(sha256), message: error.to_string(), since_ms: wall_ms };
-        let is_held = self.held.as_ref().is_some_and(|(held, _)| held.sha256 == problem.sha256);
+        let problem = Problem {
+            sha256: Some(sha256),
+            message: error.to_string(),
+            since_ms: wall_ms,
+        };
+        let is_held = self
+            .held
+            .as_ref()
+            .is_some_and(|(held, _)| held.sha256 == problem.sha256);
         if age >= hold {
             self.held = None;
             self.report(problem);
@@ -303,7 +372,8 @@ impl ModuleFile {
     /// Records the problem unless it is already known, so that the same contents are reported only once.
     fn report(&mut self, problem: Problem) {
         let same = |before: &Problem| {
-            before.sha256 == problem.sha256 && (before.sha256.is_some() || before.message == problem.message)
+            before.sha256 == problem.sha256
+                && (before.sha256.is_some() || before.message == problem.message)
         };
         if !self.problem.as_ref().is_some_and(same) {
             self.problem = Some(problem);
@@ -313,10 +383,18 @@ impl ModuleFile {
 
     /// The time until this file needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        let held = self.held.as_ref().map(|(_, report_at)| report_at.saturating_duration_since(now));
+        let held = self
+            .held
+            .as_ref()
+            .map(|(_, report_at)| report_at.saturating_duration_since(now));
         let is_free = self.loading.is_none() && self.unreadable.is_none();
-        let read = is_free.then(|| self.timing.next_read(self.compilations.pause(), now)).flatten();
-        let unreadable = self.unreadable.as_ref().and_then(|unreadable| unreadable.next_check(now));
+        let read = is_free
+            .then(|| self.timing.next_read(self.compilations.pause(), now))
+            .flatten();
+        let unreadable = self
+            .unreadable
+            .as_ref()
+            .and_then(|unreadable| unreadable.next_check(now));
         held.into_iter().chain(read).chain(unreadable).min()
     }
 }

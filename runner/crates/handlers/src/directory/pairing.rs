@@ -71,8 +71,11 @@ impl Pairing {
             return false;
         }
         let mut version = LoadedVersion::new(module, manifest, wall_ms);
-        let same =
-            self.last_usable.as_ref().filter(|(last, _)| last.is(&version)).map(|(last, _)| last.clone());
+        let same = self
+            .last_usable
+            .as_ref()
+            .filter(|(last, _)| last.is(&version))
+            .map(|(last, _)| last.clone());
         match same {
             Some(last) => version = last,
             None if self.may_follow(&files, &version, follow, now) => {
@@ -94,11 +97,21 @@ impl Pairing {
     }
 
     fn report(&mut self, message: String, version: &LoadedVersion, since_ms: u64) -> bool {
-        let is_new = self.problem.as_ref().is_none_or(|before| before.message != message);
+        let is_new = self
+            .problem
+            .as_ref()
+            .is_none_or(|before| before.message != message);
         if is_new {
             // Without a manifest, the module causes the problem.
-            let sha256 = version.manifest.is_none().then(|| version.module.sha256().to_owned());
-            self.problem = Some(Problem { sha256, message, since_ms });
+            let sha256 = version
+                .manifest
+                .is_none()
+                .then(|| version.module.sha256().to_owned());
+            self.problem = Some(Problem {
+                sha256,
+                message,
+                since_ms,
+            });
         }
         is_new
     }
@@ -112,14 +125,21 @@ impl Pairing {
         follow: Duration,
         now: Monotonic,
     ) -> bool {
-        let Some((last, (module, manifest))) = &self.last_usable else { return false };
-        let only_one_changed =
-            version.module.format() == Format::Webhook || (files.0 == *module) != (files.1 == *manifest);
+        let Some((last, (module, manifest))) = &self.last_usable else {
+            return false;
+        };
+        let only_one_changed = version.module.format() == Format::Webhook
+            || (files.0 == *module) != (files.1 == *manifest);
         if !only_one_changed || version.manifest.is_none() && last.manifest.is_none() {
             return false;
         }
-        let incomplete = self.incomplete.take().filter(|(incomplete, _)| incomplete.is(version));
-        let (_, since) = self.incomplete.insert(incomplete.unwrap_or_else(|| (version.clone(), now)));
+        let incomplete = self
+            .incomplete
+            .take()
+            .filter(|(incomplete, _)| incomplete.is(version));
+        let (_, since) = self
+            .incomplete
+            .insert(incomplete.unwrap_or_else(|| (version.clone(), now)));
         now.duration_since(*since) < follow
     }
 
@@ -140,8 +160,8 @@ mod tests {
     use std::sync::LazyLock;
 
     use wasm_encoder::{
-        CodeSection, CustomSection, ExportKind, ExportSection, Function, FunctionSection, MemorySection,
-        MemoryType, TypeSection,
+        CodeSection, CustomSection, ExportKind, ExportSection, Function, FunctionSection,
+        MemorySection, MemoryType, TypeSection,
     };
 
     use super::super::manifest_file::parsed;
@@ -153,7 +173,11 @@ mod tests {
 
     /// Two modules that do nothing, and differ in their hashes.
     static MODULES: LazyLock<[Arc<Module>; 2]> = LazyLock::new(|| {
-        let sandbox = Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).unwrap();
+        let sandbox = Sandbox::new(SandboxConfig {
+            concurrency: 1,
+            ..SandboxConfig::default()
+        })
+        .unwrap();
         ["one", "two"].map(|mark| Arc::new(sandbox.load("k", &program(mark)).unwrap()))
     });
 
@@ -164,16 +188,26 @@ mod tests {
         let mut functions = FunctionSection::new();
         functions.function(0);
         let mut memories = MemorySection::new();
-        let memory =
-            MemoryType { minimum: 1, maximum: None, memory64: false, shared: false, page_size_log2: None };
+        let memory = MemoryType {
+            minimum: 1,
+            maximum: None,
+            memory64: false,
+            shared: false,
+            page_size_log2: None,
+        };
         memories.memory(memory);
         let mut exports = ExportSection::new();
-        exports.export("memory", ExportKind::Memory, 0).export("_start", ExportKind::Func, 0);
+        exports
+            .export("memory", ExportKind::Memory, 0)
+            .export("_start", ExportKind::Func, 0);
         let mut body = Function::new([]);
         body.instructions().end();
         let mut code = CodeSection::new();
         code.function(&body);
-        let mark = CustomSection { name: mark.into(), data: [][..].into() };
+        let mark = CustomSection {
+            name: mark.into(),
+            data: [][..].into(),
+        };
         module
             .section(&types)
             .section(&functions)
@@ -204,27 +238,51 @@ mod tests {
         }
 
         fn put_module(&mut self, n: usize) {
-            self.module = FileState::Ready(Arc::clone(&MODULES[n]), Some(FileId::fake(n as u64 + 10, 1, 1)));
+            self.module = FileState::Ready(
+                Arc::clone(&MODULES[n]),
+                Some(FileId::fake(n as u64 + 10, 1, 1)),
+            );
         }
 
         fn put_manifest(&mut self, seconds: u64) {
             let written = parsed("k.toml", format!("timeout = '{seconds}s'")).unwrap();
-            self.manifest =
-                FileState::Ready(Some(Arc::new(written)), Some(FileId::fake(seconds + 100, 1, 1)));
+            self.manifest = FileState::Ready(
+                Some(Arc::new(written)),
+                Some(FileId::fake(seconds + 100, 1, 1)),
+            );
         }
 
         /// The module and the timeout that serve at `ms` milliseconds after the start.
         fn at(&mut self, ms: u64) -> Option<(usize, Option<u64>)> {
             let now = self.start + Duration::from_millis(ms);
-            let agree =
-                |pair: &mut LoadedVersion| match pair.manifest.as_ref().and_then(|m| m.manifest.timeout_ms) {
-                    Some(13_000) => Err("13 is no good".to_owned()),
-                    _ => Ok(()),
-                };
-            self.pairing.update(self.module.clone(), self.manifest.clone(), FOLLOW, now, ms, agree);
+            let agree = |pair: &mut LoadedVersion| match pair
+                .manifest
+                .as_ref()
+                .and_then(|m| m.manifest.timeout_ms)
+            {
+                Some(13_000) => Err("13 is no good".to_owned()),
+                _ => Ok(()),
+            };
+            self.pairing.update(
+                self.module.clone(),
+                self.manifest.clone(),
+                FOLLOW,
+                now,
+                ms,
+                agree,
+            );
             let version = self.pairing.usable()?;
-            let module = MODULES.iter().position(|module| Arc::ptr_eq(module, &version.module)).unwrap();
-            Some((module, version.manifest.as_ref().and_then(|written| written.manifest.timeout_ms)))
+            let module = MODULES
+                .iter()
+                .position(|module| Arc::ptr_eq(module, &version.module))
+                .unwrap();
+            Some((
+                module,
+                version
+                    .manifest
+                    .as_ref()
+                    .and_then(|written| written.manifest.timeout_ms),
+            ))
         }
     }
 
@@ -239,7 +297,11 @@ mod tests {
             } else {
                 names.put_manifest(2)
             }
-            assert_eq!((names.at(1_000), names.at(5_900)), (None, None), "the other may follow");
+            assert_eq!(
+                (names.at(1_000), names.at(5_900)),
+                (None, None),
+                "the other may follow"
+            );
             if module_first {
                 names.put_manifest(2)
             } else {
@@ -263,7 +325,13 @@ mod tests {
         names.put_module(1);
         assert_eq!(names.at(7_000), None);
         names.module = FileState::Pending;
-        assert_eq!((names.at(60_000), names.pairing.next_check(FOLLOW, names.start)), (None, None));
+        assert_eq!(
+            (
+                names.at(60_000),
+                names.pairing.next_check(FOLLOW, names.start)
+            ),
+            (None, None)
+        );
         names.put_manifest(3);
         names.put_module(0);
         assert_eq!(names.at(61_000), None, "another change");
@@ -274,11 +342,17 @@ mod tests {
         let mut names = Names::new();
         assert_eq!(names.at(0), Some((0, None)));
         names.put_module(1);
-        assert_eq!(names.at(100), Some((1, None)), "there is no manifest to wait for");
+        assert_eq!(
+            names.at(100),
+            Some((1, None)),
+            "there is no manifest to wait for"
+        );
         names.put_manifest(3);
         assert_eq!((names.at(1_000), names.at(5_999)), (None, None));
         assert_eq!(
-            names.pairing.next_check(FOLLOW, names.start + Duration::from_secs(2)),
+            names
+                .pairing
+                .next_check(FOLLOW, names.start + Duration::from_secs(2)),
             Some(Duration::from_secs(4))
         );
         assert_eq!(names.at(6_000), Some((1, Some(3_000))));
@@ -292,7 +366,11 @@ mod tests {
         names.at(0);
         names.put_manifest(2);
         names.module = FileState::Pending;
-        assert_eq!((names.at(1_000), names.at(60_000)), (None, None), "it takes a minute to compile");
+        assert_eq!(
+            (names.at(1_000), names.at(60_000)),
+            (None, None),
+            "it takes a minute to compile"
+        );
         names.module = FileState::Broken;
         assert_eq!(names.at(61_000), None);
         names.put_module(1);
@@ -300,11 +378,17 @@ mod tests {
         names.put_manifest(13);
         assert_eq!((names.at(70_000), names.at(75_000)), (None, None));
         let problem = names.pairing.problem.clone().unwrap();
-        assert_eq!((problem.message.as_str(), problem.since_ms), ("13 is no good", 75_000));
+        assert_eq!(
+            (problem.message.as_str(), problem.since_ms),
+            ("13 is no good", 75_000)
+        );
         names.at(76_000);
         assert_eq!(names.pairing.problem, Some(problem));
         // Reverting to the last usable version takes effect at once.
         names.put_manifest(2);
-        assert_eq!((names.at(77_000), &names.pairing.problem), (Some((1, Some(2_000))), &None));
+        assert_eq!(
+            (names.at(77_000), &names.pairing.problem),
+            (Some((1, Some(2_000))), &None)
+        );
     }
 }

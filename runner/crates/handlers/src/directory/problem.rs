@@ -31,7 +31,9 @@ impl UnreadablePath {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let (message, hold) = match why {
             BEING_WRITTEN => (
-                format!("{name}: {why}: it loads when the writer closes it, or when it is copied again"),
+                format!(
+                    "{name}: {why}: it loads when the writer closes it, or when it is copied again"
+                ),
                 RESTLESS,
             ),
             _ => (format!("{name}: cannot be accessed: {why}"), HOLD_BACK),
@@ -39,7 +41,11 @@ impl UnreadablePath {
         Self {
             report_at: now + hold,
             is_reported: false,
-            problem: Problem { sha256: None, message, since_ms },
+            problem: Problem {
+                sha256: None,
+                message,
+                since_ms,
+            },
         }
     }
 

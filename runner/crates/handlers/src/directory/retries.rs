@@ -19,7 +19,8 @@ pub(crate) struct Retries {
 impl Retries {
     /// Whether the next attempt may begin now.
     pub(crate) fn may_begin(&self, now: Monotonic) -> bool {
-        self.last.is_none_or(|last| now.duration_since(last) >= self.pause())
+        self.last
+            .is_none_or(|last| now.duration_since(last) >= self.pause())
     }
 
     pub(crate) fn begin(&mut self, now: Monotonic) {
@@ -40,6 +41,7 @@ impl Retries {
     }
 
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.last.map(|last| (last + self.pause()).saturating_duration_since(now))
+        self.last
+            .map(|last| (last + self.pause()).saturating_duration_since(now))
     }
 }

@@ -54,7 +54,11 @@ impl Fixture {
 
     fn scan_nothing(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        assert!(self.names.take_in(Vec::new(), self.now(), WALL_MS + now_ms).is_empty());
+        assert!(
+            self.names
+                .take_in(Vec::new(), self.now(), WALL_MS + now_ms)
+                .is_empty()
+        );
     }
 
     fn end(&mut self, order: &LoadOrder, loaded: Loaded) {
@@ -63,7 +67,13 @@ impl Fixture {
     }
 
     fn fail(&mut self, order: &LoadOrder, sha256: &str, error: LoadError) {
-        self.end(order, Loaded::Failed { sha256: sha256.to_owned(), error });
+        self.end(
+            order,
+            Loaded::Failed {
+                sha256: sha256.to_owned(),
+                error,
+            },
+        );
     }
 
     fn restore_nothing(&mut self) {
@@ -88,7 +98,9 @@ impl Fixture {
     }
 
     fn read(&mut self, manifest: &PathState, text: &str) {
-        let PathState::File(id) = *manifest else { panic!("no file") };
+        let PathState::File(id) = *manifest else {
+            panic!("no file")
+        };
         let read = match manifest_file::parsed("k.toml", text.to_owned()) {
             Ok(manifest) => ManifestRead::Good(Arc::new(manifest)),
             Err(problems) => ManifestRead::Broken(problems.to_string()),
@@ -104,7 +116,9 @@ impl Fixture {
     /// The timeout in the current manifest; `None` while the manifest is pending or broken.
     fn timeout(&self) -> Option<Option<u64>> {
         match self.manifest().state(self.now()) {
-            FileState::Ready(parsed, _) => Some(parsed.and_then(|parsed| parsed.manifest.timeout_ms)),
+            FileState::Ready(parsed, _) => {
+                Some(parsed.and_then(|parsed| parsed.manifest.timeout_ms))
+            }
             _ => None,
         }
     }
@@ -147,12 +161,18 @@ fn a_manifest_that_cannot_be_looked_at_is_not_taken_for_none() {
     assert!(!dir.names.is_settled(dir.now()));
     dir.scan_manifest(2_000, &unreadable);
     let problem = dir.manifest().problem(dir.now()).expect("said").clone();
-    assert_eq!(problem.message, "k.toml: cannot be accessed: Permission denied");
+    assert_eq!(
+        problem.message,
+        "k.toml: cannot be accessed: Permission denied"
+    );
     assert_eq!(dir.timeout(), None);
     let seen = manifest_of(2, 5, 0);
     assert!(dir.scan_manifest(3_000, &seen));
     dir.read(&seen, "timeout = '1s'");
-    assert_eq!((dir.timeout(), dir.manifest().problem(dir.now())), (Some(Some(1_000)), None));
+    assert_eq!(
+        (dir.timeout(), dir.manifest().problem(dir.now())),
+        (Some(Some(1_000)), None)
+    );
 }
 
 #[test]
@@ -165,18 +185,30 @@ fn a_broken_manifest_is_said_when_it_is_no_longer_young() {
     assert!(!dir.scan_manifest(1_000, &bad));
     assert!(dir.scan_manifest(1_300, &bad));
     dir.read(&bad, "timeout = ");
-    assert!(dir.manifest().problem(dir.now()).is_none(), "its last bytes may still come");
+    assert!(
+        dir.manifest().problem(dir.now()).is_none(),
+        "its last bytes may still come"
+    );
     assert!(!dir.scan_manifest(1_400, &bad), "not again and again");
     assert!(dir.scan_manifest(3_400, &bad));
     dir.read(&bad, "timeout = ");
-    assert!(dir.manifest().problem(dir.now()).unwrap().message.starts_with("k.toml:1: "));
+    assert!(
+        dir.manifest()
+            .problem(dir.now())
+            .unwrap()
+            .message
+            .starts_with("k.toml:1: ")
+    );
     assert_eq!(dir.timeout(), None);
     assert!(!dir.scan_manifest(9_000, &bad), "said once");
     let mended = manifest_of(2, 7, WALL_MS + 9_500);
     dir.scan_manifest(9_500, &mended);
     assert!(dir.scan_manifest(9_800, &mended));
     dir.read(&mended, "timeout = '3s'");
-    assert_eq!((dir.timeout(), dir.manifest().problem(dir.now())), (Some(Some(3_000)), None));
+    assert_eq!(
+        (dir.timeout(), dir.manifest().problem(dir.now())),
+        (Some(Some(3_000)), None)
+    );
 }
 
 #[test]
@@ -240,7 +272,10 @@ fn a_file_that_was_moved_in_is_loaded_at_once() {
 
 #[test]
 fn a_failure_of_a_young_file_is_held_back_and_then_reported_once() {
-    for (error, held_ms) in [(refused(), 2_000), (LoadError::Incomplete("half".to_owned()), 10_000)] {
+    for (error, held_ms) in [
+        (refused(), 2_000),
+        (LoadError::Incomplete("half".to_owned()), 10_000),
+    ] {
         let mut dir = Fixture::new();
         dir.scan(0, 10, WALL_MS);
         let order = dir.scan(250, 10, WALL_MS).unwrap();
@@ -274,7 +309,10 @@ fn a_copy_that_pauses_and_goes_on_is_not_reported() {
     dir.fail(&half, "half", LoadError::Incomplete("half".to_owned()));
     for step in 0..200 {
         let now = 2_000 + step * 100;
-        assert!(dir.scan(now, 20 + step, WALL_MS + now).is_none(), "still growing at {now}");
+        assert!(
+            dir.scan(now, 20 + step, WALL_MS + now).is_none(),
+            "still growing at {now}"
+        );
         assert!(dir.problem().is_none());
     }
     assert!(dir.scan(22_200, 219, WALL_MS + 21_900).is_some());
@@ -292,7 +330,10 @@ fn a_file_touched_without_end_is_tried_every_two_seconds_and_not_more() {
         }
     }
     assert!((20..=30).contains(&tried.len()), "{tried:?}");
-    assert!(tried.windows(2).all(|pair| pair[1] - pair[0] >= 2_000), "{tried:?}");
+    assert!(
+        tried.windows(2).all(|pair| pair[1] - pair[0] >= 2_000),
+        "{tried:?}"
+    );
 }
 
 #[test]
@@ -335,8 +376,14 @@ fn too_large_a_file_is_refused_unread_and_said_once_while_it_grows() {
     let mut dir = Fixture::new();
     let mut first = None;
     for step in 0..20 {
-        assert!(dir.scan(step * 1_000, 2_000 + step, WALL_MS + step * 1_000).is_none());
-        assert!(dir.scan(step * 1_000 + 300, 2_000 + step, WALL_MS + step * 1_000).is_none());
+        assert!(
+            dir.scan(step * 1_000, 2_000 + step, WALL_MS + step * 1_000)
+                .is_none()
+        );
+        assert!(
+            dir.scan(step * 1_000 + 300, 2_000 + step, WALL_MS + step * 1_000)
+                .is_none()
+        );
         let problem = dir.problem().expect("said").clone();
         assert_eq!(first.get_or_insert(problem.clone()), &problem);
     }
@@ -352,7 +399,11 @@ fn a_file_is_forgotten_after_two_scans_without_it() {
     dir.scan(2_100, 10, 0);
     dir.scan_nothing(4_000);
     dir.scan_nothing(4_100);
-    assert_eq!(dir.names.iter().count(), 1, "two scans, but hardly any time");
+    assert_eq!(
+        dir.names.iter().count(),
+        1,
+        "two scans, but hardly any time"
+    );
     dir.scan_nothing(4_500);
     assert_eq!(dir.names.iter().count(), 0);
 }

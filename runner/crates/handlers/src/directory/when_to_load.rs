@@ -114,8 +114,16 @@ impl LoadTiming {
 
     /// Whether the file should be read now. `pause` is the time between two reads. `again` allows reading an unchanged
     /// file again, and `restless` allows reading a file that keeps changing.
-    pub(crate) fn is_due(&self, pause: Duration, again: bool, restless: bool, now: Monotonic) -> bool {
-        let rested = self.tried_at.is_none_or(|tried| now.duration_since(tried) >= pause);
+    pub(crate) fn is_due(
+        &self,
+        pause: Duration,
+        again: bool,
+        restless: bool,
+        now: Monotonic,
+    ) -> bool {
+        let rested = self
+            .tried_at
+            .is_none_or(|tried| now.duration_since(tried) >= pause);
         let retries = rested && restless && self.unread_for(now) >= RETRY;
         self.is_quiet(now) && (!self.tried_this() || rested && again) || retries
     }

@@ -82,8 +82,10 @@ pub(crate) fn run(
         }
         let blocked = monitored.blocked_on_os();
         // Catch panics: an order without a result would leave its file pending forever.
-        let loaded = catch_unwind(AssertUnwindSafe(|| load(shared, &order, compiler.is_none())))
-            .unwrap_or_else(|_| Ok(Loaded::Unreadable("loading it panicked".to_owned())));
+        let loaded = catch_unwind(AssertUnwindSafe(|| {
+            load(shared, &order, compiler.is_none())
+        }))
+        .unwrap_or_else(|_| Ok(Loaded::Unreadable("loading it panicked".to_owned())));
         drop(blocked);
         let now = clock::monotonic();
         let needs_compiler = loaded.is_err();
@@ -151,7 +153,11 @@ pub(crate) fn run_versions(
 }
 
 /// The next order; `None` when the sender is dropped. Calls `before_rest` before it blocks on an empty queue.
-fn next<T>(monitored: &MonitoredLoop, ordered: &Receiver<T>, before_rest: impl FnOnce()) -> Option<T> {
+fn next<T>(
+    monitored: &MonitoredLoop,
+    ordered: &Receiver<T>,
+    before_rest: impl FnOnce(),
+) -> Option<T> {
     if let Ok(order) = ordered.try_recv() {
         return Some(order);
     }
@@ -163,30 +169,57 @@ fn next<T>(monitored: &MonitoredLoop, ordered: &Receiver<T>, before_rest: impl F
 }
 
 /// Loads a stored version; `None` when there is none.
-pub(crate) fn restore(shared: &Shared, order: &RestoreOrder) -> Result<Option<Restored>, RestoreError> {
+pub(crate) fn restore(
+    shared: &Shared,
+    order: &RestoreOrder,
+) -> Result<Option<Restored>, RestoreError> {
     let versions = shared.config.versions.as_ref();
     let (stored, whose) = match &order.which {
         Which::Pinned(pin) => {
             let wanted = pin.wanted.clone()?;
-            let stored = pins::find(&order.path, &wanted, versions, shared.config.module_bytes_max)?;
+            let stored = pins::find(
+                &order.path,
+                &wanted,
+                versions,
+                shared.config.module_bytes_max,
+            )?;
             (Some(stored), format!("it is pinned to {wanted}: "))
         }
         Which::Promoted(sha256) => {
             let bytes = versions.and_then(|versions| versions.of_either(&order.stem, sha256));
-            let bytes = bytes.ok_or_else(|| "it is no longer kept: put it into the directory".to_owned())?;
-            (Some(pins::StoredVersion { bytes, manifest: pins::StoredManifest::Unknown }), String::new())
+            let bytes = bytes
+                .ok_or_else(|| "it is no longer kept: put it into the directory".to_owned())?;
+            (
+                Some(pins::StoredVersion {
+                    bytes,
+                    manifest: pins::StoredManifest::Unknown,
+                }),
+                String::new(),
+            )
         }
         Which::WithSteps(kind) => {
-            let history = versions.and_then(|it| it.history(&order.stem).ok()).unwrap_or_default();
+            let history = versions
+                .and_then(|it| it.history(&order.stem).ok())
+                .unwrap_or_default();
             let served = history.served().iter().rev();
-            let mut kept = served.filter_map(|it| versions?.stored(&order.stem, &it.version).ok()?);
-            (kept.find(|it| file_check::kinds_with_steps(&it.bytes).contains(kind)), String::new())
+            let mut kept =
+                served.filter_map(|it| versions?.stored(&order.stem, &it.version).ok()?);
+            (
+                kept.find(|it| file_check::kinds_with_steps(&it.bytes).contains(kind)),
+                String::new(),
+            )
         }
-        Which::Last => {
-            (versions.map(|versions| versions.last(&order.stem)).transpose()?.flatten(), String::new())
-        }
+        Which::Last => (
+            versions
+                .map(|versions| versions.last(&order.stem))
+                .transpose()?
+                .flatten(),
+            String::new(),
+        ),
     };
-    let Some(stored) = stored else { return Ok(None) };
+    let Some(stored) = stored else {
+        return Ok(None);
+    };
     let sha256 = sha256_of(&stored.bytes);
     if let (Which::Pinned(_), Some(versions)) = (&order.which, versions) {
         versions.keep_if_new(&order.stem, &sha256, &stored.bytes);
@@ -212,7 +245,9 @@ pub(crate) fn restore(shared: &Shared, order: &RestoreOrder) -> Result<Option<Re
         pins::StoredManifest::None => RestoredManifest::Own(None),
         pins::StoredManifest::Text(text) => {
             let parsed = manifest_file::parsed(&format!("{}.toml", order.stem), text);
-            RestoredManifest::Own(Some(Arc::new(parsed.map_err(|problems| format!("{whose}{problems}"))?)))
+            RestoredManifest::Own(Some(Arc::new(
+                parsed.map_err(|problems| format!("{whose}{problems}"))?,
+            )))
         }
     };
     Ok(Some(Restored { module, manifest }))
@@ -241,21 +276,26 @@ fn load(shared: &Shared, order: &LoadOrder, may_compile: bool) -> Result<Loaded,
         }
     }
     let started = clock::monotonic();
-    Ok(match shared.sandbox.load_as(format, served_stem(&order.stem), &bytes) {
-        Ok(module) => {
-            let ms = clock::monotonic().duration_since(started).as_millis() as u64;
-            let cached = module.build().compile_ms.is_none();
-            tracing::info!(
-                file = %order.path.display(), hash = &sha256[..12], duration_ms = ms, cached,
-                "handler loaded"
-            );
-            if let Some(versions) = &shared.config.versions {
-                versions.keep(&order.stem, &sha256, &bytes);
+    Ok(
+        match shared
+            .sandbox
+            .load_as(format, served_stem(&order.stem), &bytes)
+        {
+            Ok(module) => {
+                let ms = clock::monotonic().duration_since(started).as_millis() as u64;
+                let cached = module.build().compile_ms.is_none();
+                tracing::info!(
+                    file = %order.path.display(), hash = &sha256[..12], duration_ms = ms, cached,
+                    "handler loaded"
+                );
+                if let Some(versions) = &shared.config.versions {
+                    versions.keep(&order.stem, &sha256, &bytes);
+                }
+                Loaded::Version(Arc::new(module))
             }
-            Loaded::Version(Arc::new(module))
-        }
-        // The contents didn't cause this failure, so their hash is not recorded as known.
-        Err(error @ LoadError::NotNow(_)) => Loaded::NotNow(error.to_string()),
-        Err(error) => Loaded::Failed { sha256, error },
-    })
+            // The contents didn't cause this failure, so their hash is not recorded as known.
+            Err(error @ LoadError::NotNow(_)) => Loaded::NotNow(error.to_string()),
+            Err(error) => Loaded::Failed { sha256, error },
+        },
+    )
 }

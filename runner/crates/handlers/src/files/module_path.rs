@@ -18,13 +18,19 @@ pub(crate) type WasWebhook<'a> = &'a dyn Fn(&str) -> bool;
 /// The module files that differ from `file` only in their extension, with their states. Only the first one counts.
 ///
 /// A `.wasm` file comes first, so that an unrelated `.sql` file of the same name can't stop a handler.
-pub(crate) fn all(file: &Path, was_webhook: WasWebhook<'_>) -> impl Iterator<Item = (PathState, PathBuf)> {
+pub(crate) fn all(
+    file: &Path,
+    was_webhook: WasWebhook<'_>,
+) -> impl Iterator<Item = (PathState, PathBuf)> {
     let found = |format: Format| {
         let path = file.with_extension(format.extension());
         Some((PathState::at(&path), path)).filter(|(state, _)| *state != PathState::Missing)
     };
     match [Format::Wasm, Format::Sql].map(found) {
-        [None, None] => [found(Format::Webhook).filter(|(_, path)| is_handler(path, was_webhook)), None],
+        [None, None] => [
+            found(Format::Webhook).filter(|(_, path)| is_handler(path, was_webhook)),
+            None,
+        ],
         modules => modules,
     }
     .into_iter()
@@ -34,7 +40,10 @@ pub(crate) fn all(file: &Path, was_webhook: WasWebhook<'_>) -> impl Iterator<Ite
 /// Whether a manifest without a module is a handler. A webhook that serves stays one whatever happens to its file, so
 /// that a typo doesn't remove it. The candidate of a webhook is expected to be one too.
 fn is_handler(manifest: &Path, was_webhook: WasWebhook<'_>) -> bool {
-    let (dir, stem) = (manifest.parent().unwrap_or(Path::new("")), stem_of(manifest));
+    let (dir, stem) = (
+        manifest.parent().unwrap_or(Path::new("")),
+        stem_of(manifest),
+    );
     let has_format = |stable| format_of(&first(dir, stable, was_webhook)) == Format::Webhook;
     is_webhook(manifest) || was_webhook(&stem) || stable_stem(&stem).is_some_and(has_format)
 }
@@ -44,7 +53,9 @@ pub fn is_webhook(manifest: &Path) -> bool {
     let mut bytes = Vec::new();
     // A schedule may have that name.
     !manifest.ends_with(SCHEDULES_FILE)
-        && read::open(manifest).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)).is_ok()
+        && read::open(manifest)
+            .and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes))
+            .is_ok()
         && Format::of_stored(&bytes) == Format::Webhook
 }
 

@@ -13,7 +13,10 @@ use super::scan::FileId;
 /// # Errors
 /// When it cannot be opened, or is a directory, a pipe or a device.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
-    let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC).open(path)?;
+    let file = OpenOptions::new()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC)
+        .open(path)?;
     if file.metadata()?.is_file() {
         return Ok(file);
     }

@@ -61,13 +61,21 @@ impl FileId {
 
     /// The time from its last write to its last move or other change, in milliseconds; `None` if the write is later.
     pub(crate) fn untouched_ms(&self) -> Option<u64> {
-        u64::try_from(self.changed_ns - self.modified_ns).ok().map(|ns| ns.div_ceil(1_000_000))
+        u64::try_from(self.changed_ns - self.modified_ns)
+            .ok()
+            .map(|ns| ns.div_ceil(1_000_000))
     }
 
     #[cfg(test)]
     pub(crate) fn fake(inode: u64, len: u64, modified_ms: u64) -> Self {
         let modified_ns = i128::from(modified_ms) * 1_000_000;
-        Self { device: 1, inode, len, modified_ns, changed_ns: modified_ns }
+        Self {
+            device: 1,
+            inode,
+            len,
+            modified_ns,
+            changed_ns: modified_ns,
+        }
     }
 }
 
@@ -123,18 +131,28 @@ pub(crate) struct Scanner {
 
 impl Scanner {
     /// Lists all entries of the directory that have a module file or a pin.
-    pub(crate) fn scan(&self, dir: &Path, was_webhook: WasWebhook<'_>) -> io::Result<Vec<ScannedName>> {
+    pub(crate) fn scan(
+        &self,
+        dir: &Path,
+        was_webhook: WasWebhook<'_>,
+    ) -> io::Result<Vec<ScannedName>> {
         let mut in_upper_case = Vec::new();
         let mut names = scan(dir, was_webhook, &mut in_upper_case)?;
         let before = self.in_upper_case.lock().replace(in_upper_case.clone());
-        for path in
-            in_upper_case.iter().filter(|path| before.as_ref().is_none_or(|known| !known.contains(path)))
+        for path in in_upper_case
+            .iter()
+            .filter(|path| before.as_ref().is_none_or(|known| !known.contains(path)))
         {
             tracing::warn!(file = %path.display(), "file ignored: write its extension in lower case");
         }
         for name in &mut names {
-            self.writers.check(&name.path, &mut name.module, before.is_none());
-            self.writers.check(&manifest_of(&name.path), &mut name.manifest, before.is_none());
+            self.writers
+                .check(&name.path, &mut name.module, before.is_none());
+            self.writers.check(
+                &manifest_of(&name.path),
+                &mut name.manifest,
+                before.is_none(),
+            );
         }
         Ok(names)
     }
@@ -150,7 +168,9 @@ fn scan(
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        pins.extend(pins::stem(&name).and_then(|stem| Some((stem.to_owned(), pins::read(dir, stem)?))));
+        pins.extend(
+            pins::stem(&name).and_then(|stem| Some((stem.to_owned(), pins::read(dir, stem)?))),
+        );
         let stem = file_check::stem(&name).or_else(|| pins::stem(&name));
         if stem.is_none() && file_check::stem(&name.to_ascii_lowercase()).is_some() {
             in_upper_case.push(entry.path());
@@ -160,11 +180,21 @@ fn scan(
     let scanned = |(stem, file): (String, PathBuf)| {
         let pin = pins.remove(&stem);
         let mut modules = module_path::all(&file, was_webhook);
-        let only_pinned = || pin.as_ref().map(|_| (PathState::Missing, module_path::of(dir, &stem)));
+        let only_pinned = || {
+            pin.as_ref()
+                .map(|_| (PathState::Missing, module_path::of(dir, &stem)))
+        };
         let (module, path) = modules.next().or_else(only_pinned)?;
         let ignored = modules.next().map(|(_, path)| path);
         let manifest = PathState::at(&manifest_of(&path));
-        Some(ScannedName { stem, path, module, ignored, manifest, pin })
+        Some(ScannedName {
+            stem,
+            path,
+            module,
+            ignored,
+            manifest,
+            pin,
+        })
     };
     Ok(files.into_iter().filter_map(scanned).collect())
 }

@@ -41,7 +41,11 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Watches the directory, and sends a hint for each relevant event. Logs how changes are detected.
-    pub(crate) fn new(config: &RegistryConfig, hint: SyncSender<()>, writers: Arc<Writers>) -> Self {
+    pub(crate) fn new(
+        config: &RegistryConfig,
+        hint: SyncSender<()>,
+        writers: Arc<Writers>,
+    ) -> Self {
         let mut watch = Self {
             dir: config.dir.clone(),
             scan_every: config.scan_every,
@@ -82,11 +86,15 @@ impl Watch {
         if !self.events {
             return;
         }
-        let Ok(metadata) = fs::metadata(&self.dir) else { return };
+        let Ok(metadata) = fs::metadata(&self.dir) else {
+            return;
+        };
         let id = (metadata.dev(), metadata.ino());
         let lost = self.lost.swap(false, Ordering::AcqRel);
         let now = clock::monotonic();
-        let is_waiting = self.refused_at.is_none_or(|at| now.duration_since(at) < RETRY);
+        let is_waiting = self
+            .refused_at
+            .is_none_or(|at| now.duration_since(at) < RETRY);
         if self.watching == Some(id) && !lost && is_waiting {
             return;
         }
@@ -124,7 +132,10 @@ impl Watch {
         writers.note(None);
         let mut watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
             writers.note(event.as_ref().ok());
-            if event.as_ref().is_ok_and(|event| ends_the_watch(event, &dir)) {
+            if event
+                .as_ref()
+                .is_ok_and(|event| ends_the_watch(event, &dir))
+            {
                 lost.store(true, Ordering::Release);
             }
             if event.map_or(true, |event| may_be_change(&event)) {
@@ -140,7 +151,11 @@ impl Watch {
 /// Whether the event shows that the directory itself was moved or deleted.
 fn ends_the_watch(event: &Event, dir: &Path) -> bool {
     let of_dir = event.paths.iter().any(|path| path == dir);
-    of_dir && matches!(event.kind, EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_)))
+    of_dir
+        && matches!(
+            event.kind,
+            EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_))
+        )
 }
 
 /// Whether an event may be a change. Reading files causes events too, which must not trigger another scan.
@@ -176,9 +191,15 @@ pub(crate) fn network_file_system(path: &Path) -> Option<&'static str> {
     }
     // SAFETY: the call has succeeded, so it has initialised the struct.
     let kind = unsafe { facts.assume_init() }.f_type;
-    #[allow(clippy::useless_conversion, reason = "the field has another type on other systems")]
+    #[allow(
+        clippy::useless_conversion,
+        reason = "the field has another type on other systems"
+    )]
     let kind = i64::from(kind);
-    NETWORK_FILE_SYSTEMS.iter().find(|(number, _)| *number == kind).map(|(_, name)| *name)
+    NETWORK_FILE_SYSTEMS
+        .iter()
+        .find(|(number, _)| *number == kind)
+        .map(|(_, name)| *name)
 }
 
 #[cfg(test)]

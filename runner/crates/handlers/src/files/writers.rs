@@ -51,10 +51,20 @@ impl Writers {
     /// Takes an event of the directory; `None` if events were lost.
     pub(crate) fn note(&self, event: Option<&Event>) {
         let Events { last, moving } = &mut *self.events.lock();
-        let Some(event) = event.filter(|event| !event.need_rescan()) else { return last.clear() };
-        let Some(path) = event.paths.first() else { return };
+        let Some(event) = event.filter(|event| !event.need_rescan()) else {
+            return last.clear();
+        };
+        let Some(path) = event.paths.first() else {
+            return;
+        };
         let name = path.file_name().unwrap_or_default();
-        let id = || if let PathState::File(id) = PathState::at(path) { Some(id) } else { None };
+        let id = || {
+            if let PathState::File(id) = PathState::at(path) {
+                Some(id)
+            } else {
+                None
+            }
+        };
         let was_open = last.get(name) == Some(&Last::Write);
         // Setting a file's times has the event of a write too, but no close.
         let is_write = |id: FileId| {
@@ -102,10 +112,14 @@ impl Writers {
         };
         let most_ms = UNCHANGED_FOR.as_millis() as u64;
         // Its times may come from another machine's clock, so its age counts only at the start.
-        let is_old = id.untouched_ms() >= Some(most_ms) || at_start && id.age_ms(clock::wall_ms()) >= most_ms;
-        let is_written =
-            by_lease(path).or_else(by_events).unwrap_or(!is_old && since.elapsed() < UNCHANGED_FOR);
-        self.seen.lock().insert(path.to_owned(), (*id, is_written.then_some(since)));
+        let is_old = id.untouched_ms() >= Some(most_ms)
+            || at_start && id.age_ms(clock::wall_ms()) >= most_ms;
+        let is_written = by_lease(path)
+            .or_else(by_events)
+            .unwrap_or(!is_old && since.elapsed() < UNCHANGED_FOR);
+        self.seen
+            .lock()
+            .insert(path.to_owned(), (*id, is_written.then_some(since)));
         if is_written {
             *state = PathState::Unreadable(BEING_WRITTEN.to_owned());
         }
@@ -124,7 +138,11 @@ impl Writers {
 pub(crate) fn is_written_after_a_wait(path: &Path, id: &FileId) -> bool {
     by_lease(path).unwrap_or_else(|| {
         let age = Duration::from_millis(id.age_ms(clock::wall_ms()));
-        std::thread::sleep(if is_text(path) { UNCHANGED_FOR.saturating_sub(age) } else { Duration::ZERO });
+        std::thread::sleep(if is_text(path) {
+            UNCHANGED_FOR.saturating_sub(age)
+        } else {
+            Duration::ZERO
+        });
         false
     })
 }
@@ -136,10 +154,13 @@ pub fn is_open_for_writing(path: &Path) -> bool {
 
 /// A network file system refuses leases for other reasons, and has writers on other machines.
 fn by_lease(path: &Path) -> Option<bool> {
-    network_file_system(path).is_none().then(|| file::is_open_for_writing(path))?
+    network_file_system(path)
+        .is_none()
+        .then(|| file::is_open_for_writing(path))?
 }
 
 /// A cut module doesn't load.
 fn is_text(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "sql" || extension == "toml")
+    path.extension()
+        .is_some_and(|extension| extension == "sql" || extension == "toml")
 }

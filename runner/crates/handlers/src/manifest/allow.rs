@@ -19,7 +19,9 @@ pub(crate) fn read(item: Item<'_>, webhook: Option<&[Origin]>) -> Option<Allow> 
     let targets = webhook.unwrap_or(http.targets());
     let allow = Allow {
         env: keys.take("env", env).unwrap_or_default(),
-        secrets: keys.take("secrets", |item| secret::read(item, targets)).unwrap_or_default(),
+        secrets: keys
+            .take("secrets", |item| secret::read(item, targets))
+            .unwrap_or_default(),
         sql: SqlRule::of_manifest(&keys, &state),
         state,
         enqueue: EnqueueRule::of_manifest(&keys),
@@ -28,11 +30,12 @@ pub(crate) fn read(item: Item<'_>, webhook: Option<&[Origin]>) -> Option<Allow> 
     };
     if webhook.is_some() {
         for key in ["dirs", "enqueue", "env", "http", "sql", "state"] {
-            keys.take(key, |item| item.wrong::<()>("remove it: a [webhook] only posts to its url"));
+            keys.take(key, |item| {
+                item.wrong::<()>("remove it: a [webhook] only posts to its url")
+            });
         }
         if allow.secrets.iter().any(|ask| ask.readable) {
-            let message =
-                "expected a header or a certificate for each: a [webhook] has no code that reads a secret";
+            let message = "expected a header or a certificate for each: a [webhook] has no code that reads a secret";
             keys.take("secrets", |item| item.wrong::<()>(message));
         }
     }
@@ -46,16 +49,21 @@ fn env(item: Item<'_>) -> Option<Vec<EnvAsk>> {
     if item.is_list() {
         return item.list("a list of names", |entry| {
             let name = variable(&entry, entry.text("the name of a variable in quotes")?)?;
-            Some(EnvAsk { value: EnvValue::Runner(name.clone()), name })
+            Some(EnvAsk {
+                value: EnvValue::Runner(name.clone()),
+                name,
+            })
         });
     }
-    let keys = item.keys("a table such as { MODE = \"live\" }, or a list of names to pass through")?;
+    let keys =
+        item.keys("a table such as { MODE = \"live\" }, or a list of names to pass through")?;
     Some(keys.each(|key, entry| {
         let name = variable(&entry, key)?;
         let value = if entry.is_table() {
             let keys = entry.keys("a table")?;
-            let from =
-                keys.take("from", |item| variable(&item, item.text("the name of a variable in quotes")?));
+            let from = keys.take("from", |item| {
+                variable(&item, item.text("the name of a variable in quotes")?)
+            });
             let said = keys.item("from").is_some();
             keys.end();
             if !said {
@@ -63,8 +71,9 @@ fn env(item: Item<'_>) -> Option<Vec<EnvAsk>> {
             }
             EnvValue::Runner(from?)
         } else {
-            let text = entry
-                .text("a text in quotes, or { from = \"NAME\" } to pass a variable of the runner through")?;
+            let text = entry.text(
+                "a text in quotes, or { from = \"NAME\" } to pass a variable of the runner through",
+            )?;
             if text.len() > ENV_VALUE_BYTES_MAX || text.contains('\0') {
                 return entry.wrong("expected at most 32KiB without a NUL character");
             }
@@ -75,24 +84,41 @@ fn env(item: Item<'_>) -> Option<Vec<EnvAsk>> {
 }
 
 fn dirs(item: Item<'_>) -> Option<Vec<DirGrant>> {
-    let dirs = item.list("a list of tables such as { host = \"/srv/x\", guest = \"/data\" }", dir)?;
+    let dirs = item.list(
+        "a list of tables such as { host = \"/srv/x\", guest = \"/data\" }",
+        dir,
+    )?;
     let mut seen = BTreeSet::new();
     if let Some(dir) = dirs.iter().find(|dir| !seen.insert(&dir.guest)) {
-        return item.wrong(&format!("the guest path {:?} is there more than once", dir.guest));
+        return item.wrong(&format!(
+            "the guest path {:?} is there more than once",
+            dir.guest
+        ));
     }
     Some(dirs)
 }
 
 fn dir(item: Item<'_>) -> Option<DirGrant> {
-    let keys = item.keys("a table such as { host = \"/srv/x\", guest = \"/data\", writable = false }")?;
+    let keys =
+        item.keys("a table such as { host = \"/srv/x\", guest = \"/data\", writable = false }")?;
     let host = keys.take("host", |item| item.parsed("an absolute path", absolute));
     let guest = keys.take("guest", |item| item.parsed("an absolute path", absolute));
     let writable = keys.take("writable", |item| item.boolean());
-    let missing: Vec<&str> = ["host", "guest"].into_iter().filter(|key| keys.item(key).is_none()).collect();
+    let missing: Vec<&str> = ["host", "guest"]
+        .into_iter()
+        .filter(|key| keys.item(key).is_none())
+        .collect();
     keys.end();
     if !missing.is_empty() {
-        return item.wrong(&format!("expected host and guest, got no {}", missing.join(" and no ")));
+        return item.wrong(&format!(
+            "expected host and guest, got no {}",
+            missing.join(" and no ")
+        ));
     }
     let guest = guest?.to_str().map(str::to_owned)?;
-    Some(DirGrant { host: host?, guest, writable: writable.unwrap_or(false) })
+    Some(DirGrant {
+        host: host?,
+        guest,
+        writable: writable.unwrap_or(false),
+    })
 }

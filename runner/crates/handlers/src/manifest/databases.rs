@@ -34,17 +34,22 @@ fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
     let keys = item.keys("a table with url, as in [databases.shop]")?;
     let url = keys.take("url", |item| match item.is_table() {
         true => SecretSource::parse(item).map(UrlSource::Secret),
-        false => item.parsed("{ env = \"VARIABLE\" }, { file = \"/path\" } or a URL in quotes", |text| {
-            UrlSource::written(text, dir)
-        }),
+        false => item.parsed(
+            "{ env = \"VARIABLE\" }, { file = \"/path\" } or a URL in quotes",
+            |text| UrlSource::written(text, dir),
+        ),
     });
-    let duration = |key, bounds| keys.take(key, |item| item.duration_ms(bounds)).map(Duration::from_millis);
+    let duration = |key, bounds| {
+        keys.take(key, |item| item.duration_ms(bounds))
+            .map(Duration::from_millis)
+    };
     let keep_receipts = duration("keep_receipts", KEEP_MS);
     let idle_timeout = duration("idle_timeout", IDLE_TIMEOUT_MS);
     let connections = keys.take("connections", |item| item.whole_u32(1..=CONCURRENCY_MAX));
     let receipts = keys.take("receipts", |item| item.boolean());
-    let time_zone =
-        keys.take("time_zone", |item| item.parsed("a time zone in quotes, or \"server\"", TimeZone::parse));
+    let time_zone = keys.take("time_zone", |item| {
+        item.parsed("a time zone in quotes, or \"server\"", TimeZone::parse)
+    });
     let outbox = keys.take("outbox", outbox);
     let has_url = keys.item("url").is_some();
     keys.end();
@@ -65,14 +70,27 @@ fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
 
 fn outbox(item: Item<'_>) -> Option<Outbox> {
     let keys = item.keys("a table with kinds, as in outbox = { kinds = [\"order_*\"] }")?;
-    let (kinds, queues) = (keys.take("kinds", kind_patterns), keys.take("queues", kind_patterns));
-    let keep =
-        keys.take("keep", |item| item.duration_ms(KEEP_MS)).map_or(KEEP_SENT_ROWS, Duration::from_millis);
-    let hold_ms = keys.take("hold", |item| item.duration_ms(0..=86_400_000)).unwrap_or(HOLD_JOBS_MS);
+    let (kinds, queues) = (
+        keys.take("kinds", kind_patterns),
+        keys.take("queues", kind_patterns),
+    );
+    let keep = keys
+        .take("keep", |item| item.duration_ms(KEEP_MS))
+        .map_or(KEEP_SENT_ROWS, Duration::from_millis);
+    let hold_ms = keys
+        .take("hold", |item| item.duration_ms(0..=86_400_000))
+        .unwrap_or(HOLD_JOBS_MS);
     let has_kinds = keys.item("kinds").is_some();
     keys.end();
     if !has_kinds {
-        return item.wrong("expected kinds, the kinds that rows may name, such as [\"order_*\"], got none");
+        return item.wrong(
+            "expected kinds, the kinds that rows may name, such as [\"order_*\"], got none",
+        );
     }
-    Some(Outbox { kinds: kinds?, queues: queues.unwrap_or_else(|| vec!["*".to_owned()]), keep, hold_ms })
+    Some(Outbox {
+        kinds: kinds?,
+        queues: queues.unwrap_or_else(|| vec!["*".to_owned()]),
+        keep,
+        hold_ms,
+    })
 }

@@ -19,22 +19,39 @@ pub(crate) fn check(
     granted: &[&(String, String)],
 ) -> Result<Vec<String>, Problems> {
     let (mut problems, mut notes) = (Problems::default(), Vec::new());
-    let Some(Manifest { file, allow, .. }) = manifest else { return Ok(notes) };
+    let Some(Manifest { file, allow, .. }) = manifest else {
+        return Ok(notes);
+    };
     for EnvAsk { name, value } in &allow.env {
         let value = match value {
             EnvValue::Text(text) => Some(text),
-            EnvValue::Runner(_) => granted.iter().find(|(it, _)| it == name).map(|(_, text)| text),
+            EnvValue::Runner(_) => granted
+                .iter()
+                .find(|(it, _)| it == name)
+                .map(|(_, text)| text),
         };
-        let may_fit = |read: &EarlyRead| read.assumed.iter().any(|it| value.is_none_or(|value| value == it));
+        let may_fit = |read: &EarlyRead| {
+            read.assumed
+                .iter()
+                .any(|it| value.is_none_or(|value| value == it))
+        };
         let reads = declared.iter().flat_map(|handler| &handler.early_env);
         let missed = reads.filter(|read| covers(read, name) && !may_fit(read));
-        let Some(read) = missed.min_by_key(|read| read.warn_only) else { continue };
+        let Some(read) = missed.min_by_key(|read| read.warn_only) else {
+            continue;
+        };
         let place = shown(&read.place);
         let remedy = shown(read.remedy.as_deref().unwrap_or("read it inside a handler"));
-        let what = if read.name == "*" { "all variables" } else { "this variable" };
+        let what = if read.name == "*" {
+            "all variables"
+        } else {
+            "this variable"
+        };
         let fact = format!("{file}: allow.env.{name}: {place} read {what} during the build");
         match read.warn_only {
-            true => notes.push(format!("{fact}, and may ignore the value: apply it inside a handler")),
+            true => notes.push(format!(
+                "{fact}, and may ignore the value: apply it inside a handler"
+            )),
             false => problems.push(format!("{fact}, so jobs would ignore it: {remedy}")),
         }
     }
@@ -42,7 +59,10 @@ pub(crate) fn check(
 }
 
 fn shown(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(TEXT_MAX).collect()
+    text.chars()
+        .filter(|c| !c.is_control())
+        .take(TEXT_MAX)
+        .collect()
 }
 
 fn covers(read: &EarlyRead, variable: &str) -> bool {

@@ -65,7 +65,8 @@ pub fn kinds(
 ) -> Result<Vec<Name>, Problems> {
     let named = manifest.and_then(|manifest| manifest.kinds.as_ref());
     if let Some((kinds, origin)) = named {
-        let unknown = |kind: &&Name| !declared.is_empty() && !declared.iter().any(|d| d.kind == **kind);
+        let unknown =
+            |kind: &&Name| !declared.is_empty() && !declared.iter().any(|d| d.kind == **kind);
         return match kinds.iter().find(unknown) {
             None => Ok(kinds.clone()),
             Some(unknown) => {
@@ -102,8 +103,14 @@ pub fn effective_of(
         let declared = declared.iter().find(|declared| declared.kind == *kind);
         Ok((kind.clone(), effective(kind, declared, manifest, operator)?))
     };
-    let mut all = kinds.iter().map(of_kind).collect::<Result<Vec<_>, Problems>>()?;
-    let granted: Vec<_> = all.iter().flat_map(|(_, effective)| &effective.grants.env).collect();
+    let mut all = kinds
+        .iter()
+        .map(of_kind)
+        .collect::<Result<Vec<_>, Problems>>()?;
+    let granted: Vec<_> = all
+        .iter()
+        .flat_map(|(_, effective)| &effective.grants.env)
+        .collect();
     let notes = match early_reads::check(declared, manifest, &granted) {
         Err(problems) if operator.allows_early_reads => problems.0,
         checked => checked?,
@@ -141,9 +148,15 @@ pub fn effective(
     };
     let limits = layers.limits(declared, written);
     // The manifest overrides the module here, even with a larger number, because a job's own number overrides both anyway.
-    let attempts = written.retry.attempts.or(declared.and_then(|d| d.max_attempts));
+    let attempts = written
+        .retry
+        .attempts
+        .or(declared.and_then(|d| d.max_attempts));
     let attempts_cap = operator.limits.attempts;
-    let max_attempts = layers.narrowing.count("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
+    let max_attempts =
+        layers
+            .narrowing
+            .count("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
     let concurrency = match (written.concurrency, operator.limits.concurrency) {
         (None, cap) => cap,
         (asked, cap) => Some(layers.narrowing.count("concurrency", asked, 0, cap)),
@@ -151,7 +164,9 @@ pub fn effective(
     let module = declared.and_then(|d| d.backoff).unwrap_or_default();
     let base_ms = written.retry.base_ms.unwrap_or(module.base_ms);
     let (mut grants, steps) = (layers.grants(written), declared.is_some_and(|d| d.steps));
-    let withheld = steps.then(|| withhold_from_steps(kind, &mut grants)).flatten();
+    let withheld = steps
+        .then(|| withhold_from_steps(kind, &mut grants))
+        .flatten();
     let not_granted = layers.narrowing.into_notes();
     let effective = Effective {
         limits,
@@ -163,7 +178,9 @@ pub fn effective(
             max_ms: written.retry.max_ms.unwrap_or(module.max_ms.max(base_ms)),
             jitter: written.retry.jitter.unwrap_or(module.jitter),
         },
-        keep_results: written.results.unwrap_or_else(|| declared.is_some_and(|d| d.keep_results)),
+        keep_results: written
+            .results
+            .unwrap_or_else(|| declared.is_some_and(|d| d.keep_results)),
         steps,
         grants,
         concurrency,
@@ -186,7 +203,8 @@ fn withhold_from_steps(kind: &Name, grants: &mut Grants) -> Option<String> {
     const WHY: &str = "its code outside of steps runs many times. Write in a job of another kind";
     let had_any = grants.state.take().is_some() || grants.dirs.iter().any(|dir| dir.writable);
     grants.dirs.iter_mut().for_each(|dir| dir.writable = false);
-    had_any.then(|| format!("{kind} has steps, so it gets no state and no writable directory: {WHY}"))
+    had_any
+        .then(|| format!("{kind} has steps, so it gets no state and no writable directory: {WHY}"))
 }
 
 /// The sources of settings that are being combined, with the notes and errors collected so far.
@@ -207,11 +225,29 @@ impl Layers<'_> {
         let (output, log) = (default.output_bytes as u64, default.log_bytes as u64);
         let (narrowing, bytes) = (&mut self.narrowing, units_of_bytes);
         Limits {
-            timeout_ms: narrowing.limit("timeout", timeout, default.timeout_ms, most.timeout_ms, units_of_ms),
-            memory_bytes: narrowing.limit("memory", memory, default.memory_bytes, memory_max, bytes),
-            output_bytes: narrowing.limit("output", written.output_bytes, output, most.output_bytes, bytes)
+            timeout_ms: narrowing.limit(
+                "timeout",
+                timeout,
+                default.timeout_ms,
+                most.timeout_ms,
+                units_of_ms,
+            ),
+            memory_bytes: narrowing.limit(
+                "memory",
+                memory,
+                default.memory_bytes,
+                memory_max,
+                bytes,
+            ),
+            output_bytes: narrowing.limit(
+                "output",
+                written.output_bytes,
+                output,
+                most.output_bytes,
+                bytes,
+            ) as usize,
+            log_bytes: narrowing.limit("logs", written.log_bytes, log, most.log_bytes, bytes)
                 as usize,
-            log_bytes: narrowing.limit("logs", written.log_bytes, log, most.log_bytes, bytes) as usize,
         }
     }
 }

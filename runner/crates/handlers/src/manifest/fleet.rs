@@ -15,7 +15,8 @@ const INTERVAL_US_MAX: u64 = 31_557_600_000_000;
 /// in microseconds.
 const BURST_YEARS_MAX: u64 = 20;
 /// How two limits on starts are written.
-const TWO_RATES: &str = "for at most 10 a second and 2000 a day, write rate = \"1990/d\" and burst = 10";
+const TWO_RATES: &str =
+    "for at most 10 a second and 2000 a day, write rate = \"1990/d\" and burst = 10";
 /// The longest JSON pointer, in bytes.
 const POINTER_BYTES_MAX: usize = 1_000;
 
@@ -39,15 +40,19 @@ pub(crate) fn read(item: Item<'_>) -> Option<Fleet> {
     let keys = item.keys("a table, as in [fleet]")?;
     let kind = limits(&keys, &item)?;
     let dead_keeps_key = keys.take("on_dead", |item| {
-        item.parsed("\"continue\" or \"hold\"", |text| match &*text.trim().to_ascii_lowercase() {
-            "continue" => Ok(false),
-            "hold" => Ok(true),
-            _ => Err(format!("expected \"continue\" or \"hold\", got {text:?}")),
+        item.parsed("\"continue\" or \"hold\"", |text| {
+            match &*text.trim().to_ascii_lowercase() {
+                "continue" => Ok(false),
+                "hold" => Ok(true),
+                _ => Err(format!("expected \"continue\" or \"hold\", got {text:?}")),
+            }
         })
     });
     let key = keys.take("key", |item| {
         let keys = item.keys("a table, as in [fleet.key]")?;
-        let from = keys.take("from", |item| item.parsed("a JSON pointer, as in \"/customer/id\"", pointer));
+        let from = keys.take("from", |item| {
+            item.parsed("a JSON pointer, as in \"/customer/id\"", pointer)
+        });
         let limits = limits(&keys, &item)?;
         keys.end();
         if limits == Limits::default() {
@@ -58,7 +63,11 @@ pub(crate) fn read(item: Item<'_>) -> Option<Fleet> {
     keys.end();
     let (key, key_from) = key.unwrap_or_default();
     Some(Fleet {
-        limits: FleetLimits { kind, key, dead_keeps_key: dead_keeps_key.unwrap_or(false) },
+        limits: FleetLimits {
+            kind,
+            key,
+            dead_keeps_key: dead_keeps_key.unwrap_or(false),
+        },
         key_from,
     })
 }
@@ -81,7 +90,10 @@ fn limits(keys: &Keys<'_>, table: &Item<'_>) -> Option<Limits> {
     }
     // The default burst covers a tenth of a second, so that a runner that wakes slightly late still reaches the full rate.
     let usual = |interval_us: u64| 100_000_u64.div_ceil(interval_us).max(1) as u32;
-    let rate = interval_us.map(|us| Rate { interval_us: us, burst: burst.unwrap_or_else(|| usual(us)) });
+    let rate = interval_us.map(|us| Rate {
+        interval_us: us,
+        burst: burst.unwrap_or_else(|| usual(us)),
+    });
     Some(Limits { concurrency, rate })
 }
 
@@ -92,10 +104,13 @@ fn interval_us(text: &str) -> Result<u64, String> {
         return Err(wrong(&format!("one rate ({TWO_RATES})")));
     }
     let parts = text.split_once('/');
-    let parts = parts.and_then(|(starts, per)| Some((starts.trim().parse().ok()?, period_ms(per.trim())?)));
-    let (starts, period_ms): (u128, u64) =
-        parts.ok_or_else(|| wrong("starts and a duration, as in 100/s, 30/min, 2000/d or 3/15m"))?;
-    let interval_us = (u128::from(period_ms) * 1_000).checked_div(starts).and_then(|us| us.try_into().ok());
+    let parts =
+        parts.and_then(|(starts, per)| Some((starts.trim().parse().ok()?, period_ms(per.trim())?)));
+    let (starts, period_ms): (u128, u64) = parts
+        .ok_or_else(|| wrong("starts and a duration, as in 100/s, 30/min, 2000/d or 3/15m"))?;
+    let interval_us = (u128::from(period_ms) * 1_000)
+        .checked_div(starts)
+        .and_then(|us| us.try_into().ok());
     interval_us
         .filter(|us| (1_000_000 / RATE_MAX..=INTERVAL_US_MAX).contains(us))
         .ok_or_else(|| wrong(&format!("1 start a year to {RATE_MAX} a second")))
@@ -103,7 +118,10 @@ fn interval_us(text: &str) -> Result<u64, String> {
 
 /// Parses the duration of a rate, in milliseconds. Its unit may be a word, and stands alone for one of it.
 fn period_ms(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.trim_end_matches(|c: char| c.is_ascii_alphabetic()).len());
+    let (number, unit) = text.split_at(
+        text.trim_end_matches(|c: char| c.is_ascii_alphabetic())
+            .len(),
+    );
     let unit = match unit.strip_suffix('s').unwrap_or(unit) {
         "sec" | "second" => "s",
         "min" | "minute" => "m",
@@ -113,16 +131,25 @@ fn period_ms(text: &str) -> Option<u64> {
         "year" => "y",
         _ => unit,
     };
-    let number = if number.is_empty() { "1" } else { number.trim_end() };
+    let number = if number.is_empty() {
+        "1"
+    } else {
+        number.trim_end()
+    };
     duration_ms(&format!("{number}{unit}")).ok()
 }
 
 pub(crate) fn pointer(text: &str) -> Result<String, String> {
-    let is_escaped = text.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']));
+    let is_escaped = text
+        .split('~')
+        .skip(1)
+        .all(|rest| rest.starts_with(['0', '1']));
     if text.starts_with('/') && text.len() <= POINTER_BYTES_MAX && is_escaped {
         return Ok(text.to_owned());
     }
-    Err(format!("expected a JSON pointer, as in /customer/id, got {text:?}"))
+    Err(format!(
+        "expected a JSON pointer, as in /customer/id, got {text:?}"
+    ))
 }
 
 #[cfg(test)]
@@ -146,12 +173,18 @@ mod tests {
             assert_eq!(interval_us(text), Ok(us), "{text}");
         }
         for (texts, said) in [
-            (["1/2y", "101/ms", "1/0s"], "1 start a year to 100000 a second"),
+            (
+                ["1/2y", "101/ms", "1/0s"],
+                "1 start a year to 100000 a second",
+            ),
             (["1/month", "1/", "1/10"], "starts and a duration"),
             (["10/s, 2000/d", "10/s 2000/d", "1/s/d"], "one rate"),
         ] {
             for text in texts {
-                assert!(interval_us(text).is_err_and(|error| error.contains(said)), "{text}");
+                assert!(
+                    interval_us(text).is_err_and(|error| error.contains(said)),
+                    "{text}"
+                );
             }
         }
     }

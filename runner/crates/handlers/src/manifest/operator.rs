@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use hourhand_core::job::MAX_ATTEMPTS_MAX;
 use hourhand_core::names::Name;
-use hourhand_sandbox::grants::{EnqueueRule, HttpRule, SecretText, SqlRule, StateRule, private_networks};
+use hourhand_sandbox::grants::{
+    EnqueueRule, HttpRule, SecretText, SqlRule, StateRule, private_networks,
+};
 use hourhand_sql::{Settings, UrlSource};
 use hourhand_util::document::Item;
 use hourhand_util::problems::Problems;
@@ -121,7 +123,11 @@ impl OperatorSettings {
         let mut operator = self.without_secrets(&variable);
         for (name, (source, origin)) in &self.secrets {
             match source.read_with(&variable, &read) {
-                Ok(text) => _ = operator.secrets.insert(name.clone(), Some(SecretText(text))),
+                Ok(text) => {
+                    _ = operator
+                        .secrets
+                        .insert(name.clone(), Some(SecretText(text)))
+                }
                 Err(message) => problems.push(format!("{origin}: {message}")),
             }
         }
@@ -131,10 +137,22 @@ impl OperatorSettings {
     /// Like `resolve`, for commands that run no jobs: secrets have their names but no values.
     pub fn without_secrets(&self, variable: impl Fn(&str) -> Option<String>) -> Operator {
         let environment = self.limits.env.iter();
-        let environment = environment.filter_map(|name| Some((name.clone(), variable(name)?))).collect();
-        let secrets = self.secrets.keys().map(|name| (name.clone(), None)).collect();
+        let environment = environment
+            .filter_map(|name| Some((name.clone(), variable(name)?)))
+            .collect();
+        let secrets = self
+            .secrets
+            .keys()
+            .map(|name| (name.clone(), None))
+            .collect();
         let (limits, databases) = (self.limits.clone(), self.databases.clone());
-        Operator { limits, secrets, environment, databases, ..Operator::default() }
+        Operator {
+            limits,
+            secrets,
+            environment,
+            databases,
+            ..Operator::default()
+        }
     }
 
     /// A problem for each variable with the URL of a database that `[ceiling] env` would pass to handlers.
@@ -163,7 +181,11 @@ impl Operator {
 
     /// The terms for handlers from the store: their webhooks reach only the private networks that the operator lists.
     pub fn for_releases(&self) -> Self {
-        Self { is_of_releases: true, allows_early_reads: true, ..self.clone() }
+        Self {
+            is_of_releases: true,
+            allows_early_reads: true,
+            ..self.clone()
+        }
     }
 
     /// Resolves the links in directories with `real`. A directory that is missing stays as it is.

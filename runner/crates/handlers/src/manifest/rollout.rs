@@ -27,11 +27,14 @@ pub enum Record {
 pub(crate) fn read_ramp(item: Item<'_>) -> Option<Ramp> {
     let keys = item.keys("a table, as in [canary]")?;
     let steps = keys.take("ramp", |item| {
-        let steps =
-            item.list("a list of percents, as in [1, 10, 50, 100]", |step| step.whole_u32(1..=100))?;
+        let steps = item.list("a list of percents, as in [1, 10, 50, 100]", |step| {
+            step.whole_u32(1..=100)
+        })?;
         let rises = steps.windows(2).all(|pair| pair[0] < pair[1]);
         if !rises || steps.last() != Some(&100) || steps.len() > STEPS_MAX {
-            return item.wrong(&format!("expected at most {STEPS_MAX} rising percents, the last one 100"));
+            return item.wrong(&format!(
+                "expected at most {STEPS_MAX} rising percents, the last one 100"
+            ));
         }
         Some(steps.into_iter().map(|step| step as u8).collect())
     });
@@ -41,24 +44,35 @@ pub(crate) fn read_ramp(item: Item<'_>) -> Option<Ramp> {
     if is_missing {
         return item.wrong("expected a ramp, got none");
     }
-    Some(Ramp { steps: steps?, dwell_ms: Some(dwell_ms.unwrap_or(DWELL_MS_DEFAULT)) })
+    Some(Ramp {
+        steps: steps?,
+        dwell_ms: Some(dwell_ms.unwrap_or(DWELL_MS_DEFAULT)),
+    })
 }
 
 pub(crate) fn read_record(item: Item<'_>) -> Option<Record> {
-    item.parsed("\"off\", \"failures\" or \"all\"", |text| match &*text.trim().to_ascii_lowercase() {
-        "off" => Ok(Record::Off),
-        "failures" => Ok(Record::Failures),
-        "all" => Ok(Record::All),
-        _ => Err(format!("expected \"off\", \"failures\" or \"all\", got {text:?}")),
+    item.parsed("\"off\", \"failures\" or \"all\"", |text| {
+        match &*text.trim().to_ascii_lowercase() {
+            "off" => Ok(Record::Off),
+            "failures" => Ok(Record::Failures),
+            "all" => Ok(Record::All),
+            _ => Err(format!(
+                "expected \"off\", \"failures\" or \"all\", got {text:?}"
+            )),
+        }
     })
 }
 
 pub(crate) fn read_without(item: Item<'_>) -> Option<Vec<String>> {
-    let pointers = item.list("a list of JSON pointers, as in [\"/card/number\"]", |item| {
-        item.parsed("a JSON pointer, as in \"/card/number\"", pointer)
-    })?;
+    let pointers = item.list(
+        "a list of JSON pointers, as in [\"/card/number\"]",
+        |item| item.parsed("a JSON pointer, as in \"/card/number\"", pointer),
+    )?;
     if pointers.len() > WITHOUT_MAX {
-        return item.wrong(&format!("expected at most {WITHOUT_MAX} pointers, got {}", pointers.len()));
+        return item.wrong(&format!(
+            "expected at most {WITHOUT_MAX} pointers, got {}",
+            pointers.len()
+        ));
     }
     Some(pointers)
 }

@@ -35,9 +35,13 @@ pub(crate) fn read(item: Item<'_>, http: &[Origin]) -> Option<Vec<SecretAsk>> {
     });
     for (n, one) in asks.iter().enumerate() {
         for other in &asks[..n] {
-            if let Some(to) = common(&one.certificate_to, &other.certificate_to, Origin::covers).first() {
+            if let Some(to) =
+                common(&one.certificate_to, &other.certificate_to, Origin::covers).first()
+            {
                 let (one, other) = (&one.name, &other.name);
-                return item.wrong(&format!("expected one certificate for {to}, got {other} and {one}"));
+                return item.wrong(&format!(
+                    "expected one certificate for {to}, got {other} and {one}"
+                ));
             }
         }
     }
@@ -99,57 +103,83 @@ fn ask(name: String, item: Item<'_>, http: &[Origin]) -> Option<SecretAsk> {
 }
 
 fn target(item: Item<'_>, http: &[Origin]) -> Option<Origin> {
-    let to = item.parsed("a target such as \"https://api.example.com\"", Origin::parse)?;
+    let to = item.parsed(
+        "a target such as \"https://api.example.com\"",
+        Origin::parse,
+    )?;
     if to.is_any_host() {
-        return item
-            .wrong(&format!("expected a named target, got {to}, which would send the secret to any server"));
+        return item.wrong(&format!(
+            "expected a named target, got {to}, which would send the secret to any server"
+        ));
     }
     if http.iter().any(|allowed| allowed.covers(&to)) {
         return Some(to);
     }
-    item.wrong(&format!("expected a target that allow.http has, got {to}: add it there"))
+    item.wrong(&format!(
+        "expected a target that allow.http has, got {to}: add it there"
+    ))
 }
 
 fn one_use(item: Item<'_>, http: &[Origin]) -> Option<Use> {
-    let keys =
-        item.keys("a table such as { to = \"https://api.example.com\", header = \"authorization\" }")?;
+    let keys = item
+        .keys("a table such as { to = \"https://api.example.com\", header = \"authorization\" }")?;
     let to = keys.take("to", |item| target(item, http));
-    let is_certificate = keys.take("certificate", |item| item.boolean()).unwrap_or(false);
+    let is_certificate = keys
+        .take("certificate", |item| item.boolean())
+        .unwrap_or(false);
     let header = keys.take("header", |item| item.parsed("the name of a header", header));
     let format = keys.take("format", |item| {
         let text = item.text("a text with {} for the secret")?;
-        let printable = text.bytes().all(|b| (b' '..=b'~').contains(&b)) && text.len() <= HEADER_BYTES_MAX;
+        let printable =
+            text.bytes().all(|b| (b' '..=b'~').contains(&b)) && text.len() <= HEADER_BYTES_MAX;
         if !printable || text.matches("{}").count() != 1 || text.trim() != text {
-            return item.wrong("expected printable ASCII with {} once, for the secret, as in \"Bearer {}\"");
+            return item.wrong(
+                "expected printable ASCII with {} once, for the secret, as in \"Bearer {}\"",
+            );
         }
         Some(text.to_owned())
     });
     let said = |key| keys.item(key).is_some();
-    let missing: Vec<&str> = ["to", "header"].into_iter().filter(|key| !said(key)).collect();
+    let missing: Vec<&str> = ["to", "header"]
+        .into_iter()
+        .filter(|key| !said(key))
+        .collect();
     let (has_to, has_header, has_format) = (said("to"), said("header"), said("format"));
     keys.end();
     if is_certificate {
         return match to {
-            _ if has_header || has_format => item.wrong("expected a header or certificate = true, got both"),
-            _ if !has_to => item.wrong("expected to and certificate, got no to"),
-            Some(to) if to.scheme != Scheme::Https => {
-                item.wrong(&format!("expected an https target for a certificate, got {to}"))
+            _ if has_header || has_format => {
+                item.wrong("expected a header or certificate = true, got both")
             }
+            _ if !has_to => item.wrong("expected to and certificate, got no to"),
+            Some(to) if to.scheme != Scheme::Https => item.wrong(&format!(
+                "expected an https target for a certificate, got {to}"
+            )),
             to => to.map(Use::Certificate),
         };
     }
     if !missing.is_empty() {
-        return item.wrong(&format!("expected to and header, got no {}", missing.join(" and no ")));
+        return item.wrong(&format!(
+            "expected to and header, got no {}",
+            missing.join(" and no ")
+        ));
     }
     let format = if has_format { format? } else { "{}".to_owned() };
-    Some(Use::Header(Injection { to: to?, header: header?, format }))
+    Some(Use::Header(Injection {
+        to: to?,
+        header: header?,
+        format,
+    }))
 }
 
 pub(super) fn header(text: &str) -> Result<String, String> {
     let token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     let lower = text.to_ascii_lowercase();
     if text.is_empty() || text.len() > HEADER_BYTES_MAX || !text.bytes().all(token) {
-        return Err("expected the name of a header, such as \"authorization\", got something else".to_owned());
+        return Err(
+            "expected the name of a header, such as \"authorization\", got something else"
+                .to_owned(),
+        );
     }
     if RESERVED.contains(&lower.as_str()) {
         return Err(format!(

@@ -10,8 +10,15 @@ use super::{CONCURRENCY_MAX, Manifest, Operator, SecretAsk, secret};
 
 /// The private networks that a webhook reaches unless the operator lists some. Link-local addresses are left out, because
 /// clouds serve metadata there. The sandbox refuses the metadata addresses within these networks.
-const PRIVATE: [&str; 7] =
-    ["127.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "::1/128", "fc00::/7"];
+const PRIVATE: [&str; 7] = [
+    "127.0.0.0/8",
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "::1/128",
+    "fc00::/7",
+];
 /// The last labels of names that usually lead to private addresses.
 const PRIVATE_ZONES: [&str; 4] = ["localhost", "local", "internal", "svc"];
 /// Stands for a URL whose variable is not set. No name in this zone resolves.
@@ -43,7 +50,10 @@ impl Webhook {
     pub(super) fn targets(&self) -> Vec<Origin> {
         match &self.url {
             Url::Written(url) => vec![url.origin.clone()],
-            Url::Variable(_) => ["http://*:*", "https://*:*"].into_iter().flat_map(Origin::parse).collect(),
+            Url::Variable(_) => ["http://*:*", "https://*:*"]
+                .into_iter()
+                .flat_map(Origin::parse)
+                .collect(),
         }
     }
 }
@@ -53,9 +63,14 @@ pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
     let url = keys.take("url", read_url);
     let secrets = keys.take("secret", read_secrets);
     let headers = keys.take("headers", read_headers).unwrap_or_default();
-    let requires_outcome = keys.take("require_outcome", |item| item.boolean()).unwrap_or(false);
+    let requires_outcome = keys
+        .take("require_outcome", |item| item.boolean())
+        .unwrap_or(false);
     let parallel = keys.take("parallel", |item| item.whole_u32(1..=CONCURRENCY_MAX));
-    let missing: Vec<&str> = ["url", "secret"].into_iter().filter(|key| keys.item(key).is_none()).collect();
+    let missing: Vec<&str> = ["url", "secret"]
+        .into_iter()
+        .filter(|key| keys.item(key).is_none())
+        .collect();
     keys.end();
     if !missing.is_empty() {
         return item.wrong(&format!(
@@ -63,7 +78,13 @@ pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
             missing.join(" and no ")
         ));
     }
-    Some(Webhook { url: url?, secrets: secrets?, headers, requires_outcome, parallel })
+    Some(Webhook {
+        url: url?,
+        secrets: secrets?,
+        headers,
+        requires_outcome,
+        parallel,
+    })
 }
 
 fn read_url(item: Item<'_>) -> Option<Url> {
@@ -72,50 +93,77 @@ fn read_url(item: Item<'_>) -> Option<Url> {
         return item.parsed(WHAT, WebhookUrl::parse).map(Url::Written);
     }
     let keys = item.keys(WHAT)?;
-    let name = keys.take("env", |item| variable(&item, item.text("the name of a variable in quotes")?));
+    let name = keys.take("env", |item| {
+        variable(&item, item.text("the name of a variable in quotes")?)
+    });
     let is_named = keys.item("env").is_some();
     keys.end();
-    if is_named { name.map(Url::Variable) } else { item.wrong(&format!("expected {WHAT}, got no env")) }
+    if is_named {
+        name.map(Url::Variable)
+    } else {
+        item.wrong(&format!("expected {WHAT}, got no env"))
+    }
 }
 
 /// A manifest only names its secrets. If it could read variables and files, it would get around the operator's limits.
 fn read_secrets(item: Item<'_>) -> Option<Vec<SecretAsk>> {
-    const HINT: &str =
-        "the name of a secret that hourhand.toml defines, as in [secrets] shop = { env = \"SHOP_SECRET\" }";
+    const HINT: &str = "the name of a secret that hourhand.toml defines, as in [secrets] shop = { env = \"SHOP_SECRET\" }";
     let one = |item: Item<'_>| match item.text(HINT)? {
         // Other messages would quote it.
-        text if text.starts_with("whsec_") => item.wrong(&format!("expected {HINT}, got a secret itself")),
+        text if text.starts_with("whsec_") => {
+            item.wrong(&format!("expected {HINT}, got a secret itself"))
+        }
         text => Some(secret::readable(secret::name(&item, text)?, &item)),
     };
-    let secrets = if item.is_list() { item.list("a list of names", one)? } else { vec![one(item)?] };
+    let secrets = if item.is_list() {
+        item.list("a list of names", one)?
+    } else {
+        vec![one(item)?]
+    };
     if !(1..=SECRETS_MAX).contains(&secrets.len()) {
-        return item.wrong(&format!("expected 1 to {SECRETS_MAX} secrets, got {}", secrets.len()));
+        return item.wrong(&format!(
+            "expected 1 to {SECRETS_MAX} secrets, got {}",
+            secrets.len()
+        ));
     }
     Some(secrets)
 }
 
 fn read_headers(item: Item<'_>) -> Option<Vec<(String, String)>> {
-    let headers = item.keys("a table such as { x-tenant = \"shop\" }")?.each(|name, entry| {
-        let name = secret::header(name).map_or_else(|message| entry.wrong(&message), Some)?;
-        if WebhookGrant::HEADERS.contains(&name.as_str()) {
-            return entry.wrong(&format!("expected another header than {name}, which the runner sets"));
-        }
-        let value = entry.text("a text in quotes ([allow.secrets] puts a secret into a header)")?;
-        if !value.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
-            return entry.wrong("expected printable ASCII, got other characters");
-        }
-        Some((name, value.to_owned()))
-    });
-    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let headers = item
+        .keys("a table such as { x-tenant = \"shop\" }")?
+        .each(|name, entry| {
+            let name = secret::header(name).map_or_else(|message| entry.wrong(&message), Some)?;
+            if WebhookGrant::HEADERS.contains(&name.as_str()) {
+                return entry.wrong(&format!(
+                    "expected another header than {name}, which the runner sets"
+                ));
+            }
+            let value =
+                entry.text("a text in quotes ([allow.secrets] puts a secret into a header)")?;
+            if !value.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+                return entry.wrong("expected printable ASCII, got other characters");
+            }
+            Some((name, value.to_owned()))
+        });
+    let bytes: usize = headers
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
     if bytes > HEADERS_BYTES_MAX {
-        return item.wrong(&format!("expected at most {HEADERS_BYTES_MAX} bytes, got {bytes}"));
+        return item.wrong(&format!(
+            "expected at most {HEADERS_BYTES_MAX} bytes, got {bytes}"
+        ));
     }
     Some(headers)
 }
 
 /// Whether the host is a name like `localhost`, or that of a container or a service of a cluster.
 fn looks_private(host: &str) -> bool {
-    !host.contains(':') && host.rsplit_once('.').is_none_or(|(_, zone)| PRIVATE_ZONES.contains(&zone))
+    !host.contains(':')
+        && host
+            .rsplit_once('.')
+            .is_none_or(|(_, zone)| PRIVATE_ZONES.contains(&zone))
 }
 
 impl Layers<'_> {
@@ -125,7 +173,14 @@ impl Layers<'_> {
             Url::Written(url) => return Some(url.clone()),
             Url::Variable(name) => name,
         };
-        let Operator { limits, environment, secrets, stands_in, is_offline, .. } = self.operator;
+        let Operator {
+            limits,
+            environment,
+            secrets,
+            stands_in,
+            is_offline,
+            ..
+        } = self.operator;
         let runs_no_jobs = *stands_in || *is_offline || secrets.values().any(Option::is_none);
         let url = match environment.get(name) {
             Some(text) => WebhookUrl::parse(text.trim()).map_err(|why| format!("{name}: {why}")),
@@ -133,32 +188,60 @@ impl Layers<'_> {
                 "expected a variable that [ceiling] env in hourhand.toml lists, got {name}: add it there"
             )),
             None if runs_no_jobs => {
-                self.narrowing.note(&format!("webhook.url: {name} is not set here, and a runner needs it"));
+                self.narrowing.note(&format!(
+                    "webhook.url: {name} is not set here, and a runner needs it"
+                ));
                 WebhookUrl::parse(UNSET_URL)
             }
-            None => {
-                Err(format!("expected a URL in {name}, which is not set: set it, and restart the runner"))
-            }
+            None => Err(format!(
+                "expected a URL in {name}, which is not set: set it, and restart the runner"
+            )),
         };
-        url.map_err(|why| self.problems.push(format!("{}: webhook.url: {why}", manifest.file))).ok()
+        url.map_err(|why| {
+            self.problems
+                .push(format!("{}: webhook.url: {why}", manifest.file))
+        })
+        .ok()
     }
 
     /// Adds the webhook to the other grants. If the operator excludes its URL or a secret, the handler doesn't serve, so
     /// that its jobs wait.
-    pub(super) fn add_webhook(&mut self, manifest: &Manifest, url: &WebhookUrl, grants: &mut Grants) {
-        let Some(Webhook { ref secrets, ref headers, requires_outcome, parallel, .. }) = manifest.webhook
+    pub(super) fn add_webhook(
+        &mut self,
+        manifest: &Manifest,
+        url: &WebhookUrl,
+        grants: &mut Grants,
+    ) {
+        let Some(Webhook {
+            ref secrets,
+            ref headers,
+            requires_outcome,
+            parallel,
+            ..
+        }) = manifest.webhook
         else {
             return;
         };
         let (limits, file) = (&self.operator.limits, &manifest.file);
         if grants.http.allow.is_empty() && url.to_string() != UNSET_URL {
             let origin = &url.origin;
-            self.problems
-                .push(format!("{file}: webhook.url: {origin} is not allowed by [ceiling.allow] http"));
+            self.problems.push(format!(
+                "{file}: webhook.url: {origin} is not allowed by [ceiling.allow] http"
+            ));
         }
-        let (Operator { is_of_releases, stands_in, .. }, host) = (self.operator, &url.origin.host);
+        let (
+            Operator {
+                is_of_releases,
+                stands_in,
+                ..
+            },
+            host,
+        ) = (self.operator, &url.origin.host);
         if limits.private.is_none() && !is_of_releases {
-            grants.http.private = PRIVATE.iter().flat_map(|network| network.parse::<IpNet>()).collect();
+            grants.http.private = PRIVATE
+                .iter()
+                .flat_map(|network| network.parse::<IpNet>())
+                .collect();
         }
         if url.is_ruled_out(&grants.http) {
             let denied = format!(
@@ -182,11 +265,23 @@ impl Layers<'_> {
             grants.http.timeout_ms = ms.min(limits.allow.http.timeout_ms.unwrap_or(ms));
         }
         // The request has the payload one level down.
-        grants.hidden.extend(manifest.record_without.iter().map(|pointer| format!("/payload{pointer}")));
+        grants.hidden.extend(
+            manifest
+                .record_without
+                .iter()
+                .map(|pointer| format!("/payload{pointer}")),
+        );
 
         for SecretAsk { name, origin, .. } in secrets.iter().chain(&manifest.allow.secrets) {
-            if limits.allow.secrets.as_ref().is_some_and(|allowed| !allowed.contains(name)) {
-                self.problems.push(format!("{origin}: {name} is not allowed by [ceiling.allow] secrets"));
+            if limits
+                .allow
+                .secrets
+                .as_ref()
+                .is_some_and(|allowed| !allowed.contains(name))
+            {
+                self.problems.push(format!(
+                    "{origin}: {name} is not allowed by [ceiling.allow] secrets"
+                ));
             }
         }
         let mut webhook = WebhookGrant {
@@ -197,17 +292,29 @@ impl Layers<'_> {
             parallel,
         };
         for ask in secrets {
-            let Some(value) = self.value_of(ask) else { continue };
+            let Some(value) = self.value_of(ask) else {
+                continue;
+            };
             let value = value.map(SecretText::without_line_end);
             if let Some(value) = value.as_ref().filter(|_| !self.operator.stands_in) {
                 match WebhookGrant::key(value) {
                     Ok(_) => webhook.secrets.push(value.clone()),
-                    Err(message) => self.problems.push(format!("{}: {}: {message}", ask.origin, ask.name)),
+                    Err(message) => self
+                        .problems
+                        .push(format!("{}: {}: {message}", ask.origin, ask.name)),
                 }
             }
             // The scrubber hides the secrets of this list.
-            let (name, value) = (ask.name.clone(), value.unwrap_or_else(|| SecretText(String::new())));
-            grants.secrets.push(SecretGrant { name, value, readable: false, injections: Vec::new() });
+            let (name, value) = (
+                ask.name.clone(),
+                value.unwrap_or_else(|| SecretText(String::new())),
+            );
+            grants.secrets.push(SecretGrant {
+                name,
+                value,
+                readable: false,
+                injections: Vec::new(),
+            });
         }
         grants.webhook = Some(webhook.into());
     }

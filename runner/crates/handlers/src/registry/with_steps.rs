@@ -27,15 +27,35 @@ impl Registry {
         })?;
         // Secrets and databases may have changed.
         agree(&path, &mut version, &shared.sandbox, &self.operator()).ok()?;
-        version.handlers.iter().find(|(it, _)| it.kind == *kind).map(|(it, _)| Arc::new(it.clone()))
+        version
+            .handlers
+            .iter()
+            .find(|(it, _)| it.kind == *kind)
+            .map(|(it, _)| Arc::new(it.clone()))
     }
 
     fn restore_with_steps(&self, kind: &Name, serving: &Handler) -> Option<()> {
-        let (path, stem, which) =
-            (serving.file.clone(), serving.name.clone(), Which::WithSteps(kind.clone()));
-        let order = RestoreOrder { path, stem, which, compiled_only: false, loaded: Vec::new() };
-        let version = restore(&self.0.shared, &order).ok()??.version(&FileState::Pending, wall_ms())?;
-        self.0.shared.published.lock().with_steps.insert(kind.clone(), (order.path, version));
+        let (path, stem, which) = (
+            serving.file.clone(),
+            serving.name.clone(),
+            Which::WithSteps(kind.clone()),
+        );
+        let order = RestoreOrder {
+            path,
+            stem,
+            which,
+            compiled_only: false,
+            loaded: Vec::new(),
+        };
+        let version = restore(&self.0.shared, &order)
+            .ok()??
+            .version(&FileState::Pending, wall_ms())?;
+        self.0
+            .shared
+            .published
+            .lock()
+            .with_steps
+            .insert(kind.clone(), (order.path, version));
         self.0.shared.publish();
         Some(())
     }

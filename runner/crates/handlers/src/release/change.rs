@@ -24,7 +24,10 @@ pub enum Change {
         signature: Option<Signature>,
     },
     /// Try the modules of this set that differ from those that serve.
-    Candidate { index: String, signature: Option<Signature> },
+    Candidate {
+        index: String,
+        signature: Option<Signature>,
+    },
     /// Make all candidates the stable versions.
     Promote {},
     /// End all candidates.
@@ -81,8 +84,16 @@ impl Releases {
     ///
     /// # Errors
     /// Why there is none.
-    pub fn plan(&self, change: &Change, id: u64, by: &str, sets: &Sets) -> Result<Release, Refused> {
-        let set = change.upload().map(|(index, _)| FileHash::of(index.as_bytes()));
+    pub fn plan(
+        &self,
+        change: &Change,
+        id: u64,
+        by: &str,
+        sets: &Sets,
+    ) -> Result<Release, Refused> {
+        let set = change
+            .upload()
+            .map(|(index, _)| FileHash::of(index.as_bytes()));
         let mut next = match (self.current(), change, &set) {
             (Some(current), ..) => current.clone(),
             (None, Change::Deploy { .. }, Some(set)) => Release::of_set(set),
@@ -98,7 +109,8 @@ impl Releases {
         }
         next.what = match change {
             Change::Deploy { .. } => {
-                (next.set, next.promoted, next.candidates) = (uploaded, BTreeMap::new(), BTreeMap::new());
+                (next.set, next.promoted, next.candidates) =
+                    (uploaded, BTreeMap::new(), BTreeMap::new());
                 check_pins_signed(&next, change)?;
                 What::Deploy
             }
@@ -111,11 +123,15 @@ impl Releases {
             }
             Change::Promote {} => What::Promotion(next.promote(|_| true)),
             Change::Abort {} => self.end_candidates(&mut next),
-            Change::Rollback { to: None } if !next.candidates.is_empty() => self.end_candidates(&mut next),
+            Change::Rollback { to: None } if !next.candidates.is_empty() => {
+                self.end_candidates(&mut next)
+            }
             Change::Rollback { to } => {
                 let target = match to {
                     Some(number) => self.numbered(*number)?,
-                    None => self.rollback_target(sets).ok_or_else(|| no_way_back(&other_versions(&next)))?,
+                    None => self
+                        .rollback_target(sets)
+                        .ok_or_else(|| no_way_back(&other_versions(&next)))?,
                 };
                 next = back_to(target, &next);
                 What::Rollback(target.number)
@@ -141,7 +157,15 @@ impl Releases {
                 What::Unpin(module.clone())
             }
         };
-        let next = Release { number: 0, id, at_ms: 0, by: by.to_owned(), left: false, ..next }.tidied();
+        let next = Release {
+            number: 0,
+            id,
+            at_ms: 0,
+            by: by.to_owned(),
+            left: false,
+            ..next
+        }
+        .tidied();
         // An unpin needs no other set than the release before it, and is the way out of a pin that is lost.
         if matches!(change, Change::Unpin { .. }) {
             return Ok(next);
@@ -153,15 +177,25 @@ impl Releases {
     fn end_candidates(&self, next: &mut Release) -> What {
         next.candidates.clear();
         let definition = next.clone().tidied().definition();
-        let same = self.list.iter().rfind(|release| release.definition() == definition);
+        let same = self
+            .list
+            .iter()
+            .rfind(|release| release.definition() == definition);
         What::Rollback(same.unwrap_or(next).number)
     }
 
     fn numbered(&self, number: u64) -> Result<&Release, Refused> {
-        self.list.iter().find(|release| release.number == number).ok_or_else(|| {
-            let kept = Vec::from_iter(self.list.iter().map(|release| release.number.to_string()));
-            Refused::NotFound(format!("there is no release {number}: expected one of {}", kept.join(", ")))
-        })
+        self.list
+            .iter()
+            .find(|release| release.number == number)
+            .ok_or_else(|| {
+                let kept =
+                    Vec::from_iter(self.list.iter().map(|release| release.number.to_string()));
+                Refused::NotFound(format!(
+                    "there is no release {number}: expected one of {}",
+                    kept.join(", ")
+                ))
+            })
     }
 
     /// Where `deploy rollback` goes if there is no candidate: the last release with other versions or schedules that no rollback has left.
@@ -170,8 +204,14 @@ impl Releases {
         let current = self.current()?;
         self.last_other(|release| {
             let release = back_to(release, current);
-            let versions = release.modules(sets)?.into_iter().map(|(name, module)| (name, module.version()));
-            Some((Vec::from_iter(versions), sets.get(&release.set)?.schedules.clone()))
+            let versions = release
+                .modules(sets)?
+                .into_iter()
+                .map(|(name, module)| (name, module.version()));
+            Some((
+                Vec::from_iter(versions),
+                sets.get(&release.set)?.schedules.clone(),
+            ))
         })
     }
 
@@ -200,9 +240,14 @@ impl Releases {
     /// Drops the oldest releases until `fits`, but neither the current one nor the one that a rollback goes to. Returns
     /// whether the rest fits.
     pub fn drop_until(&mut self, sets: &Sets, fits: impl Fn(&Self) -> bool) -> bool {
-        let stay = [self.current(), self.rollback_target(sets)].map(|it| it.map(|release| release.number));
+        let stay =
+            [self.current(), self.rollback_target(sets)].map(|it| it.map(|release| release.number));
         while !fits(self) {
-            let Some(at) = self.list.iter().position(|release| !stay.contains(&Some(release.number))) else {
+            let Some(at) = self
+                .list
+                .iter()
+                .position(|release| !stay.contains(&Some(release.number)))
+            else {
                 return false;
             };
             self.list.remove(at);
@@ -216,12 +261,28 @@ impl Canaries {
     ///
     /// # Errors
     /// Also when it deploys a candidate again that the current release has, and that was aborted.
-    pub fn plan(&self, change: &Change, id: u64, by: &str, sets: &Sets) -> Result<Release, Refused> {
+    pub fn plan(
+        &self,
+        change: &Change,
+        id: u64,
+        by: &str,
+        sets: &Sets,
+    ) -> Result<Release, Refused> {
         let next = self.releases.plan(change, id, by, sets)?;
-        let uploaded = change.upload().map(|(index, _)| FileHash::of(index.as_bytes()));
-        for (name, Candidate { place, kinds, versions }) in &next.candidates {
-            let is_again =
-                Some(&place.set) == uploaded.as_ref() && self.releases.has_candidate(kinds, versions);
+        let uploaded = change
+            .upload()
+            .map(|(index, _)| FileHash::of(index.as_bytes()));
+        for (
+            name,
+            Candidate {
+                place,
+                kinds,
+                versions,
+            },
+        ) in &next.candidates
+        {
+            let is_again = Some(&place.set) == uploaded.as_ref()
+                && self.releases.has_candidate(kinds, versions);
             if is_again && self.of(kinds, versions).is_some_and(Canary::is_given_up) {
                 return Err(Refused::Conflict(format!(
                     "this candidate of {name} was aborted, and gets no jobs: change it, or leave it out. To try it anew, \
@@ -238,11 +299,15 @@ impl Canaries {
     /// # Errors
     /// When another release has come since the change was planned, or it promotes an aborted candidate.
     pub fn switch(&mut self, sets: &Sets, now_ms: u64, above: u64) -> Result<(), Refused> {
-        let Some(pending) = self.releases.pending.clone() else { return Ok(()) };
+        let Some(pending) = self.releases.pending.clone() else {
+            return Ok(());
+        };
         let next = pending.release;
         if let Some(current) = self.releases.list.last_mut() {
             // A deploy takes nothing but the pins from the release before it.
-            if pending.base != Some(current.id) && (next.what != What::Deploy || next.pins != current.pins) {
+            if pending.base != Some(current.id)
+                && (next.what != What::Deploy || next.pins != current.pins)
+            {
                 return Err(Refused::Conflict(format!(
                     "release {} ({}) came meanwhile: run the command again",
                     current.number, current.what
@@ -258,32 +323,57 @@ impl Canaries {
             self.promote_canaries(now_ms, &next.by)?;
         }
         if let What::Rollback(target) = next.what {
-            self.releases.list.iter_mut().for_each(|release| release.left |= release.number > target);
+            self.releases
+                .list
+                .iter_mut()
+                .for_each(|release| release.left |= release.number > target);
         }
         let before = self.releases.clone();
         self.releases.pending = None;
         self.releases.push(next.clone(), now_ms, above);
-        for Candidate { kinds, versions, .. } in before.current().iter().flat_map(|it| it.candidates.values())
+        for Candidate {
+            kinds, versions, ..
+        } in before
+            .current()
+            .iter()
+            .flat_map(|it| it.candidates.values())
         {
             let is_gone = !self.releases.has_candidate(kinds, versions);
-            if let Some(canary) = self.of_mut(kinds, versions).filter(|it| is_gone && it.is_undecided()) {
+            if let Some(canary) = self
+                .of_mut(kinds, versions)
+                .filter(|it| is_gone && it.is_undecided())
+            {
                 canary.end(now_ms);
             }
         }
         // A new candidate begins anew, whatever was decided about that version before.
-        for Candidate { kinds, versions, .. } in next.candidates.values() {
+        for Candidate {
+            kinds, versions, ..
+        } in next.candidates.values()
+        {
             if !before.has_candidate(kinds, versions) && self.has_seen(kinds, versions) {
                 self.forget(kinds, versions);
             }
         }
-        self.releases.drop_until(sets, |releases| releases.list.len() <= RELEASES_KEPT);
+        self.releases
+            .drop_until(sets, |releases| releases.list.len() <= RELEASES_KEPT);
         Ok(())
     }
 
     /// Part of the switch, because runners may abort a candidate until then.
     fn promote_canaries(&mut self, now_ms: u64, by: &str) -> Result<(), Refused> {
-        let candidates = self.releases.current().map(|it| it.candidates.clone()).unwrap_or_default();
-        for (name, Candidate { kinds, versions, .. }) in &candidates {
+        let candidates = self
+            .releases
+            .current()
+            .map(|it| it.candidates.clone())
+            .unwrap_or_default();
+        for (
+            name,
+            Candidate {
+                kinds, versions, ..
+            },
+        ) in &candidates
+        {
             if self.of(kinds, versions).is_some_and(Canary::is_given_up) {
                 return Err(Refused::Conflict(format!(
                     "the canary of {name} was aborted: deploy a fix with --canary, or run `hourhand deploy abort`"
@@ -297,17 +387,31 @@ impl Canaries {
 
 /// What a rollback to `target` serves. The pins of `current` hold, and those that have ended don't come back as pins.
 fn back_to(target: &Release, current: &Release) -> Release {
-    let mut next = Release { candidates: BTreeMap::new(), pins: current.pins.clone(), ..target.clone() };
-    next.promoted
-        .extend(target.pins.clone().into_iter().filter(|(name, _)| !current.pins.contains_key(name)));
+    let mut next = Release {
+        candidates: BTreeMap::new(),
+        pins: current.pins.clone(),
+        ..target.clone()
+    };
+    next.promoted.extend(
+        target
+            .pins
+            .clone()
+            .into_iter()
+            .filter(|(name, _)| !current.pins.contains_key(name)),
+    );
     next.signatures.extend(current.signatures.clone());
     next
 }
 
 /// A signed deploy is what makes a key usable in `deploy_keys`, so that key must cover the pins too.
 fn check_pins_signed(next: &Release, change: &Change) -> Result<(), Refused> {
-    let other = next.pins.iter().find(|(_, place)| !place.sets().all(|set| next.is_signed_alike(set)));
-    let (Some((name, _)), Some((_, Some(_)))) = (other, change.upload()) else { return Ok(()) };
+    let other = next
+        .pins
+        .iter()
+        .find(|(_, place)| !place.sets().all(|set| next.is_signed_alike(set)));
+    let (Some((name, _)), Some((_, Some(_)))) = (other, change.upload()) else {
+        return Ok(());
+    };
     Err(Refused::Conflict(format!(
         "{name} is pinned to a version that this key has not signed, so runners with only this key would not serve it: \
          put the version that is to serve into the directory, deploy that as before, run `hourhand handler unpin {name} \
@@ -317,13 +421,21 @@ fn check_pins_signed(next: &Release, change: &Change) -> Result<(), Refused> {
 
 /// Refuses a release that needs a set which the store has lost.
 fn check_stored(next: Release, sets: &Sets) -> Result<Release, Refused> {
-    if let Some((name, _)) = next.pins.iter().find(|(name, place)| place.module(name, sets).is_none()) {
+    if let Some((name, _)) = next
+        .pins
+        .iter()
+        .find(|(name, place)| place.module(name, sets).is_none())
+    {
         return Err(Refused::Conflict(format!(
             "the store has lost the version that {name} is pinned to: deploy the directory that had it, or run \
              `hourhand handler unpin {name} --handlers-from store`"
         )));
     }
-    let missing = next.sets().into_iter().find(|set| !sets.contains_key(set)).map(lost);
+    let missing = next
+        .sets()
+        .into_iter()
+        .find(|set| !sets.contains_key(set))
+        .map(lost);
     missing.map_or(Ok(next), Err)
 }
 
@@ -349,16 +461,24 @@ fn no_way_back(what: &str) -> Refused {
 }
 
 fn lost(set: &FileHash) -> Refused {
-    Refused::Conflict(format!("the store has lost the index of set {}: deploy a directory", set.short()))
+    Refused::Conflict(format!(
+        "the store has lost the index of set {}: deploy a directory",
+        set.short()
+    ))
 }
 
 fn pin(next: &mut Release, name: &str, from: &Release, sets: &Sets) -> Result<(), Refused> {
     let place = from.place(name);
     if place.module(name, sets).is_none() {
-        return Err(Refused::NotFound(format!("release {} has no module {name}", from.number)));
+        return Err(Refused::NotFound(format!(
+            "release {} has no module {name}",
+            from.number
+        )));
     }
     for (set, signature) in &from.signatures {
-        next.signatures.entry(set.clone()).or_insert_with(|| signature.clone());
+        next.signatures
+            .entry(set.clone())
+            .or_insert_with(|| signature.clone());
     }
     next.pins.insert(name.to_owned(), place);
     next.candidates.remove(name);
@@ -377,10 +497,16 @@ fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(),
             ))
         })?;
         // The manifest of a webhook is its module.
-        let shares = own.manifest.is_none() && stable.manifest.is_some() && stable.format != Format::Webhook;
-        let Place { set: stable_set, manifest_set } = next.place(name);
-        let place =
-            Place { set: set.clone(), manifest_set: shares.then(|| manifest_set.unwrap_or(stable_set)) };
+        let shares =
+            own.manifest.is_none() && stable.manifest.is_some() && stable.format != Format::Webhook;
+        let Place {
+            set: stable_set,
+            manifest_set,
+        } = next.place(name);
+        let place = Place {
+            set: set.clone(),
+            manifest_set: shares.then(|| manifest_set.unwrap_or(stable_set)),
+        };
         let candidate = place.module(name, sets).ok_or_else(|| lost(set))?;
         let Some(versions) = Versions::of(&stable.version(), &candidate.version(), true) else {
             next.candidates.remove(name);
@@ -392,7 +518,14 @@ fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(),
             )));
         }
         differs = true;
-        next.candidates.insert(name.clone(), Candidate { place, kinds: stable.kinds.clone(), versions });
+        next.candidates.insert(
+            name.clone(),
+            Candidate {
+                place,
+                kinds: stable.kinds.clone(),
+                versions,
+            },
+        );
     }
     if differs || next.candidates.len() < had {
         return Ok(());

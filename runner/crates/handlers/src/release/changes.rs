@@ -39,13 +39,21 @@ pub struct Changes {
 impl Changes {
     /// The changes from `current` to `next`.
     pub fn between(current: Option<&Release>, next: &Release, sets: &Sets) -> Self {
-        let modules = |release: Option<&Release>| release.and_then(|it| it.modules(sets)).unwrap_or_default();
+        let modules =
+            |release: Option<&Release>| release.and_then(|it| it.modules(sets)).unwrap_or_default();
         let (before, after) = (modules(current), modules(Some(next)));
-        let deployed = modules(Some(&Release { pins: BTreeMap::new(), ..next.clone() }));
+        let deployed = modules(Some(&Release {
+            pins: BTreeMap::new(),
+            ..next.clone()
+        }));
         let schedules = |release: &Release| sets.get(&release.set)?.schedules.as_ref();
         let names = |release: Option<&Release>| {
             let set = release.and_then(|release| sets.get(&release.set));
-            Vec::from_iter(set.iter().flat_map(|set| &set.schedule_names).map(ToString::to_string))
+            Vec::from_iter(
+                set.iter()
+                    .flat_map(|set| &set.schedule_names)
+                    .map(ToString::to_string),
+            )
         };
         let (old_names, new_names) = (names(current), names(Some(next)));
         let candidate = |release: Option<&Release>, name: &str| {
@@ -56,20 +64,29 @@ impl Changes {
         Self {
             added: those(after.keys(), |name| !before.contains_key(name)),
             changed: those(after.keys(), |name| {
-                before.get(name).is_some_and(|old| old.version() != after[name].version())
+                before
+                    .get(name)
+                    .is_some_and(|old| old.version() != after[name].version())
             }),
             removed: those(before.keys(), |name| !after.contains_key(name)),
-            pinned: those(next.pins.keys(), |name| deployed.get(name) != after.get(name)),
+            pinned: those(next.pins.keys(), |name| {
+                deployed.get(name) != after.get(name)
+            }),
             candidates: those(next.candidates.keys(), |name| {
                 candidate(current, name) != candidate(Some(next), name)
             }),
             candidates_ended: those(had_candidates, |name| !next.candidates.contains_key(name)),
             manifests_removed: those(after.keys(), |name| {
-                after[name].manifest.is_none() && before.get(name).is_some_and(|old| old.manifest.is_some())
+                after[name].manifest.is_none()
+                    && before.get(name).is_some_and(|old| old.manifest.is_some())
             }),
             schedules: current.and_then(schedules) != schedules(next),
-            schedules_added: those(new_names.iter(), |name| old_names.iter().all(|old| old != name)),
-            schedules_removed: those(old_names.iter(), |name| new_names.iter().all(|new| new != name)),
+            schedules_added: those(new_names.iter(), |name| {
+                old_names.iter().all(|old| old != name)
+            }),
+            schedules_removed: those(old_names.iter(), |name| {
+                new_names.iter().all(|new| new != name)
+            }),
             unchanged: current.is_some_and(|current| current.definition() == next.definition()),
         }
     }
@@ -92,7 +109,10 @@ impl Changes {
         };
         let mut lines = Vec::from_iter(self.unchanged.then(|| "nothing has changed".to_owned()));
         lines.extend(
-            sorts.iter().filter_map(line).chain(self.schedules.then(|| "schedules.toml changed".to_owned())),
+            sorts
+                .iter()
+                .filter_map(line)
+                .chain(self.schedules.then(|| "schedules.toml changed".to_owned())),
         );
         lines
     }
@@ -100,7 +120,11 @@ impl Changes {
     /// All changes in one line.
     pub fn in_short(&self) -> String {
         let lines = self.lines();
-        if lines.is_empty() { "the same versions".to_owned() } else { lines.join("; ") }
+        if lines.is_empty() {
+            "the same versions".to_owned()
+        } else {
+            lines.join("; ")
+        }
     }
 }
 

@@ -33,14 +33,17 @@ pub enum FetchError {
     #[error("{0}")]
     Refused(String),
     /// The same about the version that the module with this name is pinned to.
-    #[error("{1}. That version is pinned: `hourhand handler unpin {0}` lets the deployed one serve")]
+    #[error(
+        "{1}. That version is pinned: `hourhand handler unpin {0}` lets the deployed one serve"
+    )]
     Pinned(String, Box<FetchError>),
 }
 
 impl FetchError {
     /// Whether the store lacks a file that a runner may have.
     pub fn is_missing(&self) -> bool {
-        matches!(self, Self::Missing(_)) || matches!(self, Self::Pinned(_, error) if error.is_missing())
+        matches!(self, Self::Missing(_))
+            || matches!(self, Self::Pinned(_, error) if error.is_missing())
     }
 }
 
@@ -80,7 +83,9 @@ impl Fetcher<'_> {
         let (mut sets, mut all, mut unread) = (Sets::new(), BTreeMap::new(), BTreeMap::new());
         for id in release.sets() {
             match self.set(id, release).await {
-                Ok((set, index)) => _ = (sets.insert(id.clone(), set), all.insert(id.clone(), index)),
+                Ok((set, index)) => {
+                    _ = (sets.insert(id.clone(), set), all.insert(id.clone(), index))
+                }
                 Err(error @ FetchError::Store(_)) => return Err(error),
                 Err(error) => _ = unread.insert(id, error),
             }
@@ -100,7 +105,11 @@ impl Fetcher<'_> {
             }
         }
         let (contents, left_out) = contents(release, &sets, &unread, &all);
-        Ok(Fetched { contents, left_out, files: all })
+        Ok(Fetched {
+            contents,
+            left_out,
+            files: all,
+        })
     }
 
     /// A set of a release, with its index.
@@ -110,7 +119,8 @@ impl Fetcher<'_> {
             Some(index) => Some(index),
             None => files::read_index(self.store, id).await?,
         };
-        let index = index.ok_or_else(|| FetchError::Missing(format!("the index of set {}", id.short())))?;
+        let index =
+            index.ok_or_else(|| FetchError::Missing(format!("the index of set {}", id.short())))?;
         let refused = |error| FetchError::Refused(format!("set {}: {error}", id.short()));
         Ok((Set::parse(&index).map_err(refused)?, index))
     }
@@ -146,7 +156,13 @@ impl Upload {
     pub fn contents(&self) -> Contents {
         let sets = Sets::from([(self.id.clone(), self.set.clone())]);
         // Nothing is left out: an upload has all its files, and its TOML files are text.
-        contents(&Release::of_set(&self.id), &sets, &BTreeMap::new(), &self.files).0
+        contents(
+            &Release::of_set(&self.id),
+            &sets,
+            &BTreeMap::new(),
+            &self.files,
+        )
+        .0
     }
 }
 
@@ -163,53 +179,85 @@ fn contents(
         let why = || match place.sets().find_map(|set| unread.get(set)) {
             Some(FetchError::Refused(why)) => FetchError::Refused(format!("{name}: {why}")),
             Some(FetchError::Missing(what)) => FetchError::Missing(format!("{name}: {what}")),
-            _ => FetchError::Refused(format!("{name}: the release names a set that lacks it: deploy again")),
+            _ => FetchError::Refused(format!(
+                "{name}: the release names a set that lacks it: deploy again"
+            )),
         };
         module_files(name, &place.module(name, sets).ok_or_else(why)?, all)
     };
-    let mut contents = Contents { changed_ms: release.at_ms, ..Contents::default() };
+    let mut contents = Contents {
+        changed_ms: release.at_ms,
+        ..Contents::default()
+    };
     let own = sets.get(&release.set);
     let is_pending = |what| release.number == 0 && release.what == what;
     let mut left_out = Vec::from_iter(unread.get(&release.set).map(|error| (None, error.clone())));
     let names = own.into_iter().flat_map(|set| set.modules.keys());
-    for name in BTreeSet::from_iter(names.chain(release.promoted.keys()).chain(release.pins.keys())) {
-        let listed = release.place(name).module(name, sets).or_else(|| own?.modules.get(name).cloned());
-        contents.kinds.extend(listed.into_iter().flat_map(|module| module.kinds));
+    for name in BTreeSet::from_iter(
+        names
+            .chain(release.promoted.keys())
+            .chain(release.pins.keys()),
+    ) {
+        let listed = release
+            .place(name)
+            .module(name, sets)
+            .or_else(|| own?.modules.get(name).cloned());
+        contents
+            .kinds
+            .extend(listed.into_iter().flat_map(|module| module.kinds));
         let is_new = is_pending(What::Deploy) && !release.pins.contains_key(name);
         match read(name, &release.place(name)) {
             Ok(module) => contents.modules.push(ModuleFiles { is_new, ..module }),
             Err(error) if release.pins.contains_key(name) => {
-                left_out.push((Some(name.clone()), FetchError::Pinned(name.clone(), Box::new(error))));
+                left_out.push((
+                    Some(name.clone()),
+                    FetchError::Pinned(name.clone(), Box::new(error)),
+                ));
             }
             Err(error) => left_out.push((Some(name.clone()), error)),
         }
     }
     for (name, candidate) in &release.candidates {
         match read(name, &candidate.place) {
-            Ok(module) => {
-                contents.candidates.push(ModuleFiles { is_new: is_pending(What::Candidate), ..module })
-            }
+            Ok(module) => contents.candidates.push(ModuleFiles {
+                is_new: is_pending(What::Candidate),
+                ..module
+            }),
             Err(error) => left_out.push((Some(candidate_stem(name)), error)),
         }
     }
     if let Some(file) = own.and_then(|set| set.schedules.as_ref()) {
         let schedules = text(SCHEDULES_FILE, file, all);
-        contents.schedules =
-            schedules.map_err(|error| left_out.push((Some(SCHEDULES_FILE.to_owned()), error))).ok();
+        contents.schedules = schedules
+            .map_err(|error| left_out.push((Some(SCHEDULES_FILE.to_owned()), error)))
+            .ok();
     }
     (contents, left_out)
 }
 
 fn module_files(name: &str, module: &Module, all: &Files) -> Result<ModuleFiles, FetchError> {
-    let manifest =
-        module.manifest.as_ref().map(|file| text(&format!("{name}.toml"), file, all)).transpose()?;
+    let manifest = module
+        .manifest
+        .as_ref()
+        .map(|file| text(&format!("{name}.toml"), file, all))
+        .transpose()?;
     let bytes = bytes(&module.format.file_name(name), &module.file, all)?;
-    Ok(ModuleFiles { name: name.to_owned(), format: module.format, bytes, manifest, is_new: false })
+    Ok(ModuleFiles {
+        name: name.to_owned(),
+        format: module.format,
+        bytes,
+        manifest,
+        is_new: false,
+    })
 }
 
 fn bytes(name: &str, file: &File, all: &Files) -> Result<Bytes, FetchError> {
-    let found = all.get(&file.hash).filter(|bytes| bytes.len() as u64 == file.bytes);
-    found.cloned().ok_or_else(|| FetchError::Missing(name.to_owned()))
+    let found = all
+        .get(&file.hash)
+        .filter(|bytes| bytes.len() as u64 == file.bytes);
+    found
+        .cloned()
+        .ok_or_else(|| FetchError::Missing(name.to_owned()))
 }
 
 fn text(name: &str, file: &File, all: &Files) -> Result<String, FetchError> {

@@ -35,7 +35,9 @@ pub struct Listed {
 }
 
 fn keys(hash: &FileHash, pieces: Range<usize>) -> Vec<ReleasePiece<'_>> {
-    pieces.map(|piece| ReleasePiece(hash.as_str(), piece)).collect()
+    pieces
+        .map(|piece| ReleasePiece(hash.as_str(), piece))
+        .collect()
 }
 
 fn pieces_of(bytes: u64) -> usize {
@@ -44,30 +46,51 @@ fn pieces_of(bytes: u64) -> usize {
 
 /// A damaged entry counts as the largest file, so that [`remove`] finds all its pieces.
 fn listed(value: &[u8]) -> Listed {
-    serde_json::from_slice(value).unwrap_or(Listed { bytes: MODULE_BYTES_MAX, is_whole: false })
+    serde_json::from_slice(value).unwrap_or(Listed {
+        bytes: MODULE_BYTES_MAX,
+        is_whole: false,
+    })
 }
 
 /// Runs small calls of the store, some at once.
-async fn all<T>(calls: Vec<impl Future<Output = Result<T, StoreError>>>) -> Result<Vec<T>, StoreError> {
-    stream::iter(calls).buffered(CALLS_AT_ONCE).try_collect().await
+async fn all<T>(
+    calls: Vec<impl Future<Output = Result<T, StoreError>>>,
+) -> Result<Vec<T>, StoreError> {
+    stream::iter(calls)
+        .buffered(CALLS_AT_ONCE)
+        .try_collect()
+        .await
 }
 
 /// All files of which the store may have pieces.
 pub async fn catalog(store: &dyn HandlerState) -> Result<BTreeMap<FileHash, Listed>, StoreError> {
     let entries = own::read_all::<ReleaseFile<'_>>(store).await?.into_iter();
-    Ok(entries.filter_map(|(hash, value)| Some((FileHash::try_from(hash).ok()?, listed(&value)))).collect())
+    Ok(entries
+        .filter_map(|(hash, value)| Some((FileHash::try_from(hash).ok()?, listed(&value))))
+        .collect())
 }
 
 /// The bytes that the pieces of all files take, with their keys.
 pub async fn bytes_used(store: &dyn HandlerState) -> Result<u64, StoreError> {
-    Ok(store.read_state(&Bucket::ReleasePieces.name(), &[]).await?.bytes)
+    Ok(store
+        .read_state(&Bucket::ReleasePieces.name(), &[])
+        .await?
+        .bytes)
 }
 
 /// Enters files into the catalog, as whole or as open for [`put`].
-pub async fn list(store: &dyn HandlerState, files: &[&File], is_whole: bool) -> Result<(), StoreError> {
+pub async fn list(
+    store: &dyn HandlerState,
+    files: &[&File],
+    is_whole: bool,
+) -> Result<(), StoreError> {
     let mut calls = Vec::new();
     for file in files {
-        let value = serde_json::to_vec(&Listed { bytes: file.bytes, is_whole }).unwrap_or_default();
+        let value = serde_json::to_vec(&Listed {
+            bytes: file.bytes,
+            is_whole,
+        })
+        .unwrap_or_default();
         calls.push(async move { own::write(store, ReleaseFile(file.hash.as_str()), &value).await });
     }
     all(calls).await.map(drop)
@@ -86,7 +109,9 @@ pub async fn put(
 ) -> Result<(), StoreError> {
     let found = own::read_one(store, ReleaseFile(hash.as_str())).await?;
     let Some(Listed { bytes, is_whole }) = found.as_deref().map(listed) else {
-        return Err(StoreError::Invalid(format!("expected a file that the deploy lacks, got {hash}")));
+        return Err(StoreError::Invalid(format!(
+            "expected a file that the deploy lacks, got {hash}"
+        )));
     };
     let expected = bytes.saturating_sub(offset).min(PUT_BYTES_MAX as u64);
     if !offset.is_multiple_of(PUT_BYTES_MAX as u64) || part.len() as u64 != expected {
@@ -95,7 +120,11 @@ pub async fn put(
             part.len()
         )));
     }
-    if is_whole || part.is_empty() { Ok(()) } else { write_part(store, hash, offset as usize, part).await }
+    if is_whole || part.is_empty() {
+        Ok(())
+    } else {
+        write_part(store, hash, offset as usize, part).await
+    }
 }
 
 async fn write_part(
@@ -105,15 +134,25 @@ async fn write_part(
     part: &[u8],
 ) -> Result<(), StoreError> {
     let (first, mut calls) = (offset / PIECE_BYTES, Vec::new());
-    for (key, piece) in keys(hash, first..first + STEP_PIECES).into_iter().zip(part.chunks(PIECE_BYTES)) {
+    for (key, piece) in keys(hash, first..first + STEP_PIECES)
+        .into_iter()
+        .zip(part.chunks(PIECE_BYTES))
+    {
         calls.push(own::write(store, key, piece));
     }
     all(calls).await.map(drop)
 }
 
 /// Writes a whole file. The caller has checked that `hash` is that of `bytes`.
-pub async fn write(store: &dyn HandlerState, hash: &FileHash, bytes: &[u8]) -> Result<(), StoreError> {
-    let file = File { hash: hash.clone(), bytes: bytes.len() as u64 };
+pub async fn write(
+    store: &dyn HandlerState,
+    hash: &FileHash,
+    bytes: &[u8],
+) -> Result<(), StoreError> {
+    let file = File {
+        hash: hash.clone(),
+        bytes: bytes.len() as u64,
+    };
     list(store, &[&file], false).await?;
     for (step, part) in bytes.chunks(PUT_BYTES_MAX).enumerate() {
         write_part(store, hash, step * PUT_BYTES_MAX, part).await?;
@@ -149,7 +188,10 @@ async fn read_pieces(
 }
 
 /// Reads the index of a set; `None` if it is missing or damaged.
-pub async fn read_index(store: &dyn HandlerState, set: &FileHash) -> Result<Option<Bytes>, StoreError> {
+pub async fn read_index(
+    store: &dyn HandlerState,
+    set: &FileHash,
+) -> Result<Option<Bytes>, StoreError> {
     read_pieces(store, set, INDEX_BYTES_MAX / PIECE_BYTES).await
 }
 
@@ -157,8 +199,14 @@ pub async fn read_index(store: &dyn HandlerState, set: &FileHash) -> Result<Opti
 ///
 /// # Errors
 /// [`StoreError::Refused`] for an index that this version can't read: nobody could tell which files it needs.
-pub async fn read_sets(store: &dyn HandlerState, releases: &[&Release]) -> Result<Sets, StoreError> {
-    let (mut ids, mut sets) = (Vec::from_iter(releases.iter().flat_map(|it| it.sets())), Sets::new());
+pub async fn read_sets(
+    store: &dyn HandlerState,
+    releases: &[&Release],
+) -> Result<Sets, StoreError> {
+    let (mut ids, mut sets) = (
+        Vec::from_iter(releases.iter().flat_map(|it| it.sets())),
+        Sets::new(),
+    );
     ids.sort();
     ids.dedup();
     for id in ids {

@@ -75,14 +75,23 @@ impl Prepared {
     /// Lists a module as broken whose files could not be read.
     pub fn add_broken(&mut self, name: &str, why: &str) {
         let since_ms = self.schedules.changed_ms;
-        self.choice.broken.push(HandlerStatus::broken(name.into(), served_stem(name), None, why, since_ms));
+        self.choice.broken.push(HandlerStatus::broken(
+            name.into(),
+            served_stem(name),
+            None,
+            why,
+            since_ms,
+        ));
     }
 
     /// Sets the time of its switch, in milliseconds since 1970. A pending release has none yet.
     #[must_use]
     pub fn released_at(mut self, at_ms: u64) -> Self {
         Arc::make_mut(&mut self.schedules).changed_ms = at_ms;
-        self.choice.broken.iter_mut().for_each(|file| file.since_ms = at_ms);
+        self.choice
+            .broken
+            .iter_mut()
+            .for_each(|file| file.since_ms = at_ms);
         self
     }
 }
@@ -109,13 +118,21 @@ impl ModuleFiles {
     /// `FILE: reason`. The reason of a webhook begins with its file already.
     fn problem(&self, why: &str) -> String {
         let (file, why) = (format!("{}:", self.file()), one_line(why));
-        if why.starts_with(&file) { why } else { format!("{file} {why}") }
+        if why.starts_with(&file) {
+            why
+        } else {
+            format!("{file} {why}")
+        }
     }
 
     fn parsed(&self) -> Result<Option<ParsedManifest>, String> {
-        let parsed =
-            self.manifest.clone().map(|text| manifest_file::parsed(&format!("{}.toml", self.name), text));
-        parsed.transpose().map_err(|problems| one_line(&problems.to_string()))
+        let parsed = self
+            .manifest
+            .clone()
+            .map(|text| manifest_file::parsed(&format!("{}.toml", self.name), text));
+        parsed
+            .transpose()
+            .map_err(|problems| one_line(&problems.to_string()))
     }
 
     /// Loads it as the file `path`, unless its module is among those that are `loaded`.
@@ -126,7 +143,8 @@ impl ModuleFiles {
         let module = match loaded.iter().find(is_it) {
             Some(module) => Arc::clone(module),
             None => {
-                let load = AssertUnwindSafe(|| sandbox.load_as(self.format, &self.name, &self.bytes));
+                let load =
+                    AssertUnwindSafe(|| sandbox.load_as(self.format, &self.name, &self.bytes));
                 Arc::new(
                     catch_unwind(load)
                         .map_err(|_| LoadError::Refused("loading it panicked".to_owned()))??,
@@ -153,20 +171,35 @@ pub fn check(contents: &Contents) -> Vec<String> {
         for kind in kinds {
             if let Some((_, other)) = served.iter().find(|(known, _)| *known == kind) {
                 let (file, other) = (module.file(), other.file());
-                problems.push(format!("{file}: {other} has the kind {kind} too: take it out of one of them"));
+                problems.push(format!(
+                    "{file}: {other} has the kind {kind} too: take it out of one of them"
+                ));
             }
             served.push((kind, module));
         }
     }
     for candidate in &contents.candidates {
-        let server = |kind: &Name| served.iter().find(|(known, _)| known == kind).map(|(_, module)| *module);
+        let server = |kind: &Name| {
+            served
+                .iter()
+                .find(|(known, _)| known == kind)
+                .map(|(_, module)| *module)
+        };
         let why = candidate.kinds().map_or_else(Some, |kinds| {
-            let mut servers = kinds.iter().filter_map(|kind| Some((kind, server(kind)?))).peekable();
+            let mut servers = kinds
+                .iter()
+                .filter_map(|kind| Some((kind, server(kind)?)))
+                .peekable();
             if servers.peek().is_none() {
-                return Some("it has no kind of a stable version: deploy it without --canary".to_owned());
+                return Some(
+                    "it has no kind of a stable version: deploy it without --canary".to_owned(),
+                );
             }
             let (kind, other) = servers.find(|(_, module)| module.name != candidate.name)?;
-            Some(format!("{} has the kind {kind} too: take it out of one of them", other.file()))
+            Some(format!(
+                "{} has the kind {kind} too: take it out of one of them",
+                other.file()
+            ))
         });
         problems.extend(why.map(|why| candidate.problem(&why)));
     }
@@ -175,7 +208,10 @@ pub fn check(contents: &Contents) -> Vec<String> {
 
 fn schedules(contents: &Contents) -> FileSchedules {
     let file = schedules_file::parse(contents.schedules.as_deref().unwrap_or_default());
-    FileSchedules { changed_ms: contents.changed_ms, ..file }
+    FileSchedules {
+        changed_ms: contents.changed_ms,
+        ..file
+    }
 }
 
 /// Loads all modules. A problem counts if its module has a `wanted` kind, or is new and would load on no runner. Blocking.
@@ -187,27 +223,64 @@ pub(crate) fn prepare(
 ) -> Prepared {
     let schedules = schedules(contents);
     let mut problems = schedules.problems();
-    let (mut chosen, mut broken, mut lacking, mut new) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let strict = Operator { allows_early_reads: false, ..operator.clone() };
-    let stable = contents.modules.iter().map(|module| (module.name.clone(), module));
-    for (stem, module) in stable.chain(contents.candidates.iter().map(|it| (candidate_stem(&it.name), it))) {
+    let (mut chosen, mut broken, mut lacking, mut new) =
+        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let strict = Operator {
+        allows_early_reads: false,
+        ..operator.clone()
+    };
+    let stable = contents
+        .modules
+        .iter()
+        .map(|module| (module.name.clone(), module));
+    for (stem, module) in stable.chain(
+        contents
+            .candidates
+            .iter()
+            .map(|it| (candidate_stem(&it.name), it)),
+    ) {
         let path = PathBuf::from(module.format.file_name(&stem));
         let version = module.load(loaded, sandbox);
-        let loads_nowhere = !matches!(version, Ok(_) | Err(LoadError::TooLarge(_) | LoadError::NotNow(_)));
-        let version = version.map_err(|error| error.to_string()).and_then(|mut version| {
-            version.has_own_manifest = stable_stem(&stem).is_some();
-            agree(&path, &mut version, sandbox, if module.is_new { &strict } else { operator })
+        let loads_nowhere = !matches!(
+            version,
+            Ok(_) | Err(LoadError::TooLarge(_) | LoadError::NotNow(_))
+        );
+        let version = version
+            .map_err(|error| error.to_string())
+            .and_then(|mut version| {
+                version.has_own_manifest = stable_stem(&stem).is_some();
+                agree(
+                    &path,
+                    &mut version,
+                    sandbox,
+                    if module.is_new { &strict } else { operator },
+                )
                 .map(|()| version)
-        });
+            });
         match version {
             Ok(version) => {
                 new.extend(version.handlers.iter().filter(|_| module.is_new).cloned());
-                chosen.push((stem, Chosen { path, version, source: Source::Release, pin: None, note: None }));
+                chosen.push((
+                    stem,
+                    Chosen {
+                        path,
+                        version,
+                        source: Source::Release,
+                        pin: None,
+                        note: None,
+                    },
+                ));
             }
             Err(why) => {
-                let is_wanted = module.kinds().map_or(true, |kinds| kinds.iter().any(wanted));
+                let is_wanted = module
+                    .kinds()
+                    .map_or(true, |kinds| kinds.iter().any(wanted));
                 if is_wanted || module.is_new && loads_nowhere {
-                    let of = if stable_stem(&stem).is_some() { "candidate " } else { "" };
+                    let of = if stable_stem(&stem).is_some() {
+                        "candidate "
+                    } else {
+                        ""
+                    };
                     problems.push(format!("{of}{}", module.problem(&why)));
                     lacking.push(stem.clone());
                 }
@@ -223,12 +296,32 @@ pub(crate) fn prepare(
         }
     }
     let versions = chosen.iter().map(|(stem, chosen)| Candidates {
-        directory: Candidate::Usable(if stable_stem(stem).is_some() { &[] } else { chosen.version.kinds() }),
+        directory: Candidate::Usable(if stable_stem(stem).is_some() {
+            &[]
+        } else {
+            chosen.version.kinds()
+        }),
         ..Candidates::of(stem)
     });
     let decision = decide(&versions.collect::<Vec<_>>());
-    let reserved = contents.kinds.iter().filter(|kind| decision.server(kind).is_none()).cloned().collect();
+    let reserved = contents
+        .kinds
+        .iter()
+        .filter(|kind| decision.server(kind).is_none())
+        .cloned()
+        .collect();
     let chosen = chosen.into_iter().map(|(_, chosen)| Some(chosen)).collect();
-    let choice = Choice { chosen, decision, broken, reserved };
-    Prepared { choice, schedules: Arc::new(schedules), problems, lacking, new }
+    let choice = Choice {
+        chosen,
+        decision,
+        broken,
+        reserved,
+    };
+    Prepared {
+        choice,
+        schedules: Arc::new(schedules),
+        problems,
+        lacking,
+        new,
+    }
 }

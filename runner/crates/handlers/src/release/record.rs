@@ -200,7 +200,10 @@ impl Release {
 
     /// The ids of all sets that it uses.
     pub fn sets(&self) -> BTreeSet<&FileHash> {
-        self.places().flat_map(|(_, place)| place.sets()).chain([&self.set]).collect()
+        self.places()
+            .flat_map(|(_, place)| place.sets())
+            .chain([&self.set])
+            .collect()
     }
 
     /// Whether it has a signature, and the same key has signed all its sets.
@@ -215,43 +218,80 @@ impl Release {
     }
 
     fn places(&self) -> impl Iterator<Item = (&String, &Place)> {
-        let candidates = self.candidates.iter().map(|(name, candidate)| (name, &candidate.place));
+        let candidates = self
+            .candidates
+            .iter()
+            .map(|(name, candidate)| (name, &candidate.place));
         self.promoted.iter().chain(&self.pins).chain(candidates)
     }
 
     /// Where the version of a module is that serves: a pin comes first, then a promotion, then the set.
     pub fn place(&self, name: &str) -> Place {
         let place = self.pins.get(name).or_else(|| self.promoted.get(name));
-        place.cloned().unwrap_or_else(|| Place { set: self.set.clone(), manifest_set: None })
+        place.cloned().unwrap_or_else(|| Place {
+            set: self.set.clone(),
+            manifest_set: None,
+        })
     }
 
     /// The versions that serve, by module; `None` if `sets` lacks one.
     pub fn modules(&self, sets: &Sets) -> Option<BTreeMap<String, Module>> {
-        let names = sets.get(&self.set)?.modules.keys().chain(self.promoted.keys()).chain(self.pins.keys());
-        names.map(|name| Some((name.clone(), self.place(name).module(name, sets)?))).collect()
+        let names = sets
+            .get(&self.set)?
+            .modules
+            .keys()
+            .chain(self.promoted.keys())
+            .chain(self.pins.keys());
+        names
+            .map(|name| Some((name.clone(), self.place(name).module(name, sets)?)))
+            .collect()
     }
 
     /// All files that the store keeps for it, as far as `sets` has its indexes. The indexes are among them.
     pub fn files(&self, sets: &Sets) -> NamedFiles {
         let index = |id: &FileHash| {
-            let file = File { hash: id.clone(), bytes: sets.get(id)?.index_bytes };
+            let file = File {
+                hash: id.clone(),
+                bytes: sets.get(id)?.index_bytes,
+            };
             Some((format!("the index of set {}", id.short()), file))
         };
-        let placed = self.places().filter_map(|(name, place)| Some(place.module(name, sets)?.files(name)));
+        let placed = self
+            .places()
+            .filter_map(|(name, place)| Some(place.module(name, sets)?.files(name)));
         let own = sets.get(&self.set).into_iter().flat_map(|set| set.files());
-        let all = self.sets().into_iter().filter_map(index).chain(own).chain(placed.flatten());
-        all.map(|(name, file)| (file.hash.clone(), (name, file))).collect()
+        let all = self
+            .sets()
+            .into_iter()
+            .filter_map(index)
+            .chain(own)
+            .chain(placed.flatten());
+        all.map(|(name, file)| (file.hash.clone(), (name, file)))
+            .collect()
     }
 
     /// What runners load, as JSON. Two releases with the same value differ only in their history.
     pub fn definition(&self) -> serde_json::Value {
-        serde_json::json!([self.set, self.promoted, self.pins, self.candidates, self.signatures])
+        serde_json::json!([
+            self.set,
+            self.promoted,
+            self.pins,
+            self.candidates,
+            self.signatures
+        ])
     }
 
     /// Makes the chosen candidates the stable versions. Returns their names.
     pub(super) fn promote(&mut self, is_chosen: impl Fn(&Candidate) -> bool) -> Vec<String> {
-        let chosen = Vec::from_iter(self.candidates.extract_if(.., |_, candidate| is_chosen(candidate)));
-        self.promoted.extend(chosen.iter().map(|(name, candidate)| (name.clone(), candidate.place.clone())));
+        let chosen = Vec::from_iter(
+            self.candidates
+                .extract_if(.., |_, candidate| is_chosen(candidate)),
+        );
+        self.promoted.extend(
+            chosen
+                .iter()
+                .map(|(name, candidate)| (name.clone(), candidate.place.clone())),
+        );
         chosen.into_iter().map(|(name, _)| name).collect()
     }
 
@@ -276,8 +316,13 @@ impl Releases {
 
     /// Whether the current release has this candidate for the module with these kinds.
     pub fn has_candidate(&self, kinds: &[Name], versions: &Versions) -> bool {
-        let mut all = self.current().into_iter().flat_map(|current| current.candidates.values());
-        all.any(|it| it.versions.matches(versions) && it.kinds.iter().any(|kind| kinds.contains(kind)))
+        let mut all = self
+            .current()
+            .into_iter()
+            .flat_map(|current| current.candidates.values());
+        all.any(|it| {
+            it.versions.matches(versions) && it.kinds.iter().any(|kind| kinds.contains(kind))
+        })
     }
 
     /// The release that runners are to load beside the current one.
@@ -287,7 +332,9 @@ impl Releases {
 
     /// The kept releases and the pending one.
     pub fn all(&self) -> impl Iterator<Item = &Release> {
-        self.list.iter().chain(self.pending.iter().map(|pending| &pending.release))
+        self.list
+            .iter()
+            .chain(self.pending.iter().map(|pending| &pending.release))
     }
 
     /// Takes the list of `known` if its last switch is later, as after a loss of data. Returns whether it did.
@@ -298,16 +345,29 @@ impl Releases {
         let is_later = at_ms(known) > at_ms(self);
         if is_later {
             self.list.clone_from(&known.list);
-            self.list.last_mut().into_iter().for_each(|current| current.candidates.clear());
+            self.list
+                .last_mut()
+                .into_iter()
+                .for_each(|current| current.candidates.clear());
         }
         is_later
     }
 
     /// Makes a release the current one. It gets a number above `above` and above all others.
     pub(super) fn push(&mut self, release: Release, now_ms: u64, above: u64) {
-        let (number, at_ms) = self.current().map_or((0, 0), |current| (current.number, current.at_ms));
-        let (number, at_ms) = (number.max(above).saturating_add(1), now_ms.max(at_ms.saturating_add(1)));
-        self.list.push(Release { number, at_ms, left: false, ..release });
+        let (number, at_ms) = self
+            .current()
+            .map_or((0, 0), |current| (current.number, current.at_ms));
+        let (number, at_ms) = (
+            number.max(above).saturating_add(1),
+            now_ms.max(at_ms.saturating_add(1)),
+        );
+        self.list.push(Release {
+            number,
+            at_ms,
+            left: false,
+            ..release
+        });
     }
 }
 
@@ -315,17 +375,25 @@ impl Canaries {
     /// Makes a new release of the candidates that are promoted. Call it after each change, before the record is written.
     /// Returns whether there were any.
     pub fn release_promoted(&mut self, now_ms: u64) -> bool {
-        let Some(mut next) = self.releases.current().cloned() else { return false };
-        let promoted = next.promote(|it| self.promotion(&it.kinds, &it.versions) == Promotion::Stands);
+        let Some(mut next) = self.releases.current().cloned() else {
+            return false;
+        };
+        let promoted =
+            next.promote(|it| self.promotion(&it.kinds, &it.versions) == Promotion::Stands);
         if promoted.is_empty() {
             return false;
         }
         next.what = What::Promotion(promoted);
         // The time of the switch serves as the id: no other release has it.
-        (next.id, next.by) = (now_ms.max(next.at_ms.saturating_add(1)), "canary".to_owned());
+        (next.id, next.by) = (
+            now_ms.max(next.at_ms.saturating_add(1)),
+            "canary".to_owned(),
+        );
         self.releases.push(next.tidied(), now_ms, 0);
         // A rollback goes to the release before, so the oldest ones can go.
-        self.releases.list.drain(..self.releases.list.len().saturating_sub(RELEASES_KEPT));
+        self.releases
+            .list
+            .drain(..self.releases.list.len().saturating_sub(RELEASES_KEPT));
         true
     }
 }

@@ -25,7 +25,9 @@ pub const INDEX_BYTES_MAX: usize = 256 << 10;
 const FORMAT: u32 = 1;
 
 /// The SHA-256 hash of a file: 64 lowercase hex digits. It is safe as a file name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(try_from = "String")]
 #[schemars(extend("pattern" = "^[0-9a-f]{64}$"))]
 pub struct FileHash(String);
@@ -51,9 +53,15 @@ impl TryFrom<String> for FileHash {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        match text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+        match text.len() == 64
+            && text
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        {
             true => Ok(Self(text)),
-            false => Err(cut_short(format!("expected a hash of 64 lowercase hex digits, got {text:?}"))),
+            false => Err(cut_short(format!(
+                "expected a hash of 64 lowercase hex digits, got {text:?}"
+            ))),
         }
     }
 }
@@ -76,7 +84,10 @@ pub struct File {
 impl File {
     /// The file with these contents.
     pub fn of(bytes: &[u8]) -> Self {
-        Self { hash: FileHash::of(bytes), bytes: bytes.len() as u64 }
+        Self {
+            hash: FileHash::of(bytes),
+            bytes: bytes.len() as u64,
+        }
     }
 }
 
@@ -108,14 +119,25 @@ enum FormatName {
 impl Module {
     /// Its version.
     pub fn version(&self) -> VersionKey {
-        let manifest = self.manifest.as_ref().map(|file| ManifestKey::Hash(file.hash.to_string()));
-        VersionKey { sha256: self.file.hash.to_string(), manifest: manifest.unwrap_or(ManifestKey::None) }
+        let manifest = self
+            .manifest
+            .as_ref()
+            .map(|file| ManifestKey::Hash(file.hash.to_string()));
+        VersionKey {
+            sha256: self.file.hash.to_string(),
+            manifest: manifest.unwrap_or(ManifestKey::None),
+        }
     }
 
     /// Its files with their names, if the module is called `name`.
     pub(super) fn files(&self, name: &str) -> impl Iterator<Item = (String, File)> + use<> {
-        let manifest = self.manifest.clone().map(|file| (format!("{name}.toml"), file));
-        [(self.format.file_name(name), self.file.clone())].into_iter().chain(manifest)
+        let manifest = self
+            .manifest
+            .clone()
+            .map(|file| (format!("{name}.toml"), file));
+        [(self.format.file_name(name), self.file.clone())]
+            .into_iter()
+            .chain(manifest)
     }
 }
 
@@ -140,12 +162,21 @@ pub type Sets = BTreeMap<FileHash, Set>;
 
 impl Set {
     /// The index of a set with these files. The same files always give the same text.
-    pub fn index(modules: BTreeMap<String, Module>, schedules: Option<(File, Vec<Name>)>) -> String {
+    pub fn index(
+        modules: BTreeMap<String, Module>,
+        schedules: Option<(File, Vec<Name>)>,
+    ) -> String {
         let (schedules, names) = schedules.unzip();
         let schedule_names = names.unwrap_or_default();
         // Cannot fail: all keys are strings.
-        serde_json::to_string(&Self { format: FORMAT, modules, schedules, schedule_names, index_bytes: 0 })
-            .unwrap_or_default()
+        serde_json::to_string(&Self {
+            format: FORMAT,
+            modules,
+            schedules,
+            schedule_names,
+            index_bytes: 0,
+        })
+        .unwrap_or_default()
     }
 
     /// Parses an index. Anyone who writes the store can have made it, so every name, count and size is checked.
@@ -159,8 +190,11 @@ impl Set {
                 index.len()
             ));
         }
-        let set: Self = serde_json::from_slice(index)
-            .map_err(|error| cut_short(format!("this version cannot read the index of the set: {error}")))?;
+        let set: Self = serde_json::from_slice(index).map_err(|error| {
+            cut_short(format!(
+                "this version cannot read the index of the set: {error}"
+            ))
+        })?;
         if set.format != FORMAT {
             return Err(format!(
                 "expected an index of format {FORMAT}, got {}: upgrade Hourhand",
@@ -169,25 +203,40 @@ impl Set {
         }
         check_count(set.modules.len())?;
         for (name, module) in &set.modules {
-            check_module(module.format, name, module.file.bytes)
-                .map_err(|error| cut_short(format!("{:?}: {error}", module.format.file_name(name))))?;
+            check_module(module.format, name, module.file.bytes).map_err(|error| {
+                cut_short(format!("{:?}: {error}", module.format.file_name(name)))
+            })?;
         }
         let mut sizes = BTreeMap::new();
         for (name, File { hash, bytes }) in set.files() {
             if name.ends_with(".toml") && bytes > MANIFEST_BYTES_MAX {
-                return Err(format!("{name}: expected at most {MANIFEST_BYTES_MAX} bytes, got {bytes}"));
+                return Err(format!(
+                    "{name}: expected at most {MANIFEST_BYTES_MAX} bytes, got {bytes}"
+                ));
             }
-            if sizes.insert(hash, bytes).is_some_and(|before| before != bytes) {
+            if sizes
+                .insert(hash, bytes)
+                .is_some_and(|before| before != bytes)
+            {
                 return Err(format!("{name}: the index has two sizes for this file"));
             }
         }
-        Ok(Self { index_bytes: index.len() as u64, ..set })
+        Ok(Self {
+            index_bytes: index.len() as u64,
+            ..set
+        })
     }
 
     /// Its files with their names, without the index.
     pub(super) fn files(&self) -> impl Iterator<Item = (String, File)> {
-        let schedules = self.schedules.clone().map(|file| (crate::schedule::SCHEDULES_FILE.to_owned(), file));
-        self.modules.iter().flat_map(|(name, module)| module.files(name)).chain(schedules)
+        let schedules = self
+            .schedules
+            .clone()
+            .map(|file| (crate::schedule::SCHEDULES_FILE.to_owned(), file));
+        self.modules
+            .iter()
+            .flat_map(|(name, module)| module.files(name))
+            .chain(schedules)
     }
 }
 

@@ -37,8 +37,13 @@ impl PrivateKey {
     /// When the system has no random numbers.
     pub fn generate() -> Result<String, String> {
         let mut seed = [0; 32];
-        SystemRandom::new().fill(&mut seed).map_err(|_| "the system gave no random numbers")?;
-        Ok(format!("{BEGIN}\n{}\n{END}\n", BASE64.encode([PRIVATE_DER, &seed].concat())))
+        SystemRandom::new()
+            .fill(&mut seed)
+            .map_err(|_| "the system gave no random numbers")?;
+        Ok(format!(
+            "{BEGIN}\n{}\n{END}\n",
+            BASE64.encode([PRIVATE_DER, &seed].concat())
+        ))
     }
 
     /// Parses a PEM text.
@@ -46,8 +51,14 @@ impl PrivateKey {
     /// # Errors
     /// What was expected. The message has no part of the text.
     pub fn from_pem(pem: &str) -> Result<Self, String> {
-        let body = pem.split_once(BEGIN).and_then(|(_, rest)| rest.split_once(END));
-        let der = body.and_then(|(body, _)| BASE64.decode(String::from_iter(body.split_whitespace())).ok());
+        let body = pem
+            .split_once(BEGIN)
+            .and_then(|(_, rest)| rest.split_once(END));
+        let der = body.and_then(|(body, _)| {
+            BASE64
+                .decode(String::from_iter(body.split_whitespace()))
+                .ok()
+        });
         der.and_then(|der| Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).ok()).map(Self).ok_or_else(|| {
             "expected an Ed25519 private key in PEM without a password, as `openssl genpkey -algorithm ed25519` writes it"
                 .to_owned()
@@ -81,7 +92,9 @@ impl FromStr for PublicKey {
             _ if der.starts_with(PRIVATE_DER) || text.contains(BEGIN) => "a private key",
             _ => "another text",
         };
-        Err(format!("expected a public Ed25519 key, 60 characters that begin with MCowBQYDK2Vw, got {got}"))
+        Err(format!(
+            "expected a public Ed25519 key, 60 characters that begin with MCowBQYDK2Vw, got {got}"
+        ))
     }
 }
 
@@ -129,11 +142,20 @@ pub fn check_signature(
     let mut bytes = signature.map(Signature::bytes).unwrap_or_default();
     bytes.truncate(SIGNED_BYTES);
     let has_signed = |key: &PublicKey| {
-        UnparsedPublicKey::new(&ED25519, &key.0).verify(message(set).as_bytes(), &bytes).is_ok()
+        UnparsedPublicKey::new(&ED25519, &key.0)
+            .verify(message(set).as_bytes(), &bytes)
+            .is_ok()
     };
     if keys.is_empty() || keys.iter().any(has_signed) {
         return Ok(());
     }
-    let got = if signature.is_some() { "is signed by another key" } else { "has no signature" };
-    Err(format!("set {} {got}: deploy its directory with --sign and a key of deploy_keys", set.short()))
+    let got = if signature.is_some() {
+        "is signed by another key"
+    } else {
+        "has no signature"
+    };
+    Err(format!(
+        "set {} {got}: deploy its directory with --sign and a key of deploy_keys",
+        set.short()
+    ))
 }

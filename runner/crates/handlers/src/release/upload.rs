@@ -20,7 +20,8 @@ use crate::versions::candidate::stable_stem;
 use crate::versions::pins;
 use crate::{MODULE_BYTES_MAX, schedules_file};
 
-const PIN: &str = "a set has no pins: remove the file, and run `hourhand handler pin` after the deploy";
+const PIN: &str =
+    "a set has no pins: remove the file, and run `hourhand handler pin` after the deploy";
 const NO_MODULE: &str = "expected a .wasm or .sql file of the same name, or a table [webhook]: add it, or remove this \
                          file. To try a manifest alone with --canary, put the module that serves beside it";
 const UPPER_CASE: &str = "expected the extension in lower case: rename the file";
@@ -45,10 +46,14 @@ impl Upload {
     /// A line for each file that can't be part of a set.
     pub fn read(dir: &Path) -> Result<Self, Problems> {
         let of_dir = |error: String| Problems::one(format!("{}: {error}", dir.display()));
-        let listed = std::fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
-        let mut paths: Vec<PathBuf> = listed.map_err(|error| of_dir(format!("cannot read it: {error}")))?;
+        let listed =
+            std::fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+        let mut paths: Vec<PathBuf> =
+            listed.map_err(|error| of_dir(format!("cannot read it: {error}")))?;
         paths.sort();
-        let files = paths.iter().filter(|path| path.is_file() && !path.ends_with(SCHEDULES_FILE));
+        let files = paths
+            .iter()
+            .filter(|path| path.is_file() && !path.ends_with(SCHEDULES_FILE));
         let stems = files.filter_map(|path| file_check::stem(path.file_name()?.to_str()?));
         // An empty set is refused later, after the files that may explain it.
         check_count(BTreeSet::from_iter(stems).len().max(1)).map_err(of_dir)?;
@@ -58,25 +63,53 @@ impl Upload {
                 problems.push(format!("{}: {error}", path.display()));
             }
         }
-        let Found { modules, schedules, mut files } = problems.or(found)?;
+        let Found {
+            modules,
+            schedules,
+            mut files,
+        } = problems.or(found)?;
         let index = Set::index(modules, schedules);
-        let (id, set) = (FileHash::of(index.as_bytes()), Set::parse(index.as_bytes()).map_err(of_dir)?);
+        let (id, set) = (
+            FileHash::of(index.as_bytes()),
+            Set::parse(index.as_bytes()).map_err(of_dir)?,
+        );
         files.insert(id.clone(), index.clone().into());
-        Ok(Self { id, index, set, files })
+        Ok(Self {
+            id,
+            index,
+            set,
+            files,
+        })
     }
 
     /// What its manifests ask for and don't get from this operator. Nothing is compiled.
     pub fn notes(&self, operator: &Operator) -> BTreeSet<String> {
         let notes = |module: &ModuleFiles| {
             let manifest =
-                manifest::parse(&format!("{}.toml", module.name), module.manifest.as_ref()?).ok()?;
+                manifest::parse(&format!("{}.toml", module.name), module.manifest.as_ref()?)
+                    .ok()?;
             let declared = declared_in(&module.bytes).unwrap_or_default();
-            Some(match manifest::effective_of(&module.kinds().ok()?, &declared, Some(&manifest), operator) {
-                Ok(all) => all.into_iter().flat_map(|(_, effective)| effective.notes).collect(),
-                Err(problems) => problems.0,
-            })
+            Some(
+                match manifest::effective_of(
+                    &module.kinds().ok()?,
+                    &declared,
+                    Some(&manifest),
+                    operator,
+                ) {
+                    Ok(all) => all
+                        .into_iter()
+                        .flat_map(|(_, effective)| effective.notes)
+                        .collect(),
+                    Err(problems) => problems.0,
+                },
+            )
         };
-        self.contents().modules.iter().filter_map(notes).flatten().collect()
+        self.contents()
+            .modules
+            .iter()
+            .filter_map(notes)
+            .flatten()
+            .collect()
     }
 }
 
@@ -97,18 +130,25 @@ impl Found {
         if file_check::stem(&lower).is_none() {
             return Ok(());
         }
-        let Some(id) = state(path)? else { return Ok(()) };
+        let Some(id) = state(path)? else {
+            return Ok(());
+        };
         let stem = file_check::stem(&name).ok_or(UPPER_CASE)?;
         if name == SCHEDULES_FILE {
             self.schedules = toml(path)?.map(|text| {
                 // `check` and the runners report what is wrong with it.
                 let all = schedules_file::parse(&text).schedules;
-                (self.keep(text.into()), all.into_iter().map(|(name, _)| name).collect())
+                (
+                    self.keep(text.into()),
+                    all.into_iter().map(|(name, _)| name).collect(),
+                )
             });
             return Ok(());
         }
         let (format, first) = (format_of(path), module_path::all(path, &|_| false).next());
-        let first = first.map(|(_, first)| first).filter(|_| stable_stem(stem).is_none());
+        let first = first
+            .map(|(_, first)| first)
+            .filter(|_| stable_stem(stem).is_none());
         // A manifest is read with its module.
         if format == Format::Webhook && first.as_ref().is_some_and(|first| first != path) {
             return Ok(());
@@ -122,18 +162,32 @@ impl Found {
     }
 
     fn add_module(&mut self, path: &Path, stem: &str, format: Format) -> Result<(), String> {
-        let text = toml(&path.with_extension("toml")).map_err(|error| format!("{stem}.toml: {error}"))?;
+        let text =
+            toml(&path.with_extension("toml")).map_err(|error| format!("{stem}.toml: {error}"))?;
         let bytes: Bytes = match format {
             Format::Webhook => text.clone().unwrap_or_default().into(),
             Format::Wasm | Format::Sql => whole(path, MODULE_BYTES_MAX)?.unwrap_or_default().into(),
         };
-        let parsed = text.as_ref().and_then(|text| manifest::parse(stem, text).ok());
+        let parsed = text
+            .as_ref()
+            .and_then(|text| manifest::parse(stem, text).ok());
         // `check` and the runners report why a module has no kinds.
         let kinds = kinds_of(format, stem, &bytes, parsed.as_ref()).unwrap_or_default();
-        let steps =
-            file_check::kinds_with_steps(&bytes).into_iter().filter(|it| kinds.contains(it)).collect();
+        let steps = file_check::kinds_with_steps(&bytes)
+            .into_iter()
+            .filter(|it| kinds.contains(it))
+            .collect();
         let (file, manifest) = (self.keep(bytes), text.map(|text| self.keep(text.into())));
-        self.modules.insert(stem.to_owned(), Module { format, file, manifest, kinds, steps });
+        self.modules.insert(
+            stem.to_owned(),
+            Module {
+                format,
+                file,
+                manifest,
+                kinds,
+                steps,
+            },
+        );
         Ok(())
     }
 
@@ -154,19 +208,29 @@ fn state(path: &Path) -> Result<Option<FileId>, String> {
 }
 
 fn whole(path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
-    let Some(id) = state(path)? else { return Ok(None) };
+    let Some(id) = state(path)? else {
+        return Ok(None);
+    };
     if id.len > bytes_max {
-        return Err(format!("expected at most {bytes_max} bytes, got {}", id.len));
+        return Err(format!(
+            "expected at most {bytes_max} bytes, got {}",
+            id.len
+        ));
     }
     if writers::is_written_after_a_wait(path, &id) {
         return Err("it is still open for writing: deploy again when it is complete".to_owned());
     }
-    let bytes = read::unchanged(path, &id, FileId::eq).map_err(|error| format!("cannot read it: {error}"))?;
-    bytes.map(Some).ok_or_else(|| "it changed while it was read: deploy again when it is complete".to_owned())
+    let bytes = read::unchanged(path, &id, FileId::eq)
+        .map_err(|error| format!("cannot read it: {error}"))?;
+    bytes
+        .map(Some)
+        .ok_or_else(|| "it changed while it was read: deploy again when it is complete".to_owned())
 }
 
 /// The text of a TOML file; `None` if it is missing or empty. Versions are named by the hash of this text.
 fn toml(path: &Path) -> Result<Option<String>, String> {
-    let text = whole(path, MANIFEST_BYTES_MAX)?.map(|bytes| text::decoded(&bytes)).transpose()?;
+    let text = whole(path, MANIFEST_BYTES_MAX)?
+        .map(|bytes| text::decoded(&bytes))
+        .transpose()?;
     Ok(text.filter(|text| !text.is_empty()))
 }

@@ -29,22 +29,31 @@ impl Record {
             Overlap::Skip => self.started_ms?,
             Overlap::Allow => self.schedule.times().ok()?.until(now_ms)?,
         };
-        Some(Holder { queue: self.schedule.queue.clone(), id: slot_id(name, since_ms)?, since_ms })
+        Some(Holder {
+            queue: self.schedule.queue.clone(),
+            id: slot_id(name, since_ms)?,
+            since_ms,
+        })
     }
 
     /// The slot that has started last, if the schedule leaves out overlaps and no end of its job is recorded.
     pub fn unfinished_ms(&self) -> Option<u64> {
         let is_open = |slot: &u64| self.last.as_ref().is_none_or(|last| last.slot_ms < *slot);
-        self.started_ms.filter(|slot| self.schedule.overlap == Overlap::Skip && is_open(slot))
+        self.started_ms
+            .filter(|slot| self.schedule.overlap == Overlap::Skip && is_open(slot))
     }
 
     /// How many slots are left out since the last job started.
     pub fn count_left_out(&self, name: &Name, times: &Times, now_ms: u64) -> usize {
-        let holder =
-            (self.schedule.overlap == Overlap::Skip).then(|| self.last_holder(name, now_ms)).flatten();
+        let holder = (self.schedule.overlap == Overlap::Skip)
+            .then(|| self.last_holder(name, now_ms))
+            .flatten();
         let (from_ms, to_ms) = match (holder, &self.contenders(name, now_ms)[..]) {
             (Some(holder), _) if self.unfinished_ms().is_some() => (holder.since_ms, now_ms),
-            (_, [oldest, .., newest]) => (oldest.saturating_sub(1), self.schedule.due_ms(name, *newest)),
+            (_, [oldest, .., newest]) => (
+                oldest.saturating_sub(1),
+                self.schedule.due_ms(name, *newest),
+            ),
             (Some(holder), _) => (holder.since_ms, self.skips_until_ms(now_ms)),
             (None, _) => return 0,
         };
@@ -54,13 +63,20 @@ impl Record {
     /// How many slots after `from_ms` were due before `to_ms`.
     pub fn count_due(&self, name: &Name, times: &Times, from_ms: u64, to_ms: u64) -> usize {
         let slots = std::iter::successors(Some(from_ms), |ms| self.schedule.slot_after(times, *ms));
-        let is_due = |slot: &u64| *slot <= self.settled_ms && self.schedule.due_ms(name, *slot) < to_ms;
-        slots.skip(1).take(Self::LEFT_OUT_MAX).take_while(is_due).count()
+        let is_due =
+            |slot: &u64| *slot <= self.settled_ms && self.schedule.due_ms(name, *slot) < to_ms;
+        slots
+            .skip(1)
+            .take(Self::LEFT_OUT_MAX)
+            .take_while(is_due)
+            .count()
     }
 
     /// Slots that were due before this time are left out. A time in the future is from before the store's clock was set back.
     pub fn skips_until_ms(&self, now_ms: u64) -> u64 {
-        self.ran_until_ms.filter(|ms| *ms <= now_ms + CLOCK_MS).unwrap_or(0)
+        self.ran_until_ms
+            .filter(|ms| *ms <= now_ms + CLOCK_MS)
+            .unwrap_or(0)
     }
 
     /// The due slots that may still start, in order. Empty if the schedule allows overlaps.
@@ -68,7 +84,8 @@ impl Record {
         let contends = |slot: &u64| {
             self.schedule.overlap == Overlap::Skip
                 && self.started_ms != Some(*slot)
-                && (self.skips_until_ms(now_ms)..=now_ms).contains(&self.schedule.due_ms(name, *slot))
+                && (self.skips_until_ms(now_ms)..=now_ms)
+                    .contains(&self.schedule.due_ms(name, *slot))
         };
         self.waiting.iter().copied().filter(contends).collect()
     }

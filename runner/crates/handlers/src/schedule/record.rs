@@ -146,39 +146,63 @@ impl Record {
     /// # Errors
     /// When it is damaged, or a newer version of Hourhand has written it.
     pub fn read(stored: &StoredSchedule) -> Result<Self, StoreError> {
-        let inner = stored.record.strip_prefix(WITH_SETTINGS).and_then(|rest| rest.strip_suffix('}'));
+        let inner = stored
+            .record
+            .strip_prefix(WITH_SETTINGS)
+            .and_then(|rest| rest.strip_suffix('}'));
         let text = inner.unwrap_or(&stored.record);
         let record = serde_json::from_str(text).map_err(|error| cut_short(error.to_string()));
         record.and_then(Self::in_range).map_err(|error| {
-            StoreError::Refused(format!("schedule {} cannot be read by this version: {error}", stored.name))
+            StoreError::Refused(format!(
+                "schedule {} cannot be read by this version: {error}",
+                stored.name
+            ))
         })
     }
 
     /// Refuses numbers that no version writes: sums with them would overflow.
     fn in_range(self) -> Result<Self, String> {
-        let latest = self.settled_ms.max(self.looked_ms).max(self.spent.latest_ms());
+        let latest = self
+            .settled_ms
+            .max(self.looked_ms)
+            .max(self.spent.latest_ms());
         let latest = self.waiting.iter().copied().fold(latest, u64::max);
         if self.schedule.jitter_ms > JITTER_MS_MAX || units::date_of(latest).is_none() {
-            return Err("expected a jitter of at most 24h and times before the year 10000".to_owned());
+            return Err(
+                "expected a jitter of at most 24h and times before the year 10000".to_owned(),
+            );
         }
         Ok(self)
     }
 
     /// The next slot, or the earlier time of a rescheduled job; `None` while it is paused, and after its end.
     pub fn next_ms(&self, times: &Times, now_ms: u64) -> Option<u64> {
-        let waiting = self.waiting.iter().copied().find(|slot| self.is_to_come(*slot, now_ms));
-        let moved = self.followed.postponed(now_ms).filter_map(|slot| self.followed.moved_to(slot));
-        moved.chain(waiting.or_else(|| self.slot_after(times, now_ms))).min().filter(|_| !self.paused)
+        let waiting = self
+            .waiting
+            .iter()
+            .copied()
+            .find(|slot| self.is_to_come(*slot, now_ms));
+        let moved = self
+            .followed
+            .postponed(now_ms)
+            .filter_map(|slot| self.followed.moved_to(slot));
+        moved
+            .chain(waiting.or_else(|| self.slot_after(times, now_ms)))
+            .min()
+            .filter(|_| !self.paused)
     }
 
     /// Whether it has a next slot.
     pub fn fires_after(&self, now_ms: u64) -> bool {
-        self.schedule.times().is_ok_and(|times| self.next_ms(&times, now_ms).is_some())
+        self.schedule
+            .times()
+            .is_ok_and(|times| self.next_ms(&times, now_ms).is_some())
     }
 
     /// The first slot after a time that is not spent.
     pub(super) fn slot_after(&self, times: &Times, ms: u64) -> Option<u64> {
-        self.spent.first_free(ms, |ms| self.schedule.slot_after(times, ms))
+        self.spent
+            .first_free(ms, |ms| self.schedule.slot_after(times, ms))
     }
 
     /// Whether a slot lies ahead, and its job has not been taken early.
@@ -213,25 +237,45 @@ impl Record {
             .times()
             .map_err(|error| StoreError::Refused(format!("schedule {name}: {error}")))?;
         self.spend_planned(&times);
-        let Plan { slots, waiting, settled_ms, wake_ms, spent } = plan(&self, name, &times, now_ms, away);
+        let Plan {
+            slots,
+            waiting,
+            settled_ms,
+            wake_ms,
+            spent,
+        } = plan(&self, name, &times, now_ms, away);
         if settled_ms > self.settled_ms.max(now_ms) {
-            self.planned = times.fixed_offset_s(settled_ms).map(|offset_s| (settled_ms, offset_s));
+            self.planned = times
+                .fixed_offset_s(settled_ms)
+                .map(|offset_s| (settled_ms, offset_s));
         }
-        (self.waiting, self.settled_ms, self.looked_ms, self.spent) = (waiting, settled_ms, now_ms, spent);
+        (self.waiting, self.settled_ms, self.looked_ms, self.spent) =
+            (waiting, settled_ms, now_ms, spent);
         self.waiting.extend(self.followed.postponed(now_ms));
         self.waiting.sort_unstable();
         self.waiting.dedup();
         let mut change = self.written(name, version, wake_ms);
-        let unmoved = slots.into_iter().filter(|slot| self.followed.moved_to(*slot).is_none());
-        change.jobs.extend(unmoved.filter_map(|slot| self.schedule.job_of(name, &times, slot)));
+        let unmoved = slots
+            .into_iter()
+            .filter(|slot| self.followed.moved_to(*slot).is_none());
+        change
+            .jobs
+            .extend(unmoved.filter_map(|slot| self.schedule.job_of(name, &times, slot)));
         Ok(change)
     }
 
     /// By other time zone data, the time of the day that was planned last may come later. It must not get a second job.
     fn spend_planned(&mut self, times: &Times) {
-        let Some((slot, then_s)) = self.planned.filter(|(slot, _)| *slot == self.settled_ms) else { return };
-        let later_s = times.fixed_offset_s(slot).map_or(0, |now_s| then_s.saturating_sub(now_s));
-        self.spent.add(slot + 1, slot + (u64::try_from(later_s).unwrap_or(0) * 1_000).min(REMEMBERED_MS));
+        let Some((slot, then_s)) = self.planned.filter(|(slot, _)| *slot == self.settled_ms) else {
+            return;
+        };
+        let later_s = times
+            .fixed_offset_s(slot)
+            .map_or(0, |now_s| then_s.saturating_sub(now_s));
+        self.spent.add(
+            slot + 1,
+            slot + (u64::try_from(later_s).unwrap_or(0) * 1_000).min(REMEMBERED_MS),
+        );
     }
 
     /// The change that replaces, pauses or resumes the schedule. It withdraws jobs that are due later, and enqueues those of
@@ -257,8 +301,16 @@ impl Record {
         let (mut go, mut stay): (Vec<u64>, Vec<u64>) = self.waiting.iter().partition(goes);
         // Rescheduled jobs get the new definition. A pause enqueues nothing, so that a full store takes it.
         let mut moved = Vec::new();
-        for slot in self.followed.postponed(now_ms).filter(|_| new.paused == self.paused) {
-            let job = new.schedule.times().ok().and_then(|times| new.schedule.job_of(name, &times, slot));
+        for slot in self
+            .followed
+            .postponed(now_ms)
+            .filter(|_| new.paused == self.paused)
+        {
+            let job = new
+                .schedule
+                .times()
+                .ok()
+                .and_then(|times| new.schedule.job_of(name, &times, slot));
             moved.extend(job.and_then(|job| self.followed.moving(slot, job)));
             go.push(slot);
         }
@@ -266,18 +318,42 @@ impl Record {
             stay.clear();
         }
         // Past slots without a job can still get one, unless the expression, the zone or the pause changes.
-        let rule = |record: &Self| (record.schedule.cron.clone(), record.schedule.tz.clone(), record.paused);
-        let settled_ms = if rule(&new) == rule(self) { self.settled_ms.min(now_ms) } else { now_ms };
+        let rule = |record: &Self| {
+            (
+                record.schedule.cron.clone(),
+                record.schedule.tz.clone(),
+                record.paused,
+            )
+        };
+        let settled_ms = if rule(&new) == rule(self) {
+            self.settled_ms.min(now_ms)
+        } else {
+            now_ms
+        };
         // A slot that falls due before the store takes the change has its job, and must not get another one.
         let due_ms = |slot: &u64| new.followed.moved_to(*slot).unwrap_or(*slot);
-        let before_ms = go.iter().map(due_ms).filter(|due_ms| *due_ms > now_ms).min();
-        let holder = self.last_holder(name, now_ms).filter(|_| new.schedule.overlap == Overlap::Skip);
-        let new = Self { waiting: stay, holder, settled_ms, ..new };
+        let before_ms = go
+            .iter()
+            .map(due_ms)
+            .filter(|due_ms| *due_ms > now_ms)
+            .min();
+        let holder = self
+            .last_holder(name, now_ms)
+            .filter(|_| new.schedule.overlap == Overlap::Skip);
+        let new = Self {
+            waiting: stay,
+            holder,
+            settled_ms,
+            ..new
+        };
         let away = unseen(stored.wake_ms, now_ms, away).filter(|_| !new.paused);
         let mut change = new.look_after(&stored.name, stored.version, now_ms, away)?;
         change.withdrawn.extend(self.jobs_of(name, &go));
         change.jobs.extend(moved);
-        Ok(ScheduleChange { before_ms, ..change })
+        Ok(ScheduleChange {
+            before_ms,
+            ..change
+        })
     }
 
     /// The change that deletes it, and adds `new` under its name. Nothing of its state passes to `new`.
@@ -300,7 +376,9 @@ impl Record {
     /// The warning for an operator whose schedule has taken the name of this one.
     pub fn yielded(&self) -> String {
         let Lane { queue, kind } = self.lane();
-        format!("a schedule of a bound token had this name, and is removed (kind {kind}, queue {queue})")
+        format!(
+            "a schedule of a bound token had this name, and is removed (kind {kind}, queue {queue})"
+        )
     }
 
     /// Whether the record's last update is in the future, which means that the store's clock was wrong.
@@ -318,18 +396,36 @@ impl Record {
 
     /// Where its jobs are.
     pub fn lane(&self) -> Lane {
-        Lane { queue: self.schedule.queue.clone(), kind: self.schedule.kind.clone() }
+        Lane {
+            queue: self.schedule.queue.clone(),
+            kind: self.schedule.kind.clone(),
+        }
     }
 
-    pub(super) fn written(&self, name: &Name, version: u64, wake_ms: Option<u64>) -> ScheduleChange {
+    pub(super) fn written(
+        &self,
+        name: &Name,
+        version: u64,
+        wake_ms: Option<u64>,
+    ) -> ScheduleChange {
         // Cannot fail: strings, numbers and names all serialize to JSON.
         let record = serde_json::to_string(self).unwrap_or_default();
-        let record =
-            if self.schedule.job.is_default() { record } else { [WITH_SETTINGS, &record, "}"].concat() };
-        ScheduleChange::new(name.clone(), version, Some(ScheduleText { wake_ms, record }))
+        let record = if self.schedule.job.is_default() {
+            record
+        } else {
+            [WITH_SETTINGS, &record, "}"].concat()
+        };
+        ScheduleChange::new(
+            name.clone(),
+            version,
+            Some(ScheduleText { wake_ms, record }),
+        )
     }
 
     pub(super) fn jobs_of(&self, name: &Name, slots: &[u64]) -> Vec<(Lane, JobId)> {
-        slots.iter().filter_map(|slot| Some((self.lane(), slot_id(name, *slot)?))).collect()
+        slots
+            .iter()
+            .filter_map(|slot| Some((self.lane(), slot_id(name, *slot)?)))
+            .collect()
     }
 }

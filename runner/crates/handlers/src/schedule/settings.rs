@@ -33,7 +33,9 @@ impl JobSettings {
         match key {
             "deadline" => self.deadline_ms = Some(units::rounded_ms(text)?),
             "priority" => self.priority = text.parse()?,
-            "max_attempts" => self.max_attempts = Some(units::whole(text)?.try_into().unwrap_or(u32::MAX)),
+            "max_attempts" => {
+                self.max_attempts = Some(units::whole(text)?.try_into().unwrap_or(u32::MAX))
+            }
             "timeout" => self.timeout_ms = Some(units::rounded_ms(text)?),
             "ordering_key" => self.ordering_key = Some(text.to_owned()),
             "limit_key" => self.limit_key = Some(text.to_owned()),
@@ -45,12 +47,20 @@ impl JobSettings {
     /// The job of the scheduled time `at_ms`, with these settings.
     pub(super) fn apply(&self, mut job: NewJob, at_ms: u64) -> NewJob {
         let reserved = [
-            (META_DEADLINE, self.deadline_ms.map(|ms| format!("@{}", at_ms.saturating_add(ms)))),
+            (
+                META_DEADLINE,
+                self.deadline_ms
+                    .map(|ms| format!("@{}", at_ms.saturating_add(ms))),
+            ),
             (META_ORDERING_KEY, self.ordering_key.clone()),
             (META_LIMIT_KEY, self.limit_key.clone()),
         ];
         job.meta.extend(self.meta.clone());
-        job.meta.extend(reserved.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
+        job.meta.extend(
+            reserved
+                .into_iter()
+                .filter_map(|(key, value)| Some((key.to_owned(), value?))),
+        );
         NewJob {
             priority: self.priority,
             max_attempts: self.max_attempts,
@@ -63,14 +73,25 @@ impl JobSettings {
     pub fn in_words(&self) -> Option<String> {
         let named = [
             ("deadline", self.deadline_ms.map(units_of_ms)),
-            ("priority", (self.priority != Priority::Normal).then(|| self.priority.as_str().to_owned())),
-            ("max attempts", self.max_attempts.map(|number| number.to_string())),
+            (
+                "priority",
+                (self.priority != Priority::Normal).then(|| self.priority.as_str().to_owned()),
+            ),
+            (
+                "max attempts",
+                self.max_attempts.map(|number| number.to_string()),
+            ),
             ("timeout", self.timeout_ms.map(units_of_ms)),
             ("ordering key", self.ordering_key.clone()),
             ("limit key", self.limit_key.clone()),
         ];
-        let named = named.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?)));
-        let meta = self.meta.iter().map(|(key, value)| format!("{key}={value}"));
+        let named = named
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!("{name} {}", value?)));
+        let meta = self
+            .meta
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"));
         named.chain(meta).reduce(|a, b| format!("{a}, {b}"))
     }
 }

@@ -37,11 +37,18 @@ pub(super) struct Plan {
 /// The period in which no runner updated a schedule that was due for an update at `wake_ms`. It can be longer than `away`, the
 /// last period without any runner, because the live runners may not have handled schedules.
 pub fn unseen(wake_ms: Option<u64>, now_ms: u64, away: Option<Away>) -> Option<Away> {
-    let Some(wake_ms) = wake_ms.filter(|wake| wake + AWAY_MS < now_ms) else { return away };
+    let Some(wake_ms) = wake_ms.filter(|wake| wake + AWAY_MS < now_ms) else {
+        return away;
+    };
     let before = away.filter(|away| away.to_ms >= wake_ms);
     // Subtract 1 ms, so that the period includes the slot at its start.
-    let from_ms = before.map_or(wake_ms, |away| away.from_ms.min(wake_ms)).saturating_sub(1);
-    Some(Away { from_ms, to_ms: now_ms })
+    let from_ms = before
+        .map_or(wake_ms, |away| away.from_ms.min(wake_ms))
+        .saturating_sub(1);
+    Some(Away {
+        from_ms,
+        to_ms: now_ms,
+    })
 }
 
 /// The slots until a time, newest first.
@@ -52,9 +59,11 @@ fn slots_until(schedule: &Schedule, times: &Times, ms: u64) -> impl Iterator<Ite
 
 /// The slots that fell due in a period without runners and are caught up on: the last ones, newest first.
 fn made_up(schedule: &Schedule, name: &Name, times: &Times, away: Away) -> Vec<u64> {
-    let near =
-        slots_until(schedule, times, away.to_ms).take_while(|slot| slot + schedule.jitter_ms > away.from_ms);
-    let missed = near.take(WAITING_MAX).filter(|slot| passed_in(away, schedule.due_ms(name, *slot)));
+    let near = slots_until(schedule, times, away.to_ms)
+        .take_while(|slot| slot + schedule.jitter_ms > away.from_ms);
+    let missed = near
+        .take(WAITING_MAX)
+        .filter(|slot| passed_in(away, schedule.due_ms(name, *slot)));
     missed.take(schedule.missed.most()).collect()
 }
 
@@ -70,7 +79,9 @@ impl Record {
         let away = unseen(stored.wake_ms, away.to_ms, Some(away)).unwrap_or(away);
         let mut slots = slots.to_vec();
         slots.retain(|slot| passed_in(away, self.schedule.due_ms(&stored.name, *slot)));
-        let Some(Ok(times)) = slots.first().map(|_| self.schedule.times()) else { return Vec::new() };
+        let Some(Ok(times)) = slots.first().map(|_| self.schedule.times()) else {
+            return Vec::new();
+        };
         let made_up = made_up(&self.schedule, &stored.name, &times, away);
         slots.retain(|slot| times.until(*slot) == Some(*slot) && !made_up.contains(slot));
         slots
@@ -80,21 +91,43 @@ impl Record {
     /// the schedule's place in the queue.
     pub fn surplus(&self, stored: &StoredSchedule, now_ms: u64, away: Option<Away>) -> Vec<u64> {
         let is_unmoved = |slot: &u64| self.followed.moved_to(*slot).is_none();
-        let missed = away.map(|away| self.missed(stored, &self.waiting, away)).unwrap_or_default();
+        let missed = away
+            .map(|away| self.missed(stored, &self.waiting, away))
+            .unwrap_or_default();
         let mut contenders = self.contenders(&stored.name, now_ms);
         contenders.retain(|slot| is_unmoved(slot) && !missed.contains(slot));
         contenders.pop();
-        missed.into_iter().filter(is_unmoved).chain(contenders.into_iter().skip(1)).collect()
+        missed
+            .into_iter()
+            .filter(is_unmoved)
+            .chain(contenders.into_iter().skip(1))
+            .collect()
     }
 }
 
-pub(super) fn plan(record: &Record, name: &Name, times: &Times, now_ms: u64, away: Option<Away>) -> Plan {
-    let Record { schedule, settled_ms, .. } = record;
+pub(super) fn plan(
+    record: &Record,
+    name: &Name,
+    times: &Times,
+    now_ms: u64,
+    away: Option<Away>,
+) -> Plan {
+    let Record {
+        schedule,
+        settled_ms,
+        ..
+    } = record;
     let kept = away.map(|away| (away, made_up(schedule, name, times, away)));
     let mut waiting = record.waiting.clone();
     let spent = spent(record, now_ms, kept.as_ref());
     if record.paused {
-        return Plan { slots: Vec::new(), waiting, settled_ms: now_ms, wake_ms: None, spent };
+        return Plan {
+            slots: Vec::new(),
+            waiting,
+            settled_ms: now_ms,
+            wake_ms: None,
+            spent,
+        };
     }
     let mut slots = passed(record, name, times, now_ms, kept.as_ref());
     slots.retain(|slot| !record.spent.has(*slot));
@@ -111,13 +144,20 @@ pub(super) fn plan(record: &Record, name: &Name, times: &Times, now_ms: u64, awa
     }
     // Stop tracking jobs that have been due for a while: they have started, or wait for a reason such as a paused queue.
     let contenders = record.contenders(name, now_ms);
-    let may_contend =
-        |slot: &u64| schedule.overlap == Overlap::Skip && slots.contains(slot) || contenders.contains(slot);
+    let may_contend = |slot: &u64| {
+        schedule.overlap == Overlap::Skip && slots.contains(slot) || contenders.contains(slot)
+    };
     waiting.retain(|slot| *slot + schedule.jitter_ms + AHEAD_MS > now_ms || may_contend(slot));
     waiting.sort_unstable();
     waiting.drain(..waiting.len().saturating_sub(WAITING_MAX));
     let wake_ms = ahead.then(|| next.map_or(last, |next| last.min(next - SPARE_MS)));
-    Plan { slots, waiting, settled_ms: last, wake_ms, spent }
+    Plan {
+        slots,
+        waiting,
+        settled_ms: last,
+        wake_ms,
+        spent,
+    }
 }
 
 /// The record's spent times, and those since its last update. Missed slots are not spent: the clock may have jumped over
@@ -127,7 +167,10 @@ fn spent(record: &Record, now_ms: u64, kept: Option<&(Away, Vec<u64>)>) -> Spent
     let mut from_ms = record.looked_ms + 1;
     if let Some((away, made_up)) = kept {
         // Slots may have run while no runner updated the schedule: those that the last update enqueued.
-        spent.add(from_ms, away.from_ms.max(record.looked_ms + AHEAD_MS).min(now_ms));
+        spent.add(
+            from_ms,
+            away.from_ms.max(record.looked_ms + AHEAD_MS).min(now_ms),
+        );
         from_ms = from_ms.max(made_up.last().copied().unwrap_or(away.to_ms + 1));
     }
     spent.add(from_ms, now_ms);
@@ -143,7 +186,11 @@ fn passed(
     now_ms: u64,
     kept: Option<&(Away, Vec<u64>)>,
 ) -> Vec<u64> {
-    let Record { schedule, settled_ms, .. } = record;
+    let Record {
+        schedule,
+        settled_ms,
+        ..
+    } = record;
     let until = |ms| slots_until(schedule, times, ms).take_while(|slot| slot > settled_ms);
     let mut slots: Vec<u64> = match kept {
         None => until(now_ms).take(LATE_MAX).collect(),
@@ -152,7 +199,10 @@ fn passed(
             let outside = after
                 .chain(until(away.from_ms))
                 .filter(|slot| !passed_in(*away, schedule.due_ms(name, *slot)));
-            outside.take(LATE_MAX).chain(made_up.iter().copied().filter(|slot| slot > settled_ms)).collect()
+            outside
+                .take(LATE_MAX)
+                .chain(made_up.iter().copied().filter(|slot| slot > settled_ms))
+                .collect()
         }
     };
     slots.sort_unstable();

@@ -61,6 +61,9 @@ impl Spent {
     }
 
     fn end_of(&self, slot: u64) -> Option<u64> {
-        self.0.iter().find(|(from, to)| (*from..=*to).contains(&slot)).map(|(_, to)| *to)
+        self.0
+            .iter()
+            .find(|(from, to)| (*from..=*to).contains(&slot))
+            .map(|(_, to)| *to)
     }
 }

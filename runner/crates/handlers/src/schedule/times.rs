@@ -57,17 +57,27 @@ impl Times {
         zone: impl Into<Option<&'a str>>,
     ) -> Result<Self, (&'static str, String)> {
         let wrong = |error| ("cron", error);
-        let given = zone.into().map(zones::named).transpose().map_err(|error| ("tz", error))?;
-        let (text, own) = expression::without_zone(of_right_size(expression.trim()).map_err(wrong)?);
+        let given = zone
+            .into()
+            .map(zones::named)
+            .transpose()
+            .map_err(|error| ("tz", error))?;
+        let (text, own) =
+            expression::without_zone(of_right_size(expression.trim()).map_err(wrong)?);
         let zone = match (own.map(zones::named).transpose().map_err(wrong)?, given) {
             (Some(own), Some(given)) if own.iana_name() != given.iana_name() => {
                 let [own, given] = [&own, &given].map(|zone| zone.iana_name().unwrap_or_default());
-                return Err(("tz", format!("expected none, or {own} as in the expression, got {given}")));
+                return Err((
+                    "tz",
+                    format!("expected none, or {own} as in the expression, got {given}"),
+                ));
             }
             (own, given) => own.or(given).unwrap_or(TimeZone::UTC),
         };
         let text = expression::translate(text).map_err(wrong)?;
-        let rule = of_right_size(&text).and_then(|text| rule_of(text, &zone)).map_err(wrong)?;
+        let rule = of_right_size(&text)
+            .and_then(|text| rule_of(text, &zone))
+            .map_err(wrong)?;
         Ok(Self { text, rule, zone })
     }
 
@@ -76,7 +86,8 @@ impl Times {
     /// # Errors
     /// When only a newer version of Hourhand accepts the expression or the zone.
     pub fn accepted(expression: &str, zone: &str) -> Result<Self, String> {
-        let is_plain = expression.len() <= EXPRESSION_BYTES_MAX && expression.split_whitespace().count() < 7;
+        let is_plain =
+            expression.len() <= EXPRESSION_BYTES_MAX && expression.split_whitespace().count() < 7;
         match is_plain.then(|| Pattern::parse(expression)).flatten() {
             Some(pattern) => Ok(Self {
                 text: expression.to_owned(),
@@ -113,14 +124,18 @@ impl Times {
 
     /// Parses the end of a schedule, in milliseconds since 1970: a time, or a day, which counts to its last second.
     pub fn end_ms(&self, text: &str) -> Result<u64, String> {
-        let day = text.parse::<Date>().ok().filter(|day| day.to_string() == text);
+        let day = text
+            .parse::<Date>()
+            .ok()
+            .filter(|day| day.to_string() == text);
         let end = match day.and_then(|day| day.tomorrow().ok()) {
-            Some(next) => {
-                moment(&format!("{next} 00:00"), &self.zone).ok().and_then(|next| next.checked_sub(1))
-            }
+            Some(next) => moment(&format!("{next} 00:00"), &self.zone)
+                .ok()
+                .and_then(|next| next.checked_sub(1)),
             None => None,
         };
-        end.map_or_else(|| moment(text, &self.zone), Ok).map(|second| second * 1_000)
+        end.map_or_else(|| moment(text, &self.zone), Ok)
+            .map(|second| second * 1_000)
     }
 
     /// The zone's offset at a slot, in seconds, if the slots are times of the day and not intervals.
@@ -130,7 +145,12 @@ impl Times {
             Rule::Every(_) => false,
             Rule::Once(_) => true,
         };
-        Some(self.at(ms / 1_000).filter(|_| is_fixed && self.zone() != "UTC")?.offset().seconds())
+        Some(
+            self.at(ms / 1_000)
+                .filter(|_| is_fixed && self.zone() != "UTC")?
+                .offset()
+                .seconds(),
+        )
     }
 
     /// The expression as it is stored: in plain cron where that can express it, and without a zone.
@@ -154,7 +174,10 @@ impl Times {
     /// A time for programs: RFC 3339 with the offset of the zone.
     pub fn stamp(&self, ms: u64) -> String {
         match self.at(ms / 1_000) {
-            Some(time) => time.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string().replace("+00:00", "Z"),
+            Some(time) => time
+                .strftime("%Y-%m-%dT%H:%M:%S%:z")
+                .to_string()
+                .replace("+00:00", "Z"),
             None => units::rfc3339(ms),
         }
     }
@@ -198,7 +221,9 @@ fn of_right_size(text: &str) -> Result<&str, String> {
     match text.len() {
         0 => Err(format!("{EXPECTED}, got none")),
         1..=EXPRESSION_BYTES_MAX => Ok(text),
-        bytes => Err(format!("{EXPECTED}, of at most {EXPRESSION_BYTES_MAX} bytes, got {bytes} bytes")),
+        bytes => Err(format!(
+            "{EXPECTED}, of at most {EXPRESSION_BYTES_MAX} bytes, got {bytes} bytes"
+        )),
     }
 }
 
@@ -207,7 +232,10 @@ fn rule_of(text: &str, zone: &TimeZone) -> Result<Rule, String> {
     if let Some(span) = text.strip_prefix("@every") {
         let ms = units::duration_ms(span.trim()).map_err(|error| format!("@every: {error}"))?;
         if !(1_000..=EVERY_MS_MAX).contains(&ms) || ms % 1_000 > 0 {
-            return Err(format!("@every: expected whole seconds, from 1s to 366d, got {}", span.trim()));
+            return Err(format!(
+                "@every: expected whole seconds, from 1s to 366d, got {}",
+                span.trim()
+            ));
         }
         return Ok(Rule::Every(ms / 1_000));
     }
@@ -215,7 +243,13 @@ fn rule_of(text: &str, zone: &TimeZone) -> Result<Rule, String> {
         return moment(text, zone).map(Rule::Once);
     }
     let pattern = Pattern::parse(text).ok_or_else(|| format!("{EXPECTED}, got {text:?}"))?;
-    if pattern.on_clock(jiff::civil::date(1969, 12, 31).at(23, 59, 59, 0), Seek::After).is_none() {
+    if pattern
+        .on_clock(
+            jiff::civil::date(1969, 12, 31).at(23, 59, 59, 0),
+            Seek::After,
+        )
+        .is_none()
+    {
         return Err(format!("{text:?} names a date that never comes"));
     }
     Ok(Rule::Cron(Box::new(pattern)))
@@ -223,8 +257,11 @@ fn rule_of(text: &str, zone: &TimeZone) -> Result<Rule, String> {
 
 /// Parses one time, in seconds since 1970: with an offset, or as clocks show it in the zone.
 fn moment(text: &str, zone: &TimeZone) -> Result<u64, String> {
-    let fail =
-        || format!("expected a time such as \"2026-12-31 18:00\" or \"2026-12-31T18:00:00Z\", got {text:?}");
+    let fail = || {
+        format!(
+            "expected a time such as \"2026-12-31 18:00\" or \"2026-12-31T18:00:00Z\", got {text:?}"
+        )
+    };
     let stamp = match text.parse::<Timestamp>() {
         Ok(stamp) if !text.contains('[') => stamp,
         _ => {

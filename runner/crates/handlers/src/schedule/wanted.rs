@@ -7,7 +7,9 @@ use hourhand_core::names::Name;
 use hourhand_util::problems::cut_short;
 use hourhand_util::units;
 
-use super::{JITTER_MS_MAX, JobSettings, Missed, Overlap, PAYLOAD_BYTES_MAX, Schedule, Times, named};
+use super::{
+    JITTER_MS_MAX, JobSettings, Missed, Overlap, PAYLOAD_BYTES_MAX, Schedule, Times, named,
+};
 
 /// The parts of a schedule as unparsed text.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,16 +55,30 @@ impl Wanted {
         "limit_key",
     ];
     /// The settings of a job that a schedule refuses.
-    pub const REFUSED: [&str; 9] =
-        ["id", "id_until", "on_conflict", "at_latest", "delay", "at", "expires_in", "batch", "after_batch"];
+    pub const REFUSED: [&str; 9] = [
+        "id",
+        "id_until",
+        "on_conflict",
+        "at_latest",
+        "delay",
+        "at",
+        "expires_in",
+        "batch",
+        "after_batch",
+    ];
     /// Why it refuses them.
     pub const WHY_REFUSED: &str = "a schedule sets the id and the due time of each job, and would keep a batch open \
         forever: leave out such settings. For an expiry, set deadline";
 
     /// Those of the parts that are given.
     pub fn of(parts: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Self {
-        let parts = parts.into_iter().filter_map(|(key, text)| Some((key, text?)));
-        Self { parts: parts.collect(), meta: Vec::new() }
+        let parts = parts
+            .into_iter()
+            .filter_map(|(key, text)| Some((key, text?)));
+        Self {
+            parts: parts.collect(),
+            meta: Vec::new(),
+        }
     }
 
     /// Validates the parts and builds the schedule called `name`.
@@ -71,7 +87,11 @@ impl Wanted {
     /// The first part that is wrong.
     pub fn read(&self, name: &Name) -> Result<Schedule, Wrong> {
         let text = |key| self.parts.get(key).map(String::as_str);
-        let name_of = |key| self.parsed(key, |text| Name::new(text).map_err(|error| error.to_string()));
+        let name_of = |key| {
+            self.parsed(key, |text| {
+                Name::new(text).map_err(|error| error.to_string())
+            })
+        };
         let times = Times::parse(text("cron").unwrap_or_default(), text("tz"))
             .map_err(|(key, message)| wrong(key)(message))?;
         let kind = name_of("kind")?.unwrap_or_else(|| name.clone());
@@ -91,7 +111,9 @@ impl Wanted {
             _ => Err(format!("expected at most 24h, got {text}")),
         })?;
         let missed = self.parsed("missed", |text| named(&Missed::ALL, Missed::as_str, text))?;
-        let overlap = self.parsed("overlap", |text| named(&Overlap::ALL, Overlap::as_str, text))?;
+        let overlap = self.parsed("overlap", |text| {
+            named(&Overlap::ALL, Overlap::as_str, text)
+        })?;
         let schedule = Schedule {
             cron: times.expression().to_owned(),
             tz: times.zone().to_owned(),
@@ -106,18 +128,33 @@ impl Wanted {
             scope: None,
             job: JobSettings::default(),
         };
-        Ok(Schedule { job: self.settings(name, &times, schedule.clone())?, ..schedule })
+        Ok(Schedule {
+            job: self.settings(name, &times, schedule.clone())?,
+            ..schedule
+        })
     }
 
     /// Reads the settings of the jobs. A job of `trial` is validated after each, so that an error has its key.
-    fn settings(&self, name: &Name, times: &Times, mut trial: Schedule) -> Result<JobSettings, Wrong> {
+    fn settings(
+        &self,
+        name: &Name,
+        times: &Times,
+        mut trial: Schedule,
+    ) -> Result<JobSettings, Wrong> {
         // The metadata must leave room for a token's scope, and for a deadline of any length.
         trial.scope = Some(BatchScope::new(&[0; 32]));
-        let check =
-            |trial: &Schedule| trial.job_of(name, times, DELAY_MS_MAX).map_or(Ok(()), |job| job.validate());
+        let check = |trial: &Schedule| {
+            trial
+                .job_of(name, times, DELAY_MS_MAX)
+                .map_or(Ok(()), |job| job.validate())
+        };
         for (key, text) in &self.parts {
             if trial.job.set(key, text).map_err(wrong(key))? {
-                if trial.job.deadline_ms.is_some_and(|ms| ms <= trial.jitter_ms || ms > DELAY_MS_MAX) {
+                if trial
+                    .job
+                    .deadline_ms
+                    .is_some_and(|ms| ms <= trial.jitter_ms || ms > DELAY_MS_MAX)
+                {
                     return Err(wrong(key)(format!(
                         "expected more than 0s and any jitter, up to 100y, got {text}"
                     )));
@@ -145,10 +182,16 @@ impl Wanted {
         key: &'static str,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<Option<T>, Wrong> {
-        self.parts.get(key).map(|text| parse(text).map_err(wrong(key))).transpose()
+        self.parts
+            .get(key)
+            .map(|text| parse(text).map_err(wrong(key)))
+            .transpose()
     }
 }
 
 fn wrong(key: &'static str) -> impl Fn(String) -> Wrong {
-    move |message| Wrong { key, message: cut_short(message) }
+    move |message| Wrong {
+        key,
+        message: cut_short(message),
+    }
 }

@@ -12,7 +12,8 @@ const SUFFIX: &str = ".next";
 
 /// The file stem of the stable version; `None` if the module is not a candidate.
 pub fn stable_stem(stem: &str) -> Option<&str> {
-    stem.strip_suffix(SUFFIX).filter(|stable| !stable.is_empty())
+    stem.strip_suffix(SUFFIX)
+        .filter(|stable| !stable.is_empty())
 }
 
 /// The file stem of a module's candidate.
@@ -25,7 +26,11 @@ pub(crate) fn stable_of(path: &Path) -> Option<PathBuf> {
     let stem = path.file_stem()?.to_string_lossy();
     let stable = module_path::of(path.parent()?, stable_stem(&stem)?);
     // A missing one is expected in the candidate's format.
-    Some(if stable.exists() { stable } else { stable.with_extension(path.extension()?) })
+    Some(if stable.exists() {
+        stable
+    } else {
+        stable.with_extension(path.extension()?)
+    })
 }
 
 /// The name by which a module serves: that of its stable version, or its own.
@@ -38,7 +43,9 @@ pub(crate) fn manifest_of(path: &Path) -> PathBuf {
     let own = path.with_extension("toml");
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     match stable_stem(&stem) {
-        Some(stable) if own.symlink_metadata().is_err() => path.with_file_name(format!("{stable}.toml")),
+        Some(stable) if own.symlink_metadata().is_err() => {
+            path.with_file_name(format!("{stable}.toml"))
+        }
         _ => own,
     }
 }

@@ -34,7 +34,10 @@ pub struct History {
 impl History {
     /// Builds a history from versions of which only the order is known.
     pub(crate) fn of(served: Vec<ServedVersion>) -> Self {
-        Self { served, removed: false }
+        Self {
+            served,
+            removed: false,
+        }
     }
 
     /// Parses what [`text`](Self::text) wrote. Other lines are skipped.
@@ -60,8 +63,15 @@ impl History {
                 _ => ManifestKey::Directory,
             };
             if is_sha256(sha256) {
-                let version = VersionKey { sha256: sha256.to_owned(), manifest };
-                history.served.push(ServedVersion { version, since_ms, rolled_back });
+                let version = VersionKey {
+                    sha256: sha256.to_owned(),
+                    manifest,
+                };
+                history.served.push(ServedVersion {
+                    version,
+                    since_ms,
+                    rolled_back,
+                });
             }
         }
         history
@@ -70,16 +80,28 @@ impl History {
     /// A line for each version: the hash of its module, the hash of its manifest (`-` for none, `?` if it is not
     /// known), the time since when it served, and `left` if it was rolled back.
     pub(crate) fn text(&self) -> String {
-        let line = |ServedVersion { version, since_ms, rolled_back }: &ServedVersion| {
+        let line = |ServedVersion {
+                        version,
+                        since_ms,
+                        rolled_back,
+                    }: &ServedVersion| {
             let manifest = match &version.manifest {
                 ManifestKey::None => "-",
                 ManifestKey::Hash(hash) => hash,
                 ManifestKey::Directory => "?",
             };
-            let mark = if *rolled_back { format!(" {LEFT}") } else { String::new() };
+            let mark = if *rolled_back {
+                format!(" {LEFT}")
+            } else {
+                String::new()
+            };
             format!("{} {manifest} {since_ms}{mark}\n", version.sha256)
         };
-        let removed = if self.removed { format!("{REMOVED}\n") } else { String::new() };
+        let removed = if self.removed {
+            format!("{REMOVED}\n")
+        } else {
+            String::new()
+        };
         self.served.iter().map(line).chain([removed]).collect()
     }
 
@@ -101,15 +123,28 @@ impl History {
     /// Records that a version from the handlers directory has begun to serve.
     pub(crate) fn deployed(&mut self, version: VersionKey, since_ms: u64) {
         self.removed = false;
-        if self.newest().is_some_and(|newest| newest.version == version) {
+        if self
+            .newest()
+            .is_some_and(|newest| newest.version == version)
+        {
             return;
         }
         // An entry with the same module and an unknown manifest counts as the same version.
-        let same = |served: &ServedVersion| served.version == version || served.version.is_half_of(&version);
+        let same = |served: &ServedVersion| {
+            served.version == version || served.version.is_half_of(&version)
+        };
         self.served.retain(|served| !same(served));
-        self.served.push(ServedVersion { version, since_ms, rolled_back: false });
+        self.served.push(ServedVersion {
+            version,
+            since_ms,
+            rolled_back: false,
+        });
         for rolled_back in [true, false] {
-            let all = self.served.iter().filter(|served| served.rolled_back == rolled_back).count();
+            let all = self
+                .served
+                .iter()
+                .filter(|served| served.rolled_back == rolled_back)
+                .count();
             let mut beyond = all.saturating_sub(LENGTH_MAX);
             self.served.retain(|served| {
                 let goes = served.rolled_back == rolled_back && beyond > 0;
@@ -121,21 +156,29 @@ impl History {
 
     /// Records that a pinned version has begun to serve, and marks newer versions as rolled back.
     pub(crate) fn pinned(&mut self, version: VersionKey, since_ms: u64) {
-        let Some(place) = self.place(&version) else { return self.deployed(version, since_ms) };
+        let Some(place) = self.place(&version) else {
+            return self.deployed(version, since_ms);
+        };
         self.removed = false;
         let served = &mut self.served[place];
         served.rolled_back = false;
         if served.version.is_half_of(&version) {
             served.version = version;
         }
-        self.served[place + 1..].iter_mut().for_each(|served| served.rolled_back = true);
+        self.served[place + 1..]
+            .iter_mut()
+            .for_each(|served| served.rolled_back = true);
     }
 
     /// Records that the promotion of a version was withdrawn, so that no rollback goes to it.
     pub(crate) fn withdrawn(&mut self, version: &VersionKey) {
-        let is_it =
-            |served: &&mut ServedVersion| served.version == *version || version.is_half_of(&served.version);
-        self.served.iter_mut().filter(is_it).for_each(|served| served.rolled_back = true);
+        let is_it = |served: &&mut ServedVersion| {
+            served.version == *version || version.is_half_of(&served.version)
+        };
+        self.served
+            .iter_mut()
+            .filter(is_it)
+            .for_each(|served| served.rolled_back = true);
     }
 
     pub(crate) fn removed(&mut self) {
@@ -144,7 +187,9 @@ impl History {
 
     /// The rollback target for `version`: the newest earlier version that was not rolled back.
     pub fn before(&self, version: &VersionKey) -> Option<&ServedVersion> {
-        self.served[..self.place(version)?].iter().rfind(|served| !served.rolled_back)
+        self.served[..self.place(version)?]
+            .iter()
+            .rfind(|served| !served.rolled_back)
     }
 
     /// The rollback target for the version in the handlers directory, which may not have served yet.
@@ -158,8 +203,15 @@ impl History {
 
     /// The index of `version` in the list. Falls back to the module hash alone, because a pin may pair a module with another manifest.
     fn place(&self, version: &VersionKey) -> Option<usize> {
-        let exact = self.served.iter().rposition(|served| served.version == *version);
-        exact.or_else(|| self.served.iter().rposition(|served| served.version.sha256 == version.sha256))
+        let exact = self
+            .served
+            .iter()
+            .rposition(|served| served.version == *version);
+        exact.or_else(|| {
+            self.served
+                .iter()
+                .rposition(|served| served.version.sha256 == version.sha256)
+        })
     }
 }
 
@@ -168,7 +220,10 @@ mod tests {
     use super::*;
 
     fn version(n: u8) -> VersionKey {
-        VersionKey { sha256: format!("{n:064x}"), manifest: ManifestKey::None }
+        VersionKey {
+            sha256: format!("{n:064x}"),
+            manifest: ManifestKey::None,
+        }
     }
 
     fn deployed(versions: &[u8]) -> History {
@@ -197,7 +252,11 @@ mod tests {
         let mut history = deployed(&[1, 2]);
         assert_eq!(number(history.before_folder(Some(&version(2)))), Some(1));
         history.pinned(version(1), 3);
-        assert_eq!(number(history.before(&version(1))), None, "nothing served before, and 2 was rolled back");
+        assert_eq!(
+            number(history.before(&version(1))),
+            None,
+            "nothing served before, and 2 was rolled back"
+        );
         // Versions copied in during the pin never served. So the version that serves after the pin directly follows 1.
         history.deployed(version(7), 7);
         assert_eq!(all(&history), [1, 102, 7]);
@@ -217,7 +276,10 @@ mod tests {
         // Unpinned, then pinned to the middle version.
         history.deployed(version(3), 6);
         history.pinned(version(2), 7);
-        assert_eq!((all(&history), number(history.before(&version(2)))), (vec![1, 2, 103], Some(1)));
+        assert_eq!(
+            (all(&history), number(history.before(&version(2)))),
+            (vec![1, 2, 103], Some(1))
+        );
     }
 
     #[test]
@@ -231,17 +293,33 @@ mod tests {
 
     #[test]
     fn another_manifest_makes_another_version() {
-        let with = |manifest| VersionKey { manifest, ..version(1) };
-        let (one, two) = (ManifestKey::Hash("a".repeat(64)), ManifestKey::Hash("b".repeat(64)));
+        let with = |manifest| VersionKey {
+            manifest,
+            ..version(1)
+        };
+        let (one, two) = (
+            ManifestKey::Hash("a".repeat(64)),
+            ManifestKey::Hash("b".repeat(64)),
+        );
         let mut history = deployed(&[1]);
         history.deployed(with(one.clone()), 2);
-        assert_eq!(history.before(&with(one.clone())).unwrap().version, version(1));
+        assert_eq!(
+            history.before(&with(one.clone())).unwrap().version,
+            version(1)
+        );
         // Pinned by hand, with the manifest in the directory: no new deployment.
         history.deployed(version(2), 3);
         history.pinned(with(two), 4);
-        assert_eq!((all(&history), number(history.before(&with(one.clone())))), (vec![1, 1, 102], Some(1)));
+        assert_eq!(
+            (all(&history), number(history.before(&with(one.clone())))),
+            (vec![1, 1, 102], Some(1))
+        );
         // Written by an older hourhand: only the module is known.
-        let half = ServedVersion { version: with(ManifestKey::Directory), since_ms: 1, rolled_back: false };
+        let half = ServedVersion {
+            version: with(ManifestKey::Directory),
+            since_ms: 1,
+            rolled_back: false,
+        };
         let mut history = History::of(vec![half]);
         history.pinned(with(one.clone()), 2);
         assert_eq!(history.served[0].version, with(one));
@@ -252,10 +330,16 @@ mod tests {
         let mut history = deployed(&[1, 2, 3]);
         history.pinned(version(2), 4);
         history.removed();
-        assert_eq!((number(history.last()), number(history.before_folder(None))), (None, Some(2)));
+        assert_eq!(
+            (number(history.last()), number(history.before_folder(None))),
+            (None, Some(2))
+        );
         assert_eq!(History::parse(&history.text()), history);
         history.deployed(version(2), 9);
         assert_eq!(number(history.last()), Some(2));
-        assert_eq!(History::parse("x\n1 2 3\nremoved 1\n\n"), History::default());
+        assert_eq!(
+            History::parse("x\n1 2 3\nremoved 1\n\n"),
+            History::default()
+        );
     }
 }

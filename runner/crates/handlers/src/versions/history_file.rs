@@ -33,7 +33,11 @@ pub(crate) struct HistoryUpdate {
 
 impl HistoryUpdate {
     pub(crate) fn new(path: &Path, change: HistoryChange) -> Self {
-        Self { path: path.to_owned(), stem: stem_of(path), change }
+        Self {
+            path: path.to_owned(),
+            stem: stem_of(path),
+            change,
+        }
     }
 }
 
@@ -61,9 +65,18 @@ impl Versions {
             Ok(text) => Ok(History::parse(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Written by an older hourhand, which kept modules and no history.
-                let of_version = |Version { sha256, since_ms, .. }| {
-                    let version = VersionKey { sha256, manifest: ManifestKey::Directory };
-                    ServedVersion { version, since_ms, rolled_back: false }
+                let of_version = |Version {
+                                      sha256, since_ms, ..
+                                  }| {
+                    let version = VersionKey {
+                        sha256,
+                        manifest: ManifestKey::Directory,
+                    };
+                    ServedVersion {
+                        version,
+                        since_ms,
+                        rolled_back: false,
+                    }
                 };
                 let newest = self.list(stem)?.into_iter().take(VERSIONS_KEPT);
                 Ok(History::of(newest.rev().map(of_version).collect()))
@@ -74,19 +87,29 @@ impl Versions {
 
     /// The promotions of a module that this machine has followed. None if they can't be read: the store has them too.
     pub(crate) fn promotions(&self, stem: &str) -> Promotions {
-        let bytes = own_dir::check(&self.dir().join(stem)).and_then(|dir| fs::read(dir.join(PROMOTIONS)));
-        bytes.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+        let bytes =
+            own_dir::check(&self.dir().join(stem)).and_then(|dir| fs::read(dir.join(PROMOTIONS)));
+        bytes
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default()
     }
 
     /// A kept module of a name or of its candidate.
     pub(crate) fn of_either(&self, stem: &str, sha256: &str) -> Option<Vec<u8>> {
-        [stem, &candidate_stem(stem)].into_iter().find_map(|stem| self.bytes(stem, sha256).ok()?)
+        [stem, &candidate_stem(stem)]
+            .into_iter()
+            .find_map(|stem| self.bytes(stem, sha256).ok()?)
     }
 
     /// Creates the history file of a module if it is missing. Without the file, every kept version would count as having served.
     pub(crate) fn begin_history(&self, stem: &str, dir: &Path) -> io::Result<()> {
         let path = dir.join(HISTORY);
-        if path.exists() { Ok(()) } else { put(&path, self.history(stem)?.text().as_bytes()) }
+        if path.exists() {
+            Ok(())
+        } else {
+            put(&path, self.history(stem)?.text().as_bytes())
+        }
     }
 
     /// A version with its manifest, if both are there and undamaged.
@@ -94,16 +117,20 @@ impl Versions {
     /// # Errors
     /// When they cannot be read.
     pub fn stored(&self, stem: &str, version: &VersionKey) -> io::Result<Option<StoredVersion>> {
-        let Some(bytes) = self.bytes(stem, &version.sha256)? else { return Ok(None) };
+        let Some(bytes) = self.bytes(stem, &version.sha256)? else {
+            return Ok(None);
+        };
         let manifest = match &version.manifest {
             ManifestKey::None => StoredManifest::None,
             ManifestKey::Directory => StoredManifest::Unknown,
-            ManifestKey::Hash(hash) => match fs::read_to_string(manifest_in(&self.dir().join(stem), hash)) {
-                Ok(text) if sha256_of(text.as_bytes()) == *hash => StoredManifest::Text(text),
-                Ok(_) => return Ok(None),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-                Err(error) => return Err(error),
-            },
+            ManifestKey::Hash(hash) => {
+                match fs::read_to_string(manifest_in(&self.dir().join(stem), hash)) {
+                    Ok(text) if sha256_of(text.as_bytes()) == *hash => StoredManifest::Text(text),
+                    Ok(_) => return Ok(None),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                    Err(error) => return Err(error),
+                }
+            }
         };
         Ok(Some(StoredVersion { bytes, manifest }))
     }
@@ -114,7 +141,12 @@ impl Versions {
             Some(last) => self.stored(stem, &last.version),
             None => Ok(None),
         });
-        last.map_err(|error| format!("{} cannot be read: {error}", self.dir().join(stem).display()))
+        last.map_err(|error| {
+            format!(
+                "{} cannot be read: {error}",
+                self.dir().join(stem).display()
+            )
+        })
     }
 
     /// Writes a change into the history, for the next runner and for `handler rollback`. Failures are logged.
@@ -141,11 +173,15 @@ impl Versions {
         let mut history = before.clone();
         let since_ms = clock::wall_ms();
         match change {
-            HistoryChange::Deployed(version) => history.deployed(kept(&dir, path, version)?, since_ms),
+            HistoryChange::Deployed(version) => {
+                history.deployed(kept(&dir, path, version)?, since_ms)
+            }
             HistoryChange::Pinned(version) => history.pinned(kept(&dir, path, version)?, since_ms),
             HistoryChange::Promotions(promotions, withdrawn) => {
                 self.keep_promotions(&dir, stem, promotions)?;
-                withdrawn.iter().for_each(|version| history.withdrawn(version));
+                withdrawn
+                    .iter()
+                    .for_each(|version| history.withdrawn(version));
             }
             HistoryChange::Removed => history.removed(),
         }
@@ -154,7 +190,10 @@ impl Versions {
         }
         put(&dir.join(HISTORY), history.text().as_bytes())?;
         let is_named = |manifest: &Path| {
-            let hash = manifest.file_stem().and_then(|hash| hash.to_str()).unwrap_or_default();
+            let hash = manifest
+                .file_stem()
+                .and_then(|hash| hash.to_str())
+                .unwrap_or_default();
             history
                 .served()
                 .iter()
@@ -162,7 +201,11 @@ impl Versions {
         };
         for entry in fs::read_dir(&dir)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "toml") && !is_named(&path) {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == "toml")
+                && !is_named(&path)
+            {
                 fs::remove_file(path)?;
             }
         }
@@ -174,7 +217,9 @@ impl Versions {
             return pins::gone(&dir.join(PROMOTIONS)).map(drop);
         }
         self.begin_history(stem, dir)?;
-        if let Some(promoted) = promotions.stable().filter(|it| !file_in(dir, &it.sha256).exists())
+        if let Some(promoted) = promotions
+            .stable()
+            .filter(|it| !file_in(dir, &it.sha256).exists())
             && let Some(bytes) = self.of_either(stem, &promoted.sha256)
         {
             put(&file_in(dir, &promoted.sha256), &bytes)?;
@@ -185,7 +230,11 @@ impl Versions {
     /// Records which modules were removed while no runner watched the directory. `is_there` returns whether a name still exists.
     pub(crate) fn note_removed(&self, is_there: impl Fn(&str) -> bool) {
         for stem in self.stems().unwrap_or_default() {
-            if !is_there(&stem) && self.history(&stem).is_ok_and(|history| history.last().is_some()) {
+            if !is_there(&stem)
+                && self
+                    .history(&stem)
+                    .is_ok_and(|history| history.last().is_some())
+            {
                 let (path, change) = (PathBuf::from(&stem), HistoryChange::Removed);
                 self.remember(&HistoryUpdate { path, stem, change });
             }

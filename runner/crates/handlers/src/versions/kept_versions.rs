@@ -52,7 +52,10 @@ impl Versions {
         // One key for all ways to write the path. Links are not resolved: a deployment may replace the directory under
         // the same name.
         let mut way = PathBuf::new();
-        for part in std::path::absolute(handlers).unwrap_or_else(|_| handlers.to_owned()).components() {
+        for part in std::path::absolute(handlers)
+            .unwrap_or_else(|_| handlers.to_owned())
+            .components()
+        {
             match part {
                 Component::ParentDir => drop(way.pop()),
                 part => way.push(part),
@@ -61,12 +64,19 @@ impl Versions {
         let handlers = way;
         let key = sha256_of(handlers.as_os_str().as_encoded_bytes());
         let root = cache_dir.join("versions");
-        Self { dir: root.join(&key[..16]), root, writes: true }
+        Self {
+            dir: root.join(&key[..16]),
+            root,
+            writes: true,
+        }
     }
 
     /// Disables writing: no versions are added or removed.
     pub fn read_only(self) -> Self {
-        Self { writes: false, ..self }
+        Self {
+            writes: false,
+            ..self
+        }
     }
 
     pub(crate) fn writes(&self) -> bool {
@@ -91,10 +101,19 @@ impl Versions {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let (name, metadata) = (entry.file_name(), entry.metadata()?);
-            let Some(sha256) = name.to_str().and_then(hash_in) else { continue };
-            let served = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let Some(sha256) = name.to_str().and_then(hash_in) else {
+                continue;
+            };
+            let served = metadata
+                .modified()?
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default();
             let since_ms = served.as_millis() as u64;
-            let version = Version { sha256: sha256.to_owned(), since_ms, size_bytes: metadata.len() };
+            let version = Version {
+                sha256: sha256.to_owned(),
+                since_ms,
+                size_bytes: metadata.len(),
+            };
             found.push((served, version));
         }
         found.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.sha256.cmp(&b.1.sha256)));
@@ -110,8 +129,9 @@ impl Versions {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
-        let mut stems: Vec<String> =
-            entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
+        let mut stems: Vec<String> = entries
+            .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+            .collect();
         stems.sort();
         Ok(stems)
     }
@@ -161,7 +181,10 @@ impl Versions {
 
     fn try_keep(&self, stem: &str, sha256: &str, bytes: &[u8]) -> io::Result<()> {
         let before = self.list(stem)?;
-        if before.first().is_some_and(|version| version.sha256 == sha256) {
+        if before
+            .first()
+            .is_some_and(|version| version.sha256 == sha256)
+        {
             return Ok(());
         }
         let dir = own_dir::make(&self.dir.join(stem))?;
@@ -170,10 +193,20 @@ impl Versions {
         let history = self.history(stem)?;
         let promotions = self.promotions(stem);
         let served = |old: &Version| {
-            history.served().iter().any(|s| s.version.sha256 == old.sha256)
-                || promotions.latest().any(|promoted| promoted.sha256 == old.sha256)
+            history
+                .served()
+                .iter()
+                .any(|s| s.version.sha256 == old.sha256)
+                || promotions
+                    .latest()
+                    .any(|promoted| promoted.sha256 == old.sha256)
         };
-        for old in self.list(stem)?.iter().skip(VERSIONS_KEPT).filter(|old| !served(old)) {
+        for old in self
+            .list(stem)?
+            .iter()
+            .skip(VERSIONS_KEPT)
+            .filter(|old| !served(old))
+        {
             fs::remove_file(file_in(&dir, &old.sha256))?;
         }
         Ok(())
@@ -200,15 +233,21 @@ fn hash_in(name: &str) -> Option<&str> {
 /// others, and those of this handlers directory last.
 fn trim(Versions { root, dir: own, .. }: &Versions, bytes_max: u64, files_max: usize) {
     let below = |dir: &Path| -> Vec<PathBuf> {
-        fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+        fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+            .collect()
     };
     let of_module = |dir: &PathBuf| -> Vec<(bool, Duration, u64, PathBuf)> {
         let last = history_file::last_served_in(dir).map(|last| file_in(dir, &last));
         let version = |path: PathBuf| {
             let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
             let loaded = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
-            let is_one =
-                path.extension().is_some_and(|extension| extension == EXTENSION || extension == "tmp");
+            let is_one = path
+                .extension()
+                .is_some_and(|extension| extension == EXTENSION || extension == "tmp");
             is_one.then(|| (last.as_ref() == Some(&path), loaded, metadata.len(), path))
         };
         let mut all: Vec<_> = below(dir).into_iter().filter_map(version).collect();
@@ -218,7 +257,10 @@ fn trim(Versions { root, dir: own, .. }: &Versions, bytes_max: u64, files_max: u
         }
         all
     };
-    let modules: Vec<PathBuf> = below(root).iter().flat_map(|folder| below(folder)).collect();
+    let modules: Vec<PathBuf> = below(root)
+        .iter()
+        .flat_map(|folder| below(folder))
+        .collect();
     let mut files: Vec<_> = modules.iter().flat_map(of_module).collect();
     files.sort_by_key(|(may_serve, loaded, _, path)| {
         (*may_serve, *may_serve && path.starts_with(own), *loaded)
@@ -234,7 +276,10 @@ fn trim(Versions { root, dir: own, .. }: &Versions, bytes_max: u64, files_max: u
             number -= 1;
         }
         // Remove the module's directory with its last version, and the parent directory if that is then empty.
-        if let Some(module) = path.parent().filter(|module| of_module(&module.to_path_buf()).is_empty()) {
+        if let Some(module) = path
+            .parent()
+            .filter(|module| of_module(&module.to_path_buf()).is_empty())
+        {
             let _ = fs::remove_dir_all(module);
             let _ = module.parent().map(fs::remove_dir);
         }
@@ -252,7 +297,12 @@ mod tests {
     }
 
     fn hashes(versions: &Versions) -> Vec<String> {
-        versions.list("k").unwrap().into_iter().map(|version| version.sha256).collect()
+        versions
+            .list("k")
+            .unwrap()
+            .into_iter()
+            .map(|version| version.sha256)
+            .collect()
     }
 
     #[test]
@@ -273,7 +323,10 @@ mod tests {
         assert_eq!(versions.bytes("k", &all[0]).unwrap(), None);
         assert_eq!(versions.stems().unwrap(), ["k"]);
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode(versions.dir()), mode(&versions.dir().join("k"))), (0o700, 0o700));
+        assert_eq!(
+            (mode(versions.dir()), mode(&versions.dir().join("k"))),
+            (0o700, 0o700)
+        );
         let same = Versions::of_folder(cache.path(), Path::new("/srv/x/.././/handlers/"));
         assert_eq!(same.dir(), versions.dir());
         // Another directory has no versions.
@@ -312,7 +365,11 @@ mod tests {
             of.keep("k", &sha256_of(&[byte; 100]), &[byte; 100]);
         }
         for (of, byte) in [(&versions, 1), (&other, 4)] {
-            fs::write(of.dir().join("k/served"), format!("{} - 1\n", sha256_of(&[byte; 100]))).unwrap();
+            fs::write(
+                of.dir().join("k/served"),
+                format!("{} - 1\n", sha256_of(&[byte; 100])),
+            )
+            .unwrap();
         }
         // By the history the oldest version serves, and the newest is about to.
         let may_serve = [3, 1].map(|byte| sha256_of(&[byte; 100]));

@@ -27,7 +27,12 @@ pub(crate) struct PinnedVersion {
 
 impl PinnedVersion {
     pub(crate) fn new(path: &Path, pin: Pin) -> Self {
-        let mut pinned = Self { pin, restore: Restore::default(), usable: None, problem: None };
+        let mut pinned = Self {
+            pin,
+            restore: Restore::default(),
+            usable: None,
+            problem: None,
+        };
         match pinned.pin.wanted.clone() {
             Ok(wanted) => {
                 tracing::info!(
@@ -47,10 +52,16 @@ impl PinnedVersion {
 
     /// The load to start now for this pin, if one is due.
     pub(crate) fn order(&mut self, now: Monotonic) -> Option<Which> {
-        (self.pin.wanted.is_ok() && self.restore.order(now)).then(|| Which::Pinned(self.pin.clone()))
+        (self.pin.wanted.is_ok() && self.restore.order(now))
+            .then(|| Which::Pinned(self.pin.clone()))
     }
 
-    pub(crate) fn loaded(&mut self, path: &Path, pin: &Pin, loaded: Result<Option<Restored>, RestoreError>) {
+    pub(crate) fn loaded(
+        &mut self,
+        path: &Path,
+        pin: &Pin,
+        loaded: Result<Option<Restored>, RestoreError>,
+    ) {
         if self.pin == *pin
             && let Some(message) = self.restore.loaded(loaded)
         {
@@ -66,21 +77,33 @@ impl PinnedVersion {
         wall_ms: u64,
         agree: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
     ) {
-        let Some(restored) = &self.restore.found else { return };
+        let Some(restored) = &self.restore.found else {
+            return;
+        };
         let Some(mut version) = restored.version(manifest, wall_ms) else {
             if matches!(manifest, FileState::Broken) && self.usable.is_none() {
-                let message = format!("it is pinned to {}, and its manifest is broken", self.wanted());
+                let message = format!(
+                    "it is pinned to {}, and its manifest is broken",
+                    self.wanted()
+                );
                 self.report(path, message);
             }
             return;
         };
-        if self.usable.as_ref().is_some_and(|usable| usable.is(&version)) {
+        if self
+            .usable
+            .as_ref()
+            .is_some_and(|usable| usable.is(&version))
+        {
             self.problem = None;
             return;
         }
         match agree(&mut version) {
             Ok(()) => (self.usable, self.problem) = (Some(version), None),
-            Err(message) => self.report(path, format!("it is pinned to {}: {message}", self.wanted())),
+            Err(message) => self.report(
+                path,
+                format!("it is pinned to {}: {message}", self.wanted()),
+            ),
         }
     }
 
@@ -104,6 +127,8 @@ impl PinnedVersion {
     }
 
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.restore.next_check(now).filter(|_| self.pin.wanted.is_ok())
+        self.restore
+            .next_check(now)
+            .filter(|_| self.pin.wanted.is_ok())
     }
 }

@@ -41,7 +41,8 @@ pub struct Pin {
 
 /// The name of a pin without `.pin`; `None` for other files.
 pub(crate) fn stem(name: &str) -> Option<&str> {
-    name.strip_suffix(".pin").filter(|stem| !stem.is_empty() && !name.starts_with('.'))
+    name.strip_suffix(".pin")
+        .filter(|stem| !stem.is_empty() && !name.starts_with('.'))
 }
 
 /// The pin of the module `stem` in the handlers directory `dir`.
@@ -75,9 +76,10 @@ pub struct StoredVersion {
 impl StoredVersion {
     /// The manifest that applies. A webhook is its own, whatever is stored with it.
     pub(crate) fn applied_manifest(&self) -> StoredManifest {
-        let own =
-            (Format::of_stored(&self.bytes) == Format::Webhook).then(|| text::decoded(&self.bytes).ok());
-        own.flatten().map_or_else(|| self.manifest.clone(), StoredManifest::Text)
+        let own = (Format::of_stored(&self.bytes) == Format::Webhook)
+            .then(|| text::decoded(&self.bytes).ok());
+        own.flatten()
+            .map_or_else(|| self.manifest.clone(), StoredManifest::Text)
     }
 }
 
@@ -98,7 +100,11 @@ pub fn read(dir: &Path, stem: &str) -> Option<Pin> {
     let mut text = String::new();
     let written_ms = |metadata: fs::Metadata| {
         let modified = metadata.modified()?;
-        Ok::<_, io::Error>(modified.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_millis() as u64))
+        Ok::<_, io::Error>(
+            modified
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |at| at.as_millis() as u64),
+        )
     };
     let read = (|| {
         let file = read::open(&path)?;
@@ -106,12 +112,22 @@ pub fn read(dir: &Path, stem: &str) -> Option<Pin> {
         TextReader::new(file.take(FILE_BYTES_MAX)).read_to_string(&mut text)?;
         Ok::<_, io::Error>(since_ms)
     })();
-    let manifest_ms = fs::metadata(manifest_file(dir, stem)).and_then(written_ms).ok();
+    let manifest_ms = fs::metadata(manifest_file(dir, stem))
+        .and_then(written_ms)
+        .ok();
     match read {
-        Ok(since_ms) => Some(Pin { wanted: wanted(&text), since_ms, manifest_ms }),
+        Ok(since_ms) => Some(Pin {
+            wanted: wanted(&text),
+            since_ms,
+            manifest_ms,
+        }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         // An unreadable pin is still a pin, so no other version may begin to serve.
-        Err(error) => Some(Pin { wanted: Err(format!("cannot be read: {error}")), since_ms: 0, manifest_ms }),
+        Err(error) => Some(Pin {
+            wanted: Err(format!("cannot be read: {error}")),
+            since_ms: 0,
+            manifest_ms,
+        }),
     }
 }
 
@@ -146,9 +162,17 @@ pub fn write(dir: &Path, stem: &str, version: &StoredVersion) -> io::Result<()> 
     put(&copy_file(dir, stem), &version.bytes, mode)?;
     match &version.manifest {
         StoredManifest::Unknown => drop(gone(&manifest_file(dir, stem))?),
-        StoredManifest::None => put(&manifest_file(dir, stem), first_line(&sha256).as_bytes(), mode)?,
+        StoredManifest::None => put(
+            &manifest_file(dir, stem),
+            first_line(&sha256).as_bytes(),
+            mode,
+        )?,
         StoredManifest::Text(text) => {
-            put(&manifest_file(dir, stem), (first_line(&sha256) + text).as_bytes(), mode)?;
+            put(
+                &manifest_file(dir, stem),
+                (first_line(&sha256) + text).as_bytes(),
+                mode,
+            )?;
         }
     }
     put(&pin_file(dir, stem), format!("{sha256}\n").as_bytes(), mode)
@@ -192,7 +216,10 @@ pub(crate) fn find(
     versions: Option<&Versions>,
     bytes_max: u64,
 ) -> Result<StoredVersion, String> {
-    let (dir, stem) = (file.parent().unwrap_or(Path::new("")), &file_check::stem_of(file));
+    let (dir, stem) = (
+        file.parent().unwrap_or(Path::new("")),
+        &file_check::stem_of(file),
+    );
     let stored = |bytes: Vec<u8>| {
         let manifest = own_manifest(dir, stem, &sha256_of(&bytes))?;
         Ok(StoredVersion { bytes, manifest })
@@ -202,7 +229,10 @@ pub(crate) fn find(
         match kept(versions, stem, wanted) {
             Ok(Some(bytes)) => return stored(bytes),
             Ok(None) => looked.push(format!("the versions kept in {}", versions.dir().display())),
-            Err(error) => looked.push(format!("the versions kept in {} ({error})", versions.dir().display())),
+            Err(error) => looked.push(format!(
+                "the versions kept in {} ({error})",
+                versions.dir().display()
+            )),
         }
     }
     for path in [copy_file(dir, stem), file.to_owned()] {
@@ -223,7 +253,9 @@ pub fn copy(dir: &Path, stem: &str, wanted: &str) -> Option<StoredVersion> {
     let bytes = read::whole(&copy_file(dir, stem), MODULE_BYTES_MAX).ok()?;
     let sha256 = sha256_of(&bytes);
     let manifest = own_manifest(dir, stem, &sha256).ok()?;
-    sha256.starts_with(wanted).then_some(StoredVersion { bytes, manifest })
+    sha256
+        .starts_with(wanted)
+        .then_some(StoredVersion { bytes, manifest })
 }
 
 /// The copy of the manifest, if it belongs to this module.
@@ -231,8 +263,12 @@ fn own_manifest(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, 
     let path = manifest_file(dir, stem);
     let unreadable = |error: io::Error| format!("{} cannot be read: {error}", path.display());
     let text = match read::whole(&path, MANIFEST_BYTES_MAX + FILE_BYTES_MAX) {
-        Ok(bytes) => text::decoded(&bytes).map_err(|message| unreadable(io::Error::other(message)))?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoredManifest::Unknown),
+        Ok(bytes) => {
+            text::decoded(&bytes).map_err(|message| unreadable(io::Error::other(message)))?
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Ok(StoredManifest::Unknown);
+        }
         Err(error) => return Err(unreadable(error)),
     };
     let text = match text.strip_prefix(&first_line(sha256)) {
@@ -242,17 +278,30 @@ fn own_manifest(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, 
         // It was written by hand.
         None => &text,
     };
-    Ok(if text.is_empty() { StoredManifest::None } else { StoredManifest::Text(text.to_owned()) })
+    Ok(if text.is_empty() {
+        StoredManifest::None
+    } else {
+        StoredManifest::Text(text.to_owned())
+    })
 }
 
 fn kept(versions: &Versions, stem: &str, wanted: &str) -> Result<Option<Vec<u8>>, String> {
     let all = versions.list(stem).map_err(|error| error.to_string())?;
-    let mut of_it = all.iter().filter(|version| version.sha256.starts_with(wanted));
-    let Some(first) = of_it.next() else { return Ok(None) };
+    let mut of_it = all
+        .iter()
+        .filter(|version| version.sha256.starts_with(wanted));
+    let Some(first) = of_it.next() else {
+        return Ok(None);
+    };
     if let Some(second) = of_it.next() {
-        return Err(format!("{} and {} both begin with it", first.sha256, second.sha256));
+        return Err(format!(
+            "{} and {} both begin with it",
+            first.sha256, second.sha256
+        ));
     }
-    versions.bytes(stem, &first.sha256).map_err(|error| error.to_string())
+    versions
+        .bytes(stem, &first.sha256)
+        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -262,14 +311,31 @@ mod tests {
     #[test]
     fn a_pin_is_hex_digits_and_nothing_else() {
         let hash = sha256_of(b"module");
-        assert_eq!(wanted(&format!(" {}\n", hash.to_uppercase())), Ok(hash.clone()));
+        assert_eq!(
+            wanted(&format!(" {}\n", hash.to_uppercase())),
+            Ok(hash.clone())
+        );
         assert_eq!(wanted(&hash[..12]), Ok(hash[..12].to_owned()));
-        for text in ["", "latest", &hash[..11], &format!("{hash}0"), "0123456789ag"] {
-            assert!(wanted(text).unwrap_err().contains("expected 12 to 64 hex digits"), "{text}");
+        for text in [
+            "",
+            "latest",
+            &hash[..11],
+            &format!("{hash}0"),
+            "0123456789ag",
+        ] {
+            assert!(
+                wanted(text)
+                    .unwrap_err()
+                    .contains("expected 12 to 64 hex digits"),
+                "{text}"
+            );
         }
         // It may be a link to a secret.
         let secret = wanted("hunter2-of-the-root-user").unwrap_err();
-        assert!(secret.contains("got 24 bytes") && !secret.contains("hunter2"), "{secret}");
+        assert!(
+            secret.contains("got 24 bytes") && !secret.contains("hunter2"),
+            "{secret}"
+        );
     }
 
     #[test]
@@ -277,22 +343,42 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         assert_eq!(read(dir, "a.b"), None);
-        let version = |bytes: &[u8], manifest| StoredVersion { bytes: bytes.to_vec(), manifest };
+        let version = |bytes: &[u8], manifest| StoredVersion {
+            bytes: bytes.to_vec(),
+            manifest,
+        };
         let text = || StoredManifest::Text("timeout = '1s'\n".to_owned());
         write(dir, "a.b", &version(b"one", StoredManifest::None)).unwrap();
         write(dir, "a.b", &version(b"two", text())).unwrap();
         let hash = sha256_of(b"two");
         assert_eq!(read(dir, "a.b").unwrap().wanted, Ok(hash.clone()));
         assert_eq!(fs::read(copy_file(dir, "a.b")).unwrap(), b"two");
-        assert_eq!(fs::read_dir(dir).unwrap().count(), 3, "nothing else is left");
+        assert_eq!(
+            fs::read_dir(dir).unwrap().count(),
+            3,
+            "nothing else is left"
+        );
         let file = dir.join("a.b.wasm");
-        assert_eq!(find(&file, &hash[..12], None, 10), Ok(version(b"two", text())));
+        assert_eq!(
+            find(&file, &hash[..12], None, 10),
+            Ok(version(b"two", text()))
+        );
         let none = find(&file, &sha256_of(b"one"), None, 10).unwrap_err();
-        assert!(none.contains(".a.b.pinned.wasm") && none.contains("unpin it"), "{none}");
+        assert!(
+            none.contains(".a.b.pinned.wasm") && none.contains("unpin it"),
+            "{none}"
+        );
         fs::write(&file, b"one").unwrap();
         // The manifest belongs to another version.
-        assert_eq!(find(&file, &sha256_of(b"one"), None, 10), Ok(version(b"one", StoredManifest::Unknown)));
-        assert!(find(&file, &sha256_of(b"one"), None, 2).unwrap_err().contains("too large"));
+        assert_eq!(
+            find(&file, &sha256_of(b"one"), None, 10),
+            Ok(version(b"one", StoredManifest::Unknown))
+        );
+        assert!(
+            find(&file, &sha256_of(b"one"), None, 2)
+                .unwrap_err()
+                .contains("too large")
+        );
         assert!(remove(dir, "a.b").unwrap());
         assert!(!remove(dir, "a.b").unwrap());
         assert_eq!(fs::read_dir(dir).unwrap().count(), 1);
@@ -302,14 +388,31 @@ mod tests {
     fn a_pin_that_cannot_be_read_is_still_one() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("k.pin"), [0xff; 12]).unwrap();
-        assert!(read(dir.path(), "k").unwrap().wanted.unwrap_err().contains("cannot be read"));
+        assert!(
+            read(dir.path(), "k")
+                .unwrap()
+                .wanted
+                .unwrap_err()
+                .contains("cannot be read")
+        );
         fs::create_dir(dir.path().join("d.pin")).unwrap();
         assert!(read(dir.path(), "d").unwrap().wanted.is_err());
         // A FIFO without a writer: a blocking read would wait forever.
         let pipe = dir.path().join("p.pin");
-        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        assert!(
+            std::process::Command::new("mkfifo")
+                .arg(&pipe)
+                .status()
+                .unwrap()
+                .success()
+        );
         let refusal = read(dir.path(), "p").unwrap().wanted.unwrap_err();
         assert!(refusal.contains("expected a regular file"), "{refusal}");
-        assert!(read::whole(&pipe, 10).unwrap_err().to_string().contains("expected a regular file"));
+        assert!(
+            read::whole(&pipe, 10)
+                .unwrap_err()
+                .to_string()
+                .contains("expected a regular file")
+        );
     }
 }

@@ -44,18 +44,43 @@ impl PromotedVersion {
         agree: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
     ) {
         let known: Vec<Arc<Module>> = loaded.cloned().chain(self.modules.drain(..)).collect();
-        let module_of = |version: &Outline| known.iter().find(|module| module.sha256() == version.sha256);
-        self.modules = self.promotions.latest().filter_map(module_of).cloned().collect();
+        let module_of = |version: &Outline| {
+            known
+                .iter()
+                .find(|module| module.sha256() == version.sha256)
+        };
+        self.modules = self
+            .promotions
+            .latest()
+            .filter_map(module_of)
+            .cloned()
+            .collect();
         if self.wanted.as_ref() != self.promotions.stable() {
             self.wanted = self.promotions.stable().cloned();
             (self.restore, self.usable, self.problem) = Default::default();
         }
-        let Some(wanted) = self.wanted.as_ref().filter(|_| self.usable.is_none()) else { return };
-        let Some(module) = module_of(wanted) else { return };
+        let Some(wanted) = self.wanted.as_ref().filter(|_| self.usable.is_none()) else {
+            return;
+        };
+        let Some(module) = module_of(wanted) else {
+            return;
+        };
         let stem = file_check::stem_of(path);
-        let shown = format!("{}.toml", if wanted.has_own_manifest { candidate_stem(&stem) } else { stem });
-        let manifest = wanted.manifest.clone().map(|text| manifest_file::parsed(&shown, text).map(Arc::new));
-        let version = manifest.transpose().map_err(|problems| one_line(&problems.to_string()));
+        let shown = format!(
+            "{}.toml",
+            if wanted.has_own_manifest {
+                candidate_stem(&stem)
+            } else {
+                stem
+            }
+        );
+        let manifest = wanted
+            .manifest
+            .clone()
+            .map(|text| manifest_file::parsed(&shown, text).map(Arc::new));
+        let version = manifest
+            .transpose()
+            .map_err(|problems| one_line(&problems.to_string()));
         let version = version.and_then(|manifest| {
             let mut version = LoadedVersion::new(Arc::clone(module), manifest, wall_ms);
             agree(&mut version).map(|()| version)
@@ -69,7 +94,10 @@ impl PromotedVersion {
     /// The hash of the module that has to be read from the kept versions, if any.
     fn missing(&self) -> Option<&str> {
         let wanted = self.wanted.as_ref()?.sha256.as_str();
-        self.modules.iter().all(|module| module.sha256() != wanted).then_some(wanted)
+        self.modules
+            .iter()
+            .all(|module| module.sha256() != wanted)
+            .then_some(wanted)
     }
 
     /// The load to start now, if one is due.
@@ -91,13 +119,22 @@ impl PromotedVersion {
         if let Some(message) = self.restore.loaded(loaded) {
             self.report(path, &message, wall_ms);
         }
-        self.modules.extend(self.restore.found.take().map(|restored| restored.module));
+        self.modules
+            .extend(self.restore.found.take().map(|restored| restored.module));
     }
 
     fn report(&mut self, path: &Path, why: &str, wall_ms: u64) {
-        let hash = self.wanted.as_ref().and_then(|wanted| wanted.sha256.get(..12)).unwrap_or_default();
+        let hash = self
+            .wanted
+            .as_ref()
+            .and_then(|wanted| wanted.sha256.get(..12))
+            .unwrap_or_default();
         let message = format!("the promoted version {hash} cannot serve: {why}");
-        if self.problem.as_ref().is_none_or(|(before, _)| *before != message) {
+        if self
+            .problem
+            .as_ref()
+            .is_none_or(|(before, _)| *before != message)
+        {
             tracing::error!(file = %path.display(), error = message, "handler does not serve");
             self.problem = Some((message, wall_ms));
         }
@@ -109,6 +146,8 @@ impl PromotedVersion {
     }
 
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.restore.next_check(now).filter(|_| self.missing().is_some())
+        self.restore
+            .next_check(now)
+            .filter(|_| self.missing().is_some())
     }
 }

@@ -27,7 +27,10 @@ pub(crate) struct Outline {
 
 impl Outline {
     pub(crate) fn key(&self) -> VersionKey {
-        VersionKey { sha256: self.sha256.clone(), manifest: ManifestKey::of(self.manifest.as_deref()) }
+        VersionKey {
+            sha256: self.sha256.clone(),
+            manifest: ManifestKey::of(self.manifest.as_deref()),
+        }
     }
 
     /// The versions of this candidate's trial; `None` if it is a copy of the stable version.
@@ -84,7 +87,11 @@ impl Promotions {
 
     /// Follows the directory, and the store's record if that is known. Returns the versions whose promotion was withdrawn.
     /// One that shared its manifest may have served with several, so its key names none.
-    pub(crate) fn follow(&mut self, found: &InDirectory, canaries: Option<&Canaries>) -> Vec<VersionKey> {
+    pub(crate) fn follow(
+        &mut self,
+        found: &InDirectory,
+        canaries: Option<&Canaries>,
+    ) -> Vec<VersionKey> {
         if let Some(stable) = &found.stable {
             self.follow_directory(stable);
         }
@@ -93,10 +100,18 @@ impl Promotions {
             // First, because the record voids a promotion if the version before it is promoted again.
             self.adopt(found, canaries);
             let said = |step: &Step| canaries.promotion(&step.version.kinds, &step.trial);
-            while let Some(Step { version, .. }) = self.steps.pop_if(|it| said(it) == Promotion::Withdrawn) {
-                let manifest =
-                    if version.has_own_manifest { version.key().manifest } else { ManifestKey::Directory };
-                withdrawn.push(VersionKey { sha256: version.sha256, manifest });
+            while let Some(Step { version, .. }) =
+                self.steps.pop_if(|it| said(it) == Promotion::Withdrawn)
+            {
+                let manifest = if version.has_own_manifest {
+                    version.key().manifest
+                } else {
+                    ManifestKey::Directory
+                };
+                withdrawn.push(VersionKey {
+                    sha256: version.sha256,
+                    manifest,
+                });
             }
             self.adopt(found, canaries);
             if let Some(step) = self.steps.last_mut()
@@ -106,7 +121,10 @@ impl Promotions {
             }
         }
         if let Some(stable) = &found.stable {
-            let sharing = self.steps.iter_mut().filter(|step| !step.version.has_own_manifest);
+            let sharing = self
+                .steps
+                .iter_mut()
+                .filter(|step| !step.version.has_own_manifest);
             sharing.for_each(|step| step.version.manifest.clone_from(&stable.manifest));
         }
         self.over.take_if(|_| self.steps.is_empty());
@@ -116,17 +134,26 @@ impl Promotions {
     /// A new module in the directory ends all promotions. So does a new manifest, if it is for the promoted module. A directory
     /// that only catches up with an earlier promotion leaves the later ones.
     fn follow_directory(&mut self, stable: &Outline) {
-        let (Some(over), Some(promoted)) = (&self.over, self.stable()) else { return };
+        let (Some(over), Some(promoted)) = (&self.over, self.stable()) else {
+            return;
+        };
         if stable.sha256 == over.sha256
             && (stable.sha256 != promoted.sha256 || stable.manifest == over.manifest)
         {
             return;
         }
-        let reached = self.steps.iter().rposition(|step| step.version.key() == stable.key());
-        let reached = reached.or(self.steps.iter().rposition(|step| step.version.sha256 == stable.sha256));
+        let reached = self
+            .steps
+            .iter()
+            .rposition(|step| step.version.key() == stable.key());
+        let reached = reached.or(self
+            .steps
+            .iter()
+            .rposition(|step| step.version.sha256 == stable.sha256));
         let end = reached.map_or(self.steps.len(), |place| place + 1);
         self.ended.extend(self.steps.drain(..end));
-        self.ended.drain(..self.ended.len().saturating_sub(ENDED_KEPT));
+        self.ended
+            .drain(..self.ended.len().saturating_sub(ENDED_KEPT));
         self.over = Some(stable.clone());
     }
 
@@ -145,10 +172,21 @@ impl Promotions {
             && canaries.promotion(&candidate.kinds, &trial) == Promotion::Stands
             && !self.has_ended(candidate, canaries.of(&candidate.kinds, &trial))
         {
-            let decided_ms = canaries.latest(&candidate.kinds).map_or(0, |(_, canary)| canary.since_ms);
-            self.over = found.stable.clone().or(self.over.take()).or(found.stand_in.clone());
-            self.steps.push(Step { version: candidate.clone(), trial, decided_ms });
-            self.steps.drain(..self.steps.len().saturating_sub(VERSIONS_KEPT));
+            let decided_ms = canaries
+                .latest(&candidate.kinds)
+                .map_or(0, |(_, canary)| canary.since_ms);
+            self.over = found
+                .stable
+                .clone()
+                .or(self.over.take())
+                .or(found.stand_in.clone());
+            self.steps.push(Step {
+                version: candidate.clone(),
+                trial,
+                decided_ms,
+            });
+            self.steps
+                .drain(..self.steps.len().saturating_sub(VERSIONS_KEPT));
         }
     }
 }

@@ -65,7 +65,11 @@ impl Restored {
             (RestoredManifest::Directory, FileState::Ready(manifest, _)) => manifest.clone(),
             (RestoredManifest::Directory, _) => return None,
         };
-        Some(LoadedVersion::new(Arc::clone(&self.module), manifest, since_ms))
+        Some(LoadedVersion::new(
+            Arc::clone(&self.module),
+            manifest,
+            since_ms,
+        ))
     }
 }
 
@@ -108,7 +112,10 @@ impl Restore {
     }
 
     /// Applies the result of a load. Returns the error if it differs from the previous one.
-    pub(crate) fn loaded(&mut self, loaded: Result<Option<Restored>, RestoreError>) -> Option<String> {
+    pub(crate) fn loaded(
+        &mut self,
+        loaded: Result<Option<Restored>, RestoreError>,
+    ) -> Option<String> {
         self.is_loading = false;
         match loaded {
             Ok(found) => {
@@ -118,7 +125,9 @@ impl Restore {
             }
             Err(error) => {
                 self.retries.failed();
-                let RestoreError::Failed(message) = error else { return None };
+                let RestoreError::Failed(message) = error else {
+                    return None;
+                };
                 let is_new = self.failure.replace(message.clone()).as_ref() != Some(&message);
                 is_new.then_some(message)
             }
@@ -141,6 +150,8 @@ impl Restore {
     }
 
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.retries.next_check(now).filter(|_| self.is_wanted() && !self.is_loading)
+        self.retries
+            .next_check(now)
+            .filter(|_| self.is_wanted() && !self.is_loading)
     }
 }

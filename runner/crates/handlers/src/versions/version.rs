@@ -95,10 +95,23 @@ pub(crate) struct LoadedVersion {
 }
 
 impl LoadedVersion {
-    pub(crate) fn new(module: Arc<Module>, manifest: Option<Arc<ParsedManifest>>, since_ms: u64) -> Self {
-        let file = manifest.as_ref().and_then(|parsed| parsed.manifest.file.strip_suffix(".toml"));
+    pub(crate) fn new(
+        module: Arc<Module>,
+        manifest: Option<Arc<ParsedManifest>>,
+        since_ms: u64,
+    ) -> Self {
+        let file = manifest
+            .as_ref()
+            .and_then(|parsed| parsed.manifest.file.strip_suffix(".toml"));
         let has_own_manifest = file.and_then(stable_stem).is_some();
-        Self { module, manifest, has_own_manifest, since_ms, handlers: Arc::default(), kinds: Arc::default() }
+        Self {
+            module,
+            manifest,
+            has_own_manifest,
+            since_ms,
+            handlers: Arc::default(),
+            kinds: Arc::default(),
+        }
     }
 
     pub(crate) fn kinds(&self) -> &[Name] {
@@ -116,7 +129,10 @@ impl LoadedVersion {
 
     pub(crate) fn key(&self) -> VersionKey {
         let manifest = ManifestKey::of(self.manifest.as_ref().map(|parsed| parsed.text.as_str()));
-        VersionKey { sha256: self.module.sha256().to_owned(), manifest }
+        VersionKey {
+            sha256: self.module.sha256().to_owned(),
+            manifest,
+        }
     }
 
     /// Whether both have the same contents.

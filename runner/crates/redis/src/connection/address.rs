@@ -26,17 +26,24 @@ impl Address {
             return Err("the database after the / is not a number from 0 on");
         }
         let (place, tls) = match info.addr() {
-            ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } if host.contains(',') => {
+            ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. }
+                if host.contains(',') =>
+            {
                 return Err(SEVERAL);
             }
-            ConnectionAddr::Tcp(host, port) => (format!("redis://{}:{port}/{db}", bracketed(host)), false),
+            ConnectionAddr::Tcp(host, port) => {
+                (format!("redis://{}:{port}/{db}", bracketed(host)), false)
+            }
             ConnectionAddr::TcpTls { host, port, .. } => {
                 (format!("rediss://{}:{port}/{db}", bracketed(host)), true)
             }
             ConnectionAddr::Unix(path) => (format!("redis+unix://{}", path.display()), false),
             _ => return Err("it is an unknown kind of address"),
         };
-        if matches!(info.addr(), ConnectionAddr::Tcp(_, 0) | ConnectionAddr::TcpTls { port: 0, .. }) {
+        if matches!(
+            info.addr(),
+            ConnectionAddr::Tcp(_, 0) | ConnectionAddr::TcpTls { port: 0, .. }
+        ) {
             return Err("the port is not a number from 1 to 65535");
         }
         if matches!(info.addr(), ConnectionAddr::TcpTls { insecure: true, .. }) {
@@ -50,7 +57,10 @@ impl Address {
 
     /// Host and port as they are written in a URL.
     pub(crate) fn host_and_port(&self) -> &str {
-        let rest = self.place.split_once("://").map_or(&*self.place, |(_, rest)| rest);
+        let rest = self
+            .place
+            .split_once("://")
+            .map_or(&*self.place, |(_, rest)| rest);
         rest.split('/').next().unwrap_or_default()
     }
 }
@@ -65,7 +75,11 @@ const SEVERAL: &str = "several hosts are those of sentinels or of a cluster: red
 
 /// A host as it is written in a URL: an IPv6 address gets brackets.
 pub(crate) fn bracketed(host: &str) -> String {
-    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
+    if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
+    }
 }
 
 /// Explains why the client library rejected a URL. The library's own error gives no reason.
@@ -76,7 +90,9 @@ fn problem(url: &str) -> &'static str {
     if rest.contains('@') && !authority.contains('@') {
         return ESCAPES;
     }
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    let host = authority
+        .rsplit_once('@')
+        .map_or(authority, |(_, host)| host);
     if host.contains(',') {
         return SEVERAL;
     }
@@ -96,7 +112,10 @@ fn problem(url: &str) -> &'static str {
     if matches!(name, "0.0.0.0" | "[::") {
         return "0.0.0.0 and [::] are not the address of a server: name the machine";
     }
-    let path = rest[authority.len()..].split(['?', '#']).next().unwrap_or_default();
+    let path = rest[authority.len()..]
+        .split(['?', '#'])
+        .next()
+        .unwrap_or_default();
     if !path.trim_matches('/').is_empty() && path.trim_matches('/').parse::<i64>().is_err() {
         return "the database after the / is not a number from 0 on";
     }
@@ -118,7 +137,11 @@ mod tests {
             ("redis://[::1]:7", "redis://[::1]:7/0"),
             ("redis://h/1?protocol=resp3", "redis://h:6379/1"),
         ] {
-            assert_eq!(Address::read(url).map(|a| a.place).as_deref(), Ok(place), "{url}");
+            assert_eq!(
+                Address::read(url).map(|a| a.place).as_deref(),
+                Ok(place),
+                "{url}"
+            );
         }
     }
 

@@ -78,9 +78,12 @@ impl SharedConnection {
         args: Vec<&'a [u8]>,
         repeat: Repeat,
     ) -> BoxFuture<'a, Result<Value, StoreError>> {
-        Box::pin(
-            async move { Ok(self.run(script, keys, &args, repeat, self.deadline(), false).await?.value) },
-        )
+        Box::pin(async move {
+            Ok(self
+                .run(script, keys, &args, repeat, self.deadline(), false)
+                .await?
+                .value)
+        })
     }
 
     /// Runs a script with a deadline. Returns the reply with its connection. `lost` is true if the call was sent before and
@@ -96,21 +99,30 @@ impl SharedConnection {
     ) -> Result<Sent, StoreError> {
         // Only a connection shows whether the user may use gates.
         if !self.keys.may_use_gates() {
-            self.reach(deadline).await.map_err(|error| after_loss(error, lost))?;
+            self.reach(deadline)
+                .await
+                .map_err(|error| after_loss(error, lost))?;
         }
         self.keys.withhold_gates(&mut keys);
         let keys = &keys;
-        let packed =
-            (BEFORE_KEYS + keys.len() + args.len() > WORDS_MAX).then(|| (script.unpacking(), [pack(args)]));
+        let packed = (BEFORE_KEYS + keys.len() + args.len() > WORDS_MAX)
+            .then(|| (script.unpacking(), [pack(args)]));
         let script = packed.as_ref().map_or(script, |(script, _)| script);
         let call = |command, text| match &packed {
             Some((_, args)) => call(command, text, keys, args),
             None => call(command, text, keys, args),
         };
-        let mut done = self.send(&call("EVALSHA", &script.sha), repeat, deadline, &mut lost).await;
+        let mut done = self
+            .send(&call("EVALSHA", &script.sha), repeat, deadline, &mut lost)
+            .await;
         if matches!(done, Err(Failed::NoScript)) {
-            tracing::debug!(script = script.name, "the store does not know the script yet");
-            done = self.send(&call("EVAL", &script.body), repeat, deadline, &mut lost).await;
+            tracing::debug!(
+                script = script.name,
+                "the store does not know the script yet"
+            );
+            done = self
+                .send(&call("EVAL", &script.body), repeat, deadline, &mut lost)
+                .await;
         }
         match done {
             Ok(sent) => Ok(sent),
@@ -127,9 +139,10 @@ impl SharedConnection {
         let (deadline, mut lost) = (self.deadline(), false);
         match self.send(cmd, repeat, deadline, &mut lost).await {
             Ok(sent) => Ok(sent.value),
-            Err(Failed::Foreign(error)) => {
-                Err(after_loss(self.named(foreign_data::words(cmd), error, deadline).await, lost))
-            }
+            Err(Failed::Foreign(error)) => Err(after_loss(
+                self.named(foreign_data::words(cmd), error, deadline).await,
+                lost,
+            )),
             Err(failed) => Err(failed.into_store(lost)),
         }
     }
@@ -141,7 +154,9 @@ impl SharedConnection {
     ) -> Result<(u64, MultiplexedConnection, Arc<Traffic>), StoreError> {
         loop {
             match self.connection(deadline).await {
-                Err(error) if error.is_caused_by(Cause::SlotMoving) && left(deadline) > MOVED_PAUSE => {
+                Err(error)
+                    if error.is_caused_by(Cause::SlotMoving) && left(deadline) > MOVED_PAUSE =>
+                {
                     sleep(MOVED_PAUSE).await;
                 }
                 opened => return opened,
@@ -159,7 +174,8 @@ impl SharedConnection {
     ) -> Result<Sent, Failed> {
         let began = monotonic();
         loop {
-            let (number, mut connection, traffic) = self.reach(deadline).await.map_err(Failed::Store)?;
+            let (number, mut connection, traffic) =
+                self.reach(deadline).await.map_err(Failed::Store)?;
             let unanswered = self.unanswered(number);
             let sent = traffic.send(size_of(cmd));
             let reply = cmd.query_async::<Value>(&mut connection);
@@ -171,7 +187,13 @@ impl SharedConnection {
                 return Err(Failed::Store(self.no_answer()));
             };
             let error = match reply {
-                Ok(value) => return Ok(Sent { value, connection, number }),
+                Ok(value) => {
+                    return Ok(Sent {
+                        value,
+                        connection,
+                        number,
+                    });
+                }
                 Err(error) => error,
             };
             match consequence(&error) {
@@ -209,10 +231,21 @@ impl SharedConnection {
 }
 
 /// The command that runs a script.
-pub(super) fn call(command: &str, script: &str, keys: &[impl AsRef<[u8]>], args: &[impl AsRef<[u8]>]) -> Cmd {
-    let words = keys.iter().map(AsRef::as_ref).chain(args.iter().map(AsRef::as_ref));
+pub(super) fn call(
+    command: &str,
+    script: &str,
+    keys: &[impl AsRef<[u8]>],
+    args: &[impl AsRef<[u8]>],
+) -> Cmd {
+    let words = keys
+        .iter()
+        .map(AsRef::as_ref)
+        .chain(args.iter().map(AsRef::as_ref));
     let size = words.map(<[u8]>::len).sum::<usize>();
-    let mut cmd = Cmd::with_capacity(keys.len() + args.len() + BEFORE_KEYS, size + script.len() + 16);
+    let mut cmd = Cmd::with_capacity(
+        keys.len() + args.len() + BEFORE_KEYS,
+        size + script.len() + 16,
+    );
     cmd.arg(command).arg(script).arg(keys.len());
     for key in keys {
         cmd.arg(key.as_ref());

@@ -4,7 +4,8 @@ use super::address::{Address, ESCAPES};
 use super::primary::{Guides, Question};
 
 const PATH_FORM: &str = "in a cluster, Hourhand uses database 0 alone: end the URL after the hosts, and keep deployments apart with `namespace`";
-const ONE_USER: &str = "user and password stand once, before the first host, and an @ in them is written %40";
+const ONE_USER: &str =
+    "user and password stand once, before the first host, and an @ in them is written %40";
 const HOSTS_FORM: &str = "expected only hosts with their ports, separated by commas";
 
 /// Whether a URL names the nodes of a cluster.
@@ -54,7 +55,13 @@ pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
     let listed: Vec<&str> = hosts.iter().map(Address::host_and_port).collect();
     let place = format!("{scheme}+cluster://{}", listed.join(","));
     let server = Address::read(&format!("{scheme}://{user}host"))?;
-    Ok(Guides { hosts, question: Question::Cluster, server: server.info, tls: server.tls, place })
+    Ok(Guides {
+        hosts,
+        question: Question::Cluster,
+        server: server.info,
+        tls: server.tls,
+        place,
+    })
 }
 
 #[cfg(test)]
@@ -65,17 +72,39 @@ mod tests {
     fn nodes_are_read_and_shown_without_user_and_password() {
         for (url, place) in [
             ("redis+cluster://a", "redis+cluster://a:6379"),
-            ("redis+cluster://a:1,b,[::1]:3/", "redis+cluster://a:1,b:6379,[::1]:3"),
-            ("rediss+cluster://u:p%2F@a:1,b:2/0", "rediss+cluster://a:1,b:2"),
-            ("redis+cluster://a,b?protocol=resp3", "redis+cluster://a:6379,b:6379"),
+            (
+                "redis+cluster://a:1,b,[::1]:3/",
+                "redis+cluster://a:1,b:6379,[::1]:3",
+            ),
+            (
+                "rediss+cluster://u:p%2F@a:1,b:2/0",
+                "rediss+cluster://a:1,b:2",
+            ),
+            (
+                "redis+cluster://a,b?protocol=resp3",
+                "redis+cluster://a:6379,b:6379",
+            ),
         ] {
-            assert_eq!(read(url).map(|guides| guides.place).as_deref(), Ok(place), "{url}");
+            assert_eq!(
+                read(url).map(|guides| guides.place).as_deref(),
+                Ok(place),
+                "{url}"
+            );
         }
-        let guides = read("rediss+cluster://u:p%40@a,b").unwrap_or_else(|problem| panic!("{problem}"));
+        let guides =
+            read("rediss+cluster://u:p%40@a,b").unwrap_or_else(|problem| panic!("{problem}"));
         assert!(guides.tls);
-        for info in guides.hosts.iter().map(|host| &host.info).chain([&guides.server]) {
+        for info in guides
+            .hosts
+            .iter()
+            .map(|host| &host.info)
+            .chain([&guides.server])
+        {
             let settings = info.redis_settings();
-            assert_eq!((settings.username(), settings.password()), (Some("u"), Some("p@")));
+            assert_eq!(
+                (settings.username(), settings.password()),
+                (Some("u"), Some("p@"))
+            );
         }
     }
 
@@ -92,11 +121,17 @@ mod tests {
             ("redis+cluster://:S3cr3t#x@a", "%23"),
             ("redis+cluster://:S3cr3t?x@a", "%3F"),
             ("redis+cluster://a?password=S3cr3t", "%3F"),
-            ("redis+cluster://:S3cr3t@a,:S3cr3t@b", "once, before the first host"),
+            (
+                "redis+cluster://:S3cr3t@a,:S3cr3t@b",
+                "once, before the first host",
+            ),
             ("redis+cluster://a&password=S3cr3t", "only hosts"),
         ] {
             let problem = read(url).map(|guides| guides.place).expect_err(url);
-            assert!(problem.contains(part) && !problem.contains("S3cr3t"), "{url}: {problem}");
+            assert!(
+                problem.contains(part) && !problem.contains("S3cr3t"),
+                "{url}: {problem}"
+            );
         }
     }
 }

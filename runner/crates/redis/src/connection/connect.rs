@@ -43,10 +43,14 @@ pub(crate) async fn connect(
 /// Turns a logged-in stream into a multiplexed connection without timeouts. The caller has its own deadlines. The library's
 /// timeouts would fail single calls but keep a dead connection.
 async fn multiplexed(logged_in: LoggedIn, place: &str) -> Result<Connected, StoreError> {
-    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(None);
     let settings = nothing_more();
     let connecting = MultiplexedConnection::new_with_config(&settings, logged_in.stream, config);
-    let (connection, driver) = connecting.await.map_err(|error| store_error(&error, place))?;
+    let (connection, driver) = connecting
+        .await
+        .map_err(|error| store_error(&error, place))?;
     // The driver task ends when the last clone of the connection is dropped.
     tokio::spawn(driver);
     Ok((connection, logged_in.traffic))
@@ -102,12 +106,21 @@ pub(crate) async fn dial_primary(
     if !in_cluster {
         database::check(&logged_in.answers[ASKED - 1], server, keys, place, opening).await?;
     }
-    let role = logged_in.answers.get(ASKED).map(|answer| readable(answer, place)).transpose()?.flatten();
+    let role = logged_in
+        .answers
+        .get(ASKED)
+        .map(|answer| readable(answer, place))
+        .transpose()?
+        .flatten();
     match role.and_then(|info| field(info, "role:")) {
-        Some(role) if role != "master" => Err(StoreError::NotReady(format!("{place} is a replica"))),
+        Some(role) if role != "master" => {
+            Err(StoreError::NotReady(format!("{place} is a replica")))
+        }
         // A primary that is cut off from its cluster may still answer reads after a replica has replaced it.
         _ if matches!(logged_in.answers.get(ASKED + 1), Some(Ok(state)) if state.contains("cluster_state:fail")) => {
-            Err(StoreError::NotReady(format!("{place} has no contact to most of its cluster")))
+            Err(StoreError::NotReady(format!(
+                "{place} has no contact to most of its cluster"
+            )))
         }
         _ => multiplexed(logged_in, place).await,
     }
@@ -140,14 +153,25 @@ fn readable<'a>(answer: &'a Answer, place: &str) -> Result<Option<&'a str>, Stor
 }
 
 /// Checks the replies to [`questions`], and that the database was selected. Stores whether the user may use gates and journals.
-fn check(logged_in: &LoggedIn, keys: &Keys, place: &str, in_cluster: bool) -> Result<(), StoreError> {
-    let [info, layout, gates, journals, ..] = &*logged_in.answers else { return Ok(()) };
+fn check(
+    logged_in: &LoggedIn,
+    keys: &Keys,
+    place: &str,
+    in_cluster: bool,
+) -> Result<(), StoreError> {
+    let [info, layout, gates, journals, ..] = &*logged_in.answers else {
+        return Ok(());
+    };
     if let Some(info) = readable(info, place)? {
         check_server(info, place, in_cluster)?;
     }
     logged_in.check_database(place)?;
     layout::check(layout, keys, place)?;
-    let is_permitted = |answer: &Answer| !answer.as_ref().is_err_and(|reason| reason.starts_with("NOPERM "));
+    let is_permitted = |answer: &Answer| {
+        !answer
+            .as_ref()
+            .is_err_and(|reason| reason.starts_with("NOPERM "))
+    };
     keys.learn_gates(is_permitted(gates));
     keys.learn_journals(is_permitted(journals));
     Ok(())
@@ -164,7 +188,10 @@ fn check_server(info: &str, place: &str, in_cluster: bool) -> Result<(), StoreEr
         }
     }
     let version = field(info, "redis_version:").unwrap_or_default();
-    let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+    let major = version
+        .split('.')
+        .next()
+        .and_then(|major| major.parse::<u32>().ok());
     if major.is_none_or(|major| major < VERSION_MIN) {
         return refused(format!("runs Redis {version:?}: {SUPPORTED}"));
     }
@@ -185,7 +212,9 @@ fn check_server(info: &str, place: &str, in_cluster: bool) -> Result<(), StoreEr
 }
 
 fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+    info.lines()
+        .find_map(|line| line.strip_prefix(name))
+        .map(str::trim)
 }
 
 #[cfg(test)]
@@ -208,18 +237,27 @@ mod tests {
                 "redis_version:7.2.4\r\nvalkey_version:8.1.0\r\nserver_mode:sentinel\r\n",
                 Some("is a sentinel"),
             ),
-            ("redis_version:7.0.0\r\nredis_mode:cluster\r\n", Some("node of a cluster")),
+            (
+                "redis_version:7.0.0\r\nredis_mode:cluster\r\n",
+                Some("node of a cluster"),
+            ),
             (
                 "redis_version:7.4.0\r\ndragonfly_version:df-v1.27.1\r\nredis_mode:standalone\r\n",
                 Some("is Dragonfly df-v1.27.1"),
             ),
-            ("redis_version:6.3.4\r\nredis_mode:standalone\r\n", Some("runs Redis \"6.3.4\"")),
+            (
+                "redis_version:6.3.4\r\nredis_mode:standalone\r\n",
+                Some("runs Redis \"6.3.4\""),
+            ),
             ("", Some("expected Redis 7.0 or newer, or Valkey")),
         ] {
             match (check_server(info, "redis://h:6379/0", false), wanted) {
                 (Ok(()), None) => {}
                 (Err(StoreError::Refused(said)), Some(part)) => {
-                    assert!(said.starts_with("redis://h:6379/0 ") && said.contains(part), "{said}");
+                    assert!(
+                        said.starts_with("redis://h:6379/0 ") && said.contains(part),
+                        "{said}"
+                    );
                 }
                 (other, _) => panic!("{info:?}: {other:?}"),
             }

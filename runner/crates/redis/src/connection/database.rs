@@ -23,11 +23,15 @@ use crate::work::enqueue::ONCE_SECONDS;
 const FIELD: &str = "database";
 
 /// Writes the key of the test. As a script, it also works on a full server.
-const WRITE: &str = "#!lua flags=allow-oom\nreturn redis.call('SET', KEYS[1], 'same', 'EX', ARGV[1])";
+const WRITE: &str =
+    "#!lua flags=allow-oom\nreturn redis.call('SET', KEYS[1], 'same', 'EX', ARGV[1])";
 
 /// The command that reads the stored number.
 pub(super) fn question(keys: &Keys) -> Cmd {
-    redis::cmd("HGET").arg(keys.global("meta")).arg(FIELD).clone()
+    redis::cmd("HGET")
+        .arg(keys.global("meta"))
+        .arg(FIELD)
+        .clone()
 }
 
 /// Checks the reply to [`question`] against the number in the URL.
@@ -51,7 +55,12 @@ pub(super) async fn check(
     if let Some(other) = stored {
         let key = keys.once(&random_text(20)?);
         let probe = [
-            redis::cmd("EVAL").arg(WRITE).arg(1).arg(&key).arg(ONCE_SECONDS).clone(),
+            redis::cmd("EVAL")
+                .arg(WRITE)
+                .arg(1)
+                .arg(&key)
+                .arg(ONCE_SECONDS)
+                .clone(),
             redis::cmd("SELECT").arg(other).clone(),
             redis::cmd("GET").arg(&key).clone(),
             question(keys),
@@ -71,7 +80,9 @@ pub(super) async fn check(
             // These errors pass, and the connection could then take the jobs of the other number.
             [Err(reason), Ok(_), _, theirs]
                 if theirs == answer
-                    && ["MISCONF", "NOREPLICAS"].iter().any(|code| reason.starts_with(code)) =>
+                    && ["MISCONF", "NOREPLICAS"]
+                        .iter()
+                        .any(|code| reason.starts_with(code)) =>
             {
                 return Err(refusal(reason, place));
             }
@@ -86,16 +97,21 @@ impl SharedConnection {
     /// Stores the database number, if the data lacks it, and gives the store its name: a copy knows a backup by that, also one
     /// from before the first runner. Call it after a write, so that reading commands leave no keys.
     pub(crate) async fn store_database(&self) {
-        let Some(number) = self.keys.database_to_store.lock().take() else { return };
+        let Some(number) = self.keys.database_to_store.lock().take() else {
+            return;
+        };
         let mut set = redis::cmd("HSET");
         set.arg(self.keys.global("meta")).arg(FIELD).arg(number);
         // After a failure, the next connection finds the number missing again.
         self.command(&set, Repeat::Never).await.ok();
         if let Ok(name) = random_text(20) {
             let mut set = redis::cmd("HSETNX");
-            self.command(set.arg(self.keys.global("meta")).arg("store_id").arg(name), Repeat::Never)
-                .await
-                .ok();
+            self.command(
+                set.arg(self.keys.global("meta")).arg("store_id").arg(name),
+                Repeat::Never,
+            )
+            .await
+            .ok();
         }
     }
 }

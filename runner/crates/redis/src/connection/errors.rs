@@ -22,8 +22,15 @@ pub(crate) enum Consequence {
 }
 
 /// Error codes of a server that is not a usable primary, or is still starting.
-const RECONNECT: [&str; 7] =
-    ["READONLY", "LOADING", "MASTERDOWN", "UNBLOCKED", "CLUSTERDOWN", "NOREPLICAS", "NOMASTERLINK"];
+const RECONNECT: [&str; 7] = [
+    "READONLY",
+    "LOADING",
+    "MASTERDOWN",
+    "UNBLOCKED",
+    "CLUSTERDOWN",
+    "NOREPLICAS",
+    "NOMASTERLINK",
+];
 /// Error codes of a node whose slots are migrating. A script gets TRYAGAIN while only some of its keys are on the node,
 /// even if the other keys simply don't exist.
 const MOVED: [&str; 3] = ["MOVED", "ASK", "TRYAGAIN"];
@@ -32,7 +39,14 @@ const BUSY: [&str; 3] = ["BUSY", "MISCONF", "EXECABORT"];
 /// The error code that a script returns when the data has a newer layout than this program supports.
 const NEWER_LAYOUT: &str = "HOURHAND_LAYOUT";
 /// Error codes that an operator must act on. Until then, reconnecting doesn't help.
-const REFUSED: [&str; 6] = ["WRONGPASS", "NOAUTH", "NOPERM", "NOPROTO", "DENIED", NEWER_LAYOUT];
+const REFUSED: [&str; 6] = [
+    "WRONGPASS",
+    "NOAUTH",
+    "NOPERM",
+    "NOPROTO",
+    "DENIED",
+    NEWER_LAYOUT,
+];
 
 /// How servers reject a call for its size. A retry gets the same error, and the server may close the connection.
 const TOO_LARGE: [&str; 3] = [
@@ -58,7 +72,9 @@ fn is_too_large(detail: &str) -> bool {
 }
 
 pub(crate) fn consequence(error: &RedisError) -> Consequence {
-    let Some(error) = inner(error) else { return Consequence::Lost };
+    let Some(error) = inner(error) else {
+        return Consequence::Lost;
+    };
     match error.code() {
         "NOSCRIPT" => Consequence::SendWhole,
         code if MOVED.contains(&code) => Consequence::Moved,
@@ -75,7 +91,10 @@ pub(crate) fn store_error(error: &RedisError, place: &str) -> StoreError {
     }
     if error.kind() == ErrorKind::Parse {
         // A reply may also have been cut off, so a repeat may help.
-        return StoreError::Unreachable(format!("{place} does not answer like Redis: {}", one_line(error)));
+        return StoreError::Unreachable(format!(
+            "{place} does not answer like Redis: {}",
+            one_line(error)
+        ));
     }
     StoreError::Unreachable(format!(
         "{place} closed the connection before its answer came ({}): it may have been restarted",
@@ -85,7 +104,11 @@ pub(crate) fn store_error(error: &RedisError, place: &str) -> StoreError {
 
 /// The error that the server returned, if any. For a transaction, this is the error that aborted it.
 fn inner(error: &RedisError) -> Option<ServerError> {
-    error.clone().into_server_errors()?.first().map(|(_, error)| error.clone())
+    error
+        .clone()
+        .into_server_errors()?
+        .first()
+        .map(|(_, error)| error.clone())
 }
 
 /// The error for the caller when the server refused a command with this line.
@@ -97,7 +120,10 @@ pub(crate) fn refusal(line: &str, place: &str) -> StoreError {
 fn answered(code: &str, detail: &str, place: &str) -> StoreError {
     use StoreError::{Full, Invalid, NotReady, Refused};
     // Cut off the command's arguments, which Redis appends and which may contain a password.
-    let detail = without_script(detail).split(", with args beginning with").next().unwrap_or_default();
+    let detail = without_script(detail)
+        .split(", with args beginning with")
+        .next()
+        .unwrap_or_default();
     match code {
         "HOURHAND_INVALID" => Invalid(invalid_text(detail)),
         "HOURHAND_WRONGTYPE" => Refused(format!("{place}: key {detail}; {FOREIGN_FIX}")),
@@ -115,7 +141,11 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
                 true => "end the store's URL with ?sentinel_password=PASSWORD",
                 false => "write :PASSWORD@ before the host in the store's URL",
             };
-            StoreError::caused_by(Cause::Login, Refused, &format!("{place} wants a password: {fix}"))
+            StoreError::caused_by(
+                Cause::Login,
+                Refused,
+                &format!("{place} wants a password: {fix}"),
+            )
         }
         "WRONGPASS" => wrong_login(place, &format!(" in the store's URL ({detail})")),
         // Inside a script, a missing permission comes as ERR, with one of these two messages.
@@ -140,17 +170,19 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
         "ERR" if is_too_large(detail) => Invalid(format!(
             "{place} accepts no call of this size ({detail}): use smaller payloads, or enqueue fewer jobs at once"
         )),
-        "ERR" if detail.contains("compiling script") => {
-            Refused(format!("{place} cannot run Hourhand's scripts ({detail}): {SUPPORTED}"))
-        }
-        "ERR" if detail.starts_with("unknown command") => {
-            Refused(format!("{place} lacks a command of Redis ({detail}): {SUPPORTED}"))
-        }
+        "ERR" if detail.contains("compiling script") => Refused(format!(
+            "{place} cannot run Hourhand's scripts ({detail}): {SUPPORTED}"
+        )),
+        "ERR" if detail.starts_with("unknown command") => Refused(format!(
+            "{place} lacks a command of Redis ({detail}): {SUPPORTED}"
+        )),
         "READONLY" => NotReady(format!(
             "{place} is a replica, which takes no writes: expected the primary, or its sentinels \
              (redis+sentinel://host:port/master-name)"
         )),
-        "LOADING" => NotReady(format!("{place} is still loading its data (LOADING): wait until it has")),
+        "LOADING" => NotReady(format!(
+            "{place} is still loading its data (LOADING): wait until it has"
+        )),
         "BUSY" => NotReady(format!(
             "{place} is busy with a long script (BUSY): wait, or end the script (`redis-cli SCRIPT KILL`)"
         )),
@@ -195,18 +227,26 @@ pub(crate) fn shard_changed(place: &str) -> StoreError {
 
 /// Strips the source location from a script's error: ` script: <sha>, on @user_script:<line>.`
 fn without_script(detail: &str) -> &str {
-    detail.rsplit_once(" script: ").map_or(detail, |(text, _)| text)
+    detail
+        .rsplit_once(" script: ")
+        .map_or(detail, |(text, _)| text)
 }
 
 /// The library's message in one line. A server that is not Redis may answer with several.
 fn one_line(error: &RedisError) -> String {
-    error.to_string().split_whitespace().collect::<Vec<_>>().join(" ")
+    error
+        .to_string()
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Turns a script's `index message` into `job index: message`, with the caller's index.
 fn invalid_text(detail: &str) -> String {
     match detail.split_once(' ') {
-        Some((index, message)) if index.parse::<usize>().is_ok() => format!("job {index}: {message}"),
+        Some((index, message)) if index.parse::<usize>().is_ok() => {
+            format!("job {index}: {message}")
+        }
         _ => detail.to_owned(),
     }
 }
@@ -250,7 +290,10 @@ mod tests {
             "ASK 13907 127.0.0.1:6381",
         ] {
             assert_eq!(consequence(&answer(text)), Consequence::Moved, "{text}");
-            assert!(store_error(&answer(text), "redis+cluster://h:6379").is_passing(), "{text}");
+            assert!(
+                store_error(&answer(text), "redis+cluster://h:6379").is_passing(),
+                "{text}"
+            );
         }
     }
 
@@ -264,28 +307,47 @@ mod tests {
         ] {
             let error = answer(text);
             assert_eq!(consequence(&error), Consequence::Keep, "{text}");
-            assert!(store_error(&error, "redis://h:6379/0").is_passing(), "{text}");
+            assert!(
+                store_error(&error, "redis://h:6379/0").is_passing(),
+                "{text}"
+            );
         }
-        assert_eq!(consequence(&answer("NOSCRIPT No matching script.")), Consequence::SendWhole);
-        assert_eq!(consequence(&answer("NOPERM this user has no permissions")), Consequence::Reconnect);
+        assert_eq!(
+            consequence(&answer("NOSCRIPT No matching script.")),
+            Consequence::SendWhole
+        );
+        assert_eq!(
+            consequence(&answer("NOPERM this user has no permissions")),
+            Consequence::Reconnect
+        );
     }
 
     #[test]
     fn who_is_not_let_in_is_told_from_who_meets_foreign_data() {
-        for text in ["NOAUTH Authentication required.", "WRONGPASS invalid username-password pair"] {
+        for text in [
+            "NOAUTH Authentication required.",
+            "WRONGPASS invalid username-password pair",
+        ] {
             let told = store_error(&answer(text), "redis://h:6379/0");
-            assert!(told.is_locked_out() && told.text().contains("password"), "{told:?}");
+            assert!(
+                told.is_locked_out() && told.text().contains("password"),
+                "{told:?}"
+            );
         }
         for text in [
             "HOURHAND_WRONGTYPE hourhand:{0}:q:password_reset:ready holds a string, expected a zset",
             "NOPERM this user has no permissions to access the channel certificate_password",
         ] {
             let told = store_error(&answer(text), "redis://h:6379/0");
-            assert!(matches!(told, StoreError::Refused(_)) && !told.is_locked_out(), "{told:?}");
+            assert!(
+                matches!(told, StoreError::Refused(_)) && !told.is_locked_out(),
+                "{told:?}"
+            );
         }
         let in_script = "ERR The user executing the script can't run this command or subcommand";
         assert!(refusal(in_script, "redis://h:6379/0").is_caused_by(Cause::Permission));
-        let foreign = "HOURHAND_WRONGTYPE hourhand:{0}:q:NOPERM:ready holds a string, expected a zset";
+        let foreign =
+            "HOURHAND_WRONGTYPE hourhand:{0}:q:NOPERM:ready holds a string, expected a zset";
         assert!(!refusal(foreign, "redis://h:6379/0").is_caused_by(Cause::Permission));
     }
 

@@ -25,8 +25,9 @@ impl SharedConnection {
         error: StoreError,
         deadline: Monotonic,
     ) -> StoreError {
-        let ours: Vec<(&[u8], &str)> =
-            words.filter_map(|word| Some((word, self.keys.read(word).expected_type()?))).collect();
+        let ours: Vec<(&[u8], &str)> = words
+            .filter_map(|word| Some((word, self.keys.read(word).expected_type()?)))
+            .collect();
         let mut pipe = redis::pipe();
         for (key, _) in &ours {
             pipe.cmd("TYPE").arg(*key);
@@ -36,8 +37,10 @@ impl SharedConnection {
             pipe.query_async::<Vec<String>>(&mut connection).await.ok()
         });
         let types = types.await.ok().flatten().unwrap_or_default();
-        let foreign =
-            ours.iter().zip(&types).find(|((_, wanted), found)| *found != "none" && found != wanted);
+        let foreign = ours
+            .iter()
+            .zip(&types)
+            .find(|((_, wanted), found)| *found != "none" && found != wanted);
         foreign.map_or(error, |((key, wanted), found)| {
             let key = String::from_utf8_lossy(key);
             StoreError::Refused(format!(

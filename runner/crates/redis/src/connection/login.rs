@@ -24,7 +24,10 @@ const ANSWER_MAX: u64 = 1 << 20;
 const SHOWN: usize = 120;
 
 /// The name and version that CLIENT LIST shows for this client. Servers before Redis 7.2 don't support CLIENT SETINFO.
-const NAMES: [(&str, &str); 2] = [("LIB-NAME", "hourhand"), ("LIB-VER", env!("CARGO_PKG_VERSION"))];
+const NAMES: [(&str, &str); 2] = [
+    ("LIB-NAME", "hourhand"),
+    ("LIB-VER", env!("CARGO_PKG_VERSION")),
+];
 
 /// A connection that is logged in and has tried to select its database.
 pub(crate) struct LoggedIn {
@@ -72,12 +75,22 @@ async fn log_in_as(
         auth.arg(settings.username()).arg(password);
         auth
     });
-    let names = NAMES.map(|(what, value)| redis::cmd("CLIENT").arg("SETINFO").arg(what).arg(value).clone());
+    let names = NAMES.map(|(what, value)| {
+        redis::cmd("CLIENT")
+            .arg("SETINFO")
+            .arg(what)
+            .arg(value)
+            .clone()
+    });
     // Every server starts in database 0, and sentinels don't support SELECT.
     let select = (settings.db() != 0).then(|| redis::cmd("SELECT").arg(settings.db()).clone());
     let (logs_in, selects) = (auth.is_some(), select.is_some());
-    let commands: Vec<Cmd> =
-        auth.into_iter().chain(select).chain(names).chain(questions.iter().cloned()).collect();
+    let commands: Vec<Cmd> = auth
+        .into_iter()
+        .chain(select)
+        .chain(names)
+        .chain(questions.iter().cloned())
+        .collect();
 
     let traffic = Traffic::within(opening);
     let failed = |error: NoConnection| error.error(place, !server.url_hosts.is_empty());
@@ -93,9 +106,18 @@ async fn log_in_as(
     if logs_in && let Some(Err(reason)) = answers.next() {
         return Err(no_login(&reason, place));
     }
-    let no_database = if selects { answers.next().and_then(Result::err) } else { None };
+    let no_database = if selects {
+        answers.next().and_then(Result::err)
+    } else {
+        None
+    };
     let answers = answers.skip(NAMES.len()).collect();
-    Ok(LoggedIn { stream, traffic, no_database, answers })
+    Ok(LoggedIn {
+        stream,
+        traffic,
+        no_database,
+        answers,
+    })
 }
 
 impl LoggedIn {
@@ -127,7 +149,10 @@ fn no_login(reason: &str, place: &str) -> StoreError {
         );
     }
     if reason.starts_with("ERR unknown command") {
-        return wrong_login(place, ": it has no command AUTH; its settings may have renamed it");
+        return wrong_login(
+            place,
+            ": it has no command AUTH; its settings may have renamed it",
+        );
     }
     refusal(reason, place)
 }
@@ -166,10 +191,16 @@ async fn exchange(
 async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoConnection> {
     let first = stream.fill_buf().await.map_err(broken)?;
     if !matches!(first.first(), None | Some(b'+' | b'-' | b':' | b'$')) {
-        return Err(NoConnection::Foreign(first[..first.len().min(SHOWN)].to_vec()));
+        return Err(NoConnection::Foreign(
+            first[..first.len().min(SHOWN)].to_vec(),
+        ));
     }
     let mut line = Vec::new();
-    (&mut *stream).take(ANSWER_MAX).read_until(b'\n', &mut line).await.map_err(broken)?;
+    (&mut *stream)
+        .take(ANSWER_MAX)
+        .read_until(b'\n', &mut line)
+        .await
+        .map_err(broken)?;
     if line.last() != Some(&b'\n') {
         return Err(broken(io::ErrorKind::UnexpectedEof.into()));
     }
@@ -209,27 +240,43 @@ mod tests {
         theirs.write_all(bytes).await.expect("room");
         drop(theirs);
         let questions = [redis::cmd("INFO"), redis::cmd("HGET")];
-        exchange(Box::new(ours), &questions).await.map(|(_, answers)| answers)
+        exchange(Box::new(ours), &questions)
+            .await
+            .map(|(_, answers)| answers)
     }
 
     #[tokio::test]
     async fn the_reason_is_read_although_the_connection_is_closed() {
         let two = met(b"$4\r\na\r\nb\r\n$-1\r\n").await.expect("two answers");
         assert_eq!(two, [Ok("a\r\nb".to_owned()), Ok(String::new())]);
-        let refused = met(b"-NOAUTH Authentication required.\r\n+OK\r\n").await.expect("two answers");
-        assert_eq!(refused[0], Err("NOAUTH Authentication required.".to_owned()));
+        let refused = met(b"-NOAUTH Authentication required.\r\n+OK\r\n")
+            .await
+            .expect("two answers");
+        assert_eq!(
+            refused[0],
+            Err("NOAUTH Authentication required.".to_owned())
+        );
         let last = met(b"-ERR max number of clients reached\r\n").await;
         assert!(
             matches!(&last, Err(NoConnection::Dismissed(reason)) if reason.starts_with("ERR max")),
             "{last:?}"
         );
         for cut in [&b""[..], b"+OK\r\n", b"$9\r\nab", b"+O"] {
-            assert!(matches!(met(cut).await, Err(NoConnection::Closed(_))), "{cut:?}");
+            assert!(
+                matches!(met(cut).await, Err(NoConnection::Closed(_))),
+                "{cut:?}"
+            );
         }
-        for foreign in
-            [&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], b"$x\r\n", b"$99999999\r\n", b"+1\r\n+2\r\n+3\r\n"]
-        {
-            assert!(matches!(met(foreign).await, Err(NoConnection::Foreign(_))), "{foreign:?}");
+        for foreign in [
+            &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..],
+            b"$x\r\n",
+            b"$99999999\r\n",
+            b"+1\r\n+2\r\n+3\r\n",
+        ] {
+            assert!(
+                matches!(met(foreign).await, Err(NoConnection::Foreign(_))),
+                "{foreign:?}"
+            );
         }
     }
 }

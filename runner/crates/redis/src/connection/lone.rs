@@ -92,7 +92,9 @@ impl Lone {
         within: Duration,
         open: impl FnOnce() -> F,
     ) -> Asked {
-        let Some(mut free) = self.take(beside, open) else { return Asked::Unsent };
+        let Some(mut free) = self.take(beside, open) else {
+            return Asked::Unsent;
+        };
         let cmd = call(&free.name);
         match timeout(within, exchange(&mut free.stream, &cmd)).await {
             Ok(Ok(reply)) => {
@@ -143,7 +145,9 @@ impl SharedConnection {
     ) -> Result<Value, StoreError> {
         let OnceCall { script, args, .. } = small;
         let Target::One(server) = &self.target else {
-            return self.script(script, &small.keys_with(once), args, Repeat::Once).await;
+            return self
+                .script(script, &small.keys_with(once), args, Repeat::Once)
+                .await;
         };
         let (number, ..) = self.connection(self.deadline()).await?;
         let mut lone_once = String::new();
@@ -153,10 +157,17 @@ impl SharedConnection {
         };
         let began = monotonic();
         // Half of the timeout is left for a retry on the shared connection.
-        match self.lone.ask(cmd, number, self.call_timeout / 2, || self.opening_lone(server)).await {
+        match self
+            .lone
+            .ask(cmd, number, self.call_timeout / 2, || {
+                self.opening_lone(server)
+            })
+            .await
+        {
             Asked::Answered(Ok(value)) => Ok(value),
             Asked::Answered(Err(_)) | Asked::Unsent => {
-                self.script(script, &small.keys_with(once), args, Repeat::Once).await
+                self.script(script, &small.keys_with(once), args, Repeat::Once)
+                    .await
             }
             Asked::Lost => {
                 // The shared connection leads to the same server and may be dead too. Reconnect first, because the call is
@@ -167,9 +178,16 @@ impl SharedConnection {
                 }
                 *once = lone_once;
                 let deadline = self.deadline();
-                self.run(script, words(&small.keys_with(once)), &words(args), Repeat::Never, deadline, true)
-                    .await
-                    .map(|sent| sent.value)
+                self.run(
+                    script,
+                    words(&small.keys_with(once)),
+                    &words(args),
+                    Repeat::Never,
+                    deadline,
+                    true,
+                )
+                .await
+                .map(|sent| sent.value)
             }
         }
     }
@@ -179,7 +197,8 @@ impl SharedConnection {
         &self,
         server: &Arc<Endpoint>,
     ) -> impl Future<Output = Option<Box<dyn Stream>>> + Send + 'static {
-        let (server, place, patience) = (Arc::clone(server), self.place.clone(), self.connect_timeout);
+        let (server, place, patience) =
+            (Arc::clone(server), self.place.clone(), self.connect_timeout);
         let keys = Arc::clone(&self.keys);
         async move {
             let traffic = Arc::default();
@@ -231,7 +250,11 @@ mod tests {
         let (lone, ping) = (Arc::new(Lone::default()), redis::cmd("PING"));
         let none = || async { None };
         let ask = |within| lone.ask(|_| ping.clone(), 1, within, none);
-        assert_eq!(ask(SOON).await, Asked::Unsent, "the first call takes the shared connection");
+        assert_eq!(
+            ask(SOON).await,
+            Asked::Unsent,
+            "the first call takes the shared connection"
+        );
         let open = || async { Some(Box::new(ours) as Box<dyn Stream>) };
         assert_eq!(
             lone.ask(|_| ping.clone(), 1, SOON, open).await,
@@ -252,14 +275,20 @@ mod tests {
             answer(&mut server, &[b"-NOSCRIPT no\r\n"]).await;
         };
         let (reply, ()) = tokio::join!(ask(SOON), error);
-        let Asked::Answered(Err(error)) = reply else { panic!("{reply:?}") };
+        let Asked::Answered(Err(error)) = reply else {
+            panic!("{reply:?}")
+        };
         assert_eq!(error.code(), Some("NOSCRIPT"));
 
         let (reply, ()) = tokio::join!(ask(SOON), answer(&mut server, &[b"+PONG\r\n"]));
         let pong = Value::SimpleString("PONG".to_owned());
         assert_eq!(reply, Asked::Answered(Ok(pong)), "an error does not end it");
 
-        assert_eq!(ask(Duration::from_millis(1)).await, Asked::Lost, "nothing answers");
+        assert_eq!(
+            ask(Duration::from_millis(1)).await,
+            Asked::Lost,
+            "nothing answers"
+        );
         assert_eq!(ask(SOON).await, Asked::Unsent, "it is not used again");
         assert_eq!(server.read(&mut [0; 14]).await.ok(), Some(14));
         assert_eq!(server.read(&mut [0; 14]).await.ok(), Some(0));

@@ -30,7 +30,8 @@ pub(crate) enum NoConnection {
 
 /// The advice for a URL whose scheme doesn't match the server's use of TLS.
 const WRITE_TLS: &str = "it expects TLS: begin its URL with rediss instead of redis";
-const WRITE_PLAIN: &str = "the server answers without TLS: begin its URL with redis instead of rediss";
+const WRITE_PLAIN: &str =
+    "the server answers without TLS: begin its URL with redis instead of rediss";
 
 impl NoConnection {
     /// The error for the caller. `place` is host, port and database, never the password. `is_announced` is true if the
@@ -38,25 +39,33 @@ impl NoConnection {
     pub(crate) fn error(&self, place: &str, is_announced: bool) -> StoreError {
         use StoreError::{NotReady, Refused};
         let correct = match is_announced {
-            true => "wait for the failover; if the server is up, correct the address that it announces",
+            true => {
+                "wait for the failover; if the server is up, correct the address that it announces"
+            }
             false => "correct host and port in the store's URL",
         };
         match self {
             Self::Unknown(error) => {
                 let error = error.to_string();
-                let why = error.strip_prefix("failed to lookup address information: ").unwrap_or(&error);
+                let why = error
+                    .strip_prefix("failed to lookup address information: ")
+                    .unwrap_or(&error);
                 NotReady(format!(
                     "{place}: the host name has no address here ({why}): look at this machine's DNS, or {correct}"
                 ))
             }
-            Self::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused => NotReady(format!(
-                "{place}: no server listens there (connection refused): start it, or {correct}"
-            )),
+            Self::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                NotReady(format!(
+                    "{place}: no server listens there (connection refused): start it, or {correct}"
+                ))
+            }
             Self::Refused(error) => NotReady(format!(
                 "{place}: no way to the server ({error}): look at the network and firewalls, or {correct}"
             )),
             Self::Tls(error) => tls(error, place),
-            Self::Unverifiable(why) => StoreError::caused_by(Cause::Login, Refused, &tls_failed(place, why)),
+            Self::Unverifiable(why) => {
+                StoreError::caused_by(Cause::Login, Refused, &tls_failed(place, why))
+            }
             Self::Closed(error) => NotReady(format!(
                 "{place} accepted the connection and closed it without an answer ({error}): look at the server's log; a \
                  proxy without a server behind it does so too"
@@ -64,9 +73,10 @@ impl NoConnection {
             Self::Dismissed(reason) => refusal(reason, place),
             Self::WantsTls => Refused(format!("{place}: {WRITE_TLS}")),
             // Not a permanent error: the peer may be a proxy whose server is restarting.
-            Self::Foreign(bytes) => {
-                NotReady(format!("{place} is no Redis server: {}; {correct}", kind_of(bytes)))
-            }
+            Self::Foreign(bytes) => NotReady(format!(
+                "{place} is no Redis server: {}; {correct}",
+                kind_of(bytes)
+            )),
         }
     }
 
@@ -82,7 +92,9 @@ impl NoConnection {
         let Self::Tls(error) = self else { return false };
         matches!(
             cause(error),
-            Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
+            Some(rustls::Error::InvalidCertificate(
+                NotValidForName | NotValidForNameContext { .. }
+            ))
         )
     }
 }
@@ -94,8 +106,9 @@ fn tls_failed(place: &str, why: &str) -> String {
 fn tls(error: &io::Error, place: &str) -> StoreError {
     use rustls::{AlertDescription, Error};
     let refused = |why: String| StoreError::Refused(tls_failed(place, &why));
-    let locked_out =
-        |why: String| StoreError::caused_by(Cause::Login, StoreError::Refused, &tls_failed(place, &why));
+    let locked_out = |why: String| {
+        StoreError::caused_by(Cause::Login, StoreError::Refused, &tls_failed(place, &why))
+    };
     match cause(error) {
         Some(Error::InvalidMessage(_)) => refused(WRITE_PLAIN.to_owned()),
         Some(Error::AlertReceived(AlertDescription::CertificateRequired)) => refused(
@@ -119,7 +132,10 @@ fn tls(error: &io::Error, place: &str) -> StoreError {
 /// Whether the other side has ended the connection.
 pub(crate) fn is_end(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
+    matches!(
+        error.kind(),
+        BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof
+    )
 }
 
 /// The error of the TLS library, if it is one.
@@ -131,7 +147,11 @@ pub(crate) fn cause(error: &io::Error) -> Option<&rustls::Error> {
 fn kind_of(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let line = text.lines().next().unwrap_or_default();
-    let shown: String = line.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).take(60).collect();
+    let shown: String = line
+        .chars()
+        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
+        .take(60)
+        .collect();
     match () {
         () if line.starts_with("HTTP/") => format!("a web server answers ({shown})"),
         () if line.starts_with("SSH-") => format!("an SSH server answers ({shown})"),
@@ -151,17 +171,28 @@ mod tests {
 
     #[test]
     fn who_could_not_connect_learns_what_to_change() {
-        let tls = |error: Error| NoConnection::Tls(io::Error::new(io::ErrorKind::InvalidData, error));
+        let tls =
+            |error: Error| NoConnection::Tls(io::Error::new(io::ErrorKind::InvalidData, error));
         let end = || io::Error::from(io::ErrorKind::UnexpectedEof);
         for (error, passing, locked_out, part) in [
-            (NoConnection::Unknown(io::Error::other("no such name")), true, false, "DNS"),
+            (
+                NoConnection::Unknown(io::Error::other("no such name")),
+                true,
+                false,
+                "DNS",
+            ),
             (
                 NoConnection::Refused(io::ErrorKind::ConnectionRefused.into()),
                 true,
                 false,
                 "no server listens",
             ),
-            (NoConnection::Refused(io::ErrorKind::HostUnreachable.into()), true, false, "firewalls"),
+            (
+                NoConnection::Refused(io::ErrorKind::HostUnreachable.into()),
+                true,
+                false,
+                "firewalls",
+            ),
             (NoConnection::Closed(end()), true, false, "log"),
             (
                 NoConnection::Dismissed("ERR max number of clients reached".to_owned()),
@@ -176,23 +207,60 @@ mod tests {
                 "requirepass",
             ),
             (NoConnection::Tls(end()), true, false, "maxclients"),
-            (NoConnection::WantsTls, false, false, "rediss instead of redis"),
+            (
+                NoConnection::WantsTls,
+                false,
+                false,
+                "rediss instead of redis",
+            ),
             (
                 tls(Error::InvalidMessage(InvalidMessage::InvalidContentType)),
                 false,
                 false,
                 "redis instead of rediss",
             ),
-            (tls(Error::InvalidCertificate(CertificateError::UnknownIssuer)), false, true, "SSL_CERT_FILE"),
-            (tls(Error::InvalidCertificate(CertificateError::Expired)), false, true, "renew it"),
-            (NoConnection::Unverifiable("install some".to_owned()), false, true, "install some"),
-            (NoConnection::Foreign(b"HTTP/1.1 400 Bad Request\r\n".to_vec()), true, false, "a web server"),
-            (NoConnection::Foreign(b"J\0\0\0\x0a8.0.36".to_vec()), true, false, "it answers"),
+            (
+                tls(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
+                false,
+                true,
+                "SSL_CERT_FILE",
+            ),
+            (
+                tls(Error::InvalidCertificate(CertificateError::Expired)),
+                false,
+                true,
+                "renew it",
+            ),
+            (
+                NoConnection::Unverifiable("install some".to_owned()),
+                false,
+                true,
+                "install some",
+            ),
+            (
+                NoConnection::Foreign(b"HTTP/1.1 400 Bad Request\r\n".to_vec()),
+                true,
+                false,
+                "a web server",
+            ),
+            (
+                NoConnection::Foreign(b"J\0\0\0\x0a8.0.36".to_vec()),
+                true,
+                false,
+                "it answers",
+            ),
         ] {
             let said = said(&error);
-            assert_eq!((said.is_passing(), said.is_locked_out()), (passing, locked_out), "{said}");
+            assert_eq!(
+                (said.is_passing(), said.is_locked_out()),
+                (passing, locked_out),
+                "{said}"
+            );
             assert!(!said.is_unsure(), "nothing was sent: {said}");
-            assert!(said.text().contains("redis://h:6379/0") && said.text().contains(part), "{said}");
+            assert!(
+                said.text().contains("redis://h:6379/0") && said.text().contains(part),
+                "{said}"
+            );
         }
     }
 }

@@ -87,21 +87,45 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 impl Finder {
     /// Does not connect.
     pub(crate) fn new(guides: Guides, url: &RedisUrl, shard: usize) -> Self {
-        let Guides { hosts, question, server, tls, place: _ } = guides;
-        let what = if question == Question::Cluster { "node" } else { "sentinel" };
+        let Guides {
+            hosts,
+            question,
+            server,
+            tls,
+            place: _,
+        } = guides;
+        let what = if question == Question::Cluster {
+            "node"
+        } else {
+            "sentinel"
+        };
         let guide = |address: Address| {
             let place = format!("{what} {}", address.host_and_port());
             Arc::new(Guide {
-                address: Endpoint { is_guide: true, ..Endpoint::new(kept_alive(address.info), url) },
+                address: Endpoint {
+                    is_guide: true,
+                    ..Endpoint::new(kept_alive(address.info), url)
+                },
                 place,
                 is_in_url: true,
                 kept: Mutex::default(),
             })
         };
-        let mut url_hosts: Vec<String> = hosts.iter().map(|host| host_of(&host.info).to_owned()).collect();
+        let mut url_hosts: Vec<String> = hosts
+            .iter()
+            .map(|host| host_of(&host.info).to_owned())
+            .collect();
         url_hosts.dedup();
         let guides = Mutex::new(hosts.into_iter().map(guide).collect());
-        Self { shard, url: url.clone(), question, server: kept_alive(server), tls, url_hosts, guides }
+        Self {
+            shard,
+            url: url.clone(),
+            question,
+            server: kept_alive(server),
+            tls,
+            url_hosts,
+            guides,
+        }
     }
 
     /// Whether an old primary may accept writes for some seconds after a failover, and lose them. In a cluster, the old
@@ -191,7 +215,9 @@ impl Finder {
     /// Whether the guide that answered last now reports a primary other than `server`. If that guide fails, the next call
     /// asks the next guide.
     pub(crate) async fn name_another_than(&self, server: &str) -> bool {
-        let Some(guide) = self.guides.lock().first().cloned() else { return false };
+        let Some(guide) = self.guides.lock().first().cloned() else {
+            return false;
+        };
         let asked = timeout(ANSWERS_WITHIN, self.ask(&guide, &Arc::default())).await;
         match asked.unwrap_or_else(|_| Err(silent(&guide.place))) {
             Ok((host, port)) => format!("{host}:{port}") != server,
@@ -213,13 +239,22 @@ impl Finder {
     }
 
     /// Asks one guide for the primary's address.
-    async fn ask(&self, guide: &Guide, opening: &Arc<Traffic>) -> Result<(String, u16), StoreError> {
+    async fn ask(
+        &self,
+        guide: &Guide,
+        opening: &Arc<Traffic>,
+    ) -> Result<(String, u16), StoreError> {
         let place = &guide.place;
         let kept = guide.kept.lock().take();
         let mut answer = None;
         if let Some(mut kept) = kept {
             // The kept connection may have been closed. Then a new one is opened.
-            answer = self.question().query_async(&mut kept).await.ok().map(|named| (named, kept));
+            answer = self
+                .question()
+                .query_async(&mut kept)
+                .await
+                .ok()
+                .map(|named| (named, kept));
         }
         let named: Result<Value, RedisError> = match answer {
             Some((named, kept)) => {
@@ -241,9 +276,10 @@ impl Finder {
 
     fn question(&self) -> Cmd {
         match &self.question {
-            Question::Sentinels(master) => {
-                redis::cmd("SENTINEL").arg("get-master-addr-by-name").arg(master).clone()
-            }
+            Question::Sentinels(master) => redis::cmd("SENTINEL")
+                .arg("get-master-addr-by-name")
+                .arg(master)
+                .clone(),
             // CLUSTER SHARDS would work too, but older proxies and managed services support only CLUSTER SLOTS.
             Question::Cluster => redis::cmd("CLUSTER").arg("SLOTS").clone(),
         }
@@ -251,7 +287,11 @@ impl Finder {
 
     /// Reads the primary's address from a node's reply. The other nodes in the reply become guides too, because all nodes
     /// in the URL may be replaced while a runner is running.
-    fn by_node(&self, answer: Result<Value, RedisError>, guide: &Guide) -> Result<(String, u16), StoreError> {
+    fn by_node(
+        &self,
+        answer: Result<Value, RedisError>,
+        guide: &Guide,
+    ) -> Result<(String, u16), StoreError> {
         let place = &guide.place;
         let slots = answer.map_err(|error| match error.code() {
             Some("NOPERM") => StoreError::Refused(format!(
@@ -271,13 +311,20 @@ impl Finder {
         let mut guides = self.guides.lock();
         // A node that was removed from the cluster answers with an empty list. Then the known nodes stay.
         if primary.is_some() {
-            guides.retain(|known| known.is_in_url || nodes.iter().any(|node| known.place == place_of(node)));
+            guides.retain(|known| {
+                known.is_in_url || nodes.iter().any(|node| known.place == place_of(node))
+            });
         }
         for node in nodes {
             let place = place_of(&node);
             if guides.iter().all(|known| known.place != place) {
                 let address = self.server_at(node.0, node.1);
-                guides.push(Arc::new(Guide { address, place, is_in_url: false, kept: Mutex::default() }));
+                guides.push(Arc::new(Guide {
+                    address,
+                    place,
+                    is_in_url: false,
+                    kept: Mutex::default(),
+                }));
             }
         }
         match primary {
@@ -294,11 +341,19 @@ impl Finder {
 
     fn server_at(&self, host: String, port: u16) -> Endpoint {
         let info = self.server.clone().set_addr(if self.tls {
-            ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None }
+            ConnectionAddr::TcpTls {
+                host,
+                port,
+                insecure: false,
+                tls_params: None,
+            }
         } else {
             ConnectionAddr::Tcp(host, port)
         });
-        Endpoint { url_hosts: self.url_hosts.clone(), ..Endpoint::new(info, &self.url) }
+        Endpoint {
+            url_hosts: self.url_hosts.clone(),
+            ..Endpoint::new(info, &self.url)
+        }
     }
 
     async fn dial(
@@ -311,7 +366,8 @@ impl Finder {
     ) -> Result<(Endpoint, MultiplexedConnection, Arc<Traffic>), StoreError> {
         let address = self.server_at(host, port);
         let in_cluster = self.question == Question::Cluster;
-        let (connection, traffic) = dial_primary(&address, keys, place, opening, in_cluster).await?;
+        let (connection, traffic) =
+            dial_primary(&address, keys, place, opening, in_cluster).await?;
         Ok((address, connection, traffic))
     }
 }
@@ -321,13 +377,16 @@ fn by_sentinel(
     master: &str,
     place: &str,
 ) -> Result<(String, u16), StoreError> {
-    let named = answer.and_then(|named| Ok(redis::from_redis_value::<Option<(String, u16)>>(named)?));
+    let named =
+        answer.and_then(|named| Ok(redis::from_redis_value::<Option<(String, u16)>>(named)?));
     match named {
         Ok(Some(named)) => Ok(named),
-        Ok(None) => Err(StoreError::Refused(format!("{place} knows no master named {master}"))),
-        Err(error) if error.code() == Some("ERR") => {
-            Err(StoreError::Refused(format!("{place} is not a sentinel (the usual port is 26379)")))
-        }
+        Ok(None) => Err(StoreError::Refused(format!(
+            "{place} knows no master named {master}"
+        ))),
+        Err(error) if error.code() == Some("ERR") => Err(StoreError::Refused(format!(
+            "{place} is not a sentinel (the usual port is 26379)"
+        ))),
         Err(error) => Err(store_error(&error, place)),
     }
 }
@@ -345,9 +404,15 @@ fn place_of((host, port): &(String, u16)) -> String {
 
 /// Turns on TCP keepalive, so that a connection ends soon after its server is gone. Also sets TCP_NODELAY.
 pub(crate) fn kept_alive(info: ConnectionInfo) -> ConnectionInfo {
-    let alive =
-        TcpKeepalive::new().with_time(ALIVE_AFTER).with_interval(ALIVE_EVERY).with_retries(ALIVE_TRIES);
-    let tcp = info.tcp_settings().clone().set_nodelay(true).set_keepalive(alive);
+    let alive = TcpKeepalive::new()
+        .with_time(ALIVE_AFTER)
+        .with_interval(ALIVE_EVERY)
+        .with_retries(ALIVE_TRIES);
+    let tcp = info
+        .tcp_settings()
+        .clone()
+        .set_nodelay(true)
+        .set_keepalive(alive);
     info.set_tcp_settings(tcp)
 }
 
@@ -364,7 +429,10 @@ fn no_primary(place: &str, faults: &[StoreError]) -> StoreError {
             true => (StoreError::NotReady, &[Cause::SlotMoving]),
             false => (StoreError::Refused, &[Cause::Login, Cause::Permission]),
         };
-    match causes.iter().find(|cause| faults.iter().any(|fault| fault.is_caused_by(**cause))) {
+    match causes
+        .iter()
+        .find(|cause| faults.iter().any(|fault| fault.is_caused_by(**cause)))
+    {
         Some(cause) => StoreError::caused_by(*cause, variant, &text),
         None => variant(text),
     }
@@ -377,7 +445,10 @@ mod tests {
     #[test]
     fn a_moving_slot_and_a_missing_permission_stay_the_cause() {
         use crate::connection::errors::refusal;
-        assert!(no_primary("p", &[silent("a"), refusal("ASK 1 b:2", "b")]).is_caused_by(Cause::SlotMoving));
+        assert!(
+            no_primary("p", &[silent("a"), refusal("ASK 1 b:2", "b")])
+                .is_caused_by(Cause::SlotMoving)
+        );
         assert!(no_primary("p", &[refusal("NOPERM no", "a")]).is_caused_by(Cause::Permission));
     }
 
@@ -393,22 +464,40 @@ mod tests {
 
     #[test]
     fn a_node_that_knows_nobody_makes_no_other_forgotten() {
-        let guides =
-            cluster_address::read("redis+cluster://old").unwrap_or_else(|problem| panic!("{problem}"));
+        let guides = cluster_address::read("redis+cluster://old")
+            .unwrap_or_else(|problem| panic!("{problem}"));
         let finder = Finder::new(guides, &RedisUrl::new("redis+cluster://old", || None), 0);
         let old = finder.guides.lock()[0].clone();
-        let places = || finder.guides.lock().iter().map(|guide| guide.place.clone()).collect::<Vec<_>>();
+        let places = || {
+            finder
+                .guides
+                .lock()
+                .iter()
+                .map(|guide| guide.place.clone())
+                .collect::<Vec<_>>()
+        };
         let told = |text: &str| {
-            let answer = redis::parse_redis_value(text.replace(' ', "\r\n").as_bytes()).expect("an answer");
+            let answer =
+                redis::parse_redis_value(text.replace(' ', "\r\n").as_bytes()).expect("an answer");
             finder.by_node(Ok(answer), &old)
         };
-        assert_eq!(told("*1 *4 :0 :16383 *3 $1 a :1 $1 i *3 $1 b :2 $1 j "), Ok(("a".to_owned(), 1)));
+        assert_eq!(
+            told("*1 *4 :0 :16383 *3 $1 a :1 $1 i *3 $1 b :2 $1 j "),
+            Ok(("a".to_owned(), 1))
+        );
         let known = ["node old:6379", "node a:1", "node b:2"];
         assert_eq!(places(), known);
         assert!(told("*0 ").is_err_and(|error| error.is_passing()));
         assert_eq!(places(), known);
-        assert_eq!(told("*1 *3 :0 :16383 *3 $1 c :3 $1 k "), Ok(("c".to_owned(), 3)));
-        assert_eq!(places(), ["node old:6379", "node c:3"], "those that are replaced are not asked any more");
+        assert_eq!(
+            told("*1 *3 :0 :16383 *3 $1 c :3 $1 k "),
+            Ok(("c".to_owned(), 3))
+        );
+        assert_eq!(
+            places(),
+            ["node old:6379", "node c:3"],
+            "those that are replaced are not asked any more"
+        );
         let no_port = told("*1 *3 :0 :16383 *3 $1 c :0 $1 k ").expect_err("nowhere to go");
         assert!(no_port.text().contains("tls-cluster yes"), "{no_port:?}");
     }

@@ -33,7 +33,10 @@ pub(crate) struct Replicas {
 impl Replicas {
     /// `None` if enqueues wait for no replicas.
     pub(crate) fn new(wanted: u32, connection: &SharedConnection) -> Option<Self> {
-        (wanted > 0).then(|| Self { wanted, connection: connection.beside() })
+        (wanted > 0).then(|| Self {
+            wanted,
+            connection: connection.beside(),
+        })
     }
 
     /// As [`SharedConnection::alive_until`].
@@ -67,7 +70,16 @@ impl RedisStore {
         let [meta, reserved] = Guard::keys(&self.keys);
         let keys = [call.keys, &[&meta, &reserved]].concat();
         let args = [call.args, &[guard.argument()]].concat();
-        self.run_and_wait(OnceCall { keys: &keys, args: &args, ..call }, once, is_small).await
+        self.run_and_wait(
+            OnceCall {
+                keys: &keys,
+                args: &args,
+                ..call
+            },
+            once,
+            is_small,
+        )
+        .await
     }
 
     async fn run_and_wait(
@@ -81,12 +93,22 @@ impl RedisStore {
             if is_small {
                 return self.connection.small_script(call, once).await;
             }
-            return self.connection.script(script, &call.keys_with(once), args, Repeat::Once).await;
+            return self
+                .connection
+                .script(script, &call.keys_with(once), args, Repeat::Once)
+                .await;
         };
         let deadline = replicas.connection.deadline();
         let sent = replicas
             .connection
-            .run(script, words(&call.keys_with(once)), &words(args), Repeat::Once, deadline, false)
+            .run(
+                script,
+                words(&call.keys_with(once)),
+                &words(args),
+                Repeat::Once,
+                deadline,
+                false,
+            )
             .await?;
         if sent.value == Value::Nil {
             // Nothing was written.
@@ -106,15 +128,28 @@ impl RedisStore {
     ) -> Result<Value, StoreError> {
         let connection = &self.connection;
         let sent = connection
-            .run(script, words(keys), &words(args), Repeat::Never, connection.deadline(), false)
+            .run(
+                script,
+                words(keys),
+                &words(args),
+                Repeat::Never,
+                connection.deadline(),
+                false,
+            )
             .await?;
         let has_jobs = matches!(&sent.value, Value::Array(items) if items.len() > BEFORE_JOBS);
         if self.replicas.is_none() || !has_jobs || connection.works_alone(&sent).await {
             return Ok(sent.value);
         }
         // A failover promotes the replica with the most data. Waiting for more would stop all jobs while one is down.
-        let why = match connection.after(&sent, redis::pipe().cmd("WAIT").arg(1).arg(PATIENCE_MS)).await {
-            Ok(0_u32) => format!("{}: look at the replicas (INFO replication)", connection.place()),
+        let why = match connection
+            .after(&sent, redis::pipe().cmd("WAIT").arg(1).arg(PATIENCE_MS))
+            .await
+        {
+            Ok(0_u32) => format!(
+                "{}: look at the replicas (INFO replication)",
+                connection.place()
+            ),
             // The user of a runner that enqueues nothing may lack the permission, which the doctor reports.
             Err(error) if !error.is_caused_by(Cause::Permission) => error.text().to_owned(),
             _ => return Ok(sent.value),
@@ -128,7 +163,11 @@ impl RedisStore {
 
 impl SharedConnection {
     /// Sends commands on the connection of a script, so that they reach the same server. Only one has a reply.
-    async fn after<T: FromRedisValue>(&self, sent: &Sent, pipe: &Pipeline) -> Result<T, StoreError> {
+    async fn after<T: FromRedisValue>(
+        &self,
+        sent: &Sent,
+        pipe: &Pipeline,
+    ) -> Result<T, StoreError> {
         let (mut connection, unanswered) = (sent.connection.clone(), self.unanswered(sent.number));
         let patience = Duration::from_millis(PATIENCE_MS) + REPLY_PATIENCE;
         let reply = match timeout(patience, pipe.query_async::<(T,)>(&mut connection)).await {
@@ -144,9 +183,13 @@ impl SharedConnection {
 
     /// Whether the primary has no replica, and no `min-replicas-to-write` that asks for one.
     async fn works_alone(&self, sent: &Sent) -> bool {
-        let info = self.after::<String>(sent, redis::pipe().cmd("INFO").arg("replication")).await;
+        let info = self
+            .after::<String>(sent, redis::pipe().cmd("INFO").arg("replication"))
+            .await;
         info.is_ok_and(|info| {
-            !["state=online", "min_slaves_good_slaves:", "role:slave"].iter().any(|it| info.contains(it))
+            !["state=online", "min_slaves_good_slaves:", "role:slave"]
+                .iter()
+                .any(|it| info.contains(it))
         })
     }
 }
@@ -156,16 +199,24 @@ impl Replicas {
         let (mut pipe, wanted) = (redis::pipe(), self.wanted);
         // WAIT covers only the writes of its own connection. A retried script may write nothing, because the first call
         // wrote the jobs on an earlier connection. So always write once more here: WAIT then covers the jobs too.
-        pipe.cmd("EXPIRE").arg(once).arg(crate::work::enqueue::ONCE_SECONDS).ignore();
+        pipe.cmd("EXPIRE")
+            .arg(once)
+            .arg(crate::work::enqueue::ONCE_SECONDS)
+            .ignore();
         pipe.cmd("WAIT").arg(wanted).arg(PATIENCE_MS);
         let how = match self.connection.after::<u32>(sent, &pipe).await {
             Ok(have) if have >= wanted => return Ok(()),
             Ok(have) => format!("only {have} of {wanted} replicas have it after {PATIENCE_MS} ms"),
             Err(error @ StoreError::Refused(_)) => return Err(self.never_known(error.text())),
-            Err(error) => format!("whether {wanted} replicas have it is not known: {}", error.text()),
+            Err(error) => format!(
+                "whether {wanted} replicas have it is not known: {}",
+                error.text()
+            ),
         };
         let place = self.connection.place();
-        Err(StoreError::Unreplicated(format!("{place} has taken it, but {how}: a failover may lose it")))
+        Err(StoreError::Unreplicated(format!(
+            "{place} has taken it, but {how}: a failover may lose it"
+        )))
     }
 
     /// The error for a rejected WAIT. A retry does not help: an operator must grant the permission, or turn off waiting for

@@ -6,7 +6,8 @@ use super::primary::{Guides, Question};
 /// The default port of a sentinel.
 const PORT_DEFAULT: u16 = 26_379;
 /// What must follow the hosts.
-const PATH_FORM: &str = "expected /master-name after the sentinels, and then /database if it is not 0";
+const PATH_FORM: &str =
+    "expected /master-name after the sentinels, and then /database if it is not 0";
 const NAME_FORM: &str = "the name of the master has other characters than A-Z a-z 0-9 . _ and -";
 const QUERY_FORM: &str = "expected only sentinel_user and sentinel_password after the ?";
 const USER_ALONE: &str = "sentinel_user needs a sentinel_password";
@@ -42,7 +43,9 @@ pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
     if [path, query].iter().any(|part| part.contains('@')) {
         return Err(ESCAPES);
     }
-    let (user, hosts) = authority.rsplit_once('@').map_or(("", authority), |(user, hosts)| (user, hosts));
+    let (user, hosts) = authority
+        .rsplit_once('@')
+        .map_or(("", authority), |(user, hosts)| (user, hosts));
     // This is a query without its `?`. It may contain a password, which messages would show as a host name.
     if hosts.contains(['&', ';', '=']) {
         return Err(QUERY_FORM);
@@ -51,7 +54,10 @@ pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
     let own = credentials(query)?;
     let mut sentinels = Vec::new();
     for host in hosts.split(',') {
-        sentinels.push(Address::read(&format!("{scheme}://{own}{}", with_port(host)))?);
+        sentinels.push(Address::read(&format!(
+            "{scheme}://{own}{}",
+            with_port(host)
+        ))?);
     }
     let name_fits = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
     match master {
@@ -59,19 +65,33 @@ pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
         name if !name.chars().all(name_fits) => return Err(NAME_FORM),
         _ => {}
     }
-    let user = if user.is_empty() { String::new() } else { format!("{user}@") };
+    let user = if user.is_empty() {
+        String::new()
+    } else {
+        format!("{user}@")
+    };
     let server = Address::read(&format!("{scheme}://{user}host/{db}"))?;
     let listed: Vec<&str> = sentinels.iter().map(Address::host_and_port).collect();
     let db = server.info.redis_settings().db();
     let place = format!("{scheme}+sentinel://{}/{master}/{db}", listed.join(","));
     let question = Question::Sentinels(master.to_owned());
-    Ok(Guides { hosts: sentinels, question, server: server.info, tls: server.tls, place })
+    Ok(Guides {
+        hosts: sentinels,
+        question,
+        server: server.info,
+        tls: server.tls,
+        place,
+    })
 }
 
 fn with_port(host: &str) -> String {
     // Skip the colons of an IPv6 address in brackets. `Address::read` finds invalid hosts later.
     let tail = host.rsplit_once(']').map_or(host, |(_, tail)| tail);
-    if host.is_empty() || tail.contains(':') { host.to_owned() } else { format!("{host}:{PORT_DEFAULT}") }
+    if host.is_empty() || tail.contains(':') {
+        host.to_owned()
+    } else {
+        format!("{host}:{PORT_DEFAULT}")
+    }
 }
 
 /// The user and password for the sentinels, as `user:password@`. `query` is the text after `?`.
@@ -109,13 +129,22 @@ mod tests {
     #[test]
     fn sentinels_name_and_database_are_read_and_shown() {
         for (url, place) in [
-            ("redis+sentinel://a/mymaster", "redis+sentinel://a:26379/mymaster/0"),
+            (
+                "redis+sentinel://a/mymaster",
+                "redis+sentinel://a:26379/mymaster/0",
+            ),
             (
                 "redis+sentinel://a:1,b,[::1]:3,[::2]/m-1/7",
                 "redis+sentinel://a:1,b:26379,[::1]:3,[::2]:26379/m-1/7",
             ),
-            ("rediss+sentinel://u:p%2F@a/m/", "rediss+sentinel://a:26379/m/0"),
-            ("redis+sentinel://:s@a/m?sentinel_user=u&sentinel_password=x", "redis+sentinel://a:26379/m/0"),
+            (
+                "rediss+sentinel://u:p%2F@a/m/",
+                "rediss+sentinel://a:26379/m/0",
+            ),
+            (
+                "redis+sentinel://:s@a/m?sentinel_user=u&sentinel_password=x",
+                "redis+sentinel://a:26379/m/0",
+            ),
         ] {
             assert_eq!(valid(url).place, place, "{url}");
         }
@@ -126,11 +155,21 @@ mod tests {
         let read = valid("redis+sentinel://u:p%40@a,b/m/3?sentinel_user=w&sentinel_password=s:%26");
         let of = |info: &ConnectionInfo| {
             let settings = info.redis_settings();
-            (settings.username().map(str::to_owned), settings.password().map(str::to_owned), settings.db())
+            (
+                settings.username().map(str::to_owned),
+                settings.password().map(str::to_owned),
+                settings.db(),
+            )
         };
-        assert_eq!(of(&read.server), (Some("u".to_owned()), Some("p@".to_owned()), 3));
+        assert_eq!(
+            of(&read.server),
+            (Some("u".to_owned()), Some("p@".to_owned()), 3)
+        );
         for sentinel in &read.hosts {
-            assert_eq!(of(&sentinel.info), (Some("w".to_owned()), Some("s:&".to_owned()), 0));
+            assert_eq!(
+                of(&sentinel.info),
+                (Some("w".to_owned()), Some("s:&".to_owned()), 0)
+            );
         }
     }
 
@@ -158,10 +197,16 @@ mod tests {
             ("redis+sentinel://a/m?sentinel_password=S3cr3t@x", "%40"),
             ("redis+sentinel://a/m?sentinel_password=S3cr3t/x", "%2F"),
             ("redis+sentinel://a/m?password=S3cr3t", "sentinel_password"),
-            ("redis+sentinel://a/m?sentinel_user=u", "needs a sentinel_password"),
+            (
+                "redis+sentinel://a/m?sentinel_user=u",
+                "needs a sentinel_password",
+            ),
         ] {
             let problem = read(url).map(|a| a.place).expect_err(url);
-            assert!(problem.contains(part) && !problem.contains("S3cr3t"), "{url}: {problem}");
+            assert!(
+                problem.contains(part) && !problem.contains("S3cr3t"),
+                "{url}: {problem}"
+            );
         }
     }
 }

@@ -35,10 +35,14 @@ pub(crate) struct Served {
 /// Reads the answer to CLUSTER SLOTS. `own` is the host of the node that answered.
 pub(crate) fn served(slots: Value, own: &str, shard: usize) -> Served {
     let mut all = Served::default();
-    let Value::Array(ranges) = slots else { return all };
+    let Value::Array(ranges) = slots else {
+        return all;
+    };
     for range in ranges {
         let Value::Array(range) = range else { continue };
-        let [Value::Int(first), Value::Int(last), nodes @ ..] = &*range else { continue };
+        let [Value::Int(first), Value::Int(last), nodes @ ..] = &*range else {
+            continue;
+        };
         let nodes = nodes.iter().filter_map(|node| read_node(node, own));
         for (place, node) in nodes.enumerate() {
             // The primary comes first.
@@ -54,8 +58,12 @@ pub(crate) fn served(slots: Value, own: &str, shard: usize) -> Served {
 }
 
 fn read_node(node: &Value, own: &str) -> Option<(String, u16)> {
-    let Value::Array(node) = node else { return None };
-    let [host, Value::Int(port), more @ ..] = &**node else { return None };
+    let Value::Array(node) = node else {
+        return None;
+    };
+    let [host, Value::Int(port), more @ ..] = &**node else {
+        return None;
+    };
     let host = match host {
         // The node is configured to announce a host name, but has none. Its IP address is in the metadata at the end.
         Value::BulkString(host) if host == b"?" => text_after(more.last()?, "ip")?,
@@ -66,7 +74,9 @@ fn read_node(node: &Value, own: &str) -> Option<(String, u16)> {
 }
 
 fn text_after(list: &Value, name: &str) -> Option<String> {
-    let Value::Array(list) = list else { return None };
+    let Value::Array(list) = list else {
+        return None;
+    };
     let pairs = list.chunks_exact(2).map(|pair| (&pair[0], &pair[1]));
     pairs
         .filter_map(|(key, value)| match (key, value) {
@@ -83,7 +93,8 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Served {
-        let slots = redis::parse_redis_value(text.replace(' ', "\r\n").as_bytes()).expect("an answer");
+        let slots =
+            redis::parse_redis_value(text.replace(' ', "\r\n").as_bytes()).expect("an answer");
         served(slots, "me", 0)
     }
 
@@ -93,7 +104,13 @@ mod tests {
         let told = "*3 *3 :0 :13906 *3 $1 a :1 $2 id *4 :13907 :13907 *3 $1 b :2 $2 id *3 $1 c :3 $2 id \
                     *3 :13908 :16383 *3 $1 a :1 $2 id ";
         let wanted = [node("a", 1), node("b", 2), node("c", 3)];
-        assert_eq!(read(told), Served { primary: Some(wanted[1].clone()), nodes: wanted.to_vec() });
+        assert_eq!(
+            read(told),
+            Served {
+                primary: Some(wanted[1].clone()),
+                nodes: wanted.to_vec()
+            }
+        );
         // A node whose own address is unknown or hidden.
         for host in ["$0 ", "$-1"] {
             let told = format!("*1 *3 :0 :16383 *3 {host} :7 $2 id ");
@@ -105,7 +122,11 @@ mod tests {
             Some(node("i", 7)),
             "one without the host name that it is to give"
         );
-        assert_eq!(read("*1 *3 :0 :100 *3 $1 a :1 $2 id ").primary, None, "our slot is not served");
+        assert_eq!(
+            read("*1 *3 :0 :100 *3 $1 a :1 $2 id ").primary,
+            None,
+            "our slot is not served"
+        );
         assert_eq!(read("*0 "), Served::default());
         assert_eq!(read("+OK "), Served::default());
     }

@@ -36,28 +36,41 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     pub(crate) fn new(info: ConnectionInfo, url: &RedisUrl) -> Self {
-        Self { info, url_hosts: Vec::new(), url: url.clone(), is_guide: false }
+        Self {
+            info,
+            url_hosts: Vec::new(),
+            url: url.clone(),
+            is_guide: false,
+        }
     }
 }
 
 /// Opens a transport.
-pub(crate) async fn open(server: &Endpoint, traffic: &Arc<Traffic>) -> Result<Box<dyn Stream>, NoConnection> {
+pub(crate) async fn open(
+    server: &Endpoint,
+    traffic: &Arc<Traffic>,
+) -> Result<Box<dyn Stream>, NoConnection> {
     let settings = server.info.tcp_settings();
     match server.info.addr() {
-        ConnectionAddr::Tcp(host, port) => {
-            Ok(Box::new(Watched::new(tcp(host, *port, settings).await?, traffic)))
-        }
+        ConnectionAddr::Tcp(host, port) => Ok(Box::new(Watched::new(
+            tcp(host, *port, settings).await?,
+            traffic,
+        ))),
         ConnectionAddr::TcpTls { host, port, .. } => {
             let mut opened = secured(host, *port, host, settings, traffic).await;
             for name in server.url_hosts.iter().filter(|name| *name != host) {
-                if host.parse::<IpAddr>().is_ok() && opened.as_ref().is_err_and(NoConnection::is_wrong_name) {
+                if host.parse::<IpAddr>().is_ok()
+                    && opened.as_ref().is_err_and(NoConnection::is_wrong_name)
+                {
                     opened = secured(host, *port, name, settings, traffic).await;
                 }
             }
             opened
         }
         ConnectionAddr::Unix(path) => {
-            let stream = UnixStream::connect(path).await.map_err(NoConnection::Refused)?;
+            let stream = UnixStream::connect(path)
+                .await
+                .map_err(NoConnection::Refused)?;
             Ok(Box::new(Watched::new(stream, traffic)))
         }
         _ => Err(NoConnection::Refused(io::ErrorKind::Unsupported.into())),
@@ -72,16 +85,24 @@ async fn secured(
     settings: &TcpSettings,
     traffic: &Arc<Traffic>,
 ) -> Result<Box<dyn Stream>, NoConnection> {
-    let name = ServerName::try_from(name.to_owned())
-        .map_err(|_| NoConnection::Unverifiable("no certificate can be for this host name".to_owned()))?;
+    let name = ServerName::try_from(name.to_owned()).map_err(|_| {
+        NoConnection::Unverifiable("no certificate can be for this host name".to_owned())
+    })?;
     let connector = TlsConnector::from(tls::config().await.map_err(NoConnection::Unverifiable)?);
     let stream = Watched::new(tcp(host, port, settings).await?, traffic);
-    Ok(Box::new(connector.connect(name, stream).await.map_err(NoConnection::Tls)?))
+    Ok(Box::new(
+        connector
+            .connect(name, stream)
+            .await
+            .map_err(NoConnection::Tls)?,
+    ))
 }
 
 /// Probes whether a server that the URL addresses without TLS expects TLS.
 pub(crate) async fn speaks_tls(server: &ConnectionInfo) -> bool {
-    let ConnectionAddr::Tcp(host, port) = server.addr() else { return false };
+    let ConnectionAddr::Tcp(host, port) = server.addr() else {
+        return false;
+    };
     match secured(host, *port, host, server.tcp_settings(), &Arc::default()).await {
         Ok(_) => true,
         Err(error) => error.is_about_certificates(),
@@ -90,11 +111,18 @@ pub(crate) async fn speaks_tls(server: &ConnectionInfo) -> bool {
 
 /// Connects to all addresses of the host at once, and keeps the first connection that succeeds.
 async fn tcp(host: &str, port: u16, settings: &TcpSettings) -> Result<TcpStream, NoConnection> {
-    let addresses: Vec<_> = lookup_host((host, port)).await.map_err(NoConnection::Unknown)?.collect();
+    let addresses: Vec<_> = lookup_host((host, port))
+        .await
+        .map_err(NoConnection::Unknown)?
+        .collect();
     if addresses.is_empty() {
-        return Err(NoConnection::Unknown(io::Error::other("the name has no address")));
+        return Err(NoConnection::Unknown(io::Error::other(
+            "the name has no address",
+        )));
     }
-    let tries = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address)));
+    let tries = addresses
+        .into_iter()
+        .map(|address| Box::pin(TcpStream::connect(address)));
     let (stream, _) = select_ok(tries).await.map_err(NoConnection::Refused)?;
     set(&stream, settings).map_err(NoConnection::Refused)?;
     Ok(stream)

@@ -43,7 +43,12 @@ struct State {
 impl Default for Traffic {
     fn default() -> Self {
         Self {
-            state: Mutex::new(State { heard: monotonic(), connected: false, sent: 0, answered: 0 }),
+            state: Mutex::new(State {
+                heard: monotonic(),
+                connected: false,
+                sent: 0,
+                answered: 0,
+            }),
             opening: None,
         }
     }
@@ -52,14 +57,20 @@ impl Default for Traffic {
 impl Traffic {
     /// The traffic of a connection that is opened during this attempt to connect.
     pub(crate) fn within(opening: &Arc<Self>) -> Arc<Self> {
-        Arc::new(Self { opening: Some(Arc::clone(opening)), ..Self::default() })
+        Arc::new(Self {
+            opening: Some(Arc::clone(opening)),
+            ..Self::default()
+        })
     }
 
     /// Counts a call of this many bytes. The call is in flight until the returned guard is dropped.
     pub(crate) fn send(&self, bytes: usize) -> Sent<'_> {
         let mut state = self.state.lock();
         state.sent += bytes as u64;
-        Sent { traffic: self, end: state.sent }
+        Sent {
+            traffic: self,
+            end: state.sent,
+        }
     }
 
     /// The time until which the server counts as alive: the last data received, plus `silence`, plus the time to transfer
@@ -133,7 +144,10 @@ impl<S> Watched<S> {
     pub(crate) fn new(stream: S, traffic: &Arc<Traffic>) -> Self {
         traffic.connected();
         traffic.heard();
-        Self { stream, traffic: Arc::clone(traffic) }
+        Self {
+            stream,
+            traffic: Arc::clone(traffic),
+        }
     }
 }
 
@@ -153,7 +167,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -175,12 +193,19 @@ mod tests {
         let traffic = Traffic::default();
         let seconds = |silence| {
             let heard = traffic.state.lock().heard;
-            traffic.alive_until(Duration::from_secs(silence)).duration_since(heard).as_secs()
+            traffic
+                .alive_until(Duration::from_secs(silence))
+                .duration_since(heard)
+                .as_secs()
         };
         let small = traffic.send(800);
         assert_eq!(seconds(5), 5);
         let large = traffic.send(1_200 << 10);
-        assert_eq!((seconds(5), seconds(1)), (105, 21), "who is in a hurry waits for less");
+        assert_eq!(
+            (seconds(5), seconds(1)),
+            (105, 21),
+            "who is in a hurry waits for less"
+        );
         drop(large);
         drop(small);
         assert_eq!(seconds(5), 5);

@@ -80,7 +80,9 @@ impl RedisUrl {
     pub(crate) fn logins(&self, is_guide: bool) -> Vec<(String, RedisConnectionInfo)> {
         let mut versions = self.versions.lock().clone();
         // An untried version comes last: its user may be able to log in, but lack permissions.
-        versions.extend((self.reread)().filter(|text| self.has_place_of(text) && !versions.contains(text)));
+        versions.extend(
+            (self.reread)().filter(|text| self.has_place_of(text) && !versions.contains(text)),
+        );
         let login = |hosts| match hosts {
             Hosts::One(address) => address.info.redis_settings().clone(),
             Hosts::Several(guides) if is_guide => guides.hosts[0].info.redis_settings().clone(),

@@ -13,7 +13,10 @@ pub(crate) struct Arguments {
 impl Arguments {
     /// Reserves memory for this many arguments of usual size.
     pub(crate) fn with_capacity(count: usize) -> Self {
-        Self { bytes: Vec::with_capacity(32 * count), ends: Vec::with_capacity(count) }
+        Self {
+            bytes: Vec::with_capacity(32 * count),
+            ends: Vec::with_capacity(count),
+        }
     }
 
     pub(crate) fn push(&mut self, argument: impl AsRef<[u8]>) {
@@ -40,7 +43,10 @@ impl Arguments {
     /// One slice per argument.
     pub(crate) fn slices(&self) -> Vec<&[u8]> {
         let mut from = 0;
-        self.ends.iter().map(|end| &self.bytes[std::mem::replace(&mut from, *end)..*end]).collect()
+        self.ends
+            .iter()
+            .map(|end| &self.bytes[std::mem::replace(&mut from, *end)..*end])
+            .collect()
     }
 }
 

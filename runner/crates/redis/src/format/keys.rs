@@ -30,9 +30,9 @@ const GLOBALS: [(&str, &str); 20] = [
     ("sizes", "hash"), // a finished index without `done:` -> bytes of its jobs; :age -> their retention
     ("sessions", "hash"), // session -> beat and the runner's metadata
     ("holders", "hash"), // session -> how many leases it has
-    ("logs", "hash"), // record id:number -> text; record id -> its numbers and its progress
+    ("logs", "hash"),  // record id:number -> text; record id -> its numbers and its progress
     ("orphans", "zset"), // quarantined index entries without a record
-    ("dirt", "zset"), // quarantined index entries that are malformed
+    ("dirt", "zset"),  // quarantined index entries that are malformed
     ("meta", "hash"), // store_id, stale, record_max, id_bytes, made_bytes, lookalikes, layout (see layout.rs), database, unlisted: 1 once a lane was left out, canaries and their version
     ("buckets", "zset"), // the non-empty buckets of state, all with the score 0
     ("holdings", "hash"), // bucket -> its entries, bytes of their keys and values
@@ -63,7 +63,9 @@ const OF_SHARDS: [&str; 3] = [
 ];
 
 /// The keys that lua/enqueue.lua takes, in its order.
-const ENQUEUE: [&str; 9] = ["seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs"];
+const ENQUEUE: [&str; 9] = [
+    "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs",
+];
 
 /// The position of the key for the stored reply, right after the `ENQUEUE` keys.
 pub(crate) const ONCE_KEY: usize = ENQUEUE.len();
@@ -129,8 +131,15 @@ impl Keys {
     pub(crate) fn new(namespace: &Name, in_cluster: bool, shard: Option<usize>) -> Self {
         let tag = format!("{{{}}}", TAGS[shard.unwrap_or(0)].0);
         let prefix = format!("{namespace}:{tag}:");
-        let mut globals: Vec<String> = GLOBALS.iter().map(|(name, _)| format!("{prefix}{name}")).collect();
-        globals.extend(GATES.iter().map(|(name, _)| format!("{namespace}:keyed:{tag}:{name}")));
+        let mut globals: Vec<String> = GLOBALS
+            .iter()
+            .map(|(name, _)| format!("{prefix}{name}"))
+            .collect();
+        globals.extend(
+            GATES
+                .iter()
+                .map(|(name, _)| format!("{namespace}:keyed:{tag}:{name}")),
+        );
         globals.extend(["all", "age"].map(|name| format!("{namespace}:{JOURNALS}:{tag}:{name}")));
         let enqueue = ENQUEUE.map(|name| format!("{prefix}{name}")).to_vec();
         Self {
@@ -142,7 +151,11 @@ impl Keys {
             database_to_store: parking_lot::Mutex::default(),
             enqueue,
             // In a cluster, a key without our hash tag would be on another node.
-            tokens: if in_cluster { format!("{TOKENS}:{tag}") } else { TOKENS.to_owned() },
+            tokens: if in_cluster {
+                format!("{TOKENS}:{tag}")
+            } else {
+                TOKENS.to_owned()
+            },
             tag,
             shard,
         }
@@ -162,7 +175,10 @@ impl Keys {
 
     /// The global keys with these names, for scripts that need only a few.
     pub(crate) fn some(&self, names: &[&str]) -> Vec<String> {
-        names.iter().map(|name| self.global(name).to_owned()).collect()
+        names
+            .iter()
+            .map(|name| self.global(name).to_owned())
+            .collect()
     }
 
     /// All keys that every shard has, in the order of the scripts.
@@ -177,7 +193,12 @@ impl Keys {
 
     /// A command that only a user who may use gates can run.
     pub(crate) fn gates_question(&self) -> redis::Cmd {
-        redis::cmd("EVAL").arg(MAY_USE).arg(1).arg(self.of_gates_named("lines")).arg("ZLEXCOUNT").clone()
+        redis::cmd("EVAL")
+            .arg(MAY_USE)
+            .arg(1)
+            .arg(self.of_gates_named("lines"))
+            .arg("ZLEXCOUNT")
+            .clone()
     }
 
     /// Stores whether the server accepted [`Self::gates_question`].
@@ -187,7 +208,11 @@ impl Keys {
 
     /// A command that only a user who may use journals can run.
     pub(crate) fn journals_question(&self) -> redis::Cmd {
-        redis::cmd("EVAL").arg(MAY_USE).arg(1).arg(&self.globals[JOURNALS_AT + 1]).clone()
+        redis::cmd("EVAL")
+            .arg(MAY_USE)
+            .arg(1)
+            .arg(&self.globals[JOURNALS_AT + 1])
+            .clone()
     }
 
     /// Stores whether the server accepted [`Self::journals_question`].
@@ -197,16 +222,23 @@ impl Keys {
 
     /// The hash of journals, if the user may use it.
     pub(crate) fn permitted_journals(&self) -> Option<&str> {
-        self.may_use_journals.load(Relaxed).then(|| self.globals[JOURNALS_AT].as_str())
+        self.may_use_journals
+            .load(Relaxed)
+            .then(|| self.globals[JOURNALS_AT].as_str())
     }
 
     /// Replaces the keys of gates and of journals among the globals of a script with the key `seq`, if the user may not
     /// use them.
     pub(crate) fn withhold_gates(&self, keys: &mut [&[u8]]) {
         let gates = (self.may_use_gates(), GLOBALS.len()..JOURNALS_AT);
-        let journals = (self.permitted_journals().is_some(), JOURNALS_AT..self.globals.len());
+        let journals = (
+            self.permitted_journals().is_some(),
+            JOURNALS_AT..self.globals.len(),
+        );
         for (is_permitted, places) in [gates, journals] {
-            if !is_permitted && keys.get(places.start) == Some(&self.globals[places.start].as_bytes()) {
+            if !is_permitted
+                && keys.get(places.start) == Some(&self.globals[places.start].as_bytes())
+            {
                 let seq = keys[0];
                 keys[places].fill(seq);
             }
@@ -229,7 +261,10 @@ impl Keys {
     }
 
     fn of_gates_named(&self, name: &str) -> &str {
-        GATES.iter().position(|(known, _)| *known == name).map_or("", |place| &self.of_gates()[place])
+        GATES
+            .iter()
+            .position(|(known, _)| *known == name)
+            .map_or("", |place| &self.of_gates()[place])
     }
 
     /// The keys for lua/enqueue.lua, with an empty slot at [`ONCE_KEY`] for the key of the stored reply. `keyed` adds the
@@ -361,7 +396,11 @@ impl Keys {
 /// The earliest versions with this layout keep the finished jobs of all kinds under the queue's name alone, and look
 /// nowhere else. So a job whose kind differs from its queue may be in either index (`Lanes::with_namesakes`).
 pub(crate) fn done_name(lane: &Lane) -> String {
-    if lane.kind == lane.queue { lane.queue.to_string() } else { format!("{}:{}", lane.queue, lane.kind) }
+    if lane.kind == lane.queue {
+        lane.queue.to_string()
+    } else {
+        format!("{}:{}", lane.queue, lane.kind)
+    }
 }
 
 #[cfg(test)]
@@ -371,7 +410,10 @@ mod tests {
     #[test]
     fn keys_of_two_namespaces_never_meet() {
         let name = |text: &str| Name::new(text).expect("a name");
-        let lane = Lane { queue: name("b.c"), kind: name("d") };
+        let lane = Lane {
+            queue: name("b.c"),
+            kind: name("d"),
+        };
         let one = Keys::new(&name("a"), false, None);
         let two = Keys::new(&name("a.b"), false, None);
         assert_eq!(one.due(&lane)[0], "a:{0}:due:b.c:d:h");

@@ -34,7 +34,11 @@ impl RedisStore {
 
     /// The indexes of the given lanes that also have a keyed lane. Empty if the user may not use gates.
     pub(crate) fn beside<'a>(&self, lanes: impl Iterator<Item = &'a Lane>) -> Vec<usize> {
-        if self.keys.may_use_gates() { self.with_keys.beside(lanes) } else { Vec::new() }
+        if self.keys.may_use_gates() {
+            self.with_keys.beside(lanes)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Whether this lane also has a keyed lane.
@@ -48,7 +52,9 @@ impl RedisStore {
     /// When the user still lacks the permission.
     pub(crate) async fn need_gates(&self) -> Result<(), StoreError> {
         if !self.keys.may_use_gates() {
-            self.connection.command(&self.keys.gates_question(), Repeat::Once).await?;
+            self.connection
+                .command(&self.keys.gates_question(), Repeat::Once)
+                .await?;
             self.keys.learn_gates(true);
         }
         Ok(())
@@ -75,8 +81,12 @@ impl RedisStore {
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
                 let mut cmd = redis::cmd("HSCAN");
-                cmd.arg(self.keys.global("sizes")).arg(from).arg("COUNT").arg(SIZES_STEP);
-                let (next, mut items) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
+                cmd.arg(self.keys.global("sizes"))
+                    .arg(from)
+                    .arg("COUNT")
+                    .arg(SIZES_STEP);
+                let (next, mut items) =
+                    step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
                 while !items.is_empty() {
                     lanes.extend(finished_lane(&items.text()?));
                     items.value()?;
@@ -90,22 +100,34 @@ impl RedisStore {
     }
 
     pub(crate) async fn lanes_of(&self, queue: &Name) -> Result<Lanes, StoreError> {
-        let lanes: Vec<Lane> =
-            self.all_lanes().await?.into_iter().filter(|lane| lane.queue == *queue).collect();
+        let lanes: Vec<Lane> = self
+            .all_lanes()
+            .await?
+            .into_iter()
+            .filter(|lane| lane.queue == *queue)
+            .collect();
         Ok(Lanes::of(lanes))
     }
 
     /// Every queue that a job was ever enqueued to.
     pub(crate) async fn queues(&self) -> Result<Vec<Name>, StoreError> {
-        let mut queues: BTreeSet<Name> =
-            self.listed_lanes().await?.into_iter().map(|lane| lane.queue).collect();
+        let mut queues: BTreeSet<Name> = self
+            .listed_lanes()
+            .await?
+            .into_iter()
+            .map(|lane| lane.queue)
+            .collect();
         if self.has_unlisted_lanes().await? {
             let mut cmd = redis::cmd("HKEYS");
             cmd.arg(self.keys.global("totals"));
             let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
             while !items.is_empty() {
                 let total = items.text()?;
-                queues.extend(total.strip_suffix(":enqueued").and_then(|queue| Name::new(queue).ok()));
+                queues.extend(
+                    total
+                        .strip_suffix(":enqueued")
+                        .and_then(|queue| Name::new(queue).ok()),
+                );
             }
         }
         Ok(queues.into_iter().collect())
@@ -134,7 +156,10 @@ impl Lanes {
     /// other kinds (`keys::done_name`).
     pub(crate) fn with_namesakes(mut self) -> Self {
         for lane in self.list.clone() {
-            self.place(&Lane { kind: lane.queue.clone(), queue: lane.queue });
+            self.place(&Lane {
+                kind: lane.queue.clone(),
+                queue: lane.queue,
+            });
         }
         self
     }
@@ -167,12 +192,19 @@ impl Lanes {
 
 /// The other lane of the same queue and kind: the one for keys, or the ordinary one.
 pub(crate) fn twin(lane: &Lane) -> Lane {
-    if lane.is_for_keys() { lane.clone().served() } else { lane.for_keys() }
+    if lane.is_for_keys() {
+        lane.clone().served()
+    } else {
+        lane.for_keys()
+    }
 }
 
 /// The lane of a queue and kind, and its lane for keys. A job's metadata doesn't show in which of them a store has it.
 pub(crate) fn both_lanes(queue: &Name, kind: &Name) -> [Lane; 2] {
-    let lane = Lane { queue: queue.clone(), kind: kind.clone() };
+    let lane = Lane {
+        queue: queue.clone(),
+        kind: kind.clone(),
+    };
     let for_keys = lane.for_keys();
     [lane, for_keys]
 }
@@ -192,9 +224,12 @@ fn read_lanes(reply: Value) -> Result<Vec<Lane>, StoreError> {
     while !list.is_empty() {
         let text = list.text()?;
         // An invalid name is skipped. The doctor reports it.
-        let lane = text
-            .split_once(':')
-            .and_then(|(queue, kind)| Some(Lane { queue: queue.parse().ok()?, kind: kind.parse().ok()? }));
+        let lane = text.split_once(':').and_then(|(queue, kind)| {
+            Some(Lane {
+                queue: queue.parse().ok()?,
+                kind: kind.parse().ok()?,
+            })
+        });
         lanes.extend(lane);
     }
     lanes.sort_unstable();

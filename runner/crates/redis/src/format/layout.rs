@@ -20,7 +20,11 @@ pub(crate) const WITH_SHARDS: u64 = 2;
 
 /// The highest layout that a store with these keys can work on.
 pub(crate) fn known(keys: &Keys) -> u64 {
-    if keys.shard().is_some() { WITH_SHARDS } else { 1 }
+    if keys.shard().is_some() {
+        WITH_SHARDS
+    } else {
+        1
+    }
 }
 
 /// The field of the key `meta` that holds the layout version. Without it, the data has layout 1.

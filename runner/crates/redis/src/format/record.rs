@@ -33,25 +33,42 @@ pub(crate) fn is_rid_of(text: &str, record: u64) -> bool {
 /// Parses a record. Returns the job and its first due time.
 pub(crate) fn read_record(rid: u64, bytes: &[u8]) -> Option<(Job, u64)> {
     let name = |text: &str| Name::new(text).ok();
-    read_record_with(rid, bytes, name, |from| Bytes::copy_from_slice(&bytes[from..]))
+    read_record_with(rid, bytes, name, |from| {
+        Bytes::copy_from_slice(&bytes[from..])
+    })
 }
 
 /// The lane in which the job of a record waits.
 pub(crate) fn lane_in(record: &[u8]) -> Option<Lane> {
-    let mut names = record.splitn(4, |b| *b == UNIT).skip(1).map(|name| std::str::from_utf8(name).ok());
+    let mut names = record
+        .splitn(4, |b| *b == UNIT)
+        .skip(1)
+        .map(|name| std::str::from_utf8(name).ok());
     let (queue, kind) = (Name::new(names.next()??).ok()?, names.next()??);
-    let kind = if kind.is_empty() { queue.clone() } else { Name::new(kind).ok()? };
+    let kind = if kind.is_empty() {
+        queue.clone()
+    } else {
+        Name::new(kind).ok()?
+    };
     Some(Lane { queue, kind })
 }
 
 /// Whether the record is that of a last job whose batch has ended: its options end with `b`.
 pub(crate) fn has_final_numbers(record: &[u8]) -> bool {
-    record.split(|b| *b == UNIT).nth(6).is_some_and(|options| options.ends_with(b"\x1eb"))
+    record
+        .split(|b| *b == UNIT)
+        .nth(6)
+        .is_some_and(|options| options.ends_with(b"\x1eb"))
 }
 
 /// The record with the option that [`has_final_numbers`] looks for.
 pub(crate) fn with_final_numbers(mut record: Vec<u8>) -> Vec<u8> {
-    let end = record.split(|b| *b == UNIT).take(7).map(|part| part.len() + 1).sum::<usize>() - 1;
+    let end = record
+        .split(|b| *b == UNIT)
+        .take(7)
+        .map(|part| part.len() + 1)
+        .sum::<usize>()
+        - 1;
     record.splice(end..end, *b"\x1eb");
     record
 }
@@ -70,16 +87,26 @@ pub(crate) fn read_record_with(
     let max_attempts = part()?;
     let queue = name(&part()?)?;
     let kind = part()?;
-    let kind = if kind.is_empty() { queue.clone() } else { served_kind(&name(&kind)?).into_owned() };
+    let kind = if kind.is_empty() {
+        queue.clone()
+    } else {
+        served_kind(&name(&kind)?).into_owned()
+    };
     let id = part()?;
     let id = match id.strip_prefix(MARK) {
         Some(random) => JobId::new(&format!("{rid}-{random}")).ok()?,
         // An invalid id is replaced by the record's number.
-        None => JobId::new(&id).or_else(|_| JobId::new(&rid_text(rid))).ok()?,
+        None => JobId::new(&id)
+            .or_else(|_| JobId::new(&rid_text(rid)))
+            .ok()?,
     };
     let enqueued_ms = u64::from_str_radix(&part()?, 36).ok()?;
     let delay = part()?;
-    let delay_ms = if delay.is_empty() { 0 } else { u64::from_str_radix(&delay, 36).ok()? };
+    let delay_ms = if delay.is_empty() {
+        0
+    } else {
+        u64::from_str_radix(&delay, 36).ok()?
+    };
     let options = part()?;
     let payload = payload(bytes.len() - parts.next()?.len());
     let mut job = Job {
@@ -170,7 +197,10 @@ impl Head<'_> {
     /// Two parts of the record: the bytes before the id, and the bytes between the timestamps and the payload.
     pub(crate) fn text(&self) -> (Vec<u8>, Vec<u8>) {
         let unit = char::from(UNIT);
-        let max = self.max_attempts.map(|max| max.to_string()).unwrap_or_default();
+        let max = self
+            .max_attempts
+            .map(|max| max.to_string())
+            .unwrap_or_default();
         let Lane { queue, kind } = self.lane;
         let kind = if kind == queue { "" } else { kind.as_str() };
         let before = format!("{max}{unit}{queue}{unit}{kind}{unit}");
@@ -204,7 +234,11 @@ fn base36(mut number: u64) -> String {
             break;
         }
     }
-    digits.iter().rev().map(|digit| char::from(*digit)).collect()
+    digits
+        .iter()
+        .rev()
+        .map(|digit| char::from(*digit))
+        .collect()
 }
 
 fn read_option(job: &mut Job, option: &str) {
@@ -235,7 +269,11 @@ mod tests {
             ("7\u{fffd}", "M\u{fffd}ller", &b"\xff\x1f"[..])
         );
         let (job, _) = read_record(9, b"\x1fq\x1f\x1f \x1fa\x1f\x1f\x1f").expect("a job");
-        assert_eq!(job.id.as_str(), "00000000000009", "no id can be of white space");
+        assert_eq!(
+            job.id.as_str(),
+            "00000000000009",
+            "no id can be of white space"
+        );
     }
 
     #[test]
@@ -260,14 +298,20 @@ mod tests {
             enqueued_ms: 1_796_000_000_123,
             max_attempts: Some(7),
             timeout_ms: Some(1),
-            meta: vec![("a".to_owned(), "\u{1e}".to_owned()), ("a".to_owned(), "b".to_owned())],
+            meta: vec![
+                ("a".to_owned(), "\u{1e}".to_owned()),
+                ("a".to_owned(), "b".to_owned()),
+            ],
             traceparent: Some("00-x".to_owned()),
             source: "somebody".to_owned(),
             payload: Bytes::from_static(b"\x1f\x00 as it is"),
             ..plain.clone()
         };
         for (job, due_ms) in [(plain, 35), (full, 1_796_000_000_123)] {
-            assert_eq!(read_record(9, &record_text(&job, due_ms)), Some((job, due_ms)));
+            assert_eq!(
+                read_record(9, &record_text(&job, due_ms)),
+                Some((job, due_ms))
+            );
         }
     }
 }

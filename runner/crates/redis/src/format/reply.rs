@@ -31,7 +31,9 @@ impl Items {
     }
 
     pub(crate) fn value(&mut self) -> Result<Value, StoreError> {
-        self.0.next().ok_or_else(|| unexpected("a list that ends early"))
+        self.0
+            .next()
+            .ok_or_else(|| unexpected("a list that ends early"))
     }
 
     pub(crate) fn bytes(&mut self) -> Result<Bytes, StoreError> {

@@ -34,8 +34,15 @@ impl RedisStore {
             Walk::Names => "names",
             Walk::Records => "records",
         };
-        let reply =
-            self.connection.script(&self.scripts.scan, &keys, &[from, &count, what], Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(
+                &self.scripts.scan,
+                &keys,
+                &[from, &count, what],
+                Repeat::Once,
+            )
+            .await?;
         let mut items = Items::of(reply)?;
         let next = items.text()?;
         Ok(((next != "0").then_some(next), items))
@@ -45,8 +52,13 @@ impl RedisStore {
     pub(crate) async fn jobs_in_a_step(&self, most: usize) -> Result<usize, StoreError> {
         let mut cmd = redis::cmd("HGET");
         cmd.arg(self.keys.global("meta")).arg("record_max");
-        let largest = text(self.connection.command(&cmd, Repeat::Once).await?)?.parse().unwrap_or(1).max(1);
-        Ok(usize::try_from(STEP_BYTES / largest).unwrap_or(most).clamp(1, most))
+        let largest = text(self.connection.command(&cmd, Repeat::Once).await?)?
+            .parse()
+            .unwrap_or(1)
+            .max(1);
+        Ok(usize::try_from(STEP_BYTES / largest)
+            .unwrap_or(most)
+            .clamp(1, most))
     }
 }
 

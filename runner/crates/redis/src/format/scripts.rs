@@ -148,10 +148,17 @@ impl Scripts {
     pub(crate) fn guarded(self) -> Self {
         let guard = concat!("\n", include_str!("../../lua/includes/guard.lua"));
         // The shebang stays the first line.
-        let guarded = |script: Script| Script::of(script.name, move || script.body.replacen('\n', guard, 1));
+        let guarded =
+            |script: Script| Script::of(script.name, move || script.body.replacen('\n', guard, 1));
         let [enqueue, enqueue_lane, commit, arrive] =
             [self.enqueue, self.enqueue_lane, self.commit, self.arrive].map(guarded);
-        Self { enqueue, enqueue_lane, commit, arrive, ..self }
+        Self {
+            enqueue,
+            enqueue_lane,
+            commit,
+            arrive,
+            ..self
+        }
     }
 }
 
@@ -165,7 +172,8 @@ impl Script {
 
     /// This script for a call whose arguments are [packed](super::arguments::pack) into one.
     pub(crate) fn unpacking(&self) -> Self {
-        let unpack = "\nfor i, argument in ipairs(cmsgpack.unpack(ARGV[1])) do ARGV[i] = argument end\n";
+        let unpack =
+            "\nfor i, argument in ipairs(cmsgpack.unpack(ARGV[1])) do ARGV[i] = argument end\n";
         // The shebang stays the first line.
         let body = self.body.replacen('\n', unpack, 1);
         Self::of(self.name, || body)
@@ -174,9 +182,15 @@ impl Script {
     fn of(name: &'static str, body: impl FnOnce() -> String + Send + 'static) -> Self {
         let text = || {
             let body = body();
-            Text { sha: redis::Script::new(&body).get_hash().to_owned(), body }
+            Text {
+                sha: redis::Script::new(&body).get_hash().to_owned(),
+                body,
+            }
         };
-        Self { name, text: LazyLock::new(Box::new(text)) }
+        Self {
+            name,
+            text: LazyLock::new(Box::new(text)),
+        }
     }
 }
 
@@ -190,9 +204,14 @@ fn assemble(name: &str, files: &[(String, String)]) -> Result<String, ScriptErro
 
 fn apply(edits: &[ScriptEdit], files: &mut [(String, String)]) -> Result<(), ScriptError> {
     for edit in edits {
-        let text = files.iter_mut().find(|(name, _)| *name == edit.file).map(|(_, text)| text);
+        let text = files
+            .iter_mut()
+            .find(|(name, _)| *name == edit.file)
+            .map(|(_, text)| text);
         match text {
-            Some(text) if text.contains(&edit.find) => *text = text.replace(&edit.find, &edit.replace),
+            Some(text) if text.contains(&edit.find) => {
+                *text = text.replace(&edit.find, &edit.replace)
+            }
             _ => return Err(ScriptError::Edit(edit.file.clone())),
         }
     }
@@ -203,11 +222,15 @@ fn apply(edits: &[ScriptEdit], files: &mut [(String, String)]) -> Result<(), Scr
 /// include parts of it.
 fn part<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = text.split_once(&format!("--- @begin {name}\n"))?;
-    rest.split_once(&format!("--- @end {name}\n")).map(|(part, _)| part)
+    rest.split_once(&format!("--- @end {name}\n"))
+        .map(|(part, _)| part)
 }
 
 fn lookup<'a>(name: &str, files: &'a [(String, String)]) -> Option<&'a str> {
-    files.iter().find(|(known, _)| known == name).map(|(_, text)| text.as_str())
+    files
+        .iter()
+        .find(|(known, _)| known == name)
+        .map(|(_, text)| text.as_str())
 }
 
 /// Appends `source` to `body` with its includes. Each include is added once.
@@ -245,8 +268,10 @@ mod tests {
     use super::*;
 
     fn resolve(source: &str, includes: &[(&str, &str)]) -> Result<String, ScriptError> {
-        let files: Vec<_> =
-            includes.iter().map(|(n, t)| (format!("includes/{n}"), (*t).to_owned())).collect();
+        let files: Vec<_> = includes
+            .iter()
+            .map(|(n, t)| (format!("includes/{n}"), (*t).to_owned()))
+            .collect();
         let mut body = String::new();
         expand(source, &files, &mut Vec::new(), &mut Vec::new(), &mut body).map(|()| body)
     }
@@ -254,7 +279,10 @@ mod tests {
     #[test]
     fn every_embedded_script_resolves() {
         let scripts = Scripts::load(&[]).expect("they resolve");
-        assert!(scripts.claim.body.starts_with("#!lua"), "the shebang stays the first line");
+        assert!(
+            scripts.claim.body.starts_with("#!lua"),
+            "the shebang stays the first line"
+        );
         assert!(!scripts.settle.body.contains("@include"));
     }
 
@@ -267,11 +295,17 @@ mod tests {
     #[test]
     fn permissions_are_asked_for_with_all_arguments_of_a_command() {
         let scripts = Scripts::load(&[]).expect("they resolve");
-        let asks =
-            scripts.bodies().into_iter().flat_map(str::lines).filter(|line| line.contains("acl_check_cmd"));
+        let asks = scripts
+            .bodies()
+            .into_iter()
+            .flat_map(str::lines)
+            .filter(|line| line.contains("acl_check_cmd"));
         let mut asked = 0;
         for line in asks {
-            assert!(line.contains("'0'") || line.contains("unpack(arguments)"), "{line}");
+            assert!(
+                line.contains("'0'") || line.contains("unpack(arguments)"),
+                "{line}"
+            );
             asked += 1;
         }
         assert!(asked > 3);
@@ -280,20 +314,32 @@ mod tests {
     #[test]
     fn an_include_is_put_in_once() {
         let includes = [("a", "--- @include b\nA"), ("b", "B")];
-        assert_eq!(resolve("--- @include b\n--- @include a\nx", &includes).as_deref(), Ok("B\nA\nx\n"));
+        assert_eq!(
+            resolve("--- @include b\n--- @include a\nx", &includes).as_deref(),
+            Ok("B\nA\nx\n")
+        );
     }
 
     #[test]
     fn a_missing_and_a_circular_include_are_errors() {
         let includes = [("a", "--- @include b"), ("b", "--- @include a")];
-        assert_eq!(resolve("--- @include c", &includes), Err(ScriptError::Missing("c".to_owned())));
-        assert_eq!(resolve("--- @include a", &includes), Err(ScriptError::Circular("a".to_owned())));
+        assert_eq!(
+            resolve("--- @include c", &includes),
+            Err(ScriptError::Missing("c".to_owned()))
+        );
+        assert_eq!(
+            resolve("--- @include a", &includes),
+            Err(ScriptError::Circular("a".to_owned()))
+        );
     }
 
     #[test]
     fn an_edit_that_does_not_apply_is_an_error() {
-        let edit =
-            ScriptEdit { file: "settle".to_owned(), find: "no such text".to_owned(), replace: String::new() };
+        let edit = ScriptEdit {
+            file: "settle".to_owned(),
+            find: "no such text".to_owned(),
+            replace: String::new(),
+        };
         assert!(matches!(Scripts::load(&[edit]), Err(ScriptError::Edit(_))));
     }
 }

@@ -27,6 +27,10 @@ impl LanesWithKeys {
         if known.is_empty() {
             return Vec::new();
         }
-        lanes.enumerate().filter(|(_, lane)| known.contains(lane)).map(|(place, _)| place).collect()
+        lanes
+            .enumerate()
+            .filter(|(_, lane)| known.contains(lane))
+            .map(|(place, _)| place)
+            .collect()
     }
 }

@@ -48,7 +48,11 @@ impl RepairStore for RedisStore {
             record_max: 0,
         };
         doctor.look_at_names().await?;
-        if !doctor.found.iter().any(|f| f.check == "wrong-type" && f.repaired.is_none()) {
+        if !doctor
+            .found
+            .iter()
+            .any(|f| f.check == "wrong-type" && f.repaired.is_none())
+        {
             doctor.look_at_lanes().await?;
             doctor.look_at_entries().await?;
             doctor.look_at_leases().await?;
@@ -59,7 +63,11 @@ impl RepairStore for RedisStore {
             doctor.look_at_schedules().await?;
             doctor.look_at_floors().await?;
         }
-        if doctor.found.iter().all(|finding| finding.severity == Severity::Warning) {
+        if doctor
+            .found
+            .iter()
+            .all(|finding| finding.severity == Severity::Warning)
+        {
             doctor.take_census().await?;
         }
         Ok(doctor.found)
@@ -69,7 +77,10 @@ impl RepairStore for RedisStore {
         let mut all = Vec::new();
         for (key, why) in [("orphans", SetAside::ORPHAN), ("dirt", SetAside::DIRT)] {
             let mut cmd = redis::cmd("ZREVRANGE");
-            cmd.arg(self.keys.global(key)).arg(0).arg(most.saturating_sub(1)).arg("WITHSCORES");
+            cmd.arg(self.keys.global(key))
+                .arg(0)
+                .arg(most.saturating_sub(1))
+                .arg("WITHSCORES");
             let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
             while !items.is_empty() {
                 let text = String::from_utf8_lossy(&items.bytes()?).into_owned();
@@ -78,7 +89,13 @@ impl RepairStore for RedisStore {
                 let mut words = text.splitn(3, ' ');
                 let place = words.next().unwrap_or_default().to_owned();
                 let entry = words.nth(1).unwrap_or_default().to_owned();
-                all.push(SetAside { at_ms, place, job: self.job_of(&entry).await?, entry, why });
+                all.push(SetAside {
+                    at_ms,
+                    place,
+                    job: self.job_of(&entry).await?,
+                    entry,
+                    why,
+                });
             }
         }
         all.sort_by_key(|aside| std::cmp::Reverse(aside.at_ms));
@@ -91,14 +108,25 @@ impl RedisStore {
     /// The job whose record an entry of a due index names.
     async fn job_of(&self, entry: &str) -> Result<Option<JobRef>, StoreError> {
         // After a first attempt, an entry consists of the job's position in the order, its record id and its attempts.
-        let digits = if entry.len() > 14 { entry.get(14..28) } else { Some(entry) };
-        let Some(record) = digits.and_then(|digits| digits.parse::<u64>().ok()) else { return Ok(None) };
+        let digits = if entry.len() > 14 {
+            entry.get(14..28)
+        } else {
+            Some(entry)
+        };
+        let Some(record) = digits.and_then(|digits| digits.parse::<u64>().ok()) else {
+            return Ok(None);
+        };
         let mut cmd = redis::cmd("HGET");
         cmd.arg(self.keys.global("jobs")).arg(rid_text(record));
-        let text = Items::of(redis::Value::Array(vec![self.connection.command(&cmd, Repeat::Once).await?]))?
-            .bytes()?;
+        let text = Items::of(redis::Value::Array(vec![
+            self.connection.command(&cmd, Repeat::Once).await?,
+        ]))?
+        .bytes()?;
         let job = read_record(record, &text).map(|(job, _)| job);
-        Ok(job.map(|job| JobRef { queue: job.queue, id: job.id }))
+        Ok(job.map(|job| JobRef {
+            queue: job.queue,
+            id: job.id,
+        }))
     }
 }
 
@@ -143,17 +171,31 @@ impl Doctor<'_> {
     }
 
     /// Runs a script that returns findings, and adds them.
-    async fn ask(&mut self, script: &Script, keys: Vec<String>, args: &[Vec<u8>]) -> Result<(), StoreError> {
+    async fn ask(
+        &mut self,
+        script: &Script,
+        keys: Vec<String>,
+        args: &[Vec<u8>],
+    ) -> Result<(), StoreError> {
         let mut keys = keys;
         keys.push(self.store.keys.quarantine());
         // Safe to retry: a second run finds only the faults that the first did not repair. The first run's repairs then go
         // unreported.
-        let reply = self.store.connection.script(script, &keys, args, Repeat::Once).await?;
+        let reply = self
+            .store
+            .connection
+            .script(script, &keys, args, Repeat::Once)
+            .await?;
         let mut items = Items::of(reply)?;
         while !items.is_empty() {
             let (check, place, message, repaired) =
                 (items.text()?, items.text()?, items.text()?, items.text()?);
-            self.add(&check, place, message, Some(repaired).filter(|text| !text.is_empty()))?;
+            self.add(
+                &check,
+                place,
+                message,
+                Some(repaired).filter(|text| !text.is_empty()),
+            )?;
         }
         Ok(())
     }
@@ -164,9 +206,17 @@ impl Doctor<'_> {
     }
 
     async fn look_at_floors(&mut self) -> Result<(), StoreError> {
-        let args =
-            [self.mends(), self.order_max.to_string().into_bytes(), self.record_max.to_string().into_bytes()];
-        self.ask(&self.store.scripts.check_sequence, self.store.keys.globals().to_vec(), &args).await
+        let args = [
+            self.mends(),
+            self.order_max.to_string().into_bytes(),
+            self.record_max.to_string().into_bytes(),
+        ];
+        self.ask(
+            &self.store.scripts.check_sequence,
+            self.store.keys.globals().to_vec(),
+            &args,
+        )
+        .await
     }
 
     /// Checks that there are as many index entries and leases as job records. This holds only if no other check found an error.
@@ -176,7 +226,12 @@ impl Doctor<'_> {
             let lanes = self.store.all_lanes().await?;
             keys.extend(lanes.iter().flat_map(|lane| self.store.keys.due(lane)));
             let with_namesakes = Lanes::of(lanes.iter().cloned()).with_namesakes();
-            keys.extend(with_namesakes.list.iter().flat_map(|lane| self.store.keys.done(lane)));
+            keys.extend(
+                with_namesakes
+                    .list
+                    .iter()
+                    .flat_map(|lane| self.store.keys.done(lane)),
+            );
             if keys.len() > KEYS_MAX {
                 return Ok(());
             }
@@ -191,7 +246,8 @@ impl Doctor<'_> {
                 (items.number()?, items.number()?, items.number()?);
             if known == lanes.len() as u64 {
                 if records != places {
-                    let message = format!("{records} jobs have {places} places in indexes and leases");
+                    let message =
+                        format!("{records} jobs have {places} places in indexes and leases");
                     self.add("count", "jobs", message, None)?;
                 }
                 return Ok(());

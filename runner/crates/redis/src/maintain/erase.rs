@@ -19,9 +19,13 @@ impl RedisStore {
     pub async fn erase(&self) -> Result<u64, StoreError> {
         let mut gone = 0;
         let keys = &self.keys;
-        for pattern in
-            [keys.pattern(), keys.tokens(), keys.minutes(), keys.schedules_pattern(), keys.journals_pattern()]
-        {
+        for pattern in [
+            keys.pattern(),
+            keys.tokens(),
+            keys.minutes(),
+            keys.schedules_pattern(),
+            keys.journals_pattern(),
+        ] {
             gone += self.unlink(pattern).await?;
         }
         Ok(gone)
@@ -39,7 +43,11 @@ impl RedisStore {
         let (mut cursor, mut gone) = (Some("0".to_owned()), 0);
         while let Some(from) = cursor {
             let mut scan = redis::cmd("SCAN");
-            scan.arg(from).arg("MATCH").arg(&pattern).arg("COUNT").arg(SCAN_COUNT);
+            scan.arg(from)
+                .arg("MATCH")
+                .arg(&pattern)
+                .arg("COUNT")
+                .arg(SCAN_COUNT);
             let (next, mut items) = step_of(self.connection.command(&scan, Repeat::Once).await?)?;
             if !items.is_empty() {
                 // UNLINK frees the memory of large keys in the background.

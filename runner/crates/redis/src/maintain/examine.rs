@@ -3,7 +3,9 @@
 
 use async_trait::async_trait;
 use hourhand_core::clock::{monotonic, wall_us};
-use hourhand_store::maintain::examination::{CALLS_TIMED, ClockSeen, Measures, Spread, time_claims};
+use hourhand_store::maintain::examination::{
+    CALLS_TIMED, ClockSeen, Measures, Spread, time_claims,
+};
 use hourhand_store::{Cause, Examination, ExamineStore, Finding, StoreError};
 use redis::{Cmd, Value};
 
@@ -48,7 +50,10 @@ impl ExamineStore for RedisStore {
             self.replicas_wanted(),
             self.connection.has_sentinels(),
         );
-        Ok(found.into_iter().filter(|finding| finding.check != "access").collect())
+        Ok(found
+            .into_iter()
+            .filter(|finding| finding.check != "access")
+            .collect())
     }
 
     async fn examine(&self) -> Result<Examination, StoreError> {
@@ -64,13 +69,19 @@ impl ExamineStore for RedisStore {
             facts.add("slow_scripts", slow);
             facts.add("slowest_script_ms", slowest_ms);
         }
-        examination.findings =
-            judge::set_up(&server, place, self.replicas_wanted(), self.connection.has_sentinels());
+        examination.findings = judge::set_up(
+            &server,
+            place,
+            self.replicas_wanted(),
+            self.connection.has_sentinels(),
+        );
         examination.findings.extend(self.refusals(&server).await?);
         match self.measure().await {
             Ok(measures) => {
                 measures.tell(&mut examination.facts);
-                examination.findings.extend(measures.judge(place, ROUND_TRIP_MS_MAX, SLOW_WAY));
+                examination
+                    .findings
+                    .extend(measures.judge(place, ROUND_TRIP_MS_MAX, SLOW_WAY));
             }
             // The findings already include the missing permission.
             Err(StoreError::Refused(_)) if examination.findings.iter().any(is_refusal) => {}
@@ -83,7 +94,11 @@ impl ExamineStore for RedisStore {
 impl RedisStore {
     async fn measure(&self) -> Result<Measures, StoreError> {
         let (clock, round_trip) = self.time_calls().await?;
-        Ok(Measures { clock, round_trip, claim: time_claims(self).await? })
+        Ok(Measures {
+            clock,
+            round_trip,
+            claim: time_claims(self).await?,
+        })
     }
 
     async fn look_at_server(&self) -> Result<Server, StoreError> {
@@ -117,7 +132,9 @@ impl RedisStore {
             "rdb_bgsave_in_progress",
             "lazyfree_pending_objects",
         ];
-        Ok(busy.iter().all(|name| server.number(name).is_none_or(|number| number == 0)))
+        Ok(busy
+            .iter()
+            .all(|name| server.number(name).is_none_or(|number| number == 0)))
     }
 
     /// The CPU time of the server's main thread, which runs all commands, in milliseconds. `None` if the server doesn't report it.
@@ -133,7 +150,9 @@ impl RedisStore {
 
     /// How many replicas an enqueue waits for.
     fn replicas_wanted(&self) -> u32 {
-        self.replicas.as_ref().map_or(0, |replicas| replicas.wanted())
+        self.replicas
+            .as_ref()
+            .map_or(0, |replicas| replicas.wanted())
     }
 
     /// Sends a command that the user may lack permission for, or that the server may not support.
@@ -148,7 +167,9 @@ impl RedisStore {
     }
 
     async fn key_count(&self) -> Result<Option<u64>, StoreError> {
-        let Looked::There(reply) = self.look(&redis::cmd("DBSIZE")).await? else { return Ok(None) };
+        let Looked::There(reply) = self.look(&redis::cmd("DBSIZE")).await? else {
+            return Ok(None);
+        };
         crate::format::reply::number(reply).map(Some)
     }
 
@@ -156,7 +177,9 @@ impl RedisStore {
     async fn slow_scripts(&self) -> Result<Option<(u64, f64)>, StoreError> {
         let mut get = redis::cmd("SLOWLOG");
         get.arg("GET").arg(SLOW_LOG);
-        let Looked::There(reply) = self.look(&get).await? else { return Ok(None) };
+        let Looked::There(reply) = self.look(&get).await? else {
+            return Ok(None);
+        };
         let (mut count, mut slowest_us) = (0, 0);
         let mut entries = Items::of(reply)?;
         while !entries.is_empty() {
@@ -189,7 +212,9 @@ impl RedisStore {
                 ahead_ms: (there_us as f64 - asked_us as f64 - half_us) / 1_000.0,
                 uncertainty_ms: half_us / 1_000.0,
             };
-            best = best.filter(|best| best.uncertainty_ms <= seen.uncertainty_ms).or(Some(seen));
+            best = best
+                .filter(|best| best.uncertainty_ms <= seen.uncertainty_ms)
+                .or(Some(seen));
         }
         Ok((best.unwrap_or_default(), Spread::of(took)))
     }

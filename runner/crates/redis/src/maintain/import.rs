@@ -37,11 +37,21 @@ impl CopyNotes for RedisStore {
         }
     }
 
-    async fn set_copy_note(&self, line: &str, what: &str, text: Option<&str>) -> Result<(), StoreError> {
+    async fn set_copy_note(
+        &self,
+        line: &str,
+        what: &str,
+        text: Option<&str>,
+    ) -> Result<(), StoreError> {
         let field = field_of(line, what);
         let args = Vec::from_iter(["0", &field].into_iter().chain(text));
         self.connection
-            .script(&self.scripts.copy_note, self.keys.globals(), &args, Repeat::Once)
+            .script(
+                &self.scripts.copy_note,
+                self.keys.globals(),
+                &args,
+                Repeat::Once,
+            )
             .await
             .map(drop)
     }
@@ -52,7 +62,14 @@ impl ImportJobs for RedisStore {
     async fn reserve_numbers(&self, count: u64) -> Result<u64, StoreError> {
         let args = [count.to_string()];
         number(
-            self.connection.script(&self.scripts.copy_note, self.keys.globals(), &args, Repeat::Once).await?,
+            self.connection
+                .script(
+                    &self.scripts.copy_note,
+                    self.keys.globals(),
+                    &args,
+                    Repeat::Once,
+                )
+                .await?,
         )
     }
 
@@ -76,57 +93,117 @@ impl ImportJobs for RedisStore {
         let mut keys = self.lane_keys(&lanes).await;
         let before_buckets = keys.len();
         keys.extend(buckets.iter().map(|bucket| self.keys.state(bucket)));
-        let words =
-            |words: &[&dyn ToString]| Vec::from_iter(words.iter().map(|word| word.to_string().into_bytes()));
+        let words = |words: &[&dyn ToString]| {
+            Vec::from_iter(words.iter().map(|word| word.to_string().into_bytes()))
+        };
         for item in items {
             let own = match item {
-                Put::Job { job, over, id_from } => job_arguments(job, over.as_deref(), *id_from, &lanes),
-                Put::Id(id) => {
-                    words(&[&"i", &id.queue, &id.id, &letter_of(id.state), &id.due_ms, &id.forget_ms])
+                Put::Job { job, over, id_from } => {
+                    job_arguments(job, over.as_deref(), *id_from, &lanes)
                 }
+                Put::Id(id) => words(&[
+                    &"i",
+                    &id.queue,
+                    &id.id,
+                    &letter_of(id.state),
+                    &id.due_ms,
+                    &id.forget_ms,
+                ]),
                 Put::Queue(queue) => {
                     let [enqueued, completed, failed, dropped] = queue.totals;
                     let kinds = Vec::from_iter(queue.kinds.iter().map(Name::as_str)).join(" ");
-                    words(&[&"q", &queue.queue, &kinds, &enqueued, &completed, &failed, &dropped])
+                    words(&[
+                        &"q",
+                        &queue.queue,
+                        &kinds,
+                        &enqueued,
+                        &completed,
+                        &failed,
+                        &dropped,
+                    ])
                 }
-                Put::State { bucket, key, value, version, over } => {
-                    let place =
-                        before_buckets + 1 + buckets.iter().position(|known| *known == bucket).unwrap_or(0);
+                Put::State {
+                    bucket,
+                    key,
+                    value,
+                    version,
+                    over,
+                } => {
+                    let place = before_buckets
+                        + 1
+                        + buckets
+                            .iter()
+                            .position(|known| *known == bucket)
+                            .unwrap_or(0);
                     let mut own = words(&[&"s", bucket, &place, key, over, version]);
                     own.extend(value.as_ref().map(|value| value.to_vec()));
                     own
                 }
-                Put::Batch(name, state, [completed, dead, cancelled]) => {
-                    words(&[&"b", name, &&state.as_str()[..1], completed, dead, cancelled])
-                }
+                Put::Batch(name, state, [completed, dead, cancelled]) => words(&[
+                    &"b",
+                    name,
+                    &&state.as_str()[..1],
+                    completed,
+                    dead,
+                    cancelled,
+                ]),
             };
             args.push(own.len().to_string().into());
             args.extend(own);
         }
         // No retry: it would add totals twice, and report its own writes as changes by others.
-        let mut reply =
-            Items::of(self.connection.script(&self.scripts.import, &keys, &args, Repeat::Never).await?)?;
+        let mut reply = Items::of(
+            self.connection
+                .script(&self.scripts.import, &keys, &args, Repeat::Never)
+                .await?,
+        )?;
         if reply.len() != items.len() {
             return Err(unexpected("answers for other items"));
         }
-        items.iter().map(|_| Ok(reply.number::<u64>()? == 1)).collect()
+        items
+            .iter()
+            .map(|_| Ok(reply.number::<u64>()? == 1))
+            .collect()
     }
 
-    async fn import(&self, source: &Source, items: &[Exported]) -> Result<Vec<Imported>, StoreError> {
+    async fn import(
+        &self,
+        source: &Source,
+        items: &[Exported],
+    ) -> Result<Vec<Imported>, StoreError> {
         copy::import(self, source, items).await
     }
 }
 
 /// The arguments of a job for import.lua.
-fn job_arguments(exported: &ExportedJob, over: Option<&[u8]>, id_from: u64, lanes: &Lanes) -> Vec<Vec<u8>> {
-    let ExportedJob { job, attempt, max_attempts, crashes, due_ms, events, result, .. } = exported;
+fn job_arguments(
+    exported: &ExportedJob,
+    over: Option<&[u8]>,
+    id_from: u64,
+    lanes: &Lanes,
+) -> Vec<Vec<u8>> {
+    let ExportedJob {
+        job,
+        attempt,
+        max_attempts,
+        crashes,
+        due_ms,
+        events,
+        result,
+        ..
+    } = exported;
     let state = exported.end.map_or("w", |end| letter_of(end.state));
     let record = record_text(job, exported.first_due_ms);
-    let record = if exported.is_freed { with_final_numbers(record) } else { record };
+    let record = if exported.is_freed {
+        with_final_numbers(record)
+    } else {
+        record
+    };
     let (mut size, mut expire_ms, mut forget_ms, mut at_ms) = (0, 0, 0, 0);
     if let Some(end) = exported.end {
         size = record.len() + exported.past_bytes() + PAST_COST;
-        (expire_ms, forget_ms, at_ms) = (end.expires_ms.unwrap_or(NEVER_MS), end.forget_ms, end.at_ms);
+        (expire_ms, forget_ms, at_ms) =
+            (end.expires_ms.unwrap_or(NEVER_MS), end.forget_ms, end.at_ms);
     }
     let mut past = Vec::new();
     if !exported.is_fresh() {
@@ -148,15 +225,33 @@ fn job_arguments(exported: &ExportedJob, over: Option<&[u8]>, id_from: u64, lane
         (exported.is_member, "m"),
         (over.is_some(), "o"),
     ];
-    let marks: String = marks.into_iter().filter_map(|(has, mark)| has.then_some(mark)).collect();
+    let marks: String = marks
+        .into_iter()
+        .filter_map(|(has, mark)| has.then_some(mark))
+        .collect();
     let lane = lanes.number(&Lane::from(job)).to_string();
-    let mut args = vec![b"j".to_vec(), lane.into(), rid_text(exported.record).into(), record, past];
+    let mut args = vec![
+        b"j".to_vec(),
+        lane.into(),
+        rid_text(exported.record).into(),
+        record,
+        past,
+    ];
     args.extend(
-        [at_ms.to_string(), progress.unwrap_or_default(), marks, rid_text(id_from)].map(String::into_bytes),
+        [
+            at_ms.to_string(),
+            progress.unwrap_or_default(),
+            marks,
+            rid_text(id_from),
+        ]
+        .map(String::into_bytes),
     );
     args.push(over.unwrap_or_default().to_vec());
     for log in &exported.logs {
-        args.extend([log.number().to_string().into(), log.text.as_bytes().to_vec()]);
+        args.extend([
+            log.number().to_string().into(),
+            log.text.as_bytes().to_vec(),
+        ]);
     }
     args
 }

@@ -3,8 +3,8 @@
 use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, JobRef, LAST_JOBS_SHOWN, Page,
-    StoreError,
+    BATCH_MAX, BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, JobRef, LAST_JOBS_SHOWN,
+    Page, StoreError,
 };
 
 use crate::RedisStore;
@@ -17,27 +17,36 @@ impl Batches for RedisStore {
     async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSeen>, StoreError> {
         query.check()?;
         let cursor = query.cursor.as_deref().unwrap_or("g0");
-        let is_scan =
-            cursor.strip_prefix('g').is_some_and(|at| !at.starts_with('+') && at.parse::<u64>().is_ok());
+        let is_scan = cursor
+            .strip_prefix('g')
+            .is_some_and(|at| !at.starts_with('+') && at.parse::<u64>().is_ok());
         if !(is_scan || cursor.starts_with('p') && query.suffix.is_empty()) {
             return Err(query.invalid_cursor());
         }
         let limit = query.limit.min(BATCH_MAX).to_string();
         let args = [cursor, &limit, &query.prefix, &query.suffix];
-        let mut reply = self.on_batches(&self.scripts.batches, &args, Repeat::Once).await?;
+        let mut reply = self
+            .on_batches(&self.scripts.batches, &args, Repeat::Once)
+            .await?;
         let cursor = Some(reply.text()?).filter(|cursor| !cursor.is_empty());
-        let items = (0..reply.len()).map(|_| read_batch(reply.list()?)).collect::<Result<_, _>>()?;
+        let items = (0..reply.len())
+            .map(|_| read_batch(reply.list()?))
+            .collect::<Result<_, _>>()?;
         Ok(Page { items, cursor })
     }
 
     async fn batch(&self, name: &str) -> Result<Option<BatchSeen>, StoreError> {
-        let reply = self.on_batches(&self.scripts.batch, &[name], Repeat::Once).await?;
+        let reply = self
+            .on_batches(&self.scripts.batch, &[name], Repeat::Once)
+            .await?;
         (!reply.is_empty()).then(|| read_batch(reply)).transpose()
     }
 
     async fn delete_batch(&self, name: &str) -> Result<BatchDeleted, StoreError> {
         // A retry would report the batch that the first call deleted as missing.
-        let mut reply = self.on_batches(&self.scripts.delete_batch, &[name], Repeat::Never).await?;
+        let mut reply = self
+            .on_batches(&self.scripts.delete_batch, &[name], Repeat::Never)
+            .await?;
         match reply.text()?.as_str() {
             "done" => Ok(BatchDeleted::Done),
             "notfound" => Ok(BatchDeleted::NotFound),
@@ -48,11 +57,20 @@ impl Batches for RedisStore {
 }
 
 impl RedisStore {
-    async fn on_batches(&self, script: &Script, args: &[&str], repeat: Repeat) -> Result<Items, StoreError> {
+    async fn on_batches(
+        &self,
+        script: &Script,
+        args: &[&str],
+        repeat: Repeat,
+    ) -> Result<Items, StoreError> {
         self.need_gates().await?;
         let shown = LAST_JOBS_SHOWN.to_string();
         let args = [args, &[shown.as_str()]].concat();
-        Items::of(self.connection.script(script, self.keys.globals(), &args, repeat).await?)
+        Items::of(
+            self.connection
+                .script(script, self.keys.globals(), &args, repeat)
+                .await?,
+        )
     }
 }
 

@@ -26,7 +26,12 @@ const LOOKUPS_MAX: usize = 3;
 
 #[async_trait]
 impl ChangeJobs for RedisStore {
-    async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError> {
+    async fn change(
+        &self,
+        jobs: &[JobRef],
+        change: Change,
+        by: &str,
+    ) -> Result<Vec<Verdict>, StoreError> {
         let message = message_of(by)?.into_bytes();
         let scripts = &self.scripts;
         let (script, options) = match change {
@@ -37,7 +42,9 @@ impl ChangeJobs for RedisStore {
             }
             Change::Reschedule(due) => (&scripts.reschedule, vec![message, due_text(due).into()]),
             Change::Requeue => (&scripts.requeue, vec![message, Vec::new()]),
-            Change::RequeueDead(until_ms) => (&scripts.requeue, vec![message, until_ms.to_string().into()]),
+            Change::RequeueDead(until_ms) => {
+                (&scripts.requeue, vec![message, until_ms.to_string().into()])
+            }
             Change::Delete => (&scripts.delete, vec![Vec::new()]),
             Change::DeleteDead(until_ms) => (&scripts.delete, vec![until_ms.to_string().into()]),
         };
@@ -47,14 +54,22 @@ impl ChangeJobs for RedisStore {
     async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
         edit.check()?;
         let requeue = if edit.requeue { "requeue" } else { "" };
-        let payload = edit.payload.as_ref().map(|payload| [b"=", &payload[..]].concat()).unwrap_or_default();
+        let payload = edit
+            .payload
+            .as_ref()
+            .map(|payload| [b"=", &payload[..]].concat())
+            .unwrap_or_default();
         let meta = serde_json::json!(edit.meta).to_string();
         let options = [message_of(by)?.into(), requeue.into(), payload, meta.into()];
-        Ok(self.act(&self.scripts.edit, &options, std::slice::from_ref(job)).await?[0])
+        Ok(self
+            .act(&self.scripts.edit, &options, std::slice::from_ref(job))
+            .await?[0])
     }
 
     async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError> {
-        Ok(self.act(&self.scripts.release, &[], std::slice::from_ref(job)).await?[0])
+        Ok(self
+            .act(&self.scripts.release, &[], std::slice::from_ref(job))
+            .await?[0])
     }
 }
 
@@ -116,7 +131,11 @@ impl RedisStore {
             let step = &found[verdicts.len()..(verdicts.len() + STEP).min(found.len())];
             let lanes = Lanes::of(step.iter().map(|(_, place)| place.lane.clone()));
             // Only a cancel ends jobs, and it changes no finished one.
-            let lanes = if script.name == "cancel" { lanes.with_twins() } else { lanes.with_namesakes() };
+            let lanes = if script.name == "cancel" {
+                lanes.with_twins()
+            } else {
+                lanes.with_namesakes()
+            };
             let mut args: Vec<Vec<u8>> = vec![READ_BYTES_MAX.to_string().into()];
             push_lanes(&mut args, &lanes);
             args.extend_from_slice(options);
@@ -125,8 +144,10 @@ impl RedisStore {
                 args.push(rid_text(place.record).into());
             }
             // A retry would report on jobs that the first call already changed, so a lost reply is an error.
-            let reply =
-                self.connection.script(script, &self.lane_keys(&lanes).await, &args, Repeat::Never).await?;
+            let reply = self
+                .connection
+                .script(script, &self.lane_keys(&lanes).await, &args, Repeat::Never)
+                .await?;
             let before = verdicts.len();
             read_verdicts(reply, &mut verdicts)?;
             if verdicts.len() == before || verdicts.len() > found.len() {
@@ -144,7 +165,11 @@ fn read_verdicts(reply: Value, verdicts: &mut Vec<Verdict>) -> Result<(), StoreE
             "done" => Verdict::Done,
             "asked" => Verdict::Asked,
             "notfound" => Verdict::NotFound,
-            state => Verdict::Conflict(state.parse().map_err(|_| unexpected("an unknown verdict"))?),
+            state => Verdict::Conflict(
+                state
+                    .parse()
+                    .map_err(|_| unexpected("an unknown verdict"))?,
+            ),
         });
     }
     Ok(())

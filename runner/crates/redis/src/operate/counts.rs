@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{Backlog, Backlogs, CountJobs, Counted, Counts, Lane, Pile, QueueCounts, StoreError};
+use hourhand_store::{
+    Backlog, Backlogs, CountJobs, Counted, Counts, Lane, Pile, QueueCounts, StoreError,
+};
 
 use crate::RedisStore;
 use crate::connection::Repeat;
@@ -22,7 +24,10 @@ impl CountJobs for RedisStore {
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {
         let (keys, none): (_, [&str; 0]) = ([self.keys.global("meta")], []);
-        self.connection.script(&self.scripts.has_room, &keys, &none, Repeat::Once).await.map(drop)
+        self.connection
+            .script(&self.scripts.has_room, &keys, &none, Repeat::Once)
+            .await
+            .map(drop)
     }
 }
 
@@ -45,25 +50,49 @@ impl RedisStore {
         };
         lanes.retain(|lane| is_wanted(&lane.queue));
         let mut queues: BTreeMap<Name, QueueCounts> = BTreeMap::new();
-        let mut paused = if which == Counted::None { Vec::new() } else { self.paused_queues().await? };
+        let mut paused = if which == Counted::None {
+            Vec::new()
+        } else {
+            self.paused_queues().await?
+        };
         paused.retain(is_wanted);
         let listed: HashSet<&Name> = lanes.iter().map(|lane| &lane.queue).collect();
-        let unlisted: HashSet<&Name> =
-            paused.iter().chain(busy).filter(|queue| !listed.contains(queue)).collect();
+        let unlisted: HashSet<&Name> = paused
+            .iter()
+            .chain(busy)
+            .filter(|queue| !listed.contains(queue))
+            .collect();
         if which == Counted::Busy && !unlisted.is_empty() {
             // Idle but paused queues are counted too.
             let all = self.all_lanes().await?;
-            lanes.extend(all.into_iter().filter(|lane| unlisted.contains(&lane.queue)));
+            lanes.extend(
+                all.into_iter()
+                    .filter(|lane| unlisted.contains(&lane.queue)),
+            );
         }
         for queue in paused {
-            queues.insert(queue.clone(), QueueCounts { paused: true, ..QueueCounts::none(queue) });
+            queues.insert(
+                queue.clone(),
+                QueueCounts {
+                    paused: true,
+                    ..QueueCounts::none(queue)
+                },
+            );
         }
-        let mut counts =
-            Counts { queues: Vec::new(), now_ms: 0, stale_total: 0, orphans: 0, quarantined: 0, left_out };
+        let mut counts = Counts {
+            queues: Vec::new(),
+            now_ms: 0,
+            stale_total: 0,
+            orphans: 0,
+            quarantined: 0,
+            left_out,
+        };
         let known: HashSet<&Lane> = lanes.iter().collect();
         let all = Lanes::of(lanes.iter().cloned()).with_namesakes().list;
-        let mut steps: Vec<Lanes> =
-            all.chunks(LANES_STEP).map(|step| Lanes::of(step.iter().cloned())).collect();
+        let mut steps: Vec<Lanes> = all
+            .chunks(LANES_STEP)
+            .map(|step| Lanes::of(step.iter().cloned()))
+            .collect();
         let (mut seen, mut backlogs) = (HashSet::new(), Backlogs::default());
         if steps.is_empty() {
             steps.push(Lanes::default());
@@ -73,7 +102,12 @@ impl RedisStore {
             push_lanes(&mut args, &step);
             let reply = self
                 .connection
-                .script(&self.scripts.counts, &self.lane_keys(&step).await, &args, Repeat::Once)
+                .script(
+                    &self.scripts.counts,
+                    &self.lane_keys(&step).await,
+                    &args,
+                    Repeat::Once,
+                )
                 .await?;
             let mut items = Items::of(reply)?;
             counts.now_ms = items.number()?;
@@ -81,12 +115,16 @@ impl RedisStore {
             counts.orphans = items.number()?;
             counts.quarantined = items.number()?;
             for lane in &step.list {
-                let queue =
-                    queues.entry(lane.queue.clone()).or_insert_with(|| QueueCounts::none(lane.queue.clone()));
+                let queue = queues
+                    .entry(lane.queue.clone())
+                    .or_insert_with(|| QueueCounts::none(lane.queue.clone()));
                 if known.contains(lane) {
                     queue.add_kind(&lane.kind);
                 }
-                backlogs.add(lane, add_lane(queue, &mut items, seen.insert(lane.queue.clone()))?);
+                backlogs.add(
+                    lane,
+                    add_lane(queue, &mut items, seen.insert(lane.queue.clone()))?,
+                );
             }
         }
         counts.queues = queues.into_values().collect();
@@ -111,7 +149,11 @@ impl RedisStore {
 
     /// The store's clock, in microseconds since 1970.
     pub(crate) async fn now_us(&self) -> Result<u64, StoreError> {
-        let mut items = Items::of(self.connection.command(&redis::cmd("TIME"), Repeat::Once).await?)?;
+        let mut items = Items::of(
+            self.connection
+                .command(&redis::cmd("TIME"), Repeat::Once)
+                .await?,
+        )?;
         let (seconds, micros): (u64, u64) = (items.number()?, items.number()?);
         Ok(seconds * 1_000_000 + micros)
     }
@@ -119,9 +161,14 @@ impl RedisStore {
 
 /// Adds one lane of counts.lua's reply: the lane's numbers, and its queue's, which each of its lanes repeats. `first`
 /// is true for the first lane of a queue.
-fn add_lane(queue: &mut QueueCounts, items: &mut Items, first: bool) -> Result<Backlog, StoreError> {
+fn add_lane(
+    queue: &mut QueueCounts,
+    items: &mut Items,
+    first: bool,
+) -> Result<Backlog, StoreError> {
     let (waiting, ready): (u64, u64) = (items.number()?, items.number()?);
-    let (overdue, blocked, held): (u64, u64, u64) = (items.number()?, items.number()?, items.number()?);
+    let (overdue, blocked, held): (u64, u64, u64) =
+        (items.number()?, items.number()?, items.number()?);
     let oldest: Option<u64> = items.text()?.parse().ok();
     let backlog = Backlog {
         overdue: Pile::new(overdue, oldest),

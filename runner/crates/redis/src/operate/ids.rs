@@ -26,8 +26,11 @@ impl JobIds for RedisStore {
             let mut args = vec![id.as_str(), &record];
             args.extend(step.iter().map(Name::as_str));
             let script = &self.scripts.kept_ids;
-            let mut items =
-                Items::of(self.connection.script(script, self.keys.of_jobs(), &args, Repeat::Once).await?)?;
+            let mut items = Items::of(
+                self.connection
+                    .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+                    .await?,
+            )?;
             for queue in step {
                 let (state, due_ms, until_ms) = (items.text()?, items.number()?, items.number()?);
                 let has_record = items.number::<u8>()? > 0;
@@ -44,10 +47,20 @@ impl JobIds for RedisStore {
     }
 
     async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError> {
-        let args: Vec<&str> = ids.iter().flat_map(|job| [job.queue.as_str(), job.id.as_str()]).collect();
+        let args: Vec<&str> = ids
+            .iter()
+            .flat_map(|job| [job.queue.as_str(), job.id.as_str()])
+            .collect();
         // No retry: a second run could not report which ids the first run freed.
-        let reply =
-            self.connection.script(&self.scripts.free_ids, self.keys.of_jobs(), &args, Repeat::Never).await?;
+        let reply = self
+            .connection
+            .script(
+                &self.scripts.free_ids,
+                self.keys.of_jobs(),
+                &args,
+                Repeat::Never,
+            )
+            .await?;
         let mut items = Items::of(reply)?;
         ids.iter().map(|_| Ok(items.number::<u8>()? > 0)).collect()
     }

@@ -59,8 +59,14 @@ impl FindJobs for RedisStore {
             && lasting_name(&job.id, with_shard(self.keys.shard().unwrap_or(0), *record)) != *id
         {
             // It may be the name that version 0.3 printed.
-            let places = self.locate(&[JobRef { queue: job.queue.clone(), id: id.clone() }]).await?;
-            found.retain(|(record, _)| places.iter().flatten().any(|place| place.record == *record));
+            let places = self
+                .locate(&[JobRef {
+                    queue: job.queue.clone(),
+                    id: id.clone(),
+                }])
+                .await?;
+            found
+                .retain(|(record, _)| places.iter().flatten().any(|place| place.record == *record));
         }
         let queues = match queue {
             Some(_) if !found.is_empty() => Vec::new(),
@@ -79,16 +85,27 @@ impl FindJobs for RedisStore {
     }
 
     async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError> {
-        let Some(place) = self.locate(std::slice::from_ref(job)).await?.pop().flatten() else {
+        let Some(place) = self
+            .locate(std::slice::from_ref(job))
+            .await?
+            .pop()
+            .flatten()
+        else {
             return Ok(None);
         };
         let (script, args) = (&self.scripts.life, [rid_text(place.record)]);
-        let mut marks =
-            Items::of(self.connection.script(script, self.keys.of_jobs(), &args, Repeat::Once).await?)?;
+        let mut marks = Items::of(
+            self.connection
+                .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+                .await?,
+        )?;
         if marks.is_empty() {
             return Ok(None);
         }
-        Ok(Some(Life { has_run: marks.number::<u8>()? > 0, was_requeued: marks.number::<u8>()? > 0 }))
+        Ok(Some(Life {
+            has_run: marks.number::<u8>()? > 0,
+            was_requeued: marks.number::<u8>()? > 0,
+        }))
     }
 }
 
@@ -102,7 +119,10 @@ pub(crate) async fn list_of(
         Some((shard.parse::<usize>().ok()?, member.to_owned()))
     };
     let Some((phase, after)) = begin(query, read)? else {
-        return Ok(Page { items: Vec::new(), cursor: None });
+        return Ok(Page {
+            items: Vec::new(),
+            cursor: None,
+        });
     };
     let (mut entries, mut more) = (Vec::new(), false);
     for &(shard, store) in shards {
@@ -113,7 +133,10 @@ pub(crate) async fn list_of(
                 Ordering::Equal => member,
                 Ordering::Greater => "",
             };
-            Entry { score: *score, member: member.to_owned() }
+            Entry {
+                score: *score,
+                member: member.to_owned(),
+            }
         });
         let step = match phase {
             Phase::Waiting => store.waiting_step(query, after).await?,
@@ -121,21 +144,40 @@ pub(crate) async fn list_of(
             Phase::Finished => store.finished_step(query, after).await?,
         };
         more |= step.more;
-        entries.extend(step.entries.into_iter().map(|entry| InShard { shard, store, entry }));
+        entries.extend(step.entries.into_iter().map(|entry| InShard {
+            shard,
+            store,
+            entry,
+        }));
     }
     entries.sort_by(|a, b| {
         let ascending = (a.entry.score, a.shard).cmp(&(b.entry.score, b.shard));
-        if phase == Phase::Finished { ascending.reverse() } else { ascending }
+        if phase == Phase::Finished {
+            ascending.reverse()
+        } else {
+            ascending
+        }
     });
     // Only the first entries are sure to have no gaps: an entry that a shard did not return may sort before later ones.
     let sure = entries.len().min(step_size(phase, query));
     let (items, looked) = view_step(query, &entries[..sure]).await?;
-    let last = entries[..looked].last().filter(|_| more || looked < entries.len());
-    let position = last.map(|InShard { shard, entry: Entry { score, member }, .. }| match shard {
-        0 if !member.contains(IN_SHARD) => (*score, member.clone()),
-        _ => (*score, format!("{member}{IN_SHARD}{shard}")),
-    });
-    Ok(Page { items, cursor: cursor_behind(phase, position, query) })
+    let last = entries[..looked]
+        .last()
+        .filter(|_| more || looked < entries.len());
+    let position = last.map(
+        |InShard {
+             shard,
+             entry: Entry { score, member },
+             ..
+         }| match shard {
+            0 if !member.contains(IN_SHARD) => (*score, member.clone()),
+            _ => (*score, format!("{member}{IN_SHARD}{shard}")),
+        },
+    );
+    Ok(Page {
+        items,
+        cursor: cursor_behind(phase, position, query),
+    })
 }
 
 /// How many entries a step returns. Redis serves no claim during a step, so a small page of one lane takes a small step.
@@ -150,11 +192,22 @@ fn step_size(phase: Phase, query: &ListQuery) -> usize {
 
 /// Reads the jobs of the first entries until the page is full. Returns the views that match the query, and how many entries
 /// were read.
-async fn view_step(query: &ListQuery, entries: &[InShard<'_>]) -> Result<(Vec<JobView>, usize), StoreError> {
+async fn view_step(
+    query: &ListQuery,
+    entries: &[InShard<'_>],
+) -> Result<(Vec<JobView>, usize), StoreError> {
     let (mut items, mut bytes) = (Vec::new(), 0);
     // A cache by shard and record id. `None` stands for a job that was deleted meanwhile.
     let mut read: HashMap<(usize, u64), Option<JobView>> = HashMap::new();
-    for (looked, InShard { shard, store, entry }) in entries.iter().enumerate() {
+    for (
+        looked,
+        InShard {
+            shard,
+            store,
+            entry,
+        },
+    ) in entries.iter().enumerate()
+    {
         if items.len() == query.limit || bytes >= PAGE_BYTES {
             return Ok((items, looked));
         }
@@ -163,10 +216,20 @@ async fn view_step(query: &ListQuery, entries: &[InShard<'_>]) -> Result<(Vec<Jo
             let next = entries[looked..].iter().filter(|next| next.shard == *shard);
             let records: Vec<u64> = next.map(|next| record_of(&next.entry.member)).collect();
             let (views, done) = store.view_some(&records).await?;
-            read.extend(records[..done].iter().map(|record| ((*shard, *record), None)));
-            read.extend(views.into_iter().map(|(record, view)| ((*shard, record), Some(view))));
+            read.extend(
+                records[..done]
+                    .iter()
+                    .map(|record| ((*shard, *record), None)),
+            );
+            read.extend(
+                views
+                    .into_iter()
+                    .map(|(record, view)| ((*shard, record), Some(view))),
+            );
         }
-        let Some(view) = read.get_mut(&job).and_then(Option::take) else { continue };
+        let Some(view) = read.get_mut(&job).and_then(Option::take) else {
+            continue;
+        };
         bytes += view.job.payload.len();
         items.extend(Some(view).filter(|view| wanted(view, query)));
     }
@@ -174,40 +237,71 @@ async fn view_step(query: &ListQuery, entries: &[InShard<'_>]) -> Result<(Vec<Jo
 }
 
 impl RedisStore {
-    async fn waiting_step(&self, query: &ListQuery, mut after: Option<Entry>) -> Result<Step, StoreError> {
+    async fn waiting_step(
+        &self,
+        query: &ListQuery,
+        mut after: Option<Entry>,
+    ) -> Result<Step, StoreError> {
         let lanes = self.lanes_for(query).await?;
         let indexes: Vec<String> = lanes.iter().flat_map(|lane| self.keys.due(lane)).collect();
         let wants = |state| query.states.is_empty() || query.states.contains(&state);
-        let now_ms =
-            if wants(State::Scheduled) && wants(State::Ready) { None } else { Some(self.now_ms().await?) };
+        let now_ms = if wants(State::Scheduled) && wants(State::Ready) {
+            None
+        } else {
+            Some(self.now_ms().await?)
+        };
         if let (Some(now_ms), true, None) = (now_ms, wants(State::Scheduled), &after) {
             // After everything that is due. Members are digits, so `~` comes after all of them.
-            after = Some(Entry { score: now_ms, member: "~".to_owned() });
+            after = Some(Entry {
+                score: now_ms,
+                member: "~".to_owned(),
+            });
         }
         let direction = if skips_untried(query) { "tried" } else { "asc" };
-        let mut step = self.merged(&indexes, direction, after, step_size(Phase::Waiting, query)).await?;
+        let mut step = self
+            .merged(&indexes, direction, after, step_size(Phase::Waiting, query))
+            .await?;
         if let Some(now_ms) = now_ms.filter(|_| wants(State::Ready)) {
-            let due = step.entries.iter().take_while(|entry| entry.score <= now_ms).count();
+            let due = step
+                .entries
+                .iter()
+                .take_while(|entry| entry.score <= now_ms)
+                .count();
             step.more &= due == step.entries.len();
             step.entries.truncate(due);
         }
         Ok(step)
     }
 
-    async fn finished_step(&self, query: &ListQuery, after: Option<Entry>) -> Result<Step, StoreError> {
+    async fn finished_step(
+        &self,
+        query: &ListQuery,
+        after: Option<Entry>,
+    ) -> Result<Step, StoreError> {
         let mut indexes = Vec::new();
-        for lane in &Lanes::of(self.lanes_for(query).await?).with_namesakes().list {
-            for (key, state) in
-                self.keys.done(lane).into_iter().zip([State::Completed, State::Cancelled, State::Dead])
-            {
+        for lane in &Lanes::of(self.lanes_for(query).await?)
+            .with_namesakes()
+            .list
+        {
+            for (key, state) in self.keys.done(lane).into_iter().zip([
+                State::Completed,
+                State::Cancelled,
+                State::Dead,
+            ]) {
                 if query.states.is_empty() || query.states.contains(&state) {
                     indexes.push(key);
                 }
             }
         }
-        let mut step = self.merged(&indexes, "desc", after, entries_of(Phase::Finished, query)).await?;
+        let mut step = self
+            .merged(&indexes, "desc", after, entries_of(Phase::Finished, query))
+            .await?;
         if let Some(since_ms) = query.since_ms {
-            let recent = step.entries.iter().take_while(|entry| entry.score >= since_ms).count();
+            let recent = step
+                .entries
+                .iter()
+                .take_while(|entry| entry.score >= since_ms)
+                .count();
             step.more &= recent == step.entries.len();
             step.entries.truncate(recent);
         }
@@ -216,7 +310,11 @@ impl RedisStore {
 
     /// Leases have no order. There are at most as many as all runners have slots, so this reads them all and sorts them by
     /// record id.
-    async fn running_step(&self, query: &ListQuery, after: Option<Entry>) -> Result<Step, StoreError> {
+    async fn running_step(
+        &self,
+        query: &ListQuery,
+        after: Option<Entry>,
+    ) -> Result<Step, StoreError> {
         let (mut records, mut cursor) = (Vec::new(), "0".to_owned());
         loop {
             let (entries, next) = self.scan_running(&cursor).await?;
@@ -229,14 +327,24 @@ impl RedisStore {
                 None => break,
             }
         }
-        let first = after.map_or(0, |entry| entry.score.saturating_add(u64::from(!entry.member.is_empty())));
+        let first = after.map_or(0, |entry| {
+            entry
+                .score
+                .saturating_add(u64::from(!entry.member.is_empty()))
+        });
         records.retain(|record| *record >= first);
         records.sort_unstable();
         records.dedup();
         let limit = entries_of(Phase::Running, query);
         let more = records.len() > limit;
         records.truncate(limit);
-        let entries = records.into_iter().map(|score| Entry { score, member: rid_text(score) }).collect();
+        let entries = records
+            .into_iter()
+            .map(|score| Entry {
+                score,
+                member: rid_text(score),
+            })
+            .collect();
         Ok(Step { entries, more })
     }
 
@@ -248,11 +356,16 @@ impl RedisStore {
         after: Option<Entry>,
         limit: usize,
     ) -> Result<Step, StoreError> {
-        let (score, member) = after.map(|e| (e.score.to_string(), e.member)).unwrap_or_default();
+        let (score, member) = after
+            .map(|e| (e.score.to_string(), e.member))
+            .unwrap_or_default();
         let args = [direction, &score, &member, &limit.to_string()];
         let (mut entries, mut more): (Vec<Entry>, bool) = (Vec::new(), false);
         for step in indexes.chunks(STEP_INDEXES) {
-            let reply = self.connection.script(&self.scripts.list, step, &args, Repeat::Once).await?;
+            let reply = self
+                .connection
+                .script(&self.scripts.list, step, &args, Repeat::Once)
+                .await?;
             let mut items = Items::of(reply)?;
             // A script call that has more entries has returned `limit` of them, so the rest can't be among the first
             // `limit` overall.
@@ -260,7 +373,11 @@ impl RedisStore {
             entries.extend(read_entries(items)?);
             entries.sort_unstable_by(|a, b| {
                 let ascending = (a.score, &a.member).cmp(&(b.score, &b.member));
-                if direction == "desc" { ascending.reverse() } else { ascending }
+                if direction == "desc" {
+                    ascending.reverse()
+                } else {
+                    ascending
+                }
             });
             more |= entries.len() > limit;
             entries.truncate(limit);
@@ -291,7 +408,10 @@ fn read_entries(mut items: Items) -> Result<Vec<Entry>, StoreError> {
         let member = text(items.value()?)?;
         // A score that is no whole number belongs to no job. Claims quarantine such entries.
         let score = text(items.value()?)?.parse::<f64>().unwrap_or(0.0);
-        entries.push(Entry { score: score as u64, member });
+        entries.push(Entry {
+            score: score as u64,
+            member,
+        });
     }
     Ok(entries)
 }

@@ -22,7 +22,14 @@ impl ManageQueues for RedisStore {
     async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
         // Use a script, because Redis rejects a plain write at its memory limit, but not this script.
         let args = [queue.as_str()];
-        self.connection.script(&self.scripts.pause, self.keys.globals(), &args, Repeat::Once).await?;
+        self.connection
+            .script(
+                &self.scripts.pause,
+                self.keys.globals(),
+                &args,
+                Repeat::Once,
+            )
+            .await?;
         self.recall_held(queue, "").await.map(drop)
     }
 
@@ -31,7 +38,12 @@ impl ManageQueues for RedisStore {
             let mut args: Vec<Vec<u8>> = vec![queue.as_str().into()];
             push_lanes(&mut args, &lanes);
             self.connection
-                .script(&self.scripts.resume, &self.lane_keys(&lanes).await, &args, Repeat::Once)
+                .script(
+                    &self.scripts.resume,
+                    &self.lane_keys(&lanes).await,
+                    &args,
+                    Repeat::Once,
+                )
                 .await?;
         }
         Ok(())
@@ -60,12 +72,18 @@ impl RedisStore {
         let mut purged = 0;
         for lanes in self.steps_of(queue).await? {
             let up_to = mark.map(|mark| mark.to_string()).unwrap_or_default();
-            let mut args: Vec<Vec<u8>> =
-                vec![jobs.to_string().into(), PURGE_BYTES.to_string().into(), up_to.into()];
+            let mut args: Vec<Vec<u8>> = vec![
+                jobs.to_string().into(),
+                PURGE_BYTES.to_string().into(),
+                up_to.into(),
+            ];
             push_lanes(&mut args, &lanes);
             let keys = self.lane_keys(&lanes).await;
-            let mut reply =
-                Items::of(self.connection.script(&self.scripts.purge, &keys, &args, Repeat::Never).await?)?;
+            let mut reply = Items::of(
+                self.connection
+                    .script(&self.scripts.purge, &keys, &args, Repeat::Never)
+                    .await?,
+            )?;
             (purged, mark) = (reply.number()?, Some(reply.number()?));
             if purged > 0 {
                 break;
@@ -76,12 +94,19 @@ impl RedisStore {
 
     /// The lanes of a queue, split into at least one script call. Each call ends with all lanes for keys, as a purge needs.
     async fn steps_of(&self, queue: &Name) -> Result<Vec<Lanes>, StoreError> {
-        let (keyed, plain): (Vec<_>, Vec<_>) =
-            self.lanes_of(queue).await?.list.into_iter().partition(Lane::is_for_keys);
+        let (keyed, plain): (Vec<_>, Vec<_>) = self
+            .lanes_of(queue)
+            .await?
+            .list
+            .into_iter()
+            .partition(Lane::is_for_keys);
         if plain.is_empty() {
             return Ok(vec![Lanes::of(keyed)]);
         }
-        Ok(plain.chunks(LANES_STEP).map(|step| Lanes::of([step, &keyed].concat())).collect())
+        Ok(plain
+            .chunks(LANES_STEP)
+            .map(|step| Lanes::of([step, &keyed].concat()))
+            .collect())
     }
 
     /// Asks runners to release a queue's prefetched jobs, up to position `mark` in the enqueue order; all of them if `mark`
@@ -91,8 +116,11 @@ impl RedisStore {
         loop {
             let args = [queue.as_str(), &cursor, RECALL_STEP, mark];
             let script = &self.scripts.recall;
-            let mut reply =
-                Items::of(self.connection.script(script, self.keys.globals(), &args, Repeat::Once).await?)?;
+            let mut reply = Items::of(
+                self.connection
+                    .script(script, self.keys.globals(), &args, Repeat::Once)
+                    .await?,
+            )?;
             cursor = reply.text()?;
             held += reply.number::<u64>()?;
             if cursor == "0" {

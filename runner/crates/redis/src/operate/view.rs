@@ -24,7 +24,11 @@ pub(crate) struct Place {
 
 impl RedisStore {
     /// The record ids of the jobs that were enqueued with this id, in any of these queues.
-    pub(crate) async fn given_ids(&self, queues: &[Name], id: &JobId) -> Result<Vec<u64>, StoreError> {
+    pub(crate) async fn given_ids(
+        &self,
+        queues: &[Name],
+        id: &JobId,
+    ) -> Result<Vec<u64>, StoreError> {
         let mut records = Vec::new();
         for step in queues.chunks(READ_JOBS_MAX) {
             let mut cmd = redis::cmd("HMGET");
@@ -52,15 +56,27 @@ impl RedisStore {
                 args.extend([job.queue.to_string(), job.id.to_string(), record]);
             }
             let script = &self.scripts.locate;
-            let mut reply =
-                Items::of(self.connection.script(script, self.keys.of_jobs(), &args, Repeat::Once).await?)?;
+            let mut reply = Items::of(
+                self.connection
+                    .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+                    .await?,
+            )?;
             if reply.is_empty() {
                 return Err(unexpected("places of no jobs"));
             }
             for job in step.iter().take(reply.len() / 2) {
                 let (record, kind) = (reply.text()?, reply.text()?);
-                let lane = Name::new(&kind).ok().map(|kind| Lane { queue: job.queue.clone(), kind });
-                places.push(record.parse().ok().zip(lane).map(|(record, lane)| Place { record, lane }));
+                let lane = Name::new(&kind).ok().map(|kind| Lane {
+                    queue: job.queue.clone(),
+                    kind,
+                });
+                places.push(
+                    record
+                        .parse()
+                        .ok()
+                        .zip(lane)
+                        .map(|(record, lane)| Place { record, lane }),
+                );
             }
         }
         Ok(places)
@@ -87,8 +103,11 @@ impl RedisStore {
         let mut args: Vec<String> = vec![READ_BYTES_MAX.to_string()];
         args.extend(step.iter().copied().map(rid_text));
         let script = &self.scripts.view;
-        let mut reply =
-            Items::of(self.connection.script(script, self.keys.of_jobs(), &args, Repeat::Once).await?)?;
+        let mut reply = Items::of(
+            self.connection
+                .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+                .await?,
+        )?;
         let now_ms = reply.number()?;
         let looked = reply.len() / 6;
         if looked == 0 || looked > step.len() {
@@ -124,11 +143,16 @@ impl RedisStore {
         }
         let records: Vec<String> = due.iter().map(|(record, _)| rid_text(*record)).collect();
         let script = &self.scripts.blocked;
-        let mut reply =
-            Items::of(self.connection.script(script, self.keys.globals(), &records, Repeat::Once).await?)?;
+        let mut reply = Items::of(
+            self.connection
+                .script(script, self.keys.globals(), &records, Repeat::Once)
+                .await?,
+        )?;
         for (_, view) in &mut due {
             let standing = text(reply.value()?)?;
-            view.blocked = standing.strip_prefix('-').map(|by| Blocked { by: JobId::new(by).ok() });
+            view.blocked = standing.strip_prefix('-').map(|by| Blocked {
+                by: JobId::new(by).ok(),
+            });
         }
         Ok(())
     }

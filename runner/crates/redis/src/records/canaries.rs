@@ -12,9 +12,14 @@ use crate::format::reply::{Items, text};
 impl Canaries for RedisStore {
     async fn canaries(&self) -> Result<StoredCanaries, StoreError> {
         let mut cmd = redis::cmd("HMGET");
-        cmd.arg(self.keys.global("meta")).arg("canaries_version").arg("canaries");
+        cmd.arg(self.keys.global("meta"))
+            .arg("canaries_version")
+            .arg("canaries");
         let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
-        Ok(StoredCanaries { version: items.text()?.parse().unwrap_or(0), record: items.text()? })
+        Ok(StoredCanaries {
+            version: items.text()?.parse().unwrap_or(0),
+            record: items.text()?,
+        })
     }
 
     async fn change_canaries(&self, version: u64, record: &str) -> Result<Option<u64>, StoreError> {
@@ -22,7 +27,12 @@ impl Canaries for RedisStore {
         let (script, known) = (&self.scripts.change_canaries, version.to_string());
         let reply = self
             .connection
-            .script(script, self.keys.of_jobs(), &[known.as_str(), record], Repeat::Once)
+            .script(
+                script,
+                self.keys.of_jobs(),
+                &[known.as_str(), record],
+                Repeat::Once,
+            )
             .await?;
         Ok(text(reply)?.parse().ok())
     }

@@ -31,14 +31,33 @@ impl Journals for RedisStore {
         while settled.len() < journals.len() {
             let rest = &journals[settled.len()..];
             let step = fitting(rest.iter().map(|write| write.journal.len()));
-            let args = rest[..step].iter().flat_map(|JournalWrite { lease, attempt, journal }| {
-                let (record, session) = (rid_text(lease.record), lease.session.to_string());
-                let texts = [record, session, lease.token.to_string(), attempt.to_string()];
-                texts.map(String::into_bytes).into_iter().chain([journal.to_vec()])
-            });
-            let (keys, args) = ([self.keys.of_jobs(), &self.keys.journals()].concat(), Vec::from_iter(args));
-            let reply =
-                self.connection.script(&self.scripts.write_journals, &keys, &args, Repeat::Once).await?;
+            let args = rest[..step].iter().flat_map(
+                |JournalWrite {
+                     lease,
+                     attempt,
+                     journal,
+                 }| {
+                    let (record, session) = (rid_text(lease.record), lease.session.to_string());
+                    let texts = [
+                        record,
+                        session,
+                        lease.token.to_string(),
+                        attempt.to_string(),
+                    ];
+                    texts
+                        .map(String::into_bytes)
+                        .into_iter()
+                        .chain([journal.to_vec()])
+                },
+            );
+            let (keys, args) = (
+                [self.keys.of_jobs(), &self.keys.journals()].concat(),
+                Vec::from_iter(args),
+            );
+            let reply = self
+                .connection
+                .script(&self.scripts.write_journals, &keys, &args, Repeat::Once)
+                .await?;
             // The user may have got the permission after the connection was opened.
             self.keys.learn_journals(true);
             settled.extend(read_settled(reply, step)?);
@@ -46,9 +65,19 @@ impl Journals for RedisStore {
         Ok(settled)
     }
 
-    async fn copy_journal(&self, job: &JobRef, journal: &StoredJournal) -> Result<bool, StoreError> {
-        let Some(Place { record, lane }) = self.place_of(job).await? else { return Ok(false) };
-        let StoredJournal { attempt, at_ms, journal } = journal;
+    async fn copy_journal(
+        &self,
+        job: &JobRef,
+        journal: &StoredJournal,
+    ) -> Result<bool, StoreError> {
+        let Some(Place { record, lane }) = self.place_of(job).await? else {
+            return Ok(false);
+        };
+        let StoredJournal {
+            attempt,
+            at_ms,
+            journal,
+        } = journal;
         let lanes = Lanes::of([lane]).with_namesakes();
         let mut keys = self.lane_keys(&lanes).await;
         keys.extend(self.keys.journals());
@@ -56,15 +85,27 @@ impl Journals for RedisStore {
         let mut args = Vec::from(texts.map(String::into_bytes));
         args.push(journal.to_vec());
         push_lanes(&mut args, &lanes);
-        let reply = self.connection.script(&self.scripts.copy_journal, &keys, &args, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(&self.scripts.copy_journal, &keys, &args, Repeat::Once)
+            .await?;
         Ok(number::<u64>(reply)? == 1)
     }
 
-    async fn journal(&self, job: &JobRef, attempt: Option<u32>) -> Result<Option<StoredJournal>, StoreError> {
-        let Some(place) = self.place_of(job).await? else { return Ok(None) };
-        let Some((_, view)) = self.views(&[place.record]).await?.pop() else { return Ok(None) };
+    async fn journal(
+        &self,
+        job: &JobRef,
+        attempt: Option<u32>,
+    ) -> Result<Option<StoredJournal>, StoreError> {
+        let Some(place) = self.place_of(job).await? else {
+            return Ok(None);
+        };
+        let Some((_, view)) = self.views(&[place.record]).await?.pop() else {
+            return Ok(None);
+        };
         let record = rid_text(place.record);
-        let attempts: Vec<u32> = attempt.map_or_else(|| (1..=ATTEMPTS).collect(), |attempt| vec![attempt]);
+        let attempts: Vec<u32> =
+            attempt.map_or_else(|| (1..=ATTEMPTS).collect(), |attempt| vec![attempt]);
         let [journals, by_age] = self.keys.journals();
         let mut cmd = redis::cmd("ZMSCORE");
         cmd.arg(by_age);
@@ -78,27 +119,46 @@ impl Journals for RedisStore {
             last = last.max(at_ms.map(|at_ms| (at_ms, attempt)));
         }
         let now_ms = self.now_ms().await?;
-        let Some((at_ms, attempt)) = last.filter(|(at_ms, _)| at_ms + JOURNAL_MS_MAX > now_ms) else {
+        let Some((at_ms, attempt)) = last.filter(|(at_ms, _)| at_ms + JOURNAL_MS_MAX > now_ms)
+        else {
             return Ok(None);
         };
         let list = redis::cmd("HGET").arg(&journals).arg(&record).clone();
         let list = text(self.connection.command(&list, Repeat::Once).await?)?;
         // The journals are those of a job that was replaced: see lua/includes/journals.lua.
-        if list.lines().nth(1).is_some_and(|enqueued| enqueued != view.job.enqueued_ms.to_string()) {
+        if list
+            .lines()
+            .nth(1)
+            .is_some_and(|enqueued| enqueued != view.job.enqueued_ms.to_string())
+        {
             return Ok(None);
         }
         let mut cmd = redis::cmd("HGET");
         cmd.arg(journals).arg(format!("{record}:{attempt}"));
         let reply = self.connection.command(&cmd, Repeat::Once).await?;
-        let redis::Value::BulkString(stored) = reply else { return Ok(None) };
-        let begin = stored.iter().position(|byte| *byte == b'\n').map_or(stored.len(), |at| at + 1);
-        Ok(Some(StoredJournal { attempt, at_ms, journal: Bytes::from(stored).slice(begin..) }))
+        let redis::Value::BulkString(stored) = reply else {
+            return Ok(None);
+        };
+        let begin = stored
+            .iter()
+            .position(|byte| *byte == b'\n')
+            .map_or(stored.len(), |at| at + 1);
+        Ok(Some(StoredJournal {
+            attempt,
+            at_ms,
+            journal: Bytes::from(stored).slice(begin..),
+        }))
     }
 }
 
 impl RedisStore {
     async fn place_of(&self, job: &JobRef) -> Result<Option<Place>, StoreError> {
-        Ok(self.locate(std::slice::from_ref(job)).await?.into_iter().flatten().next())
+        Ok(self
+            .locate(std::slice::from_ref(job))
+            .await?
+            .into_iter()
+            .flatten()
+            .next())
     }
 
     /// Removes the journals that are too old, or whose jobs are gone. Runs at most once per `PRUNE_EVERY`.
@@ -113,7 +173,11 @@ impl RedisStore {
         let (script, mut place) = (&self.scripts.prune_journals, 1);
         loop {
             let args = [JOURNAL_MS_MAX, STEP, place].map(|number| number.to_string());
-            place = match self.connection.script(script, &keys, &args, Repeat::Once).await {
+            place = match self
+                .connection
+                .script(script, &keys, &args, Repeat::Once)
+                .await
+            {
                 Ok(reply) => number(reply)?,
                 // This Redis user has no permission for journals, so it has written none.
                 Err(StoreError::Refused(_)) => 0,

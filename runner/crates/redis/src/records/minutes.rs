@@ -31,15 +31,26 @@ impl MinuteCounts for RedisStore {
         if reported.is_empty() {
             return Ok(());
         }
-        let keys: Vec<String> = reported.keys().map(|minute| self.keys.minute(*minute)).collect();
-        let numbers = [number, MINUTES_KEPT, MINUTE_KINDS_MAX as u64, REPORTERS_MAX as u64];
+        let keys: Vec<String> = reported
+            .keys()
+            .map(|minute| self.keys.minute(*minute))
+            .collect();
+        let numbers = [
+            number,
+            MINUTES_KEPT,
+            MINUTE_KINDS_MAX as u64,
+            REPORTERS_MAX as u64,
+        ];
         let mut args = vec![session.to_string()];
         args.extend(numbers.map(|number| number.to_string()));
         for (minute, kinds) in reported {
             args.extend([minute.to_string(), lines(kinds.into_iter())]);
         }
         // Safe to retry: the script recognises a duplicate report by its number.
-        self.connection.script(&self.scripts.count_runs, &keys, &args, Repeat::Once).await.map(drop)
+        self.connection
+            .script(&self.scripts.count_runs, &keys, &args, Repeat::Once)
+            .await
+            .map(drop)
     }
 
     async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinute>, StoreError> {
@@ -68,10 +79,14 @@ impl MinuteCounts for RedisStore {
 impl RedisStore {
     /// The store's current minute, and the texts of up to `STEP` minutes from `first` on.
     async fn read_minutes(&self, first: u64) -> Result<(u64, Vec<String>), StoreError> {
-        let keys: Vec<String> =
-            (0..STEP).map(|minute| self.keys.minute(first.saturating_add(minute))).collect();
+        let keys: Vec<String> = (0..STEP)
+            .map(|minute| self.keys.minute(first.saturating_add(minute)))
+            .collect();
         let none: [&str; 0] = [];
-        let reply = self.connection.script(&self.scripts.runs_since, &keys, &none, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(&self.scripts.runs_since, &keys, &none, Repeat::Once)
+            .await?;
         let mut items = Items::of(reply)?;
         let now = items.number()?;
         let mut texts = Vec::with_capacity(items.len());

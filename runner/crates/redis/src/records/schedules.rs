@@ -61,7 +61,13 @@ impl Schedules for RedisStore {
         let now_ms = self.now_ms().await?;
         let [_, due] = self.keys.schedules();
         let mut cmd = redis::cmd("ZRANGE");
-        cmd.arg(due).arg("-inf").arg(now_ms).arg("BYSCORE").arg("LIMIT").arg(0).arg(BATCH_MAX);
+        cmd.arg(due)
+            .arg("-inf")
+            .arg(now_ms)
+            .arg("BYSCORE")
+            .arg("LIMIT")
+            .arg(0)
+            .arg(BATCH_MAX);
         let mut found = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
         let mut names = Vec::with_capacity(found.len());
         while !found.is_empty() {
@@ -70,12 +76,19 @@ impl Schedules for RedisStore {
         self.schedules_named(&names).await
     }
 
-    async fn change_schedules(&self, changes: &[ScheduleChange]) -> Result<Vec<ScheduleChanged>, StoreError> {
+    async fn change_schedules(
+        &self,
+        changes: &[ScheduleChange],
+    ) -> Result<Vec<ScheduleChanged>, StoreError> {
         check_changes(changes)?;
         if changes.is_empty() {
             return Ok(Vec::new());
         }
-        if changes.iter().flat_map(|change| &change.jobs).any(|job| job.key().is_some()) {
+        if changes
+            .iter()
+            .flat_map(|change| &change.jobs)
+            .any(|job| job.key().is_some())
+        {
             self.need_gates().await?;
         }
         if let Some(answers) = self.send_changes(changes, false).await? {
@@ -84,7 +97,9 @@ impl Schedules for RedisStore {
         }
         // Only then, so that a user who may not use gates can change other schedules.
         self.need_gates().await?;
-        self.send_changes(changes, true).await?.ok_or_else(|| unexpected("a job in an unknown lane"))
+        self.send_changes(changes, true)
+            .await?
+            .ok_or_else(|| unexpected("a job in an unknown lane"))
     }
 }
 
@@ -100,9 +115,18 @@ impl RedisStore {
         changes: &[ScheduleChange],
         with_keys: bool,
     ) -> Result<Option<Vec<ScheduleChanged>>, StoreError> {
-        let jobs = changes.iter().flat_map(|change| &change.jobs).map(Lane::from);
-        let withdrawn = changes.iter().flat_map(|change| &change.withdrawn).map(|(lane, _)| lane.clone());
-        let for_keys = withdrawn.clone().filter(|_| with_keys).map(|lane| lane.for_keys());
+        let jobs = changes
+            .iter()
+            .flat_map(|change| &change.jobs)
+            .map(Lane::from);
+        let withdrawn = changes
+            .iter()
+            .flat_map(|change| &change.withdrawn)
+            .map(|(lane, _)| lane.clone());
+        let for_keys = withdrawn
+            .clone()
+            .filter(|_| with_keys)
+            .map(|lane| lane.for_keys());
         let lanes = Lanes::of(jobs.chain(withdrawn).chain(for_keys));
         let mut keys = self.lane_keys(&lanes).await;
         keys.extend(self.keys.schedules());
@@ -112,11 +136,24 @@ impl RedisStore {
         args.push(text(SCHEDULES_MAX));
         for change in changes {
             let becomes = change.becomes.as_ref();
-            let wake = becomes.and_then(|text| text.wake_ms).map(|ms| ms.to_string()).unwrap_or_default();
+            let wake = becomes
+                .and_then(|text| text.wake_ms)
+                .map(|ms| ms.to_string())
+                .unwrap_or_default();
             let record = becomes.map(|text| text.record.as_str()).unwrap_or_default();
-            let before = change.before_ms.map(|ms| ms.to_string()).unwrap_or_default();
+            let before = change
+                .before_ms
+                .map(|ms| ms.to_string())
+                .unwrap_or_default();
             args.extend(
-                [change.name.as_str(), &change.version.to_string(), &wake, record, &before].map(Vec::from),
+                [
+                    change.name.as_str(),
+                    &change.version.to_string(),
+                    &wake,
+                    record,
+                    &before,
+                ]
+                .map(Vec::from),
             );
             args.push(text(change.withdrawn.len()));
             for (lane, id) in &change.withdrawn {
@@ -126,16 +163,33 @@ impl RedisStore {
             for job in &change.jobs {
                 let (before, mut after) = record_parts(job);
                 after.extend_from_slice(&job.payload);
-                let id = job.id.as_ref().map(|id| id.as_str().into()).unwrap_or_default();
-                let Due::At(due_ms) = job.due else { return Err(unexpected("a slot without a time")) };
-                let (lane, part) = (text(lanes.number(&Lane::from(job))), part_number(job.priority).into());
+                let id = job
+                    .id
+                    .as_ref()
+                    .map(|id| id.as_str().into())
+                    .unwrap_or_default();
+                let Due::At(due_ms) = job.due else {
+                    return Err(unexpected("a slot without a time"));
+                };
+                let (lane, part) = (
+                    text(lanes.number(&Lane::from(job))),
+                    part_number(job.priority).into(),
+                );
                 args.extend([lane, part, id, due_ms.to_string().into(), before, after]);
             }
         }
         let scripts = &self.scripts;
         let brings = changes.iter().any(|change| !change.jobs.is_empty());
-        let script = if brings { &scripts.change_schedules } else { &scripts.withdraw_schedules };
-        let mut items = Items::of(self.connection.script(script, &keys, &args, Repeat::Once).await?)?;
+        let script = if brings {
+            &scripts.change_schedules
+        } else {
+            &scripts.withdraw_schedules
+        };
+        let mut items = Items::of(
+            self.connection
+                .script(script, &keys, &args, Repeat::Once)
+                .await?,
+        )?;
         let mut answers = Vec::with_capacity(changes.len());
         while !items.is_empty() {
             answers.push(match items.text()?.as_str() {
@@ -155,5 +209,10 @@ impl RedisStore {
 pub(crate) fn read(name: Name, text: &str) -> Option<StoredSchedule> {
     let mut parts = text.splitn(3, ' ');
     let (version, wake, record) = (parts.next()?.parse().ok()?, parts.next()?, parts.next()?);
-    Some(StoredSchedule { name, version, wake_ms: wake.parse().ok(), record: record.to_owned() })
+    Some(StoredSchedule {
+        name,
+        version,
+        wake_ms: wake.parse().ok(),
+        record: record.to_owned(),
+    })
 }

@@ -25,7 +25,10 @@ const DELETE_STEP: usize = 50;
 pub(crate) fn read_value(bytes: &Bytes) -> Option<StateValue> {
     let space = bytes.iter().position(|byte| *byte == b' ')?;
     let version = std::str::from_utf8(&bytes[..space]).ok()?.parse().ok()?;
-    Some(StateValue { version, value: bytes.slice(space + 1..) })
+    Some(StateValue {
+        version,
+        value: bytes.slice(space + 1..),
+    })
 }
 
 /// Parses the size of a bucket: `entries bytes`.
@@ -41,14 +44,21 @@ impl HandlerState for RedisStore {
         let mut args = vec![bucket.as_str()];
         args.extend(keys.iter().map(String::as_str));
         let script = &self.scripts.state_read;
-        let reply = self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(script, &self.bucket_keys(bucket), &args, Repeat::Once)
+            .await?;
         let mut items = Items::of(reply)?;
         let (entries, bytes) = (items.number()?, items.number()?);
         let mut values = Vec::with_capacity(keys.len());
         for _ in keys {
             values.push(read_value(&items.bytes()?));
         }
-        Ok(StateFound { values, entries, bytes })
+        Ok(StateFound {
+            values,
+            entries,
+            bytes,
+        })
     }
 
     async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError> {
@@ -57,7 +67,10 @@ impl HandlerState for RedisStore {
             Some(after) => format!("({}", Name::new(after).map_err(|_| invalid_cursor(after))?),
         };
         let mut cmd = redis::cmd("ZRANGE");
-        cmd.arg(self.keys.global("buckets")).arg(from).arg("+").arg("BYLEX");
+        cmd.arg(self.keys.global("buckets"))
+            .arg(from)
+            .arg("+")
+            .arg("BYLEX");
         cmd.arg("LIMIT").arg(0).arg(PAGE_BUCKETS);
         let mut names = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
         let mut buckets: Vec<Name> = Vec::with_capacity(names.len());
@@ -66,7 +79,10 @@ impl HandlerState for RedisStore {
             buckets.extend(Name::new(&names.text()?).ok());
         }
         if buckets.is_empty() {
-            return Ok(Page { items: Vec::new(), cursor: None });
+            return Ok(Page {
+                items: Vec::new(),
+                cursor: None,
+            });
         }
         let mut cmd = redis::cmd("HMGET");
         cmd.arg(self.keys.global("holdings"));
@@ -79,7 +95,11 @@ impl HandlerState for RedisStore {
         for bucket in buckets {
             // The bucket may have been emptied meanwhile.
             let holding = read_holding(&holdings.text()?);
-            items.extend(holding.map(|(entries, bytes)| BucketSeen { bucket, entries, bytes }));
+            items.extend(holding.map(|(entries, bytes)| BucketSeen {
+                bucket,
+                entries,
+                bytes,
+            }));
         }
         Ok(Page { items, cursor })
     }
@@ -94,7 +114,10 @@ impl HandlerState for RedisStore {
             return Err(invalid_cursor(from));
         }
         let mut cmd = redis::cmd("HSCAN");
-        cmd.arg(self.keys.state(bucket)).arg(from).arg("COUNT").arg(PAGE_ENTRIES);
+        cmd.arg(self.keys.state(bucket))
+            .arg(from)
+            .arg("COUNT")
+            .arg(PAGE_ENTRIES);
         let (cursor, mut fields) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
         let mut items = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
@@ -110,7 +133,11 @@ impl HandlerState for RedisStore {
         let args = [bucket.as_str().as_bytes(), key.as_bytes(), value];
         let script = &self.scripts.state_set;
         // Safe to retry: a second run sets the same value again.
-        number(self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Once).await?)
+        number(
+            self.connection
+                .script(script, &self.bucket_keys(bucket), &args, Repeat::Once)
+                .await?,
+        )
     }
 
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {
@@ -118,7 +145,10 @@ impl HandlerState for RedisStore {
         let args = [bucket.as_str(), key];
         let script = &self.scripts.state_delete;
         // No retry: a second run would report the entry as missing.
-        let reply = self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Never).await?;
+        let reply = self
+            .connection
+            .script(script, &self.bucket_keys(bucket), &args, Repeat::Never)
+            .await?;
         Ok(Items::of(reply)?.number::<u64>()? > 0)
     }
 
@@ -126,7 +156,10 @@ impl HandlerState for RedisStore {
         let step = DELETE_STEP.to_string();
         let args = [bucket.as_str(), "", &step];
         let script = &self.scripts.state_delete;
-        let reply = self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Never).await?;
+        let reply = self
+            .connection
+            .script(script, &self.bucket_keys(bucket), &args, Repeat::Never)
+            .await?;
         let mut items = Items::of(reply)?;
         let (deleted, left): (u64, u64) = (items.number()?, items.number()?);
         Ok((deleted, left > 0))
@@ -135,17 +168,28 @@ impl HandlerState for RedisStore {
 
 impl RedisStore {
     /// The next bucket in order of name.
-    pub(crate) async fn bucket_behind(&self, bucket: Option<&Name>) -> Result<Option<Name>, StoreError> {
+    pub(crate) async fn bucket_behind(
+        &self,
+        bucket: Option<&Name>,
+    ) -> Result<Option<Name>, StoreError> {
         let from = bucket.map_or("-".to_owned(), |bucket| format!("({bucket}"));
         let mut cmd = redis::cmd("ZRANGE");
-        cmd.arg(self.keys.global("buckets")).arg(from).arg("+").arg("BYLEX").arg("LIMIT").arg(0).arg(1);
+        cmd.arg(self.keys.global("buckets"))
+            .arg(from)
+            .arg("+")
+            .arg("BYLEX")
+            .arg("LIMIT")
+            .arg(0)
+            .arg(1);
         let mut names = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
         if names.is_empty() {
             return Ok(None);
         }
         // An invalid name is an error: returning `None` would silently end the iteration early.
         let text = names.text()?;
-        Name::new(&text).map(Some).map_err(|error| unexpected(&format!("a bucket's name: {error}")))
+        Name::new(&text)
+            .map(Some)
+            .map_err(|error| unexpected(&format!("a bucket's name: {error}")))
     }
 
     /// The keys that every shard has, and the bucket's entries.

@@ -19,7 +19,11 @@ impl ApiTokens for RedisStore {
         while !fields.is_empty() {
             let (name, record) = (fields.text()?, fields.text()?);
             // Skip a token with an invalid name: the API could not refer to it, so it does not accept it either.
-            tokens.extend(Name::new(&name).ok().map(|name| StoredToken { name, record }));
+            tokens.extend(
+                Name::new(&name)
+                    .ok()
+                    .map(|name| StoredToken { name, record }),
+            );
         }
         tokens.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(tokens)
@@ -29,7 +33,10 @@ impl ApiTokens for RedisStore {
         check_token(token)?;
         let args = [&TOKENS_MAX.to_string(), token.name.as_str(), &token.record];
         let script = &self.scripts.add_token;
-        let reply = self.connection.script(script, &[self.keys.tokens()], &args, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(script, &[self.keys.tokens()], &args, Repeat::Once)
+            .await?;
         match text(reply)?.as_str() {
             "added" => Ok(true),
             "taken" => Ok(false),

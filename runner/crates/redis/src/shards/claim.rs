@@ -9,8 +9,8 @@ use hourhand_core::clock::{StoreClock, monotonic};
 use hourhand_core::job::Priority;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane, LaneClaim,
-    LaneHead, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane,
+    LaneClaim, LaneHead, StoreError,
 };
 
 use super::map::{Map, hash};
@@ -18,7 +18,10 @@ use super::moving::Unmoved;
 use super::{ClusterStore, HOME, with_shard};
 
 /// The head of a lane that was not checked. It counts as due, so the runner claims again.
-const MAY_BE_DUE: LaneHead = LaneHead { due_ms: Some(1), suspect_ms: None };
+const MAY_BE_DUE: LaneHead = LaneHead {
+    due_ms: Some(1),
+    suspect_ms: None,
+};
 
 /// The jobs that a shard may still have after a claim.
 enum Left {
@@ -50,7 +53,9 @@ struct Claiming {
 impl Claiming {
     /// The indexes of the request's lanes that are claimed in this shard.
     fn lanes_in(&self, shard: usize) -> Vec<usize> {
-        (0..self.at_home.len()).filter(|n| shard == HOME || !self.at_home[*n]).collect()
+        (0..self.at_home.len())
+            .filter(|n| shard == HOME || !self.at_home[*n])
+            .collect()
     }
 
     fn has_jobs(&self) -> bool {
@@ -58,7 +63,12 @@ impl Claiming {
     }
 
     fn has_enough(&self) -> bool {
-        let bytes: usize = self.due.iter().chain(&self.ahead).map(|job| job.job.payload.len()).sum();
+        let bytes: usize = self
+            .due
+            .iter()
+            .chain(&self.ahead)
+            .map(|job| job.job.payload.len())
+            .sum();
         let is_full = self.rest.due_max == 0 && (!self.due.is_empty() || self.rest.ahead_max == 0);
         self.has_jobs() && (is_full || self.rest.beat > 0 || bytes >= BATCH_PAYLOAD_BYTES_MAX)
     }
@@ -67,23 +77,49 @@ impl Claiming {
         let rest = &mut self.rest;
         rest.first_token += 1;
         rest.suspect &= !job.is_suspect();
-        for claim in rest.lanes.iter_mut().filter(|claim| *claim.lane.served_kind() == job.job.kind) {
+        for claim in rest
+            .lanes
+            .iter_mut()
+            .filter(|claim| *claim.lane.served_kind() == job.job.kind)
+        {
             claim.kind_max = claim.kind_max.map(|most| most.saturating_sub(1));
         }
-        let (room, jobs) =
-            if is_due { (&mut rest.due_max, &mut self.due) } else { (&mut rest.ahead_max, &mut self.ahead) };
+        let (room, jobs) = if is_due {
+            (&mut rest.due_max, &mut self.due)
+        } else {
+            (&mut rest.ahead_max, &mut self.ahead)
+        };
         *room = room.saturating_sub(1);
         jobs.push(job);
     }
 
     fn answer(self, request: &ClaimRequest) -> Claimed {
-        let Self { due: mut jobs, ahead, damaged, clock, beat, .. } = self;
+        let Self {
+            due: mut jobs,
+            ahead,
+            damaged,
+            clock,
+            beat,
+            ..
+        } = self;
         jobs.extend(ahead);
         let mut heads = vec![LaneHead::default(); request.lanes.len()];
-        self.heads.into_iter().for_each(|((_, n), head)| heads[n] = heads[n].or_earlier(head));
-        let (now_us, next_due_ms) =
-            (clock.map_or(0, |clock| clock.now_us()), request.next_due_ms(&jobs, &heads));
-        Claimed { jobs, now_us, answered_us: now_us, next_due_ms, heads, damaged, beat }
+        self.heads
+            .into_iter()
+            .for_each(|((_, n), head)| heads[n] = heads[n].or_earlier(head));
+        let (now_us, next_due_ms) = (
+            clock.map_or(0, |clock| clock.now_us()),
+            request.next_due_ms(&jobs, &heads),
+        );
+        Claimed {
+            jobs,
+            now_us,
+            answered_us: now_us,
+            next_due_ms,
+            heads,
+            damaged,
+            beat,
+        }
     }
 }
 
@@ -94,7 +130,12 @@ impl ClaimJobs for ClusterStore {
         for shard in self.spread_map().await? {
             self.try_relay(shard).await;
         }
-        let lanes: BTreeSet<Lane> = self.in_all(|shard| shard.lanes()).await?.into_iter().flatten().collect();
+        let lanes: BTreeSet<Lane> = self
+            .in_all(|shard| shard.lanes())
+            .await?
+            .into_iter()
+            .flatten()
+            .collect();
         Ok(lanes.into_iter().collect())
     }
 
@@ -115,7 +156,8 @@ impl ClaimJobs for ClusterStore {
         let with_limits = request.lanes.iter().filter(|claim| claim.fleet.is_some());
         let limited: BTreeSet<_> = with_limits.map(|claim| claim.lane.served_kind()).collect();
         let runs_at_home = |claim: &LaneClaim| {
-            limited.contains(&claim.lane.served_kind()) || self.0.with_state.lock().contains(&claim.lane.kind)
+            limited.contains(&claim.lane.served_kind())
+                || self.0.with_state.lock().contains(&claim.lane.kind)
         };
         let mut claiming = Claiming {
             rest: request.clone(),
@@ -128,31 +170,55 @@ impl ClaimJobs for ClusterStore {
             beat: request.beat,
         };
         let unmoved = self.move_home(&map, request, &claiming.at_home).await?;
-        claiming.heads.extend(unmoved.iter().map(|lane| ((lane.shard, lane.place), lane.head)));
+        claiming.heads.extend(
+            unmoved
+                .iter()
+                .map(|lane| ((lane.shard, lane.place), lane.head)),
+        );
         let mut turns = self.turns(&map, &claiming, looks_at_all);
         while !turns.is_empty() && !claiming.has_enough() {
             turns.sort_by_key(|(_, highest)| *highest);
-            let is_drained =
-                !looks_at_all && turns.iter().all(|(shard, _)| self.0.shards[*shard].heads.lock().is_drained);
+            let is_drained = !looks_at_all
+                && turns
+                    .iter()
+                    .all(|(shard, _)| self.0.shards[*shard].heads.lock().is_drained);
             let (shard, _) = turns.remove(0);
-            let lowest = turns.first().filter(|_| !is_drained).map_or(Priority::Low, |(_, highest)| *highest);
+            let lowest = turns
+                .first()
+                .filter(|_| !is_drained)
+                .map_or(Priority::Low, |(_, highest)| *highest);
             match self.claim_in(shard, lowest, &mut claiming).await? {
                 Left::Nothing => {}
                 Left::Lower(highest) => turns.push((shard, highest)),
-                Left::Unknown => return Ok(Claimed { beat: 0, ..claiming.answer(request) }),
+                Left::Unknown => {
+                    return Ok(Claimed {
+                        beat: 0,
+                        ..claiming.answer(request)
+                    });
+                }
             }
         }
         for Unmoved { shard, place, .. } in unmoved.into_iter().filter(|lane| lane.has_backlog) {
             // Shard 0 may have run out of this lane's jobs now.
-            if claiming.due.iter().chain(&claiming.ahead).any(|job| job.lane == request.lanes[place].lane) {
+            if claiming
+                .due
+                .iter()
+                .chain(&claiming.ahead)
+                .any(|job| job.lane == request.lanes[place].lane)
+            {
                 claiming.heads.insert((shard, place), MAY_BE_DUE);
             }
         }
         for shard in map.used() {
             let heads = self.0.shards[shard].heads.lock();
             for n in claiming.lanes_in(shard) {
-                let known = heads.of(&request.lanes[n].lane).filter(|_| !claiming.at_home[n]);
-                claiming.heads.entry((shard, n)).or_insert(known.unwrap_or(MAY_BE_DUE));
+                let known = heads
+                    .of(&request.lanes[n].lane)
+                    .filter(|_| !claiming.at_home[n]);
+                claiming
+                    .heads
+                    .entry((shard, n))
+                    .or_insert(known.unwrap_or(MAY_BE_DUE));
             }
         }
         Ok(claiming.answer(request))
@@ -180,8 +246,15 @@ impl ClusterStore {
                 .any(|n| claiming.at_home[n] || heads.may_have(&request.lanes[n].lane, request))
         };
         let likely: Vec<usize> = all.iter().copied().filter(may_have).collect();
-        let asked = if looks_at_all || likely.is_empty() { all } else { likely };
-        asked.into_iter().map(|shard| (shard, self.0.shards[shard].heads.lock().highest())).collect()
+        let asked = if looks_at_all || likely.is_empty() {
+            all
+        } else {
+            likely
+        };
+        asked
+            .into_iter()
+            .map(|shard| (shard, self.0.shards[shard].heads.lock().highest()))
+            .collect()
     }
 
     async fn claim_in(
@@ -190,10 +263,20 @@ impl ClusterStore {
         lowest: Priority,
         claiming: &mut Claiming,
     ) -> Result<Left, StoreError> {
-        let Some(beat) = self.beat_in(&claiming.rest, shard) else { return Ok(Left::Unknown) };
+        let Some(beat) = self.beat_in(&claiming.rest, shard) else {
+            return Ok(Left::Unknown);
+        };
         let places = claiming.lanes_in(shard);
-        let lanes = places.iter().map(|n| claiming.rest.lanes[*n].clone()).collect();
-        let request = ClaimRequest { lanes, beat, session: claiming.rest.session.clone(), ..claiming.rest };
+        let lanes = places
+            .iter()
+            .map(|n| claiming.rest.lanes[*n].clone())
+            .collect();
+        let request = ClaimRequest {
+            lanes,
+            beat,
+            session: claiming.rest.session.clone(),
+            ..claiming.rest
+        };
         let heads = &self.0.shards[shard].heads;
         let changes = heads.lock().changes;
         let claimed = self.shard(shard).claim_down_to(&request, lowest).await?;
@@ -202,26 +285,50 @@ impl ClusterStore {
         if !claiming.has_jobs() && !claimed.jobs.is_empty() {
             claiming.clock = None;
         }
-        claiming.clock = claiming.clock.into_iter().chain([clock]).min_by_key(|clock| clock.us_at(arrived));
+        claiming.clock = claiming
+            .clock
+            .into_iter()
+            .chain([clock])
+            .min_by_key(|clock| clock.us_at(arrived));
         if claimed.beat < beat {
             return Ok(Left::Unknown);
         }
-        claiming.beat = claiming.beat.max(self.note_beat(&claiming.rest, shard, claimed.beat));
+        claiming.beat = claiming
+            .beat
+            .max(self.note_beat(&claiming.rest, shard, claimed.beat));
         claiming.damaged += claimed.damaged;
         let now_ms = claimed.now_us / 1_000;
         let lower = Priority::ALL.into_iter().find(|lower| *lower > lowest);
-        let last = claimed.jobs.iter().rfind(|job| job.due_ms <= now_ms && !job.is_suspect());
+        let last = claimed
+            .jobs
+            .iter()
+            .rfind(|job| job.due_ms <= now_ms && !job.is_suspect());
         let priority = last.map(|job| job.job.priority).or(lower);
         for mut job in claimed.jobs {
             let is_due = job.due_ms <= now_ms;
             job.lease.record = with_shard(shard, job.lease.record);
             claiming.add_job(job, is_due);
         }
-        claiming.heads.extend(places.iter().zip(&claimed.heads).map(|(n, head)| ((shard, *n), *head)));
+        claiming.heads.extend(
+            places
+                .iter()
+                .zip(&claimed.heads)
+                .map(|(n, head)| ((shard, *n), *head)),
+        );
         let has_more_by = |ms| claimed.next_due_ms.is_some_and(|due_ms| due_ms <= ms);
         let mut heads = heads.lock();
         (heads.clock, heads.is_drained) = (Some(clock), !has_more_by(now_ms));
-        heads.keep(changes, request.lanes.into_iter().map(|claim| claim.lane).zip(claimed.heads), priority);
-        Ok(lower.filter(|_| has_more_by(now_ms + request.look_ahead_ms)).map_or(Left::Nothing, Left::Lower))
+        heads.keep(
+            changes,
+            request
+                .lanes
+                .into_iter()
+                .map(|claim| claim.lane)
+                .zip(claimed.heads),
+            priority,
+        );
+        Ok(lower
+            .filter(|_| has_more_by(now_ms + request.look_ahead_ms))
+            .map_or(Left::Nothing, Left::Lower))
     }
 }

@@ -28,7 +28,13 @@ impl EnqueueJobs for ClusterStore {
             }
         }
         let error = failed.unwrap_or_else(|| self.always_refused());
-        Err(if error.is_unsure() || answers.iter().all(Option::is_none) { error } else { in_part(&error) })
+        Err(
+            if error.is_unsure() || answers.iter().all(Option::is_none) {
+                error
+            } else {
+                in_part(&error)
+            },
+        )
     }
 }
 
@@ -36,7 +42,10 @@ impl ClusterStore {
     /// Checks that no due time is too far ahead: the only input check that needs the store's clock. It runs first, so that
     /// no shard stores its jobs while another rejects the call.
     async fn check_due_times(&self, jobs: &[NewJob]) -> Result<(), StoreError> {
-        let beyond = |limit| jobs.iter().position(|job| matches!(job.due, Due::At(ms) if ms > limit));
+        let beyond = |limit| {
+            jobs.iter()
+                .position(|job| matches!(job.due, Due::At(ms) if ms > limit))
+        };
         if beyond(DELAY_MS_MAX).is_some()
             && let Some(index) = beyond(self.home().now_ms().await? + DELAY_MS_MAX)
         {
@@ -64,13 +73,33 @@ impl ClusterStore {
                 Place::In(shard) | Place::Beside(shard) => placed.push((shard, (n, place))),
                 Place::Behind(shard) => return self.relay(shard).await.map_err(before_writing),
                 Place::Taken(state, due_ms) => {
-                    let NewJob { id: Some(id), queue, kind, on_conflict, .. } = &jobs[n] else { continue };
+                    let NewJob {
+                        id: Some(id),
+                        queue,
+                        kind,
+                        on_conflict,
+                        ..
+                    } = &jobs[n]
+                    else {
+                        continue;
+                    };
                     let holders = self.find(Some(queue), id).await.map_err(before_writing)?;
                     let is_kept = *on_conflict == OnConflict::Keep
                         && holders.iter().all(|it| it.job.kind == *kind)
-                        || holders.iter().any(|it| is_same_row(&it.job.meta, &jobs[n].meta));
-                    let disposition = if is_kept { Disposition::Kept } else { Disposition::Conflict };
-                    answers[n] = Some(Enqueued { id: id.clone(), disposition, state, due_ms });
+                        || holders
+                            .iter()
+                            .any(|it| is_same_row(&it.job.meta, &jobs[n].meta));
+                    let disposition = if is_kept {
+                        Disposition::Kept
+                    } else {
+                        Disposition::Conflict
+                    };
+                    answers[n] = Some(Enqueued {
+                        id: id.clone(),
+                        disposition,
+                        state,
+                        due_ms,
+                    });
                 }
             }
         }
@@ -81,36 +110,50 @@ impl ClusterStore {
         let shards: BTreeSet<usize> = groups.keys().chain(overfull).copied().collect();
         if shards.len() > 1 {
             // Check all shards first. Otherwise each retry would succeed only in part, for as long as a node is down or full.
-            let asked = each(shards, |shard| self.has_room(shard, version)).await.map_err(before_writing)?;
+            let asked = each(shards, |shard| self.has_room(shard, version))
+                .await
+                .map_err(before_writing)?;
             if asked.contains(&false) {
                 return Ok(());
             }
         }
-        let calls: Vec<_> =
-            groups.iter().map(|(shard, some)| self.enqueue_in(*shard, version, jobs, some)).collect();
+        let calls: Vec<_> = groups
+            .iter()
+            .map(|(shard, some)| self.enqueue_in(*shard, version, jobs, some))
+            .collect();
         let (mut errors, mut unanswered) = (Vec::new(), 0);
         for (some, answer) in groups.values().zip(join_all(calls).await) {
             match answer {
-                Ok(Some(enqueued)) => {
-                    some.iter().zip(enqueued).for_each(|((n, _), it)| answers[*n] = Some(it))
-                }
+                Ok(Some(enqueued)) => some
+                    .iter()
+                    .zip(enqueued)
+                    .for_each(|((n, _), it)| answers[*n] = Some(it)),
                 Ok(None) => unanswered += 1,
                 Err(error) => errors.push(error),
             }
         }
-        let Some(first) = errors.first() else { return Ok(()) };
+        let Some(first) = errors.first() else {
+            return Ok(());
+        };
         // An error such as `Unreplicated` describes all jobs of the call, so return it only if every shard failed in the same way.
         let is_alike = |error: &StoreError| {
             std::mem::discriminant(error) == std::mem::discriminant(first) && error.is_unsure()
         };
-        let says_all =
-            !errors.iter().any(StoreError::is_unsure) || unanswered == 0 && errors.iter().all(is_alike);
-        Err(if says_all { first.clone() } else { in_part(first) })
+        let says_all = !errors.iter().any(StoreError::is_unsure)
+            || unanswered == 0 && errors.iter().all(is_alike);
+        Err(if says_all {
+            first.clone()
+        } else {
+            in_part(first)
+        })
     }
 
     /// Fails if the shard accepts no new jobs. Returns false if the map has changed, so that the jobs may belong in another shard.
     async fn has_room(&self, shard: usize, version: u64) -> Result<bool, StoreError> {
-        Ok(self.unless_refused(shard, version, self.check_room(shard).await).await?.is_some())
+        Ok(self
+            .unless_refused(shard, version, self.check_room(shard).await)
+            .await?
+            .is_some())
     }
 
     async fn enqueue_in(
@@ -121,16 +164,25 @@ impl ClusterStore {
         some: &[(usize, Place)],
     ) -> Result<Option<Vec<Enqueued>>, StoreError> {
         let mut guard = Guard::of(version);
-        some.iter().for_each(|(n, place)| guard.add(Wish::from(&jobs[*n]), *place));
+        some.iter()
+            .for_each(|(n, place)| guard.add(Wish::from(&jobs[*n]), *place));
         let jobs: Cow<'_, [NewJob]> = match some.len() == jobs.len() {
             true => jobs.into(),
             false => some.iter().map(|(n, _)| jobs[*n].clone()).collect(),
         };
-        self.unless_refused(shard, version, self.guarded(shard, guard).enqueue(&jobs).await).await
+        self.unless_refused(
+            shard,
+            version,
+            self.guarded(shard, guard).enqueue(&jobs).await,
+        )
+        .await
     }
 }
 
 /// The error for an enqueue that may have succeeded in only some shards.
 fn in_part(error: &StoreError) -> StoreError {
-    StoreError::Unreachable(format!("not all shards have taken their jobs: {}", error.text()))
+    StoreError::Unreachable(format!(
+        "not all shards have taken their jobs: {}",
+        error.text()
+    ))
 }

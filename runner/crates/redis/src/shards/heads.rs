@@ -43,7 +43,9 @@ impl Heads {
         let holds = |(priority, since): &(Priority, Monotonic)| {
             *priority != Priority::Low || monotonic() < *since + LOW_FOR
         };
-        self.priority.filter(holds).map_or(Priority::High, |(priority, _)| priority)
+        self.priority
+            .filter(holds)
+            .map_or(Priority::High, |(priority, _)| priority)
     }
 
     /// Whether a claim may get a job of this lane.
@@ -52,7 +54,10 @@ impl Heads {
             return self.of(lane) != Some(LaneHead::default());
         };
         let horizon_ms = clock.now_us() / 1_000 + request.look_ahead_ms + 1;
-        [head.due_ms, head.suspect_ms].into_iter().flatten().any(|due_ms| due_ms <= horizon_ms)
+        [head.due_ms, head.suspect_ms]
+            .into_iter()
+            .flatten()
+            .any(|due_ms| due_ms <= horizon_ms)
     }
 
     /// Caches the heads from a reply, unless they may be stale. `changes` is the counter's value when the call was sent.
@@ -72,7 +77,10 @@ impl Heads {
     fn signalled(&mut self, lane: &Lane, due_ms: u64) {
         (self.changes, self.priority) = (self.changes + 1, None);
         if let Some(head) = self.lanes.get_mut(lane) {
-            *head = head.or_earlier(LaneHead { due_ms: Some(due_ms), suspect_ms: None });
+            *head = head.or_earlier(LaneHead {
+                due_ms: Some(due_ms),
+                suspect_ms: None,
+            });
         }
     }
 
@@ -90,7 +98,10 @@ impl WakeSignals for ClusterStore {
     }
 
     fn tell_heads(&self, are_wanted: bool) {
-        self.0.shards.iter().for_each(|shard| shard.store.tell_heads(are_wanted));
+        self.0
+            .shards
+            .iter()
+            .for_each(|shard| shard.store.tell_heads(are_wanted));
     }
 
     fn tells_heads_of(&self, lane: &Lane) -> bool {
@@ -101,9 +112,16 @@ impl WakeSignals for ClusterStore {
 impl ClusterStore {
     /// Stores the next due time of a lane in one shard. Returns the earliest of all shards, if each is known.
     fn merge(&self, shard: usize, lane: &Lane, due_ms: Option<u64>) -> Option<LaneHead> {
-        self.0.shards[shard].heads.lock().lanes.entry(lane.clone()).or_default().due_ms = due_ms;
-        let earlier =
-            |all: LaneHead, shard: usize| Some(all.or_earlier(self.0.shards[shard].heads.lock().of(lane)?));
+        self.0.shards[shard]
+            .heads
+            .lock()
+            .lanes
+            .entry(lane.clone())
+            .or_default()
+            .due_ms = due_ms;
+        let earlier = |all: LaneHead, shard: usize| {
+            Some(all.or_earlier(self.0.shards[shard].heads.lock().of(lane)?))
+        };
         self.map()
             .used()
             .into_iter()
@@ -112,9 +130,15 @@ impl ClusterStore {
     }
 
     async fn listen_to_all(self, sender: mpsc::Sender<Wake>) {
-        let (mut maps, mut heard, mut listeners) = (self.0.map.subscribe(), BTreeSet::new(), JoinSet::new());
+        let (mut maps, mut heard, mut listeners) =
+            (self.0.map.subscribe(), BTreeSet::new(), JoinSet::new());
         while !sender.is_closed() {
-            for shard in self.map().used().into_iter().filter(|shard| heard.insert(*shard)) {
+            for shard in self
+                .map()
+                .used()
+                .into_iter()
+                .filter(|shard| heard.insert(*shard))
+            {
                 listeners.spawn(self.clone().listen_to(shard, sender.clone()));
             }
             tokio::select! {
@@ -137,7 +161,9 @@ impl ClusterStore {
                 Wake::Due { lane, due_ms } => heads.lock().signalled(lane, *due_ms),
                 Wake::Missed => heads.lock().forget(),
                 Wake::Heads(lanes) => lanes.retain_mut(|(lane, due_ms)| {
-                    self.merge(shard, lane, *due_ms).inspect(|all| *due_ms = all.due_ms).is_some()
+                    self.merge(shard, lane, *due_ms)
+                        .inspect(|all| *due_ms = all.due_ms)
+                        .is_some()
                 }),
                 Wake::Recall(_) => {}
             }

@@ -10,10 +10,10 @@ use hourhand_core::names::Name;
 use hourhand_store::maintain::copy::{self, CopyNotes, ExportedJob, Origin, Put};
 use hourhand_store::operate::keys::BacklogStep;
 use hourhand_store::{
-    ApiTokens, BatchDeleted, BatchQuery, BatchSeen, Batches, Canaries, ExportJobs, Exported, HandlerState,
-    ImportJobs, Imported, JobKeys, JobRef, KeyRef, KeySeen, KindMinute, MinuteCounts, Page, ScheduleChange,
-    ScheduleChanged, Schedules, SessionId, Source, Store, StoreError, StoredCanaries, StoredSchedule,
-    StoredToken,
+    ApiTokens, BatchDeleted, BatchQuery, BatchSeen, Batches, Canaries, ExportJobs, Exported,
+    HandlerState, ImportJobs, Imported, JobKeys, JobRef, KeyRef, KeySeen, KindMinute, MinuteCounts,
+    Page, ScheduleChange, ScheduleChanged, Schedules, SessionId, Source, Store, StoreError,
+    StoredCanaries, StoredSchedule, StoredToken,
 };
 
 use super::ClusterStore;
@@ -26,7 +26,12 @@ impl ClusterStore {
     /// When a shard is unavailable or refuses.
     pub async fn parts(&self) -> Result<Vec<Arc<dyn Store>>, StoreError> {
         self.relay_all().await?;
-        Ok(self.map().used().into_iter().map(|shard| Arc::new(self.shard(shard).clone()) as _).collect())
+        Ok(self
+            .map()
+            .used()
+            .into_iter()
+            .map(|shard| Arc::new(self.shard(shard).clone()) as _)
+            .collect())
     }
 
     /// Returns shard 0, or an error if other shards have had jobs.

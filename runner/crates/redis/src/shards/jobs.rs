@@ -6,8 +6,8 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{check_logs, lasting_record};
 use hourhand_store::records::journals::check_journals;
 use hourhand_store::{
-    Amendment, AttemptLog, Change, ChangeJobs, FindJobs, JobIds, JobLogs, JobRef, JournalWrite, Journals,
-    KeptId, Life, ListQuery, LogWrite, Page, Settled, StoreError, StoredJournal, Verdict,
+    Amendment, AttemptLog, Change, ChangeJobs, FindJobs, JobIds, JobLogs, JobRef, JournalWrite,
+    Journals, KeptId, Life, ListQuery, LogWrite, Page, Settled, StoreError, StoredJournal, Verdict,
 };
 
 use super::map::Map;
@@ -18,7 +18,11 @@ use crate::operate::list::list_of;
 /// The shards to search before shard 0, where a moving job ends up. Version 0.3 printed lasting names without the shard. Such a
 /// name is first that of a job in shard 0.
 fn searched_first(map: &Map, jobs: &[JobRef]) -> Vec<usize> {
-    if jobs.iter().any(|job| lasting_record(&job.id).is_some()) { map.used() } else { map.others() }
+    if jobs.iter().any(|job| lasting_record(&job.id).is_some()) {
+        map.used()
+    } else {
+        map.others()
+    }
 }
 
 impl ClusterStore {
@@ -26,7 +30,13 @@ impl ClusterStore {
     async fn shard_with(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
         let (map, jobs) = (self.read_map().await?, std::slice::from_ref(job));
         for shard in searched_first(&map, jobs) {
-            if self.shard(shard).locate(jobs).await?.iter().any(Option::is_some) {
+            if self
+                .shard(shard)
+                .locate(jobs)
+                .await?
+                .iter()
+                .any(Option::is_some)
+            {
                 return Ok(self.shard(shard));
             }
         }
@@ -47,11 +57,15 @@ impl ClusterStore {
         (change, by): (Change, &str),
         verdicts: &mut [Verdict],
     ) -> Result<(), StoreError> {
-        let left: Vec<usize> = (0..jobs.len()).filter(|n| verdicts[*n] == Verdict::NotFound).collect();
+        let left: Vec<usize> = (0..jobs.len())
+            .filter(|n| verdicts[*n] == Verdict::NotFound)
+            .collect();
         let some: Vec<JobRef> = left.iter().map(|n| jobs[*n].clone()).collect();
         if !some.is_empty() {
             let answers = self.shard(shard).change(&some, change, by).await?;
-            left.into_iter().zip(answers).for_each(|(n, verdict)| verdicts[n] = verdict);
+            left.into_iter()
+                .zip(answers)
+                .for_each(|(n, verdict)| verdicts[n] = verdict);
         }
         Ok(())
     }
@@ -67,13 +81,18 @@ impl FindJobs for ClusterStore {
         }
         // A job that is moving between shards may be found in both. For a lasting name, the first shard counts.
         found.sort_by(|a, b| a.job.queue.cmp(&b.job.queue));
-        found.dedup_by(|a, b| a.job == b.job || a.job.queue == b.job.queue && lasting_record(id).is_some());
+        found.dedup_by(|a, b| {
+            a.job == b.job || a.job.queue == b.job.queue && lasting_record(id).is_some()
+        });
         Ok(found)
     }
 
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
         let used = self.read_map().await?.used();
-        let shards: Vec<_> = used.into_iter().map(|shard| (shard, self.shard(shard))).collect();
+        let shards: Vec<_> = used
+            .into_iter()
+            .map(|shard| (shard, self.shard(shard)))
+            .collect();
         list_of(&shards, query).await
     }
 
@@ -89,7 +108,12 @@ impl FindJobs for ClusterStore {
 impl ChangeJobs for ClusterStore {
     /// Searches in the order in which a job can move, so that none is missed: from an outbox into its shard, then through
     /// that shard's outbox into shard 0.
-    async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError> {
+    async fn change(
+        &self,
+        jobs: &[JobRef],
+        change: Change,
+        by: &str,
+    ) -> Result<Vec<Verdict>, StoreError> {
         let mut verdicts = vec![Verdict::NotFound; jobs.len()];
         let mut relayed = self.relay_all().await;
         if self.map().is_single() {
@@ -98,19 +122,27 @@ impl ChangeJobs for ClusterStore {
         }
         let changed: Result<(), StoreError> = async {
             for shard in searched_first(&self.map(), jobs) {
-                self.change_in(shard, jobs, (change, by), &mut verdicts).await?;
+                self.change_in(shard, jobs, (change, by), &mut verdicts)
+                    .await?;
             }
             if relayed.is_ok() && verdicts.contains(&Verdict::NotFound) {
                 relayed = self.relay_all().await;
             }
-            self.change_in(HOME, jobs, (change, by), &mut verdicts).await?;
+            self.change_in(HOME, jobs, (change, by), &mut verdicts)
+                .await?;
             // A job that was not found may be in an outbox.
-            if verdicts.contains(&Verdict::NotFound) { relayed } else { Ok(()) }
+            if verdicts.contains(&Verdict::NotFound) {
+                relayed
+            } else {
+                Ok(())
+            }
         }
         .await;
         match changed {
             Ok(()) => Ok(verdicts),
-            Err(error) if verdicts.iter().all(|verdict| *verdict == Verdict::NotFound) => Err(error),
+            Err(error) if verdicts.iter().all(|verdict| *verdict == Verdict::NotFound) => {
+                Err(error)
+            }
             Err(error) => Err(StoreError::Unreachable(format!(
                 "not all shards have changed their jobs: {}",
                 error.text()
@@ -120,7 +152,12 @@ impl ChangeJobs for ClusterStore {
 
     async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
         match self.shard_with(job).await?.amend(job, edit, by).await? {
-            Verdict::NotFound => self.shard_after_relay(job).await?.amend(job, edit, by).await,
+            Verdict::NotFound => {
+                self.shard_after_relay(job)
+                    .await?
+                    .amend(job, edit, by)
+                    .await
+            }
             verdict => Ok(verdict),
         }
     }
@@ -136,14 +173,19 @@ impl ChangeJobs for ClusterStore {
 #[async_trait]
 impl JobIds for ClusterStore {
     async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError> {
-        let mut kept = self.in_all(|shard| shard.kept_ids(queue, id)).await?.concat();
+        let mut kept = self
+            .in_all(|shard| shard.kept_ids(queue, id))
+            .await?
+            .concat();
         kept.sort_by(|a, b| a.queue.cmp(&b.queue));
         Ok(kept)
     }
 
     async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError> {
         let freed = self.in_all(|shard| shard.free_ids(ids)).await?;
-        Ok((0..ids.len()).map(|n| freed.iter().any(|in_shard| in_shard[n])).collect())
+        Ok((0..ids.len())
+            .map(|n| freed.iter().any(|in_shard| in_shard[n]))
+            .collect())
     }
 }
 
@@ -164,15 +206,24 @@ impl JobLogs for ClusterStore {
 impl Journals for ClusterStore {
     async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError> {
         check_journals(journals)?;
-        let write = |shard, some: Vec<_>| async move { self.shard(shard).write_journals(&some).await };
+        let write =
+            |shard, some: Vec<_>| async move { self.shard(shard).write_journals(&some).await };
         by_shard(in_shards(journals, |journal| &mut journal.lease), write).await
     }
 
-    async fn copy_journal(&self, job: &JobRef, journal: &StoredJournal) -> Result<bool, StoreError> {
+    async fn copy_journal(
+        &self,
+        job: &JobRef,
+        journal: &StoredJournal,
+    ) -> Result<bool, StoreError> {
         self.shard_with(job).await?.copy_journal(job, journal).await
     }
 
-    async fn journal(&self, job: &JobRef, attempt: Option<u32>) -> Result<Option<StoredJournal>, StoreError> {
+    async fn journal(
+        &self,
+        job: &JobRef,
+        attempt: Option<u32>,
+    ) -> Result<Option<StoredJournal>, StoreError> {
         self.shard_with(job).await?.journal(job, attempt).await
     }
 }

@@ -43,13 +43,20 @@ impl Numbers {
 impl Map {
     /// Builds the map from its facts. Invalid facts are ignored.
     pub(super) fn of(facts: Facts) -> Self {
-        let mut stated: Vec<(u64, &str)> = facts.iter().map(|(fact, version)| (*version, &**fact)).collect();
+        let mut stated: Vec<(u64, &str)> = facts
+            .iter()
+            .map(|(fact, version)| (*version, &**fact))
+            .collect();
         stated.sort_unstable();
         let mut map = Self::default();
         for (version, fact) in stated {
             map.version = version;
             let mut words = fact.split(' ');
-            match (words.next(), words.next().map(str::parse), words.next().map(Name::new)) {
+            match (
+                words.next(),
+                words.next().map(str::parse),
+                words.next().map(Name::new),
+            ) {
                 (Some("shards"), Some(Ok(n @ 1..=SHARDS_MAX)), None) => map.shards.0.push(n),
                 (Some("buckets"), Some(Ok(n @ 1..=SHARDS_MAX)), Some(Ok(queue))) => {
                     map.buckets.entry(queue).or_default().0.push(n);
@@ -90,8 +97,10 @@ impl Map {
 
     /// The queues with more than one bucket.
     pub(super) fn buckets(&self) -> BTreeMap<Name, usize> {
-        let all =
-            self.buckets.iter().map(|(queue, numbers)| (queue.clone(), numbers.now().min(self.shards())));
+        let all = self
+            .buckets
+            .iter()
+            .map(|(queue, numbers)| (queue.clone(), numbers.now().min(self.shards())));
         all.filter(|(_, buckets)| *buckets > 1).collect()
     }
 
@@ -124,11 +133,15 @@ impl Map {
     pub(super) fn places(&self, queue: &Name, id: &JobId) -> Vec<usize> {
         let (within, one) = (hash(id.as_str().as_bytes()), Numbers::default());
         let buckets = self.buckets.get(queue).unwrap_or(&one);
-        let all = self
-            .shards
-            .ever()
-            .flat_map(|shards| buckets.ever().map(move |n| shard_of(queue, within, shards, n)));
-        all.filter(|shard| self.is_used(*shard)).collect::<BTreeSet<_>>().into_iter().collect()
+        let all = self.shards.ever().flat_map(|shards| {
+            buckets
+                .ever()
+                .map(move |n| shard_of(queue, within, shards, n))
+        });
+        all.filter(|shard| self.is_used(*shard))
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 }
 
@@ -149,7 +162,13 @@ mod tests {
     use super::*;
 
     fn map(facts: &[&str]) -> Map {
-        Map::of(facts.iter().map(|fact| (*fact).to_owned()).zip(1..).collect())
+        Map::of(
+            facts
+                .iter()
+                .map(|fact| (*fact).to_owned())
+                .zip(1..)
+                .collect(),
+        )
     }
 
     fn orders() -> (Name, Vec<JobId>) {
@@ -161,7 +180,8 @@ mod tests {
     fn ids_are_spread_evenly_and_as_in_every_other_version() {
         let (map, (queue, ids)) = (map(&["shards 4", "buckets 4 orders"]), orders());
         let mut jobs = [0; 4];
-        ids.iter().for_each(|id| jobs[map.place(&queue, Some(id), 0)] += 1);
+        ids.iter()
+            .for_each(|id| jobs[map.place(&queue, Some(id), 0)] += 1);
         assert_eq!(jobs, [978, 989, 1036, 997]);
     }
 
@@ -179,18 +199,32 @@ mod tests {
         ];
         let (last, (queue, ids)) = (map(&facts), orders());
         for earlier in (0..=facts.len()).map(|n| map(&facts[..n])) {
-            assert!(ids.iter().all(|id| last.places(&queue, id).contains(&earlier.place(
-                &queue,
-                Some(id),
-                0
-            ))));
+            assert!(
+                ids.iter()
+                    .all(|id| last.places(&queue, id).contains(&earlier.place(
+                        &queue,
+                        Some(id),
+                        0
+                    )))
+            );
         }
     }
 
     #[test]
     fn of_two_copies_the_newer_numbers_hold_and_invalid_facts_say_nothing() {
-        let other = map(&["used 2", "used 16", "shards 3", "shards 0", "shards 17", "buckets 0 q", ""]);
+        let other = map(&[
+            "used 2",
+            "used 16",
+            "shards 3",
+            "shards 0",
+            "shards 17",
+            "buckets 0 q",
+            "",
+        ]);
         let merged = map(&["used 1", "shards 4"]).with(&other.facts);
-        assert_eq!((merged.shards(), merged.most_shards(), merged.used()), (3, 4, vec![0, 1, 2]));
+        assert_eq!(
+            (merged.shards(), merged.most_shards(), merged.used()),
+            (3, 4, vec![0, 1, 2])
+        );
     }
 }

@@ -51,11 +51,22 @@ impl Entry {
         let end = text.iter().position(|byte| *byte == b'\n')?;
         let mut words = std::str::from_utf8(&text[..end]).ok()?.split(' ');
         let number = words.next()?.parse().ok()?;
-        let shard = words.next()?.parse().ok().filter(|shard| *shard < SHARDS_MAX)?;
+        let shard = words
+            .next()?
+            .parse()
+            .ok()
+            .filter(|shard| *shard < SHARDS_MAX)?;
         let letter = words.next()?.parse::<char>().ok()?.to_ascii_lowercase();
         let record = text[end + 1..].get(words.next()?.parse().ok()?..)?;
         let (job, _) = read_record_with(0, record, |name| name.parse().ok(), |_| Bytes::new())?;
-        Some(Self { number, shard, letter, job, lane: lane_in(record)?, text })
+        Some(Self {
+            number,
+            shard,
+            letter,
+            job,
+            lane: lane_in(record)?,
+            text,
+        })
     }
 
     fn has_gate(&self) -> bool {
@@ -70,7 +81,11 @@ impl Entry {
             id: Some(&self.job.id).filter(|_| is_new),
             has_gate: self.has_gate() || !is_new,
             takes_id: self.letter == 'c',
-            relayed: Some(Relayed { from, to: self.shard, number: self.number }),
+            relayed: Some(Relayed {
+                from,
+                to: self.shard,
+                number: self.number,
+            }),
         }
     }
 }
@@ -82,10 +97,16 @@ impl ClusterStore {
         for _ in 0..TRIES {
             let Some(from) = left.pop_first() else { break };
             let relayed = self.relay_one(from).await;
-            self.0.shards[from].is_stuck.store(relayed.is_err(), Relaxed);
+            self.0.shards[from]
+                .is_stuck
+                .store(relayed.is_err(), Relaxed);
             left.extend(relayed?);
         }
-        if left.is_empty() { Ok(()) } else { Err(self.always_refused()) }
+        if left.is_empty() {
+            Ok(())
+        } else {
+            Err(self.always_refused())
+        }
     }
 
     /// Like `relay`, for a caller whose own work is done: errors are only logged. If the last relay failed, this one runs
@@ -150,7 +171,9 @@ impl ClusterStore {
                 }
                 failed = failed.or(delivered.err());
             }
-            (_, entries) = self.read_outbox(from, entries[entries.len() - 1].number, &arrived).await?;
+            (_, entries) = self
+                .read_outbox(from, entries[entries.len() - 1].number, &arrived)
+                .await?;
         }
         failed.map_or(Ok(passed_on), Err)
     }
@@ -165,13 +188,30 @@ impl ClusterStore {
     ) -> Result<(u64, Vec<Entry>), StoreError> {
         let store = self.shard(shard);
         let [_, keys @ ..] = store.keys.of_shards();
-        let mut args = vec![BATCH_MAX.to_string(), BATCH_PAYLOAD_BYTES_MAX.to_string(), after.to_string()];
-        for Entry { number, letter, job, .. } in arrived {
-            let moved = if *letter == 'm' { format!("{}/{}", job.queue, job.id) } else { String::new() };
+        let mut args = vec![
+            BATCH_MAX.to_string(),
+            BATCH_PAYLOAD_BYTES_MAX.to_string(),
+            after.to_string(),
+        ];
+        for Entry {
+            number,
+            letter,
+            job,
+            ..
+        } in arrived
+        {
+            let moved = if *letter == 'm' {
+                format!("{}/{}", job.queue, job.id)
+            } else {
+                String::new()
+            };
             args.extend([number.to_string(), moved]);
         }
         let mut reply = Items::of(
-            store.connection.script(&store.scripts.read_outbox, &keys, &args, Repeat::Once).await?,
+            store
+                .connection
+                .script(&store.scripts.read_outbox, &keys, &args, Repeat::Once)
+                .await?,
         )?;
         let (newest, mut entries) = (reply.text()?.parse().unwrap_or(u64::MAX), Vec::new());
         while !reply.is_empty() {
@@ -204,8 +244,11 @@ impl ClusterStore {
             // A job may be sent to shard 0 because its own shard rejected it, and must not be sent back.
             let (places, version) = self.place(&wishes, tries > 0 || to == HOME).await?;
             let (mut guard, mut passes_on) = (Guard::of(version), false);
-            let mut args: Vec<Vec<u8>> =
-                vec![ONCE_SECONDS.into(), from.to_string().into(), after.unwrap_or(0).to_string().into()];
+            let mut args: Vec<Vec<u8>> = vec![
+                ONCE_SECONDS.into(),
+                from.to_string().into(),
+                after.unwrap_or(0).to_string().into(),
+            ];
             push_lanes(&mut args, &lanes);
             for (entry, place) in entries.iter().zip(places) {
                 let fate = match place.shard() {
@@ -222,13 +265,22 @@ impl ClusterStore {
                 args.extend([entry.text.to_vec(), fate.into()]);
             }
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-            let call =
-                OnceCall { script: &store.scripts.arrive, keys: &keys, once_at: keys.len() - 1, args: &args };
+            let call = OnceCall {
+                script: &store.scripts.arrive,
+                keys: &keys,
+                once_at: keys.len() - 1,
+                args: &args,
+            };
             let mut once = store.keys.once(&random_text(20)?);
             let mut guarded = self.guarded(to, guard);
             guarded.replicas.take_if(|_| after.is_some());
             let answer = guarded.run_enqueue(call, &mut once, false).await;
-            if let Some(skipped) = self.unless_refused(to, version, answer).await?.map(text).transpose()? {
+            if let Some(skipped) = self
+                .unless_refused(to, version, answer)
+                .await?
+                .map(text)
+                .transpose()?
+            {
                 if !skipped.is_empty() {
                     skipped_children::log_arrived(&skipped.lines().collect::<Vec<_>>());
                 }

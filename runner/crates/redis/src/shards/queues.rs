@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{Backlogs, CountJobs, Counted, Counts, ManageQueues, Purged, QueueCounts, StoreError};
+use hourhand_store::{
+    Backlogs, CountJobs, Counted, Counts, ManageQueues, Purged, QueueCounts, StoreError,
+};
 
 use super::{ClusterStore, HOME, each};
 
@@ -12,19 +14,31 @@ use super::{ClusterStore, HOME, each};
 impl CountJobs for ClusterStore {
     async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
         let mut shards = self.in_all(|shard| shard.counts_by_lane(which)).await?;
-        if which == Counted::Busy && shards.len() > 1 && shards.iter().any(|(counts, _)| counts.left_out) {
+        if which == Counted::Busy
+            && shards.len() > 1
+            && shards.iter().any(|(counts, _)| counts.left_out)
+        {
             // A queue that is busy in one shard may be idle in another, which leaves it out but holds part of its totals.
             // So count again.
-            let busy: Vec<Name> =
-                shards.iter().flat_map(|(counts, _)| &counts.queues).map(|it| it.queue.clone()).collect();
+            let busy: Vec<Name> = shards
+                .iter()
+                .flat_map(|(counts, _)| &counts.queues)
+                .map(|it| it.queue.clone())
+                .collect();
             shards = self.in_all(|shard| shard.counts_with(which, &busy)).await?;
         }
         let (shards, parts): (Vec<Counts>, Vec<Backlogs>) = shards.into_iter().unzip();
         let mut backlogs = Backlogs::default();
-        parts.iter().flat_map(|part| &part.0).for_each(|(lane, backlog)| backlogs.add(lane, *backlog));
+        parts
+            .iter()
+            .flat_map(|part| &part.0)
+            .for_each(|(lane, backlog)| backlogs.add(lane, *backlog));
         let mut queues: BTreeMap<&Name, QueueCounts> = BTreeMap::new();
         for queue in shards.iter().flat_map(|counts| &counts.queues) {
-            queues.entry(&queue.queue).and_modify(|sum| sum.add(queue)).or_insert_with(|| queue.clone());
+            queues
+                .entry(&queue.queue)
+                .and_modify(|sum| sum.add(queue))
+                .or_insert_with(|| queue.clone());
         }
         let sum = |of: fn(&Counts) -> u64| shards.iter().map(of).sum();
         let counts = Counts {
@@ -49,13 +63,19 @@ impl ManageQueues for ClusterStore {
     async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
         self.home().pause(queue).await?;
         let others = 1..self.read_map().await?.most_shards();
-        each(others, |shard| self.shard(shard).pause(queue)).await.map(drop).map_err(in_part)
+        each(others, |shard| self.shard(shard).pause(queue))
+            .await
+            .map(drop)
+            .map_err(in_part)
     }
 
     async fn resume(&self, queue: &Name) -> Result<(), StoreError> {
         self.home().resume(queue).await?;
         let others = 1..self.read_map().await?.most_shards();
-        each(others, |shard| self.shard(shard).resume(queue)).await.map(drop).map_err(in_part)
+        each(others, |shard| self.shard(shard).resume(queue))
+            .await
+            .map(drop)
+            .map_err(in_part)
     }
 
     /// The caller passes the purge mark of shard 0. This store keeps the marks of the other shards between steps.
@@ -66,14 +86,24 @@ impl ManageQueues for ClusterStore {
         };
         let others = self.0.purges.lock().get(queue).cloned().unwrap_or_default();
         let marks: Vec<(usize, u64)> = [(HOME, mark)].into_iter().chain(others).collect();
-        let steps =
-            each(marks.clone(), |(shard, mark)| self.shard(shard).purge_step(queue, Some(mark))).await;
-        let steps = if marks.len() > 1 { steps.map_err(in_part)? } else { steps? };
+        let steps = each(marks.clone(), |(shard, mark)| {
+            self.shard(shard).purge_step(queue, Some(mark))
+        })
+        .await;
+        let steps = if marks.len() > 1 {
+            steps.map_err(in_part)?
+        } else {
+            steps?
+        };
         let more = steps.iter().any(|step| step.more);
         if !more {
             self.0.purges.lock().remove(queue);
         }
-        Ok(Purged { jobs: steps.iter().map(|step| step.jobs).sum(), more, mark })
+        Ok(Purged {
+            jobs: steps.iter().map(|step| step.jobs).sum(),
+            more,
+            mark,
+        })
     }
 
     async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError> {
@@ -87,13 +117,20 @@ impl ManageQueues for ClusterStore {
 }
 
 fn in_part(error: StoreError) -> StoreError {
-    StoreError::Unreachable(format!("not done in all shards, so repeat it: {}", error.text()))
+    StoreError::Unreachable(format!(
+        "not done in all shards, so repeat it: {}",
+        error.text()
+    ))
 }
 
 impl ClusterStore {
     /// Copies the paused queues from the other shards to a shard that is new or has lost data.
     pub(super) async fn restore_pauses(&self, shard: usize) -> Result<(), StoreError> {
-        let from = if shard == HOME { self.map().others() } else { vec![HOME] };
+        let from = if shard == HOME {
+            self.map().others()
+        } else {
+            vec![HOME]
+        };
         // Read this shard's pauses first: a resume reaches shard 0 first, so this order doesn't undo it.
         let own = self.paused_in(shard).await?;
         for from in from {
@@ -127,6 +164,11 @@ impl ClusterStore {
     }
 
     pub(super) async fn paused_in(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
-        Ok(self.shard(shard).paused_queues().await?.into_iter().collect())
+        Ok(self
+            .shard(shard)
+            .paused_queues()
+            .await?
+            .into_iter()
+            .collect())
     }
 }

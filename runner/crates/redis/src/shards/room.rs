@@ -40,7 +40,12 @@ impl ClusterStore {
     /// Notes in the background which overfull shards have room again. `now_ms` is the clock of shard 0, as in the versions
     /// of facts. After a failure, the next heartbeat tries again.
     pub(super) fn note_room(&self, now_ms: u64) {
-        for (&shard, _) in self.map().overfull.iter().filter(|(_, since)| **since + OVERFULL_MS <= now_ms) {
+        for (&shard, _) in self
+            .map()
+            .overfull
+            .iter()
+            .filter(|(_, since)| **since + OVERFULL_MS <= now_ms)
+        {
             let store = self.clone();
             tokio::spawn(async move {
                 store.check_room(shard).await?;

@@ -34,7 +34,11 @@ impl ClusterStore {
     /// have no keys of this namespace, and must not stop the program.
     pub(super) async fn search_once(&self, if_none: IfNone) -> Result<(), StoreError> {
         let mut has_searched = self.0.has_searched.lock().await;
-        if *has_searched { Ok(()) } else { self.search_on(if_none, &mut has_searched).await }
+        if *has_searched {
+            Ok(())
+        } else {
+            self.search_on(if_none, &mut has_searched).await
+        }
     }
 
     /// Searches if shard 0 has no version of the map, which lua/includes/guard.lua wants before the first job.
@@ -45,7 +49,8 @@ impl ClusterStore {
         {
             return Ok(());
         }
-        self.search_on(IfNone::StoreVersion, &mut has_searched).await
+        self.search_on(IfNone::StoreVersion, &mut has_searched)
+            .await
     }
 
     /// The version for the guard while this program has no map. After a search that could store no version, it is one that
@@ -65,16 +70,24 @@ impl ClusterStore {
     /// Merges the maps of all shards. If shard 0 has lost a part of the map, restores that part and the paused queues.
     /// Returns the shards that are unavailable.
     pub(super) async fn search(&self, if_none: IfNone) -> Result<Vec<usize>, StoreError> {
-        self.search_in(&Vec::from_iter(1..SHARDS_MAX), if_none).await
+        self.search_in(&Vec::from_iter(1..SHARDS_MAX), if_none)
+            .await
     }
 
     async fn search_in(&self, shards: &[usize], if_none: IfNone) -> Result<Vec<usize>, StoreError> {
         let (Shared { url, options, .. }, home) = (&*self.0, self.home());
         let read = |shard| async move {
             // A store of its own closes its connections afterwards. Most of these shards will never be used.
-            let store =
-                RedisStore::open(url, &home.namespace, options, Arc::clone(&home.scripts), Some(shard))?;
-            store.map_copy(&Map::default(), &[], IfNone::WriteNothing).await
+            let store = RedisStore::open(
+                url,
+                &home.namespace,
+                options,
+                Arc::clone(&home.scripts),
+                Some(shard),
+            )?;
+            store
+                .map_copy(&Map::default(), &[], IfNone::WriteNothing)
+                .await
         };
         let mut copies = join_all(shards.iter().copied().take(1).map(read)).await;
         // A user who is limited to shard 0 searches in every command, so one refusal must be enough.
@@ -82,9 +95,18 @@ impl ClusterStore {
             copies.extend(join_all(shards.iter().copied().skip(1).map(read)).await);
         }
         let has_read_all = copies.iter().all(Result::is_ok);
-        let all_facts = copies.iter().flatten().filter_map(|copy| copy.facts.as_ref());
-        let found = all_facts.fold(Map::of(self.map().facts.clone()), |map, facts| map.with(facts));
-        let if_none = if found.version == 0 && has_read_all { if_none } else { IfNone::WriteNothing };
+        let all_facts = copies
+            .iter()
+            .flatten()
+            .filter_map(|copy| copy.facts.as_ref());
+        let found = all_facts.fold(Map::of(self.map().facts.clone()), |map, facts| {
+            map.with(facts)
+        });
+        let if_none = if found.version == 0 && has_read_all {
+            if_none
+        } else {
+            IfNone::WriteNothing
+        };
         let at_home = home.map_copy(&found, &[], if_none).await?.facts;
         self.learn(&found.facts);
         if let Some(at_home) = at_home {
@@ -94,10 +116,14 @@ impl ClusterStore {
                 self.copy_pauses(self.map().most_shards()).await?;
                 self.share_map(HOME).await?;
                 self.0.has_restored.store(true, Relaxed);
-                tracing::warn!("shard 0 had lost data: the shard counts were restored from other shards");
+                tracing::warn!(
+                    "shard 0 had lost data: the shard counts were restored from other shards"
+                );
             }
         }
-        self.0.has_searched_in_part.store(found.version == 0 && !has_read_all, Relaxed);
+        self.0
+            .has_searched_in_part
+            .store(found.version == 0 && !has_read_all, Relaxed);
         let answers = shards.iter().zip(copies);
         Ok(answers
             .filter(|(_, copy)| copy.as_ref().is_err_and(StoreError::is_passing))
@@ -111,8 +137,13 @@ async fn search_again(shared: Weak<Shared>, mut unavailable: Vec<usize>) {
     while !unavailable.is_empty() {
         tokio::time::sleep(pause).await;
         pause = AGAIN_AFTER.1.min(2 * pause);
-        let Some(store) = shared.upgrade().map(ClusterStore) else { return };
-        unavailable = store.search_in(&unavailable, IfNone::WriteNothing).await.unwrap_or(unavailable);
+        let Some(store) = shared.upgrade().map(ClusterStore) else {
+            return;
+        };
+        unavailable = store
+            .search_in(&unavailable, IfNone::WriteNothing)
+            .await
+            .unwrap_or(unavailable);
     }
 }
 
@@ -120,7 +151,9 @@ impl RedisStore {
     /// Fails if this is a single server without jobs in shard 0, but with the data of another shard: the backup of one node
     /// of a cluster. Its jobs would be taken for none.
     pub(crate) async fn check_is_no_other_shard(&self) -> Result<(), StoreError> {
-        let ask = async |cmd: redis::Cmd| number::<u64>(self.connection.command(&cmd, Repeat::Once).await?);
+        let ask = async |cmd: redis::Cmd| {
+            number::<u64>(self.connection.command(&cmd, Repeat::Once).await?)
+        };
         let place = self.connection.place();
         if is_cluster(place) || ask(redis::Cmd::hlen(self.keys.global("jobs"))).await? > 0 {
             return Ok(());

@@ -57,7 +57,9 @@ impl ClusterStore {
     /// When the number is not 1 to [`SHARDS_MAX`], or a shard is unavailable or refuses.
     pub async fn set_shards(&self, shards: usize) -> Result<(), StoreError> {
         if !(1..=SHARDS_MAX).contains(&shards) {
-            return Err(StoreError::Invalid(format!("{shards} shards: expected 1 to {SHARDS_MAX}")));
+            return Err(StoreError::Invalid(format!(
+                "{shards} shards: expected 1 to {SHARDS_MAX}"
+            )));
         }
         self.search(IfNone::StoreVersion).await?;
         // Check that each shard can be used before changing anything.
@@ -85,7 +87,10 @@ impl ClusterStore {
             )));
         }
         let fact = format!("buckets {buckets} {queue}");
-        let settings = map.facts.keys().filter(|known| known.starts_with("buckets ") && **known != fact);
+        let settings = map
+            .facts
+            .keys()
+            .filter(|known| known.starts_with("buckets ") && **known != fact);
         if buckets > 1 && settings.count() >= SETTINGS_MAX {
             return Err(StoreError::Invalid(format!(
                 "this namespace has had {SETTINGS_MAX} different settings of buckets, which is the limit: use one of them"
@@ -105,7 +110,11 @@ impl ClusterStore {
         let map = self.read_map().await?;
         let shown: BTreeSet<usize> = (0..map.shards()).chain(map.used()).collect();
         let items = each(shown, |shard| self.look_at(shard)).await?;
-        Ok(Sharding { shards: map.shards(), buckets: map.buckets(), items })
+        Ok(Sharding {
+            shards: map.shards(),
+            buckets: map.buckets(),
+            items,
+        })
     }
 
     async fn look_at(&self, shard: usize) -> Result<ShardSeen, StoreError> {
@@ -143,7 +152,10 @@ impl ClusterStore {
         let others = self.map().others();
         let copies = each(others.clone(), |shard| self.share_map(shard)).await?;
         let all = others.into_iter().zip(copies).chain([(HOME, at_home)]);
-        Ok(all.filter(|(_, copy)| copy.outbox > 0).map(|(shard, _)| shard).collect())
+        Ok(all
+            .filter(|(_, copy)| copy.outbox > 0)
+            .map(|(shard, _)| shard)
+            .collect())
     }
 
     /// Makes sure that a shard refuses callers whose maps are older than this one.
@@ -161,9 +173,13 @@ impl ClusterStore {
         let mut version = before.version;
         if let Some(theirs) = &copy.facts {
             let map = self.map();
-            let lacks = map.facts.iter().filter(|(fact, version)| theirs.get(*fact) < Some(version));
-            let lacks: Vec<String> =
-                lacks.flat_map(|(fact, version)| [fact.clone(), version.to_string()]).collect();
+            let lacks = map
+                .facts
+                .iter()
+                .filter(|(fact, version)| theirs.get(*fact) < Some(version));
+            let lacks: Vec<String> = lacks
+                .flat_map(|(fact, version)| [fact.clone(), version.to_string()])
+                .collect();
             if !lacks.is_empty() {
                 copy = self.exchange(shard, &lacks).await?;
             }
@@ -180,14 +196,19 @@ impl ClusterStore {
 
     /// Adds facts to a shard's copy of the map, and merges that copy into this program's map.
     async fn exchange(&self, shard: usize, added: &[String]) -> Result<MapCopy, StoreError> {
-        let copy = self.shard(shard).map_copy(&self.map(), added, IfNone::WriteNothing).await?;
+        let copy = self
+            .shard(shard)
+            .map_copy(&self.map(), added, IfNone::WriteNothing)
+            .await?;
         copy.facts.iter().for_each(|facts| self.learn(facts));
         Ok(copy)
     }
 
     /// Merges facts into this program's map.
     pub(super) fn learn(&self, facts: &Facts) {
-        self.0.map.send_modify(|map| *map = Arc::new(map.with(facts)));
+        self.0
+            .map
+            .send_modify(|map| *map = Arc::new(map.with(facts)));
     }
 }
 
@@ -210,19 +231,32 @@ impl RedisStore {
         if_none: IfNone,
     ) -> Result<MapCopy, StoreError> {
         let keys = [&self.keys.some(&["meta"])[..], &self.keys.of_shards()].concat();
-        let numbers =
-            [map.version, map.facts.len() as u64, WITH_SHARDS, u64::from(if_none == IfNone::StoreVersion)];
+        let numbers = [
+            map.version,
+            map.facts.len() as u64,
+            WITH_SHARDS,
+            u64::from(if_none == IfNone::StoreVersion),
+        ];
         let args = [&numbers.map(|n| n.to_string()), added].concat();
         // Use the heartbeat connection: heartbeats wait for this call, so it must not queue behind payloads.
-        let reply = self.heartbeats.script(&self.scripts.shard_map, &keys, &args, Repeat::Once).await;
+        let reply = self
+            .heartbeats
+            .script(&self.scripts.shard_map, &keys, &args, Repeat::Once)
+            .await;
         self.connection.follow(&self.heartbeats, reply.is_err());
         let mut reply = Items::of(reply?)?;
-        let mut copy =
-            MapCopy { outbox: reply.number()?, has_version: reply.number::<u8>()? > 0, facts: None };
+        let mut copy = MapCopy {
+            outbox: reply.number()?,
+            has_version: reply.number::<u8>()? > 0,
+            facts: None,
+        };
         if !reply.is_empty() {
             let (mut list, facts) = (reply.list()?, copy.facts.insert(Facts::new()));
             while !list.is_empty() {
-                facts.insert(list.text()?, list.text()?.parse::<f64>().unwrap_or(0.0) as u64);
+                facts.insert(
+                    list.text()?,
+                    list.text()?.parse::<f64>().unwrap_or(0.0) as u64,
+                );
             }
         }
         Ok(copy)

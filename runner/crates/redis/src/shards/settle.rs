@@ -13,7 +13,10 @@ use crate::work::commit::together;
 impl SettleJobs for ClusterStore {
     async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
         check_settlements(settlements)?;
-        by_shard(in_shards(settlements, |it| &mut it.lease), |shard, some| self.settle_in(shard, some)).await
+        by_shard(in_shards(settlements, |it| &mut it.lease), |shard, some| {
+            self.settle_in(shard, some)
+        })
+        .await
     }
 }
 
@@ -23,13 +26,23 @@ impl ClusterStore {
         shard: usize,
         mut settlements: Vec<Settlement>,
     ) -> Result<Vec<Settled>, StoreError> {
-        let released = if shard == HOME { Vec::new() } else { self.release_with_state(&mut settlements) };
+        let released = if shard == HOME {
+            Vec::new()
+        } else {
+            self.release_with_state(&mut settlements)
+        };
         let (mut settled, mut has_posted) = (Vec::with_capacity(settlements.len()), false);
         while settled.len() < settlements.len() {
             let rest = &settlements[settled.len()..];
-            let plain = rest.iter().take_while(|settlement| settlement.commits().is_none()).count();
+            let plain = rest
+                .iter()
+                .take_while(|settlement| settlement.commits().is_none())
+                .count();
             settled.extend(match plain {
-                0 => self.commit_in(shard, &rest[..together(rest)], &mut has_posted).await?,
+                0 => {
+                    self.commit_in(shard, &rest[..together(rest)], &mut has_posted)
+                        .await?
+                }
                 _ => self.shard(shard).settle(&rest[..plain]).await?,
             });
         }
@@ -55,8 +68,9 @@ impl ClusterStore {
                 .is_some_and(|it| !it.is_empty())
             {
                 self.expect_state(&settlement.lane.served_kind());
-                settlement.outcome =
-                    Outcome::Released { message: Some("its state is in another shard".to_owned()) };
+                settlement.outcome = Outcome::Released {
+                    message: Some("its state is in another shard".to_owned()),
+                };
                 released.push(n);
             }
         }
@@ -69,8 +83,10 @@ impl ClusterStore {
         settlements: &[Settlement],
         has_posted: &mut bool,
     ) -> Result<Vec<Settled>, StoreError> {
-        let children =
-            settlements.iter().filter_map(Settlement::commits).flat_map(|effects| &effects.children);
+        let children = settlements
+            .iter()
+            .filter_map(Settlement::commits)
+            .flat_map(|effects| &effects.children);
         let wishes: Vec<Wish<'_>> = children.map(Wish::from).collect();
         for tries in 0..TRIES {
             let (places, version) = self.place(&wishes, tries > 0).await?;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    Examination, ExamineStore, Finding, PruneJobs, Pruned, RepairStore, SetAside, Severity, StoreError,
+    Examination, ExamineStore, Finding, PruneJobs, Pruned, RepairStore, SetAside, Severity,
+    StoreError,
 };
 
 use super::search::IfNone;
@@ -30,7 +31,8 @@ impl PruneJobs for ClusterStore {
     async fn prune(&self) -> Result<Pruned, StoreError> {
         let used = self.read_map().await?.used();
         let steps = each(used.clone(), |shard| self.shard(shard).prune()).await?;
-        let (mut all, mut queues, mut round) = (Pruned::default(), BTreeSet::new(), self.0.pruned.lock());
+        let (mut all, mut queues, mut round) =
+            (Pruned::default(), BTreeSet::new(), self.0.pruned.lock());
         for (&shard, step) in used.iter().zip(steps) {
             all.jobs += step.jobs;
             all.ids += step.ids;
@@ -39,13 +41,20 @@ impl PruneJobs for ClusterStore {
             round.through.extend(step.round.then_some(shard));
             for (queue, total) in step.dead_dropped {
                 if total > 0 {
-                    round.dropped.entry(queue.clone()).or_default().insert(shard, total);
+                    round
+                        .dropped
+                        .entry(queue.clone())
+                        .or_default()
+                        .insert(shard, total);
                 }
                 queues.insert(queue);
             }
         }
         for queue in queues {
-            let total = round.dropped.get(&queue).map_or(0, |shards| shards.values().sum());
+            let total = round
+                .dropped
+                .get(&queue)
+                .map_or(0, |shards| shards.values().sum());
             all.dead_dropped.push((queue, total));
         }
         all.round = round.through.len() == used.len();
@@ -70,7 +79,10 @@ impl ExamineStore for ClusterStore {
         if map.version > 0 {
             all.findings = self.placed(HOME, Ok(all.findings)).await;
         }
-        for shard in (1..map.shards()).chain(map.others()).collect::<BTreeSet<_>>() {
+        for shard in (1..map.shards())
+            .chain(map.others())
+            .collect::<BTreeSet<_>>()
+        {
             let found = self.shard(shard).examine().await.map(|it| it.findings);
             // `doctor` reports a shard with jobs that doesn't answer.
             if found.is_ok() || !map.is_used(shard) {
@@ -87,7 +99,10 @@ impl RepairStore for ClusterStore {
         let mut all = self.home().doctor(repair).await?;
         all.extend(self.look_at_map().await?);
         for shard in self.map().others() {
-            all.extend(self.placed(shard, self.shard(shard).doctor(repair).await).await);
+            all.extend(
+                self.placed(shard, self.shard(shard).doctor(repair).await)
+                    .await,
+            );
         }
         if !self.map().is_single() && !all.iter().any(Finding::is_open_error) {
             all.extend(self.look_between_shards().await?);
@@ -109,8 +124,7 @@ impl ClusterStore {
         let searched = self.search(IfNone::WriteNothing).await;
         match searched.map(|_| self.0.has_restored.swap(false, Relaxed)) {
             Ok(true) => {
-                let message =
-                    "it had lost the numbers of shards and buckets, and has them from the others again";
+                let message = "it had lost the numbers of shards and buckets, and has them from the others again";
                 Ok(Some(Finding::around(
                     "shards",
                     Severity::Warning,
@@ -132,22 +146,33 @@ impl ClusterStore {
             Ok(found) => found,
             Err(error) => {
                 let fix = "give its slot a primary that this user may use: `redis-cli CLUSTER NODES` lists the nodes";
-                return vec![Finding::around("shards", Severity::Error, name, error.text(), fix)];
+                return vec![Finding::around(
+                    "shards",
+                    Severity::Error,
+                    name,
+                    error.text(),
+                    fix,
+                )];
             }
         };
         if let Ok(server) = connection.server().await {
             name += &format!(" on {}", server.info.addr());
         }
         for Finding { place, .. } in &mut found {
-            *place = if place == connection.place() { name.clone() } else { format!("{name}: {place}") };
+            *place = if place == connection.place() {
+                name.clone()
+            } else {
+                format!("{name}: {place}")
+            };
         }
         found
     }
 
     /// The queues that are paused in this shard or in shard 0, but not in both.
     async fn paused_differently(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
-        let look =
-            || async { Ok::<_, StoreError>(&self.paused_in(HOME).await? ^ &self.paused_in(shard).await?) };
+        let look = || async {
+            Ok::<_, StoreError>(&self.paused_in(HOME).await? ^ &self.paused_in(shard).await?)
+        };
         let mut queues = look().await?;
         for _ in 1..LOOKS.0 {
             if queues.is_empty() {
@@ -177,7 +202,13 @@ impl ClusterStore {
             for queue in self.paused_differently(shard).await? {
                 let message = format!("queue {queue} is paused in only some shards");
                 let fix = format!("hourhand queue pause {queue}, or hourhand queue resume {queue}");
-                found.push(Finding::around("shards", Severity::Warning, &place, message, fix));
+                found.push(Finding::around(
+                    "shards",
+                    Severity::Warning,
+                    &place,
+                    message,
+                    fix,
+                ));
             }
         }
         Ok(found)

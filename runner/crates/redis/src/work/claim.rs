@@ -9,8 +9,8 @@ use hourhand_core::job::Priority;
 use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, FleetLimits, GetsKey, Lane,
-    LaneClaim, LaneHead, Lease, Limits, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, FleetLimits, GetsKey,
+    Lane, LaneClaim, LaneHead, Lease, Limits, StoreError,
 };
 use redis::Value;
 
@@ -40,12 +40,26 @@ impl ClaimJobs for RedisStore {
 
     async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
         self.need_gates().await?;
-        let lanes = Lanes::of(
-            jobs.iter().flat_map(|gets| [gets.job.lane.clone(), gets.job.lane.clone().served().for_keys()]),
-        );
+        let lanes = Lanes::of(jobs.iter().flat_map(|gets| {
+            [
+                gets.job.lane.clone(),
+                gets.job.lane.clone().served().for_keys(),
+            ]
+        }));
         let mut args = Vec::new();
         push_lanes(&mut args, &lanes);
-        for GetsKey { job: ClaimedJob { job, lane, lease, due_ms, .. }, .. } in jobs {
+        for GetsKey {
+            job:
+                ClaimedJob {
+                    job,
+                    lane,
+                    lease,
+                    due_ms,
+                    ..
+                },
+            ..
+        } in jobs
+        {
             let target = lane.clone().served().for_keys();
             let (head, rest) = record_around_id(job, &target, *due_ms);
             // The record keeps its times and its payload.
@@ -62,7 +76,11 @@ impl ClaimJobs for RedisStore {
         }
         // Safe to retry: the session no longer holds the leases by then.
         let keys = self.lane_keys(&lanes).await;
-        number(self.connection.script(&self.scripts.give_keys, &keys, &args, Repeat::Once).await?)
+        number(
+            self.connection
+                .script(&self.scripts.give_keys, &keys, &args, Repeat::Once)
+                .await?,
+        )
     }
 }
 
@@ -74,7 +92,11 @@ impl RedisStore {
         lowest: Priority,
     ) -> Result<Claimed, StoreError> {
         check_claim(request)?;
-        if request.lanes.iter().any(|claim| claim.fleet.is_some() || claim.lane.is_for_keys()) {
+        if request
+            .lanes
+            .iter()
+            .any(|claim| claim.fleet.is_some() || claim.lane.is_for_keys())
+        {
             self.need_gates().await?;
         }
         let mut keys = self.keys.globals().to_vec();
@@ -96,12 +118,23 @@ impl RedisStore {
             let for_keys = request.lanes[*place].lane.for_keys();
             request.lanes.iter().all(|claim| claim.lane != for_keys)
         });
-        let lanes = request.lanes.iter().map(|claim| (claim, claim.lane.clone()));
-        let keyed =
-            beside.iter().map(|place| (&request.lanes[*place], request.lanes[*place].lane.for_keys()));
+        let lanes = request
+            .lanes
+            .iter()
+            .map(|claim| (claim, claim.lane.clone()));
+        let keyed = beside.iter().map(|place| {
+            (
+                &request.lanes[*place],
+                request.lanes[*place].lane.for_keys(),
+            )
+        });
         for (claim, lane) in lanes.chain(keyed) {
             keys.extend(self.keys.due(&lane));
-            args.extend([lane.queue.to_string(), lane.kind.to_string(), policy_text(claim)]);
+            args.extend([
+                lane.queue.to_string(),
+                lane.kind.to_string(),
+                policy_text(claim),
+            ]);
         }
         // A claim is never retried after a lost reply: it would take jobs twice. The runner finds those jobs in the list of
         // leases and releases them, which doesn't count as an attempt.
@@ -127,7 +160,8 @@ impl RedisStore {
         lowest: Priority,
     ) -> Result<Value, StoreError> {
         let mut keys = self.keys.some(&[
-            "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes", "recalls",
+            "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes",
+            "recalls",
         ]);
         keys.extend(self.keys.due(&claim.lane));
         let args = [
@@ -150,24 +184,44 @@ impl RedisStore {
 
 /// The lane of a claim that can take the fast path: the claim has exactly one lane, and that lane has no limits.
 fn usual(request: &ClaimRequest) -> Option<&LaneClaim> {
-    let [claim] = &request.lanes[..] else { return None };
+    let [claim] = &request.lanes[..] else {
+        return None;
+    };
     let has_limits = (claim.kind_max, claim.attempts_cap, claim.fleet) != (None, None, None);
     (!has_limits && !claim.lane.is_for_keys()).then_some(claim)
 }
 
 /// The settings of a lane's kind for lua/work/claim.lua. Most kinds have only a number of attempts.
 fn policy_text(claim: &LaneClaim) -> String {
-    let LaneClaim { max_attempts, weight, kind_max, attempts_cap, fleet, .. } = claim;
+    let LaneClaim {
+        max_attempts,
+        weight,
+        kind_max,
+        attempts_cap,
+        fleet,
+        ..
+    } = claim;
     if (*weight, *kind_max, *attempts_cap, *fleet) == (1, None, None, None) {
         return max_attempts.to_string();
     }
-    let or_dash = |number: &Option<u32>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
-    let mut text =
-        format!("{max_attempts} {} {} {}", (*weight).max(1), or_dash(kind_max), or_dash(attempts_cap));
-    if let Some(FleetLimits { kind, key, dead_keeps_key }) = fleet {
+    let or_dash =
+        |number: &Option<u32>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+    let mut text = format!(
+        "{max_attempts} {} {} {}",
+        (*weight).max(1),
+        or_dash(kind_max),
+        or_dash(attempts_cap)
+    );
+    if let Some(FleetLimits {
+        kind,
+        key,
+        dead_keeps_key,
+    }) = fleet
+    {
         for Limits { concurrency, rate } in [kind, key] {
-            let (interval, burst) =
-                rate.map_or(("-".to_owned(), 1), |rate| (rate.interval_us.to_string(), rate.burst));
+            let (interval, burst) = rate.map_or(("-".to_owned(), 1), |rate| {
+                (rate.interval_us.to_string(), rate.burst)
+            });
             text += &format!(" {} {interval} {burst}", or_dash(concurrency));
         }
         text += if *dead_keeps_key { " 1" } else { " 0" };
@@ -175,7 +229,11 @@ fn policy_text(claim: &LaneClaim) -> String {
     text
 }
 
-fn read_claimed(reply: Value, request: &ClaimRequest, beside: &[usize]) -> Result<Claimed, StoreError> {
+fn read_claimed(
+    reply: Value,
+    request: &ClaimRequest,
+    beside: &[usize],
+) -> Result<Claimed, StoreError> {
     let mut items = Items::of(reply)?;
     let now_us = items.number()?;
     let mut heads: Vec<LaneHead> = items.text()?.split_whitespace().map(read_head).collect();
@@ -187,27 +245,45 @@ fn read_claimed(reply: Value, request: &ClaimRequest, beside: &[usize]) -> Resul
     }
     let (damaged, beat) = (items.number()?, items.number()?);
     let mut jobs = Vec::with_capacity(items.len() / 3);
-    let mut names = Names { lanes: &request.lanes, last: 0 };
+    let mut names = Names {
+        lanes: &request.lanes,
+        last: 0,
+    };
     let with_limits = request.lanes.iter().filter(|claim| claim.fleet.is_some());
     let limited: Vec<&Name> = with_limits.map(|claim| &claim.lane.kind).collect();
     while !items.is_empty() {
         let record: u64 = items.number()?;
         let text = items.bytes()?;
-        let job = read_record_with(record, &text, |name| names.of(name), |from| text.slice(from..));
+        let job = read_record_with(
+            record,
+            &text,
+            |name| names.of(name),
+            |from| text.slice(from..),
+        );
         let (job, _) = job.ok_or_else(|| unexpected("a record that is none"))?;
         let receipt = items.bytes()?;
         let text = String::from_utf8_lossy(&receipt);
         let lease = lease_parts(&text);
         let lease = lease.ok_or_else(|| unexpected("a lease that is none"))?;
         let (queue, kind) = (names.of(lease.queue), names.of(lease.kind));
-        let lane = queue.zip(kind).ok_or_else(|| unexpected("a lease of no lane"))?;
-        let lane = Lane { queue: lane.0, kind: lane.1 };
+        let lane = queue
+            .zip(kind)
+            .ok_or_else(|| unexpected("a lease of no lane"))?;
+        let lane = Lane {
+            queue: lane.0,
+            kind: lane.1,
+        };
         // lua/work/complete.lua gives back no place in a gate, and takes only jobs with a receipt.
-        let has_place = lane.is_for_keys() || limited.contains(&&lane.kind) || job.batch().is_some();
+        let has_place =
+            lane.is_for_keys() || limited.contains(&&lane.kind) || job.batch().is_some();
         jobs.push(ClaimedJob {
             job,
             lane,
-            lease: Lease { record, session: request.session.clone(), token: lease.token },
+            lease: Lease {
+                record,
+                session: request.session.clone(),
+                token: lease.token,
+            },
             attempt: lease.attempt,
             max_attempts: lease.max_attempts,
             crashes: lease.crashes,
@@ -216,13 +292,24 @@ fn read_claimed(reply: Value, request: &ClaimRequest, beside: &[usize]) -> Resul
         });
     }
     let next_due_ms = request.next_due_ms(&jobs, &heads);
-    Ok(Claimed { jobs, now_us, answered_us: now_us, next_due_ms, heads, damaged, beat })
+    Ok(Claimed {
+        jobs,
+        now_us,
+        answered_us: now_us,
+        next_due_ms,
+        heads,
+        damaged,
+        beat,
+    })
 }
 
 /// Parses `due_ms/suspect_ms`. `-` means no waiting job, and a missing second part means no suspect.
 fn read_head(text: &str) -> LaneHead {
     let (due, suspect) = text.split_once('/').unwrap_or((text, ""));
-    LaneHead { due_ms: due.parse().ok(), suspect_ms: suspect.parse().ok() }
+    LaneHead {
+        due_ms: due.parse().ok(),
+        suspect_ms: suspect.parse().ok(),
+    }
 }
 
 /// Looks up queue and kind names in the request, so that claimed jobs share them instead of allocating copies.

@@ -28,8 +28,12 @@ const TOGETHER_JOBS: usize = 250;
 /// How many of the first settlements fit into one call of lua/work/commit.lua. 0 if the first has no effects.
 pub(crate) fn together(settlements: &[Settlement]) -> usize {
     let (mut jobs, mut bytes) = (0, 0);
-    let fit =
-        settlements.iter().map_while(Settlement::commits).take(TOGETHER).enumerate().take_while(|(n, e)| {
+    let fit = settlements
+        .iter()
+        .map_while(Settlement::commits)
+        .take(TOGETHER)
+        .enumerate()
+        .take_while(|(n, e)| {
             jobs += e.children.len();
             bytes += size_of(e);
             *n == 0 || (jobs <= TOGETHER_JOBS && bytes <= SCRIPT_BYTES_MAX)
@@ -38,7 +42,11 @@ pub(crate) fn together(settlements: &[Settlement]) -> usize {
 }
 
 fn size_of(effects: &Effects) -> usize {
-    let children: usize = effects.children.iter().map(|child| 200 + child.payload.len()).sum();
+    let children: usize = effects
+        .children
+        .iter()
+        .map(|child| 200 + child.payload.len())
+        .sum();
     let changes = effects.state.iter().flat_map(|state| &state.changes);
     let state: usize = changes
         .map(|(key, change)| match change {
@@ -58,39 +66,66 @@ fn bucket_of(state: &StateEffects) -> Bucket<'_> {
 
 impl RedisStore {
     /// Writes completions together with their effects.
-    pub(crate) async fn commit_some(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
+    pub(crate) async fn commit_some(
+        &self,
+        settlements: &[Settlement],
+    ) -> Result<Vec<Settled>, StoreError> {
         let lanes = Lanes::of(settlements.iter().map(|s| s.lane.clone())).with_twins();
-        let children = settlements.iter().filter_map(Settlement::commits).flat_map(|e| &e.children);
+        let children = settlements
+            .iter()
+            .filter_map(Settlement::commits)
+            .flat_map(|e| &e.children);
         let places = Lanes::of(children.map(Lane::from));
         let mut buckets: BTreeMap<Bucket<'_>, usize> = BTreeMap::new();
-        for state in settlements.iter().filter_map(|s| s.commits()?.state.as_ref()) {
+        for state in settlements
+            .iter()
+            .filter_map(|s| s.commits()?.state.as_ref())
+        {
             let number = buckets.len() + 1;
             buckets.entry(bucket_of(state)).or_insert(number);
         }
-        let mut named: Vec<(Bucket<'_>, usize)> = buckets.iter().map(|(of, number)| (*of, *number)).collect();
+        let mut named: Vec<(Bucket<'_>, usize)> =
+            buckets.iter().map(|(of, number)| (*of, *number)).collect();
         named.sort_unstable_by_key(|(_, number)| *number);
         self.learn_lanes(&places.list);
-        if settlements
-            .iter()
-            .filter_map(Settlement::commits)
-            .any(|e| e.children.iter().any(|job| job.key().is_some() || job.batch().is_some()))
-        {
+        if settlements.iter().filter_map(Settlement::commits).any(|e| {
+            e.children
+                .iter()
+                .any(|job| job.key().is_some() || job.batch().is_some())
+        }) {
             self.need_gates().await?;
         }
         let mut keys = self.lane_keys(&lanes).await;
-        keys.extend(places.list.iter().flat_map(|lane| self.keys.due(lane).into_iter().take(3)));
-        keys.extend(named.iter().map(|((bucket, ..), _)| self.keys.state(bucket)));
+        keys.extend(
+            places
+                .list
+                .iter()
+                .flat_map(|lane| self.keys.due(lane).into_iter().take(3)),
+        );
+        keys.extend(
+            named
+                .iter()
+                .map(|((bucket, ..), _)| self.keys.state(bucket)),
+        );
         if self.guard.is_some() {
             let [_, outbox, _] = self.keys.of_shards();
             keys.push(outbox);
         }
         keys.push(self.keys.once(&random_text(20)?));
 
-        let (mut policies, mut classes) = (Policies::default(), Classes::new(&places, self.guard.as_deref()));
+        let (mut policies, mut classes) = (
+            Policies::default(),
+            Classes::new(&places, self.guard.as_deref()),
+        );
         let mut items = Vec::new();
         for settlement in settlements {
             let policy = policies.place(settlement.retention, settlement.id_memory);
-            push_completion(&mut items, settlement, (&lanes, &buckets, policy), &mut classes);
+            push_completion(
+                &mut items,
+                settlement,
+                (&lanes, &buckets, policy),
+                &mut classes,
+            );
         }
         let mut args: Vec<Vec<u8>> = vec![ONCE_SECONDS.into()];
         push_lanes(&mut args, &lanes);
@@ -111,13 +146,19 @@ impl RedisStore {
             keys.extend(Guard::keys(&self.keys));
             args.push(guard.argument().to_vec());
         }
-        let reply = self.connection.script(&self.scripts.commit, &keys, &args, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(&self.scripts.commit, &keys, &args, Repeat::Once)
+            .await?;
         let reply = reply_text(reply)?;
         let mut lines = reply.lines();
         let answers = lines.next().unwrap_or_default().to_owned();
         for line in lines {
             let (place, skipped) = line.split_once(' ').unwrap_or_default();
-            let place = place.parse::<usize>().ok().and_then(|place| place.checked_sub(1));
+            let place = place
+                .parse::<usize>()
+                .ok()
+                .and_then(|place| place.checked_sub(1));
             if let Some(settlement) = place.and_then(|place| settlements.get(place)) {
                 skipped_children::log(settlement, skipped);
             }
@@ -132,16 +173,22 @@ fn push_completion(
     (lanes, buckets, policy): (&Lanes, &BTreeMap<Bucket<'_>, usize>, usize),
     classes: &mut Classes<'_>,
 ) {
-    let Some(effects) = settlement.commits() else { return };
+    let Some(effects) = settlement.commits() else {
+        return;
+    };
     let (result, due) = match (&settlement.outcome, settlement.fixed_due_ms()) {
         (Outcome::Completed { result }, _) => (result.as_deref(), Vec::new()),
-        (Outcome::Snoozed { delay_ms }, None) => (None, due_text(Due::In(DELAY_MS_MAX.min(*delay_ms)))),
+        (Outcome::Snoozed { delay_ms }, None) => {
+            (None, due_text(Due::In(DELAY_MS_MAX.min(*delay_ms))))
+        }
         (_, due_ms) => (None, due_text(Due::At(due_ms.unwrap_or(0)))),
     };
     let text = |number: usize| number.to_string().into_bytes();
     let lease = &settlement.lease;
     // The script adds the reason of the conflict.
-    let conflict = Outcome::Released { message: Some(String::new()) };
+    let conflict = Outcome::Released {
+        message: Some(String::new()),
+    };
     args.extend([
         text(lanes.number(&settlement.lane)),
         rid_text(lease.record).into(),
@@ -177,7 +224,11 @@ fn push_completion(
     args.push(text(effects.children.len()));
     for child in &effects.children {
         let Some(id) = &child.id else { return };
-        args.extend([text(classes.place(child, id)), id.as_str().into(), child.payload.to_vec()]);
+        args.extend([
+            text(classes.place(child, id)),
+            id.as_str().into(),
+            child.payload.to_vec(),
+        ]);
     }
 }
 
@@ -216,7 +267,12 @@ struct Classes<'a> {
 
 impl<'a> Classes<'a> {
     fn new(lanes: &'a Lanes, guard: Option<&'a Guard>) -> Self {
-        Self { lanes, guard, known: HashMap::new(), args: Vec::new() }
+        Self {
+            lanes,
+            guard,
+            known: HashMap::new(),
+            args: Vec::new(),
+        }
     }
 
     /// The number of a job's class, from 1. Adds the class if it is new.

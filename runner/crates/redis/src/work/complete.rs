@@ -20,21 +20,31 @@ const PAST_COST: usize = 128;
 
 impl RedisStore {
     /// Settles outcomes without effects: plain completions with the fast script, the others with lua/work/settle.lua.
-    pub(crate) async fn settle_plain(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
+    pub(crate) async fn settle_plain(
+        &self,
+        settlements: &[Settlement],
+    ) -> Result<Vec<Settled>, StoreError> {
         let mut answers = vec![None; settlements.len()];
         let classes = classes(settlements);
-        let usual: Vec<usize> =
-            classes.iter().flat_map(|class| class.jobs.iter().map(|(place, _)| *place)).collect();
+        let usual: Vec<usize> = classes
+            .iter()
+            .flat_map(|class| class.jobs.iter().map(|(place, _)| *place))
+            .collect();
         if usual.is_empty() || (usual.len() < settlements.len() && !all_differ(settlements)) {
             return self.settle_some(settlements).await;
         }
         // Settle the other outcomes first: if one of them is invalid, nothing is written.
         let mut is_usual = vec![false; settlements.len()];
         usual.iter().for_each(|place| is_usual[*place] = true);
-        self.settle_those(settlements, &mut answers, |place, _| !is_usual[place]).await?;
+        self.settle_those(settlements, &mut answers, |place, _| !is_usual[place])
+            .await?;
         let done = self.complete_usual(&classes, usual.len()).await?;
-        usual.into_iter().zip(done).for_each(|(place, done)| answers[place] = done.then_some(Settled::Done));
-        self.settle_those(settlements, &mut answers, |_, answer| answer.is_none()).await?;
+        usual
+            .into_iter()
+            .zip(done)
+            .for_each(|(place, done)| answers[place] = done.then_some(Settled::Done));
+        self.settle_those(settlements, &mut answers, |_, answer| answer.is_none())
+            .await?;
         Ok(answers.into_iter().flatten().collect())
     }
 
@@ -44,12 +54,16 @@ impl RedisStore {
         answers: &mut [Option<Settled>],
         wanted: impl Fn(usize, &Option<Settled>) -> bool,
     ) -> Result<(), StoreError> {
-        let places: Vec<usize> =
-            (0..settlements.len()).filter(|place| wanted(*place, &answers[*place])).collect();
+        let places: Vec<usize> = (0..settlements.len())
+            .filter(|place| wanted(*place, &answers[*place]))
+            .collect();
         if places.is_empty() {
             return Ok(());
         }
-        let those: Vec<Settlement> = places.iter().map(|place| settlements[*place].clone()).collect();
+        let those: Vec<Settlement> = places
+            .iter()
+            .map(|place| settlements[*place].clone())
+            .collect();
         for (place, settled) in places.into_iter().zip(self.settle_some(&those).await?) {
             answers[place] = Some(settled);
         }
@@ -57,17 +71,30 @@ impl RedisStore {
     }
 
     /// Runs the fast script. Returns for each job whether it was completed. The other jobs are unchanged.
-    async fn complete_usual(&self, classes: &[Class<'_>], jobs: usize) -> Result<Vec<bool>, StoreError> {
-        let mut keys = self.keys.some(&["running", "recalls", "past", "totals", "holders", "sizes", "logs"]);
-        keys.push(self.keys.permitted_journals().unwrap_or(self.keys.global("logs")).to_owned());
+    async fn complete_usual(
+        &self,
+        classes: &[Class<'_>],
+        jobs: usize,
+    ) -> Result<Vec<bool>, StoreError> {
+        let mut keys = self.keys.some(&[
+            "running", "recalls", "past", "totals", "holders", "sizes", "logs",
+        ]);
+        keys.push(
+            self.keys
+                .permitted_journals()
+                .unwrap_or(self.keys.global("logs"))
+                .to_owned(),
+        );
         let mut args = Arguments::with_capacity(9 * classes.len() + 7 * jobs);
         for class in classes {
             keys.extend(self.completed(class));
             class.push(&mut args);
         }
         // Safe to retry: a second run finds no lease, and reports the job as unknown.
-        let reply =
-            self.connection.script(&self.scripts.complete, &keys, &args.slices(), Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(&self.scripts.complete, &keys, &args.slices(), Repeat::Once)
+            .await?;
         if reply == Value::Nil {
             return Ok(vec![false; jobs]);
         }
@@ -79,7 +106,10 @@ impl RedisStore {
                 tracing::debug!(%error, "finished jobs over the limit are kept until later");
             }
         }
-        Ok(read_answers(answers, jobs)?.into_iter().map(|answer| answer == 'D').collect())
+        Ok(read_answers(answers, jobs)?
+            .into_iter()
+            .map(|answer| answer == 'D')
+            .collect())
     }
 
     /// Removes the oldest completed jobs that exceed the retention limits.
@@ -87,15 +117,26 @@ impl RedisStore {
         let (mut keys, mut args) = (self.keys.globals().to_vec(), Vec::new());
         for (place, class) in classes.iter().enumerate() {
             // If a lane has several policies in one call, the last one applies.
-            if classes[place + 1..].iter().any(|later| later.like.lane == class.like.lane) {
+            if classes[place + 1..]
+                .iter()
+                .any(|later| later.like.lane == class.like.lane)
+            {
                 continue;
             }
             keys.extend(self.completed(class));
-            let Settlement { lane, retention, id_memory, .. } = class.like;
+            let Settlement {
+                lane,
+                retention,
+                id_memory,
+                ..
+            } = class.like;
             args.extend([&lane.queue, &lane.kind].map(|name| name.as_str().into()));
             push_policy(&mut args, *retention, *id_memory);
         }
-        self.connection.script(&self.scripts.trim, &keys, &args, Repeat::Once).await.map(drop)
+        self.connection
+            .script(&self.scripts.trim, &keys, &args, Repeat::Once)
+            .await
+            .map(drop)
     }
 
     /// The indexes of completed jobs of a class's lane, and of its twin.
@@ -111,10 +152,15 @@ impl RedisStore {
 fn classes(settlements: &[Settlement]) -> Vec<Class<'_>> {
     let mut classes: Vec<Class<'_>> = Vec::new();
     for (place, settlement) in settlements.iter().enumerate() {
-        let Some(usual) = Usual::of(settlement) else { continue };
+        let Some(usual) = Usual::of(settlement) else {
+            continue;
+        };
         match classes.iter_mut().find(|class| class.takes(settlement)) {
             Some(class) => class.jobs.push((place, usual)),
-            None => classes.push(Class { like: settlement, jobs: vec![(place, usual)] }),
+            None => classes.push(Class {
+                like: settlement,
+                jobs: vec![(place, usual)],
+            }),
         }
     }
     classes
@@ -123,7 +169,9 @@ fn classes(settlements: &[Settlement]) -> Vec<Class<'_>> {
 /// Whether no job is settled twice in this call. Settlements of one job must be written in order.
 fn all_differ(settlements: &[Settlement]) -> bool {
     let mut seen = HashSet::with_capacity(settlements.len());
-    settlements.iter().all(|settlement| seen.insert(settlement.lease.record))
+    settlements
+        .iter()
+        .all(|settlement| seen.insert(settlement.lease.record))
 }
 
 /// Settlements with the same lane, session and retention policy. These shared arguments are sent once.
@@ -134,7 +182,13 @@ struct Class<'a> {
 
 impl Class<'_> {
     fn takes(&self, other: &Settlement) -> bool {
-        let Settlement { lane, lease, retention, id_memory, .. } = self.like;
+        let Settlement {
+            lane,
+            lease,
+            retention,
+            id_memory,
+            ..
+        } = self.like;
         *lane == other.lane
             && lease.session == other.lease.session
             && *retention == other.retention
@@ -163,24 +217,46 @@ struct Usual<'a> {
 
 impl<'a> Usual<'a> {
     fn of(settlement: &'a Settlement) -> Option<Self> {
-        let Outcome::Completed { result } = &settlement.outcome else { return None };
+        let Outcome::Completed { result } = &settlement.outcome else {
+            return None;
+        };
         // Without a run the event has no timestamp, which lua/work/settle.lua has to add.
         settlement.run.as_ref()?;
         let lease = lease_parts(std::str::from_utf8(&settlement.receipt).ok()?)?;
         let fits = is_rid_of(lease.member, settlement.lease.record)
             && lease.token == settlement.lease.token
             && lease.session == &*settlement.lease.session.0
-            && (lease.queue, lease.kind) == (settlement.lane.queue.as_str(), settlement.lane.kind.as_str())
+            && (lease.queue, lease.kind)
+                == (
+                    settlement.lane.queue.as_str(),
+                    settlement.lane.kind.as_str(),
+                )
             && settlement.commits().is_none()
             && keeps(settlement.retention);
-        fits.then(|| Self { settlement, result: result.as_deref().unwrap_or_default(), lease })
+        fits.then(|| Self {
+            settlement,
+            result: result.as_deref().unwrap_or_default(),
+            lease,
+        })
     }
 
     /// The arguments for lua/work/complete.lua.
     fn push(&self, args: &mut Arguments) {
-        let Self { settlement, result, lease } = self;
+        let Self {
+            settlement,
+            result,
+            lease,
+        } = self;
         let LeaseParts {
-            session, token, attempt, max_attempts, crashes, due_ms, order, record_bytes, ..
+            session,
+            token,
+            attempt,
+            max_attempts,
+            crashes,
+            due_ms,
+            order,
+            record_bytes,
+            ..
         } = lease;
         let event = event_text(settlement, &settlement.outcome);
         // Split off the event's letter, `R`: the attempt number is inserted after it.
@@ -191,11 +267,15 @@ impl<'a> Usual<'a> {
         let bytes = record_bytes + tail_bytes + result.len() + PAST_COST;
         args.push(lease.member);
         args.push(&settlement.receipt);
-        args.push_text(format_args!("c {attempt} {max_attempts} {crashes} {due_ms} {order:014} "));
+        args.push_text(format_args!(
+            "c {attempt} {max_attempts} {crashes} {due_ms} {order:014} "
+        ));
         args.push_text(format_args!("{bytes}"));
         args.begin(format_args!("{session} {token} 1\n{}:", result.len()));
         args.go_on(result);
-        args.push_text(format_args!(",{event_bytes}:{letter}{attempt}\u{1f}{rest},"));
+        args.push_text(format_args!(
+            ",{event_bytes}:{letter}{attempt}\u{1f}{rest},"
+        ));
         match lease.id {
             "" => args.push(""),
             _ => args.push_text(format_args!("{due_ms}")),

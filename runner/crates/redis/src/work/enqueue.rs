@@ -38,13 +38,18 @@ impl EnqueueJobs for RedisStore {
             random.replace_range(24.., &format!("{shard:x}"));
         }
         let (token, suffix) = random.split_at(20);
-        let mut once = Once { token, key: self.keys.once(token) };
+        let mut once = Once {
+            token,
+            key: self.keys.once(token),
+        };
         if let Some(created) = self.enqueue_lane(jobs, &mut once, suffix).await? {
             return Ok(created);
         }
         let mut lanes = Lanes::of(jobs.iter().map(Lane::from));
         self.learn_lanes(&lanes.list);
-        let mut uses_gates = jobs.iter().any(|job| job.key().is_some() || job.batch().is_some());
+        let mut uses_gates = jobs
+            .iter()
+            .any(|job| job.key().is_some() || job.batch().is_some());
         // The job that has the id may be in a batch, and in either lane of its kind.
         if jobs.iter().any(moves_another) {
             self.connection.reach(self.connection.deadline()).await?;
@@ -59,21 +64,41 @@ impl EnqueueJobs for RedisStore {
         for lane in &lanes.list {
             keys.extend(self.keys.due(lane));
         }
-        let args = arguments(jobs, &lanes, PROTOCOLS[usize::from(uses_gates)], (token, suffix));
+        let args = arguments(
+            jobs,
+            &lanes,
+            PROTOCOLS[usize::from(uses_gates)],
+            (token, suffix),
+        );
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let call =
-            OnceCall { script: &self.scripts.enqueue, keys: &keys, once_at: ONCE_KEY, args: &args.slices() };
-        let reply = self.run_enqueue(call, &mut once.key, jobs.len() == 1).await?;
+        let call = OnceCall {
+            script: &self.scripts.enqueue,
+            keys: &keys,
+            once_at: ONCE_KEY,
+            args: &args.slices(),
+        };
+        let reply = self
+            .run_enqueue(call, &mut once.key, jobs.len() == 1)
+            .await?;
         read_reply(reply, jobs.len())
     }
 }
 
 /// Whether the job replaces or reschedules a waiting job with its id.
 fn moves_another(job: &NewJob) -> bool {
-    job.id.is_some() && matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)
+    job.id.is_some()
+        && matches!(
+            job.on_conflict,
+            OnConflict::Replace | OnConflict::Reschedule
+        )
 }
 
-fn arguments(jobs: &[NewJob], lanes: &Lanes, protocol: &str, (once, suffix): (&str, &str)) -> Arguments {
+fn arguments(
+    jobs: &[NewJob],
+    lanes: &Lanes,
+    protocol: &str,
+    (once, suffix): (&str, &str),
+) -> Arguments {
     let mut args = Arguments::with_capacity(4 + 2 * lanes.list.len() + 11 * jobs.len());
     args.push(protocol);
     args.push(suffix);
@@ -90,7 +115,11 @@ fn arguments(jobs: &[NewJob], lanes: &Lanes, protocol: &str, (once, suffix): (&s
     for job in jobs {
         args.push_text(format_args!("{}", lanes.number(&Lane::from(job))));
         args.push(job.id.as_ref().map_or("", |id| id.as_str()));
-        args.push(if job.priority == Priority::Normal { "" } else { job.priority.as_str() });
+        args.push(if job.priority == Priority::Normal {
+            ""
+        } else {
+            job.priority.as_str()
+        });
         args.push(accepted_due_text(job));
         number(&mut args, job.max_attempts.map(u64::from));
         number(&mut args, job.timeout_ms);
@@ -140,9 +169,24 @@ fn read_reply(reply: Value, jobs: usize) -> Result<Vec<Enqueued>, StoreError> {
             b"conflict" => Disposition::Conflict,
             _ => return Err(unexpected("an unknown disposition")),
         };
-        let id = items.text()?.parse().map_err(|_| unexpected("an invalid id"))?;
-        let state = items.text()?.parse().map_err(|_| unexpected("an unknown state"))?;
-        enqueued.push(Enqueued { id, disposition, state, due_ms: items.number()? });
+        let id = items
+            .text()?
+            .parse()
+            .map_err(|_| unexpected("an invalid id"))?;
+        let state = items
+            .text()?
+            .parse()
+            .map_err(|_| unexpected("an unknown state"))?;
+        enqueued.push(Enqueued {
+            id,
+            disposition,
+            state,
+            due_ms: items.number()?,
+        });
     }
-    if enqueued.len() == jobs { Ok(enqueued) } else { Err(unexpected("answers for other jobs")) }
+    if enqueued.len() == jobs {
+        Ok(enqueued)
+    } else {
+        Err(unexpected("answers for other jobs"))
+    }
 }

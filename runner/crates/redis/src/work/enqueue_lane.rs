@@ -26,7 +26,9 @@ impl RedisStore {
         once: &mut Once<'_>,
         suffix: &str,
     ) -> Result<Option<Vec<Enqueued>>, StoreError> {
-        let Some(first) = jobs.first().filter(|first| are_usual(jobs, first)) else { return Ok(None) };
+        let Some(first) = jobs.first().filter(|first| are_usual(jobs, first)) else {
+            return Ok(None);
+        };
         let lane = Lane::from(first);
         let index = self.keys.due_part(&lane, priority_letter(first.priority));
         let mut keys = vec![""];
@@ -36,9 +38,16 @@ impl RedisStore {
             keys.push(self.keys.global("ids"));
         }
         let args = arguments(jobs, &lane, once.token, suffix);
-        let call =
-            OnceCall { script: &self.scripts.enqueue_lane, keys: &keys, once_at: 0, args: &args.slices() };
-        match self.run_enqueue(call, &mut once.key, jobs.len() == 1).await? {
+        let call = OnceCall {
+            script: &self.scripts.enqueue_lane,
+            keys: &keys,
+            once_at: 0,
+            args: &args.slices(),
+        };
+        match self
+            .run_enqueue(call, &mut once.key, jobs.len() == 1)
+            .await?
+        {
             Value::Nil => Ok(None),
             reply => created(jobs, suffix, &text(reply)?)
                 .map(Some)
@@ -60,7 +69,10 @@ fn are_usual(jobs: &[NewJob], first: &NewJob) -> bool {
                 .meta
                 .iter()
                 .any(|(key, _)| key.starts_with(PREFIX) && key != META_BATCHES && !is_hidden(key))
-            && job.id.as_ref().is_none_or(|id| names_no_record(id) && ids.insert(id))
+            && job
+                .id
+                .as_ref()
+                .is_none_or(|id| names_no_record(id) && ids.insert(id))
     })
 }
 
@@ -110,11 +122,21 @@ fn created(jobs: &[NewJob], suffix: &str, reply: &str) -> Option<Vec<Enqueued>> 
     let answer = |(record, job): (u64, &NewJob)| {
         let due_ms = job.times(now_ms).1;
         Some(Enqueued {
-            id: job.id.clone().or_else(|| JobId::new(&format!("{record}-{suffix}")).ok())?,
+            id: job
+                .id
+                .clone()
+                .or_else(|| JobId::new(&format!("{record}-{suffix}")).ok())?,
             disposition: Disposition::Created,
-            state: if due_ms > now_ms { State::Scheduled } else { State::Ready },
+            state: if due_ms > now_ms {
+                State::Scheduled
+            } else {
+                State::Ready
+            },
             due_ms,
         })
     };
-    (last.checked_sub(jobs.len() as u64)? + 1..=last).zip(jobs).map(answer).collect()
+    (last.checked_sub(jobs.len() as u64)? + 1..=last)
+        .zip(jobs)
+        .map(answer)
+        .collect()
 }

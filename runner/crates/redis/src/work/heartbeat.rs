@@ -7,8 +7,8 @@ use hourhand_store::checks::check_heartbeat;
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::work::session::said;
 use hourhand_store::{
-    Away, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo, RunnerSessions, SessionId,
-    SessionSeen, StoreError,
+    Away, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo, RunnerSessions,
+    SessionId, SessionSeen, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -32,17 +32,24 @@ impl RunnerSessions for RedisStore {
         check_heartbeat(session, lanes)?;
         let json = said(info, report, self.lease)?;
         let text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
-        let numbers = [known_beat, layout::known(&self.keys), AWAY_MS].map(|number| number.to_string());
+        let numbers =
+            [known_beat, layout::known(&self.keys), AWAY_MS].map(|number| number.to_string());
         let mut args = vec![&*session.0, &*text];
         args.extend(numbers.iter().map(String::as_str));
         let mut keys = self.keys.globals().to_vec();
         let beside = self.beside(lanes.iter());
-        let with_keys: Vec<Lane> = beside.iter().map(|place| lanes[*place].for_keys()).collect();
+        let with_keys: Vec<Lane> = beside
+            .iter()
+            .map(|place| lanes[*place].for_keys())
+            .collect();
         for lane in lanes.iter().chain(&with_keys) {
             keys.extend(self.keys.due(lane));
             args.push(lane.queue.as_str());
         }
-        let reply = self.heartbeats.script(&self.scripts.heartbeat, &keys, &args, Repeat::Once).await;
+        let reply = self
+            .heartbeats
+            .script(&self.scripts.heartbeat, &keys, &args, Repeat::Once)
+            .await;
         self.connection.follow(&self.heartbeats, reply.is_err());
         let mut items = Items::of(reply?)?;
         self.heartbeats.store_database().await;
@@ -66,7 +73,12 @@ impl RunnerSessions for RedisStore {
         if places > 0 {
             let most = [PLACES_STEP];
             self.heartbeats
-                .script(&self.scripts.mend_gates, self.keys.globals(), &most, Repeat::Once)
+                .script(
+                    &self.scripts.mend_gates,
+                    self.keys.globals(),
+                    &most,
+                    Repeat::Once,
+                )
                 .await?;
         }
         let pulse = Pulse {
@@ -89,7 +101,8 @@ impl RunnerSessions for RedisStore {
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
         let mut cmd = redis::cmd("HDEL");
-        cmd.arg(self.keys.global("sessions")).arg(session.0.as_bytes());
+        cmd.arg(self.keys.global("sessions"))
+            .arg(session.0.as_bytes());
         self.connection.command(&cmd, Repeat::Once).await.map(drop)
     }
 
@@ -100,7 +113,9 @@ impl RunnerSessions for RedisStore {
     async fn registered(&self) -> Result<Registered, StoreError> {
         let mut cmd = redis::cmd("HGETALL");
         cmd.arg(self.keys.global("sessions"));
-        read_sessions(Items::of(self.connection.command(&cmd, Repeat::Once).await?)?)
+        read_sessions(Items::of(
+            self.connection.command(&cmd, Repeat::Once).await?,
+        )?)
     }
 }
 
@@ -118,7 +133,10 @@ fn read_sessions(mut list: Items) -> Result<Registered, StoreError> {
 /// Parses `beat beat_ms \31 name \31 JSON`. The text is empty for a session that has leases but no entry in `sessions`.
 fn read_session(session: SessionId, text: &str) -> (SessionSeen, &str) {
     let mut parts = text.splitn(3, '\u{1f}');
-    let (beat, beat_ms) = parts.next().and_then(|beats| beats.split_once(' ')).unwrap_or_default();
+    let (beat, beat_ms) = parts
+        .next()
+        .and_then(|beats| beats.split_once(' '))
+        .unwrap_or_default();
     let (beat, beat_ms) = (beat.parse().unwrap_or(0), beat_ms.parse().unwrap_or(0));
     let said = parts.nth(1).unwrap_or_default();
     (SessionSeen::heard(session, beat, beat_ms, said), said)
@@ -126,7 +144,10 @@ fn read_session(session: SessionId, text: &str) -> (SessionSeen, &str) {
 
 fn read_away(text: &str) -> Option<Away> {
     let (from, to) = text.split_once(' ')?;
-    Some(Away { from_ms: from.parse().ok()?, to_ms: to.parse().ok()? })
+    Some(Away {
+        from_ms: from.parse().ok()?,
+        to_ms: to.parse().ok()?,
+    })
 }
 
 fn read_recall(record: u64, text: &str) -> Option<Recall> {
@@ -136,5 +157,9 @@ fn read_recall(record: u64, text: &str) -> Option<Recall> {
         "r" => RecallAction::Release,
         _ => return None,
     };
-    Some(Recall { record, token: token.parse().ok()?, action })
+    Some(Recall {
+        record,
+        token: token.parse().ok()?,
+        action,
+    })
 }

@@ -27,15 +27,25 @@ impl JobLogs for RedisStore {
     }
 
     async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
-        let place = self.locate(std::slice::from_ref(job)).await?.into_iter().flatten().next();
-        let Some(record) = place.map(|place| rid_text(place.record)) else { return Ok(Vec::new()) };
+        let place = self
+            .locate(std::slice::from_ref(job))
+            .await?
+            .into_iter()
+            .flatten()
+            .next();
+        let Some(record) = place.map(|place| rid_text(place.record)) else {
+            return Ok(Vec::new());
+        };
         let key = self.keys.global("logs");
         let mut get = redis::cmd("HGET");
         get.arg(key).arg(&record);
         let list = text(self.connection.command(&get, Repeat::Once).await?)?;
         // The first line has the numbers of the logs. The job's progress follows it.
         let list = list.lines().next().unwrap_or_default();
-        let numbers: Vec<u64> = list.split(' ').filter_map(|number| number.parse().ok()).collect();
+        let numbers: Vec<u64> = list
+            .split(' ')
+            .filter_map(|number| number.parse().ok())
+            .collect();
         if numbers.is_empty() {
             return Ok(Vec::new());
         }
@@ -62,11 +72,16 @@ impl RedisStore {
             args.push(log.lease.token.to_string().into());
             args.push(log.attempt.to_string().into());
             args.push(log.text.as_bytes().to_vec());
-            let progress = log.progress.as_ref().map(|p| format!("{} {}", p.percent, p.message));
+            let progress = log
+                .progress
+                .as_ref()
+                .map(|p| format!("{} {}", p.percent, p.message));
             args.push(progress.unwrap_or_default().into());
         }
-        let reply =
-            self.connection.script(&self.scripts.logs, self.keys.of_jobs(), &args, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(&self.scripts.logs, self.keys.of_jobs(), &args, Repeat::Once)
+            .await?;
         read_settled(reply, logs.len())
     }
 }

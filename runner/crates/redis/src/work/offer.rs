@@ -26,7 +26,12 @@ impl RestoreJobs for RedisStore {
         // Safe to retry: a second run keeps the jobs that the first run restored.
         let reply = self
             .connection
-            .script(&self.scripts.offer, &self.lane_keys(&lanes).await, &args, Repeat::Once)
+            .script(
+                &self.scripts.offer,
+                &self.lane_keys(&lanes).await,
+                &args,
+                Repeat::Once,
+            )
             .await?;
         let mut items = Items::of(reply)?;
         let mut answers = Vec::with_capacity(jobs.len());
@@ -39,20 +44,41 @@ impl RestoreJobs for RedisStore {
                 _ => return Err(unexpected("an unknown answer to an offer")),
             });
         }
-        if answers.len() == jobs.len() { Ok(answers) } else { Err(unexpected("answers for other jobs")) }
+        if answers.len() == jobs.len() {
+            Ok(answers)
+        } else {
+            Err(unexpected("answers for other jobs"))
+        }
     }
 }
 
 fn push_offer(args: &mut Vec<Vec<u8>>, claimed: &ClaimedJob, lane: usize) {
-    let ClaimedJob { job, lease, attempt, max_attempts, crashes, due_ms, .. } = claimed;
+    let ClaimedJob {
+        job,
+        lease,
+        attempt,
+        max_attempts,
+        crashes,
+        due_ms,
+        ..
+    } = claimed;
     let (head, rest) = record_around_id(job, &claimed.lane, *due_ms);
     args.extend([
         lane.to_string().into(),
         rid_text(lease.record).into(),
         lease.session.0.as_bytes().to_vec(),
     ]);
-    let numbers = [lease.token, (*attempt).into(), (*max_attempts).into(), (*crashes).into(), *due_ms];
+    let numbers = [
+        lease.token,
+        (*attempt).into(),
+        (*max_attempts).into(),
+        (*crashes).into(),
+        *due_ms,
+    ];
     args.extend(numbers.map(|number| number.to_string().into_bytes()));
-    args.extend([job.id.as_str().into(), job.enqueued_ms.to_string().into_bytes()]);
+    args.extend([
+        job.id.as_str().into(),
+        job.enqueued_ms.to_string().into_bytes(),
+    ]);
     args.extend([priority_letter(job.priority).into(), head, rest]);
 }

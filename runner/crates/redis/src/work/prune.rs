@@ -49,11 +49,19 @@ impl PruneJobs for RedisStore {
         let (mut dropped, mut rested) = (BTreeMap::new(), 0);
         for step in lanes.list.chunks(SCRIPT_LANES) {
             let lanes = Lanes::of(step.iter().cloned());
-            let mut args = vec![SCRIPT_JOBS.to_string().into(), self.id_memory.bytes.to_string().into()];
+            let mut args = vec![
+                SCRIPT_JOBS.to_string().into(),
+                self.id_memory.bytes.to_string().into(),
+            ];
             push_lanes(&mut args, &lanes);
             let reply = self
                 .connection
-                .script(&self.scripts.prune, &self.lane_keys(&lanes).await, &args, Repeat::Once)
+                .script(
+                    &self.scripts.prune,
+                    &self.lane_keys(&lanes).await,
+                    &args,
+                    Repeat::Once,
+                )
                 .await?;
             let mut items = Items::of(reply)?;
             pruned.jobs += items.number::<u64>()?;
@@ -86,7 +94,10 @@ impl PruneJobs for RedisStore {
             None => {
                 pruned.again_ms = round.again_ms;
                 pruned.round = true;
-                *round = Round { unlisted: round.unlisted, ..Round::default() };
+                *round = Round {
+                    unlisted: round.unlisted,
+                    ..Round::default()
+                };
             }
         }
         Ok(pruned)
@@ -95,7 +106,10 @@ impl PruneJobs for RedisStore {
 
 impl RedisStore {
     /// The next lanes to prune, and where the next call continues; `None` at the end of the round.
-    async fn lanes_from(&self, round: &Round) -> Result<(Lanes, Option<(Names, String)>), StoreError> {
+    async fn lanes_from(
+        &self,
+        round: &Round,
+    ) -> Result<(Lanes, Option<(Names, String)>), StoreError> {
         let (names, mut cursor) = round.at.clone();
         // Whether a lane is idle also depends on the lane whose kind equals the queue's name. The scan of finished indexes
         // finds that lane by itself.
@@ -111,7 +125,10 @@ impl RedisStore {
             };
             let from = if cursor.is_empty() { "0" } else { &cursor };
             let mut cmd = redis::cmd(command);
-            cmd.arg(self.keys.global(key)).arg(from).arg("COUNT").arg(count);
+            cmd.arg(self.keys.global(key))
+                .arg(from)
+                .arg("COUNT")
+                .arg(count);
             let (next, mut items) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
             while !items.is_empty() {
                 let name = items.text()?;

@@ -6,7 +6,8 @@ use async_trait::async_trait;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::{
-    BATCH_MAX, Lane, Lease, LeaseSeen, Page, ReclaimJobs, Reclaimed, Retention, SessionId, StoreError,
+    BATCH_MAX, Lane, Lease, LeaseSeen, Page, ReclaimJobs, Reclaimed, Retention, SessionId,
+    StoreError,
 };
 
 use super::settle::push_policy;
@@ -23,7 +24,10 @@ const SCAN_COUNT: usize = 500;
 impl ReclaimJobs for RedisStore {
     async fn leases(&self, cursor: Option<String>) -> Result<Page<LeaseSeen>, StoreError> {
         let (entries, cursor) = self.scan_running(cursor.as_deref().unwrap_or("0")).await?;
-        let items = entries.into_iter().filter_map(|(record, text)| read_lease_seen(record, &text)).collect();
+        let items = entries
+            .into_iter()
+            .filter_map(|(record, text)| read_lease_seen(record, &text))
+            .collect();
         Ok(Page { items, cursor })
     }
 
@@ -53,7 +57,10 @@ impl ReclaimJobs for RedisStore {
             args.push(seen.lease.token.to_string().into());
         }
         // Safe to retry: a second run finds the leases gone. The first run's counts may be lost, but not its work.
-        let reply = self.connection.script(&self.scripts.reclaim, &keys, &args, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(&self.scripts.reclaim, &keys, &args, Repeat::Once)
+            .await?;
         let mut items = Items::of(reply)?;
         Ok(Reclaimed {
             ready: items.number()?,
@@ -74,7 +81,10 @@ impl RedisStore {
             return Err(invalid_cursor(cursor));
         }
         let mut cmd = redis::cmd("HSCAN");
-        cmd.arg(self.keys.global("running")).arg(cursor).arg("COUNT").arg(SCAN_COUNT);
+        cmd.arg(self.keys.global("running"))
+            .arg(cursor)
+            .arg("COUNT")
+            .arg(SCAN_COUNT);
         let mut reply = Items::of(self.heartbeats.command(&cmd, Repeat::Once).await?)?;
         let next = reply.text()?;
         let mut list = reply.list()?;
@@ -91,8 +101,15 @@ impl RedisStore {
 fn read_lease_seen(record: u64, text: &[u8]) -> Option<LeaseSeen> {
     let lease = read_lease(text)?;
     Some(LeaseSeen {
-        lease: Lease { record, session: SessionId(lease.session.into()), token: lease.token },
-        lane: Lane { queue: lease.queue, kind: lease.kind },
+        lease: Lease {
+            record,
+            session: SessionId(lease.session.into()),
+            token: lease.token,
+        },
+        lane: Lane {
+            queue: lease.queue,
+            kind: lease.kind,
+        },
         claimed_ms: lease.claimed_ms,
     })
 }

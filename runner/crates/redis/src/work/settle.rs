@@ -34,9 +34,13 @@ impl SettleJobs for RedisStore {
                 settled.extend(self.commit_some(&rest[..committing]).await?);
                 continue;
             }
-            let plain = rest.iter().take_while(|settlement| settlement.commits().is_none());
+            let plain = rest
+                .iter()
+                .take_while(|settlement| settlement.commits().is_none());
             let step = fitting(plain.map(|settlement| match &settlement.outcome {
-                Outcome::Completed { result: Some(result) } => result.len(),
+                Outcome::Completed {
+                    result: Some(result),
+                } => result.len(),
                 _ => 0,
             }));
             settled.extend(self.settle_plain(&rest[..step]).await?);
@@ -46,13 +50,19 @@ impl SettleJobs for RedisStore {
 }
 
 impl RedisStore {
-    pub(crate) async fn settle_some(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
+    pub(crate) async fn settle_some(
+        &self,
+        settlements: &[Settlement],
+    ) -> Result<Vec<Settled>, StoreError> {
         let once = random_text(20)?;
         let lanes = Lanes::of(settlements.iter().map(|s| s.lane.clone())).with_twins();
         let mut keys = self.lane_keys(&lanes).await;
         keys.push(self.keys.once(&once));
         let args = settle_arguments(settlements, &lanes, once);
-        let reply = self.connection.script(&self.scripts.settle, &keys, &args, Repeat::Once).await?;
+        let reply = self
+            .connection
+            .script(&self.scripts.settle, &keys, &args, Repeat::Once)
+            .await?;
         read_settled(reply, settlements.len())
     }
 }
@@ -76,8 +86,18 @@ fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, once: String) -> 
         items.push(lease.session.0.as_bytes().to_vec());
         items.push(lease.token.to_string().into());
         let is_no_start = settlement.run.is_some() && !settlement.is_start();
-        items.push(if is_no_start { op.to_uppercase().into() } else { op.into() });
-        items.push(settlement.fixed_due_ms().unwrap_or(delay_ms.min(DELAY_MS_MAX)).to_string().into());
+        items.push(if is_no_start {
+            op.to_uppercase().into()
+        } else {
+            op.into()
+        });
+        items.push(
+            settlement
+                .fixed_due_ms()
+                .unwrap_or(delay_ms.min(DELAY_MS_MAX))
+                .to_string()
+                .into(),
+        );
         items.push(policy.to_string().into());
         items.push(event_text(settlement, &settlement.outcome).into());
         items.push(result.to_vec());
@@ -101,11 +121,13 @@ pub(crate) fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
 
 /// Parses one letter for each answer: D done, S stale, C conflict.
 pub(crate) fn read_settled(reply: Value, asked: usize) -> Result<Vec<Settled>, StoreError> {
-    let answers = read_answers(text(reply)?, asked)?.into_iter().map(|c| match c {
-        'D' => Settled::Done,
-        'C' => Settled::Conflict,
-        _ => Settled::Stale,
-    });
+    let answers = read_answers(text(reply)?, asked)?
+        .into_iter()
+        .map(|c| match c {
+            'D' => Settled::Done,
+            'C' => Settled::Conflict,
+            _ => Settled::Stale,
+        });
     Ok(answers.collect())
 }
 
@@ -127,10 +149,14 @@ impl Policies {
     /// The policy's number, from 1. Adds the policy if it is new.
     pub(crate) fn place(&mut self, retention: Retention, memory: IdMemory) -> usize {
         let policy = (retention, memory);
-        let place = self.0.iter().position(|known| *known == policy).unwrap_or_else(|| {
-            self.0.push(policy);
-            self.0.len() - 1
-        });
+        let place = self
+            .0
+            .iter()
+            .position(|known| *known == policy)
+            .unwrap_or_else(|| {
+                self.0.push(policy);
+                self.0.len() - 1
+            });
         place + 1
     }
 
@@ -146,7 +172,11 @@ impl Policies {
 /// The five arguments of a retention policy: see lua/includes/finish.lua.
 pub(crate) fn push_policy(args: &mut Vec<Vec<u8>>, retention: Retention, memory: IdMemory) {
     // Lua numbers are doubles, so a limit too large to be exact is sent as no limit.
-    let limit = |n: Option<u64>| n.filter(|n| *n < 1 << 52).map(|n| n.to_string().into()).unwrap_or_default();
+    let limit = |n: Option<u64>| {
+        n.filter(|n| *n < 1 << 52)
+            .map(|n| n.to_string().into())
+            .unwrap_or_default()
+    };
     args.extend([retention.age_ms, retention.count, retention.bytes].map(limit));
     args.extend([memory.age_ms, memory.bytes].map(|n| n.min(1 << 52).to_string().into()));
 }

@@ -94,9 +94,12 @@ async fn listen(store: RedisStore, sender: mpsc::Sender<Wake>) {
 /// Connects and subscribes. The error is `None` if finding the server or logging in failed.
 async fn subscribe(store: &RedisStore) -> Result<(PubSubSink, PubSubStream), Option<RedisError>> {
     let server = store.connection.server().await.map_err(|_| None)?;
-    let logged_in =
-        log_in(&server, store.connection.place(), &Arc::default(), &[]).await.map_err(|_| None)?;
-    let (mut sink, stream) = PubSub::new(&nothing_more(), logged_in.stream).await?.split();
+    let logged_in = log_in(&server, store.connection.place(), &Arc::default(), &[])
+        .await
+        .map_err(|_| None)?;
+    let (mut sink, stream) = PubSub::new(&nothing_more(), logged_in.stream)
+        .await?
+        .split();
     sink.subscribe(store.keys.wake_channel()).await?;
     Trouble::StoreCalls.end("wake-ups");
     Ok((sink, stream))
@@ -149,7 +152,10 @@ async fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>)
         None => return true,
         Some(Wake::Due { lane, due_ms }) => {
             store.learn_lanes([&lane]);
-            Wake::Due { lane: lane.served(), due_ms }
+            Wake::Due {
+                lane: lane.served(),
+                due_ms,
+            }
         }
         Some(Wake::Heads(mut heads)) => {
             // Drop the heads of lanes that also have a keyed lane, whose jobs may become due earlier.
@@ -167,7 +173,10 @@ fn read_wake(payload: &[u8]) -> Option<Wake> {
     let text = std::str::from_utf8(payload).ok()?;
     let mut words = text.split(' ');
     match (words.next()?, words.next()?) {
-        ("due", lane) => Some(Wake::Due { lane: read_lane(lane)?, due_ms: words.next()?.parse().ok()? }),
+        ("due", lane) => Some(Wake::Due {
+            lane: read_lane(lane)?,
+            due_ms: words.next()?.parse().ok()?,
+        }),
         ("shards", _) => Some(Wake::Missed),
         ("heads", first) => {
             let (mut heads, mut lane) = (Vec::new(), Some(first));
@@ -188,7 +197,10 @@ fn read_wake(payload: &[u8]) -> Option<Wake> {
 
 fn read_lane(text: &str) -> Option<Lane> {
     let (queue, kind) = text.split_once(':')?;
-    Some(Lane { queue: queue.parse().ok()?, kind: kind.parse().ok()? })
+    Some(Lane {
+        queue: queue.parse().ok()?,
+        kind: kind.parse().ok()?,
+    })
 }
 
 #[cfg(test)]
@@ -197,10 +209,18 @@ mod tests {
 
     #[test]
     fn signals_of_others_are_left_out() {
-        assert!(matches!(read_wake(b"due q:k 17"), Some(Wake::Due { due_ms: 17, .. })));
-        assert_eq!(read_wake(b"recall s1"), Some(Wake::Recall(SessionId("s1".into()))));
-        let lane =
-            |queue: &str| Lane { queue: queue.parse().expect("a name"), kind: "k".parse().expect("a name") };
+        assert!(matches!(
+            read_wake(b"due q:k 17"),
+            Some(Wake::Due { due_ms: 17, .. })
+        ));
+        assert_eq!(
+            read_wake(b"recall s1"),
+            Some(Wake::Recall(SessionId("s1".into())))
+        );
+        let lane = |queue: &str| Lane {
+            queue: queue.parse().expect("a name"),
+            kind: "k".parse().expect("a name"),
+        };
         assert_eq!(
             read_wake(b"heads q:k 17 r:k -"),
             Some(Wake::Heads(vec![(lane("q"), Some(17)), (lane("r"), None)]))

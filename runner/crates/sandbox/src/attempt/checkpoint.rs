@@ -25,7 +25,9 @@ pub(super) fn install(store: &mut Store<GuestState>) {
     store.call_hook_async(Hook);
     store.set_epoch_deadline(1);
     // The hook runs around this callback too, and yields there.
-    store.epoch_deadline_callback(|mut store| check(store.data_mut()).map(|()| UpdateDeadline::Continue(1)));
+    store.epoch_deadline_callback(|mut store| {
+        check(store.data_mut()).map(|()| UpdateDeadline::Continue(1))
+    });
 }
 
 /// After a tick, stops the guest or lets other jobs use the thread. Between two ticks it only reads a counter.
@@ -49,7 +51,11 @@ fn check(state: &mut GuestState) -> Result<()> {
     if state.stop.may_end_itself() {
         until = until.min(*state.cancelled_until.get_or_insert(now + CANCEL_GRACE));
     }
-    if now < until { Ok(()) } else { Err(Trap::Interrupt.into()) }
+    if now < until {
+        Ok(())
+    } else {
+        Err(Trap::Interrupt.into())
+    }
 }
 
 fn check_stop(state: &GuestState) -> Result<()> {
@@ -80,7 +86,9 @@ impl CallHookHandler<GuestState> for Hook {
         };
         match checked {
             Err(error) => Box::pin(ready(Err(error))),
-            Ok(()) if state.ticking.is_slice_over() => Box::pin(async move { pass(store.data_mut()).await }),
+            Ok(()) if state.ticking.is_slice_over() => {
+                Box::pin(async move { pass(store.data_mut()).await })
+            }
             Ok(()) => go_on(),
         }
     }

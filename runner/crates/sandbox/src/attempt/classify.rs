@@ -60,22 +60,38 @@ pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunE
         Ended::TimedOut => timeout(limits),
         Ended::Stopped(why) => stopped(why),
         Ended::HostPanic(text) => {
-            tracing::error!(panic = state.log.scrub().marked(&text), "the sandbox panicked");
+            tracing::error!(
+                panic = state.log.scrub().marked(&text),
+                "the sandbox panicked"
+            );
             failed(Reason::Trap, format!("the sandbox itself failed: {text}"))
         }
     };
-    if let RunEnd::Failed { reason, message, .. } | RunEnd::Permanent { reason, message } = &mut end {
-        if matches!(reason, Reason::Error | Reason::Permanent | Reason::Panic | Reason::Trap | Reason::Exit) {
+    if let RunEnd::Failed {
+        reason, message, ..
+    }
+    | RunEnd::Permanent { reason, message } = &mut end
+    {
+        if matches!(
+            reason,
+            Reason::Error | Reason::Permanent | Reason::Panic | Reason::Trap | Reason::Exit
+        ) {
             add_refusals(state, reason, message);
         }
-        *message = state.log.scrub().message(std::mem::take(message), MESSAGE_BYTES_MAX);
+        *message = state
+            .log
+            .scrub()
+            .message(std::mem::take(message), MESSAGE_BYTES_MAX);
     }
     end
 }
 
 /// Refused calls explain why a guest then fails by itself. Only a missing grant changes the reason.
 fn add_refusals(state: &GuestState, reason: &mut Reason, message: &mut String) {
-    let denial = state.capabilities.denied().inspect(|_| *reason = Reason::Denied);
+    let denial = state
+        .capabilities
+        .denied()
+        .inspect(|_| *reason = Reason::Denied);
     for refusal in denial.iter().chain(&state.capabilities.limit) {
         if !message.contains(refusal) {
             *message += &format!(" (after: {refusal})");
@@ -92,11 +108,19 @@ fn completed(result: Vec<u8>, limits: &Limits) -> RunEnd {
 
 fn handler_said(failure: Failure) -> RunEnd {
     match failure {
-        Failure::Retry(retry) => {
-            RunEnd::Failed { reason: Reason::Error, message: retry.message, after_ms: retry.after_ms }
-        }
-        Failure::Permanent(message) => RunEnd::Permanent { reason: Reason::Permanent, message },
-        Failure::Decode(message) => RunEnd::Permanent { reason: Reason::Decode, message },
+        Failure::Retry(retry) => RunEnd::Failed {
+            reason: Reason::Error,
+            message: retry.message,
+            after_ms: retry.after_ms,
+        },
+        Failure::Permanent(message) => RunEnd::Permanent {
+            reason: Reason::Permanent,
+            message,
+        },
+        Failure::Decode(message) => RunEnd::Permanent {
+            reason: Reason::Decode,
+            message,
+        },
         Failure::Snooze(ms) => RunEnd::Snoozed(ms.max(SNOOZE_MS_MIN)),
     }
 }
@@ -116,7 +140,9 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
         return RunEnd::NoRoom(format!("the sandbox pool is used up: {exhausted}"));
     }
     if trap.is_none() && is_out_of_host_memory(error) {
-        return RunEnd::NoRoom(format!("the machine has no memory for a sandbox: {error:#}"));
+        return RunEnd::NoRoom(format!(
+            "the machine has no memory for a sandbox: {error:#}"
+        ));
     }
     if let Some(I32Exit(code)) = error.downcast_ref::<I32Exit>() {
         return match (&state.command, code) {
@@ -136,52 +162,87 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
     }
     if let Some(panic) = &state.panic {
         // File and line come first, because a long message is truncated at its end.
-        return failed(Reason::Panic, format!("{}:{}: {}", panic.file, panic.line, panic.message));
+        return failed(
+            Reason::Panic,
+            format!("{}:{}: {}", panic.file, panic.line, panic.message),
+        );
     }
     if state.memory.denied() {
-        return failed(Reason::Memory, format!("memory limit {}", state.memory.limit()));
+        return failed(
+            Reason::Memory,
+            format!("memory limit {}", state.memory.limit()),
+        );
     }
     if trap == Some(&Trap::StackOverflow) || ran_below_zero(error, trap) {
         let size = exact_size(STACK_BYTES as u64);
-        return failed(Reason::Stack, format!("stack overflow ({size}): look for endless or deep recursion"));
+        return failed(
+            Reason::Stack,
+            format!("stack overflow ({size}): look for endless or deep recursion"),
+        );
     }
     if trap.is_none() && too_much_at_once(error) {
         return match error.downcast_ref::<WasmBacktrace>() {
-            Some(_) => failed(Reason::Trap, "a host call carried too much data at once".to_owned()),
+            Some(_) => failed(
+                Reason::Trap,
+                "a host call carried too much data at once".to_owned(),
+            ),
             None => output("the result", limits),
         };
     }
-    if let Some(panic) = printed_panic(state).filter(|_| trap == Some(&Trap::UnreachableCodeReached)) {
+    if let Some(panic) =
+        printed_panic(state).filter(|_| trap == Some(&Trap::UnreachableCodeReached))
+    {
         return failed(Reason::Panic, panic);
     }
     let mut what = trap_text(error, trap);
     // Commands report no panics, so their last stderr lines explain more than the trap.
-    if let Some(words) = state.command.as_ref().and_then(|_| command::last_words(&state.log)) {
+    if let Some(words) = state
+        .command
+        .as_ref()
+        .and_then(|_| command::last_words(&state.log))
+    {
         what = format!("{what}: {words}");
     }
     failed(Reason::Trap, what)
 }
 
 fn failed(reason: Reason, message: String) -> RunEnd {
-    RunEnd::Failed { reason, message, after_ms: None }
+    RunEnd::Failed {
+        reason,
+        message,
+        after_ms: None,
+    }
 }
 
 fn timeout(limits: &Limits) -> RunEnd {
-    failed(Reason::Timeout, format!("timeout after {} ms", limits.timeout_ms.max(1)))
+    failed(
+        Reason::Timeout,
+        format!("timeout after {} ms", limits.timeout_ms.max(1)),
+    )
 }
 
 fn output(what: &str, limits: &Limits) -> RunEnd {
-    failed(Reason::Output, format!("{what} is over the output limit {} bytes", limits.output_bytes))
+    failed(
+        Reason::Output,
+        format!(
+            "{what} is over the output limit {} bytes",
+            limits.output_bytes
+        ),
+    )
 }
 
 /// Finds a cause by wasmtime's message, for errors that have no type of their own. Only the prefix is compared, because
 /// names that the module chose may follow.
 fn cause_beginning_with(error: &wasmtime::Error, words: &str) -> Option<String> {
-    error.chain().map(ToString::to_string).find(|cause| cause.starts_with(words))
+    error
+        .chain()
+        .map(ToString::to_string)
+        .find(|cause| cause.starts_with(words))
 }
 
 fn too_much_at_once(error: &wasmtime::Error) -> bool {
-    error.is::<TooMuchAtOnce>() || cause_beginning_with(error, "too much data is being copied").is_some()
+    error.is::<TooMuchAtOnce>()
+        || cause_beginning_with(error, "too much data is being copied").is_some()
 }
 
 /// Whether the host ran out of memory: without a pool, each instance maps new memory. An error raised after the module's
@@ -197,14 +258,20 @@ fn is_out_of_host_memory(error: &wasmtime::Error) -> bool {
 /// 0 before wasmtime's stack is full.
 fn ran_below_zero(error: &wasmtime::Error, trap: Option<&Trap>) -> bool {
     trap == Some(&Trap::MemoryOutOfBounds)
-        && error.downcast_ref::<WasmBacktrace>().is_some_and(is_recursive)
+        && error
+            .downcast_ref::<WasmBacktrace>()
+            .is_some_and(is_recursive)
         && cause_beginning_with(error, FAULT).is_some_and(|fault| is_near_the_top(&fault))
 }
 
 fn is_recursive(trace: &WasmBacktrace) -> bool {
     let frames = trace.frames();
     frames.iter().any(|frame| {
-        frames.iter().filter(|other| other.func_index() == frame.func_index()).count() >= FRAMES_RECURSIVE
+        frames
+            .iter()
+            .filter(|other| other.func_index() == frame.func_index())
+            .count()
+            >= FRAMES_RECURSIVE
     })
 }
 
@@ -225,7 +292,10 @@ fn is_near_the_top(fault: &str) -> bool {
 fn printed_panic(state: &GuestState) -> Option<String> {
     let text = state.log.text();
     let at = text.rfind("panicked at ")?;
-    let words = text[at..].lines().take_while(|line| !line.starts_with("note: run with")).take(6);
+    let words = text[at..]
+        .lines()
+        .take_while(|line| !line.starts_with("note: run with"))
+        .take(6);
     Some(words.collect::<Vec<_>>().join("\n"))
 }
 
@@ -235,9 +305,20 @@ fn trap_text(error: &wasmtime::Error, trap: Option<&Trap>) -> String {
     if what.contains("resource table has no free keys") {
         what += ": too many open files, connections or other resources";
     }
-    let Some(trace) = error.downcast_ref::<WasmBacktrace>() else { return what };
-    let frames: Vec<&str> = trace.frames().iter().filter_map(|f| f.func_name()).take(FRAMES_SHOWN).collect();
-    if frames.is_empty() { what } else { format!("{what} in {}", frames.join(" < ")) }
+    let Some(trace) = error.downcast_ref::<WasmBacktrace>() else {
+        return what;
+    };
+    let frames: Vec<&str> = trace
+        .frames()
+        .iter()
+        .filter_map(|f| f.func_name())
+        .take(FRAMES_SHOWN)
+        .collect();
+    if frames.is_empty() {
+        what
+    } else {
+        format!("{what} in {}", frames.join(" < "))
+    }
 }
 
 #[cfg(test)]
@@ -248,7 +329,9 @@ mod tests {
     fn an_address_below_zero_is_read_from_wasmtime_s_text() {
         let text = "memory fault at wasm address 0xfffffff0 in linear memory of size 0x110000";
         assert!(is_near_the_top(text));
-        assert!(!is_near_the_top("memory fault at wasm address 0x120000 in linear memory of size 0x110000"));
+        assert!(!is_near_the_top(
+            "memory fault at wasm address 0x120000 in linear memory of size 0x110000"
+        ));
         assert!(!is_near_the_top("out of bounds memory access"));
     }
 }

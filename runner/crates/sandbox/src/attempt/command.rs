@@ -34,7 +34,12 @@ pub(crate) struct Command {
 impl Command {
     /// Creates the command for `job`. `name` is its file name without `.wasm`. `deadline_ms` is when it is stopped, in
     /// milliseconds since 1970.
-    pub(crate) fn new(name: &str, job: &GuestJob, deadline_ms: u64, result_bytes_max: usize) -> Self {
+    pub(crate) fn new(
+        name: &str,
+        job: &GuestJob,
+        deadline_ms: u64,
+        result_bytes_max: usize,
+    ) -> Self {
         Self {
             name: name.to_owned(),
             variables: variables(job, deadline_ms),
@@ -49,7 +54,10 @@ impl Command {
         wasi.arg(&self.name)
             .envs(&self.variables)
             .stdin(MemoryInputPipe::new(self.payload.clone()))
-            .stdout(Output::Result(Arc::clone(&self.result), self.result_bytes_max));
+            .stdout(Output::Result(
+                Arc::clone(&self.result),
+                self.result_bytes_max,
+            ));
     }
 
     /// The size of its result so far.
@@ -59,7 +67,8 @@ impl Command {
 
     /// The outcome of a command with this exit code.
     pub(crate) fn ended(&self, code: i32, log: &JobLog) -> RunEnd {
-        let said = |otherwise: String| capped(last_words(log).unwrap_or(otherwise), MESSAGE_BYTES_MAX);
+        let said =
+            |otherwise: String| capped(last_words(log).unwrap_or(otherwise), MESSAGE_BYTES_MAX);
         match code {
             0 => RunEnd::Completed(Bytes::from(std::mem::take(&mut *self.result.lock()))),
             EXIT_RETRY => RunEnd::Failed {
@@ -72,9 +81,15 @@ impl Command {
                 message: said(format!("exit code {code}: a retry cannot help")),
             },
             code => {
-                let words = last_words(log).map(|words| format!(": {words}")).unwrap_or_default();
+                let words = last_words(log)
+                    .map(|words| format!(": {words}"))
+                    .unwrap_or_default();
                 let message = capped(format!("exit code {code}{words}"), MESSAGE_BYTES_MAX);
-                RunEnd::Failed { reason: Reason::Exit, message, after_ms: None }
+                RunEnd::Failed {
+                    reason: Reason::Exit,
+                    message,
+                    after_ms: None,
+                }
             }
         }
     }
@@ -83,8 +98,12 @@ impl Command {
 /// The last lines that a command wrote to stderr, if any: the only explanation of its failure.
 pub(crate) fn last_words(log: &JobLog) -> Option<String> {
     let text = log.text();
-    let mut lines: Vec<&str> =
-        text.lines().rev().filter(|line| !line.trim().is_empty()).take(LAST_WORDS_LINES).collect();
+    let mut lines: Vec<&str> = text
+        .lines()
+        .rev()
+        .filter(|line| !line.trim().is_empty())
+        .take(LAST_WORDS_LINES)
+        .collect();
     lines.reverse();
     (!lines.is_empty()).then(|| lines.join("\n").trim_start().to_owned())
 }
@@ -105,8 +124,14 @@ fn variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
     .into_iter()
     .map(|(name, value)| (format!("HOURHAND_{name}"), value))
     .collect();
-    let facts = job.facts.iter().map(|(key, value)| (format!("HOURHAND_{}", shouted(key)), value.clone()));
-    let meta = job.meta.iter().map(|(key, value)| (format!("HOURHAND_META_{}", shouted(key)), value.clone()));
+    let facts = job
+        .facts
+        .iter()
+        .map(|(key, value)| (format!("HOURHAND_{}", shouted(key)), value.clone()));
+    let meta = job
+        .meta
+        .iter()
+        .map(|(key, value)| (format!("HOURHAND_META_{}", shouted(key)), value.clone()));
     variables.extend(facts.chain(meta));
     // Two keys may map to the same variable name; the first wins. `HOURHAND_META` contains both.
     let mut seen = BTreeSet::new();
@@ -116,12 +141,22 @@ fn variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
 
 /// Converts a key for use in a variable name: upper case, with `_` for other characters than letters and digits.
 fn shouted(key: &str) -> String {
-    key.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
+    key.chars()
+        .map(|c| {
+            if c.is_ascii_alphanumeric() {
+                c.to_ascii_uppercase()
+            } else {
+                '_'
+            }
+        })
+        .collect()
 }
 
 fn meta_as_json(meta: &[(String, String)]) -> String {
-    let object: serde_json::Map<String, serde_json::Value> =
-        meta.iter().map(|(key, value)| (key.clone(), value.clone().into())).collect();
+    let object: serde_json::Map<String, serde_json::Value> = meta
+        .iter()
+        .map(|(key, value)| (key.clone(), value.clone().into()))
+        .collect();
     serde_json::Value::Object(object).to_string()
 }
 
@@ -131,7 +166,10 @@ mod tests {
 
     fn job(meta: &[(&str, &str)]) -> GuestJob {
         let pairs = |pairs: &[(&str, &str)]| {
-            pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+            pairs
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                .collect()
         };
         GuestJob {
             id: "order-7".to_owned(),
@@ -144,17 +182,30 @@ mod tests {
             meta: pairs(meta),
             facts: pairs(&[("traceparent", "00-a-b-01"), ("id", "of another")]),
             payload: Bytes::new(),
-            run_id: crate::RunId { record: 1, session: std::sync::Arc::from("s"), token: 1 },
+            run_id: crate::RunId {
+                record: 1,
+                session: std::sync::Arc::from("s"),
+                token: 1,
+            },
             steps: None,
         }
     }
 
     #[test]
     fn facts_and_meta_are_variables_and_each_name_comes_once() {
-        let job = job(&[("tenant", "t1"), ("ten.ant", "a"), ("TEN-ANT", "b"), ("q\"", "\n")]);
+        let job = job(&[
+            ("tenant", "t1"),
+            ("ten.ant", "a"),
+            ("TEN-ANT", "b"),
+            ("q\"", "\n"),
+        ]);
         let variables = variables(&job, 61_000);
         let of = |name: &str| {
-            let found: Vec<&str> = variables.iter().filter(|v| v.0 == name).map(|v| v.1.as_str()).collect();
+            let found: Vec<&str> = variables
+                .iter()
+                .filter(|v| v.0 == name)
+                .map(|v| v.1.as_str())
+                .collect();
             assert!(found.len() <= 1, "{name}: {found:?}");
             found.first().copied()
         };
@@ -186,6 +237,9 @@ mod tests {
         log.print(b"\n \n");
         assert_eq!(last_words(&log), None);
         log.print(b"one\ntwo\nthree\n\nfour\n  five\n\n");
-        assert_eq!(last_words(&log).as_deref(), Some("two\nthree\nfour\n  five"));
+        assert_eq!(
+            last_words(&log).as_deref(),
+            Some("two\nthree\nfour\n  five")
+        );
     }
 }

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use wasmtime::{
-    AsContext, AsContextMut, Error, Extern, Instance, InstancePre, Linker, Memory, Module, ModuleExport,
-    Store, StoreContext, TypedFunc, WasmParams, WasmResults,
+    AsContext, AsContextMut, Error, Extern, Instance, InstancePre, Linker, Memory, Module,
+    ModuleExport, Store, StoreContext, TypedFunc, WasmParams, WasmResults,
 };
 
 use super::bindings::hourhand::job::types::{self as wit, Failure, Job};
@@ -67,9 +67,13 @@ pub(crate) fn is_possible(info: &ModuleInfo) -> bool {
     let is_other_name = |export: &String| {
         export.starts_with("cm32p2") || export.starts_with("cabi_post_") && export != AFTER_HANDLE
     };
-    info.exports.iter().any(|export| export.starts_with(SDK_EXPORT))
+    info.exports
+        .iter()
+        .any(|export| export.starts_with(SDK_EXPORT))
         && info.imports.iter().all(is_offered)
-        && [HANDLE, REALLOC, MEMORY].iter().all(|name| info.exports.iter().any(|export| export == name))
+        && [HANDLE, REALLOC, MEMORY]
+            .iter()
+            .all(|name| info.exports.iter().any(|export| export == name))
         && !info.exports.iter().any(is_other_name)
 }
 
@@ -86,12 +90,19 @@ pub(crate) struct DirectHandler {
 impl DirectHandler {
     pub(crate) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Self, LoadError> {
         let refused = |why: String| {
-            LoadError::Refused(format!("{why}; build it with the hourhand-sdk of this runner's version"))
+            LoadError::Refused(format!(
+                "{why}; build it with the hourhand-sdk of this runner's version"
+            ))
         };
-        let export =
-            |name| module.get_export_index(name).ok_or_else(|| refused(format!("it exports no {name}")));
+        let export = |name| {
+            module
+                .get_export_index(name)
+                .ok_or_else(|| refused(format!("it exports no {name}")))
+        };
         Ok(Self {
-            linked: linker.instantiate_pre(module).map_err(|error| refused(format!("{error:#}")))?,
+            linked: linker
+                .instantiate_pre(module)
+                .map_err(|error| refused(format!("{error:#}")))?,
             memory: export(MEMORY)?,
             realloc: export(REALLOC)?,
             handle: export(HANDLE)?,
@@ -107,7 +118,9 @@ impl DirectHandler {
         job: Job<'_>,
     ) -> wasmtime::Result<Result<Vec<u8>, Failure>> {
         let instance = self.linked.instantiate_async(&mut *store).await?;
-        let memory = instance.get_module_export(&mut *store, &self.memory).and_then(Extern::into_memory);
+        let memory = instance
+            .get_module_export(&mut *store, &self.memory)
+            .and_then(Extern::into_memory);
         let heap = Arc::new(Heap {
             memory: memory.ok_or_else(|| Error::msg("the module exports no memory"))?,
             realloc: function(store, instance, &self.realloc)?,
@@ -116,12 +129,16 @@ impl DirectHandler {
         if let Some(initialize) = &self.initialize {
             heap.call::<(), ()>(store, instance, initialize, ()).await?;
         }
-        let job_at = heap.allocate(store, Job::LAYOUT.align, Job::LAYOUT.size).await?;
+        let job_at = heap
+            .allocate(store, Job::LAYOUT.align, Job::LAYOUT.size)
+            .await?;
         heap.put(store, job_at, &job).await?;
         let result_at = heap.call(store, instance, &self.handle, job_at).await?;
         let result = heap.reader(store.as_context()).value_at(result_at)?;
         if let Some(after_handle) = &self.after_handle {
-            function::<u32, ()>(store, instance, after_handle)?.call_async(store, result_at).await?;
+            function::<u32, ()>(store, instance, after_handle)?
+                .call_async(store, result_at)
+                .await?;
         }
         Ok(result)
     }
@@ -132,8 +149,12 @@ fn function<P: WasmParams, R: WasmResults>(
     instance: Instance,
     export: &ModuleExport,
 ) -> wasmtime::Result<TypedFunc<P, R>> {
-    let function = instance.get_module_export(&mut *store, export).and_then(Extern::into_func);
-    function.ok_or_else(|| Error::msg("an export of the module is no function"))?.typed(store)
+    let function = instance
+        .get_module_export(&mut *store, export)
+        .and_then(Extern::into_func);
+    function
+        .ok_or_else(|| Error::msg("an export of the module is no function"))?
+        .typed(store)
 }
 
 /// The memory of an instance, and its allocator.
@@ -171,7 +192,9 @@ impl Heap {
         align: usize,
         bytes: usize,
     ) -> wasmtime::Result<u32> {
-        self.realloc.call_async(store, (0, 0, align as u32, u32::try_from(bytes)?)).await
+        self.realloc
+            .call_async(store, (0, 0, align as u32, u32::try_from(bytes)?))
+            .await
     }
 
     /// Writes a value to an address, and its texts and lists to memory that the guest allocates.
@@ -189,7 +212,11 @@ impl Heap {
             let at = self.allocate(store, list.align, list.bytes.len()).await?;
             list.write(self.memory.data_mut(&mut *store), at)?;
             let (block, offset) = list.pointer;
-            self.memory.write(&mut *store, addresses[block] as usize + offset, &at.to_le_bytes())?;
+            self.memory.write(
+                &mut *store,
+                addresses[block] as usize + offset,
+                &at.to_le_bytes(),
+            )?;
             addresses.push(at);
         }
         Ok(())

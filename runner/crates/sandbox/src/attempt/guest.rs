@@ -107,7 +107,8 @@ pub(crate) fn wasi(
     if let Some(recorder) = recorder {
         wasi.wall_clock(RecordedWall(Arc::clone(recorder)));
         wasi.monotonic_clock(RecordedMonotonic(Arc::clone(recorder), clock::monotonic()));
-        wasi.secure_random(recorder.rng("secure")).insecure_random(recorder.rng("insecure"));
+        wasi.secure_random(recorder.rng("secure"))
+            .insecure_random(recorder.rng("insecure"));
         let mut seed = [0; 16];
         recorder.rng("seed").fill(&mut seed);
         wasi.insecure_random_seed(u128::from_le_bytes(seed));
@@ -124,9 +125,21 @@ impl GuestState {
         capabilities: Capabilities,
         command: Option<Command>,
     ) -> Self {
-        let Bounds { memory, usage, opened, deadline, ticking, stop, log } = bounds;
+        let Bounds {
+            memory,
+            usage,
+            opened,
+            deadline,
+            ticking,
+            stop,
+            log,
+        } = bounds;
         let has_dirs = !capabilities.grants().dirs.is_empty();
-        let resources_max = if has_dirs { RESOURCES_MAX_WITH_DIRS } else { RESOURCES_MAX };
+        let resources_max = if has_dirs {
+            RESOURCES_MAX_WITH_DIRS
+        } else {
+            RESOURCES_MAX
+        };
         wasi.ctx().table.set_max_capacity(resources_max);
         Self {
             wasi,
@@ -157,18 +170,30 @@ impl GuestState {
         stream: Resource<DynInputStream>,
     ) -> wasmtime::Result<Resource<DynPollable>> {
         let rep = stream.rep();
-        if let Some(known) = self.subscriptions.iter_mut().find(|known| known.stream == rep) {
+        if let Some(known) = self
+            .subscriptions
+            .iter_mut()
+            .find(|known| known.stream == rep)
+        {
             known.handles += 1;
             return Ok(Resource::new_own(known.pollable));
         }
         let pollable = HostInputStream::subscribe(self.wasi.ctx().table, stream)?;
-        self.subscriptions.push(Subscription { stream: rep, pollable: pollable.rep(), handles: 1 });
+        self.subscriptions.push(Subscription {
+            stream: rep,
+            pollable: pollable.rep(),
+            handles: 1,
+        });
         Ok(pollable)
     }
 
     /// Drops a handle to any pollable. The pollable goes with its last handle.
     pub(crate) fn drop_pollable(&mut self, pollable: u32) -> wasmtime::Result<()> {
-        if let Some(at) = self.subscriptions.iter().position(|known| known.pollable == pollable) {
+        if let Some(at) = self
+            .subscriptions
+            .iter()
+            .position(|known| known.pollable == pollable)
+        {
             self.subscriptions[at].handles -= 1;
             if self.subscriptions[at].handles > 0 {
                 return Ok(());
@@ -193,6 +218,10 @@ impl WasiView for GuestState {
 impl WasiHttpView for GuestState {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
         let http = &mut self.capabilities.http;
-        WasiHttpCtxView { ctx: &mut http.context, table: self.wasi.ctx().table, hooks: &mut http.hooks }
+        WasiHttpCtxView {
+            ctx: &mut http.context,
+            table: self.wasi.ctx().table,
+            hooks: &mut http.hooks,
+        }
     }
 }

@@ -22,12 +22,17 @@ pub(crate) fn linkers(engine: &Engine) -> wasmtime::Result<Linkers> {
     let mut linker = Linker::new(engine);
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
     linker.allow_shadowing(true);
-    linker.instance(POLL)?.func_wrap_async("poll", |store, (list,)| Box::new(poll(store, list)))?;
+    linker
+        .instance(POLL)?
+        .func_wrap_async("poll", |store, (list,)| Box::new(poll(store, list)))?;
     random::link(&mut linker)?;
     linker.allow_shadowing(false);
     // With the generator of WASI 0.2, a journal replays on a handler whether or not the handler is wrapped.
     let direct = preview1::wasi_linker(engine, random::Generator::Secure)?;
-    let mut linkers = Linkers { component: linker, direct };
+    let mut linkers = Linkers {
+        component: linker,
+        direct,
+    };
     capabilities::link(&mut linkers)?;
     Ok(linkers)
 }

@@ -39,8 +39,15 @@ struct Kept {
 impl JobLog {
     /// An empty log that keeps about `cap` bytes.
     pub fn new(cap: usize) -> Self {
-        let kept = Mutex::new(Kept { at_line_start: true, ..Kept::default() });
-        Self { cap, kept, scrub: OnceLock::new() }
+        let kept = Mutex::new(Kept {
+            at_line_start: true,
+            ..Kept::default()
+        });
+        Self {
+            cap,
+            kept,
+            scrub: OnceLock::new(),
+        }
     }
 
     /// Sets the scrubber of the attempt, before the guest starts.
@@ -80,7 +87,11 @@ impl JobLog {
         let (head_text, head_rest) = escaped_head(&head[..head.len() - torn], self.cap - half);
         let head_rest = head_rest + torn;
         let (tail_text, tail_rest) = escaped_tail(&tail, half);
-        joined(head_text, cut + head_rest as u64 + tail_rest as u64, &tail_text)
+        joined(
+            head_text,
+            cut + head_rest as u64 + tail_rest as u64,
+            &tail_text,
+        )
     }
 
     /// The head, the tail, and the number of bytes between them. Scrubbing them here, and not each write, finds a value
@@ -97,13 +108,18 @@ impl JobLog {
         }
         if !has_ended {
             // An unfinished line may end with the first bytes of a value.
-            tail.truncate(tail.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1));
+            tail.truncate(
+                tail.iter()
+                    .rposition(|byte| *byte == b'\n')
+                    .map_or(0, |at| at + 1),
+            );
         }
         scrub.mark_output(&mut head);
         scrub.mark_output(&mut tail);
         if cut > 0 {
             // Either side of the cut may have a piece of a value, so the cut grows by the size of one.
-            let [of_head, of_tail] = [&head, &tail].map(|side| side.len().min(scrub.value_bytes_max()));
+            let [of_head, of_tail] =
+                [&head, &tail].map(|side| side.len().min(scrub.value_bytes_max()));
             head.truncate(head.len() - of_head);
             tail.drain(..of_tail);
             cut += (of_head + of_tail) as u64;
@@ -249,7 +265,11 @@ fn escaped_head(bytes: &[u8], budget: usize) -> (String, usize) {
 /// Escapes a suffix of `bytes` into at most `budget` bytes of text. Also returns the number of input bytes before that suffix.
 fn escaped_tail(bytes: &[u8], budget: usize) -> (String, usize) {
     // The tail may begin inside a character: skip the rest of that one.
-    let inside = bytes.iter().take(3).take_while(|b| (**b & 0xC0) == 0x80).count();
+    let inside = bytes
+        .iter()
+        .take(3)
+        .take_while(|b| (**b & 0xC0) == 0x80)
+        .count();
     let all: Vec<(usize, char)> = characters(&bytes[inside..]).collect();
     let (mut size, mut from) = (0, all.len());
     while from > 0 && size + escaped_len(all[from - 1].1) <= budget {
@@ -257,13 +277,21 @@ fn escaped_tail(bytes: &[u8], budget: usize) -> (String, usize) {
         size += escaped_len(all[from].1);
     }
     let mut text = String::with_capacity(size);
-    all[from..].iter().for_each(|(_, character)| push_escaped(&mut text, *character));
-    (text, inside + all[..from].iter().map(|(raw, _)| raw).sum::<usize>())
+    all[from..]
+        .iter()
+        .for_each(|(_, character)| push_escaped(&mut text, *character));
+    (
+        text,
+        inside + all[..from].iter().map(|(raw, _)| raw).sum::<usize>(),
+    )
 }
 
 /// The number of bytes at the end that begin an incomplete character.
 fn torn_end(bytes: &[u8]) -> usize {
-    let torn = bytes.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+    let torn = bytes
+        .utf8_chunks()
+        .last()
+        .map_or(0, |chunk| chunk.invalid().len());
     // The last chunk may also end with bytes that begin no character.
     let end = &bytes[bytes.len() - torn..];
     match std::str::from_utf8(end) {
@@ -277,7 +305,11 @@ fn characters(bytes: &[u8]) -> impl Iterator<Item = (usize, char)> + '_ {
     bytes.utf8_chunks().flat_map(|chunk| {
         let bad = chunk.invalid().len();
         let replaced = (bad > 0).then_some((bad, char::REPLACEMENT_CHARACTER));
-        chunk.valid().chars().map(|c| (c.len_utf8(), c)).chain(replaced)
+        chunk
+            .valid()
+            .chars()
+            .map(|c| (c.len_utf8(), c))
+            .chain(replaced)
     })
 }
 
@@ -314,7 +346,10 @@ mod tests {
         log.line("INFO", "paid");
         log.print(b"no end");
         log.line("WARN", "on its own line");
-        assert_eq!(log.text(), "a b\tc\nINFO paid\nno end\nWARN on its own line\n");
+        assert_eq!(
+            log.text(),
+            "a b\tc\nINFO paid\nno end\nWARN on its own line\n"
+        );
         assert_eq!(log.version(), 4);
     }
 
@@ -325,7 +360,10 @@ mod tests {
         log.print(&euro[..1]);
         log.print(&euro[1..]);
         log.print(b"\xFF\xFEx\r\x1b[2J\0\xC2\x85");
-        assert_eq!(log.text(), "\u{20AC}\u{FFFD}\u{FFFD}x\\r\\x1b[2J\\x00\\u{85}");
+        assert_eq!(
+            log.text(),
+            "\u{20AC}\u{FFFD}\u{FFFD}x\\r\\x1b[2J\\x00\\u{85}"
+        );
     }
 
     #[test]
@@ -352,21 +390,37 @@ mod tests {
             let log = JobLog::new(200);
             log.begin(Scrub::of(&[("k", KEY)], &[]));
             log.print(&b".\n".repeat(before)[..before]);
-            for piece in KEY.as_bytes().chunks(3).chain([&b".\n".repeat(after)[..after]]) {
+            for piece in KEY
+                .as_bytes()
+                .chunks(3)
+                .chain([&b".\n".repeat(after)[..after]])
+            {
                 log.print(piece);
                 let text = log.text();
-                assert!(!text.contains(char::is_uppercase), "{before}, {after}: {text}");
+                assert!(
+                    !text.contains(char::is_uppercase),
+                    "{before}, {after}: {text}"
+                );
             }
             log.end();
             let text = log.text();
-            assert!(!text.contains(char::is_uppercase), "{before}, {after}: {text}");
-            assert!(after > 0 || before > 150 || text.ends_with("(secret k)"), "{before}: {text}");
+            assert!(
+                !text.contains(char::is_uppercase),
+                "{before}, {after}: {text}"
+            );
+            assert!(
+                after > 0 || before > 150 || text.ends_with("(secret k)"),
+                "{before}: {text}"
+            );
         }
     }
 
     #[test]
     fn the_length_of_an_escape_is_known() {
-        for character in (0..0x300).chain([0x20AC, 0x1F600]).filter_map(char::from_u32) {
+        for character in (0..0x300)
+            .chain([0x20AC, 0x1F600])
+            .filter_map(char::from_u32)
+        {
             let mut text = String::new();
             push_escaped(&mut text, character);
             assert_eq!(escaped_len(character), text.len(), "{character:?}");
@@ -389,6 +443,9 @@ mod tests {
         let log = JobLog::new(1_000);
         log.print(&[0; 1_000]);
         let text = log.text();
-        assert!(text.len() < 1_040 && text.contains("... 750 bytes cut ..."), "{text}");
+        assert!(
+            text.len() < 1_040 && text.contains("... 750 bytes cut ..."),
+            "{text}"
+        );
     }
 }

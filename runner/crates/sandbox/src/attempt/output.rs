@@ -61,7 +61,8 @@ impl StdoutStream for Output {
 
 impl OutputStream for Output {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
-        self.push(&bytes).map_err(|full| StreamError::Trap(full.into()))
+        self.push(&bytes)
+            .map_err(|full| StreamError::Trap(full.into()))
     }
 
     fn flush(&mut self) -> StreamResult<()> {
@@ -79,8 +80,16 @@ impl Pollable for Output {
 }
 
 impl AsyncWrite for Output {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {
-        Poll::Ready(self.push(bytes).map(|()| bytes.len()).map_err(std::io::Error::other))
+    fn poll_write(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
+        Poll::Ready(
+            self.push(bytes)
+                .map(|()| bytes.len())
+                .map_err(std::io::Error::other),
+        )
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
@@ -100,7 +109,9 @@ mod tests {
     fn a_result_is_kept_up_to_its_limit() {
         let kept = Arc::<Mutex<Vec<u8>>>::default();
         let stdout = Output::Result(Arc::clone(&kept), 5);
-        assert!(stdout.push(b"abc").is_ok() && stdout.push(b"de").is_ok() && stdout.push(b"").is_ok());
+        assert!(
+            stdout.push(b"abc").is_ok() && stdout.push(b"de").is_ok() && stdout.push(b"").is_ok()
+        );
         assert!(stdout.push(b"f").is_err());
         assert_eq!(*kept.lock(), b"abcde");
     }

@@ -33,7 +33,10 @@ pub(crate) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
 }
 
 /// A linker with WASI preview 1.
-pub(super) fn wasi_linker(engine: &Engine, generator: Generator) -> wasmtime::Result<Linker<GuestState>> {
+pub(super) fn wasi_linker(
+    engine: &Engine,
+    generator: Generator,
+) -> wasmtime::Result<Linker<GuestState>> {
     let mut linker = Linker::new(engine);
     p1::add_to_linker_async(&mut linker, |state: &mut GuestState| &mut state.wasi)?;
     linker.allow_shadowing(true);
@@ -50,24 +53,50 @@ pub(super) fn wasi_linker(engine: &Engine, generator: Generator) -> wasmtime::Re
             WASI,
             name,
             move |caller, (fd, list, count, done_at): (i32, i32, i32, i32)| {
-                Box::new(transfer.run(caller, Buffers { fd, list, count, done_at }))
+                Box::new(transfer.run(
+                    caller,
+                    Buffers {
+                        fd,
+                        list,
+                        count,
+                        done_at,
+                    },
+                ))
             },
         )?;
     }
-    for (name, transfer) in [("fd_pread", Transfer::ReadAt as fn(u64) -> _), ("fd_pwrite", Transfer::WriteAt)]
-    {
+    for (name, transfer) in [
+        ("fd_pread", Transfer::ReadAt as fn(u64) -> _),
+        ("fd_pwrite", Transfer::WriteAt),
+    ] {
         linker.func_wrap_async(
             WASI,
             name,
             move |caller, (fd, list, count, offset, done_at): (i32, i32, i32, u64, i32)| {
-                Box::new(transfer(offset).run(caller, Buffers { fd, list, count, done_at }))
+                Box::new(transfer(offset).run(
+                    caller,
+                    Buffers {
+                        fd,
+                        list,
+                        count,
+                        done_at,
+                    },
+                ))
             },
         )?;
     }
     // The wasmtime-wasi versions log a line at each call.
     linker.func_wrap(WASI, "sock_accept", |_: i32, _: i32, _: i32| NO_SOCKET)?;
-    linker.func_wrap(WASI, "sock_recv", |_: i32, _: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET)?;
-    linker.func_wrap(WASI, "sock_send", |_: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET)?;
+    linker.func_wrap(
+        WASI,
+        "sock_recv",
+        |_: i32, _: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET,
+    )?;
+    linker.func_wrap(
+        WASI,
+        "sock_send",
+        |_: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET,
+    )?;
     linker.func_wrap(WASI, "sock_shutdown", |_: i32, _: i32| NO_SOCKET)?;
     linker.allow_shadowing(false);
     Ok(linker)
@@ -78,14 +107,18 @@ pub(super) fn wasi_linker(engine: &Engine, generator: Generator) -> wasmtime::Re
 /// # Errors
 /// [`LoadError::Refused`] when the program imports more than WASI preview 1, or has no valid `_start`.
 pub(crate) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Program, LoadError> {
-    let starts = module.get_export(START).and_then(|export| export.func().cloned());
+    let starts = module
+        .get_export(START)
+        .and_then(|export| export.func().cloned());
     if starts.is_none_or(|start| start.params().len() + start.results().len() > 0) {
         return Err(LoadError::Refused(format!(
             "its {START} has arguments or results; build it for wasm32-wasip1"
         )));
     }
     linker.instantiate_pre(module).map_err(|error| {
-        LoadError::Refused(format!("{error:#}; to programs the sandbox offers WASI preview 1, nothing else"))
+        LoadError::Refused(format!(
+            "{error:#}; to programs the sandbox offers WASI preview 1, nothing else"
+        ))
     })
 }
 
@@ -96,7 +129,9 @@ pub(crate) async fn run(program: &Program, store: &mut Store<GuestState>) -> Err
         let start = instance.get_typed_func::<(), ()>(&mut *store, START)?;
         start.call_async(&mut *store, ()).await
     };
-    ended.await.map_or_else(|error| error, |()| I32Exit(0).into())
+    ended
+        .await
+        .map_or_else(|error| error, |()| I32Exit(0).into())
 }
 
 pub(super) fn memory_of(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result<Memory> {

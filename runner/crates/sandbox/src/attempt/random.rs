@@ -31,7 +31,9 @@ impl Generator {
             checkpoint::pass(state).await?;
             let length = piece.len() as u64;
             match (self, &mut state.rng) {
-                (Self::Secure, _) => piece.copy_from_slice(&state.random().get_random_bytes(length)?),
+                (Self::Secure, _) => {
+                    piece.copy_from_slice(&state.random().get_random_bytes(length)?)
+                }
                 (Self::Insecure, _) => {
                     piece.copy_from_slice(&state.random().get_insecure_random_bytes(length)?);
                 }
@@ -47,21 +49,38 @@ impl Generator {
 /// Replaces the functions of WASI 0.2 that return random bytes. The linker must allow shadowing.
 pub(super) fn link(linker: &mut Linker<GuestState>) -> Result<()> {
     for (interface, name, generator) in [
-        ("wasi:random/random@0.2.12", "get-random-bytes", Generator::Secure),
-        ("wasi:random/insecure@0.2.12", "get-insecure-random-bytes", Generator::Insecure),
+        (
+            "wasi:random/random@0.2.12",
+            "get-random-bytes",
+            Generator::Secure,
+        ),
+        (
+            "wasi:random/insecure@0.2.12",
+            "get-insecure-random-bytes",
+            Generator::Insecure,
+        ),
     ] {
         linker
             .instance(interface)?
-            .func_wrap_async(name, move |store, (length,)| Box::new(bytes(store, generator, length)))?;
+            .func_wrap_async(name, move |store, (length,)| {
+                Box::new(bytes(store, generator, length))
+            })?;
     }
     Ok(())
 }
 
 /// Replaces `random_get` of preview 1. The linker must allow shadowing.
-pub(super) fn link_preview1(linker: &mut wasmtime::Linker<GuestState>, generator: Generator) -> Result<()> {
-    linker.func_wrap_async(preview1::WASI, "random_get", move |caller, (at, length): (u32, u32)| {
-        Box::new(random_get(caller, generator, at as usize, length as usize))
-    })?;
+pub(super) fn link_preview1(
+    linker: &mut wasmtime::Linker<GuestState>,
+    generator: Generator,
+) -> Result<()> {
+    linker.func_wrap_async(
+        preview1::WASI,
+        "random_get",
+        move |caller, (at, length): (u32, u32)| {
+            Box::new(random_get(caller, generator, at as usize, length as usize))
+        },
+    )?;
     Ok(())
 }
 
@@ -85,6 +104,8 @@ async fn random_get(
     const SUCCESS: u32 = 0;
     let (memory, state) = preview1::memory_of(&mut caller)?.data_and_store_mut(&mut caller);
     let place = memory.get_mut(at..).and_then(|rest| rest.get_mut(..length));
-    generator.fill(state, place.ok_or(Trap::MemoryOutOfBounds)?).await?;
+    generator
+        .fill(state, place.ok_or(Trap::MemoryOutOfBounds)?)
+        .await?;
     Ok(SUCCESS)
 }

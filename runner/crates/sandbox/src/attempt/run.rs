@@ -100,7 +100,13 @@ pub struct RunReport {
 impl RunReport {
     /// The report of a run that ends before its handler starts.
     pub fn before_start(end: RunEnd) -> Self {
-        Self { end, memory_bytes_peak: 0, effects: None, delivery: None, step: None }
+        Self {
+            end,
+            memory_bytes_peak: 0,
+            effects: None,
+            delivery: None,
+            step: None,
+        }
     }
 }
 
@@ -134,7 +140,8 @@ impl Sandbox {
         stop: StopSignal,
         log: Arc<JobLog>,
     ) -> RunReport {
-        self.run_with(module, job, limits, HostAccess::default(), stop, log).await
+        self.run_with(module, job, limits, HostAccess::default(), stop, log)
+            .await
     }
 
     /// Like `run`, but with the grants and services in `access`.
@@ -155,10 +162,16 @@ impl Sandbox {
         let recorder = access.recorder.clone();
         let outside = Outside::new(access, &shared.network);
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
-        let to_connect = if outside.grants.webhook.is_some() { CONNECT_WITHIN } else { Duration::ZERO };
+        let to_connect = if outside.grants.webhook.is_some() {
+            CONNECT_WITHIN
+        } else {
+            Duration::ZERO
+        };
         let deadline = clock::monotonic() + to_connect + timeout;
         let ticking = shared.ticker.guest();
-        let in_background = recorder.as_ref().is_some_and(|recorder| recorder.is_replay());
+        let in_background = recorder
+            .as_ref()
+            .is_some_and(|recorder| recorder.is_replay());
         let (slots, meter) = match in_background {
             true => (&shared.background, &shared.background_memory),
             false => (&shared.cpu_slots, &shared.meter),
@@ -184,9 +197,20 @@ impl Sandbox {
         }
         let http = GuestHttp::new(&shared.http, &outside, module, deadline, &log);
         let capabilities = Capabilities::new(outside, http, &job);
-        let usage = HostUsage::new(Arc::clone(&shared.files), host_usage::may_be_much(module, &capabilities));
+        let usage = HostUsage::new(
+            Arc::clone(&shared.files),
+            host_usage::may_be_much(module, &capabilities),
+        );
         let opened = file_threads.clone().map(Opened::new);
-        let bounds = Bounds { memory, usage, opened, deadline, ticking, stop: stop.clone(), log };
+        let bounds = Bounds {
+            memory,
+            usage,
+            opened,
+            deadline,
+            ticking,
+            stop: stop.clone(),
+            log,
+        };
         let mut state = GuestState::new(module, bounds, wasi.build_p1(), capabilities, command);
         state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
         let preempted = state.preempted.clone();
@@ -196,14 +220,20 @@ impl Sandbox {
         let in_slots = slots.take(preempted, call(&mut store, module, &job, limits, ends_at));
         let guest = file_calls::on(file_threads.as_deref(), in_slots);
         let ended = until_end(AssertUnwindSafe(guest).catch_unwind(), outer, &stop).await;
-        let (memory_bytes_peak, delivery) =
-            (store.data().memory.peak(), store.data().capabilities.http.delivery);
-        module.has_wanted(store.data().memory.wanted(), store.data().usage.files_wanted());
+        let (memory_bytes_peak, delivery) = (
+            store.data().memory.peak(),
+            store.data().capabilities.http.delivery,
+        );
+        module.has_wanted(
+            store.data().memory.wanted(),
+            store.data().usage.files_wanted(),
+        );
         let (ended, step) = store.data_mut().capabilities.end_step(ended);
         let mut end = classify::run_end(ended, store.data(), limits);
-        if let (RunEnd::Completed(result), Some(value)) =
-            (&mut end, step.as_ref().and_then(|new| new.step.value.as_ref()))
-        {
+        if let (RunEnd::Completed(result), Some(value)) = (
+            &mut end,
+            step.as_ref().and_then(|new| new.step.value.as_ref()),
+        ) {
             *result = value.as_str().to_owned().into();
         }
         let completed = matches!(end, RunEnd::Completed(_));
@@ -217,16 +247,28 @@ impl Sandbox {
         };
         if let Some(opened) = store.data_mut().opened.take() {
             // Close the files on the file-call threads, because closing can block as long as a read.
-            let wasi = std::mem::replace(&mut store.data_mut().wasi, WasiCtxBuilder::new().build_p1());
+            let wasi =
+                std::mem::replace(&mut store.data_mut().wasi, WasiCtxBuilder::new().build_p1());
             opened
-                .close(wasi, outer.min(tokio::time::Instant::from_std(clock::monotonic() + CANCEL_GRACE)))
+                .close(
+                    wasi,
+                    outer.min(tokio::time::Instant::from_std(
+                        clock::monotonic() + CANCEL_GRACE,
+                    )),
+                )
                 .await;
         }
         // wasmtime's code drops the instance: a panic there must not end the worker.
         if catch_unwind(AssertUnwindSafe(move || drop(store))).is_err() {
             tracing::error!(handler = module.name(), "panic while dropping a sandbox");
         }
-        RunReport { end, memory_bytes_peak, effects, delivery, step }
+        RunReport {
+            end,
+            memory_bytes_peak,
+            effects,
+            delivery,
+            step,
+        }
     }
 }
 
@@ -238,9 +280,17 @@ fn begin_scrubbing(module: &Module, job: &GuestJob, access: &mut HostAccess, log
     if !scrub.pointers().is_empty() {
         scrub.learn(&job.payload);
         let steps = job.steps.iter().flat_map(|run| run.done.iter());
-        steps.flat_map(|step| RecordedStep::of(step).parts).for_each(|(_, it)| scrub.learn_step(&it.bytes()));
-        access.recorder = access.recorder.take().or_else(|| Recorder::record(module.sha256(), job));
-        access.recorder.iter().for_each(|recorder| recorder.share(&scrub));
+        steps
+            .flat_map(|step| RecordedStep::of(step).parts)
+            .for_each(|(_, it)| scrub.learn_step(&it.bytes()));
+        access.recorder = access
+            .recorder
+            .take()
+            .or_else(|| Recorder::record(module.sha256(), job));
+        access
+            .recorder
+            .iter()
+            .for_each(|recorder| recorder.share(&scrub));
     }
 }
 
@@ -256,14 +306,27 @@ async fn with_dirs(
     until: tokio::time::Instant,
     stop: &StopSignal,
 ) -> Result<(WasiCtxBuilder, Arc<Threads>), RunEnd> {
-    let failed = |reason, message| RunEnd::Failed { reason, message, after_ms: None };
-    let silent =
-        |what| failed(Reason::Timeout, format!("its directories (allow.dirs) do not respond: {what}"));
+    let failed = |reason, message| RunEnd::Failed {
+        reason,
+        message,
+        after_ms: None,
+    };
+    let silent = |what| {
+        failed(
+            Reason::Timeout,
+            format!("its directories (allow.dirs) do not respond: {what}"),
+        )
+    };
     // By manifest: a directory that only a candidate has must not block the threads of the stable version.
     let threads = shared
         .file_calls
         .of(&grants.manifest_of(module.name()))
-        .map_err(|error| failed(Reason::Trap, format!("no thread for calls to files: {error}")))?;
+        .map_err(|error| {
+            failed(
+                Reason::Trap,
+                format!("no thread for calls to files: {error}"),
+            )
+        })?;
     if threads.are_all_kept() {
         return Err(silent("too many calls of earlier jobs have not returned"));
     }
@@ -297,8 +360,12 @@ where
     if !stop.may_end_itself() {
         return Ended::Stopped(why);
     }
-    let until = outer.min(tokio::time::Instant::from_std(clock::monotonic() + CANCEL_GRACE + GRACE));
-    tokio::time::timeout_at(until, called).await.map_or(Ended::Stopped(why), returned)
+    let until = outer.min(tokio::time::Instant::from_std(
+        clock::monotonic() + CANCEL_GRACE + GRACE,
+    ));
+    tokio::time::timeout_at(until, called)
+        .await
+        .map_or(Ended::Stopped(why), returned)
 }
 
 fn returned(called: Result<Called, Box<dyn std::any::Any + Send>>) -> Ended {
@@ -343,7 +410,10 @@ async fn call(
         Entry::Direct(handler) => handler.call(store, lowered).await,
         Entry::Handler(handler) => {
             let instance = handler.instantiate_async(&mut *store).await?;
-            instance.hourhand_job_handler().call_handle(store, lowered).await
+            instance
+                .hourhand_job_handler()
+                .call_handle(store, lowered)
+                .await
         }
         Entry::Command(command) => {
             let command = command.instantiate_async(&mut *store).await?;
@@ -352,7 +422,9 @@ async fn call(
             Err(I32Exit(i32::from(ended.is_err())).into())
         }
         Entry::Program(program) => Err(preview1::run(program, store).await),
-        Entry::Script(steps) => script::run(store.data_mut(), steps, job, limits.output_bytes).await,
+        Entry::Script(steps) => {
+            script::run(store.data_mut(), steps, job, limits.output_bytes).await
+        }
         // Boxed, so that the future of other jobs stays small.
         Entry::Webhook => Box::pin(webhook::run(store.data_mut(), job, limits)).await,
     }
@@ -365,10 +437,14 @@ fn ends_at(timeout: Duration, recorder: Option<&Recorder>) -> u64 {
 }
 
 fn borrowed(pairs: &[(String, String)]) -> Vec<(&str, &str)> {
-    pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect()
+    pairs
+        .iter()
+        .map(|(key, value)| (key.as_str(), value.as_str()))
+        .collect()
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
+    text.or_else(|| panic.downcast_ref::<String>().cloned())
+        .unwrap_or_else(|| "no message".to_owned())
 }

@@ -24,10 +24,19 @@ pub(super) async fn run(
     job: &GuestJob,
     output_bytes: usize,
 ) -> Called {
-    let retry = |message| Ok(Err(Failure::Retry(Retry { message, after_ms: None })));
+    let retry = |message| {
+        Ok(Err(Failure::Retry(Retry {
+            message,
+            after_ms: None,
+        })))
+    };
     let file = |guest: &GuestState| Format::Sql.file_name(guest.module.name());
     let [grant] = &guest.capabilities.grants().sql[..] else {
-        return retry(format!("{} needs exactly one database in {}", file(guest), guest.manifest()));
+        return retry(format!(
+            "{} needs exactly one database in {}",
+            file(guest),
+            guest.manifest()
+        ));
     };
     let grant = grant.clone();
     let known = sql::dialect(guest, &grant).or_else(|| script::dialect_of(&grant));
@@ -47,10 +56,14 @@ pub(super) async fn run(
     let all: Vec<_> = steps
         .iter()
         .zip(&parameters)
-        .map(|(step, parameters)| Statement { parameters, ..step.statement() })
+        .map(|(step, parameters)| Statement {
+            parameters,
+            ..step.statement()
+        })
         .collect();
     // Rows that are the purpose of the job, or the only trace of deleted ones, must not get lost.
-    let needs_rows = grant.access == Access::Read || steps.last().is_some_and(|last| last.returns_changes);
+    let needs_rows =
+        grant.access == Access::Read || steps.last().is_some_and(|last| last.returns_changes);
     let (mut changed, mut last) = (0_u64, Rows::default());
     for (index, (step, statement)) in steps.iter().zip(&all).enumerate() {
         drop(last);
@@ -59,8 +72,16 @@ pub(super) async fn run(
             true => Excess::Refused,
             false => Excess::Dropped,
         };
-        last = match sql::run(guest, grant.name.as_str(), Statement { file: &all, ..*statement }, excess)
-            .await
+        last = match sql::run(
+            guest,
+            grant.name.as_str(),
+            Statement {
+                file: &all,
+                ..*statement
+            },
+            excess,
+        )
+        .await
         {
             Ok(rows) => rows,
             Err(StatementError::Ends(trap)) => return Err(trap),
@@ -83,7 +104,10 @@ pub(super) async fn run(
             guest.log.warn(
                 "the result has no rows: the last statement returned too many, or several sets of them",
             );
-            Ok(Ok(format!("{{\"changed\":{changed},\"rows_dropped\":true}}").into_bytes()))
+            Ok(Ok(format!(
+                "{{\"changed\":{changed},\"rows_dropped\":true}}"
+            )
+            .into_bytes()))
         }
     }
 }
@@ -99,11 +123,16 @@ impl Script {
         access: Access,
     ) -> Result<Vec<(Error, String)>, String> {
         let (dialect, steps) = self.steps(Some(preparer.dialect), access)?;
-        let (all, mut errors) = (Vec::from_iter(steps.iter().map(Step::statement)), Vec::new());
+        let (all, mut errors) = (
+            Vec::from_iter(steps.iter().map(Step::statement)),
+            Vec::new(),
+        );
         for (index, step) in steps.iter().enumerate() {
             match preparer.prepare(all[index], &all[..index], access).await {
                 Ok(()) => {}
-                Err(error @ (Error::Broken(_) | Error::Unavailable(_))) => return Err(error.to_string()),
+                Err(error @ (Error::Broken(_) | Error::Unavailable(_))) => {
+                    return Err(error.to_string());
+                }
                 Err(error) => {
                     let text = format!("{}: {}", step.line, with_names(&error, step, dialect));
                     errors.push((error, text));
@@ -123,7 +152,10 @@ fn with_names(error: &impl ToString, step: &Step, dialect: Dialect) -> String {
     {
         message += ": a :name is sent as a parameter, which DDL does not take";
     }
-    for advice in ["placeholders ?, ?1 or $1, numbered from 1 without gaps", "the placeholder ?"] {
+    for advice in [
+        "placeholders ?, ?1 or $1, numbered from 1 without gaps",
+        "the placeholder ?",
+    ] {
         message = message.replace(advice, "a key of the payload, such as :id");
     }
     for (number, name) in (1..).zip(&step.names) {

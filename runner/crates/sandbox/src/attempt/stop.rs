@@ -55,7 +55,12 @@ impl StopSignal {
             Stop::Release => RELEASE,
             Stop::Lost => LOST,
         };
-        if self.0.state.compare_exchange(0, code, Ordering::AcqRel, Ordering::Acquire).is_ok() {
+        if self
+            .0
+            .state
+            .compare_exchange(0, code, Ordering::AcqRel, Ordering::Acquire)
+            .is_ok()
+        {
             self.0.changed.notify_waiters();
         }
     }
@@ -72,7 +77,9 @@ impl StopSignal {
 
     pub(crate) fn is_cancelled_asks_the_guest(&self) -> bool {
         let cancelled = self.get() == Some(Stop::Cancel);
-        self.0.guest.fetch_max(if cancelled { KNOWS } else { ASKS }, Ordering::AcqRel);
+        self.0
+            .guest
+            .fetch_max(if cancelled { KNOWS } else { ASKS }, Ordering::AcqRel);
         cancelled
     }
 
@@ -131,6 +138,10 @@ mod tests {
         signal.stop(Stop::Release);
         signal.stop(Stop::Cancel);
         assert_eq!(waiter.await.unwrap(), Stop::Release);
-        assert_eq!(signal.stopped().await, Stop::Release, "also when it was given before");
+        assert_eq!(
+            signal.stopped().await,
+            Stop::Release,
+            "also when it was given before"
+        );
     }
 }

@@ -26,21 +26,42 @@ const BEYOND_BACKOFF_MS_MAX: u64 = 2 * 3_600_000;
 pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits) -> Called {
     let retry = |message, after_ms| Ok(Err(Failure::Retry(Retry { message, after_ms })));
     let Some(to) = guest.capabilities.grants().webhook.clone() else {
-        return retry(format!("{} needs a table [webhook]", guest.manifest()), None);
+        return retry(
+            format!("{} needs a table [webhook]", guest.manifest()),
+            None,
+        );
     };
-    let fact = |name| job.facts.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+    let fact = |name| {
+        job.facts
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
+    };
     // A trial has no store, and so no key.
     let of_trial = || sha256_of(format!("{}/{}/{}", job.queue, job.enqueued_ms, job.id).as_bytes());
-    let id = format!("msg_{:.32}", fact(GuestJob::KEY_FACT).map_or_else(of_trial, str::to_owned));
+    let id = format!(
+        "msg_{:.32}",
+        fact(GuestJob::KEY_FACT).map_or_else(of_trial, str::to_owned)
+    );
     let timeout = Duration::from_millis(limits.timeout_ms.max(1));
-    let post = Post { to: &to, id: &id, traceparent: fact("traceparent"), body: body(job).into(), timeout };
+    let post = Post {
+        to: &to,
+        id: &id,
+        traceparent: fact("traceparent"),
+        body: body(job).into(),
+        timeout,
+    };
     let (head, answer) = match post.send(guest, limits.output_bytes).await? {
         Ok(response) => response.into_parts(),
         Err(why) => return retry(format!("POST {}: {why}", to.url), None),
     };
     let (status, mark) = (head.status, Mark::of(&head));
     let is_foreign = mark.is_none() && to.requires_outcome;
-    let meaning = mark.unwrap_or(if is_foreign { Mark::Unavailable } else { Mark::by_status(status) });
+    let meaning = mark.unwrap_or(if is_foreign {
+        Mark::Unavailable
+    } else {
+        Mark::by_status(status)
+    });
     guest.capabilities.http.delivery = Some(match meaning {
         Mark::Busy => Delivery::Busy,
         Mark::Unavailable => Delivery::TurnedAway,
@@ -54,12 +75,23 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
             );
         }
         // The application has done the work, so a bad body must not repeat the job.
-        let Some(why) = answer.cut else { return Ok(Ok(answer.bytes)) };
-        guest.log.drop_result(format!("the response's body is not kept as the result: {why}"));
+        let Some(why) = answer.cut else {
+            return Ok(Ok(answer.bytes));
+        };
+        guest.log.drop_result(format!(
+            "the response's body is not kept as the result: {why}"
+        ));
         return Ok(Ok(Vec::new()));
     }
-    let text = guest.log.scrub().message(String::from_utf8_lossy(&answer.bytes).into_owned(), SHOWN_BYTES);
-    let lacks = if is_foreign { " without a valid Hourhand-Outcome" } else { "" };
+    let text = guest.log.scrub().message(
+        String::from_utf8_lossy(&answer.bytes).into_owned(),
+        SHOWN_BYTES,
+    );
+    let lacks = if is_foreign {
+        " without a valid Hourhand-Outcome"
+    } else {
+        ""
+    };
     let advice = if mark.is_none() { advice(status) } else { "" };
     let mut message = format!("POST {}: status {}{lacks}{advice}", to.url, status.as_u16());
     if is_foreign {
@@ -70,7 +102,9 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
     for (place, word) in text.split_whitespace().enumerate() {
         message.extend([if place == 0 { ": " } else { " " }, word]);
     }
-    let backoff: u64 = fact(GuestJob::BACKOFF_FACT).and_then(|ms| ms.parse().ok()).unwrap_or(0);
+    let backoff: u64 = fact(GuestJob::BACKOFF_FACT)
+        .and_then(|ms| ms.parse().ok())
+        .unwrap_or(0);
     let bounded = |ms: u64| ms.clamp(backoff, backoff.saturating_add(BEYOND_BACKOFF_MS_MAX));
     let asked_ms = retry_after_ms(&head.headers);
     match meaning {
@@ -118,7 +152,9 @@ impl Mark {
 
 /// Whether a body is a page for people. Many frameworks also call a plain "ok" HTML.
 fn is_page(headers: &HeaderMap, body: &[u8]) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"text/html"))
+    headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|it| it.as_bytes().starts_with(b"text/html"))
         && body.windows(2).any(|pair| pair == b"</")
 }
 
@@ -133,14 +169,20 @@ fn is_final(status: StatusCode) -> bool {
 fn advice(status: StatusCode) -> &'static str {
     match status.as_u16() {
         300..=399 => " (redirects are not followed: set webhook.url to the final URL)",
-        401 | 403 => " (check that the application has the same secret, and needs no login or CSRF token)",
+        401 | 403 => {
+            " (check that the application has the same secret, and needs no login or CSRF token)"
+        }
         _ => "",
     }
 }
 
 /// The job as a JSON object. A payload that is JSON is its last value, byte for byte.
 fn body(job: &GuestJob) -> Vec<u8> {
-    let meta: BTreeMap<&str, &str> = job.meta.iter().map(|(key, value)| (&**key, &**value)).collect();
+    let meta: BTreeMap<&str, &str> = job
+        .meta
+        .iter()
+        .map(|(key, value)| (&**key, &**value))
+        .collect();
     let head = json!({
         "kind": job.kind, "id": job.id, "queue": job.queue, "attempt": job.attempt, "max_attempts": job.max_attempts,
         "enqueued_at": rfc3339(job.enqueued_ms), "meta": meta,
@@ -152,7 +194,11 @@ fn body(job: &GuestJob) -> Vec<u8> {
         Ok(text) if serde_json::from_str::<IgnoredAny>(text).is_ok() => {
             body.extend([",\"payload\":", text, "}"]);
         }
-        _ => body.extend([",\"payload_base64\":\"", &BASE64_STANDARD.encode(&job.payload), "\"}"]),
+        _ => body.extend([
+            ",\"payload_base64\":\"",
+            &BASE64_STANDARD.encode(&job.payload),
+            "\"}",
+        ]),
     }
     body.into_bytes()
 }
@@ -161,7 +207,9 @@ fn body(job: &GuestJob) -> Vec<u8> {
 pub fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
     let text = |name: HeaderName| Some(headers.get(name)?.to_str().ok()?.trim());
     let ms_of = |date: &str| {
-        let time = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok()?;
+        let time = jiff::fmt::rfc2822::DateTimeParser::new()
+            .parse_timestamp(date)
+            .ok()?;
         u64::try_from(time.as_millisecond()).ok()
     };
     let asked = text(RETRY_AFTER)?;

@@ -18,7 +18,10 @@ pub(crate) mod calls;
 pub(crate) fn give(wasi: &mut WasiCtxBuilder, grants: &Grants) -> Result<(), String> {
     for dir in &grants.dirs {
         give_dir(wasi, dir).map_err(|error| {
-            format!("cannot open the directory {} of allow.dirs: {error}", dir.host.display())
+            format!(
+                "cannot open the directory {} of allow.dirs: {error}",
+                dir.host.display()
+            )
         })?;
     }
     Ok(())
@@ -34,11 +37,16 @@ fn give_dir(wasi: &mut WasiCtxBuilder, dir: &DirGrant) -> Result<(), String> {
         .open(&dir.host)
         .map_err(|error| error.to_string())?;
     let by_handle = PathBuf::from(format!("/proc/self/fd/{}", held.as_raw_fd()));
-    let real = fs::read_link(&by_handle).map_err(|error| format!("{}: {error}", by_handle.display()))?;
+    let real =
+        fs::read_link(&by_handle).map_err(|error| format!("{}: {error}", by_handle.display()))?;
     if real != dir.host {
         return Err(format!("it is a link to {}", real.display()));
     }
-    let perms = if dir.writable { FsPerms::ReadWrite } else { FsPerms::ReadOnly };
+    let perms = if dir.writable {
+        FsPerms::ReadWrite
+    } else {
+        FsPerms::ReadOnly
+    };
     let given = wasi.preopened_dir(&by_handle, &dir.guest, perms).map(drop);
     // Keep the descriptor open until here, so that its number can't be reused earlier.
     drop(held);
@@ -58,15 +66,29 @@ mod tests {
         fs::write(root.join("file"), "").unwrap();
         std::os::unix::fs::symlink(root.join("other"), root.join("link")).unwrap();
         let given = |below: &str, writable: bool| {
-            let dir = DirGrant { host: root.join(below), guest: "/data".to_owned(), writable };
+            let dir = DirGrant {
+                host: root.join(below),
+                guest: "/data".to_owned(),
+                writable,
+            };
             give_dir(&mut WasiCtxBuilder::new(), &dir)
         };
         assert_eq!(given("real", false), Ok(()));
         assert_eq!(given("real", true), Ok(()));
         let other = root.join("other").display().to_string();
-        assert_eq!(given("link", false), Err(format!("it is a link to {other}")));
-        assert_eq!(given("link/x", false), Err(format!("it is a link to {other}/x")));
-        assert!(given("file", false).unwrap_err().contains("Not a directory"));
+        assert_eq!(
+            given("link", false),
+            Err(format!("it is a link to {other}"))
+        );
+        assert_eq!(
+            given("link/x", false),
+            Err(format!("it is a link to {other}/x"))
+        );
+        assert!(
+            given("file", false)
+                .unwrap_err()
+                .contains("Not a directory")
+        );
         assert!(given("none", false).unwrap_err().contains("No such file"));
     }
 }

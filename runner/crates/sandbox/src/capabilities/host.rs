@@ -20,7 +20,13 @@ const FILE_BYTES_MAX: usize = 512;
 /// The longest name that a message quotes, in bytes.
 pub(super) const NAME_SHOWN_BYTES: usize = 100;
 
-variant!(host::Level { Error, Warn, Info, Debug, Trace });
+variant!(host::Level {
+    Error,
+    Warn,
+    Info,
+    Debug,
+    Trace
+});
 
 pub(super) fn link(linkers: &mut Linkers) -> Result<()> {
     // Log lines and panic reports are not counted: they never stop a guest.
@@ -43,9 +49,16 @@ fn log(guest: &mut GuestState, (level, message): (Level, String)) -> Result<()> 
     Ok(())
 }
 
-fn report_panic(guest: &mut GuestState, (message, file, line): (String, String, u32)) -> Result<()> {
+fn report_panic(
+    guest: &mut GuestState,
+    (message, file, line): (String, String, u32),
+) -> Result<()> {
     let message = capped(message, MESSAGE_BYTES_MAX);
-    guest.panic = Some(PanicReport { message, file: capped(file, FILE_BYTES_MAX), line });
+    guest.panic = Some(PanicReport {
+        message,
+        file: capped(file, FILE_BYTES_MAX),
+        line,
+    });
     Ok(())
 }
 
@@ -57,14 +70,27 @@ fn is_cancelled(guest: &mut GuestState, (): ()) -> Result<(bool,)> {
 async fn progress(guest: &mut GuestState, (percent, message): (u8, String)) {
     let message = guest.log.scrub().message(message, PROGRESS_BYTES_MAX);
     // The text goes to terminals.
-    let message = message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    let progress = Progress { percent: percent.min(100), message };
-    let Ok(()) = guest.capabilities.outside.call(&mut ReportProgress, progress).await;
+    let message = message
+        .chars()
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect();
+    let progress = Progress {
+        percent: percent.min(100),
+        message,
+    };
+    let Ok(()) = guest
+        .capabilities
+        .outside
+        .call(&mut ReportProgress, progress)
+        .await;
 }
 
 async fn secret(guest: &mut GuestState, (name,): (String,)) -> Result<String, Refusal> {
     let secrets = &guest.capabilities.outside.grants.secrets;
-    match secrets.iter().find(|secret| secret.name == name && secret.readable) {
+    match secrets
+        .iter()
+        .find(|secret| secret.name == name && secret.readable)
+    {
         Some(secret) => Ok(secret.value.0.clone()),
         None => Err(Refusal::Denied(format!(
             "reading the secret {0:?} needs {1}: [allow] secrets = [{0:?}]",

@@ -124,13 +124,22 @@ impl GuestHttp {
     /// Memory and connections that its requests hold.
     pub(crate) fn held(&self) -> Held {
         let is_webhook = self.hooks.module.format() == Format::Webhook;
-        let connections_min = self.concurrent.open().max((is_webhook || self.current.is_under_way()).into());
-        self.hooks.calls.as_ref().map_or_else(Held::default, |(calls, _)| calls.held(connections_min))
+        let connections_min = self
+            .concurrent
+            .open()
+            .max((is_webhook || self.current.is_under_way()).into());
+        self.hooks
+            .calls
+            .as_ref()
+            .map_or_else(Held::default, |(calls, _)| calls.held(connections_min))
     }
 
     /// The message of the last denial, with the missing line of the manifest.
     pub(crate) fn denied(&self) -> Option<String> {
-        self.hooks.calls.as_ref().and_then(|(calls, _)| calls.denied())
+        self.hooks
+            .calls
+            .as_ref()
+            .and_then(|(calls, _)| calls.denied())
     }
 }
 
@@ -143,7 +152,13 @@ impl Hooks {
         self.calls.get_or_insert_with(|| {
             let (client, log) = (Arc::clone(&self.client), Arc::clone(&self.log));
             let manifest = self.outside.grants.manifest_of(self.module.name());
-            let calls = JobRequests::new(client, Arc::clone(&self.outside), manifest, self.deadline, log);
+            let calls = JobRequests::new(
+                client,
+                Arc::clone(&self.outside),
+                manifest,
+                self.deadline,
+                log,
+            );
             (Arc::new(calls), JoinSet::new())
         })
     }

@@ -23,17 +23,25 @@ impl Linkers {
         function: impl for<'a> HostFunction<'a, A, R>,
     ) -> Result<()> {
         let (names, interface) = ((interface, name), full_name(interface));
-        self.component.instance(&interface)?.func_wrap_async(name, move |mut store, arguments| {
-            Box::new(async move { call(store.data_mut(), names, function, arguments).await })
-        })?;
+        self.component.instance(&interface)?.func_wrap_async(
+            name,
+            move |mut store, arguments| {
+                Box::new(async move { call(store.data_mut(), names, function, arguments).await })
+            },
+        )?;
         let (core, ty) = CoreFunction::of(self.direct.engine(), &interface, name)?;
-        self.direct.func_new_async(&interface, name, ty, move |mut caller, arguments, results| {
-            Box::new(async move {
-                let read = core.arguments(&caller, arguments)?;
-                let reply = call(caller.data_mut(), names, function, read).await?;
-                core.reply(caller, arguments, results, &reply).await
-            })
-        })?;
+        self.direct.func_new_async(
+            &interface,
+            name,
+            ty,
+            move |mut caller, arguments, results| {
+                Box::new(async move {
+                    let read = core.arguments(&caller, arguments)?;
+                    let reply = call(caller.data_mut(), names, function, read).await?;
+                    core.reply(caller, arguments, results, &reply).await
+                })
+            },
+        )?;
         Ok(())
     }
 
@@ -48,7 +56,9 @@ impl Linkers {
         let of_component = move |mut store: StoreContextMut<'_, GuestState>, arguments| {
             function(store.data_mut(), arguments)
         };
-        self.component.instance(&interface)?.func_wrap(name, of_component)?;
+        self.component
+            .instance(&interface)?
+            .func_wrap(name, of_component)?;
         let (core, ty) = CoreFunction::of(self.direct.engine(), &interface, name)?;
         self.direct.func_new(
             &interface,

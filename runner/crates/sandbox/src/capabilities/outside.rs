@@ -77,13 +77,21 @@ pub(super) trait Call {
     ) -> Result<(), Self::Error>;
 
     /// Makes the call.
-    async fn live(&mut self, request: Self::Request, live: &Live) -> Result<Self::Answer, Self::Error>;
+    async fn live(
+        &mut self,
+        request: Self::Request,
+        live: &Live,
+    ) -> Result<Self::Answer, Self::Error>;
 
     /// Records the answer of [`Self::live`].
     fn record_answer(&mut self, answer: &Self::Answer, recorder: &Recorder);
 
     /// Answers from the journal.
-    async fn replay(&mut self, request: Self::Request, replay: &Replay) -> Result<Self::Answer, Self::Error>;
+    async fn replay(
+        &mut self,
+        request: Self::Request,
+        replay: &Replay,
+    ) -> Result<Self::Answer, Self::Error>;
 }
 
 /// What one attempt may reach, and the handles for it.
@@ -121,18 +129,34 @@ pub(super) struct Replay {
 impl Outside {
     /// The outside of a run with this access. A replay may write no files.
     pub(crate) fn new(access: HostAccess, network: &Arc<Network>) -> Arc<Self> {
-        let HostAccess { mut grants, services, http_answers, sql, recorder } = access;
+        let HostAccess {
+            mut grants,
+            services,
+            http_answers,
+            sql,
+            recorder,
+        } = access;
         let mode = match recorder {
             Some(recorder) if recorder.is_replay() => {
                 if grants.dirs.iter().any(|dir| dir.writable) {
-                    Arc::make_mut(&mut grants).dirs.iter_mut().for_each(|dir| dir.writable = false);
+                    Arc::make_mut(&mut grants)
+                        .dirs
+                        .iter_mut()
+                        .for_each(|dir| dir.writable = false);
                 }
                 Mode::Replay(Replay { recorder, services })
             }
             recorder => {
-                let http =
-                    http_answers.map_or_else(|| HttpPeer::Network(Arc::clone(network)), HttpPeer::Answers);
-                Mode::Live(Live { services, http, sql }, recorder)
+                let http = http_answers
+                    .map_or_else(|| HttpPeer::Network(Arc::clone(network)), HttpPeer::Answers);
+                Mode::Live(
+                    Live {
+                        services,
+                        http,
+                        sql,
+                    },
+                    recorder,
+                )
             }
         };
         Arc::new(Self { grants, mode })
@@ -147,7 +171,9 @@ impl Outside {
 
     /// The kind of a database, if this run can reach it.
     pub(super) fn sql_dialect(&self, grant: &hourhand_sql::Grant) -> Option<hourhand_sql::Dialect> {
-        let Mode::Live(live, _) = &self.mode else { return None };
+        let Mode::Live(live, _) = &self.mode else {
+            return None;
+        };
         live.sql.as_ref()?.dialect(grant)
     }
 
@@ -183,7 +209,10 @@ impl Replay {
         keys: &[String],
     ) -> Option<Result<StateFound, String>> {
         let services = self.services.as_ref()?;
-        self.recorder.note_missing(format!("state entry {}: it has its value of now", keys.join(", ")));
+        self.recorder.note_missing(format!(
+            "state entry {}: it has its value of now",
+            keys.join(", ")
+        ));
         Some(services.read_state(bucket, keys).await)
     }
 }

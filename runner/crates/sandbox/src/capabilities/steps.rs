@@ -39,7 +39,9 @@ pub struct RunSteps {
 impl RunSteps {
     /// The last step, if it is a wait or a call. After a loss of data, it may have ended differently the first time.
     pub fn last_wait(&self) -> Option<&Step> {
-        self.done.last().filter(|step| matches!(step.kind, StepKind::Wait | StepKind::Call))
+        self.done
+            .last()
+            .filter(|step| matches!(step.kind, StepKind::Wait | StepKind::Call))
     }
 }
 
@@ -77,9 +79,14 @@ variant!(wit::Begun { Run(key), Value(json), Failed(message) });
 pub(super) fn link(linkers: &mut Linkers) -> Result<()> {
     linkers.add("steps", "begin", begin)?;
     linkers.add_sync("steps", "end", end)?;
-    linkers.add_sync("steps", "fail", |_, (why,)| Err::<(), _>(End::Failed(why).into()))?;
+    linkers.add_sync("steps", "fail", |_, (why,)| {
+        Err::<(), _>(End::Failed(why).into())
+    })?;
     linkers.add_sync("steps", "sleep", |guest, (name, ms)| {
-        position(guest)?.find(StepKind::Sleep, name, Some(ms))?.map(drop).ok_or_else(|| End::Made.into())
+        position(guest)?
+            .find(StepKind::Sleep, name, Some(ms))?
+            .map(drop)
+            .ok_or_else(|| End::Made.into())
     })?;
     linkers.add("steps", "wait", wait)?;
     linkers.add("steps", "call", call)
@@ -88,12 +95,22 @@ pub(super) fn link(linkers: &mut Linkers) -> Result<()> {
 async fn begin(guest: &mut GuestState, (name, catches): (String, bool)) -> Result<wit::Begun> {
     let position = position(guest)?;
     if let Some(done) = position.find(StepKind::Step, name.clone(), None)? {
-        return Ok(done.error.clone().map_or_else(|| wit::Begun::Value(json_of(done)), wit::Begun::Failed));
+        return Ok(done
+            .error
+            .clone()
+            .map_or_else(|| wit::Begun::Value(json_of(done)), wit::Begun::Failed));
     }
-    position.new.iter_mut().for_each(|new| new.catches = catches);
+    position
+        .new
+        .iter_mut()
+        .for_each(|new| new.catches = catches);
     // Not by its number: another version may add a step between two attempts of this one.
-    let uses =
-        position.run.done.iter().filter(|done| done.kind == StepKind::Step && done.name == name).count();
+    let uses = position
+        .run
+        .done
+        .iter()
+        .filter(|done| done.kind == StepKind::Step && done.name == name)
+        .count();
     let key = sha256_of(format!("{} {uses} {name}", position.run.key).as_bytes());
     guest.capabilities.http.hooks.refused_outside_step = None;
     Ok(wit::Begun::Run(key[..32].to_owned()))
@@ -101,15 +118,18 @@ async fn begin(guest: &mut GuestState, (name, catches): (String, bool)) -> Resul
 
 fn end(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
     let position = position(guest)?;
-    let new = position.new.as_mut().ok_or_else(|| refused("no step is open: call begin before end"))?;
+    let new = position
+        .new
+        .as_mut()
+        .ok_or_else(|| refused("no step is open: call begin before end"))?;
     if value.len() > VALUE_BYTES_MAX {
         return Err(refused(format!(
             "value of {} bytes: expected at most {VALUE_BYTES_MAX}. Return ids instead of data",
             value.len()
         )));
     }
-    new.step.value =
-        serde_json::from_str(&value).map_err(|_| refused(format!("the value is not JSON: {value}")))?;
+    new.step.value = serde_json::from_str(&value)
+        .map_err(|_| refused(format!("the value is not JSON: {value}")))?;
     position.check_size()?;
     Err(End::Made.into())
 }
@@ -120,7 +140,12 @@ async fn wait(guest: &mut GuestState, (name, timeout_ms): (String, u64)) -> Resu
     if let Some(done) = position.find(StepKind::Wait, name.clone(), Some(timeout_ms))? {
         return Ok(done.error.is_none().then(|| json_of(done)));
     }
-    if position.run.done.iter().any(|done| done.is_wait_for(&name) && done.error.is_none()) {
+    if position
+        .run
+        .done
+        .iter()
+        .any(|done| done.is_wait_for(&name) && done.error.is_none())
+    {
         return Err(refused(
             "the run has had this event, and takes one of each name: give each event its own name",
         ));
@@ -143,9 +168,13 @@ async fn call(
     }
     for job in jobs {
         if job.id.is_some()
-            || [META_BATCH, META_AFTER_BATCH, META_EVENT].iter().any(|key| value(&job.meta, key).is_some())
+            || [META_BATCH, META_AFTER_BATCH, META_EVENT]
+                .iter()
+                .any(|key| value(&job.meta, key).is_some())
         {
-            return Err(refused("a call chooses the ids and the batch of its children: leave them out"));
+            return Err(refused(
+                "a call chooses the ids and the batch of its children: leave them out",
+            ));
         }
         // The reply keeps a denial, which gives the dead letter its reason.
         jobs::enqueue(guest, (job,))
@@ -154,7 +183,12 @@ async fn call(
             .0
             .map_err(|why| refused(jobs::refusal_text(why)))?;
     }
-    if guest.capabilities.jobs.as_ref().is_some_and(|jobs| jobs.wait_for_parent()) {
+    if guest
+        .capabilities
+        .jobs
+        .as_ref()
+        .is_some_and(|jobs| jobs.wait_for_parent())
+    {
         return Err(refused(
             "a child with the run's queue and ordering key would wait for the run: give it another key",
         ));
@@ -167,30 +201,51 @@ fn position(guest: &mut GuestState) -> Result<&mut Position> {
         return Err(refused(outside_step(REQUEST)));
     }
     let position = guest.capabilities.steps.as_deref_mut();
-    position.ok_or_else(|| refused("this handler has no steps: set steps to true in its declaration"))
+    position
+        .ok_or_else(|| refused("this handler has no steps: set steps to true in its declaration"))
 }
 
 impl Position {
     pub(super) fn at_the_top(run: &RunSteps) -> Box<Self> {
-        Box::new(Self { run: run.clone(), left: (0..run.done.len()).collect(), new: None })
+        Box::new(Self {
+            run: run.clone(),
+            left: (0..run.done.len()).collect(),
+            new: None,
+        })
     }
 
     /// The next finished step of this kind and name. If there is none, the step becomes the attempt's new one.
-    fn find(&mut self, kind: StepKind, name: String, wait_ms: Option<u64>) -> Result<Option<&Step>> {
+    fn find(
+        &mut self,
+        kind: StepKind,
+        name: String,
+        wait_ms: Option<u64>,
+    ) -> Result<Option<&Step>> {
         check_name(&name).map_err(refused)?;
-        let step = Step { kind, name, wait_ms, ..Step::default() };
+        let step = Step {
+            kind,
+            name,
+            wait_ms,
+            ..Step::default()
+        };
         if self.new.is_some() {
             return Err(refused(format!(
                 "{step} began inside another step. Steps run one at a time: don't nest them, and use call for parallel work"
             )));
         }
         let done = &self.run.done;
-        if let Some(at) =
-            self.left.iter().position(|at| done[*at].kind == kind && done[*at].name == step.name)
+        if let Some(at) = self
+            .left
+            .iter()
+            .position(|at| done[*at].kind == kind && done[*at].name == step.name)
         {
             return Ok(self.left.remove(at).map(|at| &self.run.done[at]));
         }
-        self.new = Some(Box::new(NewStep { step, catches: false, after: None }));
+        self.new = Some(Box::new(NewStep {
+            step,
+            catches: false,
+            after: None,
+        }));
         if self.run.has_expired {
             return Err(refused("the run has expired"));
         }
@@ -201,27 +256,41 @@ impl Position {
             )));
         }
         if let Some(ms) = wait_ms.filter(|ms| *ms > DELAY_MS_MAX) {
-            return Err(refused(format!("duration of {ms} ms: expected at most 100 years")));
+            return Err(refused(format!(
+                "duration of {ms} ms: expected at most 100 years"
+            )));
         }
         self.check_size().map(|()| None)
     }
 
     fn check_size(&self) -> Result<()> {
-        check_size(self.run.done.iter().chain(self.new.iter().map(|new| &new.step))).map_err(refused)
+        check_size(
+            self.run
+                .done
+                .iter()
+                .chain(self.new.iter().map(|new| &new.step)),
+        )
+        .map_err(refused)
     }
 
     /// Whether the handler may call this host function now.
     pub(super) fn admit(&self, interface: &str, function: &str) -> Result<()> {
         let effect = match (interface, function) {
             ("state", _) => {
-                return Err(refused("a handler with steps has no state: call a child job that has"));
+                return Err(refused(
+                    "a handler with steps has no state: call a child job that has",
+                ));
             }
             ("http", "send") | ("requests", "start") => REQUEST,
             ("sql", _) => "a SQL statement",
             ("jobs", _) => "an enqueue or a send",
             _ => return Ok(()),
         };
-        if self.new.is_some() { Ok(()) } else { Err(refused(outside_step(effect))) }
+        if self.new.is_some() {
+            Ok(())
+        } else {
+            Err(refused(outside_step(effect)))
+        }
     }
 }
 
@@ -236,14 +305,17 @@ impl Capabilities {
             Ended::Called(called) => match called.map_err(Error::downcast::<End>) {
                 Err(Ok(end)) => end,
                 Err(Err(error))
-                    if new.is_none() || !matches!(error.downcast_ref(), Some(wasmtime_wasi::I32Exit(0))) =>
+                    if new.is_none()
+                        || !matches!(error.downcast_ref(), Some(wasmtime_wasi::I32Exit(0))) =>
                 {
                     return (Ended::Called(Err(error)), new);
                 }
                 Ok(returned) if new.is_none() || returned.is_err() => {
                     return (Ended::Called(Ok(returned)), new);
                 }
-                _ => End::Refused("the handler ended while this step was open: await each step".to_owned()),
+                _ => End::Refused(
+                    "the handler ended while this step was open: await each step".to_owned(),
+                ),
             },
             other => return (other, new),
         };

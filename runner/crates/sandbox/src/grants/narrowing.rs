@@ -16,7 +16,11 @@ pub struct Narrowing<'a> {
 impl<'a> Narrowing<'a> {
     /// For the handler of `kind`, whose manifest is `file`.
     pub fn new(file: Option<&'a str>, kind: &'a Name) -> Self {
-        Self { file, kind, notes: Vec::new() }
+        Self {
+            file,
+            kind,
+            notes: Vec::new(),
+        }
     }
 
     /// For people: what the module or the manifest asks for and does not get.
@@ -36,7 +40,10 @@ impl<'a> Narrowing<'a> {
             Some(file) => format!("{file} does not grant it in {key}"),
             None => format!("it has no manifest that grants it in {key}"),
         };
-        self.notes.push(format!("the module of {} asks for {what}: {place}", self.kind));
+        self.notes.push(format!(
+            "the module of {} asks for {what}: {place}",
+            self.kind
+        ));
     }
 
     /// The requested value or else the default, capped at the operator's limit. A capped request adds a note.
@@ -83,7 +90,9 @@ impl<'a> Narrowing<'a> {
                 let left = common(std::slice::from_ref(entry), of_operator, covers);
                 if left != [entry.clone()] {
                     let (entry, left) = (entry.to_string(), narrowed_to(&left));
-                    self.note(&format!("allow.{key}: {entry} is not allowed by [ceiling.allow] {key}{left}"));
+                    self.note(&format!(
+                        "allow.{key}: {entry} is not allowed by [ceiling.allow] {key}{left}"
+                    ));
                 }
             }
             entries = common(&entries, of_operator, covers);
@@ -112,10 +121,17 @@ pub fn common<T: Clone + Eq + Hash>(a: &[T], b: &[T], covers: fn(&T, &T) -> bool
         }
     }
     let mut seen = HashSet::new();
-    all.into_iter().filter(|entry| seen.insert(*entry)).cloned().collect()
+    all.into_iter()
+        .filter(|entry| seen.insert(*entry))
+        .cloned()
+        .collect()
 }
 
 fn narrowed_to<T: ToString>(left: &[T]) -> String {
     let left: Vec<String> = left.iter().map(ToString::to_string).collect();
-    if left.is_empty() { String::new() } else { format!(", which leaves {}", left.join(", ")) }
+    if left.is_empty() {
+        String::new()
+    } else {
+        format!(", which leaves {}", left.join(", "))
+    }
 }

@@ -31,7 +31,9 @@ impl Blob {
     pub(crate) fn of(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Self::Text(text.to_owned()),
-            Err(_) => Self::Base64 { base64: STANDARD.encode(bytes) },
+            Err(_) => Self::Base64 {
+                base64: STANDARD.encode(bytes),
+            },
         }
     }
 

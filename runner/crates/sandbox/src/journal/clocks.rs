@@ -25,11 +25,21 @@ pub(super) struct Readings {
 
 impl Readings {
     pub(super) fn new() -> Self {
-        Self { differences: Vec::new(), last: 0, given: None, over: None }
+        Self {
+            differences: Vec::new(),
+            last: 0,
+            given: None,
+            over: None,
+        }
     }
 
     pub(super) fn replay(differences: Vec<i64>) -> Self {
-        Self { differences, last: 0, given: Some(0), over: None }
+        Self {
+            differences,
+            last: 0,
+            given: Some(0),
+            over: None,
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -53,7 +63,9 @@ impl Readings {
         }
         // The replayed version reads the clock more often than the recorded one did.
         let over = *self.over.get_or_insert_with(clock::monotonic);
-        let since = clock::monotonic().saturating_duration_since(over).as_nanos() as i64;
+        let since = clock::monotonic()
+            .saturating_duration_since(over)
+            .as_nanos() as i64;
         (self.last + since).max(0) as u64
     }
 }

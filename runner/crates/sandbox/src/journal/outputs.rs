@@ -66,13 +66,21 @@ impl Outputs {
         requests: Vec<RecordedRequest>,
         statements: Vec<RecordedStatement>,
     ) -> Self {
-        let mut outputs = Self { requests, statements, ..Self::default() };
+        let mut outputs = Self {
+            requests,
+            statements,
+            ..Self::default()
+        };
         let (word, reason, message) = match end {
             RunEnd::Completed(result) => {
                 outputs.result = Blob::of(result);
                 ("completed", None, None)
             }
-            RunEnd::Failed { reason, message, after_ms } => {
+            RunEnd::Failed {
+                reason,
+                message,
+                after_ms,
+            } => {
                 outputs.after_ms = *after_ms;
                 ("failed", Some(*reason), Some(message))
             }
@@ -85,11 +93,16 @@ impl Outputs {
             RunEnd::Cancelled => ("cancelled", None, None),
         };
         outputs.end = word.to_owned();
-        (outputs.reason, outputs.message) = (reason.map(|reason| reason.to_string()), message.cloned());
-        let Some(effects) = effects else { return outputs };
+        (outputs.reason, outputs.message) =
+            (reason.map(|reason| reason.to_string()), message.cloned());
+        let Some(effects) = effects else {
+            return outputs;
+        };
         outputs.jobs = effects.children.iter().map(JobMade::of).collect();
         let changes = effects.state.iter().flat_map(|state| &state.changes);
-        outputs.state = changes.map(|(key, change)| (key.clone(), Changed::of(change))).collect();
+        outputs.state = changes
+            .map(|(key, change)| (key.clone(), Changed::of(change)))
+            .collect();
         outputs
     }
 
@@ -106,7 +119,10 @@ impl Outputs {
     /// The outcome in one line.
     pub fn line(&self) -> String {
         let parts = [self.reason.as_deref(), self.message.as_deref()];
-        parts.into_iter().flatten().fold(self.end.clone(), |line, part| format!("{line}: {part}"))
+        parts
+            .into_iter()
+            .flatten()
+            .fold(self.end.clone(), |line, part| format!("{line}: {part}"))
     }
 
     /// Whether the run completed or snoozed.
@@ -117,28 +133,43 @@ impl Outputs {
     /// Describes the first difference between two runs: this run's value, then that of `other`. `None` if both did the same.
     pub fn difference(&self, other: &Self) -> Option<String> {
         // A denial names the manifest, and a candidate's own one has another name.
-        let plain =
-            |outputs| serde_json::to_string(outputs).unwrap_or_default().replace(".next.toml", ".toml");
-        self.exact_difference(other).filter(|_| plain(self) != plain(other))
+        let plain = |outputs| {
+            serde_json::to_string(outputs)
+                .unwrap_or_default()
+                .replace(".next.toml", ".toml")
+        };
+        self.exact_difference(other)
+            .filter(|_| plain(self) != plain(other))
     }
 
     fn exact_difference(&self, other: &Self) -> Option<String> {
         let texts = |what: &str, one: String, two: String| format!("{what}: {one}, then {two}");
-        let step = |of: &Self| of.step.clone().unwrap_or_else(|| format!("none ({})", of.line()));
+        let step = |of: &Self| {
+            of.step
+                .clone()
+                .unwrap_or_else(|| format!("none ({})", of.line()))
+        };
         if self.step != other.step {
             return Some(texts("step", step(self), step(other)));
         }
-        let (requests, statements) =
-            ([&self.requests, &other.requests], [&self.statements, &other.statements]);
-        let call = first_difference("request", requests, RecordedRequest::line, RecordedRequest::difference)
-            .or_else(|| {
-                first_difference(
-                    "statement",
-                    statements,
-                    RecordedStatement::line,
-                    RecordedStatement::difference,
-                )
-            });
+        let (requests, statements) = (
+            [&self.requests, &other.requests],
+            [&self.statements, &other.statements],
+        );
+        let call = first_difference(
+            "request",
+            requests,
+            RecordedRequest::line,
+            RecordedRequest::difference,
+        )
+        .or_else(|| {
+            first_difference(
+                "statement",
+                statements,
+                RecordedStatement::line,
+                RecordedStatement::difference,
+            )
+        });
         if call.is_some() {
             return call;
         }
@@ -150,18 +181,33 @@ impl Outputs {
         if self.result != other.result {
             return Some(texts("result", self.result.shown(), other.result.shown()));
         }
-        let job = |jobs: &[JobMade], place: usize| jobs.get(place).map_or("none".to_owned(), JobMade::line);
+        let job = |jobs: &[JobMade], place: usize| {
+            jobs.get(place).map_or("none".to_owned(), JobMade::line)
+        };
         let places = 0..self.jobs.len().max(other.jobs.len());
-        if let Some(place) = places.clone().find(|place| self.jobs.get(*place) != other.jobs.get(*place)) {
+        if let Some(place) = places
+            .clone()
+            .find(|place| self.jobs.get(*place) != other.jobs.get(*place))
+        {
             let what = format!("job {} that it enqueued", place + 1);
-            return Some(texts(&what, job(&self.jobs, place), job(&other.jobs, place)));
+            return Some(texts(
+                &what,
+                job(&self.jobs, place),
+                job(&other.jobs, place),
+            ));
         }
         let state = |state: &[(String, Changed)], place: usize| {
-            state.get(place).map_or("none".to_owned(), |(key, change)| format!("{key} {}", change.shown()))
+            state.get(place).map_or("none".to_owned(), |(key, change)| {
+                format!("{key} {}", change.shown())
+            })
         };
         let mut places = 0..self.state.len().max(other.state.len());
         let place = places.find(|place| self.state.get(*place) != other.state.get(*place))?;
-        Some(texts("state", state(&self.state, place), state(&other.state, place)))
+        Some(texts(
+            "state",
+            state(&self.state, place),
+            state(&other.state, place),
+        ))
     }
 }
 
@@ -187,7 +233,10 @@ fn is_same_message(one: Option<&str>, other: Option<&str>) -> bool {
     const UNSURE_BYTES: usize = 32;
     let is_beginning = |cut: Option<&str>, of: Option<&str>| {
         let kept = cut?.strip_suffix(CUT_MARK)?.as_bytes();
-        Some(of?.as_bytes().starts_with(&kept[..kept.len().checked_sub(UNSURE_BYTES)?]))
+        Some(
+            of?.as_bytes()
+                .starts_with(&kept[..kept.len().checked_sub(UNSURE_BYTES)?]),
+        )
     };
     one == other || [is_beginning(one, other), is_beginning(other, one)].contains(&Some(true))
 }
@@ -204,9 +253,15 @@ impl JobMade {
         if job.priority != Priority::Normal {
             add("priority", job.priority.as_str().to_owned());
         }
-        job.max_attempts.into_iter().for_each(|attempts| add("max_attempts", attempts.to_string()));
-        job.timeout_ms.into_iter().for_each(|ms| add("timeout_ms", ms.to_string()));
-        job.meta.iter().for_each(|(name, value)| add(&format!("meta {name}"), value.clone()));
+        job.max_attempts
+            .into_iter()
+            .for_each(|attempts| add("max_attempts", attempts.to_string()));
+        job.timeout_ms
+            .into_iter()
+            .for_each(|ms| add("timeout_ms", ms.to_string()));
+        job.meta
+            .iter()
+            .for_each(|(name, value)| add(&format!("meta {name}"), value.clone()));
         Self {
             kind: job.kind.to_string(),
             queue: job.queue.to_string(),
@@ -218,7 +273,9 @@ impl JobMade {
 
     fn line(&self) -> String {
         let line = format!("{} {}", self.kind, self.payload.shown());
-        self.how.iter().fold(line, |line, (name, value)| format!("{line}, {name} {value}"))
+        self.how.iter().fold(line, |line, (name, value)| {
+            format!("{line}, {name} {value}")
+        })
     }
 }
 

@@ -45,13 +45,26 @@ impl Recorder {
     pub fn record(module: &str, job: &GuestJob) -> Option<Arc<Self>> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).ok()?;
-        Some(Arc::new(Self::new(module.to_owned(), RecordedJob::of(job), seed)))
+        Some(Arc::new(Self::new(
+            module.to_owned(),
+            RecordedJob::of(job),
+            seed,
+        )))
     }
 
     /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
     pub fn replay(journal: &Journal, scrub: Scrub) -> Arc<Self> {
-        let Inputs { seed, deadline_ms, wall, monotonic, answers, waits, state, sql, .. } =
-            journal.inputs.clone();
+        let Inputs {
+            seed,
+            deadline_ms,
+            wall,
+            monotonic,
+            answers,
+            waits,
+            state,
+            sql,
+            ..
+        } = journal.inputs.clone();
         Arc::new(Self {
             wall: Mutex::new(Readings::replay(wall)),
             monotonic: Mutex::new(Readings::replay(monotonic)),
@@ -114,7 +127,11 @@ impl Recorder {
 
     /// The inputs that the replay needed but the journal lacked.
     pub fn missing(&self) -> Vec<String> {
-        self.missing.lock().iter().map(|what| self.scrub().marked(what)).collect()
+        self.missing
+            .lock()
+            .iter()
+            .map(|what| self.scrub().marked(what))
+            .collect()
     }
 
     /// The journal of the run that has ended.
@@ -122,7 +139,12 @@ impl Recorder {
     /// # Errors
     /// A message that explains why there is no journal.
     pub fn journal(&self, report: &RunReport, duration: Duration) -> Result<Journal, String> {
-        let values = self.job.steps.iter().flat_map(|step| &step.parts).map(|(_, value)| value.size());
+        let values = self
+            .job
+            .steps
+            .iter()
+            .flat_map(|step| &step.parts)
+            .map(|(_, value)| value.size());
         let steps = values.sum::<usize>() + size_of_val(&*self.job.steps);
         let bytes = self.bytes.load(Relaxed) + self.job.payload.bytes().len() + steps;
         if bytes > JOURNAL_BYTES_MAX {
@@ -148,10 +170,23 @@ impl Recorder {
             sql: sql.answers.clone(),
             ..Inputs::default()
         };
-        let mut outputs = Outputs::of(&report.end, report.effects.as_deref(), asked, sql.statements.clone());
+        let mut outputs = Outputs::of(
+            &report.end,
+            report.effects.as_deref(),
+            asked,
+            sql.statements.clone(),
+        );
         if let Some(new) = &report.step {
-            let length = new.step.wait_ms.map(|ms| format!(" of {ms} ms")).unwrap_or_default();
-            outputs.step = Some(format!("{}{}", new.step, if new.catches { " with catch" } else { &length }));
+            let length = new
+                .step
+                .wait_ms
+                .map(|ms| format!(" of {ms} ms"))
+                .unwrap_or_default();
+            outputs.step = Some(format!(
+                "{}{}",
+                new.step,
+                if new.catches { " with catch" } else { &length }
+            ));
         } else if self.job.run_key.is_some() && steps > 0 && outputs.end == "completed" {
             outputs.step = Some("the end of the run".to_owned());
         }
@@ -181,6 +216,8 @@ impl Recorder {
 
 fn bytes_of(hex: &str) -> [u8; 32] {
     std::array::from_fn(|i| {
-        hex.get(2 * i..2 * i + 2).and_then(|it| u8::from_str_radix(it, 16).ok()).unwrap_or(0)
+        hex.get(2 * i..2 * i + 2)
+            .and_then(|it| u8::from_str_radix(it, 16).ok())
+            .unwrap_or(0)
     })
 }

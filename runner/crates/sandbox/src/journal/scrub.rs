@@ -10,7 +10,12 @@ use crate::capabilities::http::log::RecordedRequest;
 use crate::scrub::{HIDDEN, Scrub};
 
 /// Headers that are never written.
-const HEADERS: [&str; 4] = ["authorization", "cookie", "proxy-authorization", "set-cookie"];
+const HEADERS: [&str; 4] = [
+    "authorization",
+    "cookie",
+    "proxy-authorization",
+    "set-cookie",
+];
 
 impl Scrub {
     /// Returns the redacted journals. Removed headers and values are listed in their `left_out`.
@@ -18,15 +23,25 @@ impl Scrub {
     /// A value that one of them hides is hidden in all, so that they can be compared. A journal may be redacted already.
     pub fn clean<const N: usize>(&self, mut journals: [Journal; N]) -> [Journal; N] {
         for journal in &mut journals {
-            each_blob(journal, &mut |_, blob| in_text(blob, &mut |text| self.learn(text.as_bytes())));
-            journal.outputs.statements.iter().for_each(|statement| self.learn_parameters(statement));
+            each_blob(journal, &mut |_, blob| {
+                in_text(blob, &mut |text| self.learn(text.as_bytes()))
+            });
+            journal
+                .outputs
+                .statements
+                .iter()
+                .for_each(|statement| self.learn_parameters(statement));
             journal
                 .job
                 .steps
                 .iter()
                 .flat_map(|step| &step.parts)
                 .for_each(|(_, it)| self.learn_step(&it.bytes()));
-            journal.inputs.sql.iter().for_each(|answer| self.learn_rows(answer));
+            journal
+                .inputs
+                .sql
+                .iter()
+                .for_each(|answer| self.learn_rows(answer));
         }
         journals.map(|journal| self.clean_one(journal))
     }
@@ -41,16 +56,30 @@ impl Scrub {
         }
         // Apply the JSON pointers first, because marks can make the JSON invalid.
         self.noting_types(&mut journal, |journal| {
-            each_blob(journal, &mut |what, blob| self.blob(what, blob, &mut left_out));
-            journal.inputs.sql.iter_mut().for_each(|answer| self.clean_rows(answer, &mut left_out));
+            each_blob(journal, &mut |what, blob| {
+                self.blob(what, blob, &mut left_out)
+            });
+            journal
+                .inputs
+                .sql
+                .iter_mut()
+                .for_each(|answer| self.clean_rows(answer, &mut left_out));
         });
         if !journal.outputs.statements.is_empty() {
             self.clean_result(&mut journal.outputs.result, &mut left_out);
         }
-        journal.outputs.statements.iter_mut().for_each(|it| self.clean_statement(it, &mut left_out));
+        journal
+            .outputs
+            .statements
+            .iter_mut()
+            .for_each(|it| self.clean_statement(it, &mut left_out));
         each_input_text(&mut journal, &mut |text| self.mark(text));
         each_output_text(&mut journal, &mut |text| self.mark(text));
-        journal.outputs.message.iter_mut().for_each(|message| self.mark_message(message));
+        journal
+            .outputs
+            .message
+            .iter_mut()
+            .for_each(|message| self.mark_message(message));
         journal.left_out = left_out.into_iter().collect();
         journal
     }
@@ -94,7 +123,9 @@ impl Scrub {
             }
             return;
         };
-        let Some(mut value) = self.json(text.as_bytes()) else { return };
+        let Some(mut value) = self.json(text.as_bytes()) else {
+            return;
+        };
         let mut changed = false;
         for pointer in self.pointers() {
             if let Some(place) = value.pointer_mut(pointer) {
@@ -114,7 +145,11 @@ impl Scrub {
 
     /// Replaces hidden numbers with `null`: a mark would make the JSON invalid. Returns whether there were any.
     fn remove_hidden_numbers(&self, json: &mut Value) -> bool {
-        let is_hidden = |number: String| self.marks_for(number.as_bytes()).iter().any(|it| &**it == HIDDEN);
+        let is_hidden = |number: String| {
+            self.marks_for(number.as_bytes())
+                .iter()
+                .any(|it| &**it == HIDDEN)
+        };
         let (mut open, mut has_any) = (vec![json], false);
         while let Some(value) = open.pop() {
             if value.is_number() && is_hidden(value.to_string()) {
@@ -134,12 +169,18 @@ impl Scrub {
 fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     let job = &mut journal.job;
     // A mark in place of the backoff, which everybody knows, would show the hidden value.
-    let facts = job.facts.iter_mut().filter(|(name, _)| name != crate::GuestJob::BACKOFF_FACT);
+    let facts = job
+        .facts
+        .iter_mut()
+        .filter(|(name, _)| name != crate::GuestJob::BACKOFF_FACT);
     for (_, value) in job.meta.iter_mut().chain(facts) {
         change(value);
     }
     for step in job.steps.iter_mut().map(|recorded| &mut recorded.step) {
-        step.error.iter_mut().chain([&mut step.name]).for_each(&mut *change);
+        step.error
+            .iter_mut()
+            .chain([&mut step.name])
+            .for_each(&mut *change);
     }
     // Names every field, so that a new input doesn't compile until it is scrubbed here.
     let Inputs {
@@ -154,11 +195,15 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
         hidden_types: _,
     } = &mut journal.inputs;
     for answer in answers {
-        answer.headers.iter_mut().for_each(|(_, value)| change(value));
+        answer
+            .headers
+            .iter_mut()
+            .for_each(|(_, value)| change(value));
         answer.failure.iter_mut().for_each(|(_, why)| change(why));
     }
     state.iter_mut().for_each(|entry| change(&mut entry.key));
-    sql.iter_mut().for_each(|answer| scrub_sql::each_text(answer, change));
+    sql.iter_mut()
+        .for_each(|answer| scrub_sql::each_text(answer, change));
     each_input_blob(journal, &mut |_, blob| in_text(blob, change));
 }
 
@@ -203,11 +248,21 @@ fn each_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
 
 pub(super) fn each_input_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
     change("the payload", &mut journal.job.payload);
-    journal.job.steps.iter_mut().flat_map(|step| &mut step.parts).for_each(|(_, it)| change("a step", it));
+    journal
+        .job
+        .steps
+        .iter_mut()
+        .flat_map(|step| &mut step.parts)
+        .for_each(|(_, it)| change("a step", it));
     for answer in &mut journal.inputs.answers {
         change("a response", &mut answer.body);
     }
-    for value in journal.inputs.state.iter_mut().filter_map(|given| given.value.as_mut()) {
+    for value in journal
+        .inputs
+        .state
+        .iter_mut()
+        .filter_map(|given| given.value.as_mut())
+    {
         change("the state", value);
     }
 }
@@ -261,8 +316,12 @@ mod tests {
         let scrub = Scrub::of(&[("num", "471147")], &["/card/number"]);
         for begin in ["", "\u{feff}"] {
             let text = format!("{begin}{{\"order\":471147,\"card\":{{\"number\":\"4111\"}}}}");
-            let asked = RecordedRequest { body: Blob::Text(text), ..RecordedRequest::default() };
-            let cleaned = Blob::Text("{\"card\":{\"number\":null},\"order\":(secret num)}".to_owned());
+            let asked = RecordedRequest {
+                body: Blob::Text(text),
+                ..RecordedRequest::default()
+            };
+            let cleaned =
+                Blob::Text("{\"card\":{\"number\":null},\"order\":(secret num)}".to_owned());
             assert_eq!(scrub.request(asked).body, cleaned, "{begin:?}");
         }
     }
@@ -270,19 +329,27 @@ mod tests {
     #[test]
     fn a_hidden_value_is_nowhere_in_a_journal_and_its_json_stays_valid() {
         let payload = json!({"card": 41_114_111, "again": [41_114_111, "is 41114111"], "other": 7});
-        let [cleaned] = Scrub::of(&[], &["/card"]).clean([journal(&payload, "no-41114111", "no 41114111")]);
+        let [cleaned] =
+            Scrub::of(&[], &["/card"]).clean([journal(&payload, "no-41114111", "no 41114111")]);
         let stored = String::from_utf8(cleaned.bytes().to_vec()).unwrap();
         assert!(!stored.contains("4111"), "{stored}");
         let payload: Value = serde_json::from_slice(&cleaned.job.payload.bytes()).unwrap();
-        assert_eq!(payload, json!({"card": null, "again": [null, "is (hidden)"], "other": 7}));
+        assert_eq!(
+            payload,
+            json!({"card": null, "again": [null, "is (hidden)"], "other": 7})
+        );
     }
 
     #[test]
     fn a_number_of_under_four_bytes_is_left_out_only_at_its_pointer() {
-        let payload = json!({"pins": [1, 999, 1000], "again": [1, 999, 1000, 21_000], "text": "1 999 1000"});
+        let payload =
+            json!({"pins": [1, 999, 1000], "again": [1, 999, 1000, 21_000], "text": "1 999 1000"});
         let [cleaned] = Scrub::of(&[], &["/pins"]).clean([journal(&payload, "", "")]);
         let payload: Value = serde_json::from_slice(&cleaned.job.payload.bytes()).unwrap();
-        assert_eq!(payload, json!({"pins": null, "again": [1, 999, null, 21_000], "text": "1 999 (hidden)"}));
+        assert_eq!(
+            payload,
+            json!({"pins": null, "again": [1, 999, null, 21_000], "text": "1 999 (hidden)"})
+        );
     }
 
     /// Version 0.2 cut a message before it marked whole secrets, and left ids alone.
@@ -290,11 +357,13 @@ mod tests {
     fn a_journal_of_an_earlier_version_equals_its_replay() {
         use hourhand_core::outcome::{MESSAGE_BYTES_MAX, capped};
         let scrub = Scrub::of(&[("k", KEY)], &[]);
-        let long = (4_000..4_100).map(|before| format!("{KEY} {}{KEY} and more", "x".repeat(before)));
+        let long =
+            (4_000..4_100).map(|before| format!("{KEY} {}{KEY} and more", "x".repeat(before)));
         for said in long.chain([format!("status 401: {}", &KEY[..30])]) {
             let old = capped(said.clone(), MESSAGE_BYTES_MAX).replace(KEY, "(secret k)");
             let new = scrub.message(said, MESSAGE_BYTES_MAX);
-            let [old, new] = scrub.clean([old, new].map(|message| journal(&json!({}), KEY, &message)));
+            let [old, new] =
+                scrub.clean([old, new].map(|message| journal(&json!({}), KEY, &message)));
             assert_eq!(old.outputs.difference(&new.outputs), None);
         }
     }

@@ -16,7 +16,11 @@ pub(crate) struct SeededRng {
 
 impl SeededRng {
     pub(super) fn new(seed: [u8; 32], name: &'static str) -> Self {
-        Self { seed, name, counter: 0 }
+        Self {
+            seed,
+            name,
+            counter: 0,
+        }
     }
 
     /// Fills `place`.

@@ -20,7 +20,10 @@ pub(super) type HiddenTypes = BTreeMap<usize, String>;
 impl Journal {
     /// The pointers of `record_without` that have removed a value.
     pub fn hidden_pointers(&self) -> impl Iterator<Item = &str> {
-        let places = self.left_out.iter().filter_map(|what| Some(what.rsplit_once(" of ")?.0));
+        let places = self
+            .left_out
+            .iter()
+            .filter_map(|what| Some(what.rsplit_once(" of ")?.0));
         places.filter(|place| place.starts_with('/'))
     }
 }
@@ -32,14 +35,21 @@ impl Scrub {
         let mut given = self.restore(journal.clone());
         let (types, mut has_number) = (std::mem::take(&mut given.inputs.hidden_types), false);
         each_input(&mut given, &mut |place, text| {
-            let Some((letters, mut json)) = types.get(&place).zip(self.json(text.as_bytes())) else { return };
+            let Some((letters, mut json)) = types.get(&place).zip(self.json(text.as_bytes()))
+            else {
+                return;
+            };
             fill(&mut json, &mut letters.chars());
             has_number |= letters.contains('N');
             *text = json.to_string();
         });
         for answer in &mut given.inputs.sql {
-            let RecordedAnswer::Rows { values, .. } = answer else { continue };
-            values.iter_mut().for_each(|value| has_number |= value.fill_in(NUMBER));
+            let RecordedAnswer::Rows { values, .. } = answer else {
+                continue;
+            };
+            values
+                .iter_mut()
+                .for_each(|value| has_number |= value.fill_in(NUMBER));
         }
         // Copies of the stand-in are then hidden as those of the real value were, and compare equal.
         self.hide(has_number.then(|| NUMBER.into()).into_iter().collect());
@@ -57,12 +67,16 @@ impl Scrub {
     pub(super) fn noting_types(&self, journal: &mut Journal, remove: impl FnOnce(&mut Journal)) {
         let mut before = BTreeMap::new();
         if !self.pointers().is_empty() {
-            each_input(journal, &mut |place, text| drop(before.insert(place, text.clone())));
+            each_input(journal, &mut |place, text| {
+                drop(before.insert(place, text.clone()))
+            });
         }
         remove(journal);
         let mut types = HiddenTypes::new();
         each_input(journal, &mut |place, text| {
-            let Some(was) = before.get(&place).filter(|was| *was != text) else { return };
+            let Some(was) = before.get(&place).filter(|was| *was != text) else {
+                return;
+            };
             if let Some((was, now)) = self.json(was.as_bytes()).zip(self.json(text.as_bytes())) {
                 note(&was, &now, types.entry(place).or_default());
             }
@@ -80,7 +94,9 @@ fn each_input(journal: &mut Journal, change: &mut dyn FnMut(usize, &mut String))
     };
     each_input_blob(journal, &mut |_, blob| visit(blob));
     for answer in &mut journal.inputs.sql {
-        let RecordedAnswer::Rows { values, .. } = answer else { continue };
+        let RecordedAnswer::Rows { values, .. } = answer else {
+            continue;
+        };
         values.iter_mut().for_each(|value| visit(&mut value.1));
     }
 }
@@ -97,8 +113,13 @@ fn note(was: &Value, now: &Value, letters: &mut String) {
             Value::Array(_) => 'a',
             Value::Object(_) => 'o',
         }),
-        Value::Array(items) => items.iter().enumerate().for_each(|(at, now)| note(&was[at], now, letters)),
-        Value::Object(fields) => fields.iter().for_each(|(key, now)| note(&was[key], now, letters)),
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
+            .for_each(|(at, now)| note(&was[at], now, letters)),
+        Value::Object(fields) => fields
+            .iter()
+            .for_each(|(key, now)| note(&was[key], now, letters)),
         _ => {}
     }
 }

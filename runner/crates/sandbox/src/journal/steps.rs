@@ -19,17 +19,33 @@ impl RecordedStep {
     pub(crate) fn of(step: &Step) -> Self {
         let mut step = step.clone();
         let parts: Vec<BTreeMap<String, Json>> = match (step.kind, step.value.take()) {
-            (StepKind::Call, Some(answers)) => serde_json::from_str(answers.as_str()).unwrap_or_default(),
-            (_, value) => value.map(|value| [("value".to_owned(), value)].into()).into_iter().collect(),
+            (StepKind::Call, Some(answers)) => {
+                serde_json::from_str(answers.as_str()).unwrap_or_default()
+            }
+            (_, value) => value
+                .map(|value| [("value".to_owned(), value)].into())
+                .into_iter()
+                .collect(),
         };
-        let parts = parts.into_iter().flatten().map(|(key, json)| (key, Blob::of(json.as_str().as_bytes())));
-        Self { step, parts: parts.collect() }
+        let parts = parts
+            .into_iter()
+            .flatten()
+            .map(|(key, json)| (key, Blob::of(json.as_str().as_bytes())));
+        Self {
+            step,
+            parts: parts.collect(),
+        }
     }
 
     pub(super) fn restored(self) -> Step {
-        let mut parts = self.parts.into_iter().map(|(key, blob)| (key, Json::of_text(&blob.bytes())));
+        let mut parts = self
+            .parts
+            .into_iter()
+            .map(|(key, blob)| (key, Json::of_text(&blob.bytes())));
         let value = match self.step.kind {
-            StepKind::Call => Some(Json::of(&Vec::from_iter(parts.map(|part| BTreeMap::from([part]))))),
+            StepKind::Call => Some(Json::of(&Vec::from_iter(
+                parts.map(|part| BTreeMap::from([part])),
+            ))),
             _ => parts.next().and_then(|(_, value)| value),
         };
         Step { value, ..self.step }

@@ -35,7 +35,10 @@ impl Preempted {
 impl CpuSlots {
     pub(crate) fn new(guest_threads: usize) -> Self {
         let count = guest_threads.max(1);
-        Self { slots: Arc::new(Semaphore::new(count)), count }
+        Self {
+            slots: Arc::new(Semaphore::new(count)),
+            count,
+        }
     }
 
     pub(crate) fn is_any_taken(&self) -> bool {
@@ -44,7 +47,13 @@ impl CpuSlots {
 
     /// Runs `guest`, which waits for a slot each time after it was preempted.
     pub(crate) fn take<F: Future>(&self, preempted: Preempted, guest: F) -> InSlots<F> {
-        InSlots { guest: Box::pin(guest), preempted, slots: self.clone(), slot: None, queue: None }
+        InSlots {
+            guest: Box::pin(guest),
+            preempted,
+            slots: self.clone(),
+            slot: None,
+            queue: None,
+        }
     }
 
     async fn next(self) -> Option<OwnedSemaphorePermit> {
@@ -102,7 +111,11 @@ impl Future for Slice {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
-        if std::mem::replace(&mut self.0, true) { Poll::Ready(()) } else { Poll::Pending }
+        if std::mem::replace(&mut self.0, true) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 }
 
@@ -138,7 +151,11 @@ mod tests {
         let at_start = Arc::clone(&slices);
         let fresh = slots.take(Preempted::default(), async move { at_start.load(Relaxed) });
         let seen = tokio::spawn(fresh).await.unwrap();
-        assert!(seen - before <= 2, "a fresh guest waited for {} slices", seen - before);
+        assert!(
+            seen - before <= 2,
+            "a fresh guest waited for {} slices",
+            seen - before
+        );
         while computing.join_next().await.is_some() {}
         assert_eq!(slices.load(Relaxed), 200);
     }

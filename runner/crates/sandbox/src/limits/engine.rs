@@ -9,8 +9,8 @@ use std::time::Duration;
 use hourhand_core::spelled;
 use hourhand_core::troubles::Trouble;
 use wasmtime::{
-    Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig, Store, Trap,
-    WasmBacktraceDetails,
+    Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig, Store,
+    Trap, WasmBacktraceDetails,
 };
 
 use super::kernel::has_pagemap_scan;
@@ -76,14 +76,24 @@ pub(crate) struct CodeSettings {
 /// Builds the engine with the best allocation that this machine allows.
 pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodeSettings), SandboxError> {
     let mut last_error: Option<String> = None;
-    for allocation in [Allocation::Pool, Allocation::TightPool, Allocation::OnDemand] {
+    for allocation in [
+        Allocation::Pool,
+        Allocation::TightPool,
+        Allocation::OnDemand,
+    ] {
         match Engine::new(&engine_config(config, allocation)) {
             Ok(engine) => {
                 if let Some(error) = last_error {
                     warn_about(allocation, config, &error);
                 }
                 let memory_bytes_max = config.memory_bytes_max;
-                return Ok((engine, CodeSettings { allocation, memory_bytes_max }));
+                return Ok((
+                    engine,
+                    CodeSettings {
+                        allocation,
+                        memory_bytes_max,
+                    },
+                ));
             }
             Err(error) => last_error = Some(format!("{error:#}")),
         }
@@ -92,9 +102,14 @@ pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodeSettings), Sa
 }
 
 #[cfg(test)]
-pub(crate) fn build_unpooled(config: &SandboxConfig) -> Result<(Engine, CodeSettings), SandboxError> {
+pub(crate) fn build_unpooled(
+    config: &SandboxConfig,
+) -> Result<(Engine, CodeSettings), SandboxError> {
     let memory_bytes_max = config.memory_bytes_max;
-    let settings = CodeSettings { allocation: Allocation::OnDemand, memory_bytes_max };
+    let settings = CodeSettings {
+        allocation: Allocation::OnDemand,
+        memory_bytes_max,
+    };
     Ok((build_for(settings)?, settings))
 }
 
@@ -123,7 +138,10 @@ fn warn_about(allocation: Allocation, config: &SandboxConfig, error: &str) {
 }
 
 fn engine_config(config: &SandboxConfig, allocation: Allocation) -> Config {
-    let mut engine = code_config(CodeSettings { allocation, memory_bytes_max: config.memory_bytes_max });
+    let mut engine = code_config(CodeSettings {
+        allocation,
+        memory_bytes_max: config.memory_bytes_max,
+    });
     if allocation != Allocation::OnDemand {
         engine.allocation_strategy(InstanceAllocationStrategy::Pooling(pool_config(config)));
     }
@@ -153,10 +171,15 @@ fn code_config(settings: CodeSettings) -> Config {
     match settings.allocation {
         Allocation::Pool => {}
         Allocation::TightPool => {
-            engine.memory_reservation(settings.memory_bytes_max).memory_guard_size(64 << 10);
+            engine
+                .memory_reservation(settings.memory_bytes_max)
+                .memory_guard_size(64 << 10);
         }
         Allocation::OnDemand => {
-            engine.memory_reservation(0).memory_reservation_for_growth(1 << 20).memory_guard_size(64 << 10);
+            engine
+                .memory_reservation(0)
+                .memory_reservation_for_growth(1 << 20)
+                .memory_guard_size(64 << 10);
         }
     }
     engine
@@ -165,7 +188,10 @@ fn code_config(settings: CodeSettings) -> Config {
 /// Sizes the pool. It fits at least one component of the maximum size, so every module that loads can run.
 fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
     // Extra slots: one for the check at start, and those for background runs.
-    let slots = config.concurrency.max(1).saturating_add(1 + BACKGROUND_RUNS_MAX as u32);
+    let slots = config
+        .concurrency
+        .max(1)
+        .saturating_add(1 + BACKGROUND_RUNS_MAX as u32);
     let memories = slots.saturating_mul(2).max(MEMORIES_MAX);
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(slots)
@@ -196,7 +222,11 @@ fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
 
 /// Without the kernel's scan for written pages, each job would pay for a copy of all kept memory.
 fn memory_kept_bytes(bytes_total: u64, memories: u32, has_scan: bool) -> usize {
-    let share = if has_scan { bytes_total / MEMORY_KEPT_DIVISOR / u64::from(memories) } else { 0 };
+    let share = if has_scan {
+        bytes_total / MEMORY_KEPT_DIVISOR / u64::from(memories)
+    } else {
+        0
+    };
     share.clamp(MEMORY_KEPT_BYTES_MIN, MEMORY_KEPT_BYTES_MAX) as usize
 }
 
@@ -216,7 +246,9 @@ pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
         .map_err(|error| SandboxError::Engine(format!("cannot start a thread: {error}")))?;
     match end.recv_timeout(SELF_CHECK) {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(SandboxError::Engine(format!("the check of interruption failed: {error:#}"))),
+        Ok(Err(error)) => Err(SandboxError::Engine(format!(
+            "the check of interruption failed: {error:#}"
+        ))),
         Err(_) => Err(SandboxError::NotInterrupted),
     }
 }
@@ -241,8 +273,15 @@ mod tests {
 
     #[test]
     fn slots_share_a_quarter_of_the_memory_for_jobs() {
-        let cases = [(64, 256, true), (4, 256, true), (1, 256, true), (12, 4_000, true), (64, 256, false)];
-        let kept_mib = cases.map(|(gib, memories, scan)| memory_kept_bytes(gib << 30, memories, scan) >> 20);
+        let cases = [
+            (64, 256, true),
+            (4, 256, true),
+            (1, 256, true),
+            (12, 4_000, true),
+            (64, 256, false),
+        ];
+        let kept_mib =
+            cases.map(|(gib, memories, scan)| memory_kept_bytes(gib << 30, memories, scan) >> 20);
         assert_eq!(kept_mib, [8, 4, 2, 2, 2]);
     }
 }

@@ -19,7 +19,9 @@ use wasmtime::Error;
 use wasmtime::component::ResourceTable;
 use wasmtime_wasi::WasiView;
 use wasmtime_wasi::filesystem::Descriptor;
-use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, IoError, Network, ReaddirIterator};
+use wasmtime_wasi::p2::{
+    DynInputStream, DynOutputStream, DynPollable, IoError, Network, ReaddirIterator,
+};
 use wasmtime_wasi_http::p2::body::{HostFutureTrailers, HostIncomingBody, HostOutgoingBody};
 use wasmtime_wasi_http::p2::types::{
     HostFutureIncomingResponse, HostIncomingRequest, HostIncomingResponse, HostOutgoingRequest,
@@ -97,7 +99,8 @@ impl HostUsage {
         if files > self.files && !self.files_of_all.take(files - self.files) {
             return Err(RunnerFilesFull.into());
         }
-        self.files_of_all.give_back(self.files.saturating_sub(files));
+        self.files_of_all
+            .give_back(self.files.saturating_sub(files));
         self.files = files;
         Ok(())
     }
@@ -121,7 +124,13 @@ pub(crate) fn may_be_much(module: &Module, capabilities: &Capabilities) -> bool 
 /// the host keeps the buffer for as long as the guest's allocator runs, and the guest decides how long that is.
 pub(crate) fn reserve_answer(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
     if bytes > state.usage.answer_bytes.max(ANSWER_BYTES_FREE) {
-        hold(state, state.memory.held().saturating_add(bytes - state.usage.answer_bytes))?;
+        hold(
+            state,
+            state
+                .memory
+                .held()
+                .saturating_add(bytes - state.usage.answer_bytes),
+        )?;
         state.usage.answer_bytes = bytes;
     }
     Ok(())
@@ -132,7 +141,10 @@ pub(crate) fn after_call(state: &mut GuestState) -> wasmtime::Result<()> {
     if !state.usage.is_counted {
         return Ok(());
     }
-    let files = state.opened.as_mut().map_or(0, |opened| opened.look(state.wasi.ctx().table));
+    let files = state
+        .opened
+        .as_mut()
+        .map_or(0, |opened| opened.look(state.wasi.ctx().table));
     state.usage.calls += 1;
     if state.usage.calls < CALLS_BETWEEN {
         return state.usage.set_files(files);
@@ -148,11 +160,18 @@ pub(crate) fn after_call(state: &mut GuestState) -> wasmtime::Result<()> {
         + state.log.bytes();
     state.usage.connections = held.connections;
     state.usage.set_files(files)?;
-    hold(state, (objects.bytes + held.bytes + kept) as u64 + state.usage.answer_bytes)
+    hold(
+        state,
+        (objects.bytes + held.bytes + kept) as u64 + state.usage.answer_bytes,
+    )
 }
 
 fn hold(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
-    if state.memory.hold(bytes)? { Ok(()) } else { Err(HeldTooMuch.into()) }
+    if state.memory.hold(bytes)? {
+        Ok(())
+    } else {
+        Err(HeldTooMuch.into())
+    }
 }
 
 /// What capabilities hold for a job.
@@ -175,50 +194,84 @@ type Price = fn(&mut Objects, &dyn Any) -> Option<usize>;
 
 /// Every resource that a guest can get. A test compares the list with `wit/`.
 const PRICES: &[(&str, Price)] = &[
-    ("wasi:io/poll.pollable", |_, object| object.is::<DynPollable>().then_some(0)),
+    ("wasi:io/poll.pollable", |_, object| {
+        object.is::<DynPollable>().then_some(0)
+    }),
     ("wasi:io/streams.input-stream", |objects, object| {
-        object.is::<DynInputStream>().then(|| objects.streams += 1)?;
+        object
+            .is::<DynInputStream>()
+            .then(|| objects.streams += 1)?;
         Some(0)
     }),
     ("wasi:io/streams.output-stream", |objects, object| {
-        object.is::<DynOutputStream>().then(|| objects.streams += 1)?;
+        object
+            .is::<DynOutputStream>()
+            .then(|| objects.streams += 1)?;
         Some(0)
     }),
-    ("wasi:io/error.error", |_, object| object.is::<IoError>().then_some(0)),
-    ("wasi:filesystem/types.descriptor", |_, object| object.is::<Descriptor>().then_some(0)),
-    ("wasi:filesystem/types.directory-entry-stream", |_, object| {
-        object.is::<ReaddirIterator>().then_some(LISTING_BYTES)
+    ("wasi:io/error.error", |_, object| {
+        object.is::<IoError>().then_some(0)
     }),
-    ("wasi:http/types.fields", |objects, object| Some(objects.fields(object.downcast_ref::<FieldMap>()?))),
+    ("wasi:filesystem/types.descriptor", |_, object| {
+        object.is::<Descriptor>().then_some(0)
+    }),
+    (
+        "wasi:filesystem/types.directory-entry-stream",
+        |_, object| object.is::<ReaddirIterator>().then_some(LISTING_BYTES),
+    ),
+    ("wasi:http/types.fields", |objects, object| {
+        Some(objects.fields(object.downcast_ref::<FieldMap>()?))
+    }),
     ("wasi:http/types.outgoing-request", |objects, object| {
         let request = object.downcast_ref::<HostOutgoingRequest>()?;
-        let texts = [&request.authority, &request.path_with_query].into_iter().flatten();
+        let texts = [&request.authority, &request.path_with_query]
+            .into_iter()
+            .flatten();
         Some(objects.fields(&request.headers) + texts.map(String::len).sum::<usize>())
     }),
-    ("wasi:http/types.outgoing-body", |_, object| object.is::<HostOutgoingBody>().then_some(BODY_BYTES)),
+    ("wasi:http/types.outgoing-body", |_, object| {
+        object.is::<HostOutgoingBody>().then_some(BODY_BYTES)
+    }),
     ("wasi:http/types.outgoing-response", |objects, object| {
         Some(objects.fields(&object.downcast_ref::<HostOutgoingResponse>()?.headers))
     }),
-    ("wasi:http/types.future-incoming-response", |objects, object| {
-        let response = object.downcast_ref::<HostFutureIncomingResponse>()?;
-        let HostFutureIncomingResponse::Ready(Ok((response, _))) = response else { return Some(0) };
-        Some(objects.fields(response.headers()))
-    }),
+    (
+        "wasi:http/types.future-incoming-response",
+        |objects, object| {
+            let response = object.downcast_ref::<HostFutureIncomingResponse>()?;
+            let HostFutureIncomingResponse::Ready(Ok((response, _))) = response else {
+                return Some(0);
+            };
+            Some(objects.fields(response.headers()))
+        },
+    ),
     ("wasi:http/types.incoming-response", |objects, object| {
         Some(objects.fields(&object.downcast_ref::<HostIncomingResponse>()?.headers))
     }),
     // The received part of the body is counted with its connection.
-    ("wasi:http/types.incoming-body", |_, object| object.is::<HostIncomingBody>().then_some(0)),
+    ("wasi:http/types.incoming-body", |_, object| {
+        object.is::<HostIncomingBody>().then_some(0)
+    }),
     ("wasi:http/types.future-trailers", |objects, object| {
         let trailers = object.downcast_ref::<HostFutureTrailers>()?;
-        let HostFutureTrailers::Done(Ok(Some(trailers))) = trailers else { return Some(0) };
+        let HostFutureTrailers::Done(Ok(Some(trailers))) = trailers else {
+            return Some(0);
+        };
         Some(objects.fields(trailers))
     }),
-    ("wasi:http/types.request-options", |_, object| object.is::<RequestOptions>().then_some(0)),
+    ("wasi:http/types.request-options", |_, object| {
+        object.is::<RequestOptions>().then_some(0)
+    }),
     // Guests serve no requests.
-    ("wasi:http/types.incoming-request", |_, object| object.is::<HostIncomingRequest>().then_some(0)),
-    ("wasi:http/types.response-outparam", |_, object| object.is::<HostResponseOutparam>().then_some(0)),
-    ("wasi:sockets/network.network", |_, object| object.is::<Network>().then_some(0)),
+    ("wasi:http/types.incoming-request", |_, object| {
+        object.is::<HostIncomingRequest>().then_some(0)
+    }),
+    ("wasi:http/types.response-outparam", |_, object| {
+        object.is::<HostResponseOutparam>().then_some(0)
+    }),
+    ("wasi:sockets/network.network", |_, object| {
+        object.is::<Network>().then_some(0)
+    }),
     // Guests never get other sockets or terminals.
 ];
 
@@ -226,7 +279,9 @@ impl Objects {
     fn counted(table: &mut ResourceTable) -> Self {
         let mut objects = Self::default();
         for object in table.iter_mut() {
-            let usage = PRICES.iter().find_map(|(_, price)| price(&mut objects, object));
+            let usage = PRICES
+                .iter()
+                .find_map(|(_, price)| price(&mut objects, object));
             objects.bytes += OBJECT_BYTES + usage.unwrap_or(0);
         }
         objects
@@ -243,7 +298,10 @@ impl Objects {
 
 /// The size of header fields.
 pub(crate) fn fields_bytes(fields: &HeaderMap) -> usize {
-    fields.iter().map(|(name, value)| name.as_str().len() + value.len() + FIELD_BYTES).sum()
+    fields
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + FIELD_BYTES)
+        .sum()
 }
 
 #[cfg(test)]
@@ -261,14 +319,32 @@ mod tests {
         ("hourhand:job/crypto.rsa-sign", "nothing is kept"),
         ("hourhand:job/crypto.rsa-verify", "nothing is kept"),
         ("hourhand:job/host.log", "the job's log"),
-        ("hourhand:job/host.report-panic", "the last one is kept, and cut"),
-        ("hourhand:job/host.progress", "the last one is kept, and cut"),
+        (
+            "hourhand:job/host.report-panic",
+            "the last one is kept, and cut",
+        ),
+        (
+            "hourhand:job/host.progress",
+            "the last one is kept, and cut",
+        ),
         ("hourhand:job/host.secret", "nothing is kept"),
-        ("hourhand:job/http.send", "the request under way, with its connection"),
-        ("hourhand:job/http.write", "the request under way, with its connection"),
+        (
+            "hourhand:job/http.send",
+            "the request under way, with its connection",
+        ),
+        (
+            "hourhand:job/http.write",
+            "the request under way, with its connection",
+        ),
         ("hourhand:job/jobs.enqueue", "the jobs that it enqueues"),
-        ("hourhand:job/requests.start", "the open requests, with their connections"),
-        ("hourhand:job/requests.write", "the open requests, with their connections"),
+        (
+            "hourhand:job/requests.start",
+            "the open requests, with their connections",
+        ),
+        (
+            "hourhand:job/requests.write",
+            "the open requests, with their connections",
+        ),
         ("hourhand:job/sql.run", "the largest statement or answer"),
         ("hourhand:job/state.get", "the state in its hands"),
         ("hourhand:job/state.set", "the state in its hands"),
@@ -281,7 +357,10 @@ mod tests {
         ("hourhand:job/steps.sleep", "one name is kept"),
         ("hourhand:job/steps.wait", "one name is kept"),
         ("wasi:io/poll.poll", "the list has a bound of its own"),
-        ("wasi:sockets/ip-name-lookup.resolve-addresses", "refused: sockets reach nothing"),
+        (
+            "wasi:sockets/ip-name-lookup.resolve-addresses",
+            "refused: sockets reach nothing",
+        ),
     ];
     /// Resources that a guest never gets.
     const NEVER: &[&str] = &[
@@ -296,19 +375,29 @@ mod tests {
 
     fn takes_a_list(resolve: &Resolve, function: &Function) -> bool {
         fn has_list(resolve: &Resolve, ty: &Type) -> bool {
-            let Type::Id(id) = ty else { return *ty == Type::String };
+            let Type::Id(id) = ty else {
+                return *ty == Type::String;
+            };
             match &resolve.types[*id].kind {
                 TypeDefKind::List(_) => true,
                 TypeDefKind::Type(ty) | TypeDefKind::Option(ty) => has_list(resolve, ty),
-                TypeDefKind::Record(record) => record.fields.iter().any(|field| has_list(resolve, &field.ty)),
+                TypeDefKind::Record(record) => record
+                    .fields
+                    .iter()
+                    .any(|field| has_list(resolve, &field.ty)),
                 TypeDefKind::Tuple(tuple) => tuple.types.iter().any(|ty| has_list(resolve, ty)),
-                TypeDefKind::Variant(variant) => {
-                    variant.cases.iter().filter_map(|case| case.ty.as_ref()).any(|ty| has_list(resolve, ty))
-                }
+                TypeDefKind::Variant(variant) => variant
+                    .cases
+                    .iter()
+                    .filter_map(|case| case.ty.as_ref())
+                    .any(|ty| has_list(resolve, ty)),
                 _ => false,
             }
         }
-        function.params.iter().any(|param| has_list(resolve, &param.ty))
+        function
+            .params
+            .iter()
+            .any(|param| has_list(resolve, &param.ty))
     }
 
     #[test]
@@ -327,18 +416,29 @@ mod tests {
                 }
             }
             for (id, interface) in &resolve.interfaces {
-                let free = interface.functions.values().filter(|f| f.kind == FunctionKind::Freestanding);
+                let free = interface
+                    .functions
+                    .values()
+                    .filter(|f| f.kind == FunctionKind::Freestanding);
                 let name = name(id);
                 // Interfaces that a module exports, or that the host does not call.
-                if !["hourhand:job/handler", "wasi:http/incoming-handler"].contains(&name.as_str()) {
+                if !["hourhand:job/handler", "wasi:http/incoming-handler"].contains(&name.as_str())
+                {
                     calls.extend(
-                        free.filter(|f| takes_a_list(resolve, f)).map(|f| format!("{name}.{}", f.name)),
+                        free.filter(|f| takes_a_list(resolve, f))
+                            .map(|f| format!("{name}.{}", f.name)),
                     );
                 }
             }
         }
-        let priced = PRICES.iter().map(|(name, _)| *name).chain(NEVER.iter().copied());
+        let priced = PRICES
+            .iter()
+            .map(|(name, _)| *name)
+            .chain(NEVER.iter().copied());
         assert_eq!(resources, priced.map(str::to_owned).collect());
-        assert_eq!(calls, CALLS.iter().map(|(name, _)| (*name).to_owned()).collect());
+        assert_eq!(
+            calls,
+            CALLS.iter().map(|(name, _)| (*name).to_owned()).collect()
+        );
     }
 }

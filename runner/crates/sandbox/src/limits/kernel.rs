@@ -6,9 +6,15 @@ pub fn has_pagemap_scan() -> bool {
 }
 
 /// Files that all jobs may have open together: half of the process's limit. The runner needs the rest.
-#[allow(unsafe_code, reason = "the standard library has no way to ask for limits")]
+#[allow(
+    unsafe_code,
+    reason = "the standard library has no way to ask for limits"
+)]
 pub(crate) fn files_of_all_jobs() -> u64 {
-    let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let mut limits = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
     // SAFETY: the pointer is to an rlimit of ours, which the call fills.
     let asked = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limits) };
     if asked == 0 { limits.rlim_cur / 2 } else { 512 }

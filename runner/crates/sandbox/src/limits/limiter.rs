@@ -27,12 +27,19 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub(crate) fn new(cap: u64) -> Self {
-        Self { in_use: AtomicU64::new(0), cap, alone: cap }
+        Self {
+            in_use: AtomicU64::new(0),
+            cap,
+            alone: cap,
+        }
     }
 
     /// A meter for background runs. A run that exceeds `cap` but not `alone` is released, not failed.
     pub(crate) fn in_background(cap: u64, alone: u64) -> Self {
-        Self { alone, ..Self::new(cap) }
+        Self {
+            alone,
+            ..Self::new(cap)
+        }
     }
 
     pub(crate) fn in_use(&self) -> u64 {
@@ -90,7 +97,16 @@ pub(crate) struct JobMemory {
 
 impl JobMemory {
     pub(crate) fn new(meter: Arc<Meter>, limit: u64) -> Self {
-        Self { meter, limit, in_use: 0, held: 0, peak: 0, wanted: 0, pending: 0, denied: false }
+        Self {
+            meter,
+            limit,
+            in_use: 0,
+            held: 0,
+            peak: 0,
+            wanted: 0,
+            pending: 0,
+            denied: false,
+        }
     }
 
     pub(crate) fn peak(&self) -> u64 {
@@ -116,7 +132,10 @@ impl JobMemory {
     pub(crate) fn limit(&self) -> String {
         let cap = self.meter.alone;
         if cap < self.limit {
-            return format!("{} for all jobs of this runner (--memory-total)", exact_size(cap));
+            return format!(
+                "{} for all jobs of this runner (--memory-total)",
+                exact_size(cap)
+            );
         }
         exact_size(self.limit)
     }
@@ -177,7 +196,10 @@ impl ResourceLimiter for JobMemory {
         desired: usize,
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        self.grow(desired.saturating_sub(current) as u64, maximum.is_some_and(|max| desired > max))
+        self.grow(
+            desired.saturating_sub(current) as u64,
+            maximum.is_some_and(|max| desired > max),
+        )
     }
 
     fn memory_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
@@ -230,7 +252,10 @@ mod tests {
         assert!(job.memory_growing(0, 300, None).unwrap());
         assert!(job.table_growing(0, 20, None).unwrap());
         assert_eq!((meter.in_use(), job.peak()), (460, 460));
-        assert!(!job.memory_growing(300, 341, None).unwrap(), "460 + 41 is over 500");
+        assert!(
+            !job.memory_growing(300, 341, None).unwrap(),
+            "460 + 41 is over 500"
+        );
         assert!(job.denied());
         drop(job);
         assert_eq!(meter.in_use(), 0);

@@ -54,7 +54,8 @@ impl Ticker {
         each: impl Fn() + Send + 'static,
     ) -> Result<Self, SandboxError> {
         let shared = Arc::<Shared>::default();
-        let (of_thread, engine, monitored) = (Arc::clone(&shared), engine.weak(), loops.enter("epoch"));
+        let (of_thread, engine, monitored) =
+            (Arc::clone(&shared), engine.weak(), loops.enter("epoch"));
         let run = move || {
             of_thread.run(&engine, || {
                 monitored.step();
@@ -64,8 +65,13 @@ impl Ticker {
         let thread = std::thread::Builder::new()
             .name("epoch".to_owned())
             .spawn(run)
-            .map_err(|error| SandboxError::Engine(format!("cannot start the epoch thread: {error}")))?;
-        Ok(Self { shared, thread: thread.thread().clone() })
+            .map_err(|error| {
+                SandboxError::Engine(format!("cannot start the epoch thread: {error}"))
+            })?;
+        Ok(Self {
+            shared,
+            thread: thread.thread().clone(),
+        })
     }
 
     pub(crate) fn guest(&self) -> Ticking {
@@ -74,7 +80,10 @@ impl Ticker {
         if self.shared.asleep.load(SeqCst) {
             self.thread.unpark();
         }
-        Ticking { shared: Arc::clone(&self.shared), began: 0 }
+        Ticking {
+            shared: Arc::clone(&self.shared),
+            began: 0,
+        }
     }
 }
 
@@ -133,8 +142,12 @@ mod tests {
         let engine = Engine::default();
         let (of_thread, counted, weak) = (Arc::clone(&shared), Arc::clone(&ticks), engine.weak());
         let began = hourhand_core::clock::monotonic();
-        let joined = std::thread::spawn(move || of_thread.run(&weak, || _ = counted.fetch_add(1, SeqCst)));
-        let ticker = Ticker { shared, thread: joined.thread().clone() };
+        let joined =
+            std::thread::spawn(move || of_thread.run(&weak, || _ = counted.fetch_add(1, SeqCst)));
+        let ticker = Ticker {
+            shared,
+            thread: joined.thread().clone(),
+        };
         let (is_asleep, now) = (|| ticker.shared.asleep.load(SeqCst), || ticks.load(SeqCst));
         let wait = |is_over: &dyn Fn() -> bool| {
             while !is_over() {
@@ -142,7 +155,10 @@ mod tests {
             }
         };
         wait(&|| now() > u64::from(TICKS_IDLE) && is_asleep());
-        assert!(began.elapsed() >= NAP + TICK * (TICKS_IDLE - 1), "it ticked on without a guest");
+        assert!(
+            began.elapsed() >= NAP + TICK * (TICKS_IDLE - 1),
+            "it ticked on without a guest"
+        );
         let (guest, before) = (ticker.guest(), now());
         wait(&|| now() >= before + 5);
         assert!(!is_asleep(), "it sleeps beside a guest");

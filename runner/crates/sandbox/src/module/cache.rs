@@ -38,11 +38,16 @@ pub(crate) struct CodeCache {
 impl CodeCache {
     pub(crate) fn open(dir: PathBuf, engine: &Engine) -> io::Result<Self> {
         let dir = own_dir::make(&dir)?;
-        Ok(Self { dir, compatibility: engine_compatibility(engine), bytes_max: BYTES_MAX })
+        Ok(Self {
+            dir,
+            compatibility: engine_compatibility(engine),
+            bytes_max: BYTES_MAX,
+        })
     }
 
     fn path(&self, sha256: &str) -> PathBuf {
-        self.dir.join(format!("{sha256}-{:016x}.{EXTENSION}", self.compatibility))
+        self.dir
+            .join(format!("{sha256}-{:016x}.{EXTENSION}", self.compatibility))
     }
 
     /// Whether there is a file for the module, damaged or not.
@@ -69,8 +74,10 @@ impl CodeCache {
 
     /// Writes the output of [`framed`] to the cache. A failure is logged, and the next start compiles again.
     pub(crate) fn put(&self, sha256: &str, framed: &[u8]) {
-        let private =
-            |file: &File| file.set_permissions(Permissions::from_mode(0o600)).and_then(|()| file.sync_all());
+        let private = |file: &File| {
+            file.set_permissions(Permissions::from_mode(0o600))
+                .and_then(|()| file.sync_all())
+        };
         let written = own_dir::write_whole(&self.path(sha256), framed, private);
         Trouble::CacheDir.set("compiled code", written.as_ref().err());
         match written {
@@ -90,13 +97,17 @@ impl CodeCache {
     }
 
     fn trim_to(&self, bytes_max: u64) {
-        let Ok(entries) = fs::read_dir(&self.dir) else { return };
+        let Ok(entries) = fs::read_dir(&self.dir) else {
+            return;
+        };
         let mut files: Vec<(Duration, u64, PathBuf)> = entries
             .flatten()
             .filter_map(|entry| {
                 let metadata = entry.metadata().ok().filter(fs::Metadata::is_file)?;
                 let name = entry.file_name();
-                let ours = name.to_str().is_some_and(|n| n.ends_with(EXTENSION) || n.ends_with(".tmp"));
+                let ours = name
+                    .to_str()
+                    .is_some_and(|n| n.ends_with(EXTENSION) || n.ends_with(".tmp"));
                 let used = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
                 ours.then(|| (used, metadata.len(), entry.path()))
             })
@@ -124,7 +135,13 @@ pub(crate) fn engine_compatibility(engine: &Engine) -> u64 {
 
 /// Puts `code` into the cache file format: a header with magic bytes, length and hash, then the code.
 pub(crate) fn framed(code: &[u8]) -> Vec<u8> {
-    [MAGIC, &(code.len() as u64).to_le_bytes()[..], digest(&SHA256, code).as_ref(), code].concat()
+    [
+        MAGIC,
+        &(code.len() as u64).to_le_bytes()[..],
+        digest(&SHA256, code).as_ref(),
+        code,
+    ]
+    .concat()
 }
 
 /// The code in a file, if the file is undamaged.
@@ -141,7 +158,8 @@ pub(crate) fn checked(file: &[u8]) -> Option<&[u8]> {
 /// Marks a file as used now. If that fails, it is only removed earlier.
 fn touch(path: &Path) {
     if let Ok(file) = File::open(path) {
-        let _ = file.set_modified(UNIX_EPOCH + Duration::from_micros(hourhand_core::clock::wall_us()));
+        let _ =
+            file.set_modified(UNIX_EPOCH + Duration::from_micros(hourhand_core::clock::wall_us()));
     }
 }
 
@@ -162,7 +180,10 @@ mod tests {
     }
 
     fn only_file(dir: &Path) -> PathBuf {
-        let files: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+        let files: Vec<PathBuf> = fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .collect();
         assert_eq!(files.len(), 1, "{files:?}");
         files[0].clone()
     }
@@ -179,8 +200,9 @@ mod tests {
 
         let file = only_file(&dir);
         let whole = fs::read(&file).unwrap();
-        let cuts =
-            (0..HEADER_BYTES + 2).chain((HEADER_BYTES..whole.len()).step_by(4_096)).chain([whole.len() - 1]);
+        let cuts = (0..HEADER_BYTES + 2)
+            .chain((HEADER_BYTES..whole.len()).step_by(4_096))
+            .chain([whole.len() - 1]);
         for cut in cuts {
             fs::write(&file, &whole[..cut]).unwrap();
             assert!(cache.get("aa", &engine).is_none(), "cut at {cut}");
@@ -215,8 +237,12 @@ mod tests {
         let code = empty(&engine);
         for (age_s, hash) in [(30, "aa"), (20, "bb"), (10, "cc")] {
             cache.put(hash, &code);
-            let used = Duration::from_micros(hourhand_core::clock::wall_us()) - Duration::from_secs(age_s);
-            File::open(cache.path(hash)).unwrap().set_modified(UNIX_EPOCH + used).unwrap();
+            let used =
+                Duration::from_micros(hourhand_core::clock::wall_us()) - Duration::from_secs(age_s);
+            File::open(cache.path(hash))
+                .unwrap()
+                .set_modified(UNIX_EPOCH + used)
+                .unwrap();
         }
         assert!(cache.get("aa", &engine).is_some(), "used just now");
         let size = fs::metadata(cache.path("aa")).unwrap().len();

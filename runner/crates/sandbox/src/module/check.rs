@@ -13,8 +13,11 @@ const HOW_TO_BUILD_EITHER: &str = "build it with hourhand-sdk, crate-type cdylib
      cargo build --release --target wasm32-wasip1; other languages: docs/handlers/wasi.md";
 const HANDLER_PREFIX: &str = "hourhand:job/handler@";
 const COMMAND_PREFIX: &str = "wasi:cli/run@";
-const HTTP_PREFIXES: [&str; 3] =
-    ["wasi:http/incoming-handler@", "wasi:http/handler@", "wasi:http/middleware@"];
+const HTTP_PREFIXES: [&str; 3] = [
+    "wasi:http/incoming-handler@",
+    "wasi:http/handler@",
+    "wasi:http/middleware@",
+];
 const WASI_PREVIEW1: &str = "wasi_snapshot_preview1.";
 
 /// What the module serves as.
@@ -83,7 +86,10 @@ fn core_role(info: &ModuleInfo) -> Result<Role, LoadError> {
 pub(crate) fn is_plain_program(info: &ModuleInfo, role: Role) -> bool {
     role == Role::Command
         && info.form == Form::Core
-        && info.imports.iter().all(|import| import.starts_with(WASI_PREVIEW1))
+        && info
+            .imports
+            .iter()
+            .all(|import| import.starts_with(WASI_PREVIEW1))
 }
 
 /// Whether the import belongs to WASI preview 1 or 0.2, which every module may import.
@@ -95,8 +101,13 @@ fn is_wasi(import: &str) -> bool {
 /// claims all existing memory at its first use, including the adapter's state. The command would compute wrong results.
 fn not_too_old(info: &ModuleInfo) -> Result<(), LoadError> {
     const FIXED: (u32, u32, u32) = (15, 0, 7);
-    let tool = |word: &str| info.producers.iter().find(|producer| producer.contains(word));
-    match tool("clang ").filter(|clang| clang_version(clang).is_some_and(|version| version < FIXED)) {
+    let tool = |word: &str| {
+        info.producers
+            .iter()
+            .find(|producer| producer.contains(word))
+    };
+    match tool("clang ").filter(|clang| clang_version(clang).is_some_and(|version| version < FIXED))
+    {
         // Rust brings its own C library.
         Some(clang) if tool("rustc ").is_none() => refused(
             &format!(
@@ -112,11 +123,18 @@ fn not_too_old(info: &ModuleInfo) -> Result<(), LoadError> {
 fn clang_version(producer: &str) -> Option<(u32, u32, u32)> {
     let (_, after) = producer.split_once("clang ")?;
     let mut numbers = after.split(|c: char| !c.is_ascii_digit()).map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?))
+    Some((
+        numbers.next()?.ok()?,
+        numbers.next()?.ok()?,
+        numbers.next()?.ok()?,
+    ))
 }
 
 fn component_role(info: &ModuleInfo) -> Result<Role, LoadError> {
-    let version = info.exports.iter().find_map(|export| export.strip_prefix(COMMAND_PREFIX));
+    let version = info
+        .exports
+        .iter()
+        .find_map(|export| export.strip_prefix(COMMAND_PREFIX));
     match version {
         Some(version) if version.starts_with("0.2.") => return Ok(Role::Command),
         Some(version) => {
@@ -127,7 +145,11 @@ fn component_role(info: &ModuleInfo) -> Result<Role, LoadError> {
         }
         None => {}
     }
-    let serves_http = |export: &String| HTTP_PREFIXES.iter().any(|prefix| export.starts_with(prefix));
+    let serves_http = |export: &String| {
+        HTTP_PREFIXES
+            .iter()
+            .any(|prefix| export.starts_with(prefix))
+    };
     if info.exports.iter().any(serves_http) {
         return refused(
             "it is an HTTP component (it serves requests) and no job handler",
@@ -150,8 +172,12 @@ pub(crate) fn handler_version(info: &ModuleInfo) -> Option<String> {
 
 /// Whether the runner supports this interface version. Within 0.1.x, functions may be added, but types don't change.
 fn is_served(version: &str) -> bool {
-    let served = INTERFACE_VERSION.rsplit_once('.').map_or(INTERFACE_VERSION, |(minor, _)| minor);
-    version.strip_prefix(served).is_some_and(|rest| rest.starts_with('.'))
+    let served = INTERFACE_VERSION
+        .rsplit_once('.')
+        .map_or(INTERFACE_VERSION, |(minor, _)| minor);
+    version
+        .strip_prefix(served)
+        .is_some_and(|rest| rest.starts_with('.'))
 }
 
 fn other_version<T>(version: &str) -> Result<T, LoadError> {
@@ -182,7 +208,11 @@ fn foreign_imports(info: &ModuleInfo) -> Result<(), LoadError> {
             "build it as a command: GOOS=wasip1 GOARCH=wasm go build",
         );
     }
-    if imports_from("env.") && info.imports.iter().any(|i| i.contains("emscripten") || i.contains("invoke_"))
+    if imports_from("env.")
+        && info
+            .imports
+            .iter()
+            .any(|i| i.contains("emscripten") || i.contains("invoke_"))
     {
         return refused(
             "it was built with Emscripten, whose imports (env) no sandbox offers",
@@ -201,9 +231,15 @@ fn foreign_imports(info: &ModuleInfo) -> Result<(), LoadError> {
             "build it with its WASI shim (wasi-shim), exporting _start",
         );
     }
-    match info.imports.iter().find(|import| import.starts_with("env.")) {
+    match info
+        .imports
+        .iter()
+        .find(|import| import.starts_with("env."))
+    {
         Some(import) => refused(
-            &format!("it imports {import}, which the sandbox does not offer (wasm32-unknown-unknown?)"),
+            &format!(
+                "it imports {import}, which the sandbox does not offer (wasm32-unknown-unknown?)"
+            ),
             HOW_TO_BUILD_EITHER,
         ),
         None => Ok(()),

@@ -40,8 +40,12 @@ impl Source {
     /// Compiles it, in the form that [`Code::deserialize`] reads.
     pub(crate) fn compile(&self, engine: &Engine) -> wasmtime::Result<Vec<u8>> {
         match self {
-            Self::Component(bytes) => return_checks::compiled(bytes, |all| engine.precompile_component(all)),
-            Self::Core(bytes) => return_checks::compiled(bytes, |all| engine.precompile_module(all)),
+            Self::Component(bytes) => {
+                return_checks::compiled(bytes, |all| engine.precompile_component(all))
+            }
+            Self::Core(bytes) => {
+                return_checks::compiled(bytes, |all| engine.precompile_module(all))
+            }
         }
     }
 }
@@ -60,7 +64,9 @@ impl Code {
     pub(crate) unsafe fn deserialize(engine: &Engine, bytes: &[u8]) -> wasmtime::Result<Self> {
         match Engine::detect_precompiled(bytes) {
             // SAFETY: as the caller promises.
-            Some(Precompiled::Module) => unsafe { Module::deserialize(engine, bytes) }.map(Self::Core),
+            Some(Precompiled::Module) => {
+                unsafe { Module::deserialize(engine, bytes) }.map(Self::Core)
+            }
             // SAFETY: as the caller promises.
             _ => unsafe { Component::deserialize(engine, bytes) }.map(Self::Component),
         }

@@ -48,8 +48,10 @@ impl CodeStore {
         config: &SandboxConfig,
         pooled: bool,
     ) -> Self {
-        let bounds =
-            Bounds { time_max: config.compile_time_max, memory_bytes_max: config.compile_memory_bytes_max };
+        let bounds = Bounds {
+            time_max: config.compile_time_max,
+            memory_bytes_max: config.compile_memory_bytes_max,
+        };
         Self {
             engine: engine.clone(),
             cache,
@@ -65,7 +67,8 @@ impl CodeStore {
         let is_cached = |sha256: &str| self.cache.as_ref().is_some_and(|cache| cache.has(sha256));
         let engine = || Separated::of(bytes).map(|separated| sha256_of(&separated.engine()));
         is_cached(sha256)
-            || engine().is_some_and(|engine| self.in_memory(&engine).is_some() || is_cached(&engine))
+            || engine()
+                .is_some_and(|engine| self.in_memory(&engine).is_some() || is_cached(&engine))
     }
 
     /// Removes old code from the cache.
@@ -94,10 +97,18 @@ impl CodeStore {
             }
         }
         let fits = |code: &Code| self.build(code.resources_required());
-        let (code, compile_ms) = self.compiled(bytes, sha256, || Source::of(bytes, info, role), fits)?;
-        let build = Build { compile_ms, ..fits(&code)? };
+        let (code, compile_ms) =
+            self.compiled(bytes, sha256, || Source::of(bytes, info, role), fits)?;
+        let build = Build {
+            compile_ms,
+            ..fits(&code)?
+        };
         code.prepare_memory().map_err(no_memory)?;
-        Ok(Ready { code, image: None, build })
+        Ok(Ready {
+            code,
+            image: None,
+            build,
+        })
     }
 
     /// The code of its engine, with its image.
@@ -115,7 +126,12 @@ impl CodeStore {
                 self.cache.iter().for_each(|cache| cache.touch(&sha256));
                 (code, None)
             }
-            None => self.compiled(&engine, &sha256, || Source::engine(&engine), |_| Ok(build.clone()))?,
+            None => self.compiled(
+                &engine,
+                &sha256,
+                || Source::engine(&engine),
+                |_| Ok(build.clone()),
+            )?,
         };
         let mut engines = self.engines.lock();
         engines.retain(|_, code| code.strong_count() > 0);
@@ -124,7 +140,14 @@ impl CodeStore {
         // This needs no compile process: the only code of an image is our own.
         let image = wasmtime::Module::new(&self.engine, separated.image()).map_err(no_memory)?;
         image.initialize_copy_on_write_image().map_err(no_memory)?;
-        Ok(Ready { code, image: Some(image), build: Build { compile_ms, ..build } })
+        Ok(Ready {
+            code,
+            image: Some(image),
+            build: Build {
+                compile_ms,
+                ..build
+            },
+        })
     }
 
     fn in_memory(&self, engine_sha256: &str) -> Option<Arc<Code>> {
@@ -139,7 +162,12 @@ impl CodeStore {
         source: impl FnOnce() -> Result<Source, LoadError>,
         fits: impl Fn(&Code) -> Result<Build, LoadError>,
     ) -> Result<(Arc<Code>, Option<u64>), LoadError> {
-        let cached = || self.cache.as_ref().and_then(|cache| cache.get(sha256, &self.engine)).map(Arc::new);
+        let cached = || {
+            self.cache
+                .as_ref()
+                .and_then(|cache| cache.get(sha256, &self.engine))
+                .map(Arc::new)
+        };
         if let Some(code) = cached() {
             return Ok((code, None));
         }

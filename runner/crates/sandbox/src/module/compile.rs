@@ -78,7 +78,12 @@ pub(crate) struct Compiler {
 
 impl Compiler {
     pub(crate) fn new(engine: &Engine, settings: CodeSettings, bounds: Bounds) -> Self {
-        Self { engine: engine.clone(), settings, bounds, threads: Mutex::new(None) }
+        Self {
+            engine: engine.clone(),
+            settings,
+            bounds,
+            threads: Mutex::new(None),
+        }
     }
 
     /// Compiles `module`; `source` makes the compiler's input from it.
@@ -92,7 +97,10 @@ impl Compiler {
             return self.in_child(child, module);
         }
         let code = self.in_threads(source()?)?;
-        Ok(Compiled { code: self.fitted(&code)?, kept_form: cache::framed(&code) })
+        Ok(Compiled {
+            code: self.fitted(&code)?,
+            kept_form: cache::framed(&code),
+        })
     }
 
     /// Starts a compile process, with retries: a missing resource (a process, a file descriptor) may be free again in a moment.
@@ -101,8 +109,13 @@ impl Compiler {
         loop {
             match self.try_start_child(program) {
                 Ok(child) => return Ok(child),
-                Err(error) if hourhand_core::clock::monotonic().duration_since(begun) >= START_TRIES => {
-                    return Err(LoadError::NotNow(format!("cannot start {} ({error})", program.display())));
+                Err(error)
+                    if hourhand_core::clock::monotonic().duration_since(begun) >= START_TRIES =>
+                {
+                    return Err(LoadError::NotNow(format!(
+                        "cannot start {} ({error})",
+                        program.display()
+                    )));
                 }
                 Err(_) => std::thread::sleep(START_EVERY),
             }
@@ -132,7 +145,8 @@ impl Compiler {
     }
 
     fn in_child(&self, mut child: Child, module: &[u8]) -> Result<Compiled, LoadError> {
-        let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let (stdin, stdout, stderr) =
+            (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let (done, answered) = mpsc::channel();
         let (answer, status, said) = std::thread::scope(|scope| {
             let thread = || std::thread::Builder::new().name("compile-pipe".to_owned());
@@ -150,7 +164,9 @@ impl Compiler {
             let said = said.map_err(|error| {
                 // Killing the process also ends the pipe threads that did start.
                 let _ = ended(&mut child, None);
-                LoadError::NotNow(format!("no thread for the pipes of the compile process ({error})"))
+                LoadError::NotNow(format!(
+                    "no thread for the pipes of the compile process ({error})"
+                ))
             })?;
             let answer = self.answer(&answered);
             let patience = answer.is_ok().then_some(LAST_WORDS);
@@ -161,7 +177,9 @@ impl Compiler {
         match status {
             Ok(status) if status.success() => self.taken(answer),
             Ok(status) => Err(self.failed(status, &answer, &String::from_utf8_lossy(&said))),
-            Err(error) => Err(LoadError::NotNow(format!("the compile process is lost: {error}"))),
+            Err(error) => Err(LoadError::NotNow(format!(
+                "the compile process is lost: {error}"
+            ))),
         }
     }
 
@@ -182,8 +200,10 @@ impl Compiler {
                 None => u64::MAX,
             };
             let next_look = Duration::from_millis((spare / FILLS_BYTES_MAX).max(5));
-            let left =
-                self.bounds.time_max.saturating_sub(hourhand_core::clock::monotonic().duration_since(begun));
+            let left = self
+                .bounds
+                .time_max
+                .saturating_sub(hourhand_core::clock::monotonic().duration_since(begun));
             match answered.recv_timeout(next_look.min(left)) {
                 Err(mpsc::RecvTimeoutError::Timeout) if next_look < left => {}
                 answer => return answer.map_err(|_| self.too_slow()),
@@ -194,36 +214,46 @@ impl Compiler {
     fn taken(&self, answer: Vec<u8>) -> Result<Compiled, LoadError> {
         if answer.len() as u64 > CODE_BYTES_MAX {
             let most = exact_size(CODE_BYTES_MAX);
-            return Err(LoadError::Compile(format!("its compiled code is larger than {most}")));
+            return Err(LoadError::Compile(format!(
+                "its compiled code is larger than {most}"
+            )));
         }
         let damaged = || LoadError::NotNow("its compiled code arrived incomplete".to_owned());
         let code = cache::checked(&answer).ok_or_else(damaged)?;
-        Ok(Compiled { code: self.fitted(code)?, kept_form: answer })
+        Ok(Compiled {
+            code: self.fitted(code)?,
+            kept_form: answer,
+        })
     }
 
     /// Loads compiled code into the engine that will run it. This can fail because the compiler doesn't check the pool's limits.
     fn fitted(&self, code: &[u8]) -> Result<Code, LoadError> {
         // SAFETY: the code comes from our own binary, through threads of this process or a private pipe. Its hash is
         // right, and wasmtime checks version and settings.
-        unsafe { Code::deserialize(&self.engine, code) }
-            .map_err(|error| LoadError::Refused(format!("it does not fit into the sandbox: {error:#}")))
+        unsafe { Code::deserialize(&self.engine, code) }.map_err(|error| {
+            LoadError::Refused(format!("it does not fit into the sandbox: {error:#}"))
+        })
     }
 
     fn too_slow(&self) -> LoadError {
         let most = self.bounds.time_max.as_secs_f64();
-        LoadError::Compile(format!("it takes more than {most} s and was stopped: make its functions smaller"))
+        LoadError::Compile(format!(
+            "it takes more than {most} s and was stopped: make its functions smaller"
+        ))
     }
 
     fn failed(&self, status: ExitStatus, answer: &[u8], said: &str) -> LoadError {
         if let Some(error) = super::compile_process::refusal(status, answer) {
             return error;
         }
-        let line = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it wrote no message");
+        let line = said
+            .lines()
+            .rfind(|line| !line.trim().is_empty())
+            .unwrap_or("it wrote no message");
         let text = match status.signal() {
             Some(libc::SIGABRT) if said.contains("memory allocation") => self.too_large(),
             Some(libc::SIGKILL | libc::SIGTERM | libc::SIGINT | libc::SIGHUP) => {
-                let why =
-                    "the compile process was killed, most likely because the machine had no memory left";
+                let why = "the compile process was killed, most likely because the machine had no memory left";
                 return LoadError::NotNow(why.to_owned());
             }
             Some(libc::SIGXCPU) => return self.too_slow(),
@@ -261,7 +291,9 @@ impl Compiler {
             Err(_) => {
                 *self.threads.lock() = None;
                 let most = self.bounds.time_max.as_secs_f64();
-                Err(LoadError::Compile(format!("it takes more than {most} s: make its functions smaller")))
+                Err(LoadError::Compile(format!(
+                    "it takes more than {most} s: make its functions smaller"
+                )))
             }
         }
     }
@@ -276,7 +308,9 @@ impl Compiler {
             .thread_name(|n| format!("compile-{n}"))
             .start_handler(|_| give_way())
             .build()
-            .map_err(|error| LoadError::NotNow(format!("cannot start the compile threads: {error}")))?;
+            .map_err(|error| {
+                LoadError::NotNow(format!("cannot start the compile threads: {error}"))
+            })?;
         Ok(Arc::clone(threads.insert(Arc::new(fresh))))
     }
 }
@@ -306,7 +340,8 @@ fn read_all(pipe: Option<impl Read>, most: u64) -> Vec<u8> {
 fn ended(child: &mut Child, patience: Option<Duration>) -> io::Result<ExitStatus> {
     const LOOK_EVERY: Duration = Duration::from_millis(5);
     let asked = hourhand_core::clock::monotonic();
-    while patience.is_some_and(|patience| hourhand_core::clock::monotonic().duration_since(asked) < patience)
+    while patience
+        .is_some_and(|patience| hourhand_core::clock::monotonic().duration_since(asked) < patience)
     {
         if let Some(status) = child.try_wait()? {
             return Ok(status);
@@ -326,13 +361,20 @@ mod tests {
     #[test]
     fn a_child_that_cannot_be_started_is_no_fault_of_the_module() {
         let (engine, settings) = engine::build_unpooled(&SandboxConfig::default()).unwrap();
-        let bounds = Bounds { time_max: Duration::from_secs(100), memory_bytes_max: 1 << 30 };
+        let bounds = Bounds {
+            time_max: Duration::from_secs(100),
+            memory_bytes_max: 1 << 30,
+        };
         let compiler = Compiler::new(&engine, settings, bounds);
-        let error = compiler.start_child(Path::new("/nowhere/hourhand")).unwrap_err();
+        let error = compiler
+            .start_child(Path::new("/nowhere/hourhand"))
+            .unwrap_err();
         assert!(matches!(&error, LoadError::NotNow(_)), "{error}");
         let said = error.to_string();
         assert!(
-            said.starts_with("it could not be compiled now, and is retried: cannot start /nowhere/"),
+            said.starts_with(
+                "it could not be compiled now, and is retried: cannot start /nowhere/"
+            ),
             "{said}"
         );
     }
@@ -341,7 +383,10 @@ mod tests {
     fn a_compilation_that_takes_too_long_is_left_behind_and_the_next_one_is_not_in_its_way() {
         let empty = || Source::Component(b"\0asm\x0d\0\x01\0".to_vec());
         let (engine, settings) = engine::build_unpooled(&SandboxConfig::default()).unwrap();
-        let bounds = Bounds { time_max: Duration::from_secs(100), memory_bytes_max: 1 << 30 };
+        let bounds = Bounds {
+            time_max: Duration::from_secs(100),
+            memory_bytes_max: 1 << 30,
+        };
         let mut compiler = Compiler::new(&engine, settings, bounds);
         // Occupy all threads of the compiler.
         let (release, busy) = mpsc::channel::<()>();

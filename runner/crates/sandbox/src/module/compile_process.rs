@@ -53,7 +53,17 @@ impl CompileTask {
 
     fn from_args(args: &[OsString]) -> Option<Self> {
         let args: Vec<&str> = args.iter().map(|arg| arg.to_str()).collect::<Option<_>>()?;
-        let [allocation, handler_bytes, compatibility, memory, time, parent] = args[..] else { return None };
+        let [
+            allocation,
+            handler_bytes,
+            compatibility,
+            memory,
+            time,
+            parent,
+        ] = args[..]
+        else {
+            return None;
+        };
         Some(Self {
             settings: CodeSettings {
                 allocation: Allocation::from_name(allocation)?,
@@ -71,8 +81,10 @@ impl CompileTask {
 pub fn compile_child(args: &[OsString]) -> ExitCode {
     let Some(task) = CompileTask::from_args(args) else {
         // This message is only seen by a user who ran the command by hand.
-        let _ =
-            writeln!(io::stderr(), "{COMMAND} is for hourhand's own use: it compiles a handler for a runner");
+        let _ = writeln!(
+            io::stderr(),
+            "{COMMAND} is for hourhand's own use: it compiles a handler for a runner"
+        );
         return ExitCode::from(WRONG_USE);
     };
     let compiled = bounded(&task)
@@ -87,7 +99,9 @@ pub fn compile_child(args: &[OsString]) -> ExitCode {
         Err(error) => (stdout.write_all(&answer_of(error)), ExitCode::from(REFUSED)),
     };
     // The write fails if the runner that started this process is gone.
-    written.and_then(|()| stdout.flush()).map_or(ExitCode::FAILURE, |()| code)
+    written
+        .and_then(|()| stdout.flush())
+        .map_or(ExitCode::FAILURE, |()| code)
 }
 
 fn compiled(task: &CompileTask) -> Result<Vec<u8>, LoadError> {
@@ -111,7 +125,9 @@ fn compiled(task: &CompileTask) -> Result<Vec<u8>, LoadError> {
     let role = check::role(&info)?;
     let source = Source::of(&module, &info, role)?;
     drop(module);
-    source.compile(&engine).map_err(|error| failed(format!("{error:#}")))
+    source
+        .compile(&engine)
+        .map_err(|error| failed(format!("{error:#}")))
 }
 
 fn bounded(task: &CompileTask) -> io::Result<()> {
@@ -131,20 +147,29 @@ fn bounded(task: &CompileTask) -> io::Result<()> {
     }
     let cpu = (task.time_max * compile::thread_count() as u32 + CPU_BEYOND).as_secs();
     limit(libc::RLIMIT_DATA, task.memory_bytes_max)?;
-    limit(libc::RLIMIT_AS, task.memory_bytes_max.saturating_add(ADDRESSES_BEYOND))?;
+    limit(
+        libc::RLIMIT_AS,
+        task.memory_bytes_max.saturating_add(ADDRESSES_BEYOND),
+    )?;
     limit(libc::RLIMIT_CPU, cpu)?;
     limit(libc::RLIMIT_CORE, 0)
 }
 
 /// Sets a limit, unless a lower one is set already.
 fn limit(what: libc::__rlimit_resource_t, most: u64) -> io::Result<()> {
-    let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let mut limits = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
     // SAFETY: the pointer is to an rlimit of ours, which the call fills.
     if unsafe { libc::getrlimit(what, &raw mut limits) } != 0 {
         return Err(io::Error::last_os_error());
     }
     let lower = most.min(limits.rlim_max);
-    let limits = libc::rlimit { rlim_cur: lower.min(limits.rlim_cur), rlim_max: lower };
+    let limits = libc::rlimit {
+        rlim_cur: lower.min(limits.rlim_cur),
+        rlim_max: lower,
+    };
     // SAFETY: the pointer is to an rlimit of ours, which the call reads.
     if unsafe { libc::setrlimit(what, &raw const limits) } != 0 {
         return Err(io::Error::last_os_error());
@@ -160,7 +185,9 @@ fn answer_of(error: &LoadError) -> Vec<u8> {
 
 /// The refusal that a compile process wrote, if it wrote one.
 pub(crate) fn refusal(status: ExitStatus, answer: &[u8]) -> Option<LoadError> {
-    let (letter, text) = answer.split_first().filter(|_| status.code() == Some(i32::from(REFUSED)))?;
+    let (letter, text) = answer
+        .split_first()
+        .filter(|_| status.code() == Some(i32::from(REFUSED)))?;
     LoadError::from_parts(*letter, String::from_utf8_lossy(text).into_owned())
 }
 
@@ -172,9 +199,16 @@ mod tests {
 
     #[test]
     fn a_task_is_read_as_it_was_written() {
-        for allocation in [Allocation::Pool, Allocation::TightPool, Allocation::OnDemand] {
+        for allocation in [
+            Allocation::Pool,
+            Allocation::TightPool,
+            Allocation::OnDemand,
+        ] {
             let task = CompileTask {
-                settings: CodeSettings { allocation, memory_bytes_max: 7 << 20 },
+                settings: CodeSettings {
+                    allocation,
+                    memory_bytes_max: 7 << 20,
+                },
                 compatibility: u64::MAX,
                 memory_bytes_max: 5,
                 time_max: Duration::from_millis(1_500),

@@ -17,7 +17,10 @@ pub(crate) fn looks_like_wasm(bytes: &[u8]) -> Result<(), LoadError> {
         return Err(LoadError::Incomplete("the file is empty".to_owned()));
     }
     if bytes.len() < 8 && MAGIC.starts_with(&bytes[..bytes.len().min(4)]) {
-        return Err(LoadError::Incomplete(format!("the file has only {} bytes", bytes.len())));
+        return Err(LoadError::Incomplete(format!(
+            "the file has only {} bytes",
+            bytes.len()
+        )));
     }
     if bytes.starts_with(MAGIC) {
         return version(bytes);
@@ -31,9 +34,9 @@ fn version(bytes: &[u8]) -> Result<(), LoadError> {
     match &bytes[4..8] {
         [1, 0, 0, 0] | [0x0d, 0, 1, 0] => Ok(()),
         // A file that was extended first and is still being filled contains zeros.
-        [0, 0, 0, 0] => {
-            Err(LoadError::Incomplete("the file has no contents after its first bytes yet".to_owned()))
-        }
+        [0, 0, 0, 0] => Err(LoadError::Incomplete(
+            "the file has no contents after its first bytes yet".to_owned(),
+        )),
         other => Err(LoadError::Refused(format!(
             "it is WebAssembly of version {:02x}{:02x}{:02x}{:02x}, which this runner does not support; \
              update the runner, or build it with stable tools",
@@ -49,7 +52,10 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
     let begins = |with: &[u8]| bytes.starts_with(with);
     if begins(b"\x7fELF") {
         return match bytes.get(7) {
-            Some(&ELF_OS_WASMTIME) => ("compiled WebAssembly (.cwasm, native code)".to_owned(), PORTABLE),
+            Some(&ELF_OS_WASMTIME) => (
+                "compiled WebAssembly (.cwasm, native code)".to_owned(),
+                PORTABLE,
+            ),
             _ => ("native code (ELF)".to_owned(), HOW_TO_BUILD),
         };
     }
@@ -60,11 +66,18 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
         return ("a static library (.a, .rlib)".to_owned(), HOW_TO_BUILD);
     }
     if begins(b"version https://git-lfs") {
-        return ("a Git LFS pointer and not the module".to_owned(), "run `git lfs pull`");
-    }
-    if begins(b"\x1f\x8b") || begins(b"PK\x03\x04") || begins(b"\x28\xb5\x2f\xfd") || begins(b"BZh") {
         return (
-            format!("an archive or compressed file (it begins with {})", first_bytes(bytes)),
+            "a Git LFS pointer and not the module".to_owned(),
+            "run `git lfs pull`",
+        );
+    }
+    if begins(b"\x1f\x8b") || begins(b"PK\x03\x04") || begins(b"\x28\xb5\x2f\xfd") || begins(b"BZh")
+    {
+        return (
+            format!(
+                "an archive or compressed file (it begins with {})",
+                first_bytes(bytes)
+            ),
             "unpack it, and give the runner the .wasm in it",
         );
     }
@@ -87,7 +100,13 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
             "for Rust cargo build --release --target wasm32-wasip1; other languages: docs/handlers/wasi.md",
         );
     }
-    (format!("not WebAssembly: it begins with {}, not 0061736d", first_bytes(bytes)), HOW_TO_BUILD)
+    (
+        format!(
+            "not WebAssembly: it begins with {}, not 0061736d",
+            first_bytes(bytes)
+        ),
+        HOW_TO_BUILD,
+    )
 }
 
 fn first_bytes(bytes: &[u8]) -> String {
@@ -104,5 +123,8 @@ fn is_text(bytes: &[u8]) -> bool {
         }
         Err(_) => return false,
     };
-    !text.is_empty() && !text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t'))
+    !text.is_empty()
+        && !text
+            .chars()
+            .any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t'))
 }

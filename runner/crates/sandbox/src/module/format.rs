@@ -36,7 +36,9 @@ impl Format {
     pub fn of_file(path: &Path) -> Option<Self> {
         let is_hidden = path.file_name()?.as_encoded_bytes().starts_with(b".");
         let extension = path.extension().filter(|_| !is_hidden)?;
-        [Self::Wasm, Self::Sql, Self::Webhook].into_iter().find(|format| extension == format.extension())
+        [Self::Wasm, Self::Sql, Self::Webhook]
+            .into_iter()
+            .find(|format| extension == format.extension())
     }
 
     /// The format of a version that is stored by its hash, without the name of its file.
@@ -56,9 +58,9 @@ fn has_webhook(bytes: &[u8]) -> bool {
     let is_header = |line: &str| line.split('#').next().unwrap_or(line).trim() == "[webhook]";
     text.contains("webhook")
         && match Document::table(&text, "") {
-            Ok(all) => {
-                all.iter().any(|(key, value)| key.get_ref() == "webhook" && value.get_ref().is_table())
-            }
+            Ok(all) => all
+                .iter()
+                .any(|(key, value)| key.get_ref() == "webhook" && value.get_ref().is_table()),
             Err(_) => text.lines().any(is_header),
         }
 }

@@ -123,11 +123,15 @@ pub(crate) fn extend(declared: &mut Vec<HandlerMetadata>, content: &[u8]) -> Res
 }
 
 fn refused(what: impl std::fmt::Display) -> LoadError {
-    LoadError::Refused(format!("its section hourhand.handlers is not valid: {what}"))
+    LoadError::Refused(format!(
+        "its section hourhand.handlers is not valid: {what}"
+    ))
 }
 
 fn too_many_handlers() -> LoadError {
-    refused(format!("expected at most {HANDLERS_MAX} handlers in a module, got more"))
+    refused(format!(
+        "expected at most {HANDLERS_MAX} handlers in a module, got more"
+    ))
 }
 
 /// Parses the section.
@@ -136,7 +140,10 @@ fn too_many_handlers() -> LoadError {
 /// [`LoadError::Refused`] for invalid JSON, an invalid kind, or a value out of range.
 pub(crate) fn parse(content: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
     if content.len() > SECTION_BYTES_MAX {
-        return Err(refused(format!("expected at most {SECTION_BYTES_MAX} bytes, got {}", content.len())));
+        return Err(refused(format!(
+            "expected at most {SECTION_BYTES_MAX} bytes, got {}",
+            content.len()
+        )));
     }
     let text = std::str::from_utf8(content).map_err(|_| refused("not UTF-8"))?;
     let lines = || text.lines().filter(|line| !line.trim().is_empty());
@@ -155,7 +162,10 @@ pub(crate) fn parse(content: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
 pub(crate) fn no_kind_twice(declared: &[HandlerMetadata]) -> Result<(), LoadError> {
     let mut seen = BTreeSet::new();
     match declared.iter().find(|d| !seen.insert(&d.kind)) {
-        Some(twice) => Err(LoadError::Refused(format!("it declares kind {} more than once", twice.kind))),
+        Some(twice) => Err(LoadError::Refused(format!(
+            "it declares kind {} more than once",
+            twice.kind
+        ))),
         None => Ok(()),
     }
 }
@@ -165,14 +175,22 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
     if let Some(ms) = line.timeout_ms
         && !(1..=TIMEOUT_MS_MAX).contains(&ms)
     {
-        return Err(format!("timeout_ms of {kind}: expected 1 to {TIMEOUT_MS_MAX}, got {ms}"));
+        return Err(format!(
+            "timeout_ms of {kind}: expected 1 to {TIMEOUT_MS_MAX}, got {ms}"
+        ));
     }
     if let Some(attempts) = line.max_attempts
         && !(1..=MAX_ATTEMPTS_MAX).contains(&attempts)
     {
-        return Err(format!("max_attempts of {kind}: expected 1 to {MAX_ATTEMPTS_MAX}, got {attempts}"));
+        return Err(format!(
+            "max_attempts of {kind}: expected 1 to {MAX_ATTEMPTS_MAX}, got {attempts}"
+        ));
     }
-    let backoff = line.backoff.as_ref().map(|b| backoff(&kind, b)).transpose()?;
+    let backoff = line
+        .backoff
+        .as_ref()
+        .map(|b| backoff(&kind, b))
+        .transpose()?;
     let asks = asks(&kind, &line)?;
     Ok(HandlerMetadata {
         cron: line.cron.map(|cron| (cron, line.tz)),
@@ -192,25 +210,43 @@ fn asks(kind: &Name, line: &Line) -> Result<Asks, String> {
         && !MEMORY_BYTES.contains(&bytes)
     {
         let (least, most) = (MEMORY_BYTES.start(), MEMORY_BYTES.end());
-        return Err(format!("memory_bytes of {kind}: expected {least} to {most}, got {bytes}"));
+        return Err(format!(
+            "memory_bytes of {kind}: expected {least} to {most}, got {bytes}"
+        ));
     }
-    let lists =
-        [("http", &line.http), ("env", &line.env), ("secrets", &line.secrets), ("enqueue", &line.enqueue)];
+    let lists = [
+        ("http", &line.http),
+        ("env", &line.env),
+        ("secrets", &line.secrets),
+        ("enqueue", &line.enqueue),
+    ];
     for (key, list) in lists {
         let entries = list.as_ref().map_or(0, Vec::len);
         if entries > ENTRIES_MAX {
-            return Err(format!("{key} of {kind}: expected at most {ENTRIES_MAX} entries, got {entries}"));
+            return Err(format!(
+                "{key} of {kind}: expected at most {ENTRIES_MAX} entries, got {entries}"
+            ));
         }
     }
-    let each = |key: &str, list: &Option<Vec<String>>, check: fn(&str) -> Result<String, String>| {
-        let list =
-            list.as_ref().map(|list| list.iter().map(|text| check(text)).collect::<Result<Vec<_>, _>>());
-        list.transpose().map_err(|error| format!("{key} of {kind}: {error}"))
-    };
-    let http = line.http.as_ref().map(|list| list.iter().map(|text| Origin::parse(text)).collect());
+    let each =
+        |key: &str, list: &Option<Vec<String>>, check: fn(&str) -> Result<String, String>| {
+            let list = list.as_ref().map(|list| {
+                list.iter()
+                    .map(|text| check(text))
+                    .collect::<Result<Vec<_>, _>>()
+            });
+            list.transpose()
+                .map_err(|error| format!("{key} of {kind}: {error}"))
+        };
+    let http = line
+        .http
+        .as_ref()
+        .map(|list| list.iter().map(|text| Origin::parse(text)).collect());
     Ok(Asks {
         memory_bytes: line.memory_bytes,
-        http: http.transpose().map_err(|error: String| format!("http of {kind}: {error}"))?,
+        http: http
+            .transpose()
+            .map_err(|error: String| format!("http of {kind}: {error}"))?,
         env: each("env", &line.env, plain_name)?,
         secrets: each("secrets", &line.secrets, plain_name)?,
         state: line.state,
@@ -220,7 +256,9 @@ fn asks(kind: &Name, line: &Line) -> Result<Asks, String> {
 
 /// Validates the name of a variable or a secret, which is later compared and printed.
 fn plain_name(text: &str) -> Result<String, String> {
-    Name::new(text).map(String::from).map_err(|error| error.to_string())
+    Name::new(text)
+        .map(String::from)
+        .map_err(|error| error.to_string())
 }
 
 fn backoff(kind: &Name, line: &BackoffLine) -> Result<Backoff, String> {
@@ -231,7 +269,10 @@ fn backoff(kind: &Name, line: &BackoffLine) -> Result<Backoff, String> {
         jitter: line.jitter.unwrap_or(default.jitter),
     };
     if !(0.0..=1.0).contains(&backoff.jitter) {
-        return Err(format!("backoff.jitter of {kind}: expected 0.0 to 1.0, got {}", backoff.jitter));
+        return Err(format!(
+            "backoff.jitter of {kind}: expected 0.0 to 1.0, got {}",
+            backoff.jitter
+        ));
     }
     Ok(backoff)
 }
@@ -248,10 +289,19 @@ mod tests {
         let declared = parse(content).unwrap();
         assert_eq!(declared.len(), 2);
         assert_eq!(declared[0].timeout_ms, Some(3000));
-        assert_eq!(declared[0].backoff, Some(Backoff { base_ms: 1, ..Backoff::default() }));
+        assert_eq!(
+            declared[0].backoff,
+            Some(Backoff {
+                base_ms: 1,
+                ..Backoff::default()
+            })
+        );
         assert!(declared[0].keep_results);
         assert_eq!(declared[1].kind.as_str(), "order_notify");
-        assert_eq!((declared[1].timeout_ms, declared[1].max_attempts), (None, None));
+        assert_eq!(
+            (declared[1].timeout_ms, declared[1].max_attempts),
+            (None, None)
+        );
     }
 
     #[test]
@@ -278,19 +328,29 @@ mod tests {
         extend(&mut declared, lines(0..200).as_bytes()).unwrap();
         extend(&mut declared, lines(200..256).as_bytes()).unwrap();
         assert_eq!(declared.len(), 256);
-        let more = extend(&mut declared, lines(256..257).as_bytes()).unwrap_err().to_string();
+        let more = extend(&mut declared, lines(256..257).as_bytes())
+            .unwrap_err()
+            .to_string();
         assert!(more.contains("at most 256 handlers"), "{more}");
         let at_once = parse(lines(0..257).as_bytes()).unwrap_err().to_string();
         assert!(at_once.contains("at most 256 handlers"), "{at_once}");
-        let long = parse(" ".repeat(SECTION_BYTES_MAX + 1).as_bytes()).unwrap_err().to_string();
+        let long = parse(" ".repeat(SECTION_BYTES_MAX + 1).as_bytes())
+            .unwrap_err()
+            .to_string();
         assert!(long.contains("at most 262144 bytes, got 262145"), "{long}");
         assert_eq!(parse(" ".repeat(SECTION_BYTES_MAX).as_bytes()).unwrap(), []);
         for key in ["http", "env", "secrets", "enqueue"] {
-            let list =
-                |entries: usize| format!(r#"{{"kind":"a","{key}":{:?}}}"#, vec!["https://a.b"; entries]);
+            let list = |entries: usize| {
+                format!(
+                    r#"{{"kind":"a","{key}":{:?}}}"#,
+                    vec!["https://a.b"; entries]
+                )
+            };
             let message = parse(list(257).as_bytes()).unwrap_err().to_string();
             assert!(
-                message.contains(&format!("{key} of a: expected at most 256 entries, got 257")),
+                message.contains(&format!(
+                    "{key} of a: expected at most 256 entries, got 257"
+                )),
                 "{message}"
             );
             let allowed = parse(list(256).as_bytes()).map_err(|error| error.to_string());
@@ -304,7 +364,10 @@ mod tests {
             (r#"{"kind":"a b"}"#, "invalid name"),
             (r#"{"kind":"a","timeout_ms":0}"#, "timeout_ms of a"),
             (r#"{"kind":"a","max_attempts":0}"#, "max_attempts of a"),
-            (r#"{"kind":"a","backoff":{"jitter":1.5}}"#, "backoff.jitter of a"),
+            (
+                r#"{"kind":"a","backoff":{"jitter":1.5}}"#,
+                "backoff.jitter of a",
+            ),
             (r#"{"kind":"a","memory_bytes":1}"#, "memory_bytes of a"),
             (r#"{"kind":"a","http":["https://a.b/c"]}"#, "http of a"),
             (r#"{"kind":"a","env":["A B"]}"#, "env of a"),

@@ -41,8 +41,11 @@ const IMAGE_BYTES_FREE: usize = 16 << 20;
 /// count as data. The hundreds of a library are addresses of its code and constants.
 const VARIABLES_MAX: usize = 4;
 /// The type of a variable's initial value in the image.
-const INITIAL: encoder::GlobalType =
-    encoder::GlobalType { val_type: encoder::ValType::I32, mutable: false, shared: false };
+const INITIAL: encoder::GlobalType = encoder::GlobalType {
+    val_type: encoder::ValType::I32,
+    mutable: false,
+    shared: false,
+};
 const PAGE_BYTES: usize = 64 << 10;
 
 /// A component whose memory can be taken out.
@@ -79,7 +82,9 @@ impl<'a> Separated<'a> {
                 }
                 id::CORE_INSTANCES => {
                     for instance in reader(section.data)? {
-                        if let wasmparser::Instance::Instantiate { module_index, .. } = instance.ok()? {
+                        if let wasmparser::Instance::Instantiate { module_index, .. } =
+                            instance.ok()?
+                        {
                             instances.push(module_index);
                         }
                     }
@@ -87,9 +92,15 @@ impl<'a> Separated<'a> {
                 // Toolchains use these to give names to the types of an export.
                 id::COMPONENT => {
                     let harmless = [id::CUSTOM, id::TYPES, id::COMPONENT_IMPORTS, id::EXPORTS];
-                    binary::sections(section.data)?.iter().all(|s| harmless.contains(&s.id)).then_some(())?;
+                    binary::sections(section.data)?
+                        .iter()
+                        .all(|s| harmless.contains(&s.id))
+                        .then_some(())?;
                 }
-                id::CUSTOM | id::INSTANCES..=id::FUNCTIONS | id::COMPONENT_IMPORTS | id::EXPORTS => {}
+                id::CUSTOM
+                | id::INSTANCES..=id::FUNCTIONS
+                | id::COMPONENT_IMPORTS
+                | id::EXPORTS => {}
                 _ => return None,
             }
         }
@@ -104,11 +115,14 @@ impl<'a> Separated<'a> {
                 match section.id {
                     id::CODE => code_bytes += section.data.len(),
                     id::IMPORTS => {
-                        pages_imported = pages_imported.max(imported_pages(section.data)?.unwrap_or(0))
+                        pages_imported =
+                            pages_imported.max(imported_pages(section.data)?.unwrap_or(0))
                     }
                     id::TABLES => {
                         tables.extend(
-                            items::<wasmparser::Table<'_>>(section.data)?.iter().map(|t| t.ty.initial),
+                            items::<wasmparser::Table<'_>>(section.data)?
+                                .iter()
+                                .map(|t| t.ty.initial),
                         );
                     }
                     id::MEMORIES => memories.push((index, memory_of(section.data)?)),
@@ -117,17 +131,34 @@ impl<'a> Separated<'a> {
                 (tables.len() + memories.len() < ITEMS_MAX).then_some(())?;
             }
         }
-        let [(index, memory)] = memories[..] else { return None };
+        let [(index, memory)] = memories[..] else {
+            return None;
+        };
         let owner = index as usize;
         let data = data_of(&modules[owner])?;
         let data_bytes: usize = data.iter().map(|(_, bytes)| bytes.len()).sum();
-        let end = data.iter().map(|(offset, bytes)| offset + bytes.len()).max()?;
+        let end = data
+            .iter()
+            .map(|(offset, bytes)| offset + bytes.len())
+            .max()?;
         let fits = end as u64 <= memory.minimum.saturating_mul(PAGE_BYTES as u64)
             && end <= IMAGE_BYTES_FREE + IMAGE_PER_DATA_MAX * data_bytes
             && pages_imported <= memory.minimum;
         let is_plain = !memory.memory64 && !memory.shared && memory.page_size_log2.is_none();
-        (code_bytes >= CODE_BYTES_MIN && fits && is_plain && tables.len() <= TABLES_OF_MODULE_MAX as usize)
-            .then_some(Self { bytes, sections, modules, owner, memory, pages_imported, data, tables })
+        (code_bytes >= CODE_BYTES_MIN
+            && fits
+            && is_plain
+            && tables.len() <= TABLES_OF_MODULE_MAX as usize)
+            .then_some(Self {
+                bytes,
+                sections,
+                modules,
+                owner,
+                memory,
+                pages_imported,
+                data,
+                tables,
+            })
     }
 
     /// The component without its data and its custom sections.
@@ -140,7 +171,12 @@ impl<'a> Separated<'a> {
 
     /// The core module with the memory. It has none of the component's code.
     pub(crate) fn image(&self) -> Vec<u8> {
-        let end = self.data.iter().map(|(offset, bytes)| offset + bytes.len()).max().unwrap_or(0);
+        let end = self
+            .data
+            .iter()
+            .map(|(offset, bytes)| offset + bytes.len())
+            .max()
+            .unwrap_or(0);
         let mut contents = vec![0; end];
         for (offset, bytes) in &self.data {
             contents[*offset..][..bytes.len()].copy_from_slice(bytes);
@@ -148,12 +184,25 @@ impl<'a> Separated<'a> {
         // Returns the address of the pair (0, size of the memory), which it puts into a new page.
         let mut read = encoder::Function::new([(1, encoder::ValType::I32)]);
         let mut code = read.instructions();
-        code.i32_const(1).memory_grow(0).i32_const(PAGE_BYTES as i32).i32_mul().local_tee(0).local_get(0);
-        code.i32_store(encoder::MemArg { offset: 4, align: 2, memory_index: 0 }).local_get(0).end();
+        code.i32_const(1)
+            .memory_grow(0)
+            .i32_const(PAGE_BYTES as i32)
+            .i32_mul()
+            .local_tee(0)
+            .local_get(0);
+        code.i32_store(encoder::MemArg {
+            offset: 4,
+            align: 2,
+            memory_index: 0,
+        })
+        .local_get(0)
+        .end();
         let mut types = encoder::TypeSection::new();
         types.ty().function([], [encoder::ValType::I32]);
         let mut exports = encoder::ExportSection::new();
-        exports.export("memory", encoder::ExportKind::Memory, 0).export("read", encoder::ExportKind::Func, 0);
+        exports
+            .export("memory", encoder::ExportKind::Memory, 0)
+            .export("read", encoder::ExportKind::Func, 0);
         let mut globals = encoder::GlobalSection::new();
         for (number, module) in self.modules.iter().enumerate() {
             for (position, value) in variables(module) {
@@ -180,13 +229,20 @@ impl<'a> Separated<'a> {
     /// The whole component again, with other contents of its memory, and one more custom section.
     pub(crate) fn with_memory(&self, contents: &[u8], name: &str, custom: &[u8]) -> Vec<u8> {
         let mut whole = self.rebuilt((contents.len() / PAGE_BYTES) as u64, Some(contents));
-        encoder::CustomSection { name: Cow::from(name), data: Cow::from(custom) }.append_to(&mut whole);
+        encoder::CustomSection {
+            name: Cow::from(name),
+            data: Cow::from(custom),
+        }
+        .append_to(&mut whole);
         whole
     }
 
     /// Without `contents`, it has no custom sections either, and its variables are 0.
     fn rebuilt(&self, pages: u64, contents: Option<&[u8]>) -> Vec<u8> {
-        let memory = encoder::MemoryType { minimum: pages, ..self.memory };
+        let memory = encoder::MemoryType {
+            minimum: pages,
+            ..self.memory
+        };
         let mut modules = self.modules.iter().enumerate().map(|(number, sections)| {
             let mut module = encoder::Module::new();
             for section in sections {
@@ -195,7 +251,9 @@ impl<'a> Separated<'a> {
                         module.section(&globals)
                     }
                     _ if number != self.owner => module.section(section),
-                    (id::MEMORIES, _) => module.section(encoder::MemorySection::new().memory(memory)),
+                    (id::MEMORIES, _) => {
+                        module.section(encoder::MemorySection::new().memory(memory))
+                    }
                     (id::DATA, Some(contents)) => module.section(&data_section(segments(contents))),
                     (id::DATA | id::DATA_COUNT, _) => &mut module,
                     _ => module.section(section),
@@ -204,10 +262,23 @@ impl<'a> Separated<'a> {
             module
         });
         let mut whole = self.bytes[..HEADER_BYTES].to_vec();
-        for section in self.sections.iter().filter(|section| section.id != id::CUSTOM || contents.is_some()) {
-            let module = if section.id == id::MODULE { modules.next() } else { None };
-            raw(section.id, module.as_ref().map_or(section.data, encoder::Module::as_slice))
-                .append_to(&mut whole);
+        for section in self
+            .sections
+            .iter()
+            .filter(|section| section.id != id::CUSTOM || contents.is_some())
+        {
+            let module = if section.id == id::MODULE {
+                modules.next()
+            } else {
+                None
+            };
+            raw(
+                section.id,
+                module
+                    .as_ref()
+                    .map_or(section.data, encoder::Module::as_slice),
+            )
+            .append_to(&mut whole);
         }
         whole
     }
@@ -215,8 +286,8 @@ impl<'a> Separated<'a> {
 
 /// The globals of a section with at most [`VARIABLES_MAX`], each with its initial value if it is a variable.
 fn few_globals(section: &[u8]) -> Option<Vec<(wasmparser::Global<'_>, Option<i32>)>> {
-    let globals =
-        reader::<wasmparser::Global<'_>>(section).filter(|all| all.count() as usize <= VARIABLES_MAX)?;
+    let globals = reader::<wasmparser::Global<'_>>(section)
+        .filter(|all| all.count() as usize <= VARIABLES_MAX)?;
     let with_value = |global: wasmparser::Result<_>| {
         let global: wasmparser::Global<'_> = global.ok()?;
         let value = number(&global.init_expr).filter(|_| global.ty.mutable);
@@ -227,8 +298,10 @@ fn few_globals(section: &[u8]) -> Option<Vec<(wasmparser::Global<'_>, Option<i32
 
 /// The variables of a module: the position of each among the globals that it defines, and its initial value.
 fn variables(module: &[RawSection<'_>]) -> Vec<(u32, i32)> {
-    let globals =
-        module.iter().find(|section| section.id == id::GLOBALS).and_then(|section| few_globals(section.data));
+    let globals = module
+        .iter()
+        .find(|section| section.id == id::GLOBALS)
+        .and_then(|section| few_globals(section.data));
     (0..)
         .zip(globals.unwrap_or_default())
         .filter_map(|(position, (_, value))| Some((position, value?)))
@@ -248,7 +321,9 @@ fn without_values(section: &[u8]) -> Option<encoder::GlobalSection> {
 /// The value of an expression that is only a number.
 fn number(expression: &wasmparser::ConstExpr<'_>) -> Option<i32> {
     let mut operators = expression.get_operators_reader();
-    let wasmparser::Operator::I32Const { value } = operators.read().ok()? else { return None };
+    let wasmparser::Operator::I32Const { value } = operators.read().ok()? else {
+        return None;
+    };
     operators.is_end_then_eof().then_some(value)
 }
 
@@ -259,7 +334,9 @@ pub(crate) fn is_engine(bytes: &[u8]) -> bool {
 
 /// The memory of a section that defines exactly one.
 fn memory_of(section: &[u8]) -> Option<encoder::MemoryType> {
-    let [memory] = items(section)?[..] else { return None };
+    let [memory] = items(section)?[..] else {
+        return None;
+    };
     RoundtripReencoder.memory_type(memory).ok()
 }
 
@@ -267,11 +344,22 @@ fn memory_of(section: &[u8]) -> Option<encoder::MemoryType> {
 fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
     let only = |id: u8| {
         let mut found = owner.iter().filter(|section| section.id == id);
-        found.next().filter(|_| found.next().is_none()).map(|section| section.data)
+        found
+            .next()
+            .filter(|_| found.next().is_none())
+            .map(|section| section.data)
     };
-    imported_pages(only(id::IMPORTS)?)?.is_none().then_some(())?;
+    imported_pages(only(id::IMPORTS)?)?
+        .is_none()
+        .then_some(())?;
     let placed = |segment: wasmparser::Data<'a>| {
-        let wasmparser::DataKind::Active { memory_index: 0, offset_expr } = segment.kind else { return None };
+        let wasmparser::DataKind::Active {
+            memory_index: 0,
+            offset_expr,
+        } = segment.kind
+        else {
+            return None;
+        };
         Some((number(&offset_expr)?.cast_unsigned() as usize, segment.data))
     };
     items(only(id::DATA)?)?.into_iter().map(placed).collect()
@@ -301,5 +389,8 @@ fn segments(contents: &[u8]) -> Vec<(usize, &[u8])> {
             _ => ranges.push(start..start + piece.len()),
         }
     }
-    ranges.into_iter().map(|range| (range.start, &contents[range])).collect()
+    ranges
+        .into_iter()
+        .map(|range| (range.start, &contents[range]))
+        .collect()
 }

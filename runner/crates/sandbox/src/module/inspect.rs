@@ -98,12 +98,22 @@ pub fn inspect(
     };
     match format {
         Format::Wasm => {}
-        Format::Sql => return Inspection { refusal: check_script(bytes).err(), ..inspection },
+        Format::Sql => {
+            return Inspection {
+                refusal: check_script(bytes).err(),
+                ..inspection
+            };
+        }
         Format::Webhook => return inspection,
     }
     let info = match file_type::looks_like_wasm(bytes).and_then(|()| module_info::read(bytes)) {
         Ok(info) => info,
-        Err(refusal) => return Inspection { refusal: Some(refusal.tidied()), ..inspection },
+        Err(refusal) => {
+            return Inspection {
+                refusal: Some(refusal.tidied()),
+                ..inspection
+            };
+        }
     };
     inspection.interface = check::handler_version(&info);
     inspection.role = check::role(&info).ok();
@@ -127,11 +137,17 @@ fn try_load(
     cache_dir: Option<&Path>,
 ) -> Result<Module, LoadError> {
     // With the same limits as in a runner: those of a pool, with one slot.
-    let config = SandboxConfig { concurrency: 1, memory_bytes_max, ..SandboxConfig::default() };
-    let (engine, settings) = engine::build(&config).map_err(|error| LoadError::Compile(error.to_string()))?;
+    let config = SandboxConfig {
+        concurrency: 1,
+        memory_bytes_max,
+        ..SandboxConfig::default()
+    };
+    let (engine, settings) =
+        engine::build(&config).map_err(|error| LoadError::Compile(error.to_string()))?;
     // Other modules are compiled each time, to show how long a runner needs for a new version.
     let of_engines = cache_dir.filter(|dir| dir.is_dir() && Separated::of(bytes).is_some());
     let cache = of_engines.and_then(|dir| CodeCache::open(dir.to_owned(), &engine).ok());
-    let loader = Loader::new(&engine, settings, cache, &config, true).map_err(LoadError::Compile)?;
+    let loader =
+        Loader::new(&engine, settings, cache, &config, true).map_err(LoadError::Compile)?;
     loader.load(name, bytes)
 }

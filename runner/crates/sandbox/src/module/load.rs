@@ -77,8 +77,15 @@ impl LoadError {
     /// printed to terminals.
     pub(crate) fn tidied(self) -> Self {
         let (letter, text) = self.parts();
-        let line = text.split_whitespace().take(LOAD_MESSAGE_BYTES_MAX).collect::<Vec<_>>().join(" ");
-        let printable = line.chars().map(|c| if c.is_control() { '\u{FFFD}' } else { c }).collect();
+        let line = text
+            .split_whitespace()
+            .take(LOAD_MESSAGE_BYTES_MAX)
+            .collect::<Vec<_>>()
+            .join(" ");
+        let printable = line
+            .chars()
+            .map(|c| if c.is_control() { '\u{FFFD}' } else { c })
+            .collect();
         Self::from_parts(letter, capped(printable, LOAD_MESSAGE_BYTES_MAX)).unwrap_or(self)
     }
 }
@@ -138,7 +145,10 @@ impl Module {
             name: name.to_owned(),
             declared: Vec::new(),
             sha256: sha256_of(bytes),
-            build: Build { compile_ms: Some(0), ..Build::default() },
+            build: Build {
+                compile_ms: Some(0),
+                ..Build::default()
+            },
             memory_needed: AtomicU64::new(0),
             files_needed: AtomicU64::new(0),
             imports_http: false,
@@ -156,7 +166,11 @@ impl Module {
 
     /// Its statements, if it is a `.sql` handler.
     pub fn script(&self) -> Option<&Script> {
-        if let Entry::Script(script) = &self.0.entry { Some(script) } else { None }
+        if let Entry::Script(script) = &self.0.entry {
+            Some(script)
+        } else {
+            None
+        }
     }
 
     /// The metadata of its handlers; may be empty.
@@ -209,7 +223,10 @@ impl Module {
 
 impl std::fmt::Debug for Module {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Module").field("name", &self.0.name).field("sha256", &self.0.sha256).finish()
+        f.debug_struct("Module")
+            .field("name", &self.0.name)
+            .field("sha256", &self.0.sha256)
+            .finish()
     }
 }
 
@@ -264,7 +281,10 @@ impl Loader {
             build: ready.build,
             memory_needed,
             files_needed: AtomicU64::new(0),
-            imports_http: info.imports.iter().any(|import| import.starts_with("wasi:http/")),
+            imports_http: info
+                .imports
+                .iter()
+                .any(|import| import.starts_with("wasi:http/")),
         })))
     }
 
@@ -285,13 +305,18 @@ impl Loader {
             Code::Core(module) if role == Role::Handler => {
                 return DirectHandler::link(&self.linkers.direct, module).map(Entry::Direct);
             }
-            Code::Core(module) => return preview1::link(&self.programs, module).map(Entry::Program),
+            Code::Core(module) => {
+                return preview1::link(&self.programs, module).map(Entry::Program);
+            }
         };
         let pre = match &ready.image {
             None => self.linkers.component.instantiate_pre(component),
             Some(image) => {
                 let mut linker = self.linkers.component.clone();
-                linker.root().module(IMAGE, image).and_then(|()| linker.instantiate_pre(component))
+                linker
+                    .root()
+                    .module(IMAGE, image)
+                    .and_then(|()| linker.instantiate_pre(component))
             }
         };
         let pre = pre.map_err(|error| {
@@ -302,7 +327,9 @@ impl Loader {
         if role == Role::Command {
             let command = CommandPre::new(pre).map(Entry::Command);
             return command.map_err(|error| {
-                LoadError::Refused(format!("its wasi:cli/run differs from that of WASI 0.2 ({error:#})"))
+                LoadError::Refused(format!(
+                    "its wasi:cli/run differs from that of WASI 0.2 ({error:#})"
+                ))
             });
         }
         InterpreterPre::new(pre).map(Entry::Handler).map_err(|error| {
@@ -315,14 +342,22 @@ impl Loader {
 
     fn check_memory(&self, info: &ModuleInfo) -> Result<(), LoadError> {
         let starts = exact_size(info.memory_bytes_initial);
-        let refused =
-            |rest: String| Err(LoadError::TooLarge(format!("it starts with {starts} of memory, and {rest}")));
+        let refused = |rest: String| {
+            Err(LoadError::TooLarge(format!(
+                "it starts with {starts} of memory, and {rest}"
+            )))
+        };
         if info.memory_bytes_initial > self.memory_bytes_max {
-            return refused(format!("handlers may have {}", exact_size(self.memory_bytes_max)));
+            return refused(format!(
+                "handlers may have {}",
+                exact_size(self.memory_bytes_max)
+            ));
         }
         if info.memory_bytes_initial > self.memory_bytes_total {
             let total = exact_size(self.memory_bytes_total);
-            return refused(format!("all jobs of this runner may have {total} together (--memory-total)"));
+            return refused(format!(
+                "all jobs of this runner may have {total} together (--memory-total)"
+            ));
         }
         Ok(())
     }

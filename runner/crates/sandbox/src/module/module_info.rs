@@ -132,7 +132,8 @@ fn read_section(
                 }
                 if top {
                     note_name(info, import.module.len() + import.name.len() + 1)?;
-                    info.imports.push(format!("{}.{}", import.module, import.name));
+                    info.imports
+                        .push(format!("{}.{}", import.module, import.name));
                 }
             }
         }
@@ -183,7 +184,9 @@ fn note_memory(info: &mut ModuleInfo, memory: wasmparser::MemoryType) {
     info.memory64 |= memory.memory64;
     info.shared_memory |= memory.shared;
     let page = 1 << memory.page_size_log2.unwrap_or(16).min(16);
-    info.memory_bytes_initial = info.memory_bytes_initial.max(memory.initial.saturating_mul(page));
+    info.memory_bytes_initial = info
+        .memory_bytes_initial
+        .max(memory.initial.saturating_mul(page));
 }
 
 /// Counts an import or export whose name has `bytes` bytes. Enforces the limits, because this parsing runs in the runner's own process.
@@ -213,7 +216,9 @@ fn note_producers(info: &mut ModuleInfo, producers: wasmparser::ProducersSection
             if value.name.len() + value.version.len() >= PRODUCER_BYTES_MAX {
                 continue;
             }
-            let known = format!("{} {}", value.name, value.version).trim().to_owned();
+            let known = format!("{} {}", value.name, value.version)
+                .trim()
+                .to_owned();
             if !info.producers.contains(&known) {
                 info.producers.push(known);
             }
@@ -223,8 +228,11 @@ fn note_producers(info: &mut ModuleInfo, producers: wasmparser::ProducersSection
 
 fn malformed(error: &wasmparser::BinaryReaderError, size: usize) -> LoadError {
     let text = error.message();
-    if text.contains("unexpected end") || text.contains("unexpected eof") || error.offset() >= size {
-        LoadError::Incomplete(format!("the file ends too early, at {size} bytes: is it still being copied?"))
+    if text.contains("unexpected end") || text.contains("unexpected eof") || error.offset() >= size
+    {
+        LoadError::Incomplete(format!(
+            "the file ends too early, at {size} bytes: is it still being copied?"
+        ))
     } else {
         LoadError::Refused(format!("not valid WebAssembly: {error}"))
     }
@@ -269,7 +277,13 @@ mod tests {
     }
 
     fn producers(values: impl ExactSizeIterator<Item = String>) -> Vec<u8> {
-        let mut content = [text("producers"), leb(1), text("processed-by"), leb(values.len())].concat();
+        let mut content = [
+            text("producers"),
+            leb(1),
+            text("processed-by"),
+            leb(values.len()),
+        ]
+        .concat();
         for value in values {
             content.extend([text(&value), text("1")].concat());
         }
@@ -278,18 +292,35 @@ mod tests {
 
     #[test]
     fn few_of_the_tools_that_made_a_module_are_kept() {
-        let made = |values: Vec<String>| read(&module(&[producers(values.into_iter())])).unwrap().producers;
-        assert_eq!(made(vec!["rustc".to_owned(), "rustc".to_owned()]), ["rustc 1"]);
-        assert_eq!(made((0..50_000).map(|n| format!("tool{n}")).collect()).len(), PRODUCERS_MAX);
-        assert_eq!(made(vec!["x".repeat(PRODUCER_BYTES_MAX), "lld".to_owned()]), ["lld 1"]);
+        let made = |values: Vec<String>| {
+            read(&module(&[producers(values.into_iter())]))
+                .unwrap()
+                .producers
+        };
+        assert_eq!(
+            made(vec!["rustc".to_owned(), "rustc".to_owned()]),
+            ["rustc 1"]
+        );
+        assert_eq!(
+            made((0..50_000).map(|n| format!("tool{n}")).collect()).len(),
+            PRODUCERS_MAX
+        );
+        assert_eq!(
+            made(vec!["x".repeat(PRODUCER_BYTES_MAX), "lld".to_owned()]),
+            ["lld 1"]
+        );
     }
 
     #[test]
     fn a_module_with_names_without_end_is_refused() {
-        let exported = |number: usize| read(&module(&[exports((0..number).map(|n| format!("f{n}")))]));
+        let exported =
+            |number: usize| read(&module(&[exports((0..number).map(|n| format!("f{n}")))]));
         assert_eq!(exported(NAMES_MAX).unwrap().exports.len(), NAMES_MAX);
         let refusal = exported(NAMES_MAX + 1).unwrap_err().to_string();
-        assert!(refusal.contains("more than 100000 imports and exports"), "{refusal}");
+        assert!(
+            refusal.contains("more than 100000 imports and exports"),
+            "{refusal}"
+        );
         let long = exports((0..200).map(|n| format!("{n}{}", "x".repeat(99_000))));
         let long = read(&module(&[long])).unwrap_err().to_string();
         assert!(long.contains("names of its imports and exports"), "{long}");
@@ -301,8 +332,11 @@ mod tests {
             let line = format!("{{\"kind\":\"k{n}\"}}\n");
             section(0, &[text(HANDLERS_SECTION), line.into_bytes()].concat())
         };
-        let declared =
-            |number: usize| read(&module(&(0..number).map(declaring).collect::<Vec<_>>())).unwrap().declared;
+        let declared = |number: usize| {
+            read(&module(&(0..number).map(declaring).collect::<Vec<_>>()))
+                .unwrap()
+                .declared
+        };
         assert_eq!(declared(256).unwrap().len(), 256);
         let refusal = declared(257).unwrap_err().to_string();
         assert!(refusal.contains("at most 256 handlers"), "{refusal}");
@@ -318,6 +352,9 @@ mod tests {
         let nested = |depth: usize| (1..depth).fold(HEADER.to_vec(), around);
         assert!(read(&nested(DEPTH_MAX)).is_ok());
         let refusal = read(&nested(DEPTH_MAX + 1)).unwrap_err();
-        assert_eq!(refusal.to_string(), "its components are nested more than 1000 deep");
+        assert_eq!(
+            refusal.to_string(),
+            "its components are nested more than 1000 deep"
+        );
     }
 }

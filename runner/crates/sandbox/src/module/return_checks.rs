@@ -27,9 +27,13 @@ pub(crate) fn compiled(
     bytes: &[u8],
     compile: impl Fn(&[u8]) -> wasmtime::Result<Vec<u8>>,
 ) -> wasmtime::Result<Vec<u8>> {
-    let Some(checked) = inserted(bytes).transpose() else { return compile(bytes) };
+    let Some(checked) = inserted(bytes).transpose() else {
+        return compile(bytes);
+    };
     // The error of an invalid module must have the offsets of the original. Code without checks is never returned.
-    checked.and_then(|checked| compile(&checked)).or_else(|error| compile(bytes).and(Err(error)))
+    checked
+        .and_then(|checked| compile(&checked))
+        .or_else(|error| compile(bytes).and(Err(error)))
 }
 
 /// The module or component with its checks; `None` if it needs none.
@@ -41,11 +45,15 @@ pub(crate) fn inserted(bytes: &[u8]) -> wasmtime::Result<Option<Vec<u8>>> {
     for payload in Parser::new(0).parse_all(bytes) {
         let payload = payload?;
         if let Some((id, range)) = payload.as_section() {
-            let Some(content) = bytes.get(range) else { wasmtime::bail!("a section ends after the file") };
+            let Some(content) = bytes.get(range) else {
+                wasmtime::bail!("a section ends after the file")
+            };
             out.push(id);
             let start = begin_sized(&mut out);
             match payload {
-                Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => nested.push(start),
+                Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => {
+                    nested.push(start)
+                }
                 Payload::CodeSectionStart { count, .. } => {
                     code = start;
                     out.extend(padded(count as usize));
@@ -110,7 +118,8 @@ fn exits_to_check(body: &FunctionBody<'_>) -> wasmparser::Result<Vec<usize>> {
             | Operator::BrOnNull { relative_depth }
             | Operator::BrOnNonNull { relative_depth } => relative_depth == depth,
             Operator::BrTable { targets } => {
-                targets.default() == depth || targets.targets().flatten().any(|target| target == depth)
+                targets.default() == depth
+                    || targets.targets().flatten().any(|target| target == depth)
             }
             _ => false,
         };
@@ -146,7 +155,9 @@ fn update_size(out: &mut [u8], start: usize) {
 }
 
 fn padded(number: usize) -> [u8; SIZE_BYTES] {
-    std::array::from_fn(|n| ((number >> (7 * n)) as u8 & 0x7f) | if n + 1 < SIZE_BYTES { 0x80 } else { 0 })
+    std::array::from_fn(|n| {
+        ((number >> (7 * n)) as u8 & 0x7f) | if n + 1 < SIZE_BYTES { 0x80 } else { 0 }
+    })
 }
 
 #[cfg(test)]

@@ -24,7 +24,8 @@ const KEYS_MAX: usize = 8;
 /// The prefix of the names that stand for facts of the job.
 const FACT_PREFIX: &str = "hourhand.";
 /// The statements of PostgreSQL that take parameters, besides `CREATE TABLE … AS`.
-const WITH_PARAMETERS: &str = "( select insert update delete merge with values table call explain declare";
+const WITH_PARAMETERS: &str =
+    "( select insert update delete merge with values table call explain declare";
 
 /// A `.sql` handler, as each dialect reads it. Only its manifest shows which one counts.
 #[derive(Debug)]
@@ -54,7 +55,10 @@ pub(crate) struct Step {
 
 impl Step {
     pub(crate) fn statement(&self) -> Statement<'_> {
-        Statement { names: &self.names, ..Statement::of(&self.text) }
+        Statement {
+            names: &self.names,
+            ..Statement::of(&self.text)
+        }
     }
 }
 
@@ -95,18 +99,30 @@ const FACTS: [(&str, Fact); 9] = [
     ("job_id", Fact::JobId),
     ("attempt", Fact::Attempt),
     ("enqueued_utc", Fact::Time(Moment::Enqueued, Form::Utc)),
-    ("enqueued_ms", Fact::Time(Moment::Enqueued, Form::Milliseconds)),
+    (
+        "enqueued_ms",
+        Fact::Time(Moment::Enqueued, Form::Milliseconds),
+    ),
     ("scheduled_utc", Fact::Time(Moment::Scheduled, Form::Utc)),
-    ("scheduled_ms", Fact::Time(Moment::Scheduled, Form::Milliseconds)),
+    (
+        "scheduled_ms",
+        Fact::Time(Moment::Scheduled, Form::Milliseconds),
+    ),
     ("scheduled_day", Fact::Time(Moment::Scheduled, Form::Day)),
     ("enqueued_at", Fact::Time(Moment::Enqueued, Form::Rfc3339)),
-    ("scheduled_for", Fact::Time(Moment::Scheduled, Form::Rfc3339)),
+    (
+        "scheduled_for",
+        Fact::Time(Moment::Scheduled, Form::Rfc3339),
+    ),
 ];
 
 impl Fact {
     /// Its `:name`.
     pub(crate) fn name(self) -> String {
-        let name = FACTS.iter().find(|(_, fact)| *fact == self).map_or("", |(name, _)| name);
+        let name = FACTS
+            .iter()
+            .find(|(_, fact)| *fact == self)
+            .map_or("", |(name, _)| name);
         format!(":{FACT_PREFIX}{name}")
     }
 }
@@ -123,7 +139,11 @@ impl Script {
     /// Reads a file. The error is that of the dialect that reads furthest, if it is no handler in any.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, LoadError> {
         let script = Self::read(bytes)?;
-        let faults: Option<Vec<_>> = script.0.iter().map(|(_, steps)| steps.as_ref().err()).collect();
+        let faults: Option<Vec<_>> = script
+            .0
+            .iter()
+            .map(|(_, steps)| steps.as_ref().err())
+            .collect();
         match faults.and_then(|faults| faults.into_iter().rev().max_by_key(|(at, _)| *at)) {
             Some((_, error)) => Err(error.clone()),
             None => Ok(script),
@@ -136,11 +156,25 @@ impl Script {
     /// When it is no text.
     pub fn read(bytes: &[u8]) -> Result<Self, LoadError> {
         let text = text_of(bytes).map_err(LoadError::tidied)?;
-        let error = |Fault { at, message, is_cut }| {
+        let error = |Fault {
+                         at,
+                         message,
+                         is_cut,
+                     }| {
             let message = format!("line {}: {message}", line(&text, at));
-            (at, if is_cut { LoadError::Incomplete(message) } else { LoadError::Refused(message) }.tidied())
+            (
+                at,
+                if is_cut {
+                    LoadError::Incomplete(message)
+                } else {
+                    LoadError::Refused(message)
+                }
+                .tidied(),
+            )
         };
-        Ok(Self(Dialect::ALL.map(|dialect| (dialect, steps(dialect, &text).map_err(error)))))
+        Ok(Self(Dialect::ALL.map(|dialect| {
+            (dialect, steps(dialect, &text).map_err(error))
+        })))
     }
 
     /// Its statements for a database. If the dialect is unknown, the first one counts that runs the file.
@@ -150,7 +184,9 @@ impl Script {
         access: Access,
     ) -> Result<(Dialect, &'a [Step]), String> {
         let checked = |(dialect, steps): &'a (Dialect, Steps)| {
-            let steps = steps.as_deref().map_err(|(at, error)| (Some(Reverse(*at)), error.to_string()))?;
+            let steps = steps
+                .as_deref()
+                .map_err(|(at, error)| (Some(Reverse(*at)), error.to_string()))?;
             for step in steps {
                 let refusal = || step.statement().check(*dialect, access).err();
                 if let Some(why) = step.refusals[access as usize].get_or_init(refusal) {
@@ -160,14 +196,22 @@ impl Script {
             Ok((*dialect, steps))
         };
         let mut refusals = Vec::new();
-        for candidate in self.0.iter().filter(|(own, _)| dialect.is_none_or(|it| it == *own)) {
+        for candidate in self
+            .0
+            .iter()
+            .filter(|(own, _)| dialect.is_none_or(|it| it == *own))
+        {
             match checked(candidate) {
                 Ok(found) => return Ok(found),
                 Err(refusal) => refusals.push(refusal),
             }
         }
         // That of the dialect that reads furthest.
-        Err(refusals.into_iter().min_by_key(|(place, _)| *place).unwrap_or_default().1)
+        Err(refusals
+            .into_iter()
+            .min_by_key(|(place, _)| *place)
+            .unwrap_or_default()
+            .1)
     }
 
     /// Checks it for the database of this grant, and returns its warnings. Blocking: it may read the file with the URL.
@@ -176,7 +220,12 @@ impl Script {
     /// Why its jobs would fail before their first statement.
     pub fn review(&self, grant: &Grant) -> Result<Vec<String>, String> {
         let dialect = dialect_of(grant);
-        Ok(warnings(self.steps(dialect, grant.access)?.1, dialect, grant, true))
+        Ok(warnings(
+            self.steps(dialect, grant.access)?.1,
+            dialect,
+            grant,
+            true,
+        ))
     }
 }
 
@@ -192,7 +241,10 @@ pub(crate) fn warnings(
     grant: &Grant,
     has_offset: bool,
 ) -> Vec<String> {
-    let zone = grant.settings.as_ref().and_then(|settings| settings.time_zone.as_ref());
+    let zone = grant
+        .settings
+        .as_ref()
+        .and_then(|settings| settings.time_zone.as_ref());
     let warning = |(line, moment): (usize, Moment)| {
         let trap = match dialect {
             Some(Dialect::Sqlite) => {
@@ -207,8 +259,8 @@ pub(crate) fn warnings(
             None => "it selects the wrong rows in SQLite, and with PostgreSQL's timestamp",
             Some(_) => return None,
         };
-        let [raw, utc, ms] =
-            [Form::Rfc3339, Form::Utc, Form::Milliseconds].map(|form| Fact::Time(moment, form).name());
+        let [raw, utc, ms] = [Form::Rfc3339, Form::Utc, Form::Milliseconds]
+            .map(|form| Fact::Time(moment, form).name());
         Some(format!(
             "line {line}: {raw} is text in RFC 3339, and {trap}: use {utc}, or {ms} for milliseconds"
         ))
@@ -224,15 +276,22 @@ pub(crate) fn warnings(
 fn text_of(bytes: &[u8]) -> Result<String, LoadError> {
     let refused = |message| Err(LoadError::Refused(message));
     if bytes.len() as u64 > SCRIPT_BYTES_MAX {
-        return refused(format!("expected at most {SCRIPT_BYTES_MAX} bytes of SQL, got {}", bytes.len()));
+        return refused(format!(
+            "expected at most {SCRIPT_BYTES_MAX} bytes of SQL, got {}",
+            bytes.len()
+        ));
     }
     if bytes.starts_with(super::file_type::MAGIC) {
-        return refused("expected SQL, got WebAssembly: give the file the extension .wasm".to_owned());
+        return refused(
+            "expected SQL, got WebAssembly: give the file the extension .wasm".to_owned(),
+        );
     }
     let text = text::decoded(bytes).map_err(LoadError::Refused)?;
     if text.contains('\0') {
         // A file that was extended first and is still being filled contains zeros.
-        return Err(LoadError::Incomplete("the file has zero bytes in it: is it still being copied?".into()));
+        return Err(LoadError::Incomplete(
+            "the file has zero bytes in it: is it still being copied?".into(),
+        ));
     }
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
@@ -255,7 +314,10 @@ fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
         names += tokens.iter().filter(|token| is_name(token)).count();
         if names > NAMES_MAX {
             let remedy = "pass a list as one JSON array";
-            return refused(first, format!("expected at most {NAMES_MAX} :names in one file: {remedy}"));
+            return refused(
+                first,
+                format!("expected at most {NAMES_MAX} :names in one file: {remedy}"),
+            );
         }
         check_start(dialect, whole, first)?;
         if dialect == Dialect::Postgres {
@@ -303,14 +365,23 @@ fn check_start(dialect: Dialect, whole: &str, first: &Token<'_>) -> Result<(), F
 
 /// Refuses a `:name` where PostgreSQL takes no parameter.
 fn check_places_of_names(tokens: &[Token<'_>]) -> Result<(), Fault> {
-    let (first, has) = (&tokens[0], |words| tokens.iter().any(|token| token.is(words)));
+    let (first, has) = (&tokens[0], |words| {
+        tokens.iter().any(|token| token.is(words))
+    });
     let is_plpgsql = first.is("do") && (has("plpgsql") || !has("language"));
-    let in_block =
-        tokens.iter().filter(|_| is_plpgsql).find_map(|token| Some((token, name_in(token.body()?)?)));
-    let takes_parameters = first.is(WITH_PARAMETERS) || first.is("create") && has("table") && has("as");
-    let outside =
-        tokens.iter().find(|token| is_name(token) && !takes_parameters).map(|token| (token, token.text));
-    let Some((token, name)) = in_block.or(outside) else { return Ok(()) };
+    let in_block = tokens
+        .iter()
+        .filter(|_| is_plpgsql)
+        .find_map(|token| Some((token, name_in(token.body()?)?)));
+    let takes_parameters =
+        first.is(WITH_PARAMETERS) || first.is("create") && has("table") && has("as");
+    let outside = tokens
+        .iter()
+        .find(|token| is_name(token) && !takes_parameters)
+        .map(|token| (token, token.text));
+    let Some((token, name)) = in_block.or(outside) else {
+        return Ok(());
+    };
     let message = format!(
         "{} takes no parameter such as {name}: put select set_config('job.value', {name}::text, false) before it, and \
          read current_setting('job.value') in a DO block",
@@ -329,7 +400,11 @@ fn step(line: usize, text: &str, tokens: &[Token<'_>]) -> Result<Step, Fault> {
         returns_changes: tokens.iter().any(|token| token.is("returning")),
         refusals: Default::default(),
     };
-    for (index, name) in tokens.iter().enumerate().filter(|(_, token)| is_name(token)) {
+    for (index, name) in tokens
+        .iter()
+        .enumerate()
+        .filter(|(_, token)| is_name(token))
+    {
         let (start, source) = (name.at - tokens[0].at, source(name)?);
         let is = |index: usize, words| tokens.get(index).is_some_and(|token| token.is(words));
         let is_converted = is(index + 1, "::") && is(index + 2, "timestamptz text")
@@ -349,9 +424,17 @@ fn step(line: usize, text: &str, tokens: &[Token<'_>]) -> Result<Step, Fault> {
 fn source(name: &Token<'_>) -> Result<Source, Fault> {
     let keys = &name.text[1..];
     if keys.split('.').count() > KEYS_MAX {
-        return refused(name, format!("expected at most {KEYS_MAX} keys in a name, got {}", name.text));
+        return refused(
+            name,
+            format!(
+                "expected at most {KEYS_MAX} keys in a name, got {}",
+                name.text
+            ),
+        );
     }
-    let Some(fact) = keys.strip_prefix(FACT_PREFIX) else { return Ok(Source::Payload(keys.to_owned())) };
+    let Some(fact) = keys.strip_prefix(FACT_PREFIX) else {
+        return Ok(Source::Payload(keys.to_owned()));
+    };
     let Some((_, fact)) = FACTS.iter().find(|(known, _)| *known == fact) else {
         let known = FACTS.map(|(_, fact)| fact.name()).join(", ");
         return refused(name, format!("expected one of {known}, got {}", name.text));

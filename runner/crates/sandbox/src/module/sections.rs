@@ -51,7 +51,11 @@ pub(crate) fn prepared(bytes: &[u8], role: Role) -> Result<Vec<u8>, LoadError> {
 }
 
 /// The import section with `proc_exit` renamed, and with our version of WASI.
-fn renamed(bytes: &[u8], imports: &ImportSectionReader<'_>, needs: &mut Needs) -> Result<Vec<u8>, LoadError> {
+fn renamed(
+    bytes: &[u8],
+    imports: &ImportSectionReader<'_>,
+    needs: &mut Needs,
+) -> Result<Vec<u8>, LoadError> {
     let range = imports.range();
     let mut renamed = Vec::with_capacity(range.len());
     let mut done = range.start;
@@ -82,7 +86,10 @@ fn renamed(bytes: &[u8], imports: &ImportSectionReader<'_>, needs: &mut Needs) -
 fn our_version(module: &str) -> Option<String> {
     let (interface, patch) = module.strip_prefix(WASI)?.split_once(WASI_VERSION)?;
     let ours = world::WASI_PATCH;
-    patch.bytes().all(|b| b.is_ascii_digit()).then(|| format!("{WASI}{interface}{WASI_VERSION}{ours}"))
+    patch
+        .bytes()
+        .all(|b| b.is_ascii_digit())
+        .then(|| format!("{WASI}{interface}{WASI_VERSION}{ours}"))
 }
 
 /// A name in the format of sections: its length, then its bytes.

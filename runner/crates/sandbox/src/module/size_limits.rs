@@ -52,8 +52,11 @@ mod tests {
     use super::*;
 
     fn module(functions: u32, nops: usize) -> Vec<u8> {
-        let (mut types, mut section, mut code) =
-            (TypeSection::new(), FunctionSection::new(), CodeSection::new());
+        let (mut types, mut section, mut code) = (
+            TypeSection::new(),
+            FunctionSection::new(),
+            CodeSection::new(),
+        );
         types.ty().function([], []);
         for _ in 0..functions {
             section.function(0);
@@ -74,7 +77,10 @@ mod tests {
         // The count of locals and the `end` opcode add two bytes to a body.
         assert_eq!(check_with(&module(3, 98), 100, 3), Ok(()));
         let long = check_with(&module(1, 99), 100, 3).unwrap_err().to_string();
-        assert!(long.contains("a function of 101 bytes") && long.contains("100 bytes"), "{long}");
+        assert!(
+            long.contains("a function of 101 bytes") && long.contains("100 bytes"),
+            "{long}"
+        );
         let many = check_with(&module(4, 1), 100, 3).unwrap_err().to_string();
         assert!(many.contains("4 functions"), "{many}");
         assert!(check(&module(1, 3 << 20)).is_err());

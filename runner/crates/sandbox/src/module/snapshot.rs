@@ -52,29 +52,45 @@ pub(crate) fn prepare<'a>(
     log: fn(&str),
 ) -> Result<Prepared<'a>, SnapshotError> {
     let no_engine = |why: String| LoadError::Refused(format!("it is no engine: {why}")).tidied();
-    let shape = || no_engine("expected the component of an interpreter, with one memory".to_owned());
+    let shape =
+        || no_engine("expected the component of an interpreter, with one memory".to_owned());
     if !sandbox.loader.checked(bytes)?.0.declared?.is_empty() {
         return Err(no_engine("it has handlers already".to_owned()).into());
     }
     let engine = Separated::of(bytes).ok_or_else(shape)?;
     let ready = sandbox.loader.code.of_separated(&engine)?;
     sandbox.trim_cache();
-    let Ready { code, image: Some(image), .. } = ready else { return Err(shape().into()) };
-    let Code::Component(component) = &*code else { return Err(shape().into()) };
+    let Ready {
+        code,
+        image: Some(image),
+        ..
+    } = ready
+    else {
+        return Err(shape().into());
+    };
+    let Code::Component(component) = &*code else {
+        return Err(shape().into());
+    };
 
     let _ticking = sandbox.shared.ticker.guest();
     let memory_bytes_max = sandbox.memory_bytes_max;
-    let limits =
-        StoreLimitsBuilder::new().memory_size(memory_bytes_max as usize).table_elements(TABLE_ELEMENTS_MAX);
+    let limits = StoreLimitsBuilder::new()
+        .memory_size(memory_bytes_max as usize)
+        .table_elements(TABLE_ELEMENTS_MAX);
     let mut store = Store::new(component.engine(), limits.build());
     store.limiter(|limits| limits);
     let begun = clock::monotonic();
     store.set_hostcall_fuel(usize::MAX);
     store.set_epoch_deadline(1);
-    store.epoch_deadline_callback(move |_| match clock::monotonic().duration_since(begun) < time_max {
-        true => Ok(UpdateDeadline::Continue(1)),
-        false => {
-            bail!("the code outside of handlers ran for {} s: look for an endless loop", time_max.as_secs())
+    store.epoch_deadline_callback(move |_| {
+        match clock::monotonic().duration_since(begun) < time_max {
+            true => Ok(UpdateDeadline::Continue(1)),
+            false => {
+                bail!(
+                    "the code outside of handlers ran for {} s: look for an endless loop",
+                    time_max.as_secs()
+                )
+            }
         }
     });
     let instance = linker(component, &image, log)
@@ -83,10 +99,17 @@ pub(crate) fn prepare<'a>(
     let prepare = instance
         .get_typed_func::<(&[u8],), (Result<Vec<u8>, String>,)>(&mut store, "prepare")
         .map_err(|error| no_engine(format!("prepare: {error:#}")))?;
-    let (answer,) =
-        prepare.call(&mut store, (program,)).map_err(|error| stopped(&error, memory_bytes_max))?;
+    let (answer,) = prepare
+        .call(&mut store, (program,))
+        .map_err(|error| stopped(&error, memory_bytes_max))?;
     let answer = answer.map_err(SnapshotError::Program)?;
-    Ok(Prepared { answer, engine, store, instance, memory_bytes_max })
+    Ok(Prepared {
+        answer,
+        engine,
+        store,
+        instance,
+        memory_bytes_max,
+    })
 }
 
 impl Prepared<'_> {
@@ -103,7 +126,11 @@ impl Prepared<'_> {
             .get_typed_func::<(), (WasmList<u8>,)>(&mut self.store, READ_MEMORY)
             .and_then(|read| read.call(&mut self.store, ()))
             .map_err(|error| stopped(&error, self.memory_bytes_max))?;
-        Ok(self.engine.with_memory(memory.as_le_slice(&self.store), HANDLERS_SECTION, &self.answer))
+        Ok(self.engine.with_memory(
+            memory.as_le_slice(&self.store),
+            HANDLERS_SECTION,
+            &self.answer,
+        ))
     }
 }
 
@@ -127,7 +154,9 @@ fn linker(
     let mut linker = Linker::new(engine);
     linker.root().module(IMAGE, image)?;
     for (interface, import) in component.component_type().imports(engine) {
-        let ComponentItem::ComponentInstance(instance) = import.ty else { continue };
+        let ComponentItem::ComponentInstance(instance) = import.ty else {
+            continue;
+        };
         let mut functions = linker.instance(interface)?;
         let interface = interface.split('@').next().unwrap_or(interface);
         for (function, export) in instance.exports(engine) {
@@ -151,9 +180,16 @@ fn linker(
 fn answer(function: &str, args: &[Val], log: fn(&str)) -> wasmtime::Result<Option<Val>> {
     let time = |time: Duration| {
         let seconds = ("seconds".to_owned(), Val::U64(time.as_secs()));
-        Val::Record(vec![seconds, ("nanoseconds".to_owned(), Val::U32(time.subsec_nanos()))])
+        Val::Record(vec![
+            seconds,
+            ("nanoseconds".to_owned(), Val::U32(time.subsec_nanos())),
+        ])
     };
-    let random = || getrandom::u64().map(Val::U64).map_err(|error| wasmtime::format_err!("{error}"));
+    let random = || {
+        getrandom::u64()
+            .map(Val::U64)
+            .map_err(|error| wasmtime::format_err!("{error}"))
+    };
     Ok(Some(match (function, args) {
         ("hourhand:job/host.log", [_, Val::String(line)]) => {
             log(line);
@@ -168,12 +204,14 @@ fn answer(function: &str, args: &[Val], log: fn(&str)) -> wasmtime::Result<Optio
         // It stands still, so that no reading is later than those of a job, whose clock begins at 0.
         ("wasi:clocks/monotonic-clock.now", _) => Val::U64(0),
         ("wasi:clocks/monotonic-clock.resolution", _) => Val::U64(1),
-        ("wasi:random/random.get-random-u64" | "wasi:random/insecure.get-insecure-random-u64", _) => {
-            random()?
-        }
+        (
+            "wasi:random/random.get-random-u64" | "wasi:random/insecure.get-insecure-random-u64",
+            _,
+        ) => random()?,
         ("wasi:random/insecure-seed.insecure-seed", _) => Val::Tuple(vec![random()?, random()?]),
         (
-            "wasi:random/random.get-random-bytes" | "wasi:random/insecure.get-insecure-random-bytes",
+            "wasi:random/random.get-random-bytes"
+            | "wasi:random/insecure.get-insecure-random-bytes",
             [Val::U64(length @ ..=RANDOM_BYTES_MAX)],
         ) => {
             let mut bytes = vec![0; *length as usize];

@@ -31,8 +31,14 @@ const WASI_WIT: [(&str, &str); 8] = [
     ("io.wit", include_str!("../../wit/wasi/deps/io.wit")),
     ("clocks.wit", include_str!("../../wit/wasi/deps/clocks.wit")),
     ("random.wit", include_str!("../../wit/wasi/deps/random.wit")),
-    ("filesystem.wit", include_str!("../../wit/wasi/deps/filesystem.wit")),
-    ("sockets.wit", include_str!("../../wit/wasi/deps/sockets.wit")),
+    (
+        "filesystem.wit",
+        include_str!("../../wit/wasi/deps/filesystem.wit"),
+    ),
+    (
+        "sockets.wit",
+        include_str!("../../wit/wasi/deps/sockets.wit"),
+    ),
     ("cli.wit", include_str!("../../wit/wasi/deps/cli.wit")),
     ("http.wit", include_str!("../../wit/wasi/deps/http.wit")),
     ("world.wit", include_str!("../../wit/wasi/world.wit")),
@@ -72,9 +78,15 @@ fn parsed_all(files: &[(&str, &str)], world: &str) -> Result<World, String> {
     let mut resolve = Resolve::default();
     let mut last = None;
     for (name, wit) in files {
-        last = Some(resolve.push_str(name, wit).map_err(|error| format!("{error:#}"))?);
+        last = Some(
+            resolve
+                .push_str(name, wit)
+                .map_err(|error| format!("{error:#}"))?,
+        );
     }
-    let id = resolve.select_world(last.as_slice(), Some(world)).map_err(|error| format!("{error:#}"))?;
+    let id = resolve
+        .select_world(last.as_slice(), Some(world))
+        .map_err(|error| format!("{error:#}"))?;
     Ok(World { resolve, id })
 }
 
@@ -86,26 +98,40 @@ pub(crate) fn all() -> [&'static Resolve; 2] {
 
 /// The interfaces that a world imports, with their full names.
 fn imports(world: &World) -> impl Iterator<Item = (String, &Interface)> {
-    world.resolve.worlds[world.id].imports.values().filter_map(|item| {
-        let WorldItem::Interface { id, .. } = item else { return None };
-        Some((world.resolve.id_of(*id)?, &world.resolve.interfaces[*id]))
-    })
+    world.resolve.worlds[world.id]
+        .imports
+        .values()
+        .filter_map(|item| {
+            let WorldItem::Interface { id, .. } = item else {
+                return None;
+            };
+            Some((world.resolve.id_of(*id)?, &world.resolve.interfaces[*id]))
+        })
 }
 
 /// How a core module imports this function of `wit/job.wit`; `None` if the file has no such function.
 pub(crate) fn core_signature(interface: &str, name: &str) -> Option<WasmSignature> {
     let job = JOB.as_ref().ok()?;
     let (_, interface) = imports(job).find(|(full_name, _)| full_name == interface)?;
-    Some(job.resolve.wasm_signature(AbiVariant::GuestImport, interface.functions.get(name)?))
+    Some(
+        job.resolve
+            .wasm_signature(AbiVariant::GuestImport, interface.functions.get(name)?),
+    )
 }
 
 fn trusted(world: &'static LazyLock<Result<World, String>>) -> Result<&'static World, LoadError> {
-    world.as_ref().map_err(|error| LoadError::Compile(error.clone()))
+    world
+        .as_ref()
+        .map_err(|error| LoadError::Compile(error.clone()))
 }
 
 /// Adds our world to the core module of a handler, and to any module what it needs of WASI.
 pub(crate) fn embed(module: &mut Vec<u8>, role: Role, needs: Needs) -> Result<(), LoadError> {
-    let job = if role == Role::Handler { Some(trusted(&JOB)?) } else { None };
+    let job = if role == Role::Handler {
+        Some(trusted(&JOB)?)
+    } else {
+        None
+    };
     let wasi = match needs {
         Needs { wasi: true, .. } => Some(trusted(&WASI)?),
         Needs { exit: true, .. } => Some(trusted(&EXIT)?),
@@ -131,7 +157,9 @@ pub(crate) fn check(sections: &[&[u8]]) -> Result<(), LoadError> {
         if section.len() > SECTION_BYTES_MAX {
             return refused("its WIT world is too large");
         }
-        let theirs = catch_unwind(AssertUnwindSafe(|| wit_parser::decoding::decode_world(section)));
+        let theirs = catch_unwind(AssertUnwindSafe(|| {
+            wit_parser::decoding::decode_world(section)
+        }));
         let theirs = match theirs {
             Ok(Ok((resolve, id))) => World { resolve, id },
             Ok(Err(error)) => return refused(&format!("its WIT world does not decode: {error:#}")),
@@ -146,18 +174,22 @@ pub(crate) fn check(sections: &[&[u8]]) -> Result<(), LoadError> {
 }
 
 fn refused<T>(what: &str) -> Result<T, LoadError> {
-    Err(LoadError::Refused(format!("{what}; build it with the hourhand-sdk of this runner's version")))
+    Err(LoadError::Refused(format!(
+        "{what}; build it with the hourhand-sdk of this runner's version"
+    )))
 }
 
 /// Checks that strings are passed as UTF-8, the default of all languages.
 fn is_utf8(section: &[u8]) -> Result<(), LoadError> {
     const ENCODING_SECTION: &str = "wit-component-encoding";
-    let encodings = Parser::new(0).parse_all(section).filter_map(|payload| match payload {
-        Ok(Payload::CustomSection(custom)) if custom.name() == ENCODING_SECTION => {
-            custom.data().get(1).copied()
-        }
-        _ => None,
-    });
+    let encodings = Parser::new(0)
+        .parse_all(section)
+        .filter_map(|payload| match payload {
+            Ok(Payload::CustomSection(custom)) if custom.name() == ENCODING_SECTION => {
+                custom.data().get(1).copied()
+            }
+            _ => None,
+        });
     match encodings.last() {
         Some(0) => Ok(()),
         _ => refused("its strings are not UTF-8"),
@@ -177,10 +209,17 @@ fn interface<'a>(world: &'a World, name: &str, side: Side) -> Option<&'a Interfa
         Side::Export => &world.resolve.worlds[world.id].exports,
     };
     items.values().find_map(|item| {
-        let WorldItem::Interface { id, .. } = item else { return None };
+        let WorldItem::Interface { id, .. } = item else {
+            return None;
+        };
         let interface = &world.resolve.interfaces[*id];
         let package = &world.resolve.packages[interface.package?].name;
-        let full = format!("{}:{}/{}", package.namespace, package.name, interface.name.as_deref()?);
+        let full = format!(
+            "{}:{}/{}",
+            package.namespace,
+            package.name,
+            interface.name.as_deref()?
+        );
         (full == name).then_some(interface)
     })
 }
@@ -188,23 +227,40 @@ fn interface<'a>(world: &'a World, name: &str, side: Side) -> Option<&'a Interfa
 /// Compares the signature of the handler, and those of the host functions that it calls.
 fn same(theirs: &World, handler: &Interface, ours: &World) -> Result<(), LoadError> {
     let Some(our_handler) = interface(ours, HANDLER, Side::Export) else {
-        return Err(LoadError::Compile("wit/job.wit exports no handler".to_owned()));
+        return Err(LoadError::Compile(
+            "wit/job.wit exports no handler".to_owned(),
+        ));
     };
     let types = (&theirs.resolve, &ours.resolve);
     for (name, function) in &our_handler.functions {
-        if !handler.functions.get(name).is_some_and(|theirs| same_function(types, theirs, function)) {
+        if !handler
+            .functions
+            .get(name)
+            .is_some_and(|theirs| same_function(types, theirs, function))
+        {
             return refused("its handler has another signature than hourhand:job asks for");
         }
     }
     for (_, our_side) in imports(ours) {
-        let offered = format!("hourhand:job/{}", our_side.name.as_deref().unwrap_or_default());
-        let Some(their_side) = interface(theirs, &offered, Side::Import) else { continue };
+        let offered = format!(
+            "hourhand:job/{}",
+            our_side.name.as_deref().unwrap_or_default()
+        );
+        let Some(their_side) = interface(theirs, &offered, Side::Import) else {
+            continue;
+        };
         for (name, function) in &their_side.functions {
             match our_side.functions.get(name) {
                 Some(ours) if same_function(types, function, ours) => {}
-                Some(_) => return refused(&format!("it calls the host's {name} with another signature")),
+                Some(_) => {
+                    return refused(&format!(
+                        "it calls the host's {name} with another signature"
+                    ));
+                }
                 None => {
-                    return refused(&format!("it calls the host's {name}, which this runner does not offer"));
+                    return refused(&format!(
+                        "it calls the host's {name}, which this runner does not offer"
+                    ));
                 }
             }
         }
@@ -217,7 +273,10 @@ type Pair<'a> = (&'a Resolve, &'a Resolve);
 
 fn same_function(pair: Pair<'_>, a: &Function, b: &Function) -> bool {
     a.params.len() == b.params.len()
-        && a.params.iter().zip(&b.params).all(|(a, b)| a.name == b.name && same_type(pair, &a.ty, &b.ty))
+        && a.params
+            .iter()
+            .zip(&b.params)
+            .all(|(a, b)| a.name == b.name && same_type(pair, &a.ty, &b.ty))
         && same_optional(pair, a.result.as_ref(), b.result.as_ref())
 }
 
@@ -235,20 +294,23 @@ fn same_type(pair: Pair<'_>, a: &Type, b: &Type) -> bool {
     };
     match (&pair.0.types[a].kind, &pair.1.types[b].kind) {
         (TypeDefKind::Record(a), TypeDefKind::Record(b)) => {
-            same_items(&a.fields, &b.fields, |a, b| a.name == b.name && same_type(pair, &a.ty, &b.ty))
+            same_items(&a.fields, &b.fields, |a, b| {
+                a.name == b.name && same_type(pair, &a.ty, &b.ty)
+            })
         }
-        (TypeDefKind::Variant(a), TypeDefKind::Variant(b)) => same_items(&a.cases, &b.cases, |a, b| {
-            a.name == b.name && same_optional(pair, a.ty.as_ref(), b.ty.as_ref())
-        }),
+        (TypeDefKind::Variant(a), TypeDefKind::Variant(b)) => {
+            same_items(&a.cases, &b.cases, |a, b| {
+                a.name == b.name && same_optional(pair, a.ty.as_ref(), b.ty.as_ref())
+            })
+        }
         (TypeDefKind::Enum(a), TypeDefKind::Enum(b)) => {
             same_items(&a.cases, &b.cases, |a, b| a.name == b.name)
         }
         (TypeDefKind::Tuple(a), TypeDefKind::Tuple(b)) => {
             same_items(&a.types, &b.types, |a, b| same_type(pair, a, b))
         }
-        (TypeDefKind::Option(a), TypeDefKind::Option(b)) | (TypeDefKind::List(a), TypeDefKind::List(b)) => {
-            same_type(pair, a, b)
-        }
+        (TypeDefKind::Option(a), TypeDefKind::Option(b))
+        | (TypeDefKind::List(a), TypeDefKind::List(b)) => same_type(pair, a, b),
         (TypeDefKind::Result(a), TypeDefKind::Result(b)) => {
             same_optional(pair, a.ok.as_ref(), b.ok.as_ref())
                 && same_optional(pair, a.err.as_ref(), b.err.as_ref())
@@ -289,7 +351,9 @@ mod tests {
     }
 
     fn refusal(wit: &str) -> Option<String> {
-        check(&[&section(wit, "job-handler", StringEncoding::UTF8)]).err().map(|error| error.to_string())
+        check(&[&section(wit, "job-handler", StringEncoding::UTF8)])
+            .err()
+            .map(|error| error.to_string())
     }
 
     #[test]
@@ -312,7 +376,10 @@ mod tests {
             ("after-ms: option<u64>", "after-ms: u64"),
             ("permanent(string)", "permanent(u64)"),
             ("snooze(u64),", ""),
-            ("meta: list<tuple<string, string>>", "meta: list<tuple<string, u64>>"),
+            (
+                "meta: list<tuple<string, string>>",
+                "meta: list<tuple<string, u64>>",
+            ),
             ("result<list<u8>, failure>", "result<string, failure>"),
             ("result<list<u8>, failure>", "list<u8>"),
             ("handle: func(job: job)", "handle: func(work: job)"),
@@ -329,20 +396,38 @@ mod tests {
         assert!(JOB_WIT.contains(from));
         assert_eq!(refusal(&JOB_WIT.replace(from, "")), None);
         let other = refusal(&JOB_WIT.replace(from, "log: func(message: string);")).unwrap();
-        assert!(other.contains("the host's log with another signature"), "{other}");
+        assert!(
+            other.contains("the host's log with another signature"),
+            "{other}"
+        );
         let newer = refusal(&JOB_WIT.replace(from, "now: func() -> u64;")).unwrap();
-        assert!(newer.contains("the host's now, which this runner does not offer"), "{newer}");
+        assert!(
+            newer.contains("the host's now, which this runner does not offer"),
+            "{newer}"
+        );
     }
 
     #[test]
     fn all_that_the_host_offers_is_looked_at() {
         for (from, to, words) in [
-            ("percent: u8", "percent: u32", "the host's progress with another signature"),
-            ("enqueue: func(job: new-job)", "enqueue: func(kind: string)", "the host's enqueue with another"),
+            (
+                "percent: u8",
+                "percent: u32",
+                "the host's progress with another signature",
+            ),
+            (
+                "enqueue: func(job: new-job)",
+                "enqueue: func(kind: string)",
+                "the host's enqueue with another",
+            ),
             ("at(u64),", "", "the host's enqueue with another"),
             ("by: s64", "by: u64", "the host's increment with another"),
             ("unavailable(string)", "away(string)", "another signature"),
-            ("set: func(", "put: func(", "the host's put, which this runner does not offer"),
+            (
+                "set: func(",
+                "put: func(",
+                "the host's put, which this runner does not offer",
+            ),
         ] {
             assert!(JOB_WIT.contains(from), "{from}");
             let message = refusal(&JOB_WIT.replace(from, to)).expect(from);
@@ -354,10 +439,24 @@ mod tests {
     fn strings_are_utf_8_and_a_world_of_something_else_is_none() {
         let utf16 = section(JOB_WIT, "job-handler", StringEncoding::UTF16);
         assert!(check(&[&utf16]).unwrap_err().to_string().contains("UTF-8"));
-        let other = section("package a:b; world w { export f: func(); }", "w", StringEncoding::UTF8);
-        assert!(check(&[&other]).unwrap_err().to_string().contains("does not export"));
+        let other = section(
+            "package a:b; world w { export f: func(); }",
+            "w",
+            StringEncoding::UTF8,
+        );
+        assert!(
+            check(&[&other])
+                .unwrap_err()
+                .to_string()
+                .contains("does not export")
+        );
         let ours = section(JOB_WIT, "job-handler", StringEncoding::UTF8);
         assert_eq!(check(&[&other, &ours]), Ok(()));
-        assert!(check(&[&ours[..20]]).unwrap_err().to_string().contains("does not decode"));
+        assert!(
+            check(&[&ours[..20]])
+                .unwrap_err()
+                .to_string()
+                .contains("does not decode")
+        );
     }
 }

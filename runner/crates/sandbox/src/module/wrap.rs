@@ -15,7 +15,11 @@ use crate::{LoadError, Role};
 pub(crate) const WRAPPER: &str = "wit-component 0.254, adapter 48.0.12, wasi 0.2.12, direct 2";
 
 /// Wraps the core module of a handler, or a command that needs WASI 0.2.
-pub(crate) fn core_module(bytes: &[u8], info: &ModuleInfo, role: Role) -> Result<Vec<u8>, LoadError> {
+pub(crate) fn core_module(
+    bytes: &[u8],
+    info: &ModuleInfo,
+    role: Role,
+) -> Result<Vec<u8>, LoadError> {
     let prepared = sections::prepared(bytes, role)?;
     let adapter = match role {
         Role::Handler => WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
@@ -33,7 +37,9 @@ fn explained(error: &str, info: &ModuleInfo, role: Role) -> LoadError {
     let first_line = error.lines().next().unwrap_or_default();
     let fix = if role == Role::Command {
         "rebuild it for wasm32-wasip1 or wasm32-wasip2"
-    } else if error.contains("type mismatch") || error.contains("has type") || error.contains("expected type")
+    } else if error.contains("type mismatch")
+        || error.contains("has type")
+        || error.contains("expected type")
     {
         "its handler has another signature than hourhand:job asks for: build it with the hourhand-sdk of this \
          runner's version"

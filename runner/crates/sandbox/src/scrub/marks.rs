@@ -80,14 +80,23 @@ impl Marks {
             let mark: Arc<str> = SecretText::stand_in(&secret.name).0.into();
             values.push(Sought::new(&mark, Kind::Mark, &mark));
             values.push(Sought::new(&secret.value.0, Kind::Secret, &mark));
-            lines.extend(long_lines(&secret.value.0).map(|line| Sought::new(line, Kind::Secret, &mark)));
+            lines.extend(
+                long_lines(&secret.value.0).map(|line| Sought::new(line, Kind::Secret, &mark)),
+            );
         }
         values.extend(hides.then(|| Sought::new(HIDDEN, Kind::Mark, &HIDDEN.into())));
-        Self { lines: (!lines.is_empty()).then(|| Box::new(Self::of(lines))), ..Self::of(values) }
+        Self {
+            lines: (!lines.is_empty()).then(|| Box::new(Self::of(lines))),
+            ..Self::of(values)
+        }
     }
 
     fn of(values: Vec<Sought>) -> Self {
-        let mut marks = Self { values: Vec::new(), first_bytes: [false; 256], lines: None };
+        let mut marks = Self {
+            values: Vec::new(),
+            first_bytes: [false; 256],
+            lines: None,
+        };
         marks.add(values.into_iter());
         marks
     }
@@ -95,7 +104,11 @@ impl Marks {
     /// Adds values that `record_without` names.
     pub(super) fn hide(&mut self, values: Vec<String>) {
         let mark = HIDDEN.into();
-        self.add(values.into_iter().map(|value| Sought::new(&value, Kind::Hidden, &mark)));
+        self.add(
+            values
+                .into_iter()
+                .map(|value| Sought::new(&value, Kind::Hidden, &mark)),
+        );
     }
 
     fn add(&mut self, values: impl Iterator<Item = Sought>) {
@@ -109,11 +122,21 @@ impl Marks {
 
     /// The most bytes that one value can take up in a text. Letters and digits are never escaped.
     pub(super) fn value_bytes_max(&self) -> usize {
-        let written = |byte: &u8| if byte.is_ascii_alphanumeric() { 1 } else { ESCAPE_BYTES_MAX };
+        let written = |byte: &u8| {
+            if byte.is_ascii_alphanumeric() {
+                1
+            } else {
+                ESCAPE_BYTES_MAX
+            }
+        };
         let values = self.values.iter().filter(|value| value.kind != Kind::Mark);
         let bytes = |value: &Sought| {
             let bytes: usize = value.bytes.iter().map(written).sum();
-            if value.kind == Kind::Hidden { bytes.min(HIDDEN_MARGIN_MAX) } else { bytes }
+            if value.kind == Kind::Hidden {
+                bytes.min(HIDDEN_MARGIN_MAX)
+            } else {
+                bytes
+            }
         };
         values.map(bytes).max().unwrap_or(0)
     }
@@ -122,7 +145,10 @@ impl Marks {
     pub(super) fn put(&self, text: &[u8], parts: Parts) -> Option<Vec<u8>> {
         let mut found = self.find(text, parts);
         if let Some(lines) = self.lines.as_ref().filter(|_| parts == Parts::AlsoCut) {
-            found.extend(lines.find(text, parts).into_iter().map(|line| Found { is_cut: true, ..line }));
+            found.extend(lines.find(text, parts).into_iter().map(|line| Found {
+                is_cut: true,
+                ..line
+            }));
         }
         if found.is_empty() {
             return None;
@@ -130,7 +156,13 @@ impl Marks {
         // A short value may be part of a longer one, so the longest at a position wins.
         found.sort_by_key(|found| (found.begin, found.is_cut, Reverse(found.end)));
         let (mut marked, mut copied) = (Vec::with_capacity(text.len()), 0);
-        for Found { begin, end, is_cut, value } in found {
+        for Found {
+            begin,
+            end,
+            is_cut,
+            value,
+        } in found
+        {
             if begin >= copied || (end > copied && !is_cut) {
                 marked.extend_from_slice(&text[copied..begin.max(copied)]);
                 marked.extend_from_slice(value.mark.as_bytes());
@@ -143,18 +175,25 @@ impl Marks {
 
     /// The marks of the whole values in `text`.
     pub(super) fn wanted(&self, text: &[u8]) -> Vec<Arc<str>> {
-        let found = self.find(text, Parts::Whole).into_iter().filter(|found| found.value.kind != Kind::Mark);
+        let found = self
+            .find(text, Parts::Whole)
+            .into_iter()
+            .filter(|found| found.value.kind != Kind::Mark);
         found.map(|found| Arc::clone(&found.value.mark)).collect()
     }
 
     fn find(&self, text: &[u8], parts: Parts) -> Vec<Found<'_>> {
         let mut all = Vec::new();
         for reading in readings(text) {
-            all.extend(self.find_as_written(&reading.bytes, parts).into_iter().map(|found| Found {
-                begin: reading.place(found.begin),
-                end: reading.place(found.end),
-                ..found
-            }));
+            all.extend(
+                self.find_as_written(&reading.bytes, parts)
+                    .into_iter()
+                    .map(|found| Found {
+                        begin: reading.place(found.begin),
+                        end: reading.place(found.end),
+                        ..found
+                    }),
+            );
         }
         all
     }
@@ -169,19 +208,43 @@ impl Marks {
                 begin += 1;
                 continue;
             }
-            let Agreement { bytes, whole, blocks } = self.agreement(text, begin);
+            let Agreement {
+                bytes,
+                whole,
+                blocks,
+            } = self.agreement(text, begin);
             comparisons_left = comparisons_left.saturating_sub(bytes);
             let whole_bytes = whole.map_or(0, |value| value.bytes.len());
-            let part = blocks.filter(|(bytes, _)| *bytes > whole_bytes).and_then(|(bytes, value)| {
-                let end = match parts {
-                    _ if comparisons_left == 0 => begin + bytes,
-                    Parts::AlsoCut => cut_after(text, begin + bytes)?,
-                    Parts::Whole => return None,
-                };
-                Some((bytes, Found { begin, end, is_cut: true, value }))
+            let part =
+                blocks
+                    .filter(|(bytes, _)| *bytes > whole_bytes)
+                    .and_then(|(bytes, value)| {
+                        let end = match parts {
+                            _ if comparisons_left == 0 => begin + bytes,
+                            Parts::AlsoCut => cut_after(text, begin + bytes)?,
+                            Parts::Whole => return None,
+                        };
+                        Some((
+                            bytes,
+                            Found {
+                                begin,
+                                end,
+                                is_cut: true,
+                                value,
+                            },
+                        ))
+                    });
+            let whole = whole.map(|value| {
+                (
+                    whole_bytes,
+                    Found {
+                        begin,
+                        end: begin + whole_bytes,
+                        is_cut: false,
+                        value,
+                    },
+                )
             });
-            let whole = whole
-                .map(|value| (whole_bytes, Found { begin, end: begin + whole_bytes, is_cut: false, value }));
             let Some((agreed, one)) = part.or(whole) else {
                 begin += 1;
                 continue;
@@ -197,7 +260,9 @@ impl Marks {
         for (at, byte) in text[begin..].iter().map(|byte| folded(*byte)).enumerate() {
             values = &values[values.partition_point(|value| value.bytes.get(at) < Some(&byte))..];
             values = &values[..values.partition_point(|value| value.bytes[at] == byte)];
-            let Some(shortest) = values.first() else { break };
+            let Some(shortest) = values.first() else {
+                break;
+            };
             agreement.bytes = at + 1;
             if shortest.bytes.len() == agreement.bytes && shortest.counts_at(text, begin) {
                 agreement.whole = Some(shortest);
@@ -217,14 +282,21 @@ impl Marks {
 
 impl Sought {
     fn new(value: &str, kind: Kind, mark: &Arc<str>) -> Self {
-        Self { bytes: value.bytes().map(folded).collect(), kind, mark: Arc::clone(mark) }
+        Self {
+            bytes: value.bytes().map(folded).collect(),
+            kind,
+            mark: Arc::clone(mark),
+        }
     }
 
     /// Whether the value, which `text` has at `begin`, gets a mark there.
     fn counts_at(&self, text: &[u8], begin: usize) -> bool {
-        let mut neighbours = text[..begin].last().into_iter().chain(text.get(begin + self.bytes.len()));
-        let is_word =
-            self.bytes.len() >= INSIDE_WORDS_BYTES_MIN || !neighbours.any(u8::is_ascii_alphanumeric);
+        let mut neighbours = text[..begin]
+            .last()
+            .into_iter()
+            .chain(text.get(begin + self.bytes.len()));
+        let is_word = self.bytes.len() >= INSIDE_WORDS_BYTES_MIN
+            || !neighbours.any(u8::is_ascii_alphanumeric);
         self.kind != Kind::Hidden
             || is_word && !self.is_in_field_name(&text[..begin], &text[begin + self.bytes.len()..])
     }
@@ -233,10 +305,21 @@ impl Sought {
     fn is_in_field_name(&self, before: &[u8], after: &[u8]) -> bool {
         const NAME_BYTES_MAX: usize = 64;
         let is_plain = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
-        let mut back = before.iter().rev().take(2 * NAME_BYTES_MAX).skip_while(|byte| is_plain(byte));
+        let mut back = before
+            .iter()
+            .rev()
+            .take(2 * NAME_BYTES_MAX)
+            .skip_while(|byte| is_plain(byte));
         let opens = back.next() == Some(&b'"')
-            && matches!(back.find(|byte| !byte.is_ascii_whitespace()), Some(b'{' | b','));
-        let rest = after.iter().take(NAME_BYTES_MAX).take_while(|byte| is_plain(byte)).count();
+            && matches!(
+                back.find(|byte| !byte.is_ascii_whitespace()),
+                Some(b'{' | b',')
+            );
+        let rest = after
+            .iter()
+            .take(NAME_BYTES_MAX)
+            .take_while(|byte| is_plain(byte))
+            .count();
         opens
             && self.bytes.len() <= NAME_BYTES_MAX
             && self.bytes.iter().all(is_plain)
@@ -246,8 +329,13 @@ impl Sought {
 
 /// The lines of a value that has several, also of a key inside JSON.
 fn long_lines(value: &str) -> impl Iterator<Item = &str> {
-    let lines = value.split('\n').flat_map(|line| line.split(r"\n")).filter(|line| line.len() < value.len());
-    lines.map(str::trim).filter(|line| line.len() >= BLOCK_BYTES)
+    let lines = value
+        .split('\n')
+        .flat_map(|line| line.split(r"\n"))
+        .filter(|line| line.len() < value.len());
+    lines
+        .map(str::trim)
+        .filter(|line| line.len() >= BLOCK_BYTES)
 }
 
 /// A URL may have `+` for a space, so both count as the same.
@@ -257,7 +345,8 @@ fn folded(byte: u8) -> u8 {
 
 /// Where `text` was cut, if that is less than a block after `from`.
 fn cut_after(text: &[u8], from: usize) -> Option<usize> {
-    let is_cut =
-        |rest: &[u8]| rest.is_empty() || AFTER_A_CUT.iter().any(|it| rest.starts_with(it.as_bytes()));
+    let is_cut = |rest: &[u8]| {
+        rest.is_empty() || AFTER_A_CUT.iter().any(|it| rest.starts_with(it.as_bytes()))
+    };
     (from..from + BLOCK_BYTES).find(|end| text.get(*end..).is_some_and(is_cut))
 }

@@ -15,9 +15,17 @@ pub(super) struct Reading<'a> {
 
 /// All readings of `text`. A text without escapes has one, which is no copy.
 pub(super) fn readings(text: &[u8]) -> impl Iterator<Item = Reading<'_>> {
-    let plain = Reading { bytes: Cow::Borrowed(text), places: Vec::new() };
-    let layers = successors(Some(plain), |reading| reading.decoded(b'\\', after_backslash));
-    layers.take(1 + LAYERS_MAX).flat_map(|layer| [layer.decoded(b'%', hex_byte), Some(layer)]).flatten()
+    let plain = Reading {
+        bytes: Cow::Borrowed(text),
+        places: Vec::new(),
+    };
+    let layers = successors(Some(plain), |reading| {
+        reading.decoded(b'\\', after_backslash)
+    });
+    layers
+        .take(1 + LAYERS_MAX)
+        .flat_map(|layer| [layer.decoded(b'%', hex_byte), Some(layer)])
+        .flatten()
 }
 
 /// Decodes the escape at the start of a text, without its first byte. Adds its bytes to the list, and returns its length.
@@ -35,10 +43,17 @@ impl Reading<'_> {
         if !text.contains(&sign) {
             return None;
         }
-        let (mut bytes, mut places) = (Vec::with_capacity(text.len()), Vec::with_capacity(text.len() + 1));
+        let (mut bytes, mut places) = (
+            Vec::with_capacity(text.len()),
+            Vec::with_capacity(text.len() + 1),
+        );
         let mut at = 0;
         while at < text.len() {
-            let length = if text[at] == sign { decode(&text[at + 1..], &mut bytes) } else { None };
+            let length = if text[at] == sign {
+                decode(&text[at + 1..], &mut bytes)
+            } else {
+                None
+            };
             if length.is_none() {
                 bytes.push(text[at]);
             }
@@ -46,7 +61,10 @@ impl Reading<'_> {
             at += 1 + length.unwrap_or(0);
         }
         places.push(self.place(at));
-        (bytes.len() < text.len()).then_some(Self { bytes: Cow::Owned(bytes), places })
+        (bytes.len() < text.len()).then_some(Self {
+            bytes: Cow::Owned(bytes),
+            places,
+        })
     }
 }
 
@@ -63,8 +81,13 @@ fn after_backslash(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
             (char::from_u32(hex(&rest[..digits])?)?, 3 + digits)
         }
         [b'u', rest @ ..] => {
-            let second = rest.get(4..10).and_then(|next| hex(next.strip_prefix(b"\\u")?));
-            let units = [hex(rest.get(..4)?)?].into_iter().chain(second).map(|unit| unit as u16);
+            let second = rest
+                .get(4..10)
+                .and_then(|next| hex(next.strip_prefix(b"\\u")?));
+            let units = [hex(rest.get(..4)?)?]
+                .into_iter()
+                .chain(second)
+                .map(|unit| unit as u16);
             let character = char::decode_utf16(units).next()?.ok()?;
             (character, 6 * character.len_utf16() - 1)
         }
@@ -79,5 +102,7 @@ fn after_backslash(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
 }
 
 fn hex(digits: &[u8]) -> Option<u32> {
-    digits.iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?))
+    digits.iter().try_fold(0, |sum, digit| {
+        Some(sum * 16 + char::from(*digit).to_digit(16)?)
+    })
 }

@@ -11,22 +11,54 @@ fn message(scrub: &Scrub, text: &str) -> String {
 #[test]
 fn a_secret_is_found_however_it_is_written() {
     let of = |secret: &str, text: &str| Scrub::of(&[("k", secret)], &[]).marked(text);
-    for text in ["q1+Zx/9w==", r"q1+Zx\/9w==", "q1%2BZx/9w%3D%3D", "q1%2bZx%2f9w==", r"q1\u002BZx/9w\u003d="]
-    {
-        assert_eq!(of("q1+Zx/9w==", &format!("a {text} b")), "a (secret k) b", "{text}");
+    for text in [
+        "q1+Zx/9w==",
+        r"q1+Zx\/9w==",
+        "q1%2BZx/9w%3D%3D",
+        "q1%2bZx%2f9w==",
+        r"q1\u002BZx/9w\u003d=",
+    ] {
+        assert_eq!(
+            of("q1+Zx/9w==", &format!("a {text} b")),
+            "a (secret k) b",
+            "{text}"
+        );
     }
-    assert_eq!(of("tok~en va\"l", r#"{"x":"tok~en va\"l"}"#), r#"{"x":"(secret k)"}"#);
-    assert_eq!(of("tok~en val", "?a=tok%7een+val&b=tok~en%20val"), "?a=(secret k)&b=(secret k)");
     assert_eq!(
-        of("grüße €😀", r"gr\u00fc\u00DFe \u20ac\ud83d\ude00, gr%C3%BC%c3%9fe+€😀, gr\xc3\xbc\u{df}e €😀"),
+        of("tok~en va\"l", r#"{"x":"tok~en va\"l"}"#),
+        r#"{"x":"(secret k)"}"#
+    );
+    assert_eq!(
+        of("tok~en val", "?a=tok%7een+val&b=tok~en%20val"),
+        "?a=(secret k)&b=(secret k)"
+    );
+    assert_eq!(
+        of(
+            "grüße €😀",
+            r"gr\u00fc\u00DFe \u20ac\ud83d\ude00, gr%C3%BC%c3%9fe+€😀, gr\xc3\xbc\u{df}e €😀"
+        ),
         "(secret k), (secret k), (secret k)"
     );
     assert_eq!(of("a\\b\\", r"a\\b\\ a\b\"), "(secret k) (secret k)");
-    for text in [r#"{"m":"{\"k\":\"va l\\\"x\\\\y\"}"}"#, r#"{"m":"{\"k\":\"va l\\u0022x\\\\y\"}"}"#] {
-        assert_eq!(of("va l\"x\\y", text), r#"{"m":"{\"k\":\"(secret k)\"}"}"#, "JSON within JSON");
+    for text in [
+        r#"{"m":"{\"k\":\"va l\\\"x\\\\y\"}"}"#,
+        r#"{"m":"{\"k\":\"va l\\u0022x\\\\y\"}"}"#,
+    ] {
+        assert_eq!(
+            of("va l\"x\\y", text),
+            r#"{"m":"{\"k\":\"(secret k)\"}"}"#,
+            "JSON within JSON"
+        );
     }
-    assert_eq!(of("a%41\"b", r#"a%41\"b a%2541%22b"#), "(secret k) (secret k)", "it has an escape itself");
-    assert_eq!(of("+-+-", "a+-+-+-b %2b-%2B%2d"), "a(secret k)+-b (secret k)");
+    assert_eq!(
+        of("a%41\"b", r#"a%41\"b a%2541%22b"#),
+        "(secret k) (secret k)",
+        "it has an escape itself"
+    );
+    assert_eq!(
+        of("+-+-", "a+-+-+-b %2b-%2B%2d"),
+        "a(secret k)+-b (secret k)"
+    );
     let others = r"abc abdc %61%62%63 \u0061 \u{ \ud83d \x4 % \";
     assert_eq!(of("abcd", others), others);
     assert_eq!(of("abc", "abc"), "abc", "too short");
@@ -35,11 +67,20 @@ fn a_secret_is_found_however_it_is_written() {
 #[test]
 fn each_line_of_a_secret_is_found_in_texts_that_people_read() {
     let pem = "-----BEGIN KEY-----\nAAAAfirstline\r\nBBBBsecondline\n-----END KEY-----\n";
-    let scrub = Scrub::of(&[("pem", pem), ("account", r#"{"key": "one\nCCCCinsideJSON\n"}"#)], &["/to"]);
+    let scrub = Scrub::of(
+        &[
+            ("pem", pem),
+            ("account", r#"{"key": "one\nCCCCinsideJSON\n"}"#),
+        ],
+        &["/to"],
+    );
     scrub.learn(br#"{"to": "Ada\n12 St James Square"}"#);
     assert_eq!(message(&scrub, &format!("a {pem}")), "a (secret pem)");
     let indented = "| -----BEGIN KEY-----\n| AAAAfirstline\n| BBBBsecondline.";
-    assert_eq!(message(&scrub, indented), "| (secret pem)\n| (secret pem)\n| (secret pem).");
+    assert_eq!(
+        message(&scrub, indented),
+        "| (secret pem)\n| (secret pem)\n| (secret pem)."
+    );
     // A journal keeps such a line of a hidden value in its inputs, and a replay must give the same message.
     assert_eq!(
         message(&scrub, "CCCCinsideJSON | 12 St James Square."),
@@ -47,15 +88,24 @@ fn each_line_of_a_secret_is_found_in_texts_that_people_read() {
     );
     // A replay would put the whole secret in place of a line's mark.
     assert_eq!(scrub.marked(indented), indented);
-    let ruled = Scrub::of(&[("k", &format!("the first line\n{}", "-".repeat(72)))], &[]);
+    let ruled = Scrub::of(
+        &[("k", &format!("the first line\n{}", "-".repeat(72)))],
+        &[],
+    );
     let table = format!("{}\n", "-".repeat(78)).repeat(400);
     assert_eq!(ruled.marked(&table), table);
 }
 
 #[test]
 fn the_longest_counts_and_marks_are_left_alone() {
-    let all =
-        Scrub::of(&[("short", "topsecret"), ("long", "topsecret-and-more"), ("odd", "secret short")], &[]);
+    let all = Scrub::of(
+        &[
+            ("short", "topsecret"),
+            ("long", "topsecret-and-more"),
+            ("odd", "secret short"),
+        ],
+        &[],
+    );
     let mut marked = all.marked("topsecret-and-more, topsecret");
     assert_eq!(marked, "(secret long), (secret short)");
     assert_eq!(message(&all, &marked), marked);
@@ -76,19 +126,29 @@ fn a_secret_that_the_handler_has_cut_is_marked() {
     for bytes in 8..=KEY.len() {
         for after in ["", "\nmore", "\" }", "... and more"] {
             let text = format!("status 401: {}{after}", &KEY[..bytes]);
-            assert_eq!(message(&scrub, &text), format!("status 401: (secret k){after}"));
+            assert_eq!(
+                message(&scrub, &text),
+                format!("status 401: (secret k){after}")
+            );
         }
     }
     let other = "sk_live_ begins the keys of that server";
     assert_eq!(message(&scrub, other), other);
-    assert_eq!(scrub.marked(&KEY[..20]), KEY[..20], "data keeps what a replay could not restore");
+    assert_eq!(
+        scrub.marked(&KEY[..20]),
+        KEY[..20],
+        "data keeps what a replay could not restore"
+    );
 }
 
 #[test]
 fn the_limit_of_a_message_never_splits_a_secret() {
     let scrub = Scrub::of(&[("k", KEY)], &[]);
     for before in 50..110 {
-        let cut = scrub.message(format!("{}{KEY}{}", "x".repeat(before), "x".repeat(50)), 100);
+        let cut = scrub.message(
+            format!("{}{KEY}{}", "x".repeat(before), "x".repeat(50)),
+            100,
+        );
         assert!(cut.len() <= 100 && !cut.contains("sk"), "{cut}");
     }
 }
@@ -102,7 +162,11 @@ fn marks_do_not_reveal_whether_a_guessed_byte_is_right() {
                 let shown = message(&scrub, &format!("{}{guess}{after}", &KEY[..known]));
                 (shown.len(), shown.contains("(secret k)"))
             };
-            assert_eq!(shown(&KEY[known..=known]), shown("#"), "after {known} bytes");
+            assert_eq!(
+                shown(&KEY[known..=known]),
+                shown("#"),
+                "after {known} bytes"
+            );
         }
     }
 }
@@ -110,12 +174,16 @@ fn marks_do_not_reveal_whether_a_guessed_byte_is_right() {
 #[test]
 fn values_at_and_below_a_pointer_are_hidden_wherever_they_appear() {
     let scrub = Scrub::of(&[], &["/card", "/none"]);
-    let card =
-        json!({"number": "4111 1111 1111 1111", "zip": 10115, "cvc": 123, "to": ["ada@a.test"], "ok": true});
-    scrub.learn(json!({"card": card, "shop": "corner"}).to_string().as_bytes());
+    let card = json!({"number": "4111 1111 1111 1111", "zip": 10115, "cvc": 123, "to": ["ada@a.test"], "ok": true});
+    scrub.learn(
+        json!({"card": card, "shop": "corner"})
+            .to_string()
+            .as_bytes(),
+    );
     scrub.learn(b"no JSON");
     assert_eq!(
-        scrub.marked("x4111+1111+1111+1111, ?to=ada%40a.test, 10115 at 1710115000, 123 true corner"),
+        scrub
+            .marked("x4111+1111+1111+1111, ?to=ada%40a.test, 10115 at 1710115000, 123 true corner"),
         "x(hidden), ?to=(hidden), (hidden) at 1710115000, 123 true corner"
     );
 }
@@ -123,15 +191,30 @@ fn values_at_and_below_a_pointer_are_hidden_wherever_they_appear() {
 #[test]
 fn a_hidden_value_spares_the_names_and_literals_of_json_and_other_urls() {
     let scrub = Scrub::of(&[], &["/user"]);
-    let user = json!(["true", "message", "ada@a.test", "https://ann.example/x", "a b ".repeat(5_000)]);
+    let user = json!([
+        "true",
+        "message",
+        "ada@a.test",
+        "https://ann.example/x",
+        "a b ".repeat(5_000)
+    ]);
     scrub.learn(json!({"user": user}).to_string().as_bytes());
     assert_eq!(
         scrub.marked(r#"{"strict":true,"message_id":"message","ada@a.test":1}"#),
         r#"{"strict":true,"message_id":"(hidden)","(hidden)":1}"#
     );
-    assert_eq!(message(&scrub, r#"no user "message": gone"#), r#"no user "(hidden)": gone"#);
-    assert_eq!(message(&scrub, "cannot reach https://api.io"), "cannot reach https://api.io");
-    assert_eq!(message(&scrub, "cannot reach https://ann.exampl"), "cannot reach (hidden)");
+    assert_eq!(
+        message(&scrub, r#"no user "message": gone"#),
+        r#"no user "(hidden)": gone"#
+    );
+    assert_eq!(
+        message(&scrub, "cannot reach https://api.io"),
+        "cannot reach https://api.io"
+    );
+    assert_eq!(
+        message(&scrub, "cannot reach https://ann.exampl"),
+        "cannot reach (hidden)"
+    );
     assert_eq!(scrub.value_bytes_max(), 4 << 10);
 }
 

@@ -8,9 +8,12 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 
 use super::spellings::{is_switch_of_tls, translate};
-use super::{ChannelBinding, Dialect, Host, Password, PostgresOptions, Server, SslMode, Target, Tls};
+use super::{
+    ChannelBinding, Dialect, Host, Password, PostgresOptions, Server, SslMode, Target, Tls,
+};
 
-const ENCODE: &str = "in a name or a password, write @ as %40, / as %2F, ? as %3F, & as %26 and % as %25";
+const ENCODE: &str =
+    "in a name or a password, write @ as %40, / as %2F, ? as %3F, & as %26 and % as %25";
 const FOR_BOTH: &str =
     "host port socket user password dbname sslmode sslrootcert sslcert sslkey connect_timeout";
 const FOR_POSTGRES: &str = "application_name channel_binding options schema search_path pgbouncer target_session_attrs sslnegotiation";
@@ -30,7 +33,9 @@ pub(super) fn file(text: &str) -> Result<PathBuf, String> {
         );
     }
     match pairs(query).find(|(name, value)| translate(name, value).is_some()) {
-        Some((name, _)) => Err(format!("the URL's parameter {name} is not supported for a file: remove it")),
+        Some((name, _)) => Err(format!(
+            "the URL's parameter {name} is not supported for a file: remove it"
+        )),
         None => Ok(path.into()),
     }
 }
@@ -40,9 +45,11 @@ pub(super) fn file_of_prisma(text: &str) -> Result<PathBuf, String> {
     let path = file(text)?;
     match Path::new("prisma").join(&path) {
         older if older == path || !older.exists() => Ok(path),
-        older if path.exists() => {
-            Err(format!("both {} and {} exist: give the whole path", path.display(), older.display()))
-        }
+        older if path.exists() => Err(format!(
+            "both {} and {} exist: give the whole path",
+            path.display(),
+            older.display()
+        )),
         older => Ok(std::path::absolute(&older).unwrap_or(older)),
     }
 }
@@ -58,10 +65,15 @@ pub(super) fn server(dialect: Dialect, text: &str, is_form: bool) -> Result<Serv
     } else if ports.len() > 1 && ports.len() != hosts.len() {
         return Err(format!("expected one port, or one for each host: {ENCODE}"));
     }
-    let mut all =
-        hosts.iter().zip(ports.iter().cycle()).map(|(host, port)| one(dialect, parts.clone(), host, port));
+    let mut all = hosts
+        .iter()
+        .zip(ports.iter().cycle())
+        .map(|(host, port)| one(dialect, parts.clone(), host, port));
     let first = all.next().ok_or("expected a host")??;
-    Ok(Server { others: all.collect::<Result<_, _>>()?, ..first })
+    Ok(Server {
+        others: all.collect::<Result<_, _>>()?,
+        ..first
+    })
 }
 
 fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Server, String> {
@@ -70,7 +82,11 @@ fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Ser
         _ if port.is_empty() && is_postgres => 5432,
         _ if port.is_empty() => 3306,
         Ok(port @ 1..) => port,
-        _ => return Err(format!("expected a host, and a port from 1 to 65535: {ENCODE}")),
+        _ => {
+            return Err(format!(
+                "expected a host, and a port from 1 to 65535: {ENCODE}"
+            ));
+        }
     };
     let socket = |path: &str| match PathBuf::from(path) {
         directory if is_postgres && !path.contains(".s.PGSQL.") => {
@@ -85,7 +101,12 @@ fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Ser
         (None, path) if path.starts_with('/') => socket(path),
         (None, host) => Host::Tcp(host.to_owned()),
     };
-    let example = || format!("expected a user, as in {}://USER:PASSWORD@HOST/DATABASE", dialect.as_str());
+    let example = || {
+        format!(
+            "expected a user, as in {}://USER:PASSWORD@HOST/DATABASE",
+            dialect.as_str()
+        )
+    };
     let bindings = [
         ("disable", ChannelBinding::Disable),
         ("prefer", ChannelBinding::Prefer),
@@ -99,14 +120,22 @@ fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Ser
         ("standby", Target::Standby),
         ("prefer-standby", Target::PreferStandby),
     ];
-    let seconds = parts.get("connect_timeout").map(|seconds| seconds.parse::<u16>()).transpose();
-    let schema = parts.remove("schema").map(|schema| format!("\"{}\"", schema.replace('"', "\"\"")));
+    let seconds = parts
+        .get("connect_timeout")
+        .map(|seconds| seconds.parse::<u16>())
+        .transpose();
+    let schema = parts
+        .remove("schema")
+        .map(|schema| format!("\"{}\"", schema.replace('"', "\"\"")));
     Ok(Server {
         tls: tls(&mut parts, &host)?,
         host,
         port,
         // As in the clients of both servers.
-        user: parts.remove("user").or_else(|| std::env::var("USER").ok()).ok_or_else(example)?,
+        user: parts
+            .remove("user")
+            .or_else(|| std::env::var("USER").ok())
+            .ok_or_else(example)?,
         password: parts.remove("password").map(Password),
         database: parts.remove("dbname"),
         // 0 would wait forever, and hold up the checks of the database.
@@ -122,22 +151,31 @@ fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Ser
             options: parts.remove("options"),
             search_path: schema.or(parts.remove("search_path")),
             target: choice(&parts, "target_session_attrs", &targets)?.unwrap_or_default(),
-            is_pooled: choice(&parts, "pgbouncer", &[("true", true), ("false", false)])?.unwrap_or_default(),
+            is_pooled: choice(&parts, "pgbouncer", &[("true", true), ("false", false)])?
+                .unwrap_or_default(),
         },
     })
 }
 
 fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
-    query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+    query
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
 }
 
 /// The hosts and the ports of `a:1,[b]:2`, each as a list with commas.
 fn hosts_and_ports(places: &str) -> [String; 2] {
     let (hosts, ports): (Vec<_>, Vec<_>) = places
         .split(',')
-        .map(|place| match place.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            Some((host, rest)) => (host, rest.strip_prefix(':').unwrap_or(rest)),
-            None => place.split_once(':').unwrap_or((place, "")),
+        .map(|place| {
+            match place
+                .strip_prefix('[')
+                .and_then(|rest| rest.split_once(']'))
+            {
+                Some((host, rest)) => (host, rest.strip_prefix(':').unwrap_or(rest)),
+                None => place.split_once(':').unwrap_or((place, "")),
+            }
         })
         .unzip();
     [hosts.join(","), ports.join(",")]
@@ -154,22 +192,40 @@ fn split(dialect: Dialect, text: &str, is_form: bool) -> Result<Parts, String> {
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let [host, port] = hosts_and_ports(places);
     let mut parts = Parts::new();
-    for (name, value) in
-        [("user", user), ("password", password), ("host", &host), ("port", &port), ("dbname", database)]
-    {
+    for (name, value) in [
+        ("user", user),
+        ("password", password),
+        ("host", &host),
+        ("port", &port),
+        ("dbname", database),
+    ] {
         parts.insert(name, decode(value)?);
     }
-    let known = FOR_BOTH.split(' ').chain(FOR_POSTGRES.split(' ').filter(|_| dialect == Dialect::Postgres));
+    let known = FOR_BOTH.split(' ').chain(
+        FOR_POSTGRES
+            .split(' ')
+            .filter(|_| dialect == Dialect::Postgres),
+    );
     let (mut follows_password, mut listed, mut modes) = (false, Vec::new(), Vec::new());
     for (given, value) in pairs(query) {
-        let value = decode(&if is_form { value.replace('+', " ") } else { value.to_owned() })?;
+        let value = decode(&if is_form {
+            value.replace('+', " ")
+        } else {
+            value.to_owned()
+        })?;
         // Prisma's template has it for every database.
         if dialect == Dialect::Mysql && (given, &*value) == ("schema", "public") {
             continue;
         }
-        let Some((name, value)) = translate(given, &value) else { continue };
+        let Some((name, value)) = translate(given, &value) else {
+            continue;
+        };
         let Some(name) = known.clone().find(|known| *known == name) else {
-            let which = if follows_password { "after the password" } else { given };
+            let which = if follows_password {
+                "after the password"
+            } else {
+                given
+            };
             let remedy = match given.to_ascii_lowercase().contains("zone") {
                 true => ", and set time_zone in hourhand.toml".to_owned(),
                 false => format!(" (supported: {})", known.collect::<Vec<_>>().join(", ")),
@@ -193,7 +249,9 @@ fn split(dialect: Dialect, text: &str, is_form: bool) -> Result<Parts, String> {
         .iter()
         .find(|(given, mode)| is_switch_of_tls(given) && modes.iter().any(|other| other.1 != *mode))
     {
-        return Err(format!("expected one mode of TLS, got {switch} and another one: keep only sslmode"));
+        return Err(format!(
+            "expected one mode of TLS, got {switch} and another one: keep only sslmode"
+        ));
     }
     if !listed.is_empty() {
         let [hosts, ports] = hosts_and_ports(&listed.join(","));
@@ -216,7 +274,11 @@ fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
     }
     // Prisma's sslcert is the authority's.
     let is_of_prisma = !parts.contains_key("sslkey") && !parts.contains_key("sslrootcert");
-    let root = parts.remove(if is_of_prisma { "sslcert" } else { "sslrootcert" });
+    let root = parts.remove(if is_of_prisma {
+        "sslcert"
+    } else {
+        "sslrootcert"
+    });
     let is_system = root.as_deref() == Some("system");
     let mode = match (host, choice(parts, "sslmode", &SslMode::NAMES)?) {
         (Host::Socket(_), _) => SslMode::Disable,
@@ -225,7 +287,9 @@ fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
         // Anybody can get a certificate of a public authority, so only its name proves something.
         _ if is_system => return Err("sslrootcert=system needs sslmode=verify-full".into()),
         (_, Some(SslMode::VerifyCa)) if root.is_none() => {
-            return Err("sslmode=verify-ca needs the authority's certificate: add sslrootcert=FILE".into());
+            return Err(
+                "sslmode=verify-ca needs the authority's certificate: add sslrootcert=FILE".into(),
+            );
         }
         (_, Some(SslMode::Require)) if root.is_some() => SslMode::VerifyCa,
         (_, Some(mode)) => mode,
@@ -241,8 +305,12 @@ fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
             );
         }
     };
-    let is_direct =
-        choice(parts, "sslnegotiation", &[("postgres", false), ("direct", true)])?.unwrap_or_default();
+    let is_direct = choice(
+        parts,
+        "sslnegotiation",
+        &[("postgres", false), ("direct", true)],
+    )?
+    .unwrap_or_default();
     if is_direct && mode < SslMode::Require && matches!(host, Host::Tcp(_)) {
         return Err("sslnegotiation=direct needs sslmode=require, or a stronger one".into());
     }
@@ -262,9 +330,20 @@ fn is_loopback(host: &Host) -> bool {
 }
 
 fn choice<T: Copy>(parts: &Parts, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
-    let Some(value) = parts.get(name) else { return Ok(None) };
-    let found = choices.iter().find(|(word, _)| word == value).map(|(_, choice)| Some(*choice));
-    let words = || choices.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
+    let Some(value) = parts.get(name) else {
+        return Ok(None);
+    };
+    let found = choices
+        .iter()
+        .find(|(word, _)| word == value)
+        .map(|(_, choice)| Some(*choice));
+    let words = || {
+        choices
+            .iter()
+            .map(|(word, _)| *word)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     found.ok_or_else(|| format!("expected one of these for {name}: {}", words()))
 }
 

@@ -43,5 +43,12 @@ pub(super) fn translate<'a>(name: &'a str, value: &'a str) -> Option<(&'a str, &
 
 /// Whether a parameter turns TLS or its checks on or off, beside `sslmode`.
 pub(super) fn is_switch_of_tls(name: &str) -> bool {
-    ["useSSL", "ssl_disabled", "ssl_verify_identity", "ssl_check_hostname", "ssl_verify_cert"].contains(&name)
+    [
+        "useSSL",
+        "ssl_disabled",
+        "ssl_verify_identity",
+        "ssl_check_hostname",
+        "ssl_verify_cert",
+    ]
+    .contains(&name)
 }

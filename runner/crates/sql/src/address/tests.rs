@@ -10,24 +10,63 @@ fn server(url: &str) -> Server {
 #[test]
 fn urls_of_providers_and_frameworks_are_read() {
     for (url, shown) in [
-        ("postgres://u:secret@db.example:6543/shop\n", "postgres://u@db.example:6543/shop"),
-        ("postgresql://u.x:secret@h/d?sslmode=require&channel_binding=require", "postgres://u.x@h:5432/d"),
-        ("postgresql://u:secret@[::1]:7/d?schema=public&pgbouncer=true", "postgres://u@[::1]:7/d"),
-        ("postgres://u:secret@/d?host=/run/pg&port=7", "postgres://u@/d?socket=/run/pg/.s.PGSQL.7"),
-        ("postgres://u:secret@%2Frun%2Fpg/d", "postgres://u@/d?socket=/run/pg/.s.PGSQL.5432"),
-        ("postgres://h?user=u&password=secret&dbname=d", "postgres://u@h:5432/d"),
-        ("mysql2://u:secret@h/d?reconnect=true&encoding=utf8mb4", "mysql://u@h:3306/d"),
-        ("mariadb://u:secret@localhost/d?socket=/run/my.sock", "mysql://u@/d?socket=/run/my.sock"),
+        (
+            "postgres://u:secret@db.example:6543/shop\n",
+            "postgres://u@db.example:6543/shop",
+        ),
+        (
+            "postgresql://u.x:secret@h/d?sslmode=require&channel_binding=require",
+            "postgres://u.x@h:5432/d",
+        ),
+        (
+            "postgresql://u:secret@[::1]:7/d?schema=public&pgbouncer=true",
+            "postgres://u@[::1]:7/d",
+        ),
+        (
+            "postgres://u:secret@/d?host=/run/pg&port=7",
+            "postgres://u@/d?socket=/run/pg/.s.PGSQL.7",
+        ),
+        (
+            "postgres://u:secret@%2Frun%2Fpg/d",
+            "postgres://u@/d?socket=/run/pg/.s.PGSQL.5432",
+        ),
+        (
+            "postgres://h?user=u&password=secret&dbname=d",
+            "postgres://u@h:5432/d",
+        ),
+        (
+            "mysql2://u:secret@h/d?reconnect=true&encoding=utf8mb4",
+            "mysql://u@h:3306/d",
+        ),
+        (
+            "mariadb://u:secret@localhost/d?socket=/run/my.sock",
+            "mysql://u@/d?socket=/run/my.sock",
+        ),
         (
             "postgresql://u:secret@h/d?serverVersion=16&charset=utf8&connection_limit=5",
             "postgres://u@h:5432/d",
         ),
-        ("postgresql+psycopg2://u@/d?host=a:1&host=b", "postgres://u@a:1,b:5432/d"),
+        (
+            "postgresql+psycopg2://u@/d?host=a:1&host=b",
+            "postgres://u@a:1,b:5432/d",
+        ),
         ("postgresql://u@/d?host=a&host=b", "postgres://u@b:5432/d"),
-        ("postgresql://u@/d?host=a,b&port=7", "postgres://u@a:7,b:7/d"),
-        ("postgres://u@a:1,[::1]/d?target_session_attrs=primary", "postgres://u@a:1,[::1]:5432/d"),
-        ("jdbc:postgresql://h/d?user=u&password=secret&currentSchema=a,b", "postgres://u@h:5432/d"),
-        (r#"mysql+pymysql://u@h/d?ssl={"rejectUnauthorized":true}"#, "mysql://u@h:3306/d"),
+        (
+            "postgresql://u@/d?host=a,b&port=7",
+            "postgres://u@a:7,b:7/d",
+        ),
+        (
+            "postgres://u@a:1,[::1]/d?target_session_attrs=primary",
+            "postgres://u@a:1,[::1]:5432/d",
+        ),
+        (
+            "jdbc:postgresql://h/d?user=u&password=secret&currentSchema=a,b",
+            "postgres://u@h:5432/d",
+        ),
+        (
+            r#"mysql+pymysql://u@h/d?ssl={"rejectUnauthorized":true}"#,
+            "mysql://u@h:3306/d",
+        ),
         ("file:./dev.db?connection_limit=1", "sqlite:./dev.db"),
         ("sqlite+aiosqlite:///app.db", "sqlite:app.db"),
         ("sqlite:shop.db", "sqlite:shop.db"),
@@ -38,7 +77,10 @@ fn urls_of_providers_and_frameworks_are_read() {
         assert_eq!(address.has_password(), url.contains("secret"), "{url}");
         assert!(!format!("{address:?}").contains("secret"), "{url}");
     }
-    assert_eq!(server("mysql://u:a%2F%c3%a9+:@#b@h").password.unwrap().0, "a/é+:@#b");
+    assert_eq!(
+        server("mysql://u:a%2F%c3%a9+:@#b@h").password.unwrap().0,
+        "a/é+:@#b"
+    );
     assert!(!Address::parse("mysql://u:@h").unwrap().has_password());
 }
 
@@ -58,7 +100,11 @@ fn sslmode_has_the_meanings_of_libpq_and_a_safe_default() {
         ("h?ssl-mode=DISABLED", SslMode::Disable),
         ("h?socket=/run/s&sslmode=require", SslMode::Disable),
     ] {
-        assert_eq!(server(&format!("mysql://u@{rest}")).tls.mode, mode, "{rest}");
+        assert_eq!(
+            server(&format!("mysql://u@{rest}")).tls.mode,
+            mode,
+            "{rest}"
+        );
     }
 }
 
@@ -73,22 +119,43 @@ fn errors_name_the_remedy_and_never_the_password() {
         ("postgres://u:secret%@h/d", "% as %25"),
         ("postgres://u:secret%00@h/d", "zero bytes"),
         ("postgres://u:secret%aé@h/d", "hexadecimal"),
-        ("postgres://u@h?password=a&secret", "after the password is not supported"),
-        ("postgres://u:secret@h?service=a", "parameter service is not supported"),
-        ("mysql://u:secret@h?schema=s", "parameter schema is not supported"),
+        (
+            "postgres://u@h?password=a&secret",
+            "after the password is not supported",
+        ),
+        (
+            "postgres://u:secret@h?service=a",
+            "parameter service is not supported",
+        ),
+        (
+            "mysql://u:secret@h?schema=s",
+            "parameter schema is not supported",
+        ),
         ("mysql://u@a,b/d", "one host"),
         ("postgres://u@/d?host=a,b,c&port=1,2", "one for each host"),
-        ("mysql://u@h?sslMode=VERIFY_IDENTITY&useSSL=false", "one mode of TLS"),
+        (
+            "mysql://u@h?sslMode=VERIFY_IDENTITY&useSSL=false",
+            "one mode of TLS",
+        ),
         ("mysql://u@h?timezone=Z", "set time_zone"),
-        ("mysql://u@h?charset=latin1", "parameter charset is not supported"),
+        (
+            "mysql://u@h?charset=latin1",
+            "parameter charset is not supported",
+        ),
         ("file:a.db?mode=ro", "parameter mode is not supported"),
         ("postgres://u@h?sslmode=secret", "verify-full"),
         ("postgres://u@h?sslmode=verify-ca", "add sslrootcert"),
-        ("postgres://u@h?sslmode=require&sslrootcert=system", "needs sslmode=verify-full"),
+        (
+            "postgres://u@h?sslmode=require&sslrootcert=system",
+            "needs sslmode=verify-full",
+        ),
         ("postgres://u@h?sslkey=a.key", "belongs in sslrootcert"),
         ("sqlite::memory:", "path of a file"),
     ] {
         let error = Address::parse(url).unwrap_err();
-        assert!(error.contains(expected) && !error.contains("secret"), "{url}: {error}");
+        assert!(
+            error.contains(expected) && !error.contains("secret"),
+            "{url}: {error}"
+        );
     }
 }

@@ -17,7 +17,8 @@ use crate::rules::{STATEMENTS_MAX, after_failure, too_many_statements};
 use crate::statement::Control;
 use crate::transaction::{Answered, Transaction};
 use crate::{
-    Access, Bounds, CallError, DbError, Dialect, Error, Grant, Level, Peer, Rows, Statement, Verdict, mysql,
+    Access, Bounds, CallError, DbError, Dialect, Error, Grant, Level, Peer, Rows, Statement,
+    Verdict, mysql,
 };
 
 /// How often a statement with a transaction of its own is tried, if it has surely changed nothing.
@@ -44,7 +45,9 @@ impl Attempt {
         (statement, bounds): (Statement<'_>, Bounds),
         state: &mut State,
     ) -> Answered {
-        let dialect = database.dialect().map_err(|trouble| Verdict::unavailable(database, &trouble))?;
+        let dialect = database
+            .dialect()
+            .map_err(|trouble| Verdict::unavailable(database, &trouble))?;
         state.statements += 1;
         if state.statements > STATEMENTS_MAX {
             return Ok(Err(Error::Limit(too_many_statements())));
@@ -54,8 +57,18 @@ impl Attempt {
             Err(refusal) => return Ok(Err(Error::Invalid(refusal))),
         };
         let text = statement.text_for(dialect);
-        let query = Query { text: &text, parameters: statement.parameters, bounds };
-        let sent = Sent { database, dialect, access, statement, query };
+        let query = Query {
+            text: &text,
+            parameters: statement.parameters,
+            bounds,
+        };
+        let sent = Sent {
+            database,
+            dialect,
+            access,
+            statement,
+            query,
+        };
         if statement.file.is_empty() && access != Access::Write {
             self.warn_of_a_session(sent, state);
         } else if state.statements == 1
@@ -77,7 +90,11 @@ impl Attempt {
         if is_trial && let Some(other) = all.iter().find(stays) {
             return Ok(Err(Error::Invalid(format!(
                 "{}: {NO_TRIAL}",
-                if other.has(dialect, "setval") { "SETVAL".to_owned() } else { other.verb(dialect) }
+                if other.has(dialect, "setval") {
+                    "SETVAL".to_owned()
+                } else {
+                    other.verb(dialect)
+                }
             ))));
         }
         match access {
@@ -88,15 +105,30 @@ impl Attempt {
     }
 
     /// Returns why the file cannot run on this database, if so.
-    async fn begin_file(&self, sent: Sent<'_>, state: &mut State) -> Result<Option<String>, Verdict> {
-        let Sent { database, dialect, access, statement: Statement { file, .. }, .. } = sent;
-        state.counts_as_client =
-            dialect == Dialect::Mysql && file.iter().any(|it| it.has(dialect, "row_count call execute"));
+    async fn begin_file(
+        &self,
+        sent: Sent<'_>,
+        state: &mut State,
+    ) -> Result<Option<String>, Verdict> {
+        let Sent {
+            database,
+            dialect,
+            access,
+            statement: Statement { file, .. },
+            ..
+        } = sent;
+        state.counts_as_client = dialect == Dialect::Mysql
+            && file
+                .iter()
+                .any(|it| it.has(dialect, "row_count call execute"));
         state.is_one_statement = file.len() == 1;
         let loses_count = |pair: &[Statement<'_>]| {
             pair[0].parameters.iter().any(mysql::is_in_rfc3339) && pair[1].has(dialect, "row_count")
         };
-        if state.counts_as_client && access == Access::Autocommit && file.windows(2).any(loses_count) {
+        if state.counts_as_client
+            && access == Access::Autocommit
+            && file.windows(2).any(loses_count)
+        {
             return Ok(Some(
                 "ROW_COUNT() is not known after a time in RFC 3339: pass it as 2026-01-02 03:04:05"
                     .to_owned(),
@@ -109,7 +141,9 @@ impl Attempt {
         } else if database.is_pooled().is_none() {
             drop(self.connected(database, access, None, state).await?);
         }
-        let word = file.windows(2).find_map(|pair| pair[0].leaves(dialect).or(pair[1].recalls(dialect)));
+        let word = file
+            .windows(2)
+            .find_map(|pair| pair[0].leaves(dialect).or(pair[1].recalls(dialect)));
         Ok(word.filter(|_| database.is_pooled() == Some(true)).map(|word| {
             format!(
                 "{} needs one session for several statements, and a pooler gives each transaction another: grant \
@@ -120,9 +154,21 @@ impl Attempt {
     }
 
     /// For a module: the statement, or the one before it, seems to expect that both have one connection.
-    fn warn_of_a_session(&self, Sent { dialect, statement, .. }: Sent<'_>, state: &mut State) {
-        let left = std::mem::replace(&mut state.left, statement.leaves(dialect).map(str::to_uppercase));
-        let recalled = statement.recalls(dialect).filter(|_| state.statements > 1).map(str::to_uppercase);
+    fn warn_of_a_session(
+        &self,
+        Sent {
+            dialect, statement, ..
+        }: Sent<'_>,
+        state: &mut State,
+    ) {
+        let left = std::mem::replace(
+            &mut state.left,
+            statement.leaves(dialect).map(str::to_uppercase),
+        );
+        let recalled = statement
+            .recalls(dialect)
+            .filter(|_| state.statements > 1)
+            .map(str::to_uppercase);
         if let Some(word) = left.or(recalled) {
             let why = format!(
                 "{word} reaches no other statement, because each has its own session: grant \"write\" for one session"
@@ -133,21 +179,34 @@ impl Attempt {
 
     /// Runs a statement that commits by itself.
     async fn by_itself(&self, sent: Sent<'_>, state: &mut State) -> Answered {
-        let Sent { database, dialect, access, statement, query } = sent;
-        let (is_read_only, had_committed, mut tries) = (access == Access::Read, self.has_committed(), 0);
-        let (may_write, is_file) =
-            (!is_read_only && !statement.is_harmless(dialect), !statement.file.is_empty());
+        let Sent {
+            database,
+            dialect,
+            access,
+            statement,
+            query,
+        } = sent;
+        let (is_read_only, had_committed, mut tries) =
+            (access == Access::Read, self.has_committed(), 0);
+        let (may_write, is_file) = (
+            !is_read_only && !statement.is_harmless(dialect),
+            !statement.file.is_empty(),
+        );
         loop {
             let is_first = state.session.is_none();
             // In the state, so that the end of the attempt finds it if this future is dropped.
             let seat = match state.session.take() {
                 Some(seat) => seat,
-                None => self.connected(database, access, state.patience(), state).await?,
+                None => {
+                    self.connected(database, access, state.patience(), state)
+                        .await?
+                }
             };
             let seat = state.session.insert(seat);
             self.check_lease()?;
             let was_usable = seat.is_usable();
-            self.has_committed.store(had_committed || may_write, Relaxed);
+            self.has_committed
+                .store(had_committed || may_write, Relaxed);
             let answer = match is_file {
                 true => seat.in_session(query, is_read_only).await,
                 false => seat.alone(query, is_read_only).await,
@@ -155,9 +214,12 @@ impl Attempt {
             let is_undone = match &answer {
                 Ok(_) => false,
                 Err(_) if !may_write || !was_usable || !seat.has_sent() => true,
-                Err(error) => !matches!(error, Error::Broken(_)) && !statement.may_commit_midway(dialect),
+                Err(error) => {
+                    !matches!(error, Error::Broken(_)) && !statement.may_commit_midway(dialect)
+                }
             };
-            self.has_committed.store(had_committed || may_write && !is_undone, Relaxed);
+            self.has_committed
+                .store(had_committed || may_write && !is_undone, Relaxed);
             if !is_file || is_first && is_undone && !seat.is_usable() {
                 state.session = None;
             }
@@ -176,17 +238,29 @@ impl Attempt {
         sent: Sent<'_>,
         state: &'a mut State,
     ) -> Result<&'a mut Transaction, Verdict> {
-        let known = state.transactions.iter().position(|it| Arc::ptr_eq(&it.database, sent.database));
+        let known = state
+            .transactions
+            .iter()
+            .position(|it| Arc::ptr_eq(&it.database, sent.database));
         if known.is_none() {
-            let seat = self.connected(sent.database, sent.access, state.patience(), state).await?;
-            state.transactions.push(Transaction::new(Arc::clone(sent.database), seat, None));
+            let seat = self
+                .connected(sent.database, sent.access, state.patience(), state)
+                .await?;
+            state
+                .transactions
+                .push(Transaction::new(Arc::clone(sent.database), seat, None));
         }
         let index = known.unwrap_or(state.transactions.len() - 1);
         state.transactions[index].seat.caller.counts_as_client = state.counts_as_client;
         Ok(&mut state.transactions[index])
     }
 
-    async fn in_transaction(&self, sent: Sent<'_>, control: Control, state: &mut State) -> Answered {
+    async fn in_transaction(
+        &self,
+        sent: Sent<'_>,
+        control: Control,
+        state: &mut State,
+    ) -> Answered {
         let transaction = self.transaction(sent, state).await?;
         if let Some(error) = &transaction.spoiled_by
             && !(control == Control::RollbackToSavepoint && transaction.is_open())
@@ -202,10 +276,19 @@ impl Attempt {
 
     /// Runs a statement with the grant `autocommit` in a transaction, which is rolled back later.
     async fn rehearse(&self, sent: Sent<'_>, state: &mut State) -> Answered {
-        let Sent { statement, query, .. } = sent;
+        let Sent {
+            statement, query, ..
+        } = sent;
         let transaction = self.transaction(sent, state).await?;
         // A module may go on after an error.
-        let (own, goes_on) = (|text| Query { text, parameters: &[], ..query }, statement.file.is_empty());
+        let (own, goes_on) = (
+            |text| Query {
+                text,
+                parameters: &[],
+                ..query
+            },
+            statement.file.is_empty(),
+        );
         if goes_on {
             drop(transaction.run(own("savepoint hourhand_trial")).await?);
         }
@@ -214,7 +297,11 @@ impl Attempt {
             answer = transaction.seat.try_commit().await.and(answer);
         }
         if goes_on && answer.is_err() && transaction.is_open() {
-            drop(transaction.run(own("rollback to savepoint hourhand_trial")).await?);
+            drop(
+                transaction
+                    .run(own("rollback to savepoint hourhand_trial"))
+                    .await?,
+            );
         }
         Ok(answer)
     }
@@ -226,13 +313,27 @@ impl Peer for Attempt {
         self.databases.get(grant.settings.as_ref()?).dialect().ok()
     }
 
-    async fn run(&self, grant: &Grant, statement: Statement<'_>, bounds: Bounds) -> Result<Rows, CallError> {
-        let Some(database) = grant.settings.as_ref().map(|settings| self.databases.get(settings)) else {
-            return Err(CallError::Invalid(format!("there is no database {} here", grant.name)));
+    async fn run(
+        &self,
+        grant: &Grant,
+        statement: Statement<'_>,
+        bounds: Bounds,
+    ) -> Result<Rows, CallError> {
+        let Some(database) = grant
+            .settings
+            .as_ref()
+            .map(|settings| self.databases.get(settings))
+        else {
+            return Err(CallError::Invalid(format!(
+                "there is no database {} here",
+                grant.name
+            )));
         };
         let state = &mut *self.state.lock().await;
         state.unanswered = Some((Arc::clone(&database), grant.access));
-        let answer = self.answer(&database, grant.access, (statement, bounds), state).await;
+        let answer = self
+            .answer(&database, grant.access, (statement, bounds), state)
+            .await;
         (state.unanswered, state.has_answers) = (None, true);
         let error = match answer {
             Ok(Ok(rows)) => return Ok(rows),
@@ -260,9 +361,14 @@ impl Peer for Attempt {
             }
         };
         // Whatever the error is: the handler's other writes would be incomplete without this one.
-        let transaction = state.transactions.iter_mut().find(|it| Arc::ptr_eq(&it.database, &database));
+        let transaction = state
+            .transactions
+            .iter_mut()
+            .find(|it| Arc::ptr_eq(&it.database, &database));
         if let Some(transaction) = transaction.filter(|_| grant.access == Access::Write) {
-            transaction.spoiled_by.get_or_insert_with(|| error.to_string());
+            transaction
+                .spoiled_by
+                .get_or_insert_with(|| error.to_string());
         }
         Err(error)
     }

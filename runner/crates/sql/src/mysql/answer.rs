@@ -13,7 +13,9 @@ use super::warnings::{REPORT, level_of};
 use super::words::{self, Verb, calls};
 use super::{Mysql, PACKET_BYTES_SPARE};
 use crate::driver::Query;
-use crate::{Bounds, DbError, Dialect, Error, Excess, Listener, Rows, Statement as Text, Trouble, Value};
+use crate::{
+    Bounds, DbError, Dialect, Error, Excess, Listener, Rows, Statement as Text, Trouble, Value,
+};
 
 pub(super) type Answer = (Rows, Arc<[Column]>);
 
@@ -27,13 +29,19 @@ impl Mysql {
         let verb = words::verb(query.text);
         self.log_warnings(query.text).await?;
         self.has_traces |= matches!(verb, Verb::Other | Verb::Use);
-        self.is_in_utc &= !Text::of(query.text).has(Dialect::Mysql, "time_zone @@time_zone execute");
+        self.is_in_utc &=
+            !Text::of(query.text).has(Dialect::Mysql, "time_zone @@time_zone execute");
         self.has_sent = true;
         let result = match self.prepared(query, verb).await {
-            Err(Error::Unavailable(trouble)) => return Err(self.unless_table_is_full(trouble).await),
+            Err(Error::Unavailable(trouble)) => {
+                return Err(self.unless_table_is_full(trouble).await);
+            }
             result => result,
         };
-        let is_open = |ok: &OkPacket<'_>| ok.status_flags().contains(StatusFlags::SERVER_STATUS_IN_TRANS);
+        let is_open = |ok: &OkPacket<'_>| {
+            ok.status_flags()
+                .contains(StatusFlags::SERVER_STATUS_IN_TRANS)
+        };
         if self.is_open && !self.is_running && matches!(result, Ok(_) | Err(Error::Failed(_))) {
             // An error does not have the status.
             let has_status = result.is_ok() || self.conn()?.ping().await.is_ok();
@@ -44,14 +52,17 @@ impl Mysql {
         }
         let (mut rows, columns) = result?;
         if self.is_read_only && rows.changed > 0 {
-            return Err(Error::Invalid("cannot write with the grant \"read\"".into()));
+            return Err(Error::Invalid(
+                "cannot write with the grant \"read\"".into(),
+            ));
         } else if self.is_in_session
             && !self.is_read_only
             && self.conn()?.last_ok_packet().is_some_and(is_open)
         {
             self.is_spent = true;
             return Err(Error::Invalid(
-                "the statement has left a transaction open, which is rolled back: let it commit".into(),
+                "the statement has left a transaction open, which is rolled back: let it commit"
+                    .into(),
             ));
         }
         self.note_warnings(query.parameters);
@@ -68,9 +79,10 @@ impl Mysql {
             .message
             .split_once(" (code 1114)")
             .and_then(|(said, _)| Some((said, said.split('\'').nth(1)?)));
-        let (Some((said, table)), Ok(conn)) = (full, self.conn()) else { return Error::Unavailable(trouble) };
-        let text =
-            "select 1 from information_schema.tables where table_name = ? and engine in ('MEMORY', 'MyISAM')";
+        let (Some((said, table)), Ok(conn)) = (full, self.conn()) else {
+            return Error::Unavailable(trouble);
+        };
+        let text = "select 1 from information_schema.tables where table_name = ? and engine in ('MEMORY', 'MyISAM')";
         match conn.exec_first::<Row, _, _>(text, (table,)).await {
             Ok(Some(_)) => Error::Failed(DbError {
                 sqlstate: "HY000".into(),
@@ -84,15 +96,33 @@ impl Mysql {
 
     /// A prepared statement cannot be several.
     async fn prepared(&mut self, query: Query<'_>, verb: Verb) -> Result<Answer, Error> {
-        if let Some(function) = self.lost.take().filter(|function| calls(query.text, function)) {
+        if let Some(function) = self
+            .lost
+            .take()
+            .filter(|function| calls(query.text, function))
+        {
             return Err(Error::Invalid(format!(
                 "{}() is not known after a statement whose times the runner has converted: use that statement's answer",
                 function.to_uppercase()
             )));
         }
-        let parameters = query.parameters.iter().map(values::parameter).collect::<Result<Vec<_>, _>>()?;
-        let length = |value: &Wire| if let Wire::Bytes(bytes) = value { bytes.len() } else { 0 };
-        let bytes = parameters.iter().map(|value| length(value) + 12).sum::<usize>().max(query.text.len());
+        let parameters = query
+            .parameters
+            .iter()
+            .map(values::parameter)
+            .collect::<Result<Vec<_>, _>>()?;
+        let length = |value: &Wire| {
+            if let Wire::Bytes(bytes) = value {
+                bytes.len()
+            } else {
+                0
+            }
+        };
+        let bytes = parameters
+            .iter()
+            .map(|value| length(value) + 12)
+            .sum::<usize>()
+            .max(query.text.len());
         // The server would close the connection, like one that has crashed.
         if bytes + PACKET_BYTES_SPARE > self.facts.packet_max {
             return Err(Error::Limit(format!(
@@ -103,21 +133,31 @@ impl Mysql {
         }
         // Without a semicolon, a text cannot be several statements either. The body of a routine has semicolons, and labels
         // that the library would take for placeholders.
-        let text = query.text.trim_end_matches(|c: char| c == ';' || c.is_whitespace());
+        let text = query
+            .text
+            .trim_end_matches(|c: char| c == ';' || c.is_whitespace());
         let may_be_text = parameters.is_empty()
-            && (!text.contains(';') || verb == Verb::Other && Text::of(text).has(Dialect::Mysql, "begin"));
+            && (!text.contains(';')
+                || verb == Verb::Other && Text::of(text).has(Dialect::Mysql, "begin"));
         let statement = match verb {
             Verb::Savepoint | Verb::Use | Verb::Other if may_be_text => None,
             // MySQL fails to prepare these, and that error would replace the warnings.
             Verb::Plain if may_be_text && reads_warnings(Text::of(text)) => None,
             _ => match self.conn()?.prep(query.text).await.map_err(Error::from) {
-                Err(Error::Failed(error)) if error.code == UNPREPARED && parameters.is_empty() => None,
+                Err(Error::Failed(error)) if error.code == UNPREPARED && parameters.is_empty() => {
+                    None
+                }
                 statement => Some(statement?),
             },
         };
         let Some(statement) = statement else {
             let conn = self.conn.as_mut().ok_or_else(super::closed)?;
-            let read = read(conn.query_iter(text).await?, query.bounds, &self.caller.listener).await;
+            let read = read(
+                conn.query_iter(text).await?,
+                query.bounds,
+                &self.caller.listener,
+            )
+            .await;
             return self.counted(read, query.text, verb);
         };
         let (count, given) = (usize::from(statement.num_params()), parameters.len());
@@ -125,10 +165,13 @@ impl Mysql {
             return Err(if given == 0 && !query.text.contains('?') {
                 named_placeholder()
             } else {
-                Error::Invalid(format!("the statement takes {count} parameters, and got {given}"))
+                Error::Invalid(format!(
+                    "the statement takes {count} parameters, and got {given}"
+                ))
             });
         }
-        self.execute_in_utc(&statement, parameters, query, verb).await
+        self.execute_in_utc(&statement, parameters, query, verb)
+            .await
     }
 
     /// See [`Connection::prepare`](crate::driver::Connection::prepare).
@@ -140,10 +183,21 @@ impl Mysql {
         {
             return Ok(());
         }
-        self.set_up(query.bounds.deadline, Commits::Together, "; set lock_wait_timeout = 1").await?;
+        self.set_up(
+            query.bounds.deadline,
+            Commits::Together,
+            "; set lock_wait_timeout = 1",
+        )
+        .await?;
         match self.conn()?.prep(query.text).await.map_err(Error::from) {
-            Err(Error::Failed(error)) if error.code == UNPREPARED && query.parameters.is_empty() => Ok(()),
-            Err(Error::Failed(error)) if error.code == PARSE_ERROR => Err(Error::Invalid(error.to_string())),
+            Err(Error::Failed(error))
+                if error.code == UNPREPARED && query.parameters.is_empty() =>
+            {
+                Ok(())
+            }
+            Err(Error::Failed(error)) if error.code == PARSE_ERROR => {
+                Err(Error::Invalid(error.to_string()))
+            }
             prepared => prepared.map(drop),
         }
     }
@@ -157,13 +211,22 @@ impl Mysql {
     ) -> Result<Answer, Error> {
         self.lost = None;
         let conn = self.conn.as_mut().ok_or_else(super::closed)?;
-        let read =
-            read(conn.exec_iter(statement, parameters).await?, query.bounds, &self.caller.listener).await;
+        let read = read(
+            conn.exec_iter(statement, parameters).await?,
+            query.bounds,
+            &self.caller.listener,
+        )
+        .await;
         self.counted(read, query.text, verb)
     }
 
     /// Adds the number of changed rows, which includes those that keep their values.
-    fn counted(&mut self, read: Result<Answer, Error>, text: &str, verb: Verb) -> Result<Answer, Error> {
+    fn counted(
+        &mut self,
+        read: Result<Answer, Error>,
+        text: &str,
+        verb: Verb,
+    ) -> Result<Answer, Error> {
         let (mut answer, columns) =
             read.inspect_err(|error| self.is_running |= matches!(error, Error::Limit(_)))?;
         let (counts_as_client, conn) = (self.counts_as_client, self.conn()?);
@@ -172,8 +235,11 @@ impl Mysql {
                 (answer.changed, answer.last_id) = (conn.affected_rows(), conn.last_insert_id());
                 // As in "Rows matched: 3  Changed: 2".
                 if counts_as_client && Text::of(text).starts_with(Dialect::Mysql, "update") {
-                    answer.changed =
-                        conn.info().split(' ').find_map(|word| word.parse().ok()).unwrap_or(answer.changed);
+                    answer.changed = conn
+                        .info()
+                        .split(' ')
+                        .find_map(|word| word.parse().ok())
+                        .unwrap_or(answer.changed);
                 }
             }
             // With RETURNING, the server does not count.
@@ -186,8 +252,10 @@ impl Mysql {
     /// Finds the JSON columns of MariaDB by their constraints: its answers call them text.
     async fn mark_json(&mut self, answer: &mut Rows, columns: &[Column]) -> Result<(), Error> {
         let is_mariadb = self.facts.is_mariadb;
-        for (index, column) in
-            columns.iter().enumerate().filter(|(_, column)| is_mariadb && values::may_be_json(column))
+        for (index, column) in columns
+            .iter()
+            .enumerate()
+            .filter(|(_, column)| is_mariadb && values::may_be_json(column))
         {
             self.log_warnings("").await?;
             let name = |name: &str| name.replace('`', "``");
@@ -229,14 +297,26 @@ async fn read<P: Protocol>(
 ) -> Result<Answer, Error> {
     let columns = result.columns().unwrap_or_default();
     let named = |column: &Column| (column.name_str().into(), values::type_name(column).into());
-    let (mut answer, mut bytes) =
-        (Rows { columns: columns.iter().map(named).collect(), ..Rows::default() }, 0);
+    let (mut answer, mut bytes) = (
+        Rows {
+            columns: columns.iter().map(named).collect(),
+            ..Rows::default()
+        },
+        0,
+    );
     let is_report = answer.columns.iter().map(|(name, _)| name).eq(REPORT);
     while let Some(row) = result.next().await? {
         answer.changed += 1;
-        let read = |(value, column): (Option<Wire>, _)| values::read(value.unwrap_or(Wire::NULL), column);
-        let row: Vec<Value> = row.unwrap_raw().into_iter().zip(columns.iter()).map(read).collect();
-        if let (true, [Value::Text(table), _, Value::Text(level), Value::Text(text)]) = (is_report, &row[..])
+        let read =
+            |(value, column): (Option<Wire>, _)| values::read(value.unwrap_or(Wire::NULL), column);
+        let row: Vec<Value> = row
+            .unwrap_raw()
+            .into_iter()
+            .zip(columns.iter())
+            .map(read)
+            .collect();
+        if let (true, [Value::Text(table), _, Value::Text(level), Value::Text(text)]) =
+            (is_report, &row[..])
         {
             listener.log(level_of(level), &format!("{table}: {level}: {text}"), &[]);
         }

@@ -41,7 +41,12 @@ pub(super) fn ended() -> Error {
 
 pub(super) fn past_deadline() -> Error {
     let message = "the statement ran past the job's timeout".into();
-    Error::Failed(DbError { sqlstate: "70100".into(), code: 1317, message, constraint: None })
+    Error::Failed(DbError {
+        sqlstate: "70100".into(),
+        code: 1317,
+        message,
+        constraint: None,
+    })
 }
 
 /// For the statements that set the session up.
@@ -67,7 +72,9 @@ pub(super) fn of_receipts(error: Error) -> Error {
         Error::Failed(error) if error.code == UNKNOWN_ZONE => of_setup(Error::Failed(error)),
         Error::Failed(error) if error.code == NO_DATABASE => Error::Unavailable(Trouble {
             from: Access::Write,
-            message: "receipts need a database: add it to the URL, as in mysql://USER@HOST/DATABASE".into(),
+            message:
+                "receipts need a database: add it to the URL, as in mysql://USER@HOST/DATABASE"
+                    .into(),
         }),
         Error::Failed(error) => Error::Unavailable(receipts::unusable(error.message)),
         other => other,
@@ -89,19 +96,30 @@ impl From<mysql_async::Error> for Error {
             mysql_async::Error::Driver(DriverError::MixedParams | DriverError::Params(_)) => {
                 named_placeholder()
             }
-            mysql_async::Error::Driver(DriverError::LocalInfile(_)) => Self::Invalid(NO_LOCAL_FILES.into()),
-            // The library does not export the type of this error.
-            other if text(&other).contains("larger than max_allowed_packet") => {
-                Self::Limit(format!("a row may have at most {ANSWER_BYTES_MAX} bytes, and this one has more"))
+            mysql_async::Error::Driver(DriverError::LocalInfile(_)) => {
+                Self::Invalid(NO_LOCAL_FILES.into())
             }
+            // The library does not export the type of this error.
+            other if text(&other).contains("larger than max_allowed_packet") => Self::Limit(
+                format!("a row may have at most {ANSWER_BYTES_MAX} bytes, and this one has more"),
+            ),
             other => Self::Broken(format!("the connection was lost: {}", text(&other))),
         }
     }
 }
 
-fn of_server(ServerError { code, mut message, state }: ServerError) -> Error {
+fn of_server(
+    ServerError {
+        code,
+        mut message,
+        state,
+    }: ServerError,
+) -> Error {
     let trouble = |from, advice| {
-        Error::Unavailable(Trouble { from, message: format!("{message} (code {code}): {advice}") })
+        Error::Unavailable(Trouble {
+            from,
+            message: format!("{message} (code {code}): {advice}"),
+        })
     };
     match code {
         // A handler's own SIGNAL has a SQLSTATE of this class.
@@ -111,7 +129,9 @@ fn of_server(ServerError { code, mut message, state }: ServerError) -> Error {
             return trouble(Access::Autocommit, "free space on the server");
         }
         1290 if !message.contains("read-only") && !message.contains("read_only") => {}
-        1036 | 1290 | 1836 | 1874 => return trouble(Access::Autocommit, "name a server that takes writes"),
+        1036 | 1290 | 1836 | 1874 => {
+            return trouble(Access::Autocommit, "name a server that takes writes");
+        }
         _ if u32::from(code) == UNKNOWN_ZONE => {
             message += ": load the server's tables of time zones, or name an offset"
         }
@@ -131,7 +151,9 @@ fn of_server(ServerError { code, mut message, state }: ServerError) -> Error {
     };
     let constraint = match code {
         // MySQL puts the table before the name, and MariaDB does not.
-        1062 | 1586 => between(" for key '", '\'').and_then(|key| key.rsplit('.').next().map(str::to_owned)),
+        1062 | 1586 => {
+            between(" for key '", '\'').and_then(|key| key.rsplit('.').next().map(str::to_owned))
+        }
         1451 | 1452 | 4025 => between("CONSTRAINT `", '`'),
         3819 => between("constraint '", '\''),
         _ => None,
@@ -140,6 +162,15 @@ fn of_server(ServerError { code, mut message, state }: ServerError) -> Error {
     if let (1062 | 1586, Some((_, key))) = (code, message.rsplit_once(" for key ")) {
         message = format!("Duplicate entry for key {key}");
     }
-    let error = DbError { sqlstate: state, code: code.into(), message, constraint };
-    if matches!(code, 1020 | 1213 | 3101) { Error::Conflict(error) } else { Error::Failed(error) }
+    let error = DbError {
+        sqlstate: state,
+        code: code.into(),
+        message,
+        constraint,
+    };
+    if matches!(code, 1020 | 1213 | 3101) {
+        Error::Conflict(error)
+    } else {
+        Error::Failed(error)
+    }
 }

@@ -30,21 +30,32 @@ pub(super) async fn login(server: &Server, counts_as_client: bool) -> Result<Con
             "cannot log in to {server}: expected a user with caching_sha2_password or mysql_native_password"
         ))))
     };
-    poll_fn(|context| catch_unwind(AssertUnwindSafe(|| login.as_mut().poll(context))).unwrap_or_else(unknown))
-        .await
+    poll_fn(|context| {
+        catch_unwind(AssertUnwindSafe(|| login.as_mut().poll(context))).unwrap_or_else(unknown)
+    })
+    .await
 }
 
 /// The library opens the socket itself, so whole logins race for the addresses of a name.
 async fn open(server: &Server, options: OptsBuilder) -> mysql_async::Result<Conn> {
-    let Host::Tcp(name) = &server.host else { return Conn::new(options).await };
-    let (addresses, options) = (tokio::net::lookup_host((&**name, server.port)).await?.collect(), &options);
+    let Host::Tcp(name) = &server.host else {
+        return Conn::new(options).await;
+    };
+    let (addresses, options) = (
+        tokio::net::lookup_host((&**name, server.port))
+            .await?
+            .collect(),
+        &options,
+    );
     let answer = happy_eyeballs::first(addresses, HEAD_START, |address| async move {
         match Conn::new(options.clone().resolved_ips(Some(vec![address.ip()]))).await {
             Err(error @ mysql_async::Error::Io(_)) if !is_of_tls(&error) => Err(error),
             answer => Ok(answer),
         }
     });
-    answer.await.map_err(|last| last.unwrap_or_else(|| std::io::Error::other("no address").into()))?
+    answer
+        .await
+        .map_err(|last| last.unwrap_or_else(|| std::io::Error::other("no address").into()))?
 }
 
 async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trouble> {
@@ -63,16 +74,20 @@ async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trou
         Host::Tcp(name) => plain.ip_or_hostname(name).tcp_port(server.port),
         Host::Socket(file) => plain.socket(Some(file.to_string_lossy())),
     };
-    let secure =
-        || async { Ok::<_, Trouble>(open(server, plain.clone().ssl_opts(tls(&server.tls).await?)).await) };
+    let secure = || async {
+        Ok::<_, Trouble>(open(server, plain.clone().ssl_opts(tls(&server.tls).await?)).await)
+    };
     let result = match server.tls.mode {
         SslMode::Disable => open(server, plain).await,
         SslMode::Allow => match open(server, plain.clone()).await {
-            Err(mysql_async::Error::Server(error)) if REJECTED.contains(&error.code) => match secure().await?
-            {
-                Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) => Err(error.into()),
-                result => result,
-            },
+            Err(mysql_async::Error::Server(error)) if REJECTED.contains(&error.code) => {
+                match secure().await? {
+                    Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) => {
+                        Err(error.into())
+                    }
+                    result => result,
+                }
+            }
             result => result,
         },
         SslMode::Prefer => match secure().await? {
@@ -106,15 +121,18 @@ fn is_of_tls(error: &mysql_async::Error) -> bool {
     match error {
         mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)
         | mysql_async::Error::Io(mysql_async::IoError::Tls(_)) => true,
-        mysql_async::Error::Io(mysql_async::IoError::Io(error)) => {
-            error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>())
-        }
+        mysql_async::Error::Io(mysql_async::IoError::Io(error)) => error
+            .get_ref()
+            .is_some_and(|cause| cause.is::<rustls::Error>()),
         _ => false,
     }
 }
 
 async fn tls(tls: &Tls) -> Result<SslOpts, Trouble> {
-    let identity = tls.identity.clone().map(|(chain, key)| ClientIdentity::new(chain.into(), key.into()));
+    let identity = tls
+        .identity
+        .clone()
+        .map(|(chain, key)| ClientIdentity::new(chain.into(), key.into()));
     let options = SslOpts::default().with_client_identity(identity);
     if tls.mode < SslMode::VerifyCa {
         // The built-in authorities stay, because the library fails without any.
@@ -122,18 +140,28 @@ async fn tls(tls: &Tls) -> Result<SslOpts, Trouble> {
     }
     let authorities = match &tls.authorities {
         Some(file) => {
-            let cannot =
-                |error| Trouble::down(format!("cannot read sslrootcert {}: {error}", file.display()));
+            let cannot = |error| {
+                Trouble::down(format!(
+                    "cannot read sslrootcert {}: {error}",
+                    file.display()
+                ))
+            };
             vec![tokio::fs::read(file).await.map_err(cannot)?.into()]
         }
         None => {
-            let listed = hourhand_core::tls::authorities().await.map_err(Trouble::down)?;
+            let listed = hourhand_core::tls::authorities()
+                .await
+                .map_err(Trouble::down)?;
             // The library fails at the first one that it cannot use.
-            let usable = listed.iter().filter(|listed| RootCertStore::empty().add((*listed).clone()).is_ok());
+            let usable = listed
+                .iter()
+                .filter(|listed| RootCertStore::empty().add((*listed).clone()).is_ok());
             usable.map(|listed| listed.to_vec().into()).collect()
         }
     };
-    let options = options.with_disable_built_in_roots(true).with_root_certs(authorities);
+    let options = options
+        .with_disable_built_in_roots(true)
+        .with_root_certs(authorities);
     if tls.mode == SslMode::VerifyFull {
         return Ok(options);
     }

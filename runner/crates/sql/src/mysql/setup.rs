@@ -47,12 +47,19 @@ impl Facts {
             "its time zone is {}, and jobs use UTC: now() in a job is hours away from DATETIME values that the application \
              wrote with now(), so jobs can change the wrong rows. In [databases.{}], set time_zone = \"server\"; if the \
              application writes UTC, set time_zone = \"UTC\"",
-            if zone == "SYSTEM" { &system_zone } else { &zone },
+            if zone == "SYSTEM" {
+                &system_zone
+            } else {
+                &zone
+            },
             settings.name
         );
         Ok(Self {
             is_mariadb: version.contains("MariaDB"),
-            packet_max: packet_max.parse().unwrap_or(usize::MAX).min(PACKET_BYTES_MAX),
+            packet_max: packet_max
+                .parse()
+                .unwrap_or(usize::MAX)
+                .min(PACKET_BYTES_MAX),
             caveat: (settings.time_zone.is_none() && !is_in_utc).then_some(caveat),
             zone: match &settings.time_zone {
                 Some(TimeZone::Server) if !is_in_utc => zone.replace(['\'', '\\'], ""),
@@ -79,22 +86,31 @@ impl Mysql {
             self.log_in_again().await?;
         }
         let left = (deadline.saturating_duration_since(monotonic()).as_secs() + 2).min(SECONDS_MAX);
-        let idle =
-            u64::try_from(self.idle_timeout.as_millis().div_ceil(1000)).unwrap_or(0).clamp(1, SECONDS_MAX);
+        let idle = u64::try_from(self.idle_timeout.as_millis().div_ceil(1000))
+            .unwrap_or(0)
+            .clamp(1, SECONDS_MAX);
         let wait = if commits == Commits::Each { left } else { idle };
         // Where the server has no read-only session, only the missing commit protects the data.
-        let autocommit =
-            u8::from(commits == Commits::Each && !(self.is_read_only && self.facts.lacks_read_only));
+        let autocommit = u8::from(
+            commits == Commits::Each && !(self.is_read_only && self.facts.lacks_read_only),
+        );
         let (is_mariadb, zone) = (self.facts.is_mariadb, self.facts.zone.clone());
         let limit = if is_mariadb {
             format!("max_statement_time = {left}")
         } else {
             format!("max_execution_time = {left}000")
         };
-        let prefix =
-            if is_mariadb && self.conn()?.server_version() < (11, 1, 0) { "tx" } else { "transaction" };
+        let prefix = if is_mariadb && self.conn()?.server_version() < (11, 1, 0) {
+            "tx"
+        } else {
+            "transaction"
+        };
         let asks_read_only = self.is_read_only && !self.facts.lacks_read_only;
-        let read_only = if asks_read_only { format!(", {prefix}_read_only = 1") } else { String::new() };
+        let read_only = if asks_read_only {
+            format!(", {prefix}_read_only = 1")
+        } else {
+            String::new()
+        };
         self.is_in_utc = zone == "+00:00";
         // One statement, because ProxySQL follows no other.
         let text = format!(
@@ -115,8 +131,9 @@ impl Mysql {
     /// Only a login chooses how rows are counted.
     async fn log_in_again(&mut self) -> Result<(), Error> {
         self.disconnect().await;
-        let mut conn =
-            login::login(&self.server, self.caller.counts_as_client).await.map_err(Error::Unavailable)?;
+        let mut conn = login::login(&self.server, self.caller.counts_as_client)
+            .await
+            .map_err(Error::Unavailable)?;
         let id = conn.id();
         self.mark = super::mark(&mut conn, id).await;
         (self.conn, self.counts_as_client) = (Some(conn), self.caller.counts_as_client);
@@ -125,12 +142,17 @@ impl Mysql {
 
     /// See [`Connection::check`](crate::driver::Connection::check).
     pub(super) async fn probe(&mut self, receipts: bool) -> Result<(), Error> {
-        self.set_up(monotonic() + CONNECT_TIME_MAX, Commits::Together, "").await?;
-        let flags =
-            strings(self.conn()?, "select @@read_only, @@innodb_read_only").await.map_err(of_setup)?;
+        self.set_up(monotonic() + CONNECT_TIME_MAX, Commits::Together, "")
+            .await?;
+        let flags = strings(self.conn()?, "select @@read_only, @@innodb_read_only")
+            .await
+            .map_err(of_setup)?;
         if flags.iter().any(|flag| flag != "0" && flag != "OFF") {
             let message = "the server is read-only: name a server that takes writes".into();
-            return Err(Error::Unavailable(Trouble { from: Access::Autocommit, message }));
+            return Err(Error::Unavailable(Trouble {
+                from: Access::Autocommit,
+                message,
+            }));
         }
         if !receipts {
             return Ok(());
@@ -140,17 +162,27 @@ impl Mysql {
         self.send(rights).await.map_err(of_receipts)?;
         let text = "select engine from information_schema.tables \
                     where table_schema = database() and table_name = 'hourhand_receipts'";
-        let engine = strings(self.conn()?, text).await.map_err(of_receipts)?.pop().unwrap_or_default();
+        let engine = strings(self.conn()?, text)
+            .await
+            .map_err(of_receipts)?
+            .pop()
+            .unwrap_or_default();
         if !engine.eq_ignore_ascii_case("InnoDB") {
-            let why = format!("expected the engine InnoDB, which has transactions, and got {engine:?}");
+            let why =
+                format!("expected the engine InnoDB, which has transactions, and got {engine:?}");
             return Err(Error::Unavailable(receipts::unusable(why)));
         }
-        let insert = insert(Receipt { key: &receipts::key_of_a_check(), job: "" });
+        let insert = insert(Receipt {
+            key: &receipts::key_of_a_check(),
+            job: "",
+        });
         self.send(&insert).await.map_err(of_receipts)?;
         match self.send(&insert).await {
             Err(Error::Failed(error)) if error.code == DUPLICATE => Ok(()),
             Err(error) => Err(of_receipts(error)),
-            Ok(()) => Err(Error::Unavailable(receipts::unusable("job_key is not its primary key"))),
+            Ok(()) => Err(Error::Unavailable(receipts::unusable(
+                "job_key is not its primary key",
+            ))),
         }
     }
 }

@@ -31,7 +31,9 @@ struct Time<'a> {
 }
 
 fn time((index, value): (usize, &Value)) -> Option<Time<'_>> {
-    let Value::Text(text) = value else { return None };
+    let Value::Text(text) = value else {
+        return None;
+    };
     values::in_utc(text).map(|utc| Time { index, text, utc })
 }
 
@@ -53,10 +55,17 @@ impl Mysql {
         query: Query<'_>,
         verb: Verb,
     ) -> Result<Answer, Error> {
-        let mut times: Vec<_> = query.parameters.iter().enumerate().filter_map(time).collect();
+        let mut times: Vec<_> = query
+            .parameters
+            .iter()
+            .enumerate()
+            .filter_map(time)
+            .collect();
         // MySQL knows which placeholders are times. It takes an offset there, but may drop a `Z` without a warning.
         let is_time = |time: &mut Time<'_>| {
-            let of = |column: &Column| matches!(values::type_name(column), "date" | "datetime" | "timestamp");
+            let of = |column: &Column| {
+                matches!(values::type_name(column), "date" | "datetime" | "timestamp")
+            };
             !self.is_in_utc && statement.params().get(time.index).is_some_and(of)
         };
         for time in times.extract_if(.., is_time) {
@@ -65,18 +74,26 @@ impl Mysql {
         if times.is_empty() {
             return self.execute(statement, parameters, query, verb).await;
         } else if !self.is_in_session {
-            return self.repeat(statement, parameters, (query, verb), times).await;
+            return self
+                .repeat(statement, parameters, (query, verb), times)
+                .await;
         }
         // Undoing needs a transaction. Unlike START TRANSACTION, this keeps the locks of LOCK TABLES.
         self.send("set autocommit = 0").await?;
-        let result = self.repeat(statement, parameters, (query, verb), times).await;
+        let result = self
+            .repeat(statement, parameters, (query, verb), times)
+            .await;
         if result.is_ok() {
             self.note_warnings(query.parameters);
             self.log_warnings("").await?;
         }
         if !self.is_running {
-            self.send(if result.is_ok() { "set autocommit = 1" } else { "rollback; set autocommit = 1" })
-                .await?;
+            self.send(if result.is_ok() {
+                "set autocommit = 1"
+            } else {
+                "rollback; set autocommit = 1"
+            })
+            .await?;
         }
         self.lost = Some("row_count");
         result
@@ -84,12 +101,21 @@ impl Mysql {
 
     /// Converts times such as `2026-01-02 03:04:05` between UTC and the session's zone, which only the server knows.
     async fn convert(&mut self, times: &[&str], is_from_utc: bool) -> Result<Vec<String>, Error> {
-        let zones = if is_from_utc { "'+00:00', @@time_zone" } else { "@@time_zone, '+00:00'" };
+        let zones = if is_from_utc {
+            "'+00:00', @@time_zone"
+        } else {
+            "@@time_zone, '+00:00'"
+        };
         let converted = |time: &&str| {
-            let time: String = time.chars().filter(|c| c.is_ascii_digit() || "-:. T".contains(*c)).collect();
+            let time: String = time
+                .chars()
+                .filter(|c| c.is_ascii_digit() || "-:. T".contains(*c))
+                .collect();
             // Outside these years, the server converts nothing.
             let near = format!("least(greatest('{time}', '1970-01-03'), '2038-01-17')");
-            format!("'{time}' + interval timestampdiff(second, {near}, convert_tz({near}, {zones})) second")
+            format!(
+                "'{time}' + interval timestampdiff(second, {near}, convert_tz({near}, {zones})) second"
+            )
         };
         let mut all = Vec::new();
         for page in times.chunks(CONVERTED_AT_ONCE) {
@@ -106,7 +132,9 @@ impl Mysql {
         let texts: Vec<&mut String> = values
             .filter_map(|(value, (_, name))| match value {
                 Value::Text(text)
-                    if is_shifted(name) && text.len() > SECONDS_END && !text.starts_with("0000") =>
+                    if is_shifted(name)
+                        && text.len() > SECONDS_END
+                        && !text.starts_with("0000") =>
                 {
                     Some(text)
                 }
@@ -117,8 +145,15 @@ impl Mysql {
             return Ok(());
         }
         self.log_warnings("").await?;
-        let in_utc =
-            self.convert(&texts.iter().map(|text| &text[..SECONDS_END]).collect::<Vec<_>>(), false).await?;
+        let in_utc = self
+            .convert(
+                &texts
+                    .iter()
+                    .map(|text| &text[..SECONDS_END])
+                    .collect::<Vec<_>>(),
+                false,
+            )
+            .await?;
         texts
             .into_iter()
             .zip(in_utc)
@@ -134,26 +169,35 @@ impl Mysql {
         (query, verb): (Query<'_>, Verb),
         mut times: Vec<Time<'_>>,
     ) -> Result<Answer, Error> {
-        let function = UNREPEATABLE.into_iter().find(|name| calls(query.text, name));
+        let function = UNREPEATABLE
+            .into_iter()
+            .find(|name| calls(query.text, name));
         // It would set ROW_COUNT() to 0.
         if function.is_none() {
             self.send("savepoint hourhand_statement").await?;
         }
         loop {
-            let result = self.execute(statement, parameters.clone(), query, verb).await;
+            let result = self
+                .execute(statement, parameters.clone(), query, verb)
+                .await;
             if self.complaints(&result, &times).await?.is_empty() {
                 return result;
             }
             // After an error, the caller rolls back.
             if let Some(name) = function {
-                return Err(refused(&format!("a statement with {name}() cannot be repeated")));
+                return Err(refused(&format!(
+                    "a statement with {name}() cannot be repeated"
+                )));
             }
             self.undo().await?;
             if times.len() > TIMES_MAX {
-                return Err(refused(&format!("the statement has more than {TIMES_MAX} in RFC 3339")));
+                return Err(refused(&format!(
+                    "the statement has more than {TIMES_MAX} in RFC 3339"
+                )));
             }
             // In a trial, each ends with its own number of spaces. That tells it from equal parameters, and from rows.
-            let marked = |place: usize, time: &Time<'_>| time.text.to_owned() + &" ".repeat(place + 1);
+            let marked =
+                |place: usize, time: &Time<'_>| time.text.to_owned() + &" ".repeat(place + 1);
             let mut trial = parameters.clone();
             for (place, time) in times.iter().enumerate() {
                 trial[time.index] = marked(place, time).into();
@@ -166,19 +210,26 @@ impl Mysql {
             }
             let complaints = self.complaints(&result, &times).await?;
             self.undo().await?;
-            let (found, rest): (Vec<_>, Vec<_>) = times.into_iter().enumerate().partition(|(place, time)| {
-                let quoted = format!("'{}'", marked(*place, time));
-                let kinds = complaints.iter().filter_map(|complaint| complaint.split_once(&quoted));
-                kinds
-                    .map(|(kind, _)| kind.to_lowercase())
-                    .any(|kind| kind.contains("date") || kind.contains("time"))
-            });
+            let (found, rest): (Vec<_>, Vec<_>) =
+                times.into_iter().enumerate().partition(|(place, time)| {
+                    let quoted = format!("'{}'", marked(*place, time));
+                    let kinds = complaints
+                        .iter()
+                        .filter_map(|complaint| complaint.split_once(&quoted));
+                    kinds
+                        .map(|(kind, _)| kind.to_lowercase())
+                        .any(|kind| kind.contains("date") || kind.contains("time"))
+                });
             times = rest.into_iter().map(|(_, time)| time).collect();
             if found.is_empty() {
                 return Err(refused("its warnings do not say of which parameter"));
             }
             for (_, time) in found {
-                let local = if self.is_in_utc { None } else { self.convert(&[&time.utc], true).await?.pop() };
+                let local = if self.is_in_utc {
+                    None
+                } else {
+                    self.convert(&[&time.utc], true).await?.pop()
+                };
                 parameters[time.index] = local.unwrap_or(time.utc).into();
             }
         }
@@ -202,8 +253,11 @@ impl Mysql {
             QUOTING.contains(&&**code) && times.iter().any(|time| message.contains(time.text))
                 || ALTERED.contains(&&**code) && level == "Warning"
         };
-        let mut complaints: Vec<_> =
-            shown.iter().filter(may_mean_one).map(|[.., text]| text.clone()).collect();
+        let mut complaints: Vec<_> = shown
+            .iter()
+            .filter(may_mean_one)
+            .map(|[.., text]| text.clone())
+            .collect();
         // The server keeps only the first ones.
         if result.is_ok() && shown.len() < count {
             complaints.push(String::new());
@@ -215,7 +269,9 @@ impl Mysql {
         self.send("rollback to hourhand_statement").await?;
         match self.conn()?.get_warnings() {
             0 => Ok(()),
-            _ => Err(refused("it cannot undo what was written to a table without transactions")),
+            _ => Err(refused(
+                "it cannot undo what was written to a table without transactions",
+            )),
         }
     }
 }

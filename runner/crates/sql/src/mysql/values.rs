@@ -16,7 +16,11 @@ pub(super) fn parameter(value: &Value) -> Result<Wire, Error> {
         Value::Integer(value) => Wire::Int(*value),
         Value::Time(text) if let Ok(ms) = text.parse() => Wire::Int(ms),
         Value::Real(value) if value.is_finite() => Wire::Double(*value),
-        Value::Real(_) => return Err(Error::Invalid("expected a finite number: MySQL has no other".into())),
+        Value::Real(_) => {
+            return Err(Error::Invalid(
+                "expected a finite number: MySQL has no other".into(),
+            ));
+        }
         Value::Text(text) | Value::Json(text) | Value::Decimal(text) | Value::Time(text) => {
             Wire::Bytes(text.clone().into_bytes())
         }
@@ -28,19 +32,27 @@ pub(super) fn parameter(value: &Value) -> Result<Wire, Error> {
 /// A time of RFC 3339 as MySQL writes it, in UTC.
 pub(super) fn in_utc(text: &str) -> Option<String> {
     let (year, rest) = text.split_at_checked(4).filter(|_| text.len() < 40)?;
-    let (time, rest) = rest.split_at_checked(15).filter(|(time, _)| time.starts_with('-'))?;
+    let (time, rest) = rest
+        .split_at_checked(15)
+        .filter(|(time, _)| time.starts_with('-'))?;
     let (fraction, offset) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
     // `instant_ms` takes no time before 1970, and the calendar repeats after 2,000 years.
     let year: u16 = year.parse().ok()?;
     let shift = if year < 2000 { 2000 } else { 0 };
     let utc = date_of(instant_ms(&format!("{}{time}{offset}", year + shift)).ok()?)?;
     let year = utc.get(..4)?.parse::<u16>().ok()?.checked_sub(shift)?;
-    Some(format!("{year:04}{} {}{fraction}", utc.get(4..10)?, utc.get(11..19)?))
+    Some(format!(
+        "{year:04}{} {}{fraction}",
+        utc.get(4..10)?,
+        utc.get(11..19)?
+    ))
 }
 
 /// A value of the text protocol, as the binary one has it.
 fn typed(value: Wire, column: &Column) -> Wire {
-    let Wire::Bytes(bytes) = &value else { return value };
+    let Wire::Bytes(bytes) = &value else {
+        return value;
+    };
     let text = || str::from_utf8(bytes).unwrap_or_default();
     let typed = match type_name(column) {
         "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "year" => {
@@ -54,16 +66,25 @@ fn typed(value: Wire, column: &Column) -> Wire {
 }
 
 pub(super) fn read(value: Wire, column: &Column) -> Value {
-    let unsigned =
-        |number: u64| number.try_into().map_or_else(|_| Value::Text(number.to_string()), Value::Integer);
-    let fraction =
-        |micros: u32| format!(".{micros:06}").trim_end_matches('0').trim_end_matches('.').to_owned();
+    let unsigned = |number: u64| {
+        number
+            .try_into()
+            .map_or_else(|_| Value::Text(number.to_string()), Value::Integer)
+    };
+    let fraction = |micros: u32| {
+        format!(".{micros:06}")
+            .trim_end_matches('0')
+            .trim_end_matches('.')
+            .to_owned()
+    };
     match (typed(value, column), type_name(column)) {
         (Wire::NULL, _) => Value::Null,
         (Wire::Int(number), _) => Value::Integer(number),
         (Wire::UInt(number), _) => unsigned(number),
         // By its digits, so that 0.1 stays 0.1.
-        (Wire::Float(number), _) => Value::Real(number.to_string().parse().unwrap_or(number.into())),
+        (Wire::Float(number), _) => {
+            Value::Real(number.to_string().parse().unwrap_or(number.into()))
+        }
         (Wire::Double(number), _) => Value::Real(number),
         (Wire::Date(year, month, day, hour, minute, second, micros), name) => {
             let date = format!("{year:04}-{month:02}-{day:02}");
@@ -75,13 +96,23 @@ pub(super) fn read(value: Wire, column: &Column) -> Value {
             })
         }
         (Wire::Time(is_negative, days, hours, minutes, seconds, micros), _) => {
-            let (sign, hours) = (if is_negative { "-" } else { "" }, u64::from(days) * 24 + u64::from(hours));
-            Value::Text(format!("{sign}{hours:02}:{minutes:02}:{seconds:02}{}", fraction(micros)))
+            let (sign, hours) = (
+                if is_negative { "-" } else { "" },
+                u64::from(days) * 24 + u64::from(hours),
+            );
+            Value::Text(format!(
+                "{sign}{hours:02}:{minutes:02}:{seconds:02}{}",
+                fraction(micros)
+            ))
         }
-        (Wire::Bytes(bytes), "bit") => {
-            unsigned(bytes.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
+        (Wire::Bytes(bytes), "bit") => unsigned(
+            bytes
+                .iter()
+                .fold(0, |all, byte| all << 8 | u64::from(*byte)),
+        ),
+        (Wire::Bytes(bytes), "binary" | "varbinary" | "blob" | "geometry" | "vector") => {
+            Value::Bytes(bytes)
         }
-        (Wire::Bytes(bytes), "binary" | "varbinary" | "blob" | "geometry" | "vector") => Value::Bytes(bytes),
         (Wire::Bytes(bytes), name) => match String::from_utf8(bytes) {
             Ok(text) if name == "json" => Value::Json(text),
             Ok(text) => Value::Text(text),
@@ -99,7 +130,13 @@ pub(super) fn may_be_json(column: &Column) -> bool {
 }
 
 pub(super) fn type_name(column: &Column) -> &'static str {
-    let either = |text, bytes| if column.character_set() == BINARY { bytes } else { text };
+    let either = |text, bytes| {
+        if column.character_set() == BINARY {
+            bytes
+        } else {
+            text
+        }
+    };
     match column.column_type() {
         Type::MYSQL_TYPE_TINY => "tinyint",
         Type::MYSQL_TYPE_SHORT => "smallint",
@@ -134,7 +171,10 @@ mod tests {
     #[test]
     fn only_a_time_with_an_offset_is_moved_to_utc() {
         for (text, expected) in [
-            ("2026-01-01T03:04:05.123456+08:00", Some("2025-12-31 19:04:05.123456")),
+            (
+                "2026-01-01T03:04:05.123456+08:00",
+                Some("2025-12-31 19:04:05.123456"),
+            ),
             ("1900-02-28T23:00:00-02:00", Some("1900-03-01 01:00:00")),
             ("2026-01-01T03:04:05Z", Some("2026-01-01 03:04:05")),
             ("2026-01-01 03:04:05", None),

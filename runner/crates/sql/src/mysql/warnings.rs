@@ -16,16 +16,29 @@ impl Mysql {
 
     /// Logs the warnings that were noted. `next` is the handler's next statement, or empty.
     pub(super) async fn log_warnings(&mut self, next: &str) -> Result<(), Error> {
-        let Some((count, parameters)) = self.unread.take() else { return Ok(()) };
-        let needs_count = calls(next, "row_count") || next.to_ascii_lowercase().contains("diagnostics");
-        let shown = if needs_count { Vec::new() } else { strings(self.conn()?, "show warnings").await? };
+        let Some((count, parameters)) = self.unread.take() else {
+            return Ok(());
+        };
+        let needs_count =
+            calls(next, "row_count") || next.to_ascii_lowercase().contains("diagnostics");
+        let shown = if needs_count {
+            Vec::new()
+        } else {
+            strings(self.conn()?, "show warnings").await?
+        };
         let (shown, _) = shown.as_chunks();
         for [level, code, message] in shown {
             // The entry is a row's value.
             let key = message.rsplit_once(" for key ").filter(|_| code == "1062");
-            let message =
-                key.map_or_else(|| message.clone(), |(_, key)| format!("Duplicate entry for key {key}"));
-            self.caller.listener.log(level_of(level), &format!("{message} (code {code})"), &parameters);
+            let message = key.map_or_else(
+                || message.clone(),
+                |(_, key)| format!("Duplicate entry for key {key}"),
+            );
+            self.caller.listener.log(
+                level_of(level),
+                &format!("{message} (code {code})"),
+                &parameters,
+            );
         }
         if let unread @ 1.. = usize::from(count).saturating_sub(shown.len()) {
             let why = if needs_count {
@@ -33,8 +46,15 @@ impl Mysql {
             } else {
                 "the server keeps only the first"
             };
-            let is_grave = needs_count || shown.iter().any(|[level, ..]| level_of(level) == Level::Warning);
-            let level = if is_grave { Level::Warning } else { Level::Notice };
+            let is_grave = needs_count
+                || shown
+                    .iter()
+                    .any(|[level, ..]| level_of(level) == Level::Warning);
+            let level = if is_grave {
+                Level::Warning
+            } else {
+                Level::Notice
+            };
             self.caller.listener.log(
                 level,
                 &format!("warnings of a statement without their text: {unread}; {why}"),
@@ -47,5 +67,9 @@ impl Mysql {
 
 /// For a level of a warning, or a `Msg_type`.
 pub(super) fn level_of(word: &str) -> Level {
-    if ["warning", "error"].contains(&&*word.to_ascii_lowercase()) { Level::Warning } else { Level::Notice }
+    if ["warning", "error"].contains(&&*word.to_ascii_lowercase()) {
+        Level::Warning
+    } else {
+        Level::Notice
+    }
 }

@@ -35,13 +35,18 @@ pub(super) enum Verb {
 
 pub(super) fn verb(text: &str) -> Verb {
     let text = text.to_ascii_lowercase();
-    let words: Vec<&str> = first_words(Dialect::Mysql, &text).take(3).map(|word| word.text).collect();
+    let words: Vec<&str> = first_words(Dialect::Mysql, &text)
+        .take(3)
+        .map(|word| word.text)
+        .collect();
     let (verb, deciding) = match words[..] {
         ["insert" | "replace" | "update" | "delete", ..] => (Verb::Change, 1),
         ["with", ..] => (Verb::With, 1),
-        ["select" | "table" | "values" | "call" | "do" | "show" | "explain" | "describe" | "desc", ..] => {
-            (Verb::Plain, 1)
-        }
+        [
+            "select" | "table" | "values" | "call" | "do" | "show" | "explain" | "describe"
+            | "desc",
+            ..,
+        ] => (Verb::Plain, 1),
         ["use", ..] => (Verb::Use, 1),
         ["savepoint" | "release", ..] => (Verb::Savepoint, 1),
         ["rollback", "to", ..] | ["rollback", "work", "to"] => (Verb::Savepoint, 3),
@@ -53,8 +58,14 @@ pub(super) fn verb(text: &str) -> Verb {
         _ => return Verb::Other,
     };
     // Whether a word in such a comment counts depends on the server's version.
-    let end = words.get(deciding - 1).map_or(text.len(), |word| word.as_ptr().addr() - text.as_ptr().addr());
-    if text[..end].contains("/*!") || text[..end].contains("/*m!") { Verb::Other } else { verb }
+    let end = words.get(deciding - 1).map_or(text.len(), |word| {
+        word.as_ptr().addr() - text.as_ptr().addr()
+    });
+    if text[..end].contains("/*!") || text[..end].contains("/*m!") {
+        Verb::Other
+    } else {
+        verb
+    }
 }
 
 fn sets_global(text: &str) -> bool {
@@ -70,7 +81,10 @@ fn sets_global(text: &str) -> bool {
 
 /// Whether the statement may call the function with this name in lower case.
 pub(super) fn calls(text: &str, name: &str) -> bool {
-    text.to_ascii_lowercase().split(name).skip(1).any(|rest| rest.trim_start().starts_with('('))
+    text.to_ascii_lowercase()
+        .split(name)
+        .skip(1)
+        .any(|rest| rest.trim_start().starts_with('('))
 }
 
 pub(crate) fn fits_in_transaction(text: &str) -> bool {

@@ -82,11 +82,19 @@ fn faults(dialect: Dialect) -> Vec<Flaw> {
                 TIMES,
             ),
             (
-                column(&format!("column_name = 'error' and character_maximum_length < {ERROR_BYTES_MAX}")),
+                column(&format!(
+                    "column_name = 'error' and character_maximum_length < {ERROR_BYTES_MAX}"
+                )),
                 ERROR,
             ),
-            (column("column_name = 'state' and is_nullable = 'YES'"), STATE),
-            (of_mysql("tables", "engine <> 'InnoDB'"), "expected the engine InnoDB, which can roll back"),
+            (
+                column("column_name = 'state' and is_nullable = 'YES'"),
+                STATE,
+            ),
+            (
+                of_mysql("tables", "engine <> 'InnoDB'"),
+                "expected the engine InnoDB, which can roll back",
+            ),
         ],
         Dialect::Sqlite => vec![
             (column("name = 'state' and not \"notnull\""), STATE),
@@ -106,13 +114,19 @@ fn indexes(dialect: Dialect) -> Flaw {
         ),
         Dialect::Mysql => format!(
             "not {}",
-            of_mysql("statistics", &format!("seq_in_index = 1 and column_name = '{column}'"))
+            of_mysql(
+                "statistics",
+                &format!("seq_in_index = 1 and column_name = '{column}'")
+            )
         ),
         Dialect::Sqlite => format!(
             "not exists (select 1 from sqlite_schema where tbl_name = 'hourhand_outbox' and type = 'index' and sql like '%(%{column}%')"
         ),
     };
-    (format!("({}) or ({})", lacks("state"), lacks("sent_at")), INDEXES)
+    (
+        format!("({}) or ({})", lacks("state"), lacks("sent_at")),
+        INDEXES,
+    )
 }
 
 fn of_mysql(view: &str, which: &str) -> String {
@@ -124,7 +138,8 @@ fn of_mysql(view: &str, which: &str) -> String {
 
 impl Session {
     pub(super) async fn check(&mut self) -> Result<bool, Error> {
-        self.rows("sent_at is null and state = 0 and false", 1).await?;
+        self.rows("sent_at is null and state = 0 and false", 1)
+            .await?;
         if let Some(fault) = self.first_of(faults(self.text.0)).await? {
             return Err(Error::Invalid(fault.to_owned()));
         }
@@ -135,13 +150,18 @@ impl Session {
             Dialect::Mysql => "column_name = 'result' and character_maximum_length >= 16",
             Dialect::Sqlite => "name = 'result'",
         };
-        let has_result =
-            numbers(&self.read(&format!("select {}", has_column(self.text.0, result))).await?) == [1];
+        let has_result = numbers(
+            &self
+                .read(&format!("select {}", has_column(self.text.0, result)))
+                .await?,
+        ) == [1];
         if self.text.0 == Dialect::Sqlite {
             // A write would take the lock of the whole file.
             return Ok(has_result);
         }
-        let update = self.text.update("state = 0, sent_at = null, error = null", &[0]);
+        let update = self
+            .text
+            .update("state = 0, sent_at = null, error = null", &[0]);
         for statement in [update, self.text.delete(&[0])] {
             self.write(&format!("{statement} and false"), &[]).await?;
         }
@@ -159,15 +179,29 @@ impl Session {
         let mut found = Vec::from_iter(self.first_of(vec![indexes(self.text.0)]).await?);
         if self.text.0 == Dialect::Sqlite {
             // SQLite counts this pragma as a write, although it takes no lock.
-            let mode = own(&mut self.seat, "pragma journal_mode", &[], false).await?.values.pop().map(bytes);
+            let mode = own(&mut self.seat, "pragma journal_mode", &[], false)
+                .await?
+                .values
+                .pop()
+                .map(bytes);
             found.extend((mode.as_deref() != Some(b"wal")).then_some(JOURNAL));
         }
         Ok(found)
     }
 
     async fn first_of(&mut self, flaws: Vec<Flaw>) -> Result<Option<&'static str>, Error> {
-        let conditions: Vec<&str> = flaws.iter().map(|(condition, _)| condition.as_str()).collect();
-        let answers = numbers(&self.read(&format!("select {}", conditions.join(", "))).await?);
-        Ok(flaws.iter().zip(answers).find_map(|((_, message), answer)| (answer == 1).then_some(*message)))
+        let conditions: Vec<&str> = flaws
+            .iter()
+            .map(|(condition, _)| condition.as_str())
+            .collect();
+        let answers = numbers(
+            &self
+                .read(&format!("select {}", conditions.join(", ")))
+                .await?,
+        );
+        Ok(flaws
+            .iter()
+            .zip(answers)
+            .find_map(|((_, message), answer)| (answer == 1).then_some(*message)))
     }
 }

@@ -26,16 +26,23 @@ pub struct Drain {
 }
 
 impl Drain {
-    pub(super) async fn begin(mut session: Session, settings: &Settings) -> Result<Option<Self>, Error> {
+    pub(super) async fn begin(
+        mut session: Session,
+        settings: &Settings,
+    ) -> Result<Option<Self>, Error> {
         let down = |why| Error::Unavailable(Trouble::down(why));
         let (file, answer) = match settings.address().map_err(down)? {
             Address::Sqlite(path) => {
-                let Some(file) = lock_beside(&path).map_err(down)? else { return Ok(None) };
+                let Some(file) = lock_beside(&path).map_err(down)? else {
+                    return Ok(None);
+                };
                 (Some(file), session.read(&session.text.lock()).await?)
             }
             _ => (None, session.write(&session.text.lock(), &[]).await?),
         };
-        let [1, now_ms] = numbers(&answer)[..] else { return session.commit().await.map(|()| None) };
+        let [1, now_ms] = numbers(&answer)[..] else {
+            return session.commit().await.map(|()| None);
+        };
         Ok(Some(Self {
             session,
             _file: file,
@@ -47,7 +54,11 @@ impl Drain {
     /// Call it before each write to the store. It fails if the server has ended the transaction for being idle, as after
     /// this runner was frozen: another may have sent later rows by now.
     pub async fn hold(&mut self) -> Result<(), Error> {
-        if self.session.used.is_some_and(|used| used.elapsed() > self.idle_timeout / 4) {
+        if self
+            .session
+            .used
+            .is_some_and(|used| used.elapsed() > self.idle_timeout / 4)
+        {
             self.session.read("select 1").await?;
         }
         Ok(())
@@ -55,13 +66,16 @@ impl Drain {
 
     /// The first waiting rows. A row with a lower number may still be committed later.
     pub async fn waiting(&mut self, limit: usize) -> Result<Vec<Row>, Error> {
-        self.session.rows(&in_state(State::Waiting, None), limit).await
+        self.session
+            .rows(&in_state(State::Waiting, None), limit)
+            .await
     }
 
     /// A page of the rows after `seq`, in order: the sent cancels and reschedules, and the waiting rows after `waiting_seq`.
     pub async fn later(&mut self, seq: i64, waiting_seq: i64) -> Result<Vec<Row>, Error> {
-        let which =
-            format!("case state when 0 then seq > {waiting_seq} else state <> 2 and action <> 'enqueue' end");
+        let which = format!(
+            "case state when 0 then seq > {waiting_seq} else state <> 2 and action <> 'enqueue' end"
+        );
         self.session.rows(&after(seq, &which), PAGE).await
     }
 
@@ -69,20 +83,32 @@ impl Drain {
     pub async fn numbered(&mut self, numbers: &[i64]) -> Result<Vec<Row>, Error> {
         let mut rows = Vec::new();
         for page in numbers.chunks(PAGE) {
-            rows.extend(self.session.rows(&self.session.text.among(page), PAGE).await?);
+            rows.extend(
+                self.session
+                    .rows(&self.session.text.among(page), PAGE)
+                    .await?,
+            );
         }
         Ok(rows)
     }
 
     /// The highest number of a row.
     pub async fn last_row(&mut self) -> Result<i64, Error> {
-        Ok(self.session.read("select max(seq) from hourhand_outbox").await?.number().unwrap_or(0))
+        Ok(self
+            .session
+            .read("select max(seq) from hourhand_outbox")
+            .await?
+            .number()
+            .unwrap_or(0))
     }
 
     /// Reads all of a row's job, or more than `bytes_max` of it.
     pub async fn complete(&mut self, row: &mut Row, bytes_max: usize) -> Result<(), Error> {
         if row.is_cut {
-            let mut answer = self.session.read(&self.session.text.job(row.seq, bytes_max + 1)).await?;
+            let mut answer = self
+                .session
+                .read(&self.session.text.job(row.seq, bytes_max + 1))
+                .await?;
             row.job = answer.values.pop().map(bytes).unwrap_or_default();
             row.is_cut = row.job.len() > bytes_max;
         }
@@ -97,10 +123,15 @@ impl Drain {
         result: Option<RowResult>,
         has_column: bool,
     ) -> Result<(), Error> {
-        let mut set = vec![format!("state = 1, sent_at = {}", self.session.text.time(at_ms))];
+        let mut set = vec![format!(
+            "state = 1, sent_at = {}",
+            self.session.text.time(at_ms)
+        )];
         if let Some(result) = result {
             set.push(
-                result.why_ignored().map_or("error = null".to_owned(), |why| format!("error = '{why}'")),
+                result
+                    .why_ignored()
+                    .map_or("error = null".to_owned(), |why| format!("error = '{why}'")),
             );
             set.extend(has_column.then(|| format!("result = '{}'", result.as_str())));
         }
@@ -110,30 +141,58 @@ impl Drain {
     /// Marks a row as refused.
     pub async fn refuse(&mut self, row: i64, why: &str) -> Result<(), Error> {
         // Every encoding of a database has ASCII, and PostgreSQL takes no zero byte.
-        let plain =
-            |c: char| if matches!(c, ' '..='~') { c.to_string() } else { c.escape_unicode().to_string() };
+        let plain = |c: char| {
+            if matches!(c, ' '..='~') {
+                c.to_string()
+            } else {
+                c.escape_unicode().to_string()
+            }
+        };
         let mut text: String = why.chars().take(ERROR_BYTES_MAX).map(plain).collect();
         text.truncate(ERROR_BYTES_MAX);
-        let set = format!("state = 2, sent_at = null, error = {}", self.session.text.placeholder());
+        let set = format!(
+            "state = 2, sent_at = null, error = {}",
+            self.session.text.placeholder()
+        );
         self.update(&set, &[row], &[Value::Text(text)]).await
     }
 
     /// Whether a row was sent after this time.
     pub async fn has_sent_after(&mut self, ms: u64) -> Result<bool, Error> {
-        let which = format!("sent_at > {} and state + 0 = 1 order by sent_at", self.session.text.time(ms));
-        Ok(self.session.read(&seqs(&which, 1)).await?.number().is_some())
+        let which = format!(
+            "sent_at > {} and state + 0 = 1 order by sent_at",
+            self.session.text.time(ms)
+        );
+        Ok(self
+            .session
+            .read(&seqs(&which, 1))
+            .await?
+            .number()
+            .is_some())
     }
 
     /// Lets the rows that were sent after this time wait again. They keep `sent_at`. Returns their number.
     pub async fn rewind(&mut self, after_ms: u64) -> Result<u64, Error> {
-        let lost = format!("sent_at > {} and state + 0 = 1", self.session.text.time(after_ms));
+        let lost = format!(
+            "sent_at > {} and state + 0 = 1",
+            self.session.text.time(after_ms)
+        );
         // The sums leave the server only the index of times.
         let first = format!("select min(seq - 1) from hourhand_outbox where {lost}");
-        let Some(mut cursor) = self.session.read(&first).await?.number() else { return Ok(0) };
+        let Some(mut cursor) = self.session.read(&first).await?.number() else {
+            return Ok(0);
+        };
         let mut count = 0;
         loop {
-            let rows = numbers(&self.session.read(&seqs(&after(cursor, &lost), PAGE)).await?);
-            let Some(last) = rows.last() else { return Ok(count) };
+            let rows = numbers(
+                &self
+                    .session
+                    .read(&seqs(&after(cursor, &lost), PAGE))
+                    .await?,
+            );
+            let Some(last) = rows.last() else {
+                return Ok(count);
+            };
             cursor = *last;
             self.update("state = 0", &rows, &[]).await?;
             count += rows.len() as u64;
@@ -147,17 +206,36 @@ impl Drain {
             let first = numbers(&self.session.read(&seqs(&in_state(state, None), 1)).await?);
             first_open = first.into_iter().fold(first_open, i64::min);
         }
-        let old = self.session.text.sent_before(self.began_ms.saturating_sub(keep.as_millis() as u64));
-        let select = format!("select seq, action <> 'enqueue' from hourhand_outbox where {old} limit {PAGE}");
+        let old = self
+            .session
+            .text
+            .sent_before(self.began_ms.saturating_sub(keep.as_millis() as u64));
+        let select = format!(
+            "select seq, action <> 'enqueue' from hourhand_outbox where {old} limit {PAGE}"
+        );
         let (mut held, mut gone) = (Vec::new(), Vec::new());
         for row in numbers(&self.session.read(&select).await?).chunks_exact(2) {
-            (if row[1] == 1 && row[0] > first_open { &mut held } else { &mut gone }).push(row[0]);
+            (if row[1] == 1 && row[0] > first_open {
+                &mut held
+            } else {
+                &mut gone
+            })
+            .push(row[0]);
         }
         gone.extend(numbers(
-            &self.session.read(&seqs(&format!("state = 3 and seq < {first_open}"), PAGE)).await?,
+            &self
+                .session
+                .read(&seqs(&format!("state = 3 and seq < {first_open}"), PAGE))
+                .await?,
         ));
-        self.update(&format!("state = {}, sent_at = null", State::Held as u8), &held, &[]).await?;
-        self.change(&self.session.text.delete(&gone), &gone, &[]).await?;
+        self.update(
+            &format!("state = {}, sent_at = null", State::Held as u8),
+            &held,
+            &[],
+        )
+        .await?;
+        self.change(&self.session.text.delete(&gone), &gone, &[])
+            .await?;
         Ok(held.len() + gone.len() >= PAGE)
     }
 
@@ -172,10 +250,16 @@ impl Drain {
     }
 
     async fn update(&mut self, set: &str, rows: &[i64], parameters: &[Value]) -> Result<(), Error> {
-        self.change(&self.session.text.update(set, rows), rows, parameters).await
+        self.change(&self.session.text.update(set, rows), rows, parameters)
+            .await
     }
 
-    async fn change(&mut self, statement: &str, rows: &[i64], parameters: &[Value]) -> Result<(), Error> {
+    async fn change(
+        &mut self,
+        statement: &str,
+        rows: &[i64],
+        parameters: &[Value],
+    ) -> Result<(), Error> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -192,7 +276,10 @@ impl Drain {
 
 /// Locks a file beside a SQLite database. Closing the database's own file would release all its locks in this process.
 fn lock_beside(database: &Path) -> Result<Option<File>, String> {
-    let mut path = database.canonicalize().unwrap_or_else(|_| database.to_owned()).into_os_string();
+    let mut path = database
+        .canonicalize()
+        .unwrap_or_else(|_| database.to_owned())
+        .into_os_string();
     path.push("-outbox-lock");
     let cannot = |error| format!("cannot lock {}: {error}", path.display());
     // Another user may have made it.

@@ -32,7 +32,9 @@ impl RowResult {
     /// The column `error` of an ignored row.
     pub fn why_ignored(self) -> Option<&'static str> {
         match self {
-            Self::Kept => Some("kept: another job has this id: use a new id, on_conflict or id_until"),
+            Self::Kept => {
+                Some("kept: another job has this id: use a new id, on_conflict or id_until")
+            }
             Self::NotFound => Some("not_found: no job had this id"),
             Self::TooLate => Some("too_late: the job had already started or ended"),
             _ => None,

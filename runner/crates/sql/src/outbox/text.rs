@@ -60,7 +60,10 @@ create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
 /// The rows in a state, in order. PostgreSQL takes `state = 0 order by seq` for a reason to read all sent rows by the
 /// primary key, once its statistics have seen a backlog.
 pub(super) fn in_state(state: State, after: Option<i64>) -> String {
-    let (state, after) = (state as u8, after.map_or(String::new(), |seq| format!(" and seq > {seq}")));
+    let (state, after) = (
+        state as u8,
+        after.map_or(String::new(), |seq| format!(" and seq > {seq}")),
+    );
     format!("state between {state} and {state}{after} order by state, seq")
 }
 
@@ -70,7 +73,10 @@ pub(super) fn after(seq: i64, condition: &str) -> String {
 }
 
 pub(super) fn count(state: State) -> String {
-    format!("select count(*) from ({}) counted", seqs(&in_state(state, None), COUNT_MAX))
+    format!(
+        "select count(*) from ({}) counted",
+        seqs(&in_state(state, None), COUNT_MAX)
+    )
 }
 
 pub(super) fn seqs(which: &str, limit: impl std::fmt::Display) -> String {
@@ -100,9 +106,10 @@ impl Text {
     pub(super) fn oldest(self) -> String {
         let (now, created) = (self.now_ms(), self.ms("created_at"));
         let (greatest, is_read_only) = match self.0 {
-            Dialect::Postgres => {
-                ("greatest", "pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool")
-            }
+            Dialect::Postgres => (
+                "greatest",
+                "pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool",
+            ),
             Dialect::Mysql => ("greatest", "@@read_only not in ('0', 'OFF')"),
             Dialect::Sqlite => ("max", "false"),
         };
@@ -114,7 +121,10 @@ impl Text {
     }
 
     pub(super) fn rows(self, which: &str, job_length: usize, limit: usize) -> String {
-        let (action, job) = (self.start_of("action", 40), self.start_of("job", job_length));
+        let (action, job) = (
+            self.start_of("action", 40),
+            self.start_of("job", job_length),
+        );
         let (created, now) = (self.ms("created_at"), self.now_ms());
         format!(
             "select seq, {action}, {job}, {created}, {now}, error, state = 0, sent_at is not null or state = 3 \
@@ -123,26 +133,48 @@ impl Text {
     }
 
     pub(super) fn job(self, seq: i64, length: usize) -> String {
-        format!("select {} from hourhand_outbox where seq = {seq}", self.start_of("job", length))
+        format!(
+            "select {} from hourhand_outbox where seq = {seq}",
+            self.start_of("job", length)
+        )
     }
 
     /// The sent rows before a time. The sum keeps the server from using the index of states.
     pub(super) fn sent_before(self, ms: u64) -> String {
-        format!("sent_at < {} and state + 0 = 1 order by sent_at", self.time(ms))
+        format!(
+            "sent_at < {} and state + 0 = 1 order by sent_at",
+            self.time(ms)
+        )
     }
 
     pub(super) fn update(self, set: &str, rows: &[i64]) -> String {
-        format!("update {} set {set} where {}", self.table(), self.among(rows))
+        format!(
+            "update {} set {set} where {}",
+            self.table(),
+            self.among(rows)
+        )
     }
 
     pub(super) fn delete(self, rows: &[i64]) -> String {
         // Only this form of MySQL's statement takes a hint.
-        let target = if self.0 == Dialect::Mysql { "hourhand_outbox " } else { "" };
-        format!("delete {target}from {} where {}", self.table(), self.among(rows))
+        let target = if self.0 == Dialect::Mysql {
+            "hourhand_outbox "
+        } else {
+            ""
+        };
+        format!(
+            "delete {target}from {} where {}",
+            self.table(),
+            self.among(rows)
+        )
     }
 
     pub(super) fn placeholder(self) -> &'static str {
-        if self.0 == Dialect::Postgres { "$1" } else { "?" }
+        if self.0 == Dialect::Postgres {
+            "$1"
+        } else {
+            "?"
+        }
     }
 
     pub(super) fn time(self, ms: u64) -> String {
@@ -156,11 +188,19 @@ impl Text {
 
     /// MySQL would scan a small table, and wait there for the rows of open transactions.
     fn table(self) -> &'static str {
-        if self.0 == Dialect::Mysql { "hourhand_outbox force index (primary)" } else { "hourhand_outbox" }
+        if self.0 == Dialect::Mysql {
+            "hourhand_outbox force index (primary)"
+        } else {
+            "hourhand_outbox"
+        }
     }
 
     pub(super) fn among(self, rows: &[i64]) -> String {
-        let list = rows.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
+        let list = rows
+            .iter()
+            .map(i64::to_string)
+            .collect::<Vec<_>>()
+            .join(",");
         match self.0 {
             Dialect::Postgres => format!("seq = any('{{{list}}}')"),
             Dialect::Mysql | Dialect::Sqlite => format!("seq in ({list})"),
@@ -194,7 +234,9 @@ impl Text {
     fn ms(self, time: &str) -> String {
         match self.0 {
             Dialect::Postgres => {
-                format!("case when isfinite({time}) then floor(extract(epoch from {time}) * 1000)::int8 end")
+                format!(
+                    "case when isfinite({time}) then floor(extract(epoch from {time}) * 1000)::int8 end"
+                )
             }
             Dialect::Mysql => format!("cast(floor(unix_timestamp({time}) * 1000) as signed)"),
             Dialect::Sqlite => format!(

@@ -12,7 +12,12 @@ impl Postgres {
     /// The meaning of an error of the server.
     pub(super) fn classify(
         &mut self,
-        Failure { role, mut error, may_be_stale, has_parameters }: Failure,
+        Failure {
+            role,
+            mut error,
+            may_be_stale,
+            has_parameters,
+        }: Failure,
     ) -> Error {
         let unavailable = |from, message| Error::Unavailable(Trouble { from, message });
         match (error.sqlstate.as_str(), role) {
@@ -24,7 +29,10 @@ impl Postgres {
                 Error::Conflict(error)
             }
             ("22023", Role::Setup) => unavailable(Access::Read, format!("time_zone: {error}")),
-            ("53100", _) => unavailable(Access::Autocommit, format!("the server's disk is full: {error}")),
+            ("53100", _) => unavailable(
+                Access::Autocommit,
+                format!("the server's disk is full: {error}"),
+            ),
             ("53300" | "57P03", _) => unavailable(Access::Read, error.to_string()),
             ("25006", _) if self.asks_to_write && self.session.is_read_only => self.read_only(),
             ("23505", Role::Receipt) => Error::HasReceipt,
@@ -34,7 +42,9 @@ impl Postgres {
             }
             (sqlstate, _) => {
                 error.message += match sqlstate {
-                    _ if UNTYPED.contains(&sqlstate) => ": give the placeholder a type, as in $n::text",
+                    _ if UNTYPED.contains(&sqlstate) => {
+                        ": give the placeholder a type, as in $n::text"
+                    }
                     _ if has_parameters && MISTYPED.contains(&sqlstate) => {
                         ": the server infers the types of parameters, so cast one in an expression, as in $n::int or $n::timestamptz"
                     }
@@ -54,8 +64,10 @@ impl Postgres {
     pub(super) fn read_only(&mut self) -> Error {
         // After a failover, a new connection reaches the new primary.
         self.is_retired = true;
-        let message =
-            "the server or the role is read-only: connect to the primary, with a role that may write";
-        Error::Unavailable(Trouble { from: Access::Autocommit, message: message.to_owned() })
+        let message = "the server or the role is read-only: connect to the primary, with a role that may write";
+        Error::Unavailable(Trouble {
+            from: Access::Autocommit,
+            message: message.to_owned(),
+        })
     }
 }

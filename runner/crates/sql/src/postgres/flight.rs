@@ -41,14 +41,30 @@ pub(super) struct Step<'a> {
 }
 
 impl<'a> Step<'a> {
-    pub(super) fn unnamed(role: Role, text: &'a str, parameters: impl Into<Cow<'a, [Value]>>) -> Self {
-        Self { role, text, parameters: parameters.into(), naming: Naming::Unnamed }
+    pub(super) fn unnamed(
+        role: Role,
+        text: &'a str,
+        parameters: impl Into<Cow<'a, [Value]>>,
+    ) -> Self {
+        Self {
+            role,
+            text,
+            parameters: parameters.into(),
+            naming: Naming::Unnamed,
+        }
     }
 
     /// Uses a named statement where it can.
     pub(super) fn named(self, prepared: &mut Prepared) -> Self {
-        let checked = if self.role == Role::Statement { &*self.parameters } else { &[] };
-        Self { naming: prepared.naming(self.text, checked), ..self }
+        let checked = if self.role == Role::Statement {
+            &*self.parameters
+        } else {
+            &[]
+        };
+        Self {
+            naming: prepared.naming(self.text, checked),
+            ..self
+        }
     }
 
     fn write(&self, output: &mut BytesMut) -> io::Result<()> {
@@ -56,18 +72,29 @@ impl<'a> Step<'a> {
             Naming::Unnamed => "",
             Naming::New(name) | Naming::Known(name) => name,
         };
-        let is_binary = self.parameters.iter().map(|value| matches!(value, Value::Bytes(_)));
+        let is_binary = self
+            .parameters
+            .iter()
+            .map(|value| matches!(value, Value::Bytes(_)));
         if !matches!(self.naming, Naming::Known(_)) {
             // Only the types that are needed, so that the server's error for too many parameters names both numbers.
-            let typed = is_binary.clone().rposition(|is| is).map_or(0, |last| last + 1);
+            let typed = is_binary
+                .clone()
+                .rposition(|is| is)
+                .map_or(0, |last| last + 1);
             frontend::parse(
                 name,
                 self.text,
-                is_binary.clone().take(typed).map(|is| if is { BYTEA } else { 0 }),
+                is_binary
+                    .clone()
+                    .take(typed)
+                    .map(|is| if is { BYTEA } else { 0 }),
                 output,
             )?;
         }
-        if matches!(self.role, Role::Statement | Role::Described) || matches!(self.naming, Naming::New(_)) {
+        if matches!(self.role, Role::Statement | Role::Described)
+            || matches!(self.naming, Naming::New(_))
+        {
             frontend::describe(b'S', name, output)?;
         }
         if self.role == Role::Described {
@@ -79,8 +106,16 @@ impl<'a> Step<'a> {
                 IsNull::No
             }))
         };
-        frontend::bind("", name, is_binary.map(i16::from), self.parameters.iter(), write, [], output)
-            .map_err(|_| io::ErrorKind::InvalidInput)?;
+        frontend::bind(
+            "",
+            name,
+            is_binary.map(i16::from),
+            self.parameters.iter(),
+            write,
+            [],
+            output,
+        )
+        .map_err(|_| io::ErrorKind::InvalidInput)?;
         frontend::execute("", 0, output)
     }
 }
@@ -141,7 +176,11 @@ impl Session {
         }
     }
 
-    pub(super) async fn fly(&mut self, steps: &[Step<'_>], bounds: Option<Bounds>) -> Result<Reply, Error> {
+    pub(super) async fn fly(
+        &mut self,
+        steps: &[Step<'_>],
+        bounds: Option<Bounds>,
+    ) -> Result<Reply, Error> {
         self.send(&[steps]).await?;
         self.receive(steps, bounds).await
     }
@@ -149,11 +188,15 @@ impl Session {
     /// Sends flights in one write.
     pub(super) async fn send(&mut self, flights: &[&[Step<'_>]]) -> Result<(), Error> {
         if self.unanswered > 0 {
-            return Err(Error::Broken("the connection was left in the middle of an answer".to_owned()));
+            return Err(Error::Broken(
+                "the connection was left in the middle of an answer".to_owned(),
+            ));
         }
         self.unanswered = flights.len();
         for steps in flights {
-            let written = steps.iter().try_for_each(|step| step.write(&mut self.wire.output));
+            let written = steps
+                .iter()
+                .try_for_each(|step| step.write(&mut self.wire.output));
             written.map_err(|_| {
                 Error::Invalid("a statement and its parameters may have at most 2 GiB".to_owned())
             })?;
@@ -180,7 +223,9 @@ impl Session {
             };
             if let (b'D', Role::Statement, Some(bounds)) = (tag, step.role, bounds) {
                 match reply.keeps_next_row(length, bounds)? {
-                    true => reply.push_row(Fields(&self.wire.body(length, length).await?), bounds)?,
+                    true => {
+                        reply.push_row(Fields(&self.wire.body(length, length).await?), bounds)?
+                    }
                     false => drop(self.wire.body(length, 0).await?),
                 }
                 continue;
@@ -193,15 +238,21 @@ impl Session {
                 (b'N', _) => {
                     let (level, message) = fields.notice();
                     let own = steps.iter().find(|step| step.role == Role::Statement);
-                    self.listener.log(level, &message, own.map_or(&[], |step| &step.parameters));
+                    self.listener
+                        .log(level, &message, own.map_or(&[], |step| &step.parameters));
                 }
                 (b't', _) => {
-                    let types = (0..fields.u16()?).map(|_| fields.u32()).collect::<Result<Vec<_>, _>>()?;
+                    let types = (0..fields.u16()?)
+                        .map(|_| fields.u32())
+                        .collect::<Result<Vec<_>, _>>()?;
                     if let Naming::New(name) = &step.naming {
                         self.prepared.insert(step.text, name, &types);
                     }
-                    if step.role == Role::Statement && values::has_misread_string(&step.parameters, &types) {
-                        self.listener.log(Level::Warning, values::MISREAD_STRING, &[]);
+                    if step.role == Role::Statement
+                        && values::has_misread_string(&step.parameters, &types)
+                    {
+                        self.listener
+                            .log(Level::Warning, values::MISREAD_STRING, &[]);
                     }
                     if step.role == Role::Described {
                         reply.parameter_types = types;
@@ -209,24 +260,36 @@ impl Session {
                 }
                 (b'T', Role::Statement) => reply.set_columns(fields)?,
                 (b'D', Role::Setup) => self.is_read_only = first_value(fields)? == b"on",
-                (b'D', Role::Reset) if first_value(Fields(&body))? == b"t" => self.prepared.forget(),
+                (b'D', Role::Reset) if first_value(Fields(&body))? == b"t" => {
+                    self.prepared.forget()
+                }
                 (b'C' | b'I', role) => {
                     match role {
                         Role::Statement => reply.set_command(fields.text()),
-                        Role::Commit if !body.starts_with(b"COMMIT") => reply.failure = Some(rolled_back()),
+                        Role::Commit if !body.starts_with(b"COMMIT") => {
+                            reply.failure = Some(rolled_back())
+                        }
                         _ => {}
                     }
                     (index, is_bound) = (index + 1, false);
                 }
                 (b'E', role) => match fields.error() {
-                    (error, true) if error.sqlstate == TOO_LONG => return Err(Error::Failed(error)),
+                    (error, true) if error.sqlstate == TOO_LONG => {
+                        return Err(Error::Failed(error));
+                    }
                     (error, true) => return Err(ended(&error)),
                     (error, false) => {
-                        let may_be_stale =
-                            !is_bound && index < steps.len() && matches!(step.naming, Naming::Known(_));
-                        let has_parameters =
-                            matches!(role, Role::Statement | Role::Described) && !step.parameters.is_empty();
-                        reply.failure.get_or_insert(Failure { role, error, may_be_stale, has_parameters });
+                        let may_be_stale = !is_bound
+                            && index < steps.len()
+                            && matches!(step.naming, Naming::Known(_));
+                        let has_parameters = matches!(role, Role::Statement | Role::Described)
+                            && !step.parameters.is_empty();
+                        reply.failure.get_or_insert(Failure {
+                            role,
+                            error,
+                            may_be_stale,
+                            has_parameters,
+                        });
                     }
                 },
                 (b'Z', _) => {
@@ -257,8 +320,18 @@ fn ended(error: &DbError) -> Error {
 /// `COMMIT` answers `ROLLBACK`, and no error, if a statement has failed.
 fn rolled_back() -> Failure {
     let message = "the transaction was rolled back, because a statement had failed".to_owned();
-    let error = DbError { sqlstate: "25P02".to_owned(), code: 0, message, constraint: None };
-    Failure { role: Role::Commit, error, may_be_stale: false, has_parameters: false }
+    let error = DbError {
+        sqlstate: "25P02".to_owned(),
+        code: 0,
+        message,
+        constraint: None,
+    };
+    Failure {
+        role: Role::Commit,
+        error,
+        may_be_stale: false,
+        has_parameters: false,
+    }
 }
 
 impl Reply {
@@ -277,7 +350,11 @@ impl Reply {
     fn keeps_next_row(&mut self, length: usize, bounds: Bounds) -> Result<bool, Error> {
         let columns = self.column_types.len();
         let text = length.saturating_sub(2 + columns * (4 + SHORT_TEXT_BYTES));
-        let least = if self.column_types.contains(&BYTEA) { text / 2 } else { text };
+        let least = if self.column_types.contains(&BYTEA) {
+            text / 2
+        } else {
+            text
+        };
         bounds.keeps(&mut self.rows, self.count + 1, self.bytes + least)
     }
 
@@ -286,18 +363,25 @@ impl Reply {
             return Err(malformed());
         }
         for oid in &self.column_types {
-            let value = fields.value()?.map_or(Value::Null, |text| values::decode(*oid, text));
+            let value = fields
+                .value()?
+                .map_or(Value::Null, |text| values::decode(*oid, text));
             self.bytes += value.bytes();
             self.rows.values.push(value);
         }
         self.count += 1;
-        bounds.keeps(&mut self.rows, self.count, self.bytes).map(drop)
+        bounds
+            .keeps(&mut self.rows, self.count, self.bytes)
+            .map(drop)
     }
 
     fn set_command(&mut self, tag: String) {
         let mut words = tag.split(' ');
         if matches!(words.next(), Some("INSERT" | "UPDATE" | "DELETE" | "MERGE")) {
-            self.rows.changed = words.next_back().and_then(|count| count.parse().ok()).unwrap_or(0);
+            self.rows.changed = words
+                .next_back()
+                .and_then(|count| count.parse().ok())
+                .unwrap_or(0);
         }
         self.command = tag;
     }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use hourhand_util::happy_eyeballs::{self, HEAD_START};
 use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{self, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256};
+use postgres_protocol::authentication::sasl::{
+    self, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256,
+};
 use postgres_protocol::message::frontend;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,28 +48,39 @@ struct Failure {
 
 impl<T: ToString> From<T> for Failure {
     fn from(why: T) -> Self {
-        Self { message: why.to_string(), may_depend_on_tls: false }
+        Self {
+            message: why.to_string(),
+            may_depend_on_tls: false,
+        }
     }
 }
 
 pub(super) fn application_name(server: &Server) -> &str {
-    server.postgres.application_name.as_deref().unwrap_or("hourhand")
+    server
+        .postgres
+        .application_name
+        .as_deref()
+        .unwrap_or("hourhand")
 }
 
 /// Returns a connection that is ready for statements.
 pub(super) async fn log_in(server: &Server) -> Result<(Wire, Backend), String> {
     let mode = server.tls.mode;
     let first = match log_in_once(server, mode >= SslMode::Prefer).await {
-        Err(first) if first.may_depend_on_tls && matches!(mode, SslMode::Allow | SslMode::Prefer) => {
+        Err(first)
+            if first.may_depend_on_tls && matches!(mode, SslMode::Allow | SslMode::Prefer) =>
+        {
             first.message
         }
         result => return result.map_err(|failure| failure.message),
     };
-    log_in_once(server, mode == SslMode::Allow).await.map_err(|second| match second.message {
-        second if second == first => first,
-        second if mode == SslMode::Allow => format!("{first}; with TLS: {second}"),
-        second => format!("{first}; without TLS: {second}"),
-    })
+    log_in_once(server, mode == SslMode::Allow)
+        .await
+        .map_err(|second| match second.message {
+            second if second == first => first,
+            second if mode == SslMode::Allow => format!("{first}; with TLS: {second}"),
+            second => format!("{first}; without TLS: {second}"),
+        })
 }
 
 async fn log_in_once(server: &Server, wants_tls: bool) -> Result<(Wire, Backend), Failure> {
@@ -79,15 +92,22 @@ async fn log_in_once(server: &Server, wants_tls: bool) -> Result<(Wire, Backend)
         ("client_encoding", Some("UTF8")),
         ("options", server.postgres.options.as_deref()),
     ];
-    let given = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    let given = parameters
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)));
     frontend::startup_message(given, &mut wire.output)?;
     authenticate(&mut wire, server, binding).await?;
-    let mut backend = Backend { route, process: 0, secret: 0 };
+    let mut backend = Backend {
+        route,
+        process: 0,
+        secret: 0,
+    };
     loop {
         match next(&mut wire).await? {
             (b'K', key) => {
                 let mut key = Fields(&key);
-                (backend.process, backend.secret) = (key.u32()?.cast_signed(), key.u32()?.cast_signed());
+                (backend.process, backend.secret) =
+                    (key.u32()?.cast_signed(), key.u32()?.cast_signed());
             }
             (b'Z', _) => return Ok((wire, backend)),
             _ => return Err(malformed().into()),
@@ -109,21 +129,28 @@ async fn open(server: &Server, wants_tls: bool) -> Result<(Wire, Route, Option<V
     };
     let addresses = lookup_host((host, server.port)).await?.collect();
     let stream = happy_eyeballs::first(addresses, HEAD_START, TcpStream::connect).await;
-    let mut stream = stream.map_err(|last| last.unwrap_or_else(|| ErrorKind::AddrNotAvailable.into()))?;
+    let mut stream =
+        stream.map_err(|last| last.unwrap_or_else(|| ErrorKind::AddrNotAvailable.into()))?;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     let peer = stream.peer_addr()?;
     if wants_tls && (server.tls.is_direct || ask_for_tls(&mut stream).await?) {
         let connector = Connector::new(&server.tls, host).await?;
-        let stream = connector
-            .connect(stream)
-            .await
-            .map_err(|message| Failure { message, may_depend_on_tls: true })?;
+        let stream = connector.connect(stream).await.map_err(|message| Failure {
+            message,
+            may_depend_on_tls: true,
+        })?;
         let binding = end_point(&stream);
-        return Ok((Wire::new(Box::new(stream)), Route::Tcp(peer, Some(connector)), binding));
+        return Ok((
+            Wire::new(Box::new(stream)),
+            Route::Tcp(peer, Some(connector)),
+            binding,
+        ));
     }
     if server.tls.mode >= SslMode::Require {
-        return Err("the server has no TLS: turn it on there, or add sslmode=disable to the URL".into());
+        return Err(
+            "the server has no TLS: turn it on there, or add sslmode=disable to the URL".into(),
+        );
     }
     Ok((Wire::new(Box::new(stream)), Route::Tcp(peer, None), None))
 }
@@ -158,25 +185,34 @@ async fn next(wire: &mut Wire) -> Result<(u8, BytesMut), Failure> {
 /// Sends the output. Returns the number of the server's next request, and its data.
 async fn request(wire: &mut Wire) -> Result<(u32, BytesMut), Failure> {
     wire.flush().await?;
-    let (b'R', mut body) = next(wire).await? else { return Err(malformed().into()) };
+    let (b'R', mut body) = next(wire).await? else {
+        return Err(malformed().into());
+    };
     Ok((Fields(&body).u32()?, body.split_off(4)))
 }
 
-async fn authenticate(wire: &mut Wire, server: &Server, binding: Option<Vec<u8>>) -> Result<(), Failure> {
+async fn authenticate(
+    wire: &mut Wire,
+    server: &Server,
+    binding: Option<Vec<u8>>,
+) -> Result<(), Failure> {
     const DONE: u32 = 0;
     const CLEARTEXT: u32 = 3;
     const MD5: u32 = 5;
     const SASL: u32 = 10;
     let (method, data) = request(wire).await?;
-    let offers_binding =
-        method == SASL && data[..].split(|byte| *byte == 0).any(|it| it == SCRAM_SHA_256_PLUS.as_bytes());
+    let offers_binding = method == SASL
+        && data[..]
+            .split(|byte| *byte == 0)
+            .any(|it| it == SCRAM_SHA_256_PLUS.as_bytes());
     let (mechanism, binding) = match (server.postgres.channel_binding, binding) {
         (ChannelBinding::Disable, _) | (ChannelBinding::Prefer, None) => {
             (SCRAM_SHA_256, sasl::ChannelBinding::unsupported())
         }
-        (_, Some(hash)) if offers_binding => {
-            (SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(hash))
-        }
+        (_, Some(hash)) if offers_binding => (
+            SCRAM_SHA_256_PLUS,
+            sasl::ChannelBinding::tls_server_end_point(hash),
+        ),
         (ChannelBinding::Prefer, Some(_)) => (SCRAM_SHA_256, sasl::ChannelBinding::unrequested()),
         (ChannelBinding::Require, _) => {
             return Err(
@@ -186,13 +222,20 @@ async fn authenticate(wire: &mut Wire, server: &Server, binding: Option<Vec<u8>>
             );
         }
     };
-    let password = server.password.as_ref().map(|password| password.0.as_bytes());
+    let password = server
+        .password
+        .as_ref()
+        .map(|password| password.0.as_bytes());
     let password = password.ok_or("the server asks for a password, and the URL has none");
     match method {
         DONE => return Ok(()),
         CLEARTEXT => frontend::password_message(password?, &mut wire.output)?,
         MD5 => {
-            let hash = md5_hash(server.user.as_bytes(), password?, Fields(&data).u32()?.to_be_bytes());
+            let hash = md5_hash(
+                server.user.as_bytes(),
+                password?,
+                Fields(&data).u32()?.to_be_bytes(),
+            );
             frontend::password_message(hash.as_bytes(), &mut wire.output)?;
         }
         SASL => scram(wire, mechanism, ScramSha256::new(password?, binding)).await?,
@@ -212,11 +255,16 @@ async fn scram(wire: &mut Wire, mechanism: &str, mut scram: ScramSha256) -> Resu
     const CONTINUE: u32 = 11;
     const FINAL: u32 = 12;
     frontend::sasl_initial_response(mechanism, scram.message(), &mut wire.output)?;
-    let (CONTINUE, challenge) = request(wire).await? else { return Err(malformed().into()) };
+    let (CONTINUE, challenge) = request(wire).await? else {
+        return Err(malformed().into());
+    };
     // Hashing the password takes milliseconds.
-    let mut scram = tokio::task::spawn_blocking(move || scram.update(&challenge).map(|()| scram)).await??;
+    let mut scram =
+        tokio::task::spawn_blocking(move || scram.update(&challenge).map(|()| scram)).await??;
     frontend::sasl_response(scram.message(), &mut wire.output)?;
-    let (FINAL, proof) = request(wire).await? else { return Err(malformed().into()) };
+    let (FINAL, proof) = request(wire).await? else {
+        return Err(malformed().into());
+    };
     Ok(scram.finish(&proof)?)
 }
 

@@ -56,7 +56,10 @@ impl Prepared {
     /// values, as `date` would cut a time.
     pub(super) fn naming(&mut self, text: &str, checked: &[Value]) -> Naming {
         let is_plain = |value: &Value| {
-            matches!(value, Value::Null | Value::Boolean(_) | Value::Integer(_) | Value::Text(_))
+            matches!(
+                value,
+                Value::Null | Value::Boolean(_) | Value::Integer(_) | Value::Text(_)
+            )
         };
         let is_lossless = |(value, oid): (&Value, &Oid)| match value {
             Value::Null => true,
@@ -68,7 +71,9 @@ impl Prepared {
             return Naming::Unnamed;
         }
         match self.known.get(text) {
-            Some((name, types)) if checked.iter().zip(types).all(is_lossless) => Naming::Known(name.clone()),
+            Some((name, types)) if checked.iter().zip(types).all(is_lossless) => {
+                Naming::Known(name.clone())
+            }
             None if self.known.len() < STATEMENTS_MAX => {
                 self.count += 1;
                 Naming::New(format!("hourhand {}", self.count))
@@ -79,6 +84,7 @@ impl Prepared {
 
     /// Notes a statement that the server has parsed and described.
     pub(super) fn insert(&mut self, text: &str, name: &str, types: &[Oid]) {
-        self.known.insert(text.to_owned(), (name.to_owned(), types.to_vec()));
+        self.known
+            .insert(text.to_owned(), (name.to_owned(), types.to_vec()));
     }
 }

@@ -73,7 +73,11 @@ pub(super) enum Scope {
 
 /// Rounds up, so that the runner's timeout comes before the server's. 0 would mean no timeout.
 fn milliseconds(duration: Duration) -> Value {
-    Value::Integer(i32::try_from(duration.as_millis() + 1).unwrap_or(i32::MAX).into())
+    Value::Integer(
+        i32::try_from(duration.as_millis() + 1)
+            .unwrap_or(i32::MAX)
+            .into(),
+    )
 }
 
 fn time_left(deadline: Monotonic) -> Value {
@@ -87,17 +91,34 @@ impl Postgres {
 
     fn setup(&mut self, scope: Scope, deadline: Monotonic) -> Step<'static> {
         let is_local = Value::Boolean(scope == Scope::Transaction);
-        let (idle, watches) = (milliseconds(self.idle_timeout), Value::Boolean(self.can_watch_client));
+        let (idle, watches) = (
+            milliseconds(self.idle_timeout),
+            Value::Boolean(self.can_watch_client),
+        );
         self.own(
             Role::Setup,
             SETUP,
-            vec![is_local, time_left(deadline), idle, watches, self.time_zone.clone()],
+            vec![
+                is_local,
+                time_left(deadline),
+                idle,
+                watches,
+                self.time_zone.clone(),
+            ],
         )
     }
 
     fn identity(&mut self, scope: Scope) -> Step<'static> {
         let is_local = Value::Boolean(scope == Scope::Transaction);
-        self.own(Role::Own, IDENTITY, vec![is_local, self.search_path.clone(), self.application_name.clone()])
+        self.own(
+            Role::Own,
+            IDENTITY,
+            vec![
+                is_local,
+                self.search_path.clone(),
+                self.application_name.clone(),
+            ],
+        )
     }
 
     /// The step that must follow a handler's statement with this command tag, if that has asked for a default.
@@ -105,12 +126,27 @@ impl Postgres {
         let has = |words| Statement::of(text).has(Dialect::Postgres, words);
         let resets = matches!(command, "RESET" | "DISCARD ALL")
             || command == "SET"
-                && tokens(Dialect::Postgres, text).last().is_some_and(|last| last.is("default local"));
-        let own = |value: &Value, words| if resets && has(words) { value.clone() } else { Value::Null };
-        let values = [own(&self.search_path, "all search_path"), own(&self.time_zone, "all timezone zone")];
+                && tokens(Dialect::Postgres, text)
+                    .last()
+                    .is_some_and(|last| last.is("default local"));
+        let own = |value: &Value, words| {
+            if resets && has(words) {
+                value.clone()
+            } else {
+                Value::Null
+            }
+        };
+        let values = [
+            own(&self.search_path, "all search_path"),
+            own(&self.time_zone, "all timezone zone"),
+        ];
         let is_needed = values.iter().any(|value| *value != Value::Null);
         is_needed.then(|| {
-            Step::unnamed(Role::Own, RESTORE, [&[Value::Boolean(!self.is_in_session)][..], &values].concat())
+            Step::unnamed(
+                Role::Own,
+                RESTORE,
+                [&[Value::Boolean(!self.is_in_session)][..], &values].concat(),
+            )
         })
     }
 
@@ -128,7 +164,9 @@ impl Postgres {
         self.needs_reset = true;
         self.asks_to_write = !is_read_only;
         let mut steps = match self.session.prepared.renew() {
-            true => Vec::from([begin, "deallocate all"].map(|text| Step::unnamed(Role::Own, text, &[]))),
+            true => {
+                Vec::from([begin, "deallocate all"].map(|text| Step::unnamed(Role::Own, text, &[])))
+            }
             false => vec![self.own(Role::Own, begin, vec![])],
         };
         steps.push(self.setup(scope, deadline));
@@ -139,13 +177,22 @@ impl Postgres {
     }
 
     pub(super) fn receipt(&mut self, receipt: Receipt<'_>, deadline: Monotonic) -> Step<'static> {
-        let (key, job) = (Value::Bytes(receipt.key.to_vec()), Value::Text(receipt.job.replace('\0', "")));
+        let (key, job) = (
+            Value::Bytes(receipt.key.to_vec()),
+            Value::Text(receipt.job.replace('\0', "")),
+        );
         self.own(Role::Receipt, RECEIPT, vec![key, job, time_left(deadline)])
     }
 
     fn outcome(&mut self, receipt: Receipt<'_>, outcome: &[u8]) -> [Step<'static>; 2] {
-        let parameters = vec![Value::Bytes(receipt.key.to_vec()), Value::Bytes(outcome.to_vec())];
-        [self.identity(Scope::Transaction), self.own(Role::Outcome, OUTCOME, parameters)]
+        let parameters = vec![
+            Value::Bytes(receipt.key.to_vec()),
+            Value::Bytes(outcome.to_vec()),
+        ];
+        [
+            self.identity(Scope::Transaction),
+            self.own(Role::Outcome, OUTCOME, parameters),
+        ]
     }
 
     /// Uses the table of receipts as a job and a sweep do.
@@ -155,7 +202,8 @@ impl Postgres {
         let mut steps = vec![self.receipt(receipt, monotonic() + CONNECT_TIME_MAX)];
         steps.extend(self.outcome(receipt, &[]));
         steps.extend(
-            RECEIPT_CHECKS.map(|text| Step::unnamed(Role::Outcome, text, vec![Value::Bytes(key.to_vec())])),
+            RECEIPT_CHECKS
+                .map(|text| Step::unnamed(Role::Outcome, text, vec![Value::Bytes(key.to_vec())])),
         );
         steps
     }
@@ -166,10 +214,15 @@ impl Postgres {
         // A pooler must not see the commit itself fail: it would pass the server connection on before the reset.
         if self.is_pooled {
             steps.extend(
-                ["set constraints all immediate", "close all"].map(|text| self.own(Role::Own, text, vec![])),
+                ["set constraints all immediate", "close all"]
+                    .map(|text| self.own(Role::Own, text, vec![])),
             );
         }
-        steps.extend(outcome.into_iter().flat_map(|(receipt, outcome)| self.outcome(receipt, outcome)));
+        steps.extend(
+            outcome
+                .into_iter()
+                .flat_map(|(receipt, outcome)| self.outcome(receipt, outcome)),
+        );
         steps.push(self.own(Role::Commit, "commit", vec![]));
         steps.extend(self.reset());
         steps
@@ -177,8 +230,15 @@ impl Postgres {
 
     /// Named statements stay. If a handler has added one, the next transaction begins by dropping them all.
     pub(super) fn reset(&mut self) -> Vec<Step<'static>> {
-        let last: &[_] =
-            if self.session.prepared.is_in_use() { &[UNLOCK_AND_LOOK] } else { &[UNLOCK, "deallocate all"] };
-        RESETS.iter().chain(last).map(|text| self.own(Role::Reset, text, vec![])).collect()
+        let last: &[_] = if self.session.prepared.is_in_use() {
+            &[UNLOCK_AND_LOOK]
+        } else {
+            &[UNLOCK, "deallocate all"]
+        };
+        RESETS
+            .iter()
+            .chain(last)
+            .map(|text| self.own(Role::Reset, text, vec![]))
+            .collect()
     }
 }

@@ -36,31 +36,57 @@ pub(super) struct Types(HashMap<Oid, Type>);
 
 impl Types {
     /// Looks up those that are new. A type that is gone stays unknown.
-    async fn learn(&mut self, session: &mut Session, oids: &[Oid], bounds: Bounds) -> Result<(), Error> {
+    async fn learn(
+        &mut self,
+        session: &mut Session,
+        oids: &[Oid],
+        bounds: Bounds,
+    ) -> Result<(), Error> {
         if self.0.len() > KNOWN_MAX {
             self.0.clear();
         }
-        let new: Vec<_> =
-            oids.iter().filter(|oid| !self.0.contains_key(oid)).map(|oid| Some(oid.to_string())).collect();
+        let new: Vec<_> = oids
+            .iter()
+            .filter(|oid| !self.0.contains_key(oid))
+            .map(|oid| Some(oid.to_string()))
+            .collect();
         if new.is_empty() {
             return Ok(());
         }
         let text = look_up();
         let step = Step::unnamed(Role::Statement, &text, vec![Value::Texts(new)]);
         let reply = session
-            .fly(&[step], Some(Bounds { bytes_max: ANSWER_BYTES_MAX, excess: Excess::Refused, ..bounds }))
+            .fly(
+                &[step],
+                Some(Bounds {
+                    bytes_max: ANSWER_BYTES_MAX,
+                    excess: Excess::Refused,
+                    ..bounds
+                }),
+            )
             .await?;
         if let Some(failure) = reply.failure {
             return Err(Error::Failed(failure.error));
         }
         let oid = |value: &Value| {
-            if let Value::Integer(number) = value { Oid::try_from(*number).ok() } else { None }
+            if let Value::Integer(number) = value {
+                Oid::try_from(*number).ok()
+            } else {
+                None
+            }
         };
         for row in reply.rows.values.chunks(4) {
             if let [own, Value::Text(name), base, element] = row
                 && let (Some(own), Some(base)) = (oid(own), oid(base))
             {
-                self.0.insert(own, Type { name: name.clone(), base, element: oid(element) });
+                self.0.insert(
+                    own,
+                    Type {
+                        name: name.clone(),
+                        base,
+                        element: oid(element),
+                    },
+                );
             }
         }
         Ok(())
@@ -73,8 +99,16 @@ impl Types {
         (parameters, oids): (&[Value], &[Oid]),
         bounds: Bounds,
     ) -> Result<Vec<Value>, Error> {
-        let lists = parameters.iter().zip(oids).filter(|(value, _)| values::is_list(value));
-        self.learn(session, &lists.map(|(_, oid)| *oid).collect::<Vec<_>>(), bounds).await?;
+        let lists = parameters
+            .iter()
+            .zip(oids)
+            .filter(|(value, _)| values::is_list(value));
+        self.learn(
+            session,
+            &lists.map(|(_, oid)| *oid).collect::<Vec<_>>(),
+            bounds,
+        )
+        .await?;
         let adapted = |index, value| values::adapt(value, self.0.get(oids.get(index)?)?);
         parameters
             .iter()
@@ -90,21 +124,40 @@ impl Types {
         reply: Reply,
         bounds: Bounds,
     ) -> Result<Rows, Error> {
-        let Reply { mut rows, mut bytes, column_types, .. } = reply;
+        let Reply {
+            mut rows,
+            mut bytes,
+            column_types,
+            ..
+        } = reply;
         self.learn(session, &column_types, bounds).await?;
         for (column, oid) in column_types.iter().enumerate() {
-            let Some(known) = self.0.get(oid) else { continue };
+            let Some(known) = self.0.get(oid) else {
+                continue;
+            };
             rows.columns[column].1.clone_from(&known.name);
-            let Some(element) = known.element else { continue };
-            for value in rows.values.iter_mut().skip(column).step_by(column_types.len()) {
+            let Some(element) = known.element else {
+                continue;
+            };
+            for value in rows
+                .values
+                .iter_mut()
+                .skip(column)
+                .step_by(column_types.len())
+            {
                 let Value::Text(text) = &*value else { continue };
                 let others = bytes - text.len();
-                let array = match values::elements(text, element, |more| bounds.check(0, others + more)) {
-                    Err(_) if bounds.excess == Excess::Dropped => {
-                        return Ok(Rows { values: Vec::new(), is_dropped: true, ..rows });
-                    }
-                    array => array?,
-                };
+                let array =
+                    match values::elements(text, element, |more| bounds.check(0, others + more)) {
+                        Err(_) if bounds.excess == Excess::Dropped => {
+                            return Ok(Rows {
+                                values: Vec::new(),
+                                is_dropped: true,
+                                ..rows
+                            });
+                        }
+                        array => array?,
+                    };
                 if let Some(array) = array {
                     bytes = bytes - value.bytes() + array.bytes();
                     *value = array;

@@ -34,7 +34,9 @@ pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
     let text = match value {
         Value::Null => return None,
         Value::Bytes(bytes) => return Some(bytes.into()),
-        Value::Text(text) | Value::Json(text) | Value::Decimal(text) => return Some(text.as_bytes().into()),
+        Value::Text(text) | Value::Json(text) | Value::Decimal(text) => {
+            return Some(text.as_bytes().into());
+        }
         // A `timestamp` drops the offset, and so has UTC too.
         Value::Time(text) => format!("{text}{}", if text.contains(' ') { "+00" } else { "" }),
         Value::Boolean(boolean) => boolean.to_string(),
@@ -42,9 +44,12 @@ pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
         Value::Real(number) if number.is_infinite() => number.to_string() + "inity",
         Value::Real(number) => number.to_string(),
         Value::Texts(texts) => {
-            let quoted = |text: &String| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
-            let elements: Vec<_> =
-                texts.iter().map(|text| text.as_ref().map_or("NULL".to_owned(), quoted)).collect();
+            let quoted =
+                |text: &String| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
+            let elements: Vec<_> = texts
+                .iter()
+                .map(|text| text.as_ref().map_or("NULL".to_owned(), quoted))
+                .collect();
             format!("{{{}}}", elements.join(","))
         }
     };
@@ -55,7 +60,8 @@ pub(super) const MISREAD_STRING: &str = "a string was read as JSON, and became a
 
 /// Whether text for a placeholder of JSON changes its type.
 pub(super) fn has_misread_string(parameters: &[Value], types: &[Oid]) -> bool {
-    let is_scalar = |text: &str| text.parse::<f64>().is_ok() || ["true", "false", "null"].contains(&text);
+    let is_scalar =
+        |text: &str| text.parse::<f64>().is_ok() || ["true", "false", "null"].contains(&text);
     let is_misread = |(value, oid): (&Value, _)| {
         JSONS.contains(oid) && matches!(value, Value::Text(text) if is_scalar(text))
     };
@@ -84,7 +90,12 @@ pub(super) fn adapt(value: &Value, wanted: &Type) -> Option<Result<Value, Error>
         }
         (Value::Json(text), Some(element)) => {
             let items: Vec<Option<&RawValue>> = serde_json::from_str(text).ok()?;
-            if !JSONS.contains(&element) && items.iter().flatten().any(|item| item.get().starts_with('[')) {
+            if !JSONS.contains(&element)
+                && items
+                    .iter()
+                    .flatten()
+                    .any(|item| item.get().starts_with('['))
+            {
                 return Some(Err(Error::Invalid(
                     "expected a flat list for an array, and got a list of lists: pass text such as {{1,2},{3,4}}".into(),
                 )));
@@ -94,7 +105,9 @@ pub(super) fn adapt(value: &Value, wanted: &Type) -> Option<Result<Value, Error>
                 Ok(string) if !JSONS.contains(&element) => string,
                 _ => item.get().to_owned(),
             };
-            Some(Ok(Value::Texts(items.into_iter().map(|item| item.map(text)).collect())))
+            Some(Ok(Value::Texts(
+                items.into_iter().map(|item| item.map(text)).collect(),
+            )))
         }
         _ => None,
     }
@@ -117,8 +130,13 @@ pub(super) fn decode(oid: Oid, bytes: &[u8]) -> Value {
 
 fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
-    let (pairs, []) = text.strip_prefix(b"\\x")?.as_chunks() else { return None };
-    pairs.iter().map(|[high, low]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok()).collect()
+    let (pairs, []) = text.strip_prefix(b"\\x")?.as_chunks() else {
+        return None;
+    };
+    pairs
+        .iter()
+        .map(|[high, low]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok())
+        .collect()
 }
 
 /// Converts `2024-01-01 07:30:00.5+08` to RFC 3339 in UTC. `None` for `infinity`, and for years BC or after 9999.
@@ -126,15 +144,26 @@ fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
 /// The session keeps its time zone, because that decides what `current_date` and times without a zone mean.
 fn in_utc(text: &str) -> Option<String> {
     let numbers = |text: &str, separator| -> Option<Vec<i32>> {
-        text.split(separator).map(|part| part.parse::<u16>().ok().map(i32::from)).collect()
+        text.split(separator)
+            .map(|part| part.parse::<u16>().ok().map(i32::from))
+            .collect()
     };
-    let seconds =
-        |text| Some(numbers(text, ':')?.iter().zip([3600, 60, 1]).map(|(n, unit)| n * unit).sum::<i32>());
+    let seconds = |text| {
+        Some(
+            numbers(text, ':')?
+                .iter()
+                .zip([3600, 60, 1])
+                .map(|(n, unit)| n * unit)
+                .sum::<i32>(),
+        )
+    };
     let (date, rest) = text.split_once(' ')?;
     let (time, offset) = rest.split_once(['+', '-'])?;
     let (time, fraction) = time.split_at(time.find('.').unwrap_or(time.len()));
     let second = seconds(time)? + seconds(offset)? * if rest.contains('+') { -1 } else { 1 };
-    let [mut year, mut month, mut day] = numbers(date, '-')?[..] else { return None };
+    let [mut year, mut month, mut day] = numbers(date, '-')?[..] else {
+        return None;
+    };
     let days_in = |year: i32, month| match month {
         2 => 28 + i32::from(year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)),
         4 | 6 | 9 | 11 => 30,
@@ -142,17 +171,25 @@ fn in_utc(text: &str) -> Option<String> {
     };
     day += second.div_euclid(86_400);
     if day < 1 {
-        (year, month) = if month == 1 { (year - 1, 12) } else { (year, month - 1) };
+        (year, month) = if month == 1 {
+            (year - 1, 12)
+        } else {
+            (year, month - 1)
+        };
         day += days_in(year, month);
     } else if day > days_in(year, month) {
         day -= days_in(year, month);
-        (year, month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
+        (year, month) = if month == 12 {
+            (year + 1, 1)
+        } else {
+            (year, month + 1)
+        };
     }
     let second = second.rem_euclid(86_400);
     let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    (1..=9999)
-        .contains(&year)
-        .then(|| format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z"))
+    (1..=9999).contains(&year).then(|| {
+        format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
+    })
 }
 
 /// The elements of an array; `None` unless it has one dimension that starts at 1. `check` gets their size so far.
@@ -161,11 +198,16 @@ pub(super) fn elements(
     element: Oid,
     check: impl Fn(usize) -> Result<(), Error>,
 ) -> Result<Option<Value>, Error> {
-    let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
-    let Some(inner) = inner.filter(|inner| !inner.starts_with('{')) else { return Ok(None) };
+    let inner = text
+        .strip_prefix('{')
+        .and_then(|rest| rest.strip_suffix('}'));
+    let Some(inner) = inner.filter(|inner| !inner.starts_with('{')) else {
+        return Ok(None);
+    };
     let (mut rest, mut elements, mut bytes) = (inner.chars(), Vec::new(), 0);
     while !rest.as_str().is_empty() {
-        let (mut item, mut is_in_quotes, has_quotes) = (String::new(), false, rest.as_str().starts_with('"'));
+        let (mut item, mut is_in_quotes, has_quotes) =
+            (String::new(), false, rest.as_str().starts_with('"'));
         while let Some(c) = rest.next() {
             match c {
                 '"' => is_in_quotes = !is_in_quotes,

@@ -29,7 +29,11 @@ pub(super) struct Wire {
 
 impl Wire {
     pub(super) fn new(stream: Box<dyn Stream>) -> Self {
-        Self { stream, input: BytesMut::new(), output: BytesMut::new() }
+        Self {
+            stream,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+        }
     }
 
     pub(super) async fn flush(&mut self) -> Result<(), Error> {
@@ -48,7 +52,9 @@ impl Wire {
                 self.fill().await?;
             }
             let tag = self.input.get_u8();
-            let length = (self.input.get_u32() as usize).checked_sub(4).ok_or_else(malformed)?;
+            let length = (self.input.get_u32() as usize)
+                .checked_sub(4)
+                .ok_or_else(malformed)?;
             if !matches!(tag, b'A' | b'S') {
                 return Ok((tag, length));
             }
@@ -93,7 +99,10 @@ impl Wire {
     pub(super) fn has_ended(&mut self) -> bool {
         let polled = pin!(self.fill()).poll(&mut Context::from_waker(Waker::noop()));
         (matches!(polled, Poll::Ready(Err(_))) || self.input.first() == Some(&b'E'))
-            && !self.input.windows(TOO_LONG.len()).any(|code| code == TOO_LONG.as_bytes())
+            && !self
+                .input
+                .windows(TOO_LONG.len())
+                .any(|code| code == TOO_LONG.as_bytes())
     }
 
     async fn fill(&mut self) -> Result<(), Error> {
@@ -133,7 +142,11 @@ impl<'a> Fields<'a> {
 
     /// Text up to a zero byte, or to the end of a body that was cut.
     pub(super) fn text(&mut self) -> String {
-        let end = self.0.iter().position(|byte| *byte == 0).unwrap_or(self.0.len());
+        let end = self
+            .0
+            .iter()
+            .position(|byte| *byte == 0)
+            .unwrap_or(self.0.len());
         let text = String::from_utf8_lossy(&self.0[..end]).into_owned();
         self.0 = self.0.get(end + 1..).unwrap_or_default();
         text
@@ -162,8 +175,12 @@ impl<'a> Fields<'a> {
 
     /// The error of an `ErrorResponse`, and whether the server closes the connection after it.
     pub(super) fn error(mut self) -> (DbError, bool) {
-        let mut error =
-            DbError { sqlstate: "XX000".to_owned(), code: 0, message: String::new(), constraint: None };
+        let mut error = DbError {
+            sqlstate: "XX000".to_owned(),
+            code: 0,
+            message: String::new(),
+            constraint: None,
+        };
         let mut is_fatal = false;
         while let Ok(&[field @ 1..=u8::MAX]) = self.bytes(1) {
             match (field, self.text()) {

@@ -23,7 +23,12 @@ const STATES: [(&str, &str); 10] = [
 
 pub(super) fn failed(sqlstate: &str, code: i32, message: impl Into<String>) -> Error {
     let (sqlstate, code) = (sqlstate.into(), code.unsigned_abs());
-    Error::Failed(DbError { sqlstate, code, message: message.into(), constraint: None })
+    Error::Failed(DbError {
+        sqlstate,
+        code,
+        message: message.into(),
+        constraint: None,
+    })
 }
 
 pub(super) fn over_memory() -> Error {
@@ -35,14 +40,18 @@ pub(super) fn over_memory() -> Error {
 /// `access` is that of the statement: a lock that stops a writer need not stop readers.
 pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Error {
     let (code, message) = match error {
-        rusqlite::Error::SqliteFailure(error, message) => {
-            (error.extended_code, message.unwrap_or_else(|| error.to_string()))
-        }
+        rusqlite::Error::SqliteFailure(error, message) => (
+            error.extended_code,
+            message.unwrap_or_else(|| error.to_string()),
+        ),
         rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg),
         other => return Error::Invalid(other.to_string()),
     };
     let trouble = |from, advice| {
-        Error::Unavailable(Trouble { from, message: format!("{}: {message}: {advice}", path.display()) })
+        Error::Unavailable(Trouble {
+            from,
+            message: format!("{}: {message}: {advice}", path.display()),
+        })
     };
     let sqlstate = match code & 0xff {
         ffi::SQLITE_BUSY | ffi::SQLITE_PROTOCOL => {
@@ -66,7 +75,9 @@ pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Er
                 "a value or a row may have at most {VALUE_BYTES_MAX} bytes, and this one has more"
             ));
         }
-        ffi::SQLITE_INTERRUPT => return failed("57014", code, "the statement ran past the job's timeout"),
+        ffi::SQLITE_INTERRUPT => {
+            return failed("57014", code, "the statement ran past the job's timeout");
+        }
         ffi::SQLITE_MISMATCH => "42804",
         ffi::SQLITE_CONSTRAINT => match code {
             ffi::SQLITE_CONSTRAINT_UNIQUE
@@ -78,11 +89,19 @@ pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Er
             ffi::SQLITE_CONSTRAINT_DATATYPE => "42804",
             _ => "23000",
         },
-        ffi::SQLITE_ERROR => {
-            STATES.iter().find(|(part, _)| message.contains(part)).map_or("42000", |(_, state)| state)
-        }
+        ffi::SQLITE_ERROR => STATES
+            .iter()
+            .find(|(part, _)| message.contains(part))
+            .map_or("42000", |(_, state)| state),
         _ => "HY000",
     };
-    let constraint = message.split_once(" constraint failed: ").map(|(_, name)| name.to_owned());
-    Error::Failed(DbError { sqlstate: sqlstate.into(), code: code.unsigned_abs(), message, constraint })
+    let constraint = message
+        .split_once(" constraint failed: ")
+        .map(|(_, name)| name.to_owned());
+    Error::Failed(DbError {
+        sqlstate: sqlstate.into(),
+        code: code.unsigned_abs(),
+        message,
+        constraint,
+    })
 }

@@ -41,21 +41,33 @@ fn pragma(text: &str) -> Option<(Token<'_>, Token<'_>)> {
     let mut all = tokens(Dialect::Sqlite, text).filter(|token| !token.is("; = ( )"));
     all.next().filter(|first| first.is("pragma"))?;
     let [first, second, third, fourth] = [(); 4].map(|()| all.next().unwrap_or_default());
-    Some(if second.text == "." { (third, fourth) } else { (first, second) })
+    Some(if second.text == "." {
+        (third, fourth)
+    } else {
+        (first, second)
+    })
 }
 
 fn check_pragma(name: Token<'_>, value: Token<'_>) -> Result<(), String> {
     let is_wal = name.is("journal_mode") && value.is("wal");
-    match name.is(REPORTS) || name.is(TIDYING) || name.is(SETTINGS) && value.text.is_empty() || is_wal {
+    match name.is(REPORTS)
+        || name.is(TIDYING)
+        || name.is(SETTINGS) && value.text.is_empty()
+        || is_wal
+    {
         true => Ok(()),
-        false => Err(format!("PRAGMA {} is not supported: run it in the application", name.text)),
+        false => Err(format!(
+            "PRAGMA {} is not supported: run it in the application",
+            name.text
+        )),
     }
 }
 
 /// Refuses by its words what the connection would refuse.
 pub(crate) fn check_support(text: &str) -> Result<(), String> {
     let statement = Statement::of(text);
-    let is_copy = statement.starts_with(Dialect::Sqlite, "vacuum") && statement.has(Dialect::Sqlite, "into");
+    let is_copy =
+        statement.starts_with(Dialect::Sqlite, "vacuum") && statement.has(Dialect::Sqlite, "into");
     if is_copy || statement.starts_with(Dialect::Sqlite, "attach detach") {
         return Err(NO_OTHER_FILE.to_owned());
     }
@@ -65,8 +77,8 @@ pub(crate) fn check_support(text: &str) -> Result<(), String> {
 /// False for a statement that fails in a transaction, or does nothing there.
 pub(crate) fn fits_in_transaction(text: &str) -> bool {
     let (name, value) = pragma(text).unwrap_or_default();
-    let is_change =
-        name.is("synchronous journal_mode") || name.is("foreign_keys") && !value.is("on 1 true yes");
+    let is_change = name.is("synchronous journal_mode")
+        || name.is("foreign_keys") && !value.is("on 1 true yes");
     !(is_change && !value.text.is_empty()
         || name.is("wal_checkpoint")
         || Statement::of(text).starts_with(Dialect::Sqlite, "vacuum"))
@@ -103,7 +115,14 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    pub(super) fn new(Bounds { deadline, bytes_max, .. }: Bounds, is_vacuum: bool) -> Self {
+    pub(super) fn new(
+        Bounds {
+            deadline,
+            bytes_max,
+            ..
+        }: Bounds,
+        is_vacuum: bool,
+    ) -> Self {
         let memory_max = memory_used() + GROWTH_BYTES_MAX.max(bytes_max as i64);
         Self {
             deadline,
@@ -124,11 +143,19 @@ fn memory_used() -> i64 {
 
 impl Guard {
     pub(super) fn new(locks_until: Monotonic) -> Arc<Mutex<Self>> {
-        Arc::new(Mutex::new(Self { is_closed: false, locks_until, has_traces: false, statement: None }))
+        Arc::new(Mutex::new(Self {
+            is_closed: false,
+            locks_until,
+            has_traces: false,
+            statement: None,
+        }))
     }
 
     /// Sets the limits and the callbacks of a connection.
-    pub(super) fn install(shared: &Arc<Mutex<Self>>, connection: &mut Connection) -> rusqlite::Result<()> {
+    pub(super) fn install(
+        shared: &Arc<Mutex<Self>>,
+        connection: &mut Connection,
+    ) -> rusqlite::Result<()> {
         // SAFETY: it takes a number, and any thread may call it.
         unsafe { ffi::sqlite3_hard_heap_limit64(HEAP_BYTES_MAX) };
         connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)?;
@@ -136,7 +163,9 @@ impl Guard {
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
         let guard = shared.clone();
-        connection.authorizer(Some(move |context: AuthContext<'_>| guard.lock().authorize(context)))?;
+        connection.authorizer(Some(move |context: AuthContext<'_>| {
+            guard.lock().authorize(context)
+        }))?;
         let guard = shared.clone();
         connection.progress_handler(INSTRUCTIONS, Some(move || guard.lock().must_stop()))?;
         let guard = shared.clone();
@@ -157,17 +186,26 @@ impl Guard {
     }
 
     fn must_stop(&mut self) -> bool {
-        let Some(statement) = &mut self.statement else { return false };
+        let Some(statement) = &mut self.statement else {
+            return false;
+        };
         statement.is_over_memory |= memory_used() > statement.memory_max;
         self.is_closed || statement.is_over_memory || monotonic() >= statement.deadline
     }
 
     fn authorize(&mut self, context: AuthContext<'_>) -> Authorization {
-        let Some(statement) = &mut self.statement else { return Authorization::Allow };
+        let Some(statement) = &mut self.statement else {
+            return Authorization::Allow;
+        };
         self.has_traces |= context.database_name == Some("temp");
-        let word = |text| Token { text, ..Token::default() };
+        let word = |text| Token {
+            text,
+            ..Token::default()
+        };
         statement.refusal = Some(match context.action {
-            AuthAction::Attach { filename: "" } | AuthAction::Transaction { .. } if statement.is_vacuum => {
+            AuthAction::Attach { filename: "" } | AuthAction::Transaction { .. }
+                if statement.is_vacuum =>
+            {
                 return Authorization::Allow;
             }
             // ATTACH is unknown if its file is not a literal.
@@ -175,18 +213,24 @@ impl Guard {
                 NO_OTHER_FILE.into()
             }
             AuthAction::Transaction { .. } => {
-                "the runner begins and ends transactions: remove this statement, or use a savepoint".into()
+                "the runner begins and ends transactions: remove this statement, or use a savepoint"
+                    .into()
             }
-            AuthAction::Function { function_name: name }
-                if word(name).is("load_extension fts3_tokenizer") =>
-            {
+            AuthAction::Function {
+                function_name: name,
+            } if word(name).is("load_extension fts3_tokenizer") => {
                 format!("a statement may not load code, and this one calls {name}")
             }
             // It would replace the wait that a timeout can end.
-            AuthAction::Pragma { pragma_name: name, .. } if word(name).is("busy_timeout") => {
+            AuthAction::Pragma {
+                pragma_name: name, ..
+            } if word(name).is("busy_timeout") => {
                 return Authorization::Ignore;
             }
-            AuthAction::Pragma { pragma_name: name, pragma_value: value } => {
+            AuthAction::Pragma {
+                pragma_name: name,
+                pragma_value: value,
+            } => {
                 self.has_traces |= value.is_some() && !word(name).is(REPORTS);
                 let Err(why) = check_pragma(word(name), word(value.unwrap_or_default())) else {
                     return Authorization::Allow;

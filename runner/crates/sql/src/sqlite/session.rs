@@ -55,11 +55,15 @@ fn base(path: &Path) -> &'static str {
 
 impl Session {
     pub(super) fn open(path: &Path, guard: Arc<Mutex<Guard>>) -> Result<Self, Trouble> {
-        let cannot =
-            |why: &dyn std::fmt::Display| Trouble::down(format!("cannot open {}: {why}", path.display()));
+        let cannot = |why: &dyn std::fmt::Display| {
+            Trouble::down(format!("cannot open {}: {why}", path.display()))
+        };
         // SQLite gives some relative names a special meaning.
         let file = path.canonicalize().map_err(|error| {
-            cannot(&format!("{error}: create the database, or correct its URL{}", base(path)))
+            cannot(&format!(
+                "{error}: create the database, or correct its URL{}",
+                base(path)
+            ))
         })?;
         if !file.is_file() {
             return Err(cannot(&"it is not a file: correct the URL"));
@@ -68,28 +72,40 @@ impl Session {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let opened = Connection::open_with_flags(&file, flags).and_then(|mut connection| {
             Guard::install(&guard, &mut connection)?;
-            let id: i32 = connection.pragma_query_value(None, "application_id", |row| row.get(0))?;
+            let id: i32 =
+                connection.pragma_query_value(None, "application_id", |row| row.get(0))?;
             Ok((connection, id))
         });
-        let (connection, id) = opened.map_err(|error| match convert(error, path, Access::Read) {
-            Error::Unavailable(trouble) => trouble,
-            other => cannot(&other),
-        })?;
+        let (connection, id) =
+            opened.map_err(|error| match convert(error, path, Access::Read) {
+                Error::Unavailable(trouble) => trouble,
+                other => cannot(&other),
+            })?;
         if OWN_FILES.contains(&&id.to_be_bytes()) {
-            return Err(cannot(&"it is a store or a spool of Hourhand: name the application's database"));
+            return Err(cannot(
+                &"it is a store or a spool of Hourhand: name the application's database",
+            ));
         }
         let name = file.file_name().unwrap_or_default().display();
         let [log, index] = ["wal", "shm"].map(|end| file.with_file_name(format!("{name}-{end}")));
         // SQLite creates both with this user's group, which locks out the application. Where this fails, as under the
         // systemd unit, only a setgid directory helps, which the doctor checks.
         let group_of = |path: &Path| path.metadata().ok().map(|file| file.gid());
-        for companion in
-            [&log, &index].into_iter().filter(|it| it.exists() && group_of(it) != group_of(&file))
+        for companion in [&log, &index]
+            .into_iter()
+            .filter(|it| it.exists() && group_of(it) != group_of(&file))
         {
             let _ = lchown(companion, None, group_of(&file));
         }
         files.extend(identity(&log).map(|id| (log, Some(id))));
-        Ok(Self { connection, guard, path: path.into(), files, is_in_session: false, end: None })
+        Ok(Self {
+            connection,
+            guard,
+            path: path.into(),
+            files,
+            is_in_session: false,
+            end: None,
+        })
     }
 
     pub(super) fn is_in_transaction(&self) -> bool {
@@ -116,7 +132,11 @@ impl Session {
         }
     }
 
-    pub(super) fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+    pub(super) fn in_session(
+        &mut self,
+        query: Query<'_>,
+        is_read_only: bool,
+    ) -> Result<Rows, Error> {
         if !self.is_in_session {
             self.start("begin", None)?;
             self.rollback();
@@ -129,11 +149,13 @@ impl Session {
         if may_be_left {
             self.own("begin", [])?;
         }
-        let result = self.statement(query, is_read_only).and_then(|rows| match self.moved() {
-            _ if may_be_left => self.commit_now().map(|()| rows),
-            Some(why) => Err(Error::Unavailable(Trouble::down(why))),
-            None => Ok(rows),
-        });
+        let result = self
+            .statement(query, is_read_only)
+            .and_then(|rows| match self.moved() {
+                _ if may_be_left => self.commit_now().map(|()| rows),
+                Some(why) => Err(Error::Unavailable(Trouble::down(why))),
+                None => Ok(rows),
+            });
         let result = self.finish(result);
         self.is_in_session = true;
         result
@@ -151,8 +173,18 @@ impl Session {
                 0,
             )
         };
-        let violated = || failed("23503", ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed");
-        if violations == 0 { Ok(()) } else { Err(violated()) }
+        let violated = || {
+            failed(
+                "23503",
+                ffi::SQLITE_CONSTRAINT_FOREIGNKEY,
+                "FOREIGN KEY constraint failed",
+            )
+        };
+        if violations == 0 {
+            Ok(())
+        } else {
+            Err(violated())
+        }
     }
 
     pub(super) fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
@@ -161,9 +193,13 @@ impl Session {
             return self.finish(result);
         }
         self.start("begin", Some(query.bounds.deadline))?;
-        let result = self
-            .statement(query, is_read_only)
-            .and_then(|rows| if is_read_only { Ok(rows) } else { self.commit_now().map(|()| rows) });
+        let result = self.statement(query, is_read_only).and_then(|rows| {
+            if is_read_only {
+                Ok(rows)
+            } else {
+                self.commit_now().map(|()| rows)
+            }
+        });
         self.finish(result)
     }
 
@@ -173,7 +209,14 @@ impl Session {
             return Ok(());
         }
         self.wait_for_locks(None);
-        match self.compiled(query, if is_read_only { Access::Read } else { Access::Autocommit }) {
+        match self.compiled(
+            query,
+            if is_read_only {
+                Access::Read
+            } else {
+                Access::Autocommit
+            },
+        ) {
             Err(Error::Failed(error)) if error.sqlstate == SYNTAX_ERROR => {
                 Err(Error::Invalid(error.to_string()))
             }
@@ -181,7 +224,11 @@ impl Session {
         }
     }
 
-    pub(super) fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {
+    pub(super) fn begin(
+        &mut self,
+        receipt: Option<Receipt<'_>>,
+        first: Query<'_>,
+    ) -> Result<Rows, Error> {
         self.start("begin immediate", Some(first.bounds.deadline))?;
         if let Some(Err(error)) = receipt.map(|receipt| self.insert(receipt)) {
             return self.finish(Err(error));
@@ -216,7 +263,9 @@ impl Session {
     }
 
     fn probe(&self, receipts: bool) -> Result<(), Error> {
-        let read = self.connection.query_row("select count(*) from sqlite_schema", [], |_| Ok(()));
+        let read = self
+            .connection
+            .query_row("select count(*) from sqlite_schema", [], |_| Ok(()));
         read.map_err(|error| convert(error, &self.path, Access::Read))?;
         // SQLite does not wait for the lock of a writer while it has that of a reader.
         self.own("rollback", [])?;
@@ -228,11 +277,16 @@ impl Session {
         self.own("begin immediate", [])?;
         if receipts {
             let key = &Key::default();
-            self.on_receipts("delete from main.hourhand_receipts where job_key = ? and written_at", [key])?;
+            self.on_receipts(
+                "delete from main.hourhand_receipts where job_key = ? and written_at",
+                [key],
+            )?;
             self.insert(Receipt { key, job: "" })?;
             // More than a page, so that it needs new space.
             self.write_outcome(key, &[0; 1 << 16])?;
-            self.connection.cache_flush().map_err(|error| convert(error, &self.path, Access::Autocommit))?;
+            self.connection
+                .cache_flush()
+                .map_err(|error| convert(error, &self.path, Access::Autocommit))?;
         }
         Ok(())
     }
@@ -240,7 +294,9 @@ impl Session {
     /// A wait takes at most half of the time that is left, so that it is not mistaken for a slow handler.
     fn wait_for_locks(&self, deadline: Option<Monotonic>) {
         let now = monotonic();
-        let wait = deadline.map_or(LOCK_WAIT, |end| LOCK_WAIT.min(end.saturating_duration_since(now) / 2));
+        let wait = deadline.map_or(LOCK_WAIT, |end| {
+            LOCK_WAIT.min(end.saturating_duration_since(now) / 2)
+        });
         self.guard.lock().locks_until = now + wait;
     }
 
@@ -251,7 +307,9 @@ impl Session {
         }
         self.wait_for_locks(deadline);
         self.forget_last_id();
-        self.own(begin, []).map(drop).or_else(|error| self.finish(Err(error)))
+        self.own(begin, [])
+            .map(drop)
+            .or_else(|error| self.finish(Err(error)))
     }
 
     /// Leaves no transaction open. Trouble ends the connection: a file that was opened read-only stays so.
@@ -267,13 +325,18 @@ impl Session {
         match &self.end {
             Some(error) => Err(error.clone()),
             None if self.is_in_transaction() => Ok(()),
-            None => Err(Error::Invalid("expected an open transaction, and it has ended".into())),
+            None => Err(Error::Invalid(
+                "expected an open transaction, and it has ended".into(),
+            )),
         }
     }
 
     fn moved(&self) -> Option<String> {
         let (path, _) = self.files.iter().find(|(path, id)| identity(path) != *id)?;
-        Some(format!("{} was replaced or deleted while it was open", path.display()))
+        Some(format!(
+            "{} was replaced or deleted while it was open",
+            path.display()
+        ))
     }
 
     fn commit_now(&self) -> Result<(), Error> {
@@ -281,7 +344,11 @@ impl Session {
             return Err(Error::Unavailable(Trouble::down(why)));
         }
         self.wait_for_locks(None);
-        match self.connection.prepare_cached("commit").and_then(|mut commit| commit.execute([])) {
+        match self
+            .connection
+            .prepare_cached("commit")
+            .and_then(|mut commit| commit.execute([]))
+        {
             Ok(_) => Ok(()),
             // The commit may be in the file although the last write or sync has failed.
             Err(error) if error.sqlite_error_code() == Some(ffi::ErrorCode::SystemIoFailure) => {
@@ -298,7 +365,10 @@ impl Session {
     }
 
     fn own(&self, text: &str, parameters: impl Params) -> Result<usize, Error> {
-        let changed = self.connection.prepare_cached(text).and_then(|mut own| own.execute(parameters));
+        let changed = self
+            .connection
+            .prepare_cached(text)
+            .and_then(|mut own| own.execute(parameters));
         changed.map_err(|error| convert(error, &self.path, Access::Autocommit))
     }
 
@@ -311,14 +381,23 @@ impl Session {
 
     fn insert(&self, receipt: Receipt<'_>) -> Result<(), Error> {
         let text = "insert into main.hourhand_receipts (job_key, job) values (?, ?) on conflict (job_key) do nothing";
-        if self.on_receipts(text, (receipt.key, receipt.job))? == 1 { Ok(()) } else { Err(Error::HasReceipt) }
+        if self.on_receipts(text, (receipt.key, receipt.job))? == 1 {
+            Ok(())
+        } else {
+            Err(Error::HasReceipt)
+        }
     }
 
     fn write_outcome(&self, key: &Key, outcome: &[u8]) -> Result<(), Error> {
         // Not `on_receipts`: the insert has worked, so an error is the handler's doing.
-        match self.own("update main.hourhand_receipts set outcome = ? where job_key = ?", (outcome, key))? {
+        match self.own(
+            "update main.hourhand_receipts set outcome = ? where job_key = ?",
+            (outcome, key),
+        )? {
             1 => Ok(()),
-            _ => Err(Error::Invalid("the job's receipt is gone: do not change hourhand_receipts".into())),
+            _ => Err(Error::Invalid(
+                "the job's receipt is gone: do not change hourhand_receipts".into(),
+            )),
         }
     }
 
@@ -327,30 +406,56 @@ impl Session {
         times::check(&self.connection, query)?;
         // It attaches a temporary database, and has a transaction of its own.
         let is_vacuum = Statement::of(query.text).starts_with(Dialect::Sqlite, "vacuum");
-        let attach = |most| drop(self.connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, most));
+        let attach = |most| {
+            drop(
+                self.connection
+                    .set_limit(Limit::SQLITE_LIMIT_ATTACHED, most),
+            )
+        };
         attach(is_vacuum.into());
         let value_max = VALUE_BYTES_MAX.max(query.bounds.bytes_max.try_into().unwrap_or(0));
-        drop(self.connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, value_max));
+        drop(
+            self.connection
+                .set_limit(Limit::SQLITE_LIMIT_LENGTH, value_max),
+        );
         self.guard.lock().statement = Some(Watched::new(query.bounds, is_vacuum));
         let result = self.answer(query, is_read_only);
         attach(0);
         let watched = self.guard.lock().statement.take();
         match (result, watched) {
-            (Err(_), Some(Watched { refusal: Some(why), .. })) => Err(Error::Invalid(why)),
+            (
+                Err(_),
+                Some(Watched {
+                    refusal: Some(why), ..
+                }),
+            ) => Err(Error::Invalid(why)),
             // SQLite reports this as a full disk.
-            (Err(Error::Unavailable(_)), Some(Watched { table: Some(table), .. }))
-                if self.has_no_ids(&table) =>
-            {
-                Err(failed(
-                    "2200H",
-                    ffi::SQLITE_FULL,
-                    format!("the AUTOINCREMENT of {table} has no ids left"),
-                ))
-            }
-            (Err(_), Some(Watched { is_over_memory: true, .. })) => Err(over_memory()),
-            (Ok(rows), Some(Watched { last_id: Some(id), .. })) if rows.changed > 0 => {
-                Ok(Rows { last_id: id.try_into().ok(), ..rows })
-            }
+            (
+                Err(Error::Unavailable(_)),
+                Some(Watched {
+                    table: Some(table), ..
+                }),
+            ) if self.has_no_ids(&table) => Err(failed(
+                "2200H",
+                ffi::SQLITE_FULL,
+                format!("the AUTOINCREMENT of {table} has no ids left"),
+            )),
+            (
+                Err(_),
+                Some(Watched {
+                    is_over_memory: true,
+                    ..
+                }),
+            ) => Err(over_memory()),
+            (
+                Ok(rows),
+                Some(Watched {
+                    last_id: Some(id), ..
+                }),
+            ) if rows.changed > 0 => Ok(Rows {
+                last_id: id.try_into().ok(),
+                ..rows
+            }),
             (result, _) => result,
         }
     }
@@ -362,14 +467,20 @@ impl Session {
 
     fn compiled(&self, query: Query<'_>, access: Access) -> Result<rusqlite::Statement<'_>, Error> {
         let fail = |error| convert(error, &self.path, access);
-        let invalid = |what| Err(Error::Invalid(format!("expected one statement, and got {what}")));
+        let invalid = |what| {
+            Err(Error::Invalid(format!(
+                "expected one statement, and got {what}"
+            )))
+        };
         if query.text.contains('\0') {
             return invalid("a text with a zero byte");
         }
         // Not `prepare`, which calls itself for each further statement until the stack is full. Never cached, because
         // SQLite authorizes a statement only while it prepares it.
         let mut batch = Batch::new(&self.connection, query.text);
-        let Some(statement) = batch.next().map_err(fail)? else { return invalid("none") };
+        let Some(statement) = batch.next().map_err(fail)? else {
+            return invalid("none");
+        };
         if !matches!(batch.next(), Ok(None)) {
             return invalid("several: send each one alone");
         }
@@ -381,7 +492,11 @@ impl Session {
     }
 
     fn answer(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        let access = if is_read_only { Access::Read } else { Access::Autocommit };
+        let access = if is_read_only {
+            Access::Read
+        } else {
+            Access::Autocommit
+        };
         let fail = |error| convert(error, &self.path, access);
         let mut statement = self.compiled(query, access)?;
         values::bind(&mut statement, query.parameters, fail)?;
@@ -397,7 +512,10 @@ impl Session {
             count += 1;
             for index in 0..answer.columns.len() {
                 let value = row.get_ref(index).map_err(fail)?;
-                if !query.bounds.keeps(&mut answer, count, bytes + values::length(value))? {
+                if !query
+                    .bounds
+                    .keeps(&mut answer, count, bytes + values::length(value))?
+                {
                     break;
                 }
                 let value = values::read(value, &answer.columns[index].1);
@@ -412,7 +530,8 @@ impl Session {
         }
         // After other statements, `changes` is still that of an earlier one.
         if !statement.readonly()
-            && Statement::of(query.text).starts_with(Dialect::Sqlite, "insert replace update delete with")
+            && Statement::of(query.text)
+                .starts_with(Dialect::Sqlite, "insert replace update delete with")
         {
             answer.changed = self.connection.changes();
         }
@@ -422,7 +541,10 @@ impl Session {
 
 fn columns(statement: &rusqlite::Statement<'_>) -> Vec<(String, String)> {
     let named = |column: rusqlite::Column<'_>| {
-        (column.name().into(), column.decl_type().unwrap_or_default().to_ascii_lowercase())
+        (
+            column.name().into(),
+            column.decl_type().unwrap_or_default().to_ascii_lowercase(),
+        )
     };
     statement.columns().map(named).collect()
 }

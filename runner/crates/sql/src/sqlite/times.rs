@@ -8,7 +8,11 @@ use crate::{Dialect, Error, Token, Value, tokens};
 
 /// Looks at one value of each column that a [`Value::Time`] is compared with.
 pub(super) fn check(connection: &Connection, query: Query<'_>) -> Result<(), Error> {
-    if !query.parameters.iter().any(|value| matches!(value, Value::Time(_))) {
+    if !query
+        .parameters
+        .iter()
+        .any(|value| matches!(value, Value::Time(_)))
+    {
         return Ok(());
     }
     let all: Vec<Token<'_>> = tokens(Dialect::Sqlite, query.text).collect();
@@ -19,20 +23,29 @@ pub(super) fn check(connection: &Connection, query: Query<'_>) -> Result<(), Err
         let (mut first, mut last, function) = (place, place, at(place.wrapping_sub(2)));
         let is_in_function = at(place - 1).text == "(" && function.is("datetime date");
         if is_in_function {
-            (first, last) =
-                (place - 2, (place..all.len()).find(|end| all[*end].text == ")").unwrap_or(place));
+            (first, last) = (
+                place - 2,
+                (place..all.len())
+                    .find(|end| all[*end].text == ")")
+                    .unwrap_or(place),
+            );
         }
         let is_wrong = match time {
             _ if is_in_function && function.is("date") => "typeof(at) <> 'text'",
-            _ if is_in_function || time.contains(' ') => "typeof(at) <> 'text' or substr(at, 11, 1) = 'T'",
+            _ if is_in_function || time.contains(' ') => {
+                "typeof(at) <> 'text' or substr(at, 11, 1) = 'T'"
+            }
             _ if time.parse::<i64>().is_ok() => {
                 "at glob '[12][0-9][0-9][0-9]-*' or at + 0 between 1e8 and 1e10"
             }
             _ => "typeof(at) <> 'text'",
         };
         // Arithmetic may turn milliseconds into seconds.
-        let compared = compared(&all[..first], &all[last + 1..]).filter(|_| !at(last + 1).is("/ *"));
-        let Some((qualifier, column)) = compared else { continue };
+        let compared =
+            compared(&all[..first], &all[last + 1..]).filter(|_| !at(last + 1).is("/ *"));
+        let Some((qualifier, column)) = compared else {
+            continue;
+        };
         let is_its_table = |index: &usize| {
             let alias = at(index + 1 + usize::from(at(index + 1).is("as")));
             at(index - 1).is("from update join into , .")
@@ -55,23 +68,35 @@ pub(super) fn check(connection: &Connection, query: Query<'_>) -> Result<(), Err
 }
 
 /// The qualifier and the name of the column with which the value between these tokens is compared.
-fn compared<'a>(mut before: &[Token<'a>], after: &[Token<'a>]) -> Option<(Option<&'a str>, &'a str)> {
+fn compared<'a>(
+    mut before: &[Token<'a>],
+    after: &[Token<'a>],
+) -> Option<(Option<&'a str>, &'a str)> {
     let is_operator = |token: &Token<'_>| token.is("< > = ! not between");
     if before.last()?.is("and")
-        && let Some(between) =
-            before[..before.len() - 1].iter().rposition(|token| token.is("between and or where"))
+        && let Some(between) = before[..before.len() - 1]
+            .iter()
+            .rposition(|token| token.is("between and or where"))
         && before[between].is("between")
     {
         before = &before[..=between];
     }
     match &before[..=before.iter().rposition(|token| !is_operator(token))?] {
         left if left.len() == before.len() => {
-            match &after[after.iter().position(|token| !is_operator(token)).filter(|at| *at > 0)?..] {
-                [qualifier, dot, column, ..] if dot.text == "." => Some((Some(qualifier.text), column.text)),
+            match &after[after
+                .iter()
+                .position(|token| !is_operator(token))
+                .filter(|at| *at > 0)?..]
+            {
+                [qualifier, dot, column, ..] if dot.text == "." => {
+                    Some((Some(qualifier.text), column.text))
+                }
                 right => Some((None, right[0].text)),
             }
         }
-        [.., qualifier, dot, column] if dot.text == "." => Some((Some(qualifier.text), column.text)),
+        [.., qualifier, dot, column] if dot.text == "." => {
+            Some((Some(qualifier.text), column.text))
+        }
         left => Some((None, left.last()?.text)),
     }
 }

@@ -26,27 +26,37 @@ pub(super) fn bind(
                     ))
                 })?,
         };
-        let Some(value) = parameters.get(number - 1) else { break };
+        let Some(value) = parameters.get(number - 1) else {
+            break;
+        };
         match value {
             Value::Null => statement.raw_bind_parameter(index, Null),
             Value::Boolean(value) => statement.raw_bind_parameter(index, value),
             Value::Integer(value) => statement.raw_bind_parameter(index, value),
-            Value::Time(text) if let Ok(ms) = text.parse::<i64>() => statement.raw_bind_parameter(index, ms),
+            Value::Time(text) if let Ok(ms) = text.parse::<i64>() => {
+                statement.raw_bind_parameter(index, ms)
+            }
             Value::Real(value) if value.is_nan() => {
-                return Err(Error::Invalid(format!("parameter {number} is NaN, which SQLite does not have")));
+                return Err(Error::Invalid(format!(
+                    "parameter {number} is NaN, which SQLite does not have"
+                )));
             }
             Value::Real(value) => statement.raw_bind_parameter(index, value),
             Value::Text(text) | Value::Json(text) | Value::Decimal(text) | Value::Time(text) => {
                 statement.raw_bind_parameter(index, text)
             }
             Value::Bytes(bytes) => statement.raw_bind_parameter(index, bytes),
-            Value::Texts(texts) => statement.raw_bind_parameter(index, serde_json::json!(texts).to_string()),
+            Value::Texts(texts) => {
+                statement.raw_bind_parameter(index, serde_json::json!(texts).to_string())
+            }
         }
         .map_err(&convert)?;
     }
     match parameters.len() {
         given if given == count => Ok(()),
-        given => Err(Error::Invalid(format!("the statement takes {count} parameters, and got {given}"))),
+        given => Err(Error::Invalid(format!(
+            "the statement takes {count} parameters, and got {given}"
+        ))),
     }
 }
 
@@ -67,11 +77,16 @@ pub(super) fn read(value: ValueRef<'_>, declared: &str) -> Value {
         (ValueRef::Integer(number), "decimal" | "numeric") => Value::Text(number.to_string()),
         (ValueRef::Real(number), "decimal" | "numeric") => Value::Text(number.to_string()),
         (ValueRef::Integer(number), "json" | "jsonb") => Value::Json(number.to_string()),
-        (ValueRef::Real(number), "json" | "jsonb") if number.is_finite() => Value::Json(number.to_string()),
+        (ValueRef::Real(number), "json" | "jsonb") if number.is_finite() => {
+            Value::Json(number.to_string())
+        }
         (ValueRef::Integer(number), _) => Value::Integer(number),
         (ValueRef::Real(number), _) => Value::Real(number),
         (ValueRef::Text(bytes), declared) => match str::from_utf8(bytes) {
-            Ok(text) if declared.starts_with("json") && serde_json::from_str::<IgnoredAny>(text).is_ok() => {
+            Ok(text)
+                if declared.starts_with("json")
+                    && serde_json::from_str::<IgnoredAny>(text).is_ok() =>
+            {
                 Value::Json(text.into())
             }
             Ok(text) => Value::Text(text.into()),

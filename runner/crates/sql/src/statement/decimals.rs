@@ -9,7 +9,12 @@ use crate::Dialect;
 const OPERATORS: &str = "+ - * / % < > = ! between";
 
 /// `all` are the tokens of the statement, and `name` is the place of the decimal's `:name`.
-pub(super) fn placeholder(dialect: Dialect, all: &[Token<'_>], name: &Range<usize>, digits: &str) -> String {
+pub(super) fn placeholder(
+    dialect: Dialect,
+    all: &[Token<'_>],
+    name: &Range<usize>,
+    digits: &str,
+) -> String {
     let before = &all[..all.partition_point(|token| token.at < name.start)];
     let after = &all[all.partition_point(|token| token.at < name.end)..];
     // The word before the parenthesis that it is in.
@@ -20,11 +25,23 @@ pub(super) fn placeholder(dialect: Dialect, all: &[Token<'_>], name: &Range<usiz
     });
     let outer = &before[..opening.unwrap_or(0)];
     let is_in = |words| outer.last().is_some_and(|word| word.is(words));
-    let left = before.iter().rev().find(|token| token.text != "(").copied().unwrap_or_default();
-    let right = after.iter().find(|token| token.text != ")").copied().unwrap_or_default();
+    let left = before
+        .iter()
+        .rev()
+        .find(|token| token.text != "(")
+        .copied()
+        .unwrap_or_default();
+    let right = after
+        .iter()
+        .find(|token| token.text != ")")
+        .copied()
+        .unwrap_or_default();
     let is_operand = left.is(OPERATORS) || right.is(OPERATORS);
     // A result has decimals as strings.
-    let clause = before.iter().rev().find(|token| token.is("select returning from where"));
+    let clause = before
+        .iter()
+        .rev()
+        .find(|token| token.is("select returning from where"));
     let is_result =
         clause.is_some_and(|clause| clause.is("select returning")) && left.is("select returning ,");
     if is_result && opening.is_none() && !is_operand && !right.is("into") {
@@ -49,20 +66,34 @@ pub(super) fn placeholder(dialect: Dialect, all: &[Token<'_>], name: &Range<usiz
         || equals_a_column(after.iter()) && !left.is(OPERATORS)
         || !is_operand && (is_in("cast in") || left.text == "|" || right.text == "|");
     // These come back from a float as they are.
-    let is_exact = is_plain && digits.len() <= 16 && !digits.ends_with('0') && !digits.contains("0.0000");
-    if is_text && !is_exact { "?" } else { "(? + 0.0)" }.to_owned()
+    let is_exact =
+        is_plain && digits.len() <= 16 && !digits.ends_with('0') && !digits.contains("0.0000");
+    if is_text && !is_exact {
+        "?"
+    } else {
+        "(? + 0.0)"
+    }
+    .to_owned()
 }
 
 /// Whether these tokens, beginning with the nearest, are `=`, `!=` or `<>`, and then a column alone.
 fn equals_a_column<'a>(nearest_first: impl Iterator<Item = &'a Token<'a>>) -> bool {
     let tokens: Vec<&Token<'_>> = nearest_first.take(4).collect();
-    let length = tokens.iter().take_while(|token| token.is("= ! < >")).count();
+    let length = tokens
+        .iter()
+        .take_while(|token| token.is("= ! < >"))
+        .count();
     let operator: String = tokens[..length].iter().map(|token| token.text).collect();
-    let is_column =
-        |token: &&Token<'_>| token.text.starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c));
+    let is_column = |token: &&Token<'_>| {
+        token
+            .text
+            .starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c))
+    };
     ["=", "==", "!=", "=!", "<>", "><"].contains(&&*operator)
         && tokens.get(length).is_some_and(is_column)
-        && tokens.get(length + 1).is_none_or(|next| !next.is("+ - * / % >"))
+        && tokens
+            .get(length + 1)
+            .is_none_or(|next| !next.is("+ - * / % >"))
 }
 
 /// Whether these tokens end within the values of an `INSERT` or an `UPDATE`, and outside of any condition.
@@ -70,7 +101,8 @@ fn is_in_stored_value(before: &[Token<'_>]) -> bool {
     let has = |words| before.iter().any(|token| token.is(words));
     let last = |words| before.iter().rev().find(|token| token.is(words));
     has("insert replace update")
-        && last("set values select where on having from").is_some_and(|clause| clause.is("set values select"))
+        && last("set values select where on having from")
+            .is_some_and(|clause| clause.is("set values select"))
         && last("when then else end").is_none_or(|branch| !branch.is("when"))
 }
 
@@ -100,12 +132,21 @@ mod tests {
             ("select a, :x as b from t", false, false),
         ] {
             let at = text.find(':').unwrap();
-            let (names, parameters) =
-                (std::slice::from_ref(&(at..at + 2)).to_vec(), [Value::Decimal("12.50".into())]);
-            let statement = Statement { names: &names, parameters: &parameters, ..Statement::of(text) };
+            let (names, parameters) = (
+                std::slice::from_ref(&(at..at + 2)).to_vec(),
+                [Value::Decimal("12.50".into())],
+            );
+            let statement = Statement {
+                names: &names,
+                parameters: &parameters,
+                ..Statement::of(text)
+            };
             let sent = [Dialect::Mysql, Dialect::Sqlite].map(|dialect| statement.text_for(dialect));
             assert_eq!(
-                [sent[0].contains("decimal(65, 2)"), sent[1].contains("+ 0.0")],
+                [
+                    sent[0].contains("decimal(65, 2)"),
+                    sent[1].contains("+ 0.0")
+                ],
                 [in_mysql, in_sqlite],
                 "{text}"
             );

@@ -25,18 +25,25 @@ impl Statement<'_> {
             }
             let index = match token.strip_prefix(['$', '?']) {
                 Some("") if token == "?" && dialect != Dialect::Postgres => Some(count),
-                Some(digits) => digits.parse::<usize>().ok().and_then(|number| number.checked_sub(1)),
+                Some(digits) => digits
+                    .parse::<usize>()
+                    .ok()
+                    .and_then(|number| number.checked_sub(1)),
                 None => name,
             };
             count = count.max(index.map_or(0, |index| index.saturating_add(1)));
             let is_element = open.last() == Some(&true) && matches!(last, "(" | ",");
-            let has_list = index.and_then(|index| self.parameters.get(index)).is_some_and(is_list);
+            let has_list = index
+                .and_then(|index| self.parameters.get(index))
+                .is_some_and(is_list);
             list = (is_element && has_list).then_some(token);
             if token == "(" {
                 open.push(is_element || last.eq_ignore_ascii_case("in"));
             } else if token == ")" {
                 open.pop();
-            } else if let (true, Some(is_in)) = (token.eq_ignore_ascii_case("select"), open.last_mut()) {
+            } else if let (true, Some(is_in)) =
+                (token.eq_ignore_ascii_case("select"), open.last_mut())
+            {
                 *is_in = false;
             }
             last = token;
@@ -68,19 +75,42 @@ mod tests {
     fn a_list_is_refused_only_as_an_element_of_in() {
         use Dialect::{Mysql, Postgres, Sqlite};
         for (dialect, text, is_refused) in [
-            (Mysql, "a = ? and b = 'it\\'s ?' and c NOT IN/**/( ? )", true),
+            (
+                Mysql,
+                "a = ? and b = 'it\\'s ?' and c NOT IN/**/( ? )",
+                true,
+            ),
             (Mysql, "a in ($1, $2, 3)", true),
             (Sqlite, "a = '\\' and b in (f(1), (?2))", true),
             (Sqlite, "a = ?1 and b in (?)", true),
             (Postgres, "a ? $x$'$x$ and b = E'\\'' and c in ($2)", true),
-            (Postgres, "a in ($1) and b = any($2) and c in ($2::jsonb) -- in ($2)", false),
-            (Sqlite, "a in (?) and b in (select value from json_each(?))", false),
-            (Sqlite, "a in (f($2), $0, $3) and (b, c) in (select 1, $2) and 'in ($2)'", false),
+            (
+                Postgres,
+                "a in ($1) and b = any($2) and c in ($2::jsonb) -- in ($2)",
+                false,
+            ),
+            (
+                Sqlite,
+                "a in (?) and b in (select value from json_each(?))",
+                false,
+            ),
+            (
+                Sqlite,
+                "a in (f($2), $0, $3) and (b, c) in (select 1, $2) and 'in ($2)'",
+                false,
+            ),
             (Mysql, "insert into t values (?, ?))", false),
         ] {
             for list in [Value::Json(" [1]".into()), Value::Texts(Vec::new())] {
-                let statement = Statement { parameters: &[Value::Integer(1), list], ..Statement::of(text) };
-                assert_eq!(statement.control(dialect, crate::Access::Read).is_err(), is_refused, "{text}");
+                let statement = Statement {
+                    parameters: &[Value::Integer(1), list],
+                    ..Statement::of(text)
+                };
+                assert_eq!(
+                    statement.control(dialect, crate::Access::Read).is_err(),
+                    is_refused,
+                    "{text}"
+                );
             }
         }
     }

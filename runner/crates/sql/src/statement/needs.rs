@@ -7,14 +7,18 @@ use crate::{Access, Dialect, mysql, sqlite};
 const LASTING: &str = "setseed pg_advisory_lock pg_advisory_lock_shared pg_try_advisory_lock \
                        pg_try_advisory_lock_shared pg_temp get_lock";
 /// The words with which MySQL's `SET` ends a read-only session.
-const READ_WRITE: &str = "write tx_read_only transaction_read_only @@tx_read_only @@transaction_read_only";
+const READ_WRITE: &str =
+    "write tx_read_only transaction_read_only @@tx_read_only @@transaction_read_only";
 /// Functions that read what an earlier statement has left.
-const RECALLING: &str = "currval lastval last_insert_id row_count found_rows last_insert_rowid changes";
+const RECALLING: &str =
+    "currval lastval last_insert_id row_count found_rows last_insert_rowid changes";
 
 impl<'a> Statement<'a> {
     /// Whether its first word is one of these, which spaces separate.
     pub fn starts_with(&self, dialect: Dialect, words: &str) -> bool {
-        first_words(dialect, self.text).next().is_some_and(|first| first.is(words))
+        first_words(dialect, self.text)
+            .next()
+            .is_some_and(|first| first.is(words))
     }
 
     /// Whether it has one of these words outside of quotes.
@@ -48,8 +52,13 @@ impl<'a> Statement<'a> {
                 && !self.has(dialect, "session")
             {
                 return Err("the runner's transactions are READ COMMITTED: remove this, and lock rows with FOR UPDATE".to_owned());
-            } else if access == Access::Read && dialect == Dialect::Mysql && self.has(dialect, READ_WRITE) {
-                return Err("the grant \"read\" keeps the session read-only: grant \"write\"".to_owned());
+            } else if access == Access::Read
+                && dialect == Dialect::Mysql
+                && self.has(dialect, READ_WRITE)
+            {
+                return Err(
+                    "the grant \"read\" keeps the session read-only: grant \"write\"".to_owned(),
+                );
             }
         }
         if access == Access::Autocommit || self.fits_in_transaction(dialect) {
@@ -63,7 +72,9 @@ impl<'a> Statement<'a> {
 
     /// Its first word, for messages.
     pub(crate) fn verb(&self, dialect: Dialect) -> String {
-        let first = first_words(dialect, self.text).next().map_or("statement", |word| word.text);
+        let first = first_words(dialect, self.text)
+            .next()
+            .map_or("statement", |word| word.text);
         first[..first.floor_char_boundary(20)].to_uppercase()
     }
 
@@ -79,7 +90,8 @@ impl<'a> Statement<'a> {
                     || first.is("alter reindex") && second.is("system")
                     || first.is("reindex") && second.is("database schema")
                     || first.is("create drop reindex") && third.is("concurrently")
-                    || first.is("create") && words.next().is_some_and(|fourth| fourth.is("concurrently")))
+                    || first.is("create")
+                        && words.next().is_some_and(|fourth| fourth.is("concurrently")))
             }
         }
     }
@@ -105,7 +117,9 @@ impl<'a> Statement<'a> {
         let at = |index: usize| all.get(index).copied().unwrap_or_default();
         let is_lasting = |(index, token): &(usize, &Token<'a>)| match dialect {
             _ if token.is(LASTING) => true,
-            Dialect::Postgres if *index == 0 && token.is("reset prepare declare listen load") => true,
+            Dialect::Postgres if *index == 0 && token.is("reset prepare declare listen load") => {
+                true
+            }
             Dialect::Postgres => scope(&all, *index) == Some(Scope::Session),
             _ if token.is("temp temporary") => *index == 1,
             Dialect::Mysql => {
@@ -114,14 +128,19 @@ impl<'a> Statement<'a> {
             }
             Dialect::Sqlite => *index == 0 && sqlite::sets_pragma(self.text),
         };
-        all.iter().enumerate().find(is_lasting).map(|(_, token)| token.text)
+        all.iter()
+            .enumerate()
+            .find(is_lasting)
+            .map(|(_, token)| token.text)
     }
 
     /// The function with which it reads what an earlier statement of its session has left.
     pub(crate) fn recalls(&self, dialect: Dialect) -> Option<&'a str> {
         let all: Vec<Token<'a>> = tokens(dialect, self.text).collect();
         let recalls = |call: &&[Token<'a>]| {
-            call[0].is(RECALLING) && call[1].text == "(" && (call[2].text == ")" || call[0].is("currval"))
+            call[0].is(RECALLING)
+                && call[1].text == "("
+                && (call[2].text == ")" || call[0].is("currval"))
         };
         all.windows(3)
             .find(recalls)
@@ -134,12 +153,15 @@ impl<'a> Statement<'a> {
         if self.starts_with(dialect, "set") {
             return self.has(dialect, "search_path schema role authorization");
         }
-        let is_select_into =
-            dialect == Dialect::Postgres && self.has(dialect, "into") && !self.has(dialect, "insert merge");
+        let is_select_into = dialect == Dialect::Postgres
+            && self.has(dialect, "into")
+            && !self.has(dialect, "insert merge");
         is_select_into
             || self.has(dialect, "'search_path' 'role'") && self.has(dialect, "set_config")
-            || !self
-                .starts_with(dialect, "select with insert replace update delete merge pragma savepoint lock")
+            || !self.starts_with(
+                dialect,
+                "select with insert replace update delete merge pragma savepoint lock",
+            )
     }
 
     /// Whether the server may parse later statements differently after it.
@@ -155,18 +177,27 @@ impl<'a> Statement<'a> {
 
     /// Whether it surely writes nothing.
     pub(crate) fn is_harmless(&self, dialect: Dialect) -> bool {
-        self.starts_with(dialect, "set use show select") && !self.has(dialect, "( into global persist for")
+        self.starts_with(dialect, "set use show select")
+            && !self.has(dialect, "( into global persist for")
     }
 }
 
 /// The tokens of a statement. For `DO`, those of its block too, and of the texts that the block executes.
 fn words(dialect: Dialect, text: &str) -> Vec<Token<'_>> {
-    let mut all: Vec<Token<'_>> = tokens(dialect, text).filter(|token| !token.is_mark()).collect();
+    let mut all: Vec<Token<'_>> = tokens(dialect, text)
+        .filter(|token| !token.is_mark())
+        .collect();
     let is_block = dialect == Dialect::Postgres && all.first().is_some_and(|first| first.is("do"));
-    let end = Token { text: ";", ..Token::default() };
+    let end = Token {
+        text: ";",
+        ..Token::default()
+    };
     for _depth in (0..2).filter(|_| is_block) {
-        let is_code =
-            |index: usize| all[index.saturating_sub(3)..index].iter().any(|word| word.is("do execute"));
+        let is_code = |index: usize| {
+            all[index.saturating_sub(3)..index]
+                .iter()
+                .any(|word| word.is("do execute"))
+        };
         let mut wider = Vec::new();
         for (index, token) in all.iter().enumerate() {
             let quoted = token
@@ -195,7 +226,9 @@ enum Scope {
 fn scope(all: &[Token<'_>], index: usize) -> Option<Scope> {
     let at = |index: usize| all.get(index).copied().unwrap_or_default();
     let (before, token) = (at(index.wrapping_sub(1)), at(index));
-    let mut rest = all[index..].windows(2).take_while(|pair| pair[0].text != ";");
+    let mut rest = all[index..]
+        .windows(2)
+        .take_while(|pair| pair[0].text != ";");
     let is_local = if token.is("set") && (index == 0 || before.is("; begin then else loop")) {
         at(index + 1).is("local transaction constraints")
     } else if token.is("temp temporary") && before.is("create into local global replace") {
@@ -210,7 +243,11 @@ fn scope(all: &[Token<'_>], index: usize) -> Option<Scope> {
     } else {
         return None;
     };
-    Some(if is_local { Scope::Transaction } else { Scope::Session })
+    Some(if is_local {
+        Scope::Transaction
+    } else {
+        Scope::Session
+    })
 }
 
 #[cfg(test)]
@@ -223,22 +260,81 @@ mod tests {
         for (dialect, text, leaves, recalls) in [
             (Postgres, "SET search_path to a", Some("SET"), None),
             (Postgres, "set local search_path to a", None, None),
-            (Postgres, "insert into t values (1) on conflict (a) do update set b = 'set'", None, None),
-            (Postgres, "do $x$ begin update t set a = 1; set role b; end $x$", Some("set"), None),
-            (Postgres, "select set_config('a.b', f(1), false)", Some("set_config"), None),
-            (Postgres, "select set_config('a.b', f(1), true), temp from t", None, None),
-            (Postgres, "select currval('s') into temp a", Some("temp"), Some("currval")),
+            (
+                Postgres,
+                "insert into t values (1) on conflict (a) do update set b = 'set'",
+                None,
+                None,
+            ),
+            (
+                Postgres,
+                "do $x$ begin update t set a = 1; set role b; end $x$",
+                Some("set"),
+                None,
+            ),
+            (
+                Postgres,
+                "select set_config('a.b', f(1), false)",
+                Some("set_config"),
+                None,
+            ),
+            (
+                Postgres,
+                "select set_config('a.b', f(1), true), temp from t",
+                None,
+                None,
+            ),
+            (
+                Postgres,
+                "select currval('s') into temp a",
+                Some("temp"),
+                Some("currval"),
+            ),
             (Mysql, "/*!40101 use a */", Some("use"), None),
-            (Mysql, "select max(id) into @last from t", Some("@last"), None),
-            (Postgres, "select set_config('a', b, false) from t where c = true", Some("set_config"), None),
-            (Postgres, "do $$ begin execute format('set role %I', a); end $$", Some("set"), None),
-            (Postgres, "do $$ begin create temp table a on commit drop as select 'set'; end $$", None, None),
-            (Mysql, "insert into t values (last_insert_id(), changes)", None, Some("last_insert_id")),
-            (Sqlite, "pragma main.foreign_keys = off", Some("pragma"), None),
+            (
+                Mysql,
+                "select max(id) into @last from t",
+                Some("@last"),
+                None,
+            ),
+            (
+                Postgres,
+                "select set_config('a', b, false) from t where c = true",
+                Some("set_config"),
+                None,
+            ),
+            (
+                Postgres,
+                "do $$ begin execute format('set role %I', a); end $$",
+                Some("set"),
+                None,
+            ),
+            (
+                Postgres,
+                "do $$ begin create temp table a on commit drop as select 'set'; end $$",
+                None,
+                None,
+            ),
+            (
+                Mysql,
+                "insert into t values (last_insert_id(), changes)",
+                None,
+                Some("last_insert_id"),
+            ),
+            (
+                Sqlite,
+                "pragma main.foreign_keys = off",
+                Some("pragma"),
+                None,
+            ),
             (Sqlite, "pragma table_info(t)", None, None),
         ] {
             let statement = Statement::of(text);
-            assert_eq!((statement.leaves(dialect), statement.recalls(dialect)), (leaves, recalls), "{text}");
+            assert_eq!(
+                (statement.leaves(dialect), statement.recalls(dialect)),
+                (leaves, recalls),
+                "{text}"
+            );
         }
     }
 }

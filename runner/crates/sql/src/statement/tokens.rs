@@ -18,8 +18,9 @@ impl<'a> Token<'a> {
     pub fn next(dialect: Dialect, text: &'a str, from: usize) -> Option<Self> {
         let mut rest = &text[from..];
         let after = loop {
-            rest =
-                rest.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == '\u{b}' || c == '\u{feff}');
+            rest = rest.trim_start_matches(|c: char| {
+                c.is_ascii_whitespace() || c == '\u{b}' || c == '\u{feff}'
+            });
             match after_comment(dialect, rest) {
                 Some(after) if after.len() < rest.len() => rest = after,
                 Some(_) => break after_token(dialect, rest.chars().next()?, rest),
@@ -27,7 +28,11 @@ impl<'a> Token<'a> {
             }
         };
         let length = rest.len() - after.map_or(0, str::len);
-        Some(Self { text: &rest[..length], at: text.len() - rest.len(), is_open: after.is_none() })
+        Some(Self {
+            text: &rest[..length],
+            at: text.len() - rest.len(),
+            is_open: after.is_none(),
+        })
     }
 
     /// The offset after it.
@@ -57,19 +62,26 @@ impl<'a> Token<'a> {
 
 /// All tokens of a text.
 pub fn tokens(dialect: Dialect, text: &str) -> impl Iterator<Item = Token<'_>> {
-    std::iter::successors(Token::next(dialect, text, 0), move |last| Token::next(dialect, text, last.end()))
+    std::iter::successors(Token::next(dialect, text, 0), move |last| {
+        Token::next(dialect, text, last.end())
+    })
 }
 
 /// The text after the comment at its start, if it has one. `None` if that doesn't end.
 fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
     let is_mysql = dialect == Dialect::Mysql;
     // MySQL reads `a--b` as a subtraction.
-    let has_dashes = text.strip_prefix("--").is_some_and(|rest| !(is_mysql && rest.starts_with(|c| c > ' ')));
+    let has_dashes = text
+        .strip_prefix("--")
+        .is_some_and(|rest| !(is_mysql && rest.starts_with(|c| c > ' ')));
     if has_dashes || is_mysql && text.starts_with('#') {
         let is_end = |c| c == '\n' || c == '\r' && dialect == Dialect::Postgres;
         return Some(text.split_once(is_end).map_or("", |(_, rest)| rest));
     }
-    let Some(mut rest) = text.strip_prefix("/*").filter(|_| after_mark(dialect, text).is_none()) else {
+    let Some(mut rest) = text
+        .strip_prefix("/*")
+        .filter(|_| after_mark(dialect, text).is_none())
+    else {
         return Some(text);
     };
     let mut depth = 1;
@@ -83,10 +95,14 @@ fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
 }
 
 fn after_mark(dialect: Dialect, text: &str) -> Option<&str> {
-    let version = ["/*!", "/*M!"].iter().find_map(|mark| text.strip_prefix(mark));
+    let version = ["/*!", "/*M!"]
+        .iter()
+        .find_map(|mark| text.strip_prefix(mark));
     let after = version.map(|rest| rest.trim_start_matches(|c: char| c.is_ascii_digit()));
     after
-        .or(text.strip_prefix("*/").filter(|rest| !rest.starts_with('*')))
+        .or(text
+            .strip_prefix("*/")
+            .filter(|rest| !rest.starts_with('*')))
         .filter(|_| dialect == Dialect::Mysql)
 }
 
@@ -97,7 +113,9 @@ fn after_token(dialect: Dialect, first: char, text: &str) -> Option<&str> {
     if is_postgres
         && first == '$'
         && !rest.starts_with(|c: char| c.is_ascii_digit())
-        && let Some(inside) = rest.trim_start_matches(|c| is_word(c) && c != '$').strip_prefix('$')
+        && let Some(inside) = rest
+            .trim_start_matches(|c| is_word(c) && c != '$')
+            .strip_prefix('$')
     {
         return Some(inside.split_once(&text[..text.len() - inside.len()])?.1);
     }

@@ -43,10 +43,18 @@ pub(crate) fn go_on(tx: &Tx<'_>) -> Result<bool, StoreError> {
         [],
         |row| {
             let (anchor, by_ms, since_ms) = (row.get(0)?, row.get(1)?, row.get(2)?);
-            Ok(Correction { anchor, by_ms, since_ms, until_ms: row.get(3)?, record: row.get(4)? })
+            Ok(Correction {
+                anchor,
+                by_ms,
+                since_ms,
+                until_ms: row.get(3)?,
+                record: row.get(4)?,
+            })
         },
     )?;
-    let Some(correction) = found else { return Ok(false) };
+    let Some(correction) = found else {
+        return Ok(false);
+    };
     if correction.record == 0 {
         correction.move_leases_and_ids(tx)?;
         correction.move_rates(tx)?;
@@ -82,7 +90,10 @@ impl Correction {
             (self.anchor, self.by_ms),
         )?;
         let moved = "SELECT record FROM leases WHERE anchor = ?1 + 1";
-        for (table, others) in [("past", ""), ("jobs", "AND record NOT IN (SELECT record FROM past)")] {
+        for (table, others) in [
+            ("past", ""),
+            ("jobs", "AND record NOT IN (SELECT record FROM past)"),
+        ] {
             let shown = format!(
                 "UPDATE {table} SET due_ms = (SELECT due_ms FROM leases WHERE leases.record = {table}.record) \
                  WHERE record IN ({moved}) {others}"
@@ -99,10 +110,16 @@ impl Correction {
     /// Keeps rates from holding jobs back for as long as the clock was set back.
     fn move_rates(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
         if self.by_ms < 0
-            && tx.exec("UPDATE rests SET rested_us = max(rested_us + ?1 * 1000, 0)", [self.by_ms])? > 0
+            && tx.exec(
+                "UPDATE rests SET rested_us = max(rested_us + ?1 * 1000, 0)",
+                [self.by_ms],
+            )? > 0
         {
             tx.note_gates();
-            tx.exec("INSERT INTO changed_gates SELECT gate FROM rests WHERE gate LIKE 'l%'", [])?;
+            tx.exec(
+                "INSERT INTO changed_gates SELECT gate FROM rests WHERE gate LIKE 'l%'",
+                [],
+            )?;
         }
         Ok(())
     }
@@ -120,7 +137,14 @@ impl Correction {
                 Ok(Place { record, lane, part, due_ms: row.get(4)?, place: row.get(5)? })
             },
         )?;
-        for Place { record, lane, part, due_ms, place } in places {
+        for Place {
+            record,
+            lane,
+            part,
+            due_ms,
+            place,
+        } in places
+        {
             let moved = tx.exec(
                 "UPDATE waiting SET due_ms = max(due_ms + ?6, 1), anchor = ?5 + 1 \
                  WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4 AND anchor = ?5",

@@ -106,7 +106,10 @@ impl Database {
             current: Mutex::default(),
             listeners: Mutex::default(),
         };
-        Self { shared: Arc::new(shared), calls: Mutex::new(None) }
+        Self {
+            shared: Arc::new(shared),
+            calls: Mutex::new(None),
+        }
     }
 
     /// Runs a call in a transaction that writes.
@@ -120,12 +123,22 @@ impl Database {
             if answer.is_closed() {
                 return Ran::Gone;
             }
-            match tx.and_then(|tx| guarded(|| work(tx).and_then(|done| tx.end_call().map(|()| done)))) {
-                Ok(done) => Ran::Done(Box::new(move |committed| drop(answer.send(committed.map(|()| done))))),
-                Err(error) => Ran::Failed(error.clone(), Box::new(move |_| drop(answer.send(Err(error))))),
+            match tx
+                .and_then(|tx| guarded(|| work(tx).and_then(|done| tx.end_call().map(|()| done))))
+            {
+                Ok(done) => Ran::Done(Box::new(move |committed| {
+                    drop(answer.send(committed.map(|()| done)))
+                })),
+                Err(error) => Ran::Failed(
+                    error.clone(),
+                    Box::new(move |_| drop(answer.send(Err(error)))),
+                ),
             }
         };
-        self.send(Call { durable, run: Box::new(run) })?;
+        self.send(Call {
+            durable,
+            run: Box::new(run),
+        })?;
         self.wait(answered).await
     }
 
@@ -142,11 +155,16 @@ impl Database {
         self.wait(answered).await
     }
 
-    async fn wait<T>(&self, answered: oneshot::Receiver<Result<T, StoreError>>) -> Result<T, StoreError> {
+    async fn wait<T>(
+        &self,
+        answered: oneshot::Receiver<Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
         let place = self.shared.path.display();
         match timeout(self.shared.options.call_timeout, answered).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(StoreError::Unreachable(format!("{place}: the call was cancelled"))),
+            Ok(Err(_)) => Err(StoreError::Unreachable(format!(
+                "{place}: the call was cancelled"
+            ))),
             Err(_) => Err(StoreError::Unreachable(format!(
                 "{place}: no answer within {} s; another program may have locked the file",
                 self.shared.options.call_timeout.as_secs_f32()
@@ -170,7 +188,9 @@ impl Database {
         std::thread::Builder::new()
             .name("sqlite".to_owned())
             .spawn(move || Writer::new(shared).serve(&receiver))
-            .map_err(|error| StoreError::NotReady(format!("cannot start the store's writer: {error}")))?;
+            .map_err(|error| {
+                StoreError::NotReady(format!("cannot start the store's writer: {error}"))
+            })?;
         let sent = sender.send(call);
         *calls = Some(sender);
         sent.map_err(|_| StoreError::Unreachable("the store's writer ended; try again".to_owned()))
@@ -189,7 +209,10 @@ impl Opened {
             return Ok(true);
         }
         wait_for_locks(&mut self.connection, PARTING_PATIENCE)?;
-        self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| Ok(row.get::<_, i64>(0)? == 0))
+        self.connection
+            .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
+                Ok(row.get::<_, i64>(0)? == 0)
+            })
     }
 }
 
@@ -197,9 +220,13 @@ impl Drop for Opened {
     fn drop(&mut self) {
         // Other programs may have written to the log using a new `-shm` index. SQLite would delete those writes on close.
         if self.is_left() {
-            let kept = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
+            let kept = self
+                .connection
+                .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
             if let Err(error) = kept {
-                tracing::debug!("closing a connection to a deleted file may delete the new log: {error}");
+                tracing::debug!(
+                    "closing a connection to a deleted file may delete the new log: {error}"
+                );
             }
         }
     }
@@ -223,9 +250,12 @@ impl Shared {
     }
 
     pub(crate) fn poke_listeners(&self) {
-        self.listeners
-            .lock()
-            .retain(|listener| !matches!(listener.try_send(()), Err(mpsc::TrySendError::Disconnected(()))));
+        self.listeners.lock().retain(|listener| {
+            !matches!(
+                listener.try_send(()),
+                Err(mpsc::TrySendError::Disconnected(()))
+            )
+        });
     }
 
     /// How long a connection waits for other programs' locks. It is shorter than the call timeout, so that the caller
@@ -261,8 +291,19 @@ impl Shared {
             None => Arc::default(),
         };
         let user = Arc::clone(&users);
-        *current = Some(Current { paths: paths.clone(), files, users });
-        Ok(Opened { connection, cache: RefCell::default(), paths, full: false, files, _user: user })
+        *current = Some(Current {
+            paths: paths.clone(),
+            files,
+            users,
+        });
+        Ok(Opened {
+            connection,
+            cache: RefCell::default(),
+            paths,
+            full: false,
+            files,
+            _user: user,
+        })
     }
 
     /// Closes all connections after the file, its `-wal` or its `-shm` was replaced or deleted.
@@ -360,6 +401,12 @@ impl Shared {
     }
 
     pub(crate) fn tx<'a>(&'a self, opened: &'a Opened, reading: Reading) -> Tx<'a> {
-        Tx::new(&opened.connection, (&self.path, &opened.paths.log), &self.options, &opened.cache, reading)
+        Tx::new(
+            &opened.connection,
+            (&self.path, &opened.paths.log),
+            &self.options,
+            &opened.cache,
+            reading,
+        )
     }
 }

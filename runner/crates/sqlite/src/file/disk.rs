@@ -46,7 +46,10 @@ pub(crate) struct Room {
 /// The space on the disk of a file; `None` if `statvfs` fails.
 pub(crate) fn room(path: &Path) -> Option<Room> {
     let room = statvfs(path)?;
-    Some(Room { free_bytes: room.f_bavail * room.f_frsize, all_bytes: room.f_blocks * room.f_frsize })
+    Some(Room {
+        free_bytes: room.f_bavail * room.f_frsize,
+        all_bytes: room.f_blocks * room.f_frsize,
+    })
 }
 
 /// Whether the file system of a file is mounted read-only.
@@ -131,7 +134,10 @@ mod tests {
         assert_eq!(named(0xFF53_4D42), ("cifs".to_owned(), Trust::Shared));
         assert_eq!(named(0x0102_1994), ("tmpfs".to_owned(), Trust::Memory));
         assert_eq!(named(7), ("unknown (0x7)".to_owned(), Trust::Local));
-        assert_eq!(file_system(Path::new("/proc/self")).map(|(_, trust)| trust), Some(Trust::Local));
+        assert_eq!(
+            file_system(Path::new("/proc/self")).map(|(_, trust)| trust),
+            Some(Trust::Local)
+        );
         assert_eq!(file_system(Path::new("/no/such/file")), None);
     }
 }

@@ -25,9 +25,10 @@ pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
         Some(ErrorCode::ReadOnly) if extended == ffi::SQLITE_READONLY_DBMOVED => {
             StoreError::Unreachable(format!("{place} was moved or deleted while it was open"))
         }
-        Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => {
-            StoreError::Refused(format!("{place} cannot be written: {}", not_permitted(path)))
-        }
+        Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => StoreError::Refused(format!(
+            "{place} cannot be written: {}",
+            not_permitted(path)
+        )),
         Some(ErrorCode::NotADatabase) => not_a_database(path),
         Some(ErrorCode::DatabaseCorrupt) => StoreError::Refused(format!(
             "{place} is damaged ({error}): keep a copy, and run `hourhand doctor`"
@@ -57,7 +58,10 @@ pub(crate) fn not_a_database(path: &Path) -> StoreError {
 }
 
 fn full(path: &Path) -> StoreError {
-    StoreError::Full(format!("{}: the disk is full; free some space, and jobs continue", path.display()))
+    StoreError::Full(format!(
+        "{}: the disk is full; free some space, and jobs continue",
+        path.display()
+    ))
 }
 
 /// Rejects a path that can't be a file right away, instead of at the first call.
@@ -75,11 +79,18 @@ fn misplaced(path: &Path) -> Option<String> {
             "{place} is a directory: expected the path of a file, such as {place}/hourhand.db"
         ));
     }
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty())?;
+    let folder = path
+        .parent()
+        .filter(|folder| !folder.as_os_str().is_empty())?;
     // If permission is denied, the directory may still exist.
-    let is_missing = folder.metadata().map_or_else(|e| e.kind() != PermissionDenied, |found| !found.is_dir());
+    let is_missing = folder
+        .metadata()
+        .map_or_else(|e| e.kind() != PermissionDenied, |found| !found.is_dir());
     is_missing.then(|| {
-        format!("{place} cannot be opened: there is no directory {}; create it first", folder.display())
+        format!(
+            "{place} cannot be opened: there is no directory {}; create it first",
+            folder.display()
+        )
     })
 }
 
@@ -90,19 +101,31 @@ fn cannot_open(path: &Path) -> String {
 
 /// Why this user can't read or write a file, with what `ls -l` shows.
 fn not_permitted(path: &Path) -> String {
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    let directory = path
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty());
     let directory = directory.unwrap_or(Path::new("."));
     if is_read_only(directory) {
-        return "its file system is mounted read-only: mount it writable, or name another file".to_owned();
+        return "its file system is mounted read-only: mount it writable, or name another file"
+            .to_owned();
     }
     // SAFETY: it has no preconditions.
     let mut seen = format!("it is user {}", unsafe { libc::geteuid() });
-    for (what, metadata) in [("file", path.metadata()), ("directory", directory.metadata())] {
+    for (what, metadata) in [
+        ("file", path.metadata()),
+        ("directory", directory.metadata()),
+    ] {
         if let Ok(metadata) = metadata {
-            seen += &format!("; {what}: user {}, mode {:04o}", metadata.uid(), metadata.mode() & 0o7777);
+            seen += &format!(
+                "; {what}: user {}, mode {:04o}",
+                metadata.uid(),
+                metadata.mode() & 0o7777
+            );
         }
     }
-    let needs = format!("this user needs read and write permission for the file and its directory ({seen})");
+    let needs = format!(
+        "this user needs read and write permission for the file and its directory ({seen})"
+    );
     // Suggest `chown` if root created the store's file, its `-wal` or its `-shm` in another user's directory.
     let file = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let directory = file.parent().unwrap_or(Path::new("/"));

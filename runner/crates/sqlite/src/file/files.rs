@@ -14,7 +14,9 @@ pub(crate) type FileId = (u64, u64, Option<SystemTime>);
 
 /// The file that a path leads to.
 pub(crate) fn file_of(path: &Path) -> Option<FileId> {
-    std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino(), file.created().ok()))
+    std::fs::metadata(path)
+        .ok()
+        .map(|file| (file.dev(), file.ino(), file.created().ok()))
 }
 
 /// The paths of the file and its companions.
@@ -37,11 +39,19 @@ pub(crate) struct Files {
 
 impl Paths {
     pub(crate) fn of(file: &Path) -> Self {
-        Self { file: file.to_owned(), log: beside(file, "-wal"), index: beside(file, "-shm") }
+        Self {
+            file: file.to_owned(),
+            log: beside(file, "-wal"),
+            index: beside(file, "-shm"),
+        }
     }
 
     pub(crate) fn look(&self) -> Files {
-        Files { file: file_of(&self.file), log: file_of(&self.log), index: file_of(&self.index) }
+        Files {
+            file: file_of(&self.file),
+            log: file_of(&self.log),
+            index: file_of(&self.index),
+        }
     }
 
     /// Whether all files of a store in use exist.
@@ -64,7 +74,10 @@ pub(crate) fn share(new: &Path) -> io::Result<()> {
     const GROUP_SHARES: u32 = 0o2020;
     let directory = new.parent().unwrap_or(Path::new("/")).metadata()?;
     // `O_PATH` does not really open the file, so it affects no locks. `O_NOFOLLOW` guards against another user's symlink.
-    let file = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(new)?;
+    let file = File::options()
+        .read(true)
+        .custom_flags(libc::O_PATH | libc::O_NOFOLLOW)
+        .open(new)?;
     let metadata = file.metadata()?;
     let is_ours = metadata.is_file() && metadata.nlink() == 1 && metadata.len() == 0;
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -81,12 +94,20 @@ pub(crate) fn share(new: &Path) -> io::Result<()> {
 /// versions treated a newline at the end of a setting as part of the name.
 pub(crate) fn has_longer_name(new: &Path) -> Option<String> {
     let name = new.file_name()?.as_encoded_bytes();
-    let directory = new.parent().filter(|directory| !directory.as_os_str().is_empty());
-    let longer = std::fs::read_dir(directory.unwrap_or(Path::new("."))).ok()?.flatten().find(|entry| {
-        let entry = entry.file_name();
-        let rest = entry.as_encoded_bytes().strip_prefix(name).unwrap_or_default();
-        !rest.is_empty() && rest.trim_ascii().is_empty()
-    })?;
+    let directory = new
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty());
+    let longer = std::fs::read_dir(directory.unwrap_or(Path::new(".")))
+        .ok()?
+        .flatten()
+        .find(|entry| {
+            let entry = entry.file_name();
+            let rest = entry
+                .as_encoded_bytes()
+                .strip_prefix(name)
+                .unwrap_or_default();
+            !rest.is_empty() && rest.trim_ascii().is_empty()
+        })?;
     Some(format!(
         "{} does not exist, but {:?} does, with white space at the end of its name, which settings no longer have: stop \
          the programs that use it, and rename it, with its companions (-wal, -shm)",
@@ -102,7 +123,9 @@ pub(crate) fn bytes_of(path: &Path) -> u64 {
 
 /// A companion of the file. SQLite puts it beside the target of a symbolic link.
 pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()).into_os_string();
+    let mut name = std::fs::canonicalize(path)
+        .unwrap_or_else(|_| path.to_owned())
+        .into_os_string();
     name.push(suffix);
     PathBuf::from(name)
 }
@@ -110,7 +133,9 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
 /// A path that is the same from every working directory. The file need not exist.
 pub(crate) fn settled(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let folder = path.parent().and_then(|folder| std::fs::canonicalize(folder).ok());
+    let folder = path
+        .parent()
+        .and_then(|folder| std::fs::canonicalize(folder).ok());
     match (folder, path.file_name()) {
         (Some(folder), Some(name)) => folder.join(name),
         _ => path,

@@ -51,7 +51,8 @@ pub(crate) fn open(path: &Path, patience: Duration) -> Result<Connection, StoreE
             // Another program is creating the file. SQLite fails at once where waiting could deadlock, so retry here.
             Err(StoreError::NotReady(_)) if monotonic() < until => std::thread::sleep(NAP_LONG),
             Ok(mut connection) => {
-                wait_for_locks(&mut connection, patience).map_err(|error| store_error(&error, path))?;
+                wait_for_locks(&mut connection, patience)
+                    .map_err(|error| store_error(&error, path))?;
                 return Ok(connection);
             }
             Err(error) => return Err(error),
@@ -70,8 +71,9 @@ fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
         return Err(deleted(path));
     }
     let foreign_log = bytes_of(&beside(path, "-wal")) > 0;
-    let flags =
-        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+        | OpenFlags::SQLITE_OPEN_CREATE
+        | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     if !file.exists()
         && let Some(why) = has_longer_name(&file)
     {
@@ -79,13 +81,21 @@ fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
     }
     make(&file);
     let mut connection = Connection::open_with_flags(&file, flags).map_err(fail)?;
-    wait_for_locks(&mut connection, until.saturating_duration_since(monotonic())).map_err(fail)?;
+    wait_for_locks(
+        &mut connection,
+        until.saturating_duration_since(monotonic()),
+    )
+    .map_err(fail)?;
     connection.set_prepared_statement_cache_capacity(STATEMENTS_KEPT);
     // Without this, SQLite prepares some statements again on each call, in case other parameter values need another query plan.
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true).map_err(fail)?;
+    connection
+        .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)
+        .map_err(fail)?;
     // Don't checkpoint an existing log on close until the file is known to be ours: it may belong to another program.
     let set_aside = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
-    connection.set_db_config(set_aside, foreign_log).map_err(fail)?;
+    connection
+        .set_db_config(set_aside, foreign_log)
+        .map_err(fail)?;
     // In one snapshot, because another program may be creating the tables.
     let snapshot = connection.unchecked_transaction().map_err(fail)?;
     let version = version_of(&snapshot, path, APPLICATION_ID, MIGRATIONS.len())?;
@@ -93,7 +103,9 @@ fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
     connection.set_db_config(set_aside, false).map_err(fail)?;
     prepare(&mut connection, path, version)?;
     // Read once, so that SQLite creates `-wal` and `-shm` now, and they are recorded as this connection's files.
-    connection.pragma_query_value(None, "user_version", |_| Ok(())).map_err(fail)?;
+    connection
+        .pragma_query_value(None, "user_version", |_| Ok(()))
+        .map_err(fail)?;
     Ok(connection)
 }
 
@@ -136,7 +148,9 @@ fn others_use_deleted(path: &Path, file: &Path) -> rusqlite::Result<bool> {
 /// writable only for the owner, and `-wal` and `-shm` copy its permissions. With 0660 the umask decides whether the
 /// group may share the store, unless the directory grants that (see [`share`]). Other users may not read payloads.
 pub(crate) fn make(path: &Path) {
-    let Ok(name) = CString::new(path.as_os_str().as_bytes()) else { return };
+    let Ok(name) = CString::new(path.as_os_str().as_bytes()) else {
+        return;
+    };
     // SAFETY: a terminated string that outlives the call. If it fails, opening the file fails too, and reports the
     // error.
     if unsafe { libc::mknod(name.as_ptr(), libc::S_IFREG | 0o660, 0) } == 0 {
@@ -146,13 +160,20 @@ pub(crate) fn make(path: &Path) {
 }
 
 /// Installs a busy handler that retries after short sleeps for up to `patience`, so that it notices a released lock quickly.
-pub(crate) fn wait_for_locks(connection: &mut Connection, patience: Duration) -> rusqlite::Result<()> {
+pub(crate) fn wait_for_locks(
+    connection: &mut Connection,
+    patience: Duration,
+) -> rusqlite::Result<()> {
     let mut until = monotonic();
     connection.busy_handler(Some(move |times: i32| {
         if times == 0 {
             until = monotonic() + patience;
         }
-        std::thread::sleep(if times < SHORT_NAPS { NAP_SHORT } else { NAP_LONG });
+        std::thread::sleep(if times < SHORT_NAPS {
+            NAP_SHORT
+        } else {
+            NAP_LONG
+        });
         monotonic() < until
     }))
 }
@@ -161,29 +182,41 @@ fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(
     let fail = |error: rusqlite::Error| store_error(&error, path);
     if version == 0 {
         // This takes effect only in an empty file, outside a transaction.
-        connection.pragma_update(None, "auto_vacuum", "INCREMENTAL").map_err(fail)?;
+        connection
+            .pragma_update(None, "auto_vacuum", "INCREMENTAL")
+            .map_err(fail)?;
     }
-    let mode: String =
-        connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0)).map_err(fail)?;
+    let mode: String = connection
+        .pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))
+        .map_err(fail)?;
     if mode != "wal" {
         return Err(StoreError::Refused(format!(
             "{}: its file system cannot share a write-ahead log ({mode}): put the file on a local disk",
             path.display()
         )));
     }
-    for (name, value) in [("journal_size_limit", LOG_BYTES_KEPT), ("cache_size", 8_000), ("foreign_keys", 0)]
-    {
+    for (name, value) in [
+        ("journal_size_limit", LOG_BYTES_KEPT),
+        ("cache_size", 8_000),
+        ("foreign_keys", 0),
+    ] {
         connection.pragma_update(None, name, value).map_err(fail)?;
     }
-    connection.pragma_update(None, "temp_store", "MEMORY").map_err(fail)?;
+    connection
+        .pragma_update(None, "temp_store", "MEMORY")
+        .map_err(fail)?;
     // Only the initial level: the writer sets the level that each transaction needs.
-    connection.pragma_update(None, "synchronous", "NORMAL").map_err(fail)?;
+    connection
+        .pragma_update(None, "synchronous", "NORMAL")
+        .map_err(fail)?;
     if version == MIGRATIONS.len() {
         return Ok(());
     }
     migrate(connection, path)?;
     // Write the application id to the main file now, so that the file is recognised even if its log is deleted.
-    connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(())).map_err(fail)
+    connection
+        .query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
+        .map_err(fail)
 }
 
 /// The schema version of a database with the application id `mark`; 0 if it is empty. A version above `known` is an
@@ -222,13 +255,19 @@ pub(crate) fn version_of(
 
 fn migrate(connection: &mut Connection, path: &Path) -> Result<(), StoreError> {
     let fail = |error: rusqlite::Error| store_error(&error, path);
-    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(fail)?;
+    let transaction = connection
+        .transaction_with_behavior(TransactionBehavior::Immediate)
+        .map_err(fail)?;
     // Another program may have migrated it meanwhile.
     let version = version_of(&transaction, path, APPLICATION_ID, MIGRATIONS.len())?;
     for step in &MIGRATIONS[version..] {
         transaction.execute_batch(step).map_err(fail)?;
     }
-    transaction.pragma_update(None, "application_id", APPLICATION_ID).map_err(fail)?;
-    transaction.pragma_update(None, "user_version", MIGRATIONS.len() as u32).map_err(fail)?;
+    transaction
+        .pragma_update(None, "application_id", APPLICATION_ID)
+        .map_err(fail)?;
+    transaction
+        .pragma_update(None, "user_version", MIGRATIONS.len() as u32)
+        .map_err(fail)?;
     transaction.commit().map_err(fail)
 }

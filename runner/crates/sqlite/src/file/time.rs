@@ -48,35 +48,53 @@ struct Known {
 
 impl StoreTime {
     pub(crate) fn new(clock: Arc<dyn HostClock>) -> Self {
-        Self { clock, disagrees_since: Mutex::new(None), offset_us: AtomicI64::new(0) }
+        Self {
+            clock,
+            disagrees_since: Mutex::new(None),
+            offset_us: AtomicI64::new(0),
+        }
     }
 
     /// The current time in microseconds since 1970, using the offset of the last transaction. Callers read it at the
     /// end of a call, after the commit has waited for the disk.
     pub(crate) fn latest_us(&self) -> u64 {
-        self.clock.boot_us().saturating_add_signed(self.offset_us.load(Relaxed))
+        self.clock
+            .boot_us()
+            .saturating_add_signed(self.offset_us.load(Relaxed))
     }
 
     /// Reads the clock within a transaction. One that writes may set a new anchor.
     pub(crate) fn read(&self, connection: &Connection, writing: bool) -> rusqlite::Result<Reading> {
         let (boot_us, wall_us) = self.both();
         let known = known(connection)?;
-        let (anchor, moving) = known.as_ref().map_or((0, false), |known| (known.anchor, known.moving));
+        let (anchor, moving) = known
+            .as_ref()
+            .map_or((0, false), |known| (known.anchor, known.moving));
         let anchored = known.filter(|known| known.boot == self.clock.boot_id());
         let anchored_us = anchored.map(|known| boot_us.saturating_add_signed(known.offset_us));
         // An unfinished correction ends before the next one.
-        let corrects =
-            |now_us: &u64| writing && anchor > 0 && !moving && self.is_wrong(*now_us, wall_us, boot_us);
+        let corrects = |now_us: &u64| {
+            writing && anchor > 0 && !moving && self.is_wrong(*now_us, wall_us, boot_us)
+        };
         let corrected_us = anchored_us.filter(corrects);
-        let now_us = anchored_us.filter(|_| corrected_us.is_none()).unwrap_or(wall_us);
-        let mut reading = Reading { now_us, anchor, moving: moving || corrected_us.is_some() };
+        let now_us = anchored_us
+            .filter(|_| corrected_us.is_none())
+            .unwrap_or(wall_us);
+        let mut reading = Reading {
+            now_us,
+            anchor,
+            moving: moving || corrected_us.is_some(),
+        };
         if writing && (anchor == 0 || anchored_us.is_none() || corrected_us.is_some()) {
             connection
-                .prepare_cached("INSERT OR REPLACE INTO clock (one, boot, offset_us) VALUES (1, ?1, ?2)")?
+                .prepare_cached(
+                    "INSERT OR REPLACE INTO clock (one, boot, offset_us) VALUES (1, ?1, ?2)",
+                )?
                 .execute((self.clock.boot_id(), now_us as i64 - boot_us as i64))?;
             reading.anchor = take_anchor(connection, now_us, corrected_us)?;
         }
-        self.offset_us.store(now_us as i64 - boot_us as i64, Relaxed);
+        self.offset_us
+            .store(now_us as i64 - boot_us as i64, Relaxed);
         Ok(reading)
     }
 
@@ -84,7 +102,11 @@ impl StoreTime {
     /// anchor for good.
     fn both(&self) -> (u64, u64) {
         let reading = || {
-            let (before, wall_us, after) = (self.clock.boot_us(), self.clock.wall_us(), self.clock.boot_us());
+            let (before, wall_us, after) = (
+                self.clock.boot_us(),
+                self.clock.wall_us(),
+                self.clock.boot_us(),
+            );
             let apart_us = after.saturating_sub(before);
             (apart_us, before + apart_us / 2, wall_us)
         };
@@ -127,16 +149,24 @@ fn known(connection: &Connection) -> rusqlite::Result<Option<Known>> {
 
 /// Starts the next anchor and returns its number. For a correction, `corrected_us` is the current time by the old,
 /// wrong clock: deadlines are then shifted by the difference.
-fn take_anchor(connection: &Connection, now_us: u64, corrected_us: Option<u64>) -> rusqlite::Result<i64> {
+fn take_anchor(
+    connection: &Connection,
+    now_us: u64,
+    corrected_us: Option<u64>,
+) -> rusqlite::Result<i64> {
     let Some(until_us) = corrected_us else {
         let next = "INSERT INTO anchors (one, anchor, since_ms) VALUES (1, 1, ?1) \
                     ON CONFLICT DO UPDATE SET anchor = anchor + 1, since_ms = ?1 RETURNING anchor";
-        return connection.prepare_cached(next)?.query_row([now_us / 1_000], |row| row.get(0));
+        return connection
+            .prepare_cached(next)?
+            .query_row([now_us / 1_000], |row| row.get(0));
     };
     // Rounded up to a whole millisecond, so that no job is early.
     let by_ms = -(until_us as i64 - now_us as i64).div_euclid(1_000);
     let next = "UPDATE anchors SET moving = anchor, anchor = anchor + 1, by_ms = ?1, until_ms = ?2, record = 0 RETURNING anchor";
-    connection.prepare_cached(next)?.query_row((by_ms, until_us / 1_000), |row| row.get(0))
+    connection
+        .prepare_cached(next)?
+        .query_row((by_ms, until_us / 1_000), |row| row.get(0))
 }
 
 #[cfg(test)]
@@ -200,7 +230,9 @@ mod tests {
             570,
             "the anchor is shared"
         );
-        connection.execute("UPDATE clock SET boot = 'another'", []).expect("written");
+        connection
+            .execute("UPDATE clock SET boot = 'another'", [])
+            .expect("written");
         assert_eq!(now(), 9_000, "after a boot the wall clock is all there is");
     }
 
@@ -230,9 +262,12 @@ mod tests {
     #[test]
     fn a_machine_that_is_busy_does_not_move_the_anchor() {
         let connection = tables();
-        StoreTime::new(Arc::new(Busy::default())).read(&connection, true).expect("a time");
-        let offset: u64 =
-            connection.query_row("SELECT offset_us FROM clock", [], |row| row.get(0)).expect("an anchor");
+        StoreTime::new(Arc::new(Busy::default()))
+            .read(&connection, true)
+            .expect("a time");
+        let offset: u64 = connection
+            .query_row("SELECT offset_us FROM clock", [], |row| row.get(0))
+            .expect("an anchor");
         assert_eq!(offset, 7_000_000);
     }
 }

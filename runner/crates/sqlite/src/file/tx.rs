@@ -62,7 +62,11 @@ impl<'a> Tx<'a> {
         (path, log): (&'a Path, &'a Path),
         options: &'a SqliteOptions,
         cache: &'a RefCell<RowCache>,
-        Reading { now_us, anchor, moving: correcting }: Reading,
+        Reading {
+            now_us,
+            anchor,
+            moving: correcting,
+        }: Reading,
     ) -> Self {
         let (edits, id_memory) = (&options.sql_edits, options.id_memory);
         let now_ms = now_us / 1_000;
@@ -116,7 +120,10 @@ impl<'a> Tx<'a> {
         }
         self.ns = found.unwrap_or(0);
         if self.ns > 0 {
-            self.cache.borrow_mut().namespaces.insert(namespace.clone(), self.ns);
+            self.cache
+                .borrow_mut()
+                .namespaces
+                .insert(namespace.clone(), self.ns);
         }
         Ok(())
     }
@@ -140,7 +147,9 @@ impl<'a> Tx<'a> {
 
     /// Runs a statement. Returns the number of changed rows.
     pub(crate) fn exec(&self, sql: &str, params: impl Params) -> Result<usize, StoreError> {
-        self.prepare(sql).and_then(|mut statement| statement.execute(params)).map_err(|e| self.error(&e))
+        self.prepare(sql)
+            .and_then(|mut statement| statement.execute(params))
+            .map_err(|e| self.error(&e))
     }
 
     /// The first row, if there is one.
@@ -179,14 +188,20 @@ impl<'a> Tx<'a> {
 
     /// A single number; 0 when there is no row.
     pub(crate) fn number(&self, sql: &str, params: impl Params) -> Result<u64, StoreError> {
-        Ok(self.row(sql, params, |row| row.get::<_, Option<u64>>(0))?.flatten().unwrap_or(0))
+        Ok(self
+            .row(sql, params, |row| row.get::<_, Option<u64>>(0))?
+            .flatten()
+            .unwrap_or(0))
     }
 
     fn prepare(&self, sql: &str) -> rusqlite::Result<rusqlite::CachedStatement<'a>> {
         let edit = self.edits.iter().find(|edit| sql.contains(&edit.find));
         match edit {
             None => self.connection.prepare_cached(sql),
-            Some(edit) => self.connection.prepare_cached(&sql.replacen(&edit.find, &edit.replace, 1)),
+            Some(edit) => {
+                self.connection
+                    .prepare_cached(&sql.replacen(&edit.find, &edit.replace, 1))
+            }
         }
     }
 
@@ -232,8 +247,11 @@ impl<'a> Tx<'a> {
         }
         let queue = self.make_queue(&lane.queue)?;
         // Numbers below 0 are for jobs with keys: see schema_8.sql.
-        let number =
-            if lane.is_for_keys() { "(SELECT min(ifnull(min(lane), 0), 0) - 1 FROM lanes)" } else { "NULL" };
+        let number = if lane.is_for_keys() {
+            "(SELECT min(ifnull(min(lane), 0), 0) - 1 FROM lanes)"
+        } else {
+            "NULL"
+        };
         self.exec(
             &format!("INSERT INTO lanes (lane, queue, kind) VALUES ({number}, ?1, ?2)"),
             (queue, lane.kind.as_str()),
@@ -244,21 +262,29 @@ impl<'a> Tx<'a> {
 
     /// The row of a queue. Creates it if there is none.
     pub(crate) fn make_queue(&self, queue: &Name) -> Result<i64, StoreError> {
-        self.exec("INSERT OR IGNORE INTO queues (ns, name) VALUES (?1, ?2)", (self.ns, queue.as_str()))?;
+        self.exec(
+            "INSERT OR IGNORE INTO queues (ns, name) VALUES (?1, ?2)",
+            (self.ns, queue.as_str()),
+        )?;
         self.find_queue(queue)?
             .ok_or_else(|| StoreError::Refused("a queue that was made is not there".to_owned()))
     }
 
     /// The row of a queue, if it exists.
     pub(crate) fn find_queue(&self, queue: &Name) -> Result<Option<i64>, StoreError> {
-        self.row("SELECT queue FROM queues WHERE ns = ?1 AND name = ?2", (self.ns, queue.as_str()), |row| {
-            row.get(0)
-        })
+        self.row(
+            "SELECT queue FROM queues WHERE ns = ?1 AND name = ?2",
+            (self.ns, queue.as_str()),
+            |row| row.get(0),
+        )
     }
 
     /// The next record id or place.
     pub(crate) fn next_number(&self) -> Result<u64, StoreError> {
-        self.number("UPDATE sequence SET last = last + 1 WHERE one = 1 RETURNING last", [])
+        self.number(
+            "UPDATE sequence SET last = last + 1 WHERE one = 1 RETURNING last",
+            [],
+        )
     }
 
     /// Adds `more`, which may be negative, to a lane's count of waiting jobs.
@@ -284,7 +310,11 @@ impl<'a> Tx<'a> {
     /// Does what the triggers of gates have left to the end of a call.
     pub(crate) fn end_call(&self) -> Result<(), StoreError> {
         let has_changed_gates = self.signalled.get() && self.uses_gates.get() == Some(true);
-        if has_changed_gates { crate::tables::batches::note_time(self) } else { Ok(()) }
+        if has_changed_gates {
+            crate::tables::batches::note_time(self)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether any job has a key or a batch.
@@ -292,8 +322,7 @@ impl<'a> Tx<'a> {
         if let Some(known) = self.uses_gates.get() {
             return Ok(known);
         }
-        let any =
-            "SELECT 1 FROM lanes WHERE lane < 0 UNION ALL SELECT 1 FROM members WHERE record > 0 LIMIT 1";
+        let any = "SELECT 1 FROM lanes WHERE lane < 0 UNION ALL SELECT 1 FROM members WHERE record > 0 LIMIT 1";
         let found = self.number(any, [])? > 0;
         self.uses_gates.set(Some(found));
         Ok(found)
@@ -304,7 +333,9 @@ impl<'a> Tx<'a> {
         if !self.uses_gates()? {
             return Ok(());
         }
-        let of_batch = self.row("SELECT 1 FROM members WHERE record = ?1", [record], |_| Ok(()))?;
+        let of_batch = self.row("SELECT 1 FROM members WHERE record = ?1", [record], |_| {
+            Ok(())
+        })?;
         if of_batch.is_some() {
             self.note_gates();
             self.exec("INSERT INTO ended_members VALUES (?1, ?2)", (record, state))?;
@@ -314,13 +345,15 @@ impl<'a> Tx<'a> {
 
     /// Deletes the records from `first` to `last`.
     pub(crate) fn forget_jobs(&self, first: u64, last: u64) -> Result<(), StoreError> {
-        self.exec("DELETE FROM jobs WHERE record BETWEEN ?1 AND ?2", (first, last))?;
+        self.exec(
+            "DELETE FROM jobs WHERE record BETWEEN ?1 AND ?2",
+            (first, last),
+        )?;
         if !self.uses_gates()? {
             return Ok(());
         }
         for record in first..=last {
-            let known =
-                "SELECT 1 FROM keyed WHERE record = ?1 UNION ALL SELECT 1 FROM members WHERE record = ?1";
+            let known = "SELECT 1 FROM keyed WHERE record = ?1 UNION ALL SELECT 1 FROM members WHERE record = ?1";
             if self.row(known, [record], |_| Ok(()))?.is_some() {
                 self.note_gates();
                 self.exec("INSERT INTO gone_jobs VALUES (?1)", [record])?;
@@ -332,14 +365,21 @@ impl<'a> Tx<'a> {
     /// Signals that a lane has become claimable earlier.
     pub(crate) fn wake_lane(&self, lane: i64, due_ms: u64) -> Result<(), StoreError> {
         self.signalled.set(true);
-        self.exec("INSERT INTO wakes (ns, lane, due_ms) VALUES (?1, ?2, ?3)", (self.ns, lane, due_ms))
-            .map(drop)
+        self.exec(
+            "INSERT INTO wakes (ns, lane, due_ms) VALUES (?1, ?2, ?3)",
+            (self.ns, lane, due_ms),
+        )
+        .map(drop)
     }
 
     /// Signals that a recall waits for a session.
     pub(crate) fn wake_session(&self, session: &SessionId) -> Result<(), StoreError> {
         self.signalled.set(true);
-        self.exec("INSERT INTO wakes (ns, session) VALUES (?1, ?2)", (self.ns, &*session.0)).map(drop)
+        self.exec(
+            "INSERT INTO wakes (ns, session) VALUES (?1, ?2)",
+            (self.ns, &*session.0),
+        )
+        .map(drop)
     }
 
     /// Whether this call has sent a signal.

@@ -110,7 +110,11 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, log_after: monotonic(), log_grown: LOG_BYTES_URGENT }
+        Self {
+            shared,
+            log_after: monotonic(),
+            log_grown: LOG_BYTES_URGENT,
+        }
     }
 
     /// Runs until all callers are gone.
@@ -136,19 +140,29 @@ impl Writer {
         };
         let until = monotonic() + TAKING_CALLS;
         let takes_all = full || !by_power;
-        let mut batch = Batch { first: Some(first), calls, takes_all, taken: 0, until, left_over: None };
+        let mut batch = Batch {
+            first: Some(first),
+            calls,
+            takes_all,
+            taken: 0,
+            until,
+            left_over: None,
+        };
         let mut deliveries = Vec::new();
         let worked = work(&self.shared, &opened, &mut batch, &mut deliveries);
         let committed = worked.and_then(|worked| match worked {
             Worked::Undone => Ok(false),
-            Worked::Done { signalled } => run(&opened, &self.shared.path, "COMMIT").map(|()| signalled),
+            Worked::Done { signalled } => {
+                run(&opened, &self.shared.path, "COMMIT").map(|()| signalled)
+            }
         });
         let mut whole = true;
         if let Err(error) = &committed {
             // The cached rows may have been rolled back.
             opened.cache.take();
             whole = !is_broken(error)
-                && (opened.connection.is_autocommit() || run(&opened, &self.shared.path, "ROLLBACK").is_ok());
+                && (opened.connection.is_autocommit()
+                    || run(&opened, &self.shared.path, "ROLLBACK").is_ok());
         }
         let answer = committed.clone().map(drop);
         for deliver in deliveries {
@@ -205,11 +219,17 @@ impl Writer {
             return;
         }
         let connection = &mut opened.connection;
-        let patience = if urgent { LOG_PATIENCE_URGENT } else { LOG_PATIENCE };
+        let patience = if urgent {
+            LOG_PATIENCE_URGENT
+        } else {
+            LOG_PATIENCE
+        };
         // Try the checkpoint even if this process's readers don't finish in time.
         let _alone = self.shared.reading.try_write_for(patience);
         let cut = wait_for_locks(connection, patience).and_then(|()| {
-            connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0))
+            connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
+                row.get::<_, bool>(0)
+            })
         });
         if cut != Ok(false) {
             tracing::debug!(file = %self.shared.path.display(), ?cut, "the store's log cannot be cut back yet");
@@ -272,15 +292,23 @@ fn work(
         let read = match place {
             0 => Ok(tx.now_us),
             _ => {
-                let read = shared.time.read(&opened.connection, false).map(|reading| reading.now_us);
+                let read = shared
+                    .time
+                    .read(&opened.connection, false)
+                    .map(|reading| reading.now_us);
                 read.map_err(|e| store_error(&e, &shared.path))
             }
         };
         // Most transactions have one call. It needs no savepoint, which would make SQLite copy each page before changing it.
         let is_first = place == 0 && opened.connection.total_changes() == changes;
         let begun = read.map(|now_us| tx.tell_time(now_us));
-        let saved =
-            begun.and_then(|()| if is_first { Ok(()) } else { run(opened, &shared.path, "SAVEPOINT call") });
+        let saved = begun.and_then(|()| {
+            if is_first {
+                Ok(())
+            } else {
+                run(opened, &shared.path, "SAVEPOINT call")
+            }
+        });
         if let Err(error) = saved {
             call.fail(&error);
             return Err(error);
@@ -315,9 +343,14 @@ fn work(
         }
     }
     for (lane, more) in waiting.into_iter().filter(|(_, more)| *more != 0) {
-        tx.exec("UPDATE lanes SET jobs = jobs + ?2 WHERE lane = ?1", (lane, more))?;
+        tx.exec(
+            "UPDATE lanes SET jobs = jobs + ?2 WHERE lane = ?1",
+            (lane, more),
+        )?;
     }
-    Ok(Worked::Done { signalled: tx.has_signalled() })
+    Ok(Worked::Done {
+        signalled: tx.has_signalled(),
+    })
 }
 
 #[cfg(test)]
@@ -335,19 +368,29 @@ mod tests {
 
     fn database(options: SqliteOptions) -> (TempDir, Database) {
         let folder = tempfile::tempdir().expect("a folder");
-        let database = Database::new(folder.path().join("jobs.db"), Name::new("n").expect("a name"), options);
+        let database = Database::new(
+            folder.path().join("jobs.db"),
+            Name::new("n").expect("a name"),
+            options,
+        );
         (folder, database)
     }
 
     async fn keep(database: &Database, word: &'static str) -> Result<usize, StoreError> {
         database
-            .write(Durable::Yes, move |tx| tx.exec("INSERT INTO queues (ns, name) VALUES (1, ?1)", [word]))
+            .write(Durable::Yes, move |tx| {
+                tx.exec("INSERT INTO queues (ns, name) VALUES (1, ?1)", [word])
+            })
             .await
     }
 
     async fn kept(database: &Database) -> Vec<String> {
         database
-            .read(|tx| tx.rows("SELECT name FROM queues ORDER BY queue", [], |row| row.get(0)))
+            .read(|tx| {
+                tx.rows("SELECT name FROM queues ORDER BY queue", [], |row| {
+                    row.get(0)
+                })
+            })
             .await
             .expect("read")
     }
@@ -399,13 +442,18 @@ mod tests {
     #[tokio::test]
     async fn a_fault_outside_of_the_calls_does_not_end_the_writer() {
         let clock = Arc::<Faulty>::default();
-        let (_folder, database) =
-            database(SqliteOptions { clock: clock.clone(), ..SqliteOptions::default() });
+        let (_folder, database) = database(SqliteOptions {
+            clock: clock.clone(),
+            ..SqliteOptions::default()
+        });
         assert_eq!(keep(&database, "a").await, Ok(1));
         clock.0.store(true, Relaxed);
         for _ in 0..2 {
             let failed = keep(&database, "b").await;
-            assert!(matches!(&failed, Err(StoreError::Unreachable(_))), "{failed:?}");
+            assert!(
+                matches!(&failed, Err(StoreError::Unreachable(_))),
+                "{failed:?}"
+            );
         }
         clock.0.store(false, Relaxed);
         assert_eq!(keep(&database, "c").await, Ok(1));
@@ -417,12 +465,15 @@ mod tests {
         let (_folder, database) = database(SqliteOptions::default());
         assert_eq!(keep(&database, "a").await, Ok(1));
         let limit = |pages: u32| {
-            database.write(Durable::No, move |tx| tx.number(&format!("PRAGMA max_page_count = {pages}"), []))
+            database.write(Durable::No, move |tx| {
+                tx.number(&format!("PRAGMA max_page_count = {pages}"), [])
+            })
         };
         limit(40).await.expect("set");
         let client = hold(&database);
-        let large = database
-            .write(Durable::Yes, |tx| tx.exec("INSERT INTO logs VALUES (1, 1, hex(zeroblob(1000000)))", []));
+        let large = database.write(Durable::Yes, |tx| {
+            tx.exec("INSERT INTO logs VALUES (1, 1, hex(zeroblob(1000000)))", [])
+        });
         let (before, failed, after, _) =
             tokio::join!(keep(&database, "b"), large, keep(&database, "c"), async {
                 client.execute_batch("ROLLBACK")

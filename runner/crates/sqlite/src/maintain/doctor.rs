@@ -34,27 +34,39 @@ impl RepairStore for SqliteStore {
     async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError> {
         let mut all = Findings::default();
         let shared = Arc::clone(&self.database.shared);
-        let looked = tokio::task::spawn_blocking(move || file::look(&shared.path, &shared.options, repair));
+        let looked =
+            tokio::task::spawn_blocking(move || file::look(&shared.path, &shared.options, repair));
         let (found, sound) = looked.await.map_err(ended)??;
         all.add(found);
         if !sound {
             return Ok(all.list);
         }
-        self.step(repair, &mut all, |tx, sight| jobs::look_at_lanes(tx, sight).map(|()| None::<()>)).await?;
+        self.step(repair, &mut all, |tx, sight| {
+            jobs::look_at_lanes(tx, sight).map(|()| None::<()>)
+        })
+        .await?;
         self.walk(repair, &mut all, jobs::look_at_entries).await?;
         self.walk(repair, &mut all, jobs::look_at_leases).await?;
         self.walk(repair, &mut all, jobs::look_at_records).await?;
-        let pasts = |tx: &Tx<'_>, sight: &mut Sight, from| rest::look_at_rows(tx, sight, from, "past");
+        let pasts =
+            |tx: &Tx<'_>, sight: &mut Sight, from| rest::look_at_rows(tx, sight, from, "past");
         self.walk(repair, &mut all, pasts).await?;
         self.walk(repair, &mut all, rest::look_at_logs).await?;
-        let progress = |tx: &Tx<'_>, sight: &mut Sight, from| rest::look_at_rows(tx, sight, from, "progress");
+        let progress =
+            |tx: &Tx<'_>, sight: &mut Sight, from| rest::look_at_rows(tx, sight, from, "progress");
         self.walk(repair, &mut all, progress).await?;
         self.walk(repair, &mut all, rest::look_at_ids).await?;
         self.walk(repair, &mut all, rest::look_at_state).await?;
         self.look_at_counters(repair, &mut all).await?;
-        if all.list.iter().all(|finding| finding.severity == Severity::Warning) {
-            self.step(false, &mut all, |tx, sight| counters::take_census(tx, sight).map(|()| None::<()>))
-                .await?;
+        if all
+            .list
+            .iter()
+            .all(|finding| finding.severity == Severity::Warning)
+        {
+            self.step(false, &mut all, |tx, sight| {
+                counters::take_census(tx, sight).map(|()| None::<()>)
+            })
+            .await?;
         }
         Ok(all.list)
     }
@@ -74,7 +86,9 @@ impl SqliteStore {
     ) -> Result<(), StoreError> {
         let mut next = Some(C::default());
         while let Some(from) = next {
-            next = self.step(repair, all, move |tx, sight| step(tx, sight, from)).await?;
+            next = self
+                .step(repair, all, move |tx, sight| step(tx, sight, from))
+                .await?;
         }
         Ok(())
     }
@@ -86,8 +100,12 @@ impl SqliteStore {
         all: &mut Findings,
         work: impl FnOnce(&Tx<'_>, &mut Sight) -> Result<Option<C>, StoreError> + Send + 'static,
     ) -> Result<Option<C>, StoreError> {
-        let mut sight =
-            Sight { repair, found: Vec::new(), heads: Heads::default(), number_max: all.number_max };
+        let mut sight = Sight {
+            repair,
+            found: Vec::new(),
+            heads: Heads::default(),
+            number_max: all.number_max,
+        };
         let look = move |tx: &Tx<'_>| {
             let next = work(tx, &mut sight)?;
             std::mem::take(&mut sight.heads).signal(tx)?;
@@ -98,7 +116,9 @@ impl SqliteStore {
         } else {
             // Bypass the call timeout: this read may take longer, and blocks no other call.
             let shared = Arc::clone(&self.database.shared);
-            tokio::task::spawn_blocking(move || shared.read(look)).await.map_err(ended)??
+            tokio::task::spawn_blocking(move || shared.read(look))
+                .await
+                .map_err(ended)??
         };
         all.add(found);
         all.number_max = number_max;
@@ -173,7 +193,8 @@ impl Sight {
     ) -> Result<(), StoreError> {
         let repaired = self.repair.then(|| mended.to_owned());
         let finding = Finding::new(check, place.into(), message.into(), repaired);
-        self.found.push(finding.ok_or_else(|| StoreError::Refused(format!("unknown finding {check}")))?);
+        self.found
+            .push(finding.ok_or_else(|| StoreError::Refused(format!("unknown finding {check}")))?);
         Ok(())
     }
 
@@ -183,15 +204,25 @@ impl Sight {
 }
 
 /// Moves rows of a table into quarantine.
-fn set_aside(tx: &Tx<'_>, table: &str, which: &str, params: impl Params + Clone) -> Result<(), StoreError> {
-    let rows = tx.rows(&format!("SELECT * FROM {table} WHERE {which}"), params.clone(), row_json)?;
+fn set_aside(
+    tx: &Tx<'_>,
+    table: &str,
+    which: &str,
+    params: impl Params + Clone,
+) -> Result<(), StoreError> {
+    let rows = tx.rows(
+        &format!("SELECT * FROM {table} WHERE {which}"),
+        params.clone(),
+        row_json,
+    )?;
     for row in rows {
         tx.exec(
             "INSERT INTO quarantine (ns, at_ms, was_in, content) VALUES (?1, ?2, ?3, ?4)",
             (tx.ns, tx.now_ms, table, row.to_string()),
         )?;
     }
-    tx.exec(&format!("DELETE FROM {table} WHERE {which}"), params).map(drop)
+    tx.exec(&format!("DELETE FROM {table} WHERE {which}"), params)
+        .map(drop)
 }
 
 /// A row as JSON, whatever its columns and their types.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hourhand_core::clock::{HostClock, monotonic};
-use hourhand_store::maintain::examination::{CALLS_TIMED, ClockSeen, Facts, Measures, Spread, time_claims};
+use hourhand_store::maintain::examination::{
+    CALLS_TIMED, ClockSeen, Facts, Measures, Spread, time_claims,
+};
 use hourhand_store::{Examination, ExamineStore, Finding, StoreError};
 use rusqlite::Connection;
 
@@ -48,7 +50,9 @@ impl ExamineStore for SqliteStore {
         match self.measure(inside.clock).await {
             Ok(measures) => {
                 measures.tell(&mut examination.facts);
-                examination.findings.extend(measures.judge(&seen.place, write_ms_max, SLOW_DISK));
+                examination
+                    .findings
+                    .extend(measures.judge(&seen.place, write_ms_max, SLOW_DISK));
             }
             Err(error) => examination.explain(error, "writes are refused", &seen.place)?,
         }
@@ -68,9 +72,17 @@ impl SqliteStore {
         let ahead_us = inside.now_us as f64 - clock.wall_us() as f64;
         // The store's clock was read earlier, up to this long ago.
         let since_us = clock.boot_us().saturating_sub(inside.boot_us) as f64;
-        let seen =
-            ClockSeen { ahead_ms: (ahead_us + since_us) / 1_000.0, uncertainty_ms: since_us / 1_000.0 };
-        Ok((look(&self.database.shared), Inside { clock: seen, ..inside }))
+        let seen = ClockSeen {
+            ahead_ms: (ahead_us + since_us) / 1_000.0,
+            uncertainty_ms: since_us / 1_000.0,
+        };
+        Ok((
+            look(&self.database.shared),
+            Inside {
+                clock: seen,
+                ..inside
+            },
+        ))
     }
 
     /// Measures latencies. The round trip is a write transaction that changes no value.
@@ -78,11 +90,18 @@ impl SqliteStore {
         let mut took = Vec::with_capacity(CALLS_TIMED);
         for _ in 0..CALLS_TIMED {
             let asked = monotonic();
-            let write = |tx: &Tx<'_>| tx.exec("UPDATE sequence SET last = last WHERE one = 1", []).map(drop);
+            let write = |tx: &Tx<'_>| {
+                tx.exec("UPDATE sequence SET last = last WHERE one = 1", [])
+                    .map(drop)
+            };
             self.database.write(Durable::Yes, write).await?;
             took.push(monotonic().saturating_duration_since(asked));
         }
-        Ok(Measures { clock, round_trip: Spread::of(took), claim: time_claims(self).await? })
+        Ok(Measures {
+            clock,
+            round_trip: Spread::of(took),
+            claim: time_claims(self).await?,
+        })
     }
 }
 
@@ -120,7 +139,10 @@ impl Inside {
         facts.add("version", format!("SQLite {}", self.version));
         facts.add("schema", self.schema);
         facts.add("journal", self.journal.as_str());
-        facts.add("used_bytes", self.page_bytes * self.pages.saturating_sub(self.free_pages));
+        facts.add(
+            "used_bytes",
+            self.page_bytes * self.pages.saturating_sub(self.free_pages),
+        );
         facts.add("unused_bytes", self.page_bytes * self.free_pages);
     }
 }
@@ -141,6 +163,8 @@ fn look(shared: &Shared) -> FileSeen {
         free_bytes: room.map(|room| room.free_bytes),
         disk_bytes: room.map(|room| room.all_bytes),
         file_system: file_system(path),
-        mode: std::fs::metadata(path).ok().map(|file| file.permissions().mode() & 0o777),
+        mode: std::fs::metadata(path)
+            .ok()
+            .map(|file| file.permissions().mode() & 0o777),
     }
 }

@@ -32,9 +32,16 @@ impl ExportJobs for SqliteStore {
         let marks = marks_of(&self.copy_note("", "").await?.unwrap_or_default());
         self.database
             .read(|tx| {
-                let name =
-                    tx.row("SELECT identity FROM namespaces WHERE ns = ?1", [tx.ns], |row| row.get(0))?;
-                Ok(Origin { name: name.flatten(), last: tx.number("SELECT last FROM sequence", [])?, marks })
+                let name = tx.row(
+                    "SELECT identity FROM namespaces WHERE ns = ?1",
+                    [tx.ns],
+                    |row| row.get(0),
+                )?;
+                Ok(Origin {
+                    name: name.flatten(),
+                    last: tx.number("SELECT last FROM sequence", [])?,
+                    marks,
+                })
             })
             .await
     }
@@ -42,7 +49,9 @@ impl ExportJobs for SqliteStore {
     async fn export_jobs(&self, jobs: &[JobRef]) -> Result<Vec<Option<ExportedJob>>, StoreError> {
         let jobs = jobs.to_vec();
         let read = move |tx: &Tx<'_>| {
-            jobs.iter().map(|name| locate(tx, name)?.map_or(Ok(None), |record| job(tx, record))).collect()
+            jobs.iter()
+                .map(|name| locate(tx, name)?.map_or(Ok(None), |record| job(tx, record)))
+                .collect()
         };
         self.database.read(read).await
     }
@@ -62,8 +71,17 @@ impl ExportJobs for SqliteStore {
                 self.database.read(move |tx| ids(tx, after)).await
             }
             "queues" => {
-                let items = self.counts().await?.queues.into_iter().map(Exported::from).collect();
-                Ok(Page { items, cursor: Some("state::".to_owned()) })
+                let items = self
+                    .counts()
+                    .await?
+                    .queues
+                    .into_iter()
+                    .map(Exported::from)
+                    .collect();
+                Ok(Page {
+                    items,
+                    cursor: Some("state::".to_owned()),
+                })
             }
             "state" => {
                 let (bucket, key) = at.split_once(':').unwrap_or_default();
@@ -85,7 +103,9 @@ fn jobs(tx: &Tx<'_>, after: u64) -> Result<Page<Exported>, StoreError> {
     let (mut items, mut bytes, mut last) = (Vec::with_capacity(records.len()), 0, None);
     for record in records {
         last = Some(record);
-        let Some(job) = job(tx, record)? else { continue };
+        let Some(job) = job(tx, record)? else {
+            continue;
+        };
         let item = Exported::Job(Box::new(job));
         bytes += item.bytes();
         items.push(item);
@@ -93,26 +113,42 @@ fn jobs(tx: &Tx<'_>, after: u64) -> Result<Page<Exported>, StoreError> {
             break;
         }
     }
-    Ok(Page { items, cursor: last.map(|record| format!("jobs:{record}")) })
+    Ok(Page {
+        items,
+        cursor: last.map(|record| format!("jobs:{record}")),
+    })
 }
 
 /// A job; `None` if it is damaged, which the doctor reports.
 fn job(tx: &Tx<'_>, record: u64) -> Result<Option<ExportedJob>, StoreError> {
-    let Some((job, due_ms, has_id)) = load_own(tx, record)? else { return Ok(None) };
-    let logs =
-        tx.rows("SELECT attempt, text FROM logs WHERE record = ?1 ORDER BY attempt", [record], |row| {
-            Ok(AttemptLog::kept(row.get(0)?, row.get(1)?))
-        })?;
+    let Some((job, due_ms, has_id)) = load_own(tx, record)? else {
+        return Ok(None);
+    };
+    let logs = tx.rows(
+        "SELECT attempt, text FROM logs WHERE record = ?1 ORDER BY attempt",
+        [record],
+        |row| Ok(AttemptLog::kept(row.get(0)?, row.get(1)?)),
+    )?;
     let mut exported = ExportedJob::untouched(record, job, has_id, due_ms, logs);
     let mut owner = None;
     if let Some(mut past) = PastRow::load(tx, record)? {
-        owner = past.settled.take().map(|(session, token)| Owner { session, token });
+        owner = past
+            .settled
+            .take()
+            .map(|(session, token)| Owner { session, token });
         add_past(&mut exported, past);
     }
     let lease = LeaseRow::load(tx, record)?;
     if let Some(lease) = &lease {
-        exported.take_back(&lease.lost(&runner_of(tx, &lease.session)?), tx.id_memory, tx.now_us);
-        owner = Some(Owner { session: lease.session.clone(), token: lease.token });
+        exported.take_back(
+            &lease.lost(&runner_of(tx, &lease.session)?),
+            tx.id_memory,
+            tx.now_us,
+        );
+        owner = Some(Owner {
+            session: lease.session.clone(),
+            token: lease.token,
+        });
     }
     exported.add_progress(progress(tx, record)?, owner.as_ref());
     move_out(tx, &mut exported)?;
@@ -124,12 +160,14 @@ fn add_past(job: &mut ExportedJob, past: PastRow) {
     (job.due_ms, job.place) = (past.due_ms, past.place);
     job.result = past.result.unwrap_or_default().into();
     (job.events, job.history) = (past.events, past.history.into());
-    job.end = finished_state(&past.state).zip(past.end).map(|(state, end)| JobEnd {
-        state,
-        at_ms: end.ended_ms,
-        expires_ms: end.expire_ms,
-        forget_ms: end.forget_ms,
-    });
+    job.end = finished_state(&past.state)
+        .zip(past.end)
+        .map(|(state, end)| JobEnd {
+            state,
+            at_ms: end.ended_ms,
+            expires_ms: end.expire_ms,
+            forget_ms: end.forget_ms,
+        });
 }
 
 fn ids(tx: &Tx<'_>, (queue, id): (i64, String)) -> Result<Page<Exported>, StoreError> {
@@ -158,8 +196,15 @@ fn ids(tx: &Tx<'_>, (queue, id): (i64, String)) -> Result<Page<Exported>, StoreE
         Some((_, (queue, id))) => format!("ids:{queue}:{id}"),
         None => "jobs:0".to_owned(),
     };
-    let items = rows.into_iter().filter_map(|(remembered, _)| remembered).map(Exported::Id).collect();
-    Ok(Page { items, cursor: Some(cursor) })
+    let items = rows
+        .into_iter()
+        .filter_map(|(remembered, _)| remembered)
+        .map(Exported::Id)
+        .collect();
+    Ok(Page {
+        items,
+        cursor: Some(cursor),
+    })
 }
 
 fn state(tx: &Tx<'_>, (bucket, key): (String, String)) -> Result<Page<Exported>, StoreError> {
@@ -176,7 +221,13 @@ fn state(tx: &Tx<'_>, (bucket, key): (String, String)) -> Result<Page<Exported>,
         None => "ids:0:".to_owned(),
     };
     let exported = |(bucket, entry): (String, StateEntry)| {
-        Some(Exported::State(ExportedState { bucket: Name::new(&bucket).ok()?, entry }))
+        Some(Exported::State(ExportedState {
+            bucket: Name::new(&bucket).ok()?,
+            entry,
+        }))
     };
-    Ok(Page { items: rows.into_iter().filter_map(exported).collect(), cursor: Some(cursor) })
+    Ok(Page {
+        items: rows.into_iter().filter_map(exported).collect(),
+        cursor: Some(cursor),
+    })
 }

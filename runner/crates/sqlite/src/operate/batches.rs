@@ -3,7 +3,8 @@
 use async_trait::async_trait;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{
-    BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, JobRef, LAST_JOBS_SHOWN, Page, StoreError,
+    BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, JobRef, LAST_JOBS_SHOWN, Page,
+    StoreError,
 };
 
 use super::view::load_own;
@@ -18,8 +19,15 @@ const CURSOR: &str = "n";
 impl Batches for SqliteStore {
     async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSeen>, StoreError> {
         query.check()?;
-        let after = query.cursor.as_deref().unwrap_or(CURSOR).strip_prefix(CURSOR);
-        let (after, query) = (after.ok_or_else(|| query.invalid_cursor())?.to_owned(), query.clone());
+        let after = query
+            .cursor
+            .as_deref()
+            .unwrap_or(CURSOR)
+            .strip_prefix(CURSOR);
+        let (after, query) = (
+            after.ok_or_else(|| query.invalid_cursor())?.to_owned(),
+            query.clone(),
+        );
         self.database.read(move |tx| page(tx, &query, &after)).await
     }
 
@@ -32,7 +40,9 @@ impl Batches for SqliteStore {
         let name = name.to_owned();
         let delete = move |tx: &Tx<'_>| match seen(tx, &name)? {
             None => Ok(BatchDeleted::NotFound),
-            Some(batch) if batch.open > 0 || !batch.last_jobs.is_empty() => Ok(BatchDeleted::InUse(batch)),
+            Some(batch) if batch.open > 0 || !batch.last_jobs.is_empty() => {
+                Ok(BatchDeleted::InUse(batch))
+            }
             Some(_) => {
                 tx.exec("DELETE FROM batches WHERE gate = ?1", [gate_of(tx, &name)])?;
                 Ok(BatchDeleted::Done)
@@ -54,8 +64,13 @@ fn page(tx: &Tx<'_>, query: &BatchQuery, after: &str) -> Result<Page<BatchSeen>,
         (gate_of(tx, &query.prefix), gate_of(tx, after), &query.suffix, query.limit),
         |row| row.get::<_, String>(0),
     )?;
-    let cursor = names.get(query.limit - 1).map(|last| format!("{CURSOR}{last}"));
-    let items = names.iter().filter_map(|name| seen(tx, name).transpose()).collect::<Result<_, _>>()?;
+    let cursor = names
+        .get(query.limit - 1)
+        .map(|last| format!("{CURSOR}{last}"));
+    let items = names
+        .iter()
+        .filter_map(|name| seen(tx, name).transpose())
+        .collect::<Result<_, _>>()?;
     Ok(Page { items, cursor })
 }
 
@@ -78,13 +93,21 @@ fn seen(tx: &Tx<'_>, name: &str) -> Result<Option<BatchSeen>, StoreError> {
             })
         },
     )?;
-    let Some(mut batch) = batch else { return Ok(None) };
+    let Some(mut batch) = batch else {
+        return Ok(None);
+    };
     let waiting = "SELECT record FROM lines WHERE gate = ?1 ORDER BY later, due_ms, place LIMIT ?2";
     for record in tx.rows(waiting, (&gate, LAST_JOBS_SHOWN), |row| row.get(0))? {
-        batch.last_jobs.extend(load_own(tx, record)?.map(|(job, _, has_id)| JobRef {
-            id: if has_id { job.id } else { lasting_name(&job.id, record) },
-            queue: job.queue,
-        }));
+        batch
+            .last_jobs
+            .extend(load_own(tx, record)?.map(|(job, _, has_id)| JobRef {
+                id: if has_id {
+                    job.id
+                } else {
+                    lasting_name(&job.id, record)
+                },
+                queue: job.queue,
+            }));
     }
     Ok(Some(batch))
 }

@@ -25,7 +25,12 @@ use crate::work::logs::{drop_progress, open_life};
 
 #[async_trait]
 impl ChangeJobs for SqliteStore {
-    async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError> {
+    async fn change(
+        &self,
+        jobs: &[JobRef],
+        change: Change,
+        by: &str,
+    ) -> Result<Vec<Verdict>, StoreError> {
         let message = message_of(by)?;
         let mut verdicts = Vec::with_capacity(jobs.len());
         for step in jobs.chunks(BATCH_MAX) {
@@ -42,7 +47,12 @@ impl ChangeJobs for SqliteStore {
         edit.check()?;
         let (jobs, edit, message) = ([job.clone()], edit.clone(), message_of(by)?);
         let work = move |tx: &Tx<'_>| {
-            check_room(tx, edit.payload.as_ref().map_or(0, |payload| payload.len() as u64))?;
+            check_room(
+                tx,
+                edit.payload
+                    .as_ref()
+                    .map_or(0, |payload| payload.len() as u64),
+            )?;
             Acting::new(tx, &message).on_each(&jobs, |acting, job| acting.edit(job, &edit))
         };
         Ok(self.database.write(Durable::Yes, work).await?[0])
@@ -52,7 +62,8 @@ impl ChangeJobs for SqliteStore {
         let jobs = [job.clone()];
         let work = move |tx: &Tx<'_>| {
             Acting::new(tx, "").on_each(&jobs, |acting, job| {
-                job.lease.map_or(Ok(Verdict::Done), |lease| acting.give_back(&lease))
+                job.lease
+                    .map_or(Ok(Verdict::Done), |lease| acting.give_back(&lease))
             })
         };
         Ok(self.database.write(Durable::No, work).await?[0])
@@ -61,8 +72,12 @@ impl ChangeJobs for SqliteStore {
 
 /// Whether a job was a dead letter at `until_ms`, and still is.
 fn has_died(job: &JobRow, until_ms: u64) -> bool {
-    let past = job.past.as_ref().filter(|past| job.lease.is_none() && past.state == letter_of(State::Dead));
-    past.and_then(|past| past.end.as_ref()).is_some_and(|end| end.ended_ms <= until_ms)
+    let past = job
+        .past
+        .as_ref()
+        .filter(|past| job.lease.is_none() && past.state == letter_of(State::Dead));
+    past.and_then(|past| past.end.as_ref())
+        .is_some_and(|end| end.ended_ms <= until_ms)
 }
 
 /// Asks the runner that has the job to stop it (c), or to release it if it has not started (r). A later request does not
@@ -110,7 +125,11 @@ impl<'a> Acting<'a> {
             let verdict = match seen.get(job) {
                 Some(verdict) => *verdict,
                 None => {
-                    match locate(tx, job)?.map(|record| JobRow::load(tx, record)).transpose()?.flatten() {
+                    match locate(tx, job)?
+                        .map(|record| JobRow::load(tx, record))
+                        .transpose()?
+                        .flatten()
+                    {
                         Some(row) => act(&mut self, row)?,
                         None => Verdict::NotFound,
                     }
@@ -130,7 +149,9 @@ impl<'a> Acting<'a> {
 
     fn act(&mut self, job: &JobRow, change: Change) -> Result<Verdict, StoreError> {
         match change {
-            Change::RequeueDead(until_ms) | Change::DeleteDead(until_ms) if !has_died(job, until_ms) => {
+            Change::RequeueDead(until_ms) | Change::DeleteDead(until_ms)
+                if !has_died(job, until_ms) =>
+            {
                 Ok(Verdict::Conflict(job.state(self.tx)))
             }
             Change::Cancel(retention) => {
@@ -151,7 +172,11 @@ impl<'a> Acting<'a> {
 
     /// Recalls a prefetched job; a running job is a conflict.
     fn give_back(&mut self, lease: &LeaseRow) -> Result<Verdict, StoreError> {
-        if lease.is_held(self.tx) { self.recall(lease, "r") } else { Ok(Verdict::Conflict(State::Running)) }
+        if lease.is_held(self.tx) {
+            self.recall(lease, "r")
+        } else {
+            Ok(Verdict::Conflict(State::Running))
+        }
     }
 
     /// Cancels the earlier jobs of the same id and kind, if this job has the id. Those of a batch's last job belong to other batches.
@@ -163,7 +188,11 @@ impl<'a> Acting<'a> {
             && let Some(holder) = Holder::load(tx, job.record)?
             && !matches!(holder.job.key(), Some(Key::AfterBatch(_)))
         {
-            for other in holder.earlier_jobs(tx)?.iter().filter(|other| other.job.kind == holder.job.kind) {
+            for other in holder
+                .earlier_jobs(tx)?
+                .iter()
+                .filter(|other| other.job.kind == holder.job.kind)
+            {
                 self.cancel(&other.row, retention)?;
             }
         }
@@ -185,9 +214,12 @@ impl<'a> Acting<'a> {
         job.waiting().delete(self.tx)?;
         let mut past = job.past_or_fresh();
         past.note(self.tx, "cancelled", "", "", self.message);
-        let policy =
-            Policy { retention, memory: memory_of(self.tx, job.record, self.tx.id_memory.untrimmed())? };
-        self.finished.finish(self.tx, job.ending(), &mut past, State::Cancelled, policy)?;
+        let policy = Policy {
+            retention,
+            memory: memory_of(self.tx, job.record, self.tx.id_memory.untrimmed())?,
+        };
+        self.finished
+            .finish(self.tx, job.ending(), &mut past, State::Cancelled, policy)?;
         Ok(Verdict::Done)
     }
 
@@ -225,7 +257,14 @@ impl<'a> Acting<'a> {
         past.due_ms = due_ms;
         past.note(tx, "rescheduled", "", "", self.message);
         past.save(tx, job.record)?;
-        self.heads.put(tx, &Waiting { due_ms, anchor: tx.anchor_of(due), ..entry })?;
+        self.heads.put(
+            tx,
+            &Waiting {
+                due_ms,
+                anchor: tx.anchor_of(due),
+                ..entry
+            },
+        )?;
         Ok(Verdict::Done)
     }
 
@@ -238,7 +277,13 @@ impl<'a> Acting<'a> {
         match past.end.take() {
             Some(end) => {
                 crate::tables::batches::rejoin(tx, job.record, job.state(tx))?;
-                crate::tables::finish::count_kept(tx, end.lane, &past.state, -1, -(end.bytes as i64))?
+                crate::tables::finish::count_kept(
+                    tx,
+                    end.lane,
+                    &past.state,
+                    -1,
+                    -(end.bytes as i64),
+                )?
             }
             None if job.due_ms() <= tx.now_ms => return Ok(Verdict::Conflict(State::Ready)),
             None => job.waiting().delete(tx)?,
@@ -256,7 +301,9 @@ impl<'a> Acting<'a> {
     }
 
     fn edit(&mut self, row: JobRow, edit: &Amendment) -> Result<Verdict, StoreError> {
-        let Some((job, ..)) = load_own(self.tx, row.record)? else { return Ok(Verdict::NotFound) };
+        let Some((job, ..)) = load_own(self.tx, row.record)? else {
+            return Ok(Verdict::NotFound);
+        };
         edit::check_editable(&job, edit)?;
         if let Some(lease) = &row.lease {
             return self.give_back(lease);
@@ -279,7 +326,13 @@ impl<'a> Acting<'a> {
             Some(old) => self.gone.drop(tx, vec![old])?,
             None => {
                 job.waiting().delete(tx)?;
-                drop_record(tx, job.record, job.queue, job.given.then_some(&*job.id), None)?;
+                drop_record(
+                    tx,
+                    job.record,
+                    job.queue,
+                    job.given.then_some(&*job.id),
+                    None,
+                )?;
             }
         }
         Ok(Verdict::Done)

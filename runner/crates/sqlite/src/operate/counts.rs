@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::operate::counts::{NEW_DEAD_MS, OVERDUE_MS};
-use hourhand_store::{Backlog, Backlogs, CountJobs, Counted, Counts, Lane, Pile, QueueCounts, StoreError};
+use hourhand_store::{
+    Backlog, Backlogs, CountJobs, Counted, Counts, Lane, Pile, QueueCounts, StoreError,
+};
 use rusqlite::ToSql;
 
 use crate::SqliteStore;
@@ -22,7 +24,9 @@ impl CountJobs for SqliteStore {
             Counted::One(queue) => (true, Wanted::One(queue.clone())),
             Counted::None => (false, Wanted::All),
         };
-        self.database.read(move |tx| count(tx, all.then_some(&wanted))).await
+        self.database
+            .read(move |tx| count(tx, all.then_some(&wanted)))
+            .await
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {
@@ -39,8 +43,12 @@ enum Wanted {
 
 /// Counts the wanted queues. With `None`, returns only the namespace-wide counts.
 fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<(Counts, Backlogs), StoreError> {
-    let aside =
-        |what: &str| tx.number("SELECT count(*) FROM aside WHERE ns = ?1 AND what = ?2", (tx.ns, what));
+    let aside = |what: &str| {
+        tx.number(
+            "SELECT count(*) FROM aside WHERE ns = ?1 AND what = ?2",
+            (tx.ns, what),
+        )
+    };
     let mut counts = Counts {
         queues: Vec::new(),
         now_ms: tx.now_ms,
@@ -50,7 +58,15 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<(Counts, Backlogs), Sto
         left_out: false,
     };
     let mut backlogs = Backlogs::default();
-    let Some(wanted) = wanted else { return Ok((Counts { left_out: true, ..counts }, backlogs)) };
+    let Some(wanted) = wanted else {
+        return Ok((
+            Counts {
+                left_out: true,
+                ..counts
+            },
+            backlogs,
+        ));
+    };
     let (lanes, one) = match wanted {
         Wanted::Busy if has_many_lanes(tx)? => {
             counts.left_out = true;
@@ -59,29 +75,50 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<(Counts, Backlogs), Sto
         Wanted::All | Wanted::Busy => (all_lanes(tx)?, None),
         Wanted::One(queue) => {
             let of_queue = "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 ORDER BY kind";
-            (tx.rows(of_queue, (tx.ns, queue.as_str()), read_lane)?, Some(queue))
+            (
+                tx.rows(of_queue, (tx.ns, queue.as_str()), read_lane)?,
+                Some(queue),
+            )
         }
     };
     let leases = leases(tx)?;
     let mut queues = queues(tx, one)?;
     for (lane, queue, kind) in lanes {
-        let (Ok(queue), Ok(kind)) = (Name::new(&queue), Name::new(&kind)) else { continue };
-        let Some(counts) = queues.get_mut(&queue) else { continue };
+        let (Ok(queue), Ok(kind)) = (Name::new(&queue), Name::new(&kind)) else {
+            continue;
+        };
+        let Some(counts) = queues.get_mut(&queue) else {
+            continue;
+        };
         counts.add_kind(&kind);
         let (overdue, blocked) = count_lane(tx, lane, counts)?;
         let new_dead = count_finished(tx, lane, counts)?;
-        backlogs.add(&Lane { queue, kind }, Backlog { overdue, blocked, new_dead });
+        backlogs.add(
+            &Lane { queue, kind },
+            Backlog {
+                overdue,
+                blocked,
+                new_dead,
+            },
+        );
         let (held, running) = leases.get(&lane).copied().unwrap_or_default();
         counts.scheduled += held;
         counts.running += running;
     }
-    counts.queues = queues.into_values().filter(|q| q.paused || !q.kinds.is_empty()).collect();
+    counts.queues = queues
+        .into_values()
+        .filter(|q| q.paused || !q.kinds.is_empty())
+        .collect();
     Ok((counts, backlogs))
 }
 
 /// The totals of all queues, or of one.
 fn queues(tx: &Tx<'_>, one: Option<&Name>) -> Result<BTreeMap<Name, QueueCounts>, StoreError> {
-    let which = if one.is_some() { "name = ?2" } else { "?2 IS NULL" };
+    let which = if one.is_some() {
+        "name = ?2"
+    } else {
+        "?2 IS NULL"
+    };
     let rows = tx.rows(
         &format!(
             "SELECT name, paused, enqueued, completed, failed, dropped FROM queues WHERE ns = ?1 AND {which}"
@@ -104,10 +141,18 @@ fn queues(tx: &Tx<'_>, one: Option<&Name>) -> Result<BTreeMap<Name, QueueCounts>
 }
 
 /// Adds the waiting jobs of a lane. Returns its overdue and its blocked ones.
-fn count_lane(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<(Pile, Pile), StoreError> {
+fn count_lane(
+    tx: &Tx<'_>,
+    lane: i64,
+    counts: &mut QueueCounts,
+) -> Result<(Pile, Pile), StoreError> {
     let (mut due, mut late, mut blocked) = (0, Pile::default(), Pile::default());
     // A job with a key is ready only if it is in `openings`. The other due jobs of such a lane are blocked.
-    let (table, time) = if lane < 0 { ("openings", "at_ms") } else { ("waiting", "due_ms") };
+    let (table, time) = if lane < 0 {
+        ("openings", "at_ms")
+    } else {
+        ("waiting", "due_ms")
+    };
     for part in 1..=4 {
         // Only jobs that are due are counted one by one.
         let (ready, overdue) = tx
@@ -121,11 +166,19 @@ fn count_lane(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<(Pile,
             .unwrap_or_default();
         due += ready;
         let oldest_in = |table, time| {
-            due_since(tx, time, &format!("FROM {table} WHERE lane = ?1 AND part = ?2"), (lane, part))
+            due_since(
+                tx,
+                time,
+                &format!("FROM {table} WHERE lane = ?1 AND part = ?2"),
+                (lane, part),
+            )
         };
         let oldest = oldest_in(table, time)?;
         if lane < 0 {
-            blocked.add(Pile { jobs: 0, since_ms: oldest_in("waiting", "due_ms")? });
+            blocked.add(Pile {
+                jobs: 0,
+                since_ms: oldest_in("waiting", "due_ms")?,
+            });
         }
         counts.oldest_due_ms = [counts.oldest_due_ms, oldest].into_iter().flatten().min();
         late.add(Pile::new(overdue, oldest));
@@ -136,14 +189,17 @@ fn count_lane(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<(Pile,
     counts.overdue += late.jobs;
     counts.ready += due;
     if lane < 0 {
-        let all =
-            tx.number("SELECT count(*) FROM waiting WHERE lane = ?1 AND due_ms <= ?2", (lane, tx.now_ms))?;
+        let all = tx.number(
+            "SELECT count(*) FROM waiting WHERE lane = ?1 AND due_ms <= ?2",
+            (lane, tx.now_ms),
+        )?;
         blocked = Pile::new(all.saturating_sub(due), blocked.since_ms);
         counts.blocked += blocked.jobs;
         due += blocked.jobs;
     }
-    counts.scheduled +=
-        tx.number("SELECT max(jobs, 0) FROM lanes WHERE lane = ?1", [lane])?.saturating_sub(due);
+    counts.scheduled += tx
+        .number("SELECT max(jobs, 0) FROM lanes WHERE lane = ?1", [lane])?
+        .saturating_sub(due);
     Ok((late, blocked))
 }
 
@@ -161,14 +217,18 @@ pub(super) fn due_since(
             "SELECT min(ms), min(max(ms, iif(enqueued_ms <= ?3, enqueued_ms, ms))) \
              FROM (SELECT {time} AS ms, record {from} {which}) LEFT JOIN jobs USING (record)"
         );
-        let times = |row: &rusqlite::Row<'_>| Ok((row.get::<_, u64>(0).ok(), row.get::<_, u64>(1).ok()));
-        tx.row(&query, (&of.0, of.1, tx.now_ms), times).map(Option::unwrap_or_default)
+        let times =
+            |row: &rusqlite::Row<'_>| Ok((row.get::<_, u64>(0).ok(), row.get::<_, u64>(1).ok()));
+        tx.row(&query, (&of.0, of.1, tx.now_ms), times)
+            .map(Option::unwrap_or_default)
     };
     match earliest("ORDER BY ms LIMIT 1")? {
         // This goes through entries that are due, as their count does.
-        (Some(due_ms), Some(since_ms)) if due_ms < since_ms => {
-            Ok(earliest(&format!("AND ms < {since_ms} ORDER BY record LIMIT 1000"))?.1.min(Some(since_ms)))
-        }
+        (Some(due_ms), Some(since_ms)) if due_ms < since_ms => Ok(earliest(&format!(
+            "AND ms < {since_ms} ORDER BY record LIMIT 1000"
+        ))?
+        .1
+        .min(Some(since_ms))),
         (_, since_ms) => Ok(since_ms),
     }
 }
@@ -176,9 +236,11 @@ pub(super) fn due_since(
 /// Adds the kept finished jobs of a lane. Returns its new dead letters.
 fn count_finished(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<Pile, StoreError> {
     let dead_before = counts.dead;
-    let kept = tx.rows("SELECT state, jobs FROM kept_by_lane WHERE lane = ?1", [lane], |row| {
-        Ok((row.get::<_, String>(0)?, row.get::<_, u64>(1)?))
-    })?;
+    let kept = tx.rows(
+        "SELECT state, jobs FROM kept_by_lane WHERE lane = ?1",
+        [lane],
+        |row| Ok((row.get::<_, String>(0)?, row.get::<_, u64>(1)?)),
+    )?;
     for (state, jobs) in kept {
         match &*state {
             "c" => counts.completed += jobs,
@@ -191,7 +253,9 @@ fn count_finished(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<Pi
     }
     let new = "SELECT count(*), min(ended_ms) FROM past WHERE lane = ?1 AND state = 'd' AND ended_ms >= ?2";
     let of = (lane, tx.now_ms.saturating_sub(NEW_DEAD_MS));
-    Ok(tx.row(new, of, |row| Ok(Pile::new(row.get(0)?, row.get(1)?)))?.unwrap_or_default())
+    Ok(tx
+        .row(new, of, |row| Ok(Pile::new(row.get(0)?, row.get(1)?)))?
+        .unwrap_or_default())
 }
 
 /// The prefetched and the running jobs of each lane.

@@ -17,7 +17,8 @@ pub(super) fn check_editable(job: &Job, edit: &Amendment) -> Result<(), StoreErr
     match value(&job.meta, META_AFTER_BATCH).and(edit.payload.as_ref()) {
         None => Ok(()),
         Some(_) => Err(StoreError::Invalid(
-            "the last job of a batch cannot be edited: its payload has the numbers of the batch".to_owned(),
+            "the last job of a batch cannot be edited: its payload has the numbers of the batch"
+                .to_owned(),
         )),
     }
 }
@@ -55,9 +56,14 @@ pub(super) fn write(
 
 /// Stores the last completion of a job that is being requeued. `past` is still that from before the requeue.
 pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Result<(), StoreError> {
-    let text: Option<String> =
-        tx.row("SELECT meta FROM jobs WHERE record = ?1", [record], |row| row.get(0))?.flatten();
-    let meta: Meta = text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+    let text: Option<String> = tx
+        .row("SELECT meta FROM jobs WHERE record = ?1", [record], |row| {
+            row.get(0)
+        })?
+        .flatten();
+    let meta: Meta = text
+        .and_then(|text| serde_json::from_str(&text).ok())
+        .unwrap_or_default();
     let stored = value(&meta, META_COMPLETED).and_then(|us| us.parse::<u64>().ok());
     let (last_us, may_be_dropped) = past.last_completion();
     let is_completed = past.state == letter_of(State::Completed);
@@ -76,22 +82,39 @@ pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Resu
 
 /// Stores the time of a run's first step.
 pub(crate) fn mark_stepped(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-    let Some(run) = Holder::load(tx, record)?.filter(|run| !run.job.has_stepped()) else { return Ok(()) };
-    let at_us = tx.now_us.max(run.job.completed_us(&[], 0).saturating_add(1));
+    let Some(run) = Holder::load(tx, record)?.filter(|run| !run.job.has_stepped()) else {
+        return Ok(());
+    };
+    let at_us = tx
+        .now_us
+        .max(run.job.completed_us(&[], 0).saturating_add(1));
     store_time(tx, record, run.job.meta, (META_STEPPED, at_us))
 }
 
 type Meta = Vec<(String, String)>;
 
-fn store_time(tx: &Tx<'_>, record: u64, mut meta: Meta, (key, at_us): (&str, u64)) -> Result<(), StoreError> {
+fn store_time(
+    tx: &Tx<'_>,
+    record: u64,
+    mut meta: Meta,
+    (key, at_us): (&str, u64),
+) -> Result<(), StoreError> {
     meta.retain(|(name, _)| name != key);
     meta.push((key.to_owned(), at_us.to_string()));
-    let text = serde_json::to_string(&meta).map_err(|error| StoreError::Invalid(error.to_string()))?;
-    tx.exec("UPDATE jobs SET meta = ?2 WHERE record = ?1", (record, text)).map(drop)
+    let text =
+        serde_json::to_string(&meta).map_err(|error| StoreError::Invalid(error.to_string()))?;
+    tx.exec(
+        "UPDATE jobs SET meta = ?2 WHERE record = ?1",
+        (record, text),
+    )
+    .map(drop)
 }
 
 /// The stored text of the job's metadata after the edit; `None` if the edit leaves it as it is.
-fn new_meta(mut meta: Vec<(String, String)>, edit: &Amendment) -> Result<Option<String>, StoreError> {
+fn new_meta(
+    mut meta: Vec<(String, String)>,
+    edit: &Amendment,
+) -> Result<Option<String>, StoreError> {
     if edit.meta.iter().all(|pair| meta.contains(pair)) {
         return Ok(None);
     }
@@ -100,7 +123,11 @@ fn new_meta(mut meta: Vec<(String, String)>, edit: &Amendment) -> Result<Option<
     let shown = meta.iter().filter(|(name, _)| !is_hidden(name));
     let bytes: usize = shown.map(|(name, value)| name.len() + value.len()).sum();
     if bytes > META_BYTES_MAX {
-        return Err(StoreError::Invalid(format!("meta of {bytes} bytes: expected at most {META_BYTES_MAX}")));
+        return Err(StoreError::Invalid(format!(
+            "meta of {bytes} bytes: expected at most {META_BYTES_MAX}"
+        )));
     }
-    serde_json::to_string(&meta).map(Some).map_err(|error| StoreError::Invalid(error.to_string()))
+    serde_json::to_string(&meta)
+        .map(Some)
+        .map_err(|error| StoreError::Invalid(error.to_string()))
 }

@@ -8,7 +8,8 @@ use hourhand_core::job::{JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::listing::{
-    PAGE_BYTES, Phase, begin, cursor_behind, entries_of, exact_number, lane_wanted, skips_untried, wanted,
+    PAGE_BYTES, Phase, begin, cursor_behind, entries_of, exact_number, lane_wanted, skips_untried,
+    wanted,
 };
 use hourhand_store::{FindJobs, JobRef, Life, ListQuery, Page, StoreError};
 
@@ -48,7 +49,10 @@ impl FindJobs for SqliteStore {
             .read(move |tx| {
                 let mut found = Vec::new();
                 for queue in queues(tx, queue.as_ref())? {
-                    let job = JobRef { queue, id: id.clone() };
+                    let job = JobRef {
+                        queue,
+                        id: id.clone(),
+                    };
                     if let Some(record) = locate(tx, &job)? {
                         found.extend(view_job(tx, record)?);
                     }
@@ -60,7 +64,10 @@ impl FindJobs for SqliteStore {
 
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
         let Some(from) = begin(query, exact_number)? else {
-            return Ok(Page { items: Vec::new(), cursor: None });
+            return Ok(Page {
+                items: Vec::new(),
+                cursor: None,
+            });
         };
         let query = query.clone();
         self.database.read(move |tx| page(tx, &query, from)).await
@@ -68,11 +75,18 @@ impl FindJobs for SqliteStore {
 
     async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError> {
         let job = job.clone();
-        let marks = |past: PastRow| Life { has_run: past.started, was_requeued: past.requeued };
+        let marks = |past: PastRow| Life {
+            has_run: past.started,
+            was_requeued: past.requeued,
+        };
         self.database
             .read(move |tx| {
-                let Some(record) = locate(tx, &job)? else { return Ok(None) };
-                Ok(Some(PastRow::load(tx, record)?.map(marks).unwrap_or_default()))
+                let Some(record) = locate(tx, &job)? else {
+                    return Ok(None);
+                };
+                Ok(Some(
+                    PastRow::load(tx, record)?.map(marks).unwrap_or_default(),
+                ))
             })
             .await
     }
@@ -94,12 +108,17 @@ fn page(
             break;
         }
         looked += 1;
-        let Some(view) = view_job(tx, entry.record)? else { continue };
+        let Some(view) = view_job(tx, entry.record)? else {
+            continue;
+        };
         bytes += view.job.payload.len();
         items.extend(Some(view).filter(|view| wanted(view, query)));
     }
     let has_more = step.more || looked < step.entries.len();
-    let last = looked.checked_sub(1).filter(|_| has_more).map(|last| step.entries[last].position);
+    let last = looked
+        .checked_sub(1)
+        .filter(|_| has_more)
+        .map(|last| step.entries[last].position);
     let cursor = cursor_behind(phase, last, query);
     Ok(Page { items, cursor })
 }
@@ -109,7 +128,13 @@ fn lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError> {
     let rows = tx.rows(
         "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1",
         [tx.ns],
-        |row| Ok((row.get(0)?, row.get::<_, String>(1)?, row.get::<_, String>(2)?)),
+        |row| {
+            Ok((
+                row.get(0)?,
+                row.get::<_, String>(1)?,
+                row.get::<_, String>(2)?,
+            ))
+        },
     )?;
     let fits = |(lane, queue, kind): (i64, String, String)| {
         let (queue, kind) = (Name::new(&queue).ok()?, Name::new(&kind).ok()?);
@@ -118,14 +143,29 @@ fn lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError> {
     Ok(rows.into_iter().filter_map(fits).collect())
 }
 
-fn waiting_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Result<Step, StoreError> {
+fn waiting_step(
+    tx: &Tx<'_>,
+    query: &ListQuery,
+    after: Option<Position>,
+) -> Result<Step, StoreError> {
     let wants = |state| query.states.is_empty() || query.states.contains(&state);
     // Ready and scheduled jobs are parts of one order.
-    let first = if wants(State::Ready) { (0, 0) } else { (tx.now_ms, u64::MAX >> 1) };
-    let to_ms = if wants(State::Scheduled) { u64::MAX >> 1 } else { tx.now_ms };
+    let first = if wants(State::Ready) {
+        (0, 0)
+    } else {
+        (tx.now_ms, u64::MAX >> 1)
+    };
+    let to_ms = if wants(State::Scheduled) {
+        u64::MAX >> 1
+    } else {
+        tx.now_ms
+    };
     let from = after.unwrap_or(first).max(first);
     let lanes = lanes(tx, query)?;
-    let sources: Vec<(i64, u8)> = lanes.iter().flat_map(|lane| (1..=4).map(|part| (*lane, part))).collect();
+    let sources: Vec<(i64, u8)> = lanes
+        .iter()
+        .flat_map(|lane| (1..=4).map(|part| (*lane, part)))
+        .collect();
     let every = if skips_untried(query) { MILESTONE } else { 1 };
     let read = |(lane, part): (i64, u8), (due_ms, place): Position, limit: usize| {
         tx.rows(
@@ -133,20 +173,37 @@ fn waiting_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Resu
              WHERE lane = ?1 AND part = ?2 AND (due_ms, place) > (?3, ?4) AND due_ms <= ?5 \
              AND (attempt > 0 OR record % ?7 = 0) ORDER BY due_ms, place LIMIT ?6",
             (lane, part, due_ms, place, to_ms, limit, every),
-            |row| Ok(Entry { position: (row.get(0)?, row.get(1)?), record: row.get::<_, i64>(2)? as u64 }),
+            |row| {
+                Ok(Entry {
+                    position: (row.get(0)?, row.get(1)?),
+                    record: row.get::<_, i64>(2)? as u64,
+                })
+            },
         )
     };
-    merged(&sources, from, entries_of(Phase::Waiting, query), Reverse, read)
+    merged(
+        &sources,
+        from,
+        entries_of(Phase::Waiting, query),
+        Reverse,
+        read,
+    )
 }
 
-fn finished_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Result<Step, StoreError> {
+fn finished_step(
+    tx: &Tx<'_>,
+    query: &ListQuery,
+    after: Option<Position>,
+) -> Result<Step, StoreError> {
     let lanes = lanes(tx, query)?;
     let states = [State::Completed, State::Cancelled, State::Dead]
         .into_iter()
         .filter(|state| query.states.is_empty() || query.states.contains(state));
     let states: Vec<&str> = states.map(letter_of).collect();
-    let sources: Vec<(i64, &str)> =
-        lanes.iter().flat_map(|lane| states.iter().map(|state| (*lane, *state))).collect();
+    let sources: Vec<(i64, &str)> = lanes
+        .iter()
+        .flat_map(|lane| states.iter().map(|state| (*lane, *state)))
+        .collect();
     let since_ms = query.since_ms.unwrap_or(0).min(u64::MAX >> 1);
     let read = |(lane, state): (i64, &str), (ended_ms, record): Position, limit: usize| {
         tx.rows(
@@ -154,15 +211,30 @@ fn finished_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Res
              WHERE lane = ?1 AND state = ?2 AND (ended_ms, record) < (?3, ?4) AND ended_ms >= ?5 \
              ORDER BY ended_ms DESC, record DESC LIMIT ?6",
             (lane, state, ended_ms, record, since_ms, limit),
-            |row| Ok(Entry { position: (row.get(0)?, row.get(1)?), record: row.get(1)? }),
+            |row| {
+                Ok(Entry {
+                    position: (row.get(0)?, row.get(1)?),
+                    record: row.get(1)?,
+                })
+            },
         )
     };
     let from = after.unwrap_or((u64::MAX >> 1, u64::MAX >> 1));
-    merged(&sources, from, entries_of(Phase::Finished, query), |entry| entry, read)
+    merged(
+        &sources,
+        from,
+        entries_of(Phase::Finished, query),
+        |entry| entry,
+        read,
+    )
 }
 
 /// Lists leased jobs by record. It can read all leases at once, because the runners' slots bound their number.
-fn running_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Result<Step, StoreError> {
+fn running_step(
+    tx: &Tx<'_>,
+    query: &ListQuery,
+    after: Option<Position>,
+) -> Result<Step, StoreError> {
     let lanes = lanes(tx, query)?;
     let limit = entries_of(Phase::Running, query);
     let rows = tx.rows(
@@ -173,7 +245,10 @@ fn running_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Resu
     let mut entries: Vec<Entry> = rows
         .into_iter()
         .filter(|(_, lane)| lanes.contains(lane))
-        .map(|(record, _)| Entry { position: (record, record), record })
+        .map(|(record, _)| Entry {
+            position: (record, record),
+            record,
+        })
         .collect();
     let more = entries.len() > limit;
     entries.truncate(limit);
@@ -225,7 +300,10 @@ fn merged<S: Copy, K: Ord>(
             heap.push((rank(next), of, next));
         }
     }
-    Ok(Step { entries, more: !heap.is_empty() })
+    Ok(Step {
+        entries,
+        more: !heap.is_empty(),
+    })
 }
 
 impl<S: Copy> Reading<S> {

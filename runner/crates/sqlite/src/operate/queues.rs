@@ -32,7 +32,9 @@ impl ManageQueues for SqliteStore {
         let queue = queue.clone();
         self.database
             .write(Durable::Yes, move |tx| {
-                let Some(number) = tx.find_queue(&queue)? else { return Ok(()) };
+                let Some(number) = tx.find_queue(&queue)? else {
+                    return Ok(());
+                };
                 tx.exec("UPDATE queues SET paused = 0 WHERE queue = ?1", [number])?;
                 for lane in lanes_of(tx, number)? {
                     for part in 1..=4 {
@@ -69,7 +71,9 @@ fn last_place(tx: &Tx<'_>) -> Result<u64, StoreError> {
 }
 
 fn lanes_of(tx: &Tx<'_>, queue: i64) -> Result<Vec<i64>, StoreError> {
-    tx.rows("SELECT lane FROM lanes WHERE queue = ?1", [queue], |row| row.get(0))
+    tx.rows("SELECT lane FROM lanes WHERE queue = ?1", [queue], |row| {
+        row.get(0)
+    })
 }
 
 /// Recalls the prefetched jobs of a queue with a place up to `mark`. Returns their number.
@@ -87,7 +91,10 @@ fn recall_held(tx: &Tx<'_>, queue: i64, mark: u64) -> Result<u64, StoreError> {
     for session in sessions {
         tx.wake_session(&SessionId(session.into()))?;
     }
-    tx.number(&format!("SELECT count(*) FROM leases WHERE {held}"), (tx.ns, tx.now_ms, queue, mark))
+    tx.number(
+        &format!("SELECT count(*) FROM leases WHERE {held}"),
+        (tx.ns, tx.now_ms, queue, mark),
+    )
 }
 
 /// A waiting job: lane, part, due time, place and record.
@@ -110,26 +117,40 @@ const LAST_JOBS: &str = "lines CROSS JOIN lanes USING (lane) \
 /// No step lets a job start that a later step would delete. The line of an ordering key is deleted from its end, and the last
 /// jobs of a batch go with its first member.
 fn purge(tx: &Tx<'_>, queue: &Name, mark: u64) -> Result<Purged, StoreError> {
-    let Some(number) = tx.find_queue(queue)? else { return Ok(Purged { jobs: 0, more: false, mark }) };
+    let Some(number) = tx.find_queue(queue)? else {
+        return Ok(Purged {
+            jobs: 0,
+            more: false,
+            mark,
+        });
+    };
     let select = |from: &str, value: i64| {
         let sql = format!("SELECT lane, part, due_ms, place, record FROM {from}");
         tx.rows(&sql, (number, mark, value), |row| Entry::try_from(row))
     };
     let mut purged = 0;
     for from in PURGED_FROM {
-        let mut entries = BTreeSet::from_iter(select(from, PURGE_JOBS.saturating_sub(purged) as i64)?);
+        let mut entries =
+            BTreeSet::from_iter(select(from, PURGE_JOBS.saturating_sub(purged) as i64)?);
         while let Some((lane, part, due_ms, place, record)) = entries.pop_first() {
             if tx.uses_gates()? {
                 entries.extend(select(LAST_JOBS, record)?);
             }
             crate::tables::rows::delete_waiting(tx, lane, part, due_ms, place)?;
-            let id: Option<String> =
-                tx.row("SELECT id FROM jobs WHERE record = ?1 AND given = 1", [record], |row| row.get(0))?;
+            let id: Option<String> = tx.row(
+                "SELECT id FROM jobs WHERE record = ?1 AND given = 1",
+                [record],
+                |row| row.get(0),
+            )?;
             drop_record(tx, record as u64, number, id.as_deref(), None)?;
             purged += 1;
         }
     }
     // Prefetched jobs count as scheduled. They return when their runners have released them, and are deleted then.
     let more = purged > 0 || recall_held(tx, number, mark)? > 0;
-    Ok(Purged { jobs: purged, more, mark })
+    Ok(Purged {
+        jobs: purged,
+        more,
+        mark,
+    })
 }

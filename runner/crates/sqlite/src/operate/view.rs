@@ -23,15 +23,22 @@ pub(crate) fn queues(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<Name>, Sto
     if let Some(queue) = queue {
         return Ok(vec![queue.clone()]);
     }
-    let names = tx.rows("SELECT name FROM queues WHERE ns = ?1 ORDER BY name", [tx.ns], |row| {
-        row.get::<_, String>(0)
-    })?;
-    Ok(names.iter().filter_map(|name| Name::new(name).ok()).collect())
+    let names = tx.rows(
+        "SELECT name FROM queues WHERE ns = ?1 ORDER BY name",
+        [tx.ns],
+        |row| row.get::<_, String>(0),
+    )?;
+    Ok(names
+        .iter()
+        .filter_map(|name| Name::new(name).ok())
+        .collect())
 }
 
 /// The record of a job.
 pub(crate) fn locate(tx: &Tx<'_>, job: &JobRef) -> Result<Option<u64>, StoreError> {
-    let Some(queue) = tx.find_queue(&job.queue)? else { return Ok(None) };
+    let Some(queue) = tx.find_queue(&job.queue)? else {
+        return Ok(None);
+    };
     Ok(match lead(tx, queue, &job.id)? {
         Some(Lead::Record { record, .. }) => Some(record),
         _ => None,
@@ -57,7 +64,9 @@ pub(crate) fn load_own(tx: &Tx<'_>, record: u64) -> Result<Option<(Job, u64, boo
     );
     let read = |row: &rusqlite::Row<'_>| {
         let (queue, kind) = (row.get::<_, String>(10)?, row.get::<_, String>(11)?);
-        let (Ok(queue), Ok(kind)) = (Name::new(&queue), Name::new(&kind)) else { return Ok(None) };
+        let (Ok(queue), Ok(kind)) = (Name::new(&queue), Name::new(&kind)) else {
+            return Ok(None);
+        };
         let (read, has_lost_id) = (read_job(row, Lane { queue, kind }), row.get::<_, bool>(12)?);
         Ok(read.map(|(job, due_ms)| (job, due_ms, !has_lost_id)))
     };
@@ -66,17 +75,23 @@ pub(crate) fn load_own(tx: &Tx<'_>, record: u64) -> Result<Option<(Job, u64, boo
 
 /// Everything about a job, if it exists.
 pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, StoreError> {
-    let Some((job, due_ms)) = load_job(tx, record)? else { return Ok(None) };
+    let Some((job, due_ms)) = load_job(tx, record)? else {
+        return Ok(None);
+    };
     let past = PastRow::load(tx, record)?.map(|past| {
         let mut rest = &past.history[..];
-        let events = std::iter::from_fn(|| netstring(&mut rest)).filter_map(read_event).collect();
+        let events = std::iter::from_fn(|| netstring(&mut rest))
+            .filter_map(read_event)
+            .collect();
         History {
             state: finished_state(&past.state),
             attempt: past.attempt,
             max_attempts: past.max_attempts,
             crashes: past.crashes,
             due_ms: past.due_ms,
-            settled: past.settled.map(|(session, token)| Owner { session, token }),
+            settled: past
+                .settled
+                .map(|(session, token)| Owner { session, token }),
             result: past.result.unwrap_or_default().into(),
             events,
         }
@@ -87,7 +102,10 @@ pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, Stor
         None => String::new(),
     };
     let lease = lease.map(|lease| LeaseFacts {
-        owner: Owner { session: lease.session, token: lease.token },
+        owner: Owner {
+            session: lease.session,
+            token: lease.token,
+        },
         attempt: lease.attempt,
         max_attempts: lease.max_attempts,
         crashes: lease.crashes,
@@ -96,7 +114,17 @@ pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, Stor
         due_ms: lease.due_ms,
     });
     let reported = progress(tx, record)?;
-    let mut view = view(StoredJob { job, due_ms, past, lease, runner: &runner, reported }, tx.now_ms);
+    let mut view = view(
+        StoredJob {
+            job,
+            due_ms,
+            past,
+            lease,
+            runner: &runner,
+            reported,
+        },
+        tx.now_ms,
+    );
     if view.state == State::Ready && view.job.key().is_some() {
         view.blocked = blocked(tx, record)?;
     }
@@ -105,11 +133,18 @@ pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, Stor
 
 /// Whether a due job is blocked by its key, and by which job.
 fn blocked(tx: &Tx<'_>, record: u64) -> Result<Option<Blocked>, StoreError> {
-    let gate = tx.row("SELECT gate FROM keyed WHERE record = ?1", [record], |row| row.get::<_, String>(0))?;
+    let gate = tx.row(
+        "SELECT gate FROM keyed WHERE record = ?1",
+        [record],
+        |row| row.get::<_, String>(0),
+    )?;
     let Some(gate) = gate else { return Ok(None) };
     // The gate of a batch lets several jobs through.
-    let opening = "SELECT record, at_ms FROM openings WHERE gate = ?1 ORDER BY record <> ?2 LIMIT 1";
-    let first = tx.row(opening, (&gate, record), |row| Ok((row.get::<_, u64>(0)?, row.get::<_, u64>(1)?)))?;
+    let opening =
+        "SELECT record, at_ms FROM openings WHERE gate = ?1 ORDER BY record <> ?2 LIMIT 1";
+    let first = tx.row(opening, (&gate, record), |row| {
+        Ok((row.get::<_, u64>(0)?, row.get::<_, u64>(1)?))
+    })?;
     let by = match first {
         Some((first, at_ms)) if first == record && at_ms <= tx.now_ms => return Ok(None),
         Some((first, _)) if first == record => None,
@@ -120,16 +155,26 @@ fn blocked(tx: &Tx<'_>, record: u64) -> Result<Option<Blocked>, StoreError> {
             |row| row.get(0),
         )?,
     };
-    Ok(Some(Blocked { by: by.map(|by| name_of(tx, by)).transpose()?.flatten() }))
+    Ok(Some(Blocked {
+        by: by.map(|by| name_of(tx, by)).transpose()?.flatten(),
+    }))
 }
 
 /// The name that leads to a job.
 fn name_of(tx: &Tx<'_>, record: u64) -> Result<Option<JobId>, StoreError> {
-    let sql = format!("SELECT id, {HAS_LOST_ID} FROM jobs JOIN lanes USING (lane) WHERE record = ?1");
-    let Some((id, has_lost_id)) =
-        tx.row(&sql, [record], |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))?
+    let sql =
+        format!("SELECT id, {HAS_LOST_ID} FROM jobs JOIN lanes USING (lane) WHERE record = ?1");
+    let Some((id, has_lost_id)) = tx.row(&sql, [record], |row| {
+        Ok((row.get::<_, String>(0)?, row.get(1)?))
+    })?
     else {
         return Ok(None);
     };
-    Ok(JobId::new(&id).ok().map(|id| if has_lost_id { lasting_name(&id, record) } else { id }))
+    Ok(JobId::new(&id).ok().map(|id| {
+        if has_lost_id {
+            lasting_name(&id, record)
+        } else {
+            id
+        }
+    }))
 }

@@ -17,15 +17,23 @@ impl Canaries for SqliteStore {
     async fn change_canaries(&self, version: u64, record: &str) -> Result<Option<u64>, StoreError> {
         check_canaries(record)?;
         let record = record.to_owned();
-        self.database.write(Durable::Yes, move |tx| change(tx, version, &record)).await
+        self.database
+            .write(Durable::Yes, move |tx| change(tx, version, &record))
+            .await
     }
 }
 
 fn read(tx: &Tx<'_>) -> Result<StoredCanaries, StoreError> {
-    let stored =
-        tx.row("SELECT canaries_version, canaries FROM namespaces WHERE ns = ?1", [tx.ns], |row| {
-            Ok(StoredCanaries { version: row.get(0)?, record: row.get(1)? })
-        })?;
+    let stored = tx.row(
+        "SELECT canaries_version, canaries FROM namespaces WHERE ns = ?1",
+        [tx.ns],
+        |row| {
+            Ok(StoredCanaries {
+                version: row.get(0)?,
+                record: row.get(1)?,
+            })
+        },
+    )?;
     Ok(stored.unwrap_or_default())
 }
 

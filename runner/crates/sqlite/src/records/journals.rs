@@ -22,15 +22,23 @@ impl Journals for SqliteStore {
         check_journals(journals)?;
         let journals = journals.to_vec();
         self.database
-            .write(Durable::No, move |tx| journals.iter().map(|write| put(tx, write)).collect())
+            .write(Durable::No, move |tx| {
+                journals.iter().map(|write| put(tx, write)).collect()
+            })
             .await
     }
 
-    async fn copy_journal(&self, job: &JobRef, journal: &StoredJournal) -> Result<bool, StoreError> {
+    async fn copy_journal(
+        &self,
+        job: &JobRef,
+        journal: &StoredJournal,
+    ) -> Result<bool, StoreError> {
         let (job, journal) = (job.clone(), journal.clone());
         self.database
             .write(Durable::No, move |tx| {
-                let Some(record) = locate(tx, &job)? else { return Ok(false) };
+                let Some(record) = locate(tx, &job)? else {
+                    return Ok(false);
+                };
                 insert(tx, record, &journal)?;
                 if let Some(job) = JobRow::load(tx, record)? {
                     count_again(tx, &job, &mut job.past_or_fresh())?;
@@ -40,7 +48,11 @@ impl Journals for SqliteStore {
             .await
     }
 
-    async fn journal(&self, job: &JobRef, attempt: Option<u32>) -> Result<Option<StoredJournal>, StoreError> {
+    async fn journal(
+        &self,
+        job: &JobRef,
+        attempt: Option<u32>,
+    ) -> Result<Option<StoredJournal>, StoreError> {
         let job = job.clone();
         self.database
             .read(move |tx| {
@@ -60,11 +72,19 @@ impl Journals for SqliteStore {
 }
 
 fn put(tx: &Tx<'_>, write: &JournalWrite) -> Result<Settled, StoreError> {
-    let JournalWrite { lease, attempt, journal } = write;
+    let JournalWrite {
+        lease,
+        attempt,
+        journal,
+    } = write;
     if !tx.has_lease(lease)? {
         return Ok(Settled::Stale);
     }
-    let written = StoredJournal { attempt: *attempt, at_ms: tx.now_ms, journal: journal.clone() };
+    let written = StoredJournal {
+        attempt: *attempt,
+        at_ms: tx.now_ms,
+        journal: journal.clone(),
+    };
     insert(tx, lease.record, &written)?;
     Ok(Settled::Done)
 }
@@ -72,11 +92,18 @@ fn put(tx: &Tx<'_>, write: &JournalWrite) -> Result<Settled, StoreError> {
 fn insert(
     tx: &Tx<'_>,
     record: u64,
-    StoredJournal { attempt, at_ms, journal }: &StoredJournal,
+    StoredJournal {
+        attempt,
+        at_ms,
+        journal,
+    }: &StoredJournal,
 ) -> Result<(), StoreError> {
     check_room(tx, journal.len() as u64)?;
-    tx.exec("INSERT OR REPLACE INTO journals VALUES (?1, ?2, ?3, ?4)", (record, attempt, at_ms, &journal[..]))
-        .map(drop)
+    tx.exec(
+        "INSERT OR REPLACE INTO journals VALUES (?1, ?2, ?3, ?4)",
+        (record, attempt, at_ms, &journal[..]),
+    )
+    .map(drop)
 }
 
 /// Removes journals that are too old, up to a bound.

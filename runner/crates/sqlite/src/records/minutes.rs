@@ -24,7 +24,11 @@ impl MinuteCounts for SqliteStore {
             return Ok(());
         }
         let (session, minutes) = (session.clone(), minutes.to_vec());
-        self.database.write(Durable::No, move |tx| count(tx, (&session, number), &minutes)).await
+        self.database
+            .write(Durable::No, move |tx| {
+                count(tx, (&session, number), &minutes)
+            })
+            .await
     }
 
     async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinute>, StoreError> {
@@ -44,18 +48,25 @@ fn count(tx: &Tx<'_>, report: (&SessionId, u64), counts: &[KindMinute]) -> Resul
         "DELETE FROM minutes WHERE ns = ?1 AND (minute <= ?2 OR minute > ?3)",
         (tx.ns, now.saturating_sub(MINUTES_KEPT), now + 1),
     )?;
-    let reported: BTreeSet<u64> =
-        counts.iter().map(|kind| kind.minute).filter(|minute| is_kept(*minute, now)).collect();
+    let reported: BTreeSet<u64> = counts
+        .iter()
+        .map(|kind| kind.minute)
+        .filter(|minute| is_kept(*minute, now))
+        .collect();
     for minute in reported {
-        let known =
-            tx.row("SELECT counts FROM minutes WHERE ns = ?1 AND minute = ?2", (tx.ns, minute), |row| {
-                row.get::<_, String>(0)
-            })?;
+        let known = tx.row(
+            "SELECT counts FROM minutes WHERE ns = ?1 AND minute = ?2",
+            (tx.ns, minute),
+            |row| row.get::<_, String>(0),
+        )?;
         let mut merged = Minute::read(minute, &known.unwrap_or_default());
         if merged.add(report, counts.iter().filter(|kind| kind.minute == minute)) {
             let text = merged.text();
             check_room(tx, text.len() as u64)?;
-            tx.exec("INSERT OR REPLACE INTO minutes VALUES (?1, ?2, ?3)", (tx.ns, minute, text))?;
+            tx.exec(
+                "INSERT OR REPLACE INTO minutes VALUES (?1, ?2, ?3)",
+                (tx.ns, minute, text),
+            )?;
         }
     }
     Ok(())

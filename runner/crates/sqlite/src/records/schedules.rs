@@ -4,7 +4,8 @@ use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::records::schedules::{SCHEDULES_MAX, check_changes, too_many_schedules};
 use hourhand_store::{
-    BATCH_MAX, Lane, Page, ScheduleChange, ScheduleChanged, Schedules, SessionId, StoreError, StoredSchedule,
+    BATCH_MAX, Lane, Page, ScheduleChange, ScheduleChanged, Schedules, SessionId, StoreError,
+    StoredSchedule,
 };
 use rusqlite::Row;
 
@@ -76,7 +77,10 @@ impl Schedules for SqliteStore {
             .await
     }
 
-    async fn change_schedules(&self, changes: &[ScheduleChange]) -> Result<Vec<ScheduleChanged>, StoreError> {
+    async fn change_schedules(
+        &self,
+        changes: &[ScheduleChange],
+    ) -> Result<Vec<ScheduleChanged>, StoreError> {
         check_changes(changes)?;
         let changes = changes.to_vec();
         self.database
@@ -86,9 +90,12 @@ impl Schedules for SqliteStore {
                 if changes.iter().any(|change| !change.jobs.is_empty()) {
                     check_room(tx, bytes as u64)?;
                 }
-                let answers: Result<Vec<_>, _> = changes.iter().map(|change| make(tx, change)).collect();
+                let answers: Result<Vec<_>, _> =
+                    changes.iter().map(|change| make(tx, change)).collect();
                 let answers = answers?;
-                let grown = changes.iter().any(|change| change.version == 0 && change.becomes.is_some());
+                let grown = changes
+                    .iter()
+                    .any(|change| change.version == 0 && change.becomes.is_some());
                 if grown
                     && tx.number("SELECT count(*) FROM schedules WHERE ns = ?1", [tx.ns])?
                         > SCHEDULES_MAX as u64
@@ -105,13 +112,25 @@ impl Schedules for SqliteStore {
 fn read(row: &Row<'_>) -> rusqlite::Result<Option<StoredSchedule>> {
     let name = Name::new(&row.get::<_, String>(0)?).ok();
     let (version, wake_ms, record) = (row.get(1)?, row.get(2)?, row.get(3)?);
-    Ok(name.map(|name| StoredSchedule { name, version, wake_ms, record }))
+    Ok(name.map(|name| StoredSchedule {
+        name,
+        version,
+        wake_ms,
+        record,
+    }))
 }
 
 fn make(tx: &Tx<'_>, change: &ScheduleChange) -> Result<ScheduleChanged, StoreError> {
     let name = change.name.as_str();
-    let version = tx.number("SELECT version FROM schedules WHERE ns = ?1 AND name = ?2", (tx.ns, name))?;
-    if version != change.version || change.before_ms.is_some_and(|before_ms| tx.now_ms >= before_ms) {
+    let version = tx.number(
+        "SELECT version FROM schedules WHERE ns = ?1 AND name = ?2",
+        (tx.ns, name),
+    )?;
+    if version != change.version
+        || change
+            .before_ms
+            .is_some_and(|before_ms| tx.now_ms >= before_ms)
+    {
         return Ok(ScheduleChanged::Stale);
     }
     let mut withdrawn = Vec::new();
@@ -144,11 +163,26 @@ fn make(tx: &Tx<'_>, change: &ScheduleChange) -> Result<ScheduleChanged, StoreEr
 
 /// The job with this id in this lane or its lane for keys, if it has not started. It may be prefetched.
 fn not_started(tx: &Tx<'_>, lane: &Lane, id: &JobId) -> Result<Option<JobRow>, StoreError> {
-    let Some(queue) = tx.find_queue(&lane.queue)? else { return Ok(None) };
-    let Some(Lead::Record { record, lasting: false }) = lead(tx, queue, id)? else { return Ok(None) };
-    let Some(job) = JobRow::load(tx, record)? else { return Ok(None) };
-    let is_in = |lane: &Lane| Ok::<_, StoreError>(tx.find_lane(lane)?.is_some_and(|of| of.lane == job.lane));
-    let waits = job.lease.as_ref().map_or_else(|| job.is_waiting(), |lease| lease.is_held(tx));
+    let Some(queue) = tx.find_queue(&lane.queue)? else {
+        return Ok(None);
+    };
+    let Some(Lead::Record {
+        record,
+        lasting: false,
+    }) = lead(tx, queue, id)?
+    else {
+        return Ok(None);
+    };
+    let Some(job) = JobRow::load(tx, record)? else {
+        return Ok(None);
+    };
+    let is_in = |lane: &Lane| {
+        Ok::<_, StoreError>(tx.find_lane(lane)?.is_some_and(|of| of.lane == job.lane))
+    };
+    let waits = job
+        .lease
+        .as_ref()
+        .map_or_else(|| job.is_waiting(), |lease| lease.is_held(tx));
     let has_run = job.past.as_ref().is_some_and(|past| past.started);
     Ok((waits && !has_run && (is_in(lane)? || is_in(&lane.for_keys())?)).then_some(job))
 }

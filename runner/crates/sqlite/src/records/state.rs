@@ -26,16 +26,25 @@ impl HandlerState for SqliteStore {
         let (bucket, keys) = (bucket.clone(), keys.to_vec());
         self.database
             .read(move |tx| {
-                let values = keys.iter().map(|key| entry(tx, &bucket, key)).collect::<Result<_, _>>()?;
+                let values = keys
+                    .iter()
+                    .map(|key| entry(tx, &bucket, key))
+                    .collect::<Result<_, _>>()?;
                 let held = Held::load(tx, &bucket)?;
-                Ok(StateFound { values, entries: held.entries, bytes: held.bytes })
+                Ok(StateFound {
+                    values,
+                    entries: held.entries,
+                    bytes: held.bytes,
+                })
             })
             .await
     }
 
     async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError> {
         let after = match cursor {
-            Some(after) => Name::new(&after).map_err(|_| invalid_cursor(&after))?.to_string(),
+            Some(after) => Name::new(&after)
+                .map_err(|_| invalid_cursor(&after))?
+                .to_string(),
             None => String::new(),
         };
         self.database.read(move |tx| buckets(tx, &after)).await
@@ -49,7 +58,12 @@ impl HandlerState for SqliteStore {
         let bucket = bucket.clone();
         self.database
             .read(move |tx| {
-                let items = entries(tx, &bucket, cursor.as_deref().unwrap_or_default(), PAGE_ENTRIES)?;
+                let items = entries(
+                    tx,
+                    &bucket,
+                    cursor.as_deref().unwrap_or_default(),
+                    PAGE_ENTRIES,
+                )?;
                 let full = items.len() as u64 == PAGE_ENTRIES;
                 let cursor = items.last().filter(|_| full).map(|entry| entry.key.clone());
                 Ok(Page { items, cursor })
@@ -111,11 +125,20 @@ impl HandlerState for SqliteStore {
 }
 
 /// An entry, if it exists.
-pub(crate) fn entry(tx: &Tx<'_>, bucket: &Name, key: &str) -> Result<Option<StateValue>, StoreError> {
+pub(crate) fn entry(
+    tx: &Tx<'_>,
+    bucket: &Name,
+    key: &str,
+) -> Result<Option<StateValue>, StoreError> {
     tx.row(
         "SELECT value, version FROM state WHERE ns = ?1 AND bucket = ?2 AND key = ?3",
         (tx.ns, bucket.as_str(), key),
-        |row| Ok(StateValue { value: row.get::<_, Vec<u8>>(0)?.into(), version: row.get(1)? }),
+        |row| {
+            Ok(StateValue {
+                value: row.get::<_, Vec<u8>>(0)?.into(),
+                version: row.get(1)?,
+            })
+        },
     )
 }
 
@@ -127,11 +150,21 @@ pub(crate) fn buckets(tx: &Tx<'_>, after: &str) -> Result<Page<BucketSeen>, Stor
         |row| Ok((row.get::<_, String>(0)?, row.get(1)?, row.get(2)?)),
     )?;
     let full = rows.len() as u64 == PAGE_BUCKETS;
-    let cursor = rows.last().filter(|_| full).map(|(bucket, ..)| bucket.clone());
+    let cursor = rows
+        .last()
+        .filter(|_| full)
+        .map(|(bucket, ..)| bucket.clone());
     let seen = |(bucket, entries, bytes): (String, u64, u64)| {
-        Some(BucketSeen { bucket: Name::new(&bucket).ok()?, entries, bytes })
+        Some(BucketSeen {
+            bucket: Name::new(&bucket).ok()?,
+            entries,
+            bytes,
+        })
     };
-    Ok(Page { items: rows.into_iter().filter_map(seen).collect(), cursor })
+    Ok(Page {
+        items: rows.into_iter().filter_map(seen).collect(),
+        cursor,
+    })
 }
 
 /// The entries of a bucket after a key.
@@ -167,7 +200,11 @@ impl Held {
             |row| Ok((row.get(0)?, row.get(1)?)),
         )?;
         let (entries, bytes) = held.unwrap_or_default();
-        Ok(Self { bucket: bucket.clone(), entries, bytes })
+        Ok(Self {
+            bucket: bucket.clone(),
+            entries,
+            bytes,
+        })
     }
 
     /// Sets or deletes an entry. Returns whether there was one.
@@ -184,7 +221,12 @@ impl Held {
     }
 
     /// Updates the size as if an entry was set or deleted. Returns whether there is one.
-    pub(crate) fn count(&mut self, tx: &Tx<'_>, key: &str, value: Option<&[u8]>) -> Result<bool, StoreError> {
+    pub(crate) fn count(
+        &mut self,
+        tx: &Tx<'_>,
+        key: &str,
+        value: Option<&[u8]>,
+    ) -> Result<bool, StoreError> {
         let old = tx.row(
             "SELECT length(value) FROM state WHERE ns = ?1 AND bucket = ?2 AND key = ?3",
             (tx.ns, self.bucket.as_str(), key),
@@ -231,13 +273,17 @@ impl Held {
                 format!("bucket {bucket} would have {now} {what}, and may have {max}")
             })
         };
-        over("entries", before.0, self.entries, max.0).or_else(|| over("bytes", before.1, self.bytes, max.1))
+        over("entries", before.0, self.entries, max.0)
+            .or_else(|| over("bytes", before.1, self.bytes, max.1))
     }
 
     pub(crate) fn save(self, tx: &Tx<'_>) -> Result<(), StoreError> {
         if self.entries == 0 {
             return tx
-                .exec("DELETE FROM buckets WHERE ns = ?1 AND bucket = ?2", (tx.ns, self.bucket.as_str()))
+                .exec(
+                    "DELETE FROM buckets WHERE ns = ?1 AND bucket = ?2",
+                    (tx.ns, self.bucket.as_str()),
+                )
                 .map(drop);
         }
         tx.exec(

@@ -19,15 +19,19 @@ impl ApiTokens for SqliteStore {
     async fn add_token(&self, token: &StoredToken) -> Result<bool, StoreError> {
         check_token(token)?;
         let token = token.clone();
-        self.database.write(Durable::Yes, move |tx| add(tx, &token)).await
+        self.database
+            .write(Durable::Yes, move |tx| add(tx, &token))
+            .await
     }
 
     async fn revoke_token(&self, name: &Name) -> Result<bool, StoreError> {
         let name = name.clone();
         self.database
             .write(Durable::Yes, move |tx| {
-                let gone =
-                    tx.exec("DELETE FROM tokens WHERE ns = ?1 AND name = ?2", (tx.ns, name.as_str()))?;
+                let gone = tx.exec(
+                    "DELETE FROM tokens WHERE ns = ?1 AND name = ?2",
+                    (tx.ns, name.as_str()),
+                )?;
                 Ok(gone > 0)
             })
             .await
@@ -35,19 +39,28 @@ impl ApiTokens for SqliteStore {
 }
 
 fn all(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
-    let rows = tx.rows("SELECT name, record FROM tokens WHERE ns = ?1 ORDER BY name", [tx.ns], |row| {
-        Ok((row.get::<_, String>(0)?, row.get(1)?))
-    })?;
+    let rows = tx.rows(
+        "SELECT name, record FROM tokens WHERE ns = ?1 ORDER BY name",
+        [tx.ns],
+        |row| Ok((row.get::<_, String>(0)?, row.get(1)?)),
+    )?;
     // Skip tokens with an invalid name: the API could not refer to such a token, so it must not accept it either.
-    let token = |(name, record): (String, String)| Some(StoredToken { name: Name::new(&name).ok()?, record });
+    let token = |(name, record): (String, String)| {
+        Some(StoredToken {
+            name: Name::new(&name).ok()?,
+            record,
+        })
+    };
     Ok(rows.into_iter().filter_map(token).collect())
 }
 
 fn add(tx: &Tx<'_>, token: &StoredToken) -> Result<bool, StoreError> {
     let (name, record) = (token.name.as_str(), &token.record);
-    let known = tx.row("SELECT record FROM tokens WHERE ns = ?1 AND name = ?2", (tx.ns, name), |row| {
-        row.get::<_, String>(0)
-    })?;
+    let known = tx.row(
+        "SELECT record FROM tokens WHERE ns = ?1 AND name = ?2",
+        (tx.ns, name),
+        |row| row.get::<_, String>(0),
+    )?;
     if let Some(known) = known {
         return Ok(known == *record);
     }
@@ -55,6 +68,9 @@ fn add(tx: &Tx<'_>, token: &StoredToken) -> Result<bool, StoreError> {
         return Err(too_many_tokens());
     }
     check_room(tx, record.len() as u64)?;
-    tx.exec("INSERT INTO tokens (ns, name, record) VALUES (?1, ?2, ?3)", (tx.ns, name, record))?;
+    tx.exec(
+        "INSERT INTO tokens (ns, name, record) VALUES (?1, ?2, ?3)",
+        (tx.ns, name, record),
+    )?;
     Ok(true)
 }

@@ -114,11 +114,18 @@ impl Spool {
     ///
     /// # Errors
     /// When the file cannot be changed.
-    pub fn delete(&self, queue: Option<&str>, id: &str, waiting: bool) -> Result<SpoolDeleted, SpoolError> {
+    pub fn delete(
+        &self,
+        queue: Option<&str>,
+        id: &str,
+        waiting: bool,
+    ) -> Result<SpoolDeleted, SpoolError> {
         const OF: &str = "id = ?1 AND (?2 IS NULL OR queue = ?2)";
         let done = self.write(false, |tx| {
             let mut statement = tx
-                .prepare(&format!("SELECT DISTINCT queue FROM jobs WHERE {OF} ORDER BY queue"))
+                .prepare(&format!(
+                    "SELECT DISTINCT queue FROM jobs WHERE {OF} ORDER BY queue"
+                ))
                 .map_err(sql(self))?;
             let queues: Vec<String> = statement
                 .query_map((id, queue), |row| row.get(0))
@@ -130,7 +137,10 @@ impl Spool {
                 _ => return Ok(SpoolDeleted::Ambiguous(queues)),
             }
             let aside = if waiting { "1" } else { "aside IS NOT NULL" };
-            let gone = tx.execute(&format!("DELETE FROM jobs WHERE {OF} AND {aside}"), (id, queue));
+            let gone = tx.execute(
+                &format!("DELETE FROM jobs WHERE {OF} AND {aside}"),
+                (id, queue),
+            );
             match gone.map_err(sql(self))? {
                 0 => Ok(SpoolDeleted::Waiting),
                 gone => Ok(SpoolDeleted::Deleted(gone as u64)),

@@ -25,7 +25,8 @@ pub struct RowKey {
 }
 
 /// The condition for this row alone, with parameters 1 to 5.
-pub(super) const IS_ROW: &str = "place = ?1 AND store = ?2 AND queue = ?3 AND id = ?4 AND source = ?5";
+pub(super) const IS_ROW: &str =
+    "place = ?1 AND store = ?2 AND queue = ?3 AND id = ?4 AND source = ?5";
 
 impl RowKey {
     /// Its place in the order.
@@ -55,7 +56,11 @@ pub struct Waiting {
 
 /// The size of a job for the limit, in bytes.
 pub(super) fn cost(job: &NewJob) -> u64 {
-    let meta: usize = job.meta.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let meta: usize = job
+        .meta
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
     let id = job.id.as_ref().map_or(0, |id| id.as_str().len());
     let texts = id
         + job.queue.as_str().len()
@@ -117,13 +122,21 @@ pub(super) fn next(
     clock: &dyn HostClock,
 ) -> rusqlite::Result<Vec<Waiting>> {
     // For one store, an index provides the order. For several, `+` disables that index, and SQLite scans the table in order.
-    let mut of = if stores.len() == 1 { "store IN (?" } else { "+store IN (?" }.to_owned();
+    let mut of = if stores.len() == 1 {
+        "store IN (?"
+    } else {
+        "+store IN (?"
+    }
+    .to_owned();
     for _ in 1..stores.len() {
         of.push_str(", ?");
     }
     let most = most.min(BATCH_MAX);
     // Writing to a string does not fail.
-    let _ = write!(of, ") AND aside IS NULL AND place > {after} ORDER BY place LIMIT {most}");
+    let _ = write!(
+        of,
+        ") AND aside IS NULL AND place > {after} ORDER BY place LIMIT {most}"
+    );
     let mut statement = tx.prepare(&format!("SELECT * FROM jobs WHERE {of}"))?;
     let mut rows = statement.query(params_from_iter(stores))?;
     let (mut batch, mut call) = (Vec::new(), CallSize::default());
@@ -146,7 +159,12 @@ pub(super) fn next(
             Ok(job) if job.on_conflict != OnConflict::Keep => later(tx, &key)?,
             _ => Vec::new(),
         };
-        batch.push(Waiting { key, job, unsure: row.get("unsure")?, later });
+        batch.push(Waiting {
+            key,
+            job,
+            unsure: row.get("unsure")?,
+            later,
+        });
     }
     Ok(batch)
 }
@@ -157,7 +175,9 @@ fn later(tx: &Transaction<'_>, key: &RowKey) -> rusqlite::Result<Vec<String>> {
         "SELECT source FROM jobs WHERE id = ?1 AND queue = ?2 AND place > ?3 AND unsure AND aside IS NULL \
          AND on_conflict <> 'keep' ORDER BY place LIMIT ?4",
     )?;
-    let rows = statement.query_map((&key.id, &key.queue, key.place, BATCH_MAX), |row| row.get(0))?;
+    let rows = statement.query_map((&key.id, &key.queue, key.place, BATCH_MAX), |row| {
+        row.get(0)
+    })?;
     rows.collect()
 }
 
@@ -182,7 +202,9 @@ fn job_of(row: &Row<'_>, waited_ms: u64) -> rusqlite::Result<Result<NewJob, Stri
             },
             on_conflict: on_conflict.parse()?,
             meta: match &meta {
-                Some(meta) => serde_json::from_str(meta).map_err(|error| format!("meta: {error}"))?,
+                Some(meta) => {
+                    serde_json::from_str(meta).map_err(|error| format!("meta: {error}"))?
+                }
                 None => Vec::new(),
             },
             ..NewJob::new(kind)
@@ -201,7 +223,10 @@ fn job_of(row: &Row<'_>, waited_ms: u64) -> rusqlite::Result<Result<NewJob, Stri
             Err(problem) => return Ok(Err(problem)),
         }
     };
-    if let Some((_, text)) = facts.meta.iter_mut().find(|(key, _)| key == reserved::META_DEADLINE)
+    if let Some((_, text)) = facts
+        .meta
+        .iter_mut()
+        .find(|(key, _)| key == reserved::META_DEADLINE)
         && let Ok(ms) = text.parse::<u64>()
     {
         *text = ms.saturating_sub(age_ms - facts.age_ms).to_string();
@@ -219,19 +244,31 @@ pub(super) fn follow(
 ) -> rusqlite::Result<()> {
     let now = Stamp::now(clock);
     // A time before this boot is measured with the wall clock.
-    let (boot, boot_us) = match now.boot_us.checked_sub(sent.waited_ms.saturating_mul(1_000)) {
+    let (boot, boot_us) = match now
+        .boot_us
+        .checked_sub(sent.waited_ms.saturating_mul(1_000))
+    {
         Some(boot_us) => (&*now.boot, boot_us),
         None => ("", 0),
     };
     let first = "SELECT place, boot, boot_us, wall_ms FROM jobs WHERE store = ?1 AND aside IS NULL AND place > ?2 \
                  ORDER BY place LIMIT 1";
     for store in stores {
-        let next =
-            tx.query_row(first, (store, sent.place), |row| Ok((row.get::<_, u64>(0)?, Stamp::of(row)?)));
-        if let Some((place, _)) = next.optional()?.filter(|(_, stamp)| now.ms_since(stamp) > sent.waited_ms) {
+        let next = tx.query_row(first, (store, sent.place), |row| {
+            Ok((row.get::<_, u64>(0)?, Stamp::of(row)?))
+        });
+        if let Some((place, _)) = next
+            .optional()?
+            .filter(|(_, stamp)| now.ms_since(stamp) > sent.waited_ms)
+        {
             tx.execute(
                 "UPDATE jobs SET boot = ?2, boot_us = ?3, wall_ms = ?4 WHERE place = ?1",
-                (place, boot, boot_us, now.wall_ms.saturating_sub(sent.waited_ms)),
+                (
+                    place,
+                    boot,
+                    boot_us,
+                    now.wall_ms.saturating_sub(sent.waited_ms),
+                ),
             )?;
         }
     }
@@ -247,12 +284,20 @@ struct Stamp {
 
 impl Stamp {
     fn now(clock: &dyn HostClock) -> Self {
-        Self { boot: clock.boot_id().to_owned(), boot_us: clock.boot_us(), wall_ms: clock.wall_us() / 1_000 }
+        Self {
+            boot: clock.boot_id().to_owned(),
+            boot_us: clock.boot_us(),
+            wall_ms: clock.wall_us() / 1_000,
+        }
     }
 
     /// When the job of a row came into the spool.
     fn of(row: &Row<'_>) -> rusqlite::Result<Self> {
-        Ok(Self { boot: row.get("boot")?, boot_us: row.get("boot_us")?, wall_ms: row.get("wall_ms")? })
+        Ok(Self {
+            boot: row.get("boot")?,
+            boot_us: row.get("boot_us")?,
+            wall_ms: row.get("wall_ms")?,
+        })
     }
 
     /// Measures with the monotonic boot clock. After a reboot it falls back to the wall clock, which may have been set

@@ -38,7 +38,9 @@ fn job(id: &str, payload: &[u8]) -> NewJob {
 fn ids(spool: &Spool, store: &str) -> Vec<String> {
     let drainer = spool.drainer(store).expect("a lock").expect("free");
     let next = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
-    next.into_iter().map(|w| w.job.expect("whole").id.expect("an id").to_string()).collect()
+    next.into_iter()
+        .map(|w| w.job.expect("whole").id.expect("an id").to_string())
+        .collect()
 }
 
 #[test]
@@ -51,32 +53,59 @@ fn a_job_comes_out_as_it_went_in() {
         due: Due::At(7_000),
         max_attempts: Some(3),
         timeout_ms: Some(1_234),
-        meta: vec![("b".to_owned(), "2\u{1}é".to_owned()), ("a".to_owned(), String::new())],
+        meta: vec![
+            ("b".to_owned(), "2\u{1}é".to_owned()),
+            ("a".to_owned(), String::new()),
+        ],
         traceparent: Some("00-ab".to_owned()),
         source: "test spool:x".to_owned(),
         on_conflict: OnConflict::Replace,
         ..job("Ünï/code 7", b"\xff\0{}")
     };
-    let plain = NewJob { due: Due::In(5), ..job("p", b"") };
-    assert_eq!(spool.append("s", &[full.clone(), plain.clone()], true, false), Ok(2));
+    let plain = NewJob {
+        due: Due::In(5),
+        ..job("p", b"")
+    };
+    assert_eq!(
+        spool.append("s", &[full.clone(), plain.clone()], true, false),
+        Ok(2)
+    );
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let mut out = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     for waiting in &mut out {
         assert!(waiting.unsure);
         waiting.job.as_mut().expect("whole").age_ms = 0;
     }
-    assert_eq!(out.into_iter().map(|w| w.job.expect("whole")).collect::<Vec<_>>(), [full, plain]);
+    assert_eq!(
+        out.into_iter()
+            .map(|w| w.job.expect("whole"))
+            .collect::<Vec<_>>(),
+        [full, plain]
+    );
 }
 
 #[test]
 fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
     let dir = tempfile::tempdir().expect("a folder");
-    let options = SpoolOptions { jobs: 3, bytes: 4_000, ..SpoolOptions::default() };
+    let options = SpoolOptions {
+        jobs: 3,
+        bytes: 4_000,
+        ..SpoolOptions::default()
+    };
     let spool = Spool::new(dir.path(), options.clone());
-    spool.append("s", &[job("1", b""), job("2", b"")], false, false).expect("room");
-    let over = spool.append("s", &[job("3", b""), job("4", b"")], false, false).expect_err("no room");
-    assert!(matches!(&over, SpoolError::Full(text) if text.contains("2 jobs of at most 3")), "{over}");
-    let heavy = spool.append("s", &[job("3", &[0; 4_000])], false, false).expect_err("no room");
+    spool
+        .append("s", &[job("1", b""), job("2", b"")], false, false)
+        .expect("room");
+    let over = spool
+        .append("s", &[job("3", b""), job("4", b"")], false, false)
+        .expect_err("no room");
+    assert!(
+        matches!(&over, SpoolError::Full(text) if text.contains("2 jobs of at most 3")),
+        "{over}"
+    );
+    let heavy = spool
+        .append("s", &[job("3", &[0; 4_000])], false, false)
+        .expect_err("no room");
     assert!(matches!(heavy, SpoolError::Full(_)), "{heavy}");
     assert_eq!(
         spool.append("other", &[job("3", b"")], false, false),
@@ -86,7 +115,9 @@ fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
     assert!(spool.append("s", &[job("4", b"")], false, false).is_err());
     assert_eq!(ids(&spool, "s"), ["1", "2"]);
     let drainer = spool.drainer("s").expect("a lock").expect("free");
-    let first = spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0].key.clone();
+    let first = spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0]
+        .key
+        .clone();
     spool.settle(&drainer, &[first], &[]).expect("settled");
     assert_eq!(spool.append("s", &[job("4", b"")], false, false), Ok(2));
     // Another process, with more room.
@@ -100,7 +131,9 @@ fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
 fn the_file_gives_its_room_back() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
-    let jobs: Vec<NewJob> = (0..20).map(|n| job(&n.to_string(), &[7; 100_000])).collect();
+    let jobs: Vec<NewJob> = (0..20)
+        .map(|n| job(&n.to_string(), &[7; 100_000]))
+        .collect();
     spool.append("s", &jobs, false, false).expect("room");
     let size = || std::fs::metadata(spool.path()).expect("a file").len();
     assert!(size() > 2_000_000);
@@ -120,31 +153,68 @@ fn the_file_gives_its_room_back() {
 #[test]
 fn the_time_of_a_call_makes_no_job_older_than_the_one_sent_before() {
     let dir = tempfile::tempdir().expect("a folder");
-    let hands = Arc::new(Hands { wall: 1_000_000.into(), boot: 50_000.into(), id: Mutex::new("first") });
-    let spool = Spool::new(dir.path(), SpoolOptions { clock: hands.clone(), ..SpoolOptions::default() });
-    spool.append("s", &[job("1", b""), job("2", b""), job("3", b"")], false, false).expect("room");
+    let hands = Arc::new(Hands {
+        wall: 1_000_000.into(),
+        boot: 50_000.into(),
+        id: Mutex::new("first"),
+    });
+    let spool = Spool::new(
+        dir.path(),
+        SpoolOptions {
+            clock: hands.clone(),
+            ..SpoolOptions::default()
+        },
+    );
+    spool
+        .append(
+            "s",
+            &[job("1", b""), job("2", b""), job("3", b"")],
+            false,
+            false,
+        )
+        .expect("room");
     hands.boot.store(52_000, Relaxed);
-    spool.append("s", &[job("4", b"")], false, false).expect("room");
+    spool
+        .append("s", &[job("4", b"")], false, false)
+        .expect("room");
     hands.boot.store(53_000, Relaxed);
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let sent = spool.next(&drainer, 0, 1).expect("jobs").remove(0);
     hands.boot.store(53_400, Relaxed);
     spool.settle(&drainer, &[sent.key], &[]).expect("settled");
     let rest = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
-    let ages: Vec<u64> = rest.into_iter().map(|waiting| waiting.job.expect("whole").age_ms).collect();
+    let ages: Vec<u64> = rest
+        .into_iter()
+        .map(|waiting| waiting.job.expect("whole").age_ms)
+        .collect();
     assert_eq!(ages, [3_000, 3_000, 1_400]);
 }
 
 #[test]
 fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero() {
     let dir = tempfile::tempdir().expect("a folder");
-    let hands =
-        std::sync::Arc::new(Hands { wall: 1_000_000.into(), boot: 50_000.into(), id: Mutex::new("first") });
-    let spool = Spool::new(dir.path(), SpoolOptions { clock: hands.clone(), ..SpoolOptions::default() });
-    spool.append("s", &[job("1", b"")], false, false).expect("room");
+    let hands = std::sync::Arc::new(Hands {
+        wall: 1_000_000.into(),
+        boot: 50_000.into(),
+        id: Mutex::new("first"),
+    });
+    let spool = Spool::new(
+        dir.path(),
+        SpoolOptions {
+            clock: hands.clone(),
+            ..SpoolOptions::default()
+        },
+    );
+    spool
+        .append("s", &[job("1", b"")], false, false)
+        .expect("room");
     let age = || {
         let drainer = spool.drainer("s").expect("a lock").expect("free");
-        spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0].job.as_ref().expect("whole").age_ms
+        spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0]
+            .job
+            .as_ref()
+            .expect("whole")
+            .age_ms
     };
     let set = |wall: u64, boot: u64, id| {
         hands.wall.store(wall, Relaxed);
@@ -155,11 +225,18 @@ fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero()
     assert_eq!(age(), 3_000, "a step of the wall clock is none");
     set(1_060_000, 2_000, "second");
     assert_eq!(age(), 60_000);
-    let older = NewJob { age_ms: 7_000, ..job("2", b"") };
+    let older = NewJob {
+        age_ms: 7_000,
+        ..job("2", b"")
+    };
     spool.append("t", &[older], false, false).expect("room");
     set(1_060_000, 3_000, "second");
     let drainer = spool.drainer("t").expect("a lock").expect("free");
-    let ages = spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0].job.as_ref().expect("whole").age_ms;
+    let ages = spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0]
+        .job
+        .as_ref()
+        .expect("whole")
+        .age_ms;
     assert_eq!(ages, 8_000, "it was old when it came");
     assert_eq!(spool.list(1, 1).expect("a list")[0].accepted_ms, 1_053_000);
     set(400_000, 2_000, "second");
@@ -171,19 +248,39 @@ fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero()
 #[test]
 fn a_reboot_ends_the_rest_of_a_store_that_did_not_answer() {
     let dir = tempfile::tempdir().expect("a folder");
-    let hands = std::sync::Arc::new(Hands { wall: 0.into(), boot: 50_000.into(), id: Mutex::new("first") });
-    let spool = Spool::new(dir.path(), SpoolOptions { clock: hands.clone(), ..SpoolOptions::default() });
+    let hands = std::sync::Arc::new(Hands {
+        wall: 0.into(),
+        boot: 50_000.into(),
+        id: Mutex::new("first"),
+    });
+    let spool = Spool::new(
+        dir.path(),
+        SpoolOptions {
+            clock: hands.clone(),
+            ..SpoolOptions::default()
+        },
+    );
     for n in 0..5 {
-        spool.append("s", &[job(&n.to_string(), b"")], false, true).expect("room");
+        spool
+            .append("s", &[job(&n.to_string(), b"")], false, true)
+            .expect("room");
     }
     assert!(spool.outlook("s").expect("known").resting);
     assert_eq!(spool.outlook("other").expect("known"), Outlook::default());
     *hands.id.lock() = "second";
     assert!(!spool.outlook("s").expect("known").resting);
-    spool.append("s", &[job("x", b"")], false, true).expect("room");
+    spool
+        .append("s", &[job("x", b"")], false, true)
+        .expect("room");
     assert_eq!(spool.outlook("s").expect("known").failures, 1);
     spool.answered("s").expect("noted");
-    assert_eq!(spool.outlook("s").expect("known"), Outlook { waiting: true, ..Outlook::default() });
+    assert_eq!(
+        spool.outlook("s").expect("known"),
+        Outlook {
+            waiting: true,
+            ..Outlook::default()
+        }
+    );
 }
 
 #[test]
@@ -194,7 +291,9 @@ fn a_file_that_is_no_spool_is_left_as_it_is() {
     let refused = |what: &str| {
         let before = std::fs::read(&path).expect("a file");
         for error in [
-            spool.append("s", &[job("1", b"")], false, false).expect_err(what),
+            spool
+                .append("s", &[job("1", b"")], false, false)
+                .expect_err(what),
             spool.outlook("s").expect_err(what),
             spool.list(0, 1).expect_err(what),
         ] {
@@ -209,22 +308,32 @@ fn a_file_that_is_no_spool_is_left_as_it_is() {
     refused("one byte");
     std::fs::write(
         &path,
-        "a text that is no database, and long enough to have a header of a hundred bytes. ".repeat(9),
+        "a text that is no database, and long enough to have a header of a hundred bytes. "
+            .repeat(9),
     )
     .expect("written");
     refused("a text");
     std::fs::remove_file(&path).expect("gone");
     let foreign = Connection::open(&path).expect("a database");
-    foreign.execute_batch("CREATE TABLE jobs (x); INSERT INTO jobs VALUES (1)").expect("a table");
+    foreign
+        .execute_batch("CREATE TABLE jobs (x); INSERT INTO jobs VALUES (1)")
+        .expect("a table");
     drop(foreign);
     refused("another program's");
     std::fs::remove_file(&path).expect("gone");
-    spool.append("s", &[job("1", b"")], false, false).expect("a new one");
-    Connection::open(&path).expect("ours").pragma_update(None, "user_version", 2).expect("newer");
+    spool
+        .append("s", &[job("1", b"")], false, false)
+        .expect("a new one");
+    Connection::open(&path)
+        .expect("ours")
+        .pragma_update(None, "user_version", 2)
+        .expect("newer");
     refused("a newer version");
     std::fs::remove_file(&path).expect("gone");
     std::fs::create_dir(&path).expect("a folder");
-    let error = spool.append("s", &[job("1", b"")], false, false).expect_err("a directory");
+    let error = spool
+        .append("s", &[job("1", b"")], false, false)
+        .expect_err("a directory");
     assert!(matches!(error, SpoolError::Unusable(_)), "{error}");
 }
 
@@ -232,9 +341,13 @@ fn a_file_that_is_no_spool_is_left_as_it_is() {
 fn a_row_that_somebody_has_spoilt_is_told_from_the_others() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
-    spool.append("s", &[job("1", b""), job("2", b"")], false, false).expect("room");
+    spool
+        .append("s", &[job("1", b""), job("2", b"")], false, false)
+        .expect("room");
     let stranger = Connection::open(spool.path()).expect("a database");
-    stranger.execute("UPDATE jobs SET kind = 'a b' WHERE id = '1'", []).expect("spoilt");
+    stranger
+        .execute("UPDATE jobs SET kind = 'a b' WHERE id = '1'", [])
+        .expect("spoilt");
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let next = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     assert!(next[0].job.is_err() && next[1].job.is_ok());
@@ -243,7 +356,10 @@ fn a_row_that_somebody_has_spoilt_is_told_from_the_others() {
 #[test]
 fn many_at_once_lose_nothing_and_stay_in_bounds() {
     let dir = tempfile::tempdir().expect("a folder");
-    let options = SpoolOptions { jobs: 60, ..SpoolOptions::default() };
+    let options = SpoolOptions {
+        jobs: 60,
+        ..SpoolOptions::default()
+    };
     let taken = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for thread in 0..4 {
@@ -263,7 +379,10 @@ fn many_at_once_lose_nothing_and_stay_in_bounds() {
     let all = ids(&spool, "s");
     assert_eq!(all.len(), 60);
     for thread in 0..4 {
-        let own: Vec<&String> = all.iter().filter(|id| id.starts_with(&format!("{thread}-"))).collect();
+        let own: Vec<&String> = all
+            .iter()
+            .filter(|id| id.starts_with(&format!("{thread}-")))
+            .collect();
         let expected: Vec<String> = (0..own.len()).map(|n| format!("{thread}-{n}")).collect();
         assert!(own.into_iter().eq(&expected), "in the order of each");
     }
@@ -276,14 +395,28 @@ fn what_is_settled_in_a_file_that_was_replaced_is_no_other_job() {
     let sent = [job("1", b""), job("2", b""), job("3", b"")];
     spool.append("s", &sent, false, false).expect("room");
     let drainer = spool.drainer("s").expect("a lock").expect("free");
-    let keys: Vec<RowKey> =
-        spool.next(&drainer, 0, BATCH_MAX).expect("jobs").into_iter().map(|w| w.key).collect();
+    let keys: Vec<RowKey> = spool
+        .next(&drainer, 0, BATCH_MAX)
+        .expect("jobs")
+        .into_iter()
+        .map(|w| w.key)
+        .collect();
     std::fs::remove_file(spool.path()).expect("gone");
-    let marked = NewJob { source: "another".to_owned(), ..job("2", b"") };
-    let elsewhere = NewJob { queue: Name::new("q").expect("a name"), ..job("3", b"") };
-    spool.append("s", &[job("new", b""), marked, elsewhere], false, false).expect("room");
+    let marked = NewJob {
+        source: "another".to_owned(),
+        ..job("2", b"")
+    };
+    let elsewhere = NewJob {
+        queue: Name::new("q").expect("a name"),
+        ..job("3", b"")
+    };
+    spool
+        .append("s", &[job("new", b""), marked, elsewhere], false, false)
+        .expect("room");
     spool.unsure(&drainer, &keys, true).expect("noted");
-    spool.settle(&drainer, &keys[..2], &[(keys[2].clone(), "no".to_owned())]).expect("settled");
+    spool
+        .settle(&drainer, &keys[..2], &[(keys[2].clone(), "no".to_owned())])
+        .expect("settled");
     let left = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     assert_eq!(left.len(), 3);
     assert!(left.iter().all(|waiting| !waiting.unsure));
@@ -293,21 +426,34 @@ fn what_is_settled_in_a_file_that_was_replaced_is_no_other_job() {
 fn who_takes_all_out_keeps_others_from_it_and_leaves_what_came_for_a_new_store() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
-    spool.append("t", &[job("1", b"")], false, false).expect("room");
-    spool.append("s", &[job("2", b"")], false, false).expect("room");
+    spool
+        .append("t", &[job("1", b"")], false, false)
+        .expect("room");
+    spool
+        .append("s", &[job("2", b"")], false, false)
+        .expect("room");
     let all = spool.drainer_of_all("s").expect("locks").expect("free");
     for store in ["s", "t"] {
         assert!(spool.drainer(store).expect("a lock").is_none(), "{store}");
     }
-    spool.append("u", &[job("3", b"")], false, false).expect("room");
-    spool.append("t", &[job("4", b"")], false, false).expect("room");
+    spool
+        .append("u", &[job("3", b"")], false, false)
+        .expect("room");
+    spool
+        .append("t", &[job("4", b"")], false, false)
+        .expect("room");
     let next = spool.next(&all, 0, BATCH_MAX).expect("jobs");
-    let next: Vec<_> =
-        next.into_iter().map(|w| w.job.expect("whole").id.expect("an id").to_string()).collect();
+    let next: Vec<_> = next
+        .into_iter()
+        .map(|w| w.job.expect("whole").id.expect("an id").to_string())
+        .collect();
     assert_eq!(next, ["1", "2", "4"]);
     drop(all);
     let one = spool.drainer("t").expect("a lock").expect("free");
     assert!(spool.drainer_of_all("s").expect("locks").is_none());
     drop(one);
-    assert!(spool.drainer("s").expect("a lock").is_some(), "no lock is left behind");
+    assert!(
+        spool.drainer("s").expect("a lock").is_some(),
+        "no lock is left behind"
+    );
 }

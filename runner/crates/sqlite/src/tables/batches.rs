@@ -16,7 +16,11 @@ pub(crate) fn join(tx: &Tx<'_>, record: u64, batch: &str) -> Result<(), StoreErr
     let gate = format!("b{}/{batch}", tx.ns);
     let over = format!("DELETE FROM batches WHERE gate = ?2 AND {IS_OVER}");
     tx.exec(&over, (tx.now_ms.saturating_sub(KEPT_MS), &gate))?;
-    tx.exec("INSERT OR REPLACE INTO members (record, gate) VALUES (?1, ?2)", (record, gate)).map(drop)
+    tx.exec(
+        "INSERT OR REPLACE INTO members (record, gate) VALUES (?1, ?2)",
+        (record, gate),
+    )
+    .map(drop)
 }
 
 /// Takes a job out of its batch without counting it. `rewrite` runs first, and may let it join the same batch again.
@@ -25,7 +29,10 @@ pub(crate) fn moving(
     record: u64,
     rewrite: impl FnOnce() -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    let was_member = tx.exec("UPDATE members SET record = -record WHERE record = ?1", [record])? > 0;
+    let was_member = tx.exec(
+        "UPDATE members SET record = -record WHERE record = ?1",
+        [record],
+    )? > 0;
     rewrite()?;
     if was_member {
         tx.note_gates();
@@ -37,33 +44,54 @@ pub(crate) fn moving(
 /// Takes back the end of a job that is being requeued, if its batch is still open.
 pub(crate) fn rejoin(tx: &Tx<'_>, record: u64, ended: State) -> Result<(), StoreError> {
     let holder = super::holders::Holder::load(tx, record)?;
-    let Some(batch) = holder.as_ref().and_then(|holder| holder.job.batch()) else { return Ok(()) };
-    let uncount =
-        format!("UPDATE batches SET {ended} = {ended} - 1 WHERE gate = ?1 AND state = 'o' AND {ended} > 0");
-    if tx.exec(&uncount, [format!("b{}/{batch}", tx.ns)])? > 0 { join(tx, record, batch) } else { Ok(()) }
+    let Some(batch) = holder.as_ref().and_then(|holder| holder.job.batch()) else {
+        return Ok(());
+    };
+    let uncount = format!(
+        "UPDATE batches SET {ended} = {ended} - 1 WHERE gate = ?1 AND state = 'o' AND {ended} > 0"
+    );
+    if tx.exec(&uncount, [format!("b{}/{batch}", tx.ns)])? > 0 {
+        join(tx, record, batch)
+    } else {
+        Ok(())
+    }
 }
 
 /// Gives a batch the stage and the numbers that it has in another store. If it has ended there, its jobs here begin a new one.
-pub(crate) fn set(tx: &Tx<'_>, batch: &str, state: BatchState, numbers: [u64; 3]) -> Result<(), StoreError> {
+pub(crate) fn set(
+    tx: &Tx<'_>,
+    batch: &str,
+    state: BatchState,
+    numbers: [u64; 3],
+) -> Result<(), StoreError> {
     tx.note_gates();
     let gate = format!("b{}/{batch}", tx.ns);
     tx.exec(
         "INSERT OR REPLACE INTO batches (gate, state, completed, dead, cancelled) VALUES (?1, ?2, ?3, ?4, ?5)",
         (&gate, &state.as_str()[..1], numbers[0], numbers[1], numbers[2]),
     )?;
-    tx.exec("INSERT INTO growing_batches SELECT gate FROM members WHERE gate = ?1 LIMIT 1", [&gate])?;
-    tx.exec("INSERT INTO changed_gates VALUES (?1)", [gate]).map(drop)
+    tx.exec(
+        "INSERT INTO growing_batches SELECT gate FROM members WHERE gate = ?1 LIMIT 1",
+        [&gate],
+    )?;
+    tx.exec("INSERT INTO changed_gates VALUES (?1)", [gate])
+        .map(drop)
 }
 
 /// Forgets up to `most` batches that have long been idle.
 pub(super) fn forget_idle(tx: &Tx<'_>, most: u64) -> Result<(), StoreError> {
-    let over =
-        format!("DELETE FROM batches WHERE gate IN (SELECT gate FROM batches WHERE {IS_OVER} LIMIT ?2)");
+    let over = format!(
+        "DELETE FROM batches WHERE gate IN (SELECT gate FROM batches WHERE {IS_OVER} LIMIT ?2)"
+    );
     tx.exec(&over, (tx.now_ms.saturating_sub(KEPT_MS), most))?;
     note_time(tx)
 }
 
 /// Writes the time into the batches that triggers have changed.
 pub(crate) fn note_time(tx: &Tx<'_>) -> Result<(), StoreError> {
-    tx.exec("UPDATE batches SET changed_ms = ?1 WHERE changed_ms = 0", [tx.now_ms]).map(drop)
+    tx.exec(
+        "UPDATE batches SET changed_ms = ?1 WHERE changed_ms = 0",
+        [tx.now_ms],
+    )
+    .map(drop)
 }

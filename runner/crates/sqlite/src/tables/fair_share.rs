@@ -41,7 +41,10 @@ pub(crate) fn share_out<T>(
 /// Interleaves lists by weighted round robin: each turn takes as many items as the list's weight.
 pub(crate) fn in_turns<T>(lists: Vec<(usize, Vec<T>)>) -> Vec<T> {
     let mut all = Vec::with_capacity(lists.iter().map(|(_, list)| list.len()).sum());
-    let mut lists: Vec<_> = lists.into_iter().map(|(weight, list)| (weight, list.into_iter())).collect();
+    let mut lists: Vec<_> = lists
+        .into_iter()
+        .map(|(weight, list)| (weight, list.into_iter()))
+        .collect();
     while !lists.is_empty() {
         lists.retain_mut(|(weight, list)| {
             all.extend(list.by_ref().take(*weight));
@@ -66,20 +69,34 @@ mod tests {
             Ok(some)
         });
         assert_eq!(got, Ok(32));
-        assert_eq!(taken.into_iter().collect::<Vec<_>>(), [("a", 2), ("b", 15), ("c", 15)]);
+        assert_eq!(
+            taken.into_iter().collect::<Vec<_>>(),
+            [("a", 2), ("b", 15), ("c", 15)]
+        );
     }
 
     #[test]
     fn lists_take_turns() {
-        assert_eq!(in_turns(vec![(1, vec![1, 4, 6]), (1, vec![2]), (1, vec![3, 5])]), [1, 2, 3, 4, 5, 6]);
-        assert_eq!(in_turns(vec![(3, vec![1, 2, 3, 5]), (1, vec![4, 6, 7])]), [1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!(
+            in_turns(vec![(1, vec![1, 4, 6]), (1, vec![2]), (1, vec![3, 5])]),
+            [1, 2, 3, 4, 5, 6]
+        );
+        assert_eq!(
+            in_turns(vec![(3, vec![1, 2, 3, 5]), (1, vec![4, 6, 7])]),
+            [1, 2, 3, 4, 5, 6, 7]
+        );
     }
 
     #[test]
     fn a_turn_is_as_long_as_the_weight_says() {
-        for (want, expected) in
-            [(1, [1, 0]), (3, [3, 0]), (4, [3, 1]), (6, [5, 1]), (9, [7, 2]), (40, [30, 10])]
-        {
+        for (want, expected) in [
+            (1, [1, 0]),
+            (3, [3, 0]),
+            (4, [3, 1]),
+            (6, [5, 1]),
+            (9, [7, 2]),
+            (40, [30, 10]),
+        ] {
             let mut open = vec![(0, 3, 30), (1, 1, 100)];
             let mut taken = [0, 0];
             let weight = |one: &(usize, usize, usize)| one.1;

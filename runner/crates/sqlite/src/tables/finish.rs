@@ -34,7 +34,12 @@ pub(crate) struct Policy {
 
 impl Policy {
     fn keeps_nothing(&self) -> bool {
-        [self.retention.age_ms, self.retention.count, self.retention.bytes].contains(&Some(0))
+        [
+            self.retention.age_ms,
+            self.retention.count,
+            self.retention.bytes,
+        ]
+        .contains(&Some(0))
     }
 }
 
@@ -93,21 +98,37 @@ impl Finished {
     ) -> Result<(), StoreError> {
         let letter = letter_of(state);
         let forget_ms = tx.now_ms + policy.memory.age_ms.min(FOR_EVER_MS);
-        let fresh = Batch { added: 0, bytes: 0, remembered: 0, dropped: 0, policy };
+        let fresh = Batch {
+            added: 0,
+            bytes: 0,
+            remembered: 0,
+            dropped: 0,
+            policy,
+        };
         let batch = self.batches.entry((job.lane, letter)).or_insert(fresh);
         batch.policy = policy;
-        if policy.keeps_nothing() && !(state == State::Dead && will_be_spared(tx, job.record, job.lane.lane)?)
+        if policy.keeps_nothing()
+            && !(state == State::Dead && will_be_spared(tx, job.record, job.lane.lane)?)
         {
             tx.end_member(job.record, letter)?;
             batch.dropped += u64::from(state == State::Dead && policy.retention.age_ms != Some(0));
-            let memory = Memory { state: letter, due_ms: past.due_ms, forget_ms };
-            batch.remembered += drop_record(tx, job.record, job.lane.queue, job.given_id, Some(memory))?;
+            let memory = Memory {
+                state: letter,
+                due_ms: past.due_ms,
+                forget_ms,
+            };
+            batch.remembered +=
+                drop_record(tx, job.record, job.lane.queue, job.given_id, Some(memory))?;
             return Ok(());
         }
         if !self.bare.contains(&job.record) {
             self.bare = job.record..next_attached(tx, job.record)?;
         }
-        let attached = if self.bare.is_empty() { attached_bytes(tx, job.record)? } else { 0 };
+        let attached = if self.bare.is_empty() {
+            attached_bytes(tx, job.record)?
+        } else {
+            0
+        };
         let mut bytes = own_bytes(job.bytes, past) + attached;
         // A job that is over the limit by itself would push out all others, and then itself.
         if attached > 0 && policy.retention.bytes.is_some_and(|max| bytes > max) {
@@ -119,19 +140,33 @@ impl Finished {
             lane: job.lane.lane,
             ended_ms: tx.now_ms,
             bytes,
-            expire_ms: policy.retention.age_ms.filter(|age| *age < FOR_EVER_MS).map(|age| tx.now_ms + age),
+            expire_ms: policy
+                .retention
+                .age_ms
+                .filter(|age| *age < FOR_EVER_MS)
+                .map(|age| tx.now_ms + age),
             forget_ms,
         });
         batch.added += 1;
         batch.bytes += bytes;
-        if job.has_past { past.save(tx, job.record) } else { past.insert(tx, job.record) }
+        if job.has_past {
+            past.save(tx, job.record)
+        } else {
+            past.insert(tx, job.record)
+        }
     }
 
     /// Counts the ended jobs, and applies the limits of finished jobs and remembered ids.
     pub(crate) fn retain(self, tx: &Tx<'_>) -> Result<(), StoreError> {
         let (mut remembered, mut memory_bytes) = (0, u64::MAX);
         for ((lane, letter), batch) in self.batches.iter().filter(|(_, batch)| batch.added > 0) {
-            count_kept(tx, lane.lane, letter, batch.added as i64, batch.bytes as i64)?;
+            count_kept(
+                tx,
+                lane.lane,
+                letter,
+                batch.added as i64,
+                batch.bytes as i64,
+            )?;
         }
         for ((lane, letter), batch) in self.batches {
             remembered += batch.remembered;
@@ -141,13 +176,18 @@ impl Finished {
                 remembered += trim_kept(tx, lane, letter, &batch)?;
             }
         }
-        if remembered > 0 { trim_memory(tx, memory_bytes, remembered) } else { Ok(()) }
+        if remembered > 0 {
+            trim_memory(tx, memory_bytes, remembered)
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// What a finished job counts in the bytes of retention, without its logs and journals.
 fn own_bytes(record_bytes: usize, past: &PastRow) -> u64 {
-    (record_bytes + past.history.len() + past.result.as_ref().map_or(0, Vec::len) + PAST_COST) as u64
+    (record_bytes + past.history.len() + past.result.as_ref().map_or(0, Vec::len) + PAST_COST)
+        as u64
 }
 
 /// The first record from this one on that has a log or a journal.
@@ -162,17 +202,32 @@ fn next_attached(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
 fn attached_bytes(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
     let sizes = "SELECT octet_length(text) FROM logs WHERE record = ?1 \
                  UNION ALL SELECT length(journal) FROM journals WHERE record = ?1";
-    Ok(tx.rows(sizes, [record], |row| row.get::<_, u64>(0))?.into_iter().sum())
+    Ok(tx
+        .rows(sizes, [record], |row| row.get::<_, u64>(0))?
+        .into_iter()
+        .sum())
 }
 
 /// Writes the new size of a finished job that has changed. A job that is not finished has none.
 pub(crate) fn count_again(tx: &Tx<'_>, job: &JobRow, past: &mut PastRow) -> Result<(), StoreError> {
     let own = own_bytes(job.bytes, past);
-    let Some(end) = &mut past.end else { return Ok(()) };
+    let Some(end) = &mut past.end else {
+        return Ok(());
+    };
     let bytes = own + attached_bytes(tx, job.record)?;
-    count_kept(tx, end.lane, &past.state, 0, bytes as i64 - end.bytes as i64)?;
+    count_kept(
+        tx,
+        end.lane,
+        &past.state,
+        0,
+        bytes as i64 - end.bytes as i64,
+    )?;
     end.bytes = bytes;
-    tx.exec("UPDATE past SET bytes = ?2 WHERE record = ?1", (job.record, bytes)).map(drop)
+    tx.exec(
+        "UPDATE past SET bytes = ?2 WHERE record = ?1",
+        (job.record, bytes),
+    )
+    .map(drop)
 }
 
 /// Counts dead letters that a limit in number or bytes has removed before they expired.
@@ -180,7 +235,11 @@ fn count_dropped(tx: &Tx<'_>, queue: i64, dropped: u64) -> Result<(), StoreError
     if dropped == 0 {
         return Ok(());
     }
-    tx.exec("UPDATE queues SET dropped = dropped + ?2 WHERE queue = ?1", (queue, dropped)).map(drop)
+    tx.exec(
+        "UPDATE queues SET dropped = dropped + ?2 WHERE queue = ?1",
+        (queue, dropped),
+    )
+    .map(drop)
 }
 
 /// Adds to the counts of a lane and state.
@@ -202,7 +261,12 @@ pub(crate) fn count_kept(
 /// Removes the oldest finished jobs of a kind over its limits, which count its ordinary lane and its lane for keys together.
 /// So that a settle stays cheap, it removes at most twice the number added, a few more, and as many jobs of average size as
 /// the bytes are over their limit. Returns the number of newly remembered ids.
-fn trim_kept(tx: &Tx<'_>, lane: LaneNumbers, letter: &str, batch: &Batch) -> Result<u64, StoreError> {
+fn trim_kept(
+    tx: &Tx<'_>,
+    lane: LaneNumbers,
+    letter: &str,
+    batch: &Batch,
+) -> Result<u64, StoreError> {
     let retention = batch.policy.retention;
     let kept = tx.rows(
         "SELECT kept_by_lane.lane, kept_by_lane.jobs, bytes FROM lanes AS own \
@@ -212,9 +276,12 @@ fn trim_kept(tx: &Tx<'_>, lane: LaneNumbers, letter: &str, batch: &Batch) -> Res
         (lane.lane, letter, KEYED),
         |row| Ok((row.get::<_, i64>(0)?, row.get::<_, u64>(1)?, row.get::<_, u64>(2)?)),
     )?;
-    let (mut jobs, mut bytes) = kept.iter().fold((0, 0), |sum, lane| (sum.0 + lane.1, sum.1 + lane.2));
+    let (mut jobs, mut bytes) = kept
+        .iter()
+        .fold((0, 0), |sum, lane| (sum.0 + lane.1, sum.1 + lane.2));
     let over = |jobs: u64, bytes: u64| {
-        retention.count.is_some_and(|max| jobs > max) || retention.bytes.is_some_and(|max| bytes > max)
+        retention.count.is_some_and(|max| jobs > max)
+            || retention.bytes.is_some_and(|max| bytes > max)
     };
     if !over(jobs, bytes) {
         return Ok(0);
@@ -236,8 +303,9 @@ fn trim_kept(tx: &Tx<'_>, lane: LaneNumbers, letter: &str, batch: &Batch) -> Res
             break;
         }
         (jobs, bytes) = (jobs.saturating_sub(1), bytes.saturating_sub(old.bytes));
-        dropped +=
-            u64::from(letter == letter_of(State::Dead) && old.expire_ms.is_none_or(|at| at > tx.now_ms));
+        dropped += u64::from(
+            letter == letter_of(State::Dead) && old.expire_ms.is_none_or(|at| at > tx.now_ms),
+        );
         leaving.push(old);
     }
     let mut gone = Gone::default();
@@ -260,8 +328,22 @@ impl Gone {
         for run in jobs.chunk_by(|old, next| old.record + 1 == next.record) {
             drop_rows(tx, run[0].record, run[run.len() - 1].record)?;
         }
-        for Old { record, lane, given_id, state, bytes, due_ms, forget_ms, .. } in jobs {
-            let memory = Memory { state: &state, due_ms, forget_ms };
+        for Old {
+            record,
+            lane,
+            given_id,
+            state,
+            bytes,
+            due_ms,
+            forget_ms,
+            ..
+        } in jobs
+        {
+            let memory = Memory {
+                state: &state,
+                due_ms,
+                forget_ms,
+            };
             self.remembered += drop_id(tx, record, lane.queue, given_id.as_deref(), Some(memory))?;
             let kept = self.kept.entry((lane.lane, state)).or_default();
             (kept.0, kept.1) = (kept.0 - 1, kept.1 - bytes as i64);
@@ -301,12 +383,18 @@ pub(crate) fn drop_record(
 /// Removes the records from `first` to `last` with their pasts, logs and journals.
 fn drop_rows(tx: &Tx<'_>, first: u64, last: u64) -> Result<(), StoreError> {
     tx.forget_jobs(first, last)?;
-    tx.exec("DELETE FROM past WHERE record BETWEEN ?1 AND ?2", (first, last))?;
+    tx.exec(
+        "DELETE FROM past WHERE record BETWEEN ?1 AND ?2",
+        (first, last),
+    )?;
     let with_logs = "SELECT record FROM logs WHERE record BETWEEN ?1 AND ?2 \
                      UNION ALL SELECT record FROM journals WHERE record BETWEEN ?1 AND ?2 \
                      UNION ALL SELECT record FROM progress WHERE record BETWEEN ?1 AND ?2";
-    let with_logs = BTreeSet::from_iter(tx.rows(with_logs, (first, last), |row| row.get::<_, u64>(0))?);
-    with_logs.into_iter().try_for_each(|record| drop_logs(tx, record))
+    let with_logs =
+        BTreeSet::from_iter(tx.rows(with_logs, (first, last), |row| row.get::<_, u64>(0))?);
+    with_logs
+        .into_iter()
+        .try_for_each(|record| drop_logs(tx, record))
 }
 
 /// Remembers or frees the id of a removed record. Returns the number of newly remembered ids.
@@ -319,7 +407,11 @@ fn drop_id(
 ) -> Result<u64, StoreError> {
     let Some(id) = given_id else { return Ok(0) };
     match memory.filter(|memory| memory.forget_ms > tx.now_ms) {
-        Some(Memory { state, due_ms, forget_ms }) => {
+        Some(Memory {
+            state,
+            due_ms,
+            forget_ms,
+        }) => {
             let changed = tx.exec(
                 "UPDATE ids SET record = NULL, state = ?4, due_ms = ?5, forget_ms = ?6, anchor = ?7 \
                  WHERE queue = ?1 AND id = ?2 AND record = ?3",
@@ -329,7 +421,10 @@ fn drop_id(
             Ok(changed as u64)
         }
         None => {
-            tx.exec("DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3", (queue, id, record))?;
+            tx.exec(
+                "DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3",
+                (queue, id, record),
+            )?;
             Ok(0)
         }
     }
@@ -353,7 +448,11 @@ pub(crate) fn count_remembered(tx: &Tx<'_>, sign: i64, id: &str) -> Result<(), S
         return Ok(());
     }
     let bytes = sign * id_bytes(id) as i64;
-    tx.exec("UPDATE namespaces SET id_bytes = id_bytes + ?2 WHERE ns = ?1", (tx.ns, bytes)).map(drop)
+    tx.exec(
+        "UPDATE namespaces SET id_bytes = id_bytes + ?2 WHERE ns = ?1",
+        (tx.ns, bytes),
+    )
+    .map(drop)
 }
 
 /// Evicts remembered ids over the limit in bytes: first client-generated ids, then chosen ones, the oldest first in both groups.
@@ -371,7 +470,11 @@ pub(crate) fn trim_memory(tx: &Tx<'_>, bytes_max: u64, added: u64) -> Result<(),
         if bytes <= bytes_max {
             break;
         }
-        let ids = if of_clients { made()? } else { remembered(tx, i64::MAX as u64, 2 * added + 10)? };
+        let ids = if of_clients {
+            made()?
+        } else {
+            remembered(tx, i64::MAX as u64, 2 * added + 10)?
+        };
         for (queue, id) in ids {
             if bytes <= bytes_max {
                 break;
@@ -384,7 +487,11 @@ pub(crate) fn trim_memory(tx: &Tx<'_>, bytes_max: u64, added: u64) -> Result<(),
 }
 
 /// Remembered ids that expire by this time, the oldest first.
-pub(crate) fn remembered(tx: &Tx<'_>, until_ms: u64, limit: u64) -> Result<Vec<(i64, String)>, StoreError> {
+pub(crate) fn remembered(
+    tx: &Tx<'_>,
+    until_ms: u64,
+    limit: u64,
+) -> Result<Vec<(i64, String)>, StoreError> {
     tx.rows(
         "SELECT queue, id FROM ids WHERE ns = ?1 AND record IS NULL AND forget_ms <= ?2 ORDER BY forget_ms LIMIT ?3",
         (tx.ns, until_ms, limit),
@@ -394,6 +501,9 @@ pub(crate) fn remembered(tx: &Tx<'_>, until_ms: u64, limit: u64) -> Result<Vec<(
 
 /// Forgets a remembered id.
 pub(crate) fn forget(tx: &Tx<'_>, queue: i64, id: &str) -> Result<(), StoreError> {
-    let gone = tx.exec("DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record IS NULL", (queue, id))?;
+    let gone = tx.exec(
+        "DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record IS NULL",
+        (queue, id),
+    )?;
     count_remembered(tx, -(gone as i64), id)
 }

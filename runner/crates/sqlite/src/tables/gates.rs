@@ -25,7 +25,10 @@ pub(crate) struct KindGate {
 
 impl KindGate {
     pub(crate) fn new(tx: &Tx<'_>, kind: &Name, limits: FleetLimits) -> Self {
-        Self { limits, gate: format!("k{}/{kind}", tx.ns) }
+        Self {
+            limits,
+            gate: format!("k{}/{kind}", tx.ns),
+        }
     }
 
     /// The gate's name, if the kind has a concurrency limit.
@@ -50,9 +53,16 @@ impl KindGate {
     }
 
     /// Counts the start of a job against the rates of its kind and of its limit key. Returns the lease's column `drawn`.
-    pub(crate) fn draw(&self, tx: &Tx<'_>, limit_key: Option<&str>) -> Result<Option<String>, StoreError> {
+    pub(crate) fn draw(
+        &self,
+        tx: &Tx<'_>,
+        limit_key: Option<&str>,
+    ) -> Result<Option<String>, StoreError> {
         let mut drawn = String::new();
-        let rates = [Some(&*self.gate).zip(self.limits.kind.rate), limit_key.zip(self.limits.key.rate)];
+        let rates = [
+            Some(&*self.gate).zip(self.limits.kind.rate),
+            limit_key.zip(self.limits.key.rate),
+        ];
         for (gate, rate) in rates.into_iter().flatten() {
             drawn += &draw(tx, gate, rate)?;
         }
@@ -72,7 +82,10 @@ impl KindGate {
         }
         if until_ms > tx.now_ms + 1 {
             // The lane gets a signal when a place or a start comes back.
-            tx.exec("INSERT OR IGNORE INTO held_back (gate, lane) VALUES (?1, ?2)", (&self.gate, lane))?;
+            tx.exec(
+                "INSERT OR IGNORE INTO held_back (gate, lane) VALUES (?1, ?2)",
+                (&self.gate, lane),
+            )?;
         }
         Ok(until_ms)
     }
@@ -81,28 +94,49 @@ impl KindGate {
 /// Moves claimed jobs back to waiting, into the lines of their newly assigned keys.
 pub(crate) fn give_keys(tx: &Tx<'_>, jobs: &[GetsKey]) -> Result<u64, StoreError> {
     let (mut heads, mut given) = (Heads::default(), 0);
-    for GetsKey { job: ClaimedJob { job, lane, lease, .. }, .. } in jobs {
+    for GetsKey {
+        job: ClaimedJob {
+            job, lane, lease, ..
+        },
+        ..
+    } in jobs
+    {
         let held = LeaseRow::load(tx, lease.record)?;
         let is_held = |held: &LeaseRow| {
             held.session == *lease.session.0 && held.token == lease.token && !held.wants_cancel()
         };
-        let Some(held) = held.filter(is_held) else { continue };
+        let Some(held) = held.filter(is_held) else {
+            continue;
+        };
         let target = tx.lane(&lane.clone().served().for_keys())?;
-        let meta =
-            serde_json::to_string(&job.meta).map_err(|error| StoreError::Invalid(error.to_string()))?;
+        let meta = serde_json::to_string(&job.meta)
+            .map_err(|error| StoreError::Invalid(error.to_string()))?;
         held.delete(tx)?;
         give_back(tx, &held)?;
         // The job may have been in the line of another key.
         tx.exec("DELETE FROM places WHERE record = ?1", [lease.record])?;
-        tx.exec("INSERT INTO changed_gates SELECT gate FROM keyed WHERE record = ?1", [lease.record])?;
-        tx.exec("UPDATE jobs SET lane = ?2, meta = ?3 WHERE record = ?1", (lease.record, target.lane, meta))?;
+        tx.exec(
+            "INSERT INTO changed_gates SELECT gate FROM keyed WHERE record = ?1",
+            [lease.record],
+        )?;
+        tx.exec(
+            "UPDATE jobs SET lane = ?2, meta = ?3 WHERE record = ?1",
+            (lease.record, target.lane, meta),
+        )?;
         tx.exec(
             "INSERT INTO new_keys SELECT record, lane, meta FROM jobs WHERE record = ?1",
             [lease.record],
         )?;
-        let Some(row) = JobRow::load_unleased(tx, lease.record, target)? else { continue };
+        let Some(row) = JobRow::load_unleased(tx, lease.record, target)? else {
+            continue;
+        };
         // The claim is recorded only in the lease, so the attempt does not count.
-        let entry = Waiting { due_ms: held.due_ms, place: held.place, anchor: held.anchor, ..row.waiting() };
+        let entry = Waiting {
+            due_ms: held.due_ms,
+            place: held.place,
+            anchor: held.anchor,
+            ..row.waiting()
+        };
         heads.put(tx, &entry)?;
         given += 1;
     }
@@ -139,7 +173,10 @@ pub(crate) fn mend(tx: &Tx<'_>, most: u64) -> Result<(), StoreError> {
     )?;
     for record in ended {
         tx.note_gates();
-        tx.exec("INSERT INTO ended_members SELECT record, state FROM past WHERE record = ?1", [record])?;
+        tx.exec(
+            "INSERT INTO ended_members SELECT record, state FROM past WHERE record = ?1",
+            [record],
+        )?;
     }
     Ok(())
 }
@@ -161,10 +198,10 @@ pub(crate) fn move_out(tx: &Tx<'_>, exported: &mut ExportedJob) -> Result<(), St
         }
         Some(Key::AfterBatch(batch)) => {
             exported.is_freed = has("SELECT 1 FROM keyed WHERE record = ?1 AND gate LIKE 'l%'")?;
-            let numbers =
-                "SELECT completed, dead, cancelled FROM keyed JOIN batches USING (gate) WHERE record = ?1";
-            let found =
-                tx.row(numbers, [exported.record], |row| Ok([row.get(0)?, row.get(1)?, row.get(2)?]))?;
+            let numbers = "SELECT completed, dead, cancelled FROM keyed JOIN batches USING (gate) WHERE record = ?1";
+            let found = tx.row(numbers, [exported.record], |row| {
+                Ok([row.get(0)?, row.get(1)?, row.get(2)?])
+            })?;
             let batch = batch.to_owned();
             exported.tell_ended(&batch, found.filter(|_| is_open).unwrap_or_default());
         }
@@ -180,28 +217,49 @@ pub(crate) fn move_in(tx: &Tx<'_>, job: &ExportedJob) -> Result<(), StoreError> 
     } else if job.is_first || job.holds_key {
         let place = "INSERT OR IGNORE INTO places (gate, record) SELECT gate, record FROM keyed WHERE record = ?1 AND gate LIKE 'o%'";
         tx.exec(place, [job.record])?;
-        tx.exec("INSERT INTO changed_gates SELECT gate FROM places WHERE record = ?1", [job.record])?;
+        tx.exec(
+            "INSERT INTO changed_gates SELECT gate FROM places WHERE record = ?1",
+            [job.record],
+        )?;
     }
     Ok(())
 }
 
 /// Stores a lane's per-key limits, which the triggers read.
-pub(crate) fn note_limits(tx: &Tx<'_>, lane: i64, limits: Option<FleetLimits>) -> Result<(), StoreError> {
-    let FleetLimits { key, dead_keeps_key, .. } = limits.unwrap_or_default();
+pub(crate) fn note_limits(
+    tx: &Tx<'_>,
+    lane: i64,
+    limits: Option<FleetLimits>,
+) -> Result<(), StoreError> {
+    let FleetLimits {
+        key,
+        dead_keeps_key,
+        ..
+    } = limits.unwrap_or_default();
     let interval_us = key.rate.map(|rate| rate.interval_us);
-    let wanted = (key.concurrency, interval_us, key.rate.map_or(1, |rate| rate.burst), dead_keeps_key);
-    let known =
-        tx.row("SELECT most, interval_us, burst, dead_keeps FROM limits WHERE lane = ?1", [lane], |row| {
-            Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?))
-        })?;
+    let wanted = (
+        key.concurrency,
+        interval_us,
+        key.rate.map_or(1, |rate| rate.burst),
+        dead_keeps_key,
+    );
+    let known = tx.row(
+        "SELECT most, interval_us, burst, dead_keeps FROM limits WHERE lane = ?1",
+        [lane],
+        |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?)),
+    )?;
     if known.unwrap_or((None, None, 1, false)) != wanted {
         let save = "INSERT OR REPLACE INTO limits (lane, most, interval_us, burst, dead_keeps) VALUES (?1, ?2, ?3, ?4, ?5)";
         tx.exec(save, (lane, wanted.0, wanted.1, wanted.2, wanted.3))?;
         // Re-evaluate the keys that have leases or rate-limit state: the new limits may block or unblock their next job.
         let keys = (format!("l{lane}/"), format!("l{lane}0"));
         if let Some(rate) = key.rate {
-            let rested = "UPDATE rests SET rested_us = min(rested_us, ?3) WHERE gate >= ?1 AND gate < ?2";
-            tx.exec(rested, (&keys.0, &keys.1, rate.rested_us(1 << 62, tx.now_us)))?;
+            let rested =
+                "UPDATE rests SET rested_us = min(rested_us, ?3) WHERE gate >= ?1 AND gate < ?2";
+            tx.exec(
+                rested,
+                (&keys.0, &keys.1, rate.rested_us(1 << 62, tx.now_us)),
+            )?;
         }
         let changed = "INSERT INTO changed_gates SELECT gate FROM places WHERE gate >= ?1 AND gate < ?2 \
                        UNION SELECT gate FROM rests WHERE gate >= ?1 AND gate < ?2";

@@ -23,9 +23,13 @@ impl Holder {
         );
         let job = tx.row(&sql, [record], |row| {
             let name = |column| Name::new(&row.get::<_, String>(column).ok()?).ok();
-            Ok(name(10).zip(name(11)).and_then(|(queue, kind)| read_job(row, Lane { queue, kind })))
+            Ok(name(10)
+                .zip(name(11))
+                .and_then(|(queue, kind)| read_job(row, Lane { queue, kind })))
         })?;
-        Ok(JobRow::load(tx, record)?.zip(job.flatten()).map(|(row, (job, _))| Self { row, job }))
+        Ok(JobRow::load(tx, record)?
+            .zip(job.flatten())
+            .map(|(row, (job, _))| Self { row, job }))
     }
 
     pub(crate) fn has_started(&self, tx: &Tx<'_>) -> bool {
@@ -40,9 +44,13 @@ impl Holder {
             .lease
             .as_ref()
             .is_some_and(|lease| !lease.is_held(tx) && Some(lease.claimed_ms) <= job.expires_ms());
-        let is_untouched =
-            !began_in_time && row.past.as_ref().is_none_or(|past| !past.started && !past.requeued);
-        job.start_by_ms(row.due_ms(), is_untouched).is_some_and(|ms| ms < tx.now_ms)
+        let is_untouched = !began_in_time
+            && row
+                .past
+                .as_ref()
+                .is_none_or(|past| !past.started && !past.requeued);
+        job.start_by_ms(row.due_ms(), is_untouched)
+            .is_some_and(|ms| ms < tx.now_ms)
     }
 
     /// Whether it has given up its id before the usual time.
@@ -53,7 +61,9 @@ impl Holder {
             _ if !has_worked && self.has_expired(tx) => true,
             None => false,
             Some(IdUntil::Started) => self.has_started(tx),
-            Some(until) => state.is_finished() && until.stays_ms(self.job.enqueued_ms, tx.now_ms) == 0,
+            Some(until) => {
+                state.is_finished() && until.stays_ms(self.job.enqueued_ms, tx.now_ms) == 0
+            }
         }
     }
 
@@ -68,7 +78,11 @@ impl Holder {
             (other.row.queue, &other.row.id) == (self.row.queue, &self.row.id) && other.may_run(tx)
         };
         let mut earlier = Vec::new();
-        for record in self.job.follows().filter(|record| *record < self.row.record) {
+        for record in self
+            .job
+            .follows()
+            .filter(|record| *record < self.row.record)
+        {
             earlier.extend(Self::load(tx, record)?.filter(counts));
         }
         Ok(earlier)

@@ -29,7 +29,10 @@ impl Heads {
         tx.count_waiting(job.lane, 1);
         if job.lane < 0 {
             let entry = (job.record, job.lane, job.part, due_ms, job.place);
-            tx.exec("INSERT INTO waiting_jobs VALUES (?1, ?2, ?3, ?4, ?5)", entry)?;
+            tx.exec(
+                "INSERT INTO waiting_jobs VALUES (?1, ?2, ?3, ?4, ?5)",
+                entry,
+            )?;
         }
         Ok(())
     }
@@ -48,7 +51,8 @@ impl Heads {
 /// When the first job in a part of a lane may start. Damaged entries count as due.
 pub(crate) fn head(tx: &Tx<'_>, lane: i64, part: u8) -> Result<Option<u64>, StoreError> {
     if lane < 0 {
-        let first = "SELECT at_ms FROM openings WHERE lane = ?1 AND part = ?2 ORDER BY at_ms LIMIT 1";
+        let first =
+            "SELECT at_ms FROM openings WHERE lane = ?1 AND part = ?2 ORDER BY at_ms LIMIT 1";
         return tx.row(first, (lane, part), |row| row.get(0));
     }
     tx.row(

@@ -9,11 +9,22 @@ use crate::file::tx::Tx;
 
 /// The lanes in which jobs may wait: all of them, unless there are many.
 pub(crate) fn listed_lanes(tx: &Tx<'_>) -> Result<Vec<Lane>, StoreError> {
-    let lanes = if has_many_lanes(tx)? { named(tx, &waiting_lanes(tx)?)? } else { all_lanes(tx)? };
-    let lane = |(_, queue, kind): NamedLane| {
-        Some(Lane { queue: Name::new(&queue).ok()?, kind: Name::new(&kind).ok()? })
+    let lanes = if has_many_lanes(tx)? {
+        named(tx, &waiting_lanes(tx)?)?
+    } else {
+        all_lanes(tx)?
     };
-    let served: BTreeSet<Lane> = lanes.into_iter().filter_map(lane).map(Lane::served).collect();
+    let lane = |(_, queue, kind): NamedLane| {
+        Some(Lane {
+            queue: Name::new(&queue).ok()?,
+            kind: Name::new(&kind).ok()?,
+        })
+    };
+    let served: BTreeSet<Lane> = lanes
+        .into_iter()
+        .filter_map(lane)
+        .map(Lane::served)
+        .collect();
     Ok(served.into_iter().collect())
 }
 
@@ -45,9 +56,11 @@ pub(crate) fn has_many_lanes(tx: &Tx<'_>) -> Result<bool, StoreError> {
 /// The lanes with waiting jobs in all namespaces. This reads one row for each lane, and none for its jobs.
 fn waiting_lanes(tx: &Tx<'_>) -> Result<BTreeSet<i64>, StoreError> {
     let (mut lanes, mut after) = (BTreeSet::new(), i64::MIN);
-    while let Some(lane) =
-        tx.row("SELECT lane FROM waiting WHERE lane > ?1 ORDER BY lane LIMIT 1", [after], |row| row.get(0))?
-    {
+    while let Some(lane) = tx.row(
+        "SELECT lane FROM waiting WHERE lane > ?1 ORDER BY lane LIMIT 1",
+        [after],
+        |row| row.get(0),
+    )? {
         lanes.insert(lane);
         after = lane;
     }

@@ -29,7 +29,11 @@ pub(crate) fn part_of(priority: Priority, crashes: u32) -> u8 {
 
 /// Like `part_of`, for a priority as it is stored.
 pub(crate) fn part_of_number(priority: u8, crashes: u32) -> u8 {
-    if crashes >= SUSPECT_CRASHES { SUSPECTS } else { priority }
+    if crashes >= SUSPECT_CRASHES {
+        SUSPECTS
+    } else {
+        priority
+    }
 }
 
 /// A priority as it is stored.
@@ -57,7 +61,13 @@ pub(crate) struct Waiting {
 
 impl Waiting {
     pub(crate) fn delete(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
-        delete_waiting(tx, self.lane, i64::from(self.part), self.due_ms as i64, self.place as i64)
+        delete_waiting(
+            tx,
+            self.lane,
+            i64::from(self.part),
+            self.due_ms as i64,
+            self.place as i64,
+        )
     }
 }
 
@@ -72,14 +82,15 @@ pub(crate) fn delete_waiting(
     let entry = (lane, part, due_ms, place);
     let record = match lane < 0 {
         true => {
-            let of_entry =
-                "SELECT record FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4";
+            let of_entry = "SELECT record FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4";
             tx.row(of_entry, entry, |row| row.get::<_, i64>(0))?
         }
         false => None,
     };
-    let gone =
-        tx.exec("DELETE FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4", entry)?;
+    let gone = tx.exec(
+        "DELETE FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4",
+        entry,
+    )?;
     if let Some(record) = record {
         tx.exec("INSERT INTO leaving_jobs VALUES (?1)", [record])?;
     }
@@ -104,7 +115,9 @@ fn parse_job(row: &Row<'_>, lane: Lane) -> rusqlite::Result<Option<(Job, u64)>> 
     };
     // A job with an invalid id could never be found again.
     let id = std::str::from_utf8(row.get_ref(0)?.as_bytes_or_null()?.unwrap_or_default());
-    let Some(id) = id.ok().and_then(|id| JobId::new(id).ok()) else { return Ok(None) };
+    let Some(id) = id.ok().and_then(|id| JobId::new(id).ok()) else {
+        return Ok(None);
+    };
     let meta = text(5)?;
     let payload: Vec<u8> = row.get(8)?;
     let job = Job {
@@ -119,7 +132,9 @@ fn parse_job(row: &Row<'_>, lane: Lane) -> rusqlite::Result<Option<(Job, u64)>> 
         enqueued_ms: row.get(2)?,
         max_attempts: row.get(3)?,
         timeout_ms: row.get(4)?,
-        meta: meta.and_then(|meta| serde_json::from_str(&meta).ok()).unwrap_or_default(),
+        meta: meta
+            .and_then(|meta| serde_json::from_str(&meta).ok())
+            .unwrap_or_default(),
         traceparent: text(6)?,
         source: text(7)?.unwrap_or_default(),
         payload: Bytes::from(payload),
@@ -137,7 +152,8 @@ pub(crate) fn insert_job(
     given: bool,
 ) -> Result<(), StoreError> {
     insert_record(tx, record, lane, job, due_ms, given)?;
-    job.batch().map_or(Ok(()), |batch| super::batches::join(tx, record, batch))
+    job.batch()
+        .map_or(Ok(()), |batch| super::batches::join(tx, record, batch))
 }
 
 /// Like `insert_job`, but the job does not join its batch.
@@ -151,9 +167,10 @@ pub(crate) fn insert_record(
 ) -> Result<(), StoreError> {
     let meta = match job.meta.is_empty() {
         true => None,
-        false => {
-            Some(serde_json::to_string(&job.meta).map_err(|error| StoreError::Invalid(error.to_string()))?)
-        }
+        false => Some(
+            serde_json::to_string(&job.meta)
+                .map_err(|error| StoreError::Invalid(error.to_string()))?,
+        ),
     };
     tx.exec(
         "INSERT INTO jobs (record, lane, id, given, priority, enqueued_ms, due_ms, max_attempts, timeout_ms, meta, \
@@ -176,7 +193,10 @@ pub(crate) fn insert_record(
     )?;
     if lane < 0 {
         tx.note_gates();
-        tx.exec("INSERT INTO new_keys SELECT record, lane, meta FROM jobs WHERE record = ?1", [record])?;
+        tx.exec(
+            "INSERT INTO new_keys SELECT record, lane, meta FROM jobs WHERE record = ?1",
+            [record],
+        )?;
     }
     Ok(())
 }
@@ -205,7 +225,9 @@ impl JobRow {
             |row| Ok(LaneNumbers { lane: row.get(0)?, queue: row.get(1)? }),
         )?;
         let Some(lane) = lane else { return Ok(None) };
-        let Some(mut job) = Self::load_unleased(tx, record, lane)? else { return Ok(None) };
+        let Some(mut job) = Self::load_unleased(tx, record, lane)? else {
+            return Ok(None);
+        };
         job.lease = LeaseRow::load(tx, record)?;
         Ok(Some(job))
     }
@@ -238,8 +260,14 @@ impl JobRow {
                 Ok((job, row.get(6)?))
             },
         )?;
-        let Some((mut job, has_past)) = row else { return Ok(None) };
-        job.past = if has_past { PastRow::load(tx, record)? } else { None };
+        let Some((mut job, has_past)) = row else {
+            return Ok(None);
+        };
+        job.past = if has_past {
+            PastRow::load(tx, record)?
+        } else {
+            None
+        };
         Ok(Some(job))
     }
 
@@ -254,7 +282,10 @@ impl JobRow {
 
     /// The row ids of its lane and queue.
     pub(crate) fn numbers(&self) -> LaneNumbers {
-        LaneNumbers { lane: self.lane, queue: self.queue }
+        LaneNumbers {
+            lane: self.lane,
+            queue: self.queue,
+        }
     }
 
     /// Whether it is in its lane.
@@ -265,9 +296,17 @@ impl JobRow {
     /// Its state. A prefetched job is scheduled.
     pub(crate) fn state(&self, tx: &Tx<'_>) -> State {
         if let Some(lease) = &self.lease {
-            return if lease.is_held(tx) { State::Scheduled } else { State::Running };
+            return if lease.is_held(tx) {
+                State::Scheduled
+            } else {
+                State::Running
+            };
         }
-        match self.past.as_ref().and_then(|past| finished_state(&past.state)) {
+        match self
+            .past
+            .as_ref()
+            .and_then(|past| finished_state(&past.state))
+        {
             Some(state) => state,
             None if self.due_ms() <= tx.now_ms => State::Ready,
             None => State::Scheduled,
@@ -306,8 +345,13 @@ impl JobRow {
 
     /// Its past, or a new one.
     pub(crate) fn past_or_fresh(&self) -> PastRow {
-        self.past
-            .clone()
-            .unwrap_or_else(|| PastRow::fresh(self.max_attempts.unwrap_or(0), 0, self.due_ms(), self.record))
+        self.past.clone().unwrap_or_else(|| {
+            PastRow::fresh(
+                self.max_attempts.unwrap_or(0),
+                0,
+                self.due_ms(),
+                self.record,
+            )
+        })
     }
 }

@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use hourhand_core::job::Key;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane, LaneClaim,
-    LaneHead, Lease, SessionId, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane,
+    LaneClaim, LaneHead, Lease, SessionId, StoreError,
 };
 
 use self::fairness::fair;
@@ -38,14 +38,22 @@ impl ClaimJobs for SqliteStore {
         check_claim(request)?;
         let request = request.clone();
         // No need to wait for the disk: if a power failure loses the lease, the job is still in its lane.
-        let claimed = self.database.write(Durable::No, move |tx| claim(tx, &request)).await?;
-        Ok(Claimed { answered_us: self.database.shared.time.latest_us(), ..claimed })
+        let claimed = self
+            .database
+            .write(Durable::No, move |tx| claim(tx, &request))
+            .await?;
+        Ok(Claimed {
+            answered_us: self.database.shared.time.latest_us(),
+            ..claimed
+        })
     }
 
     async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
         let jobs = jobs.to_vec();
         // As for a claim: a job that loses its key to a power failure gets it again.
-        self.database.write(Durable::No, move |tx| give_keys(tx, &jobs)).await
+        self.database
+            .write(Durable::No, move |tx| give_keys(tx, &jobs))
+            .await
     }
 }
 
@@ -108,7 +116,10 @@ fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<Claimed, StoreError> {
             // The next call continues the correction of the clock.
             next_due_ms: tx.correcting.then_some(tx.now_ms),
             heads: vec![
-                LaneHead { due_ms: tx.correcting.then_some(tx.now_ms), suspect_ms: None };
+                LaneHead {
+                    due_ms: tx.correcting.then_some(tx.now_ms),
+                    suspect_ms: None
+                };
                 request.lanes.len()
             ],
             damaged: 0,
@@ -120,30 +131,64 @@ fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<Claimed, StoreError> {
     let now = tx.now_ms as i64;
     let mut left = request.due_max;
     if request.suspect && left > 0 {
-        left -= fair(tx, &open, &mut kinds, SUSPECTS, (i64::MIN, now), 1, &mut entries)?;
+        left -= fair(
+            tx,
+            &open,
+            &mut kinds,
+            SUSPECTS,
+            (i64::MIN, now),
+            1,
+            &mut entries,
+        )?;
     }
     for part in 1..SUSPECTS {
-        left -= fair(tx, &open, &mut kinds, part, (i64::MIN, now), left, &mut entries)?;
+        left -= fair(
+            tx,
+            &open,
+            &mut kinds,
+            part,
+            (i64::MIN, now),
+            left,
+            &mut entries,
+        )?;
     }
     let mut left = request.ahead_max;
     let horizon = now.saturating_add(i64::try_from(request.look_ahead_ms).unwrap_or(i64::MAX));
     for part in 1..SUSPECTS {
-        left -= fair(tx, &open, &mut kinds, part, (now, horizon), left, &mut entries)?;
+        left -= fair(
+            tx,
+            &open,
+            &mut kinds,
+            part,
+            (now, horizon),
+            left,
+            &mut entries,
+        )?;
     }
     let (jobs, damaged) = take(tx, request, (&open, &kinds), &entries)?;
-    let beat = if beat > 0 && !jobs.is_empty() { show_life(tx, request)? } else { beat };
-    let touched: HashSet<(usize, u8)> = entries.iter().map(|entry| (entry.of, entry.part)).collect();
+    let beat = if beat > 0 && !jobs.is_empty() {
+        show_life(tx, request)?
+    } else {
+        beat
+    };
+    let touched: HashSet<(usize, u8)> =
+        entries.iter().map(|entry| (entry.of, entry.part)).collect();
     // A start in one lane for keys may change what another one shows.
     let of_keys = entries.iter().any(|entry| entry.gate.is_some());
     for (of, lane) in open.iter_mut().enumerate() {
-        for part in (1..=SUSPECTS).filter(|part| touched.contains(&(of, *part)) || of_keys && lane.lane < 0) {
+        for part in
+            (1..=SUSPECTS).filter(|part| touched.contains(&(of, *part)) || of_keys && lane.lane < 0)
+        {
             lane.heads[usize::from(part) - 1] = head(tx, lane.lane, part)?;
         }
     }
     let mut heads = vec![LaneHead::default(); request.lanes.len()];
     for lane in &open {
         let due_ms = lane.heads[..3].iter().flatten().min().copied();
-        let mut head = LaneHead { due_ms, suspect_ms: lane.heads[3] };
+        let mut head = LaneHead {
+            due_ms,
+            suspect_ms: lane.heads[3],
+        };
         if let Some(gate) = &kinds[lane.kind].gate
             && head != LaneHead::default()
         {
@@ -154,12 +199,23 @@ fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<Claimed, StoreError> {
         heads[lane.place] = heads[lane.place].or_earlier(head);
     }
     let next_due_ms = request.next_due_ms(&jobs, &heads);
-    Ok(Claimed { jobs, now_us: tx.now_us, answered_us: tx.now_us, next_due_ms, heads, damaged, beat })
+    Ok(Claimed {
+        jobs,
+        now_us: tx.now_us,
+        answered_us: tx.now_us,
+        next_due_ms,
+        heads,
+        damaged,
+        beat,
+    })
 }
 
 /// The session's beat; 0 when it is not registered.
 pub(crate) fn beat_of(tx: &Tx<'_>, session: &SessionId) -> Result<u64, StoreError> {
-    tx.number("SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2", (tx.ns, &*session.0))
+    tx.number(
+        "SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2",
+        (tx.ns, &*session.0),
+    )
 }
 
 /// Increments and returns the session's beat, so that a runner can detect that the store has lost this claim.
@@ -177,7 +233,10 @@ pub(crate) fn is_paused(tx: &Tx<'_>, queue: i64) -> Result<bool, StoreError> {
 
 /// The lanes of the request that exist and are not paused, in its order, and their kinds.
 fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kind>), StoreError> {
-    let (mut open, mut kinds) = (Vec::<Open>::with_capacity(request.lanes.len()), Vec::<Kind>::new());
+    let (mut open, mut kinds) = (
+        Vec::<Open>::with_capacity(request.lanes.len()),
+        Vec::<Kind>::new(),
+    );
     for (place, row) in tx.with_keys(request.lanes.iter().map(|wanted| &wanted.lane))? {
         let wanted = &request.lanes[place];
         let has_keys = row.lane < 0;
@@ -197,20 +256,33 @@ fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kin
             other.lane.served_kind() == name
                 && (other.fleet, other.kind_max) == (wanted.fleet, wanted.kind_max)
         };
-        let kind = match kinds.iter().position(|kind| is_same(&request.lanes[kind.first])) {
+        let kind = match kinds
+            .iter()
+            .position(|kind| is_same(&request.lanes[kind.first]))
+        {
             Some(kind) => kind,
             None => {
                 let gate = wanted.fleet.map(|limits| KindGate::new(tx, &name, limits));
                 let room = wanted.kind_max.map_or(usize::MAX, |most| most as usize);
                 let room = room.min(gate.as_ref().map_or(Ok(usize::MAX), |gate| gate.room(tx))?);
-                kinds.push(Kind { first: place, weight: wanted.weight.max(1) as usize, room, gate });
+                kinds.push(Kind {
+                    first: place,
+                    weight: wanted.weight.max(1) as usize,
+                    room,
+                    gate,
+                });
                 kinds.len() - 1
             }
         };
         let next = open.len();
-        let is_plain =
-            |other: &&mut Open| has_keys && other.kind == kind && other.name.queue == wanted.lane.queue;
-        let is_part = open.iter_mut().find(is_plain).map(|plain| plain.with_keys = Some(next)).is_some();
+        let is_plain = |other: &&mut Open| {
+            has_keys && other.kind == kind && other.name.queue == wanted.lane.queue
+        };
+        let is_part = open
+            .iter_mut()
+            .find(is_plain)
+            .map(|plain| plain.with_keys = Some(next))
+            .is_some();
         let is_apart = |other: &&LaneClaim| other.lane.is_for_keys() && !is_same(other);
         let mut apart = request.lanes[place..].iter().filter(is_apart);
         let for_keys = !has_keys && apart.any(|other| other.lane == wanted.lane.for_keys());
@@ -251,8 +323,11 @@ fn take(
             damaged += 1;
             continue;
         }
-        let Some((job, _)) =
-            tx.row(&sql, (entry.record, lane.lane), |row| Ok(read_job(row, lane.name.clone())))?.flatten()
+        let Some((job, _)) = tx
+            .row(&sql, (entry.record, lane.lane), |row| {
+                Ok(read_job(row, lane.name.clone()))
+            })?
+            .flatten()
         else {
             set_aside(tx, lane, entry, "orphan")?;
             damaged += 1;
@@ -263,7 +338,8 @@ fn take(
             break;
         }
         // A later due time would cost a job its place in an ordering key, and the earlier job may wait behind it.
-        let may_wait = job.follows().next().is_some() && !matches!(job.key(), Some(Key::Ordering(_)));
+        let may_wait =
+            job.follows().next().is_some() && !matches!(job.key(), Some(Key::Ordering(_)));
         if may_wait && postpone(tx, entry.record, request.look_ahead_ms)? {
             continue;
         }
@@ -279,7 +355,11 @@ fn take(
                 .unwrap_or(lane.max_attempts)
                 .min(lane.attempts_cap.unwrap_or(u32::MAX)),
             crashes: entry.crashes as u32,
-            due_ms: if entry.at_ms > tx.now_ms as i64 { entry.at_ms } else { entry.due_ms } as u64,
+            due_ms: if entry.at_ms > tx.now_ms as i64 {
+                entry.at_ms
+            } else {
+                entry.due_ms
+            } as u64,
             receipt: bytes::Bytes::new(),
             lane: lane.name.clone(),
             job,
@@ -299,22 +379,28 @@ fn take(
 /// Gives a job a later due time if an earlier job of its id may still run, and returns whether it did. The wait grows
 /// with the job's age, so that a long outage costs few claims.
 fn postpone(tx: &Tx<'_>, record: u64, look_ahead_ms: u64) -> Result<bool, StoreError> {
-    let Some(holder) = Holder::load(tx, record)? else { return Ok(false) };
+    let Some(holder) = Holder::load(tx, record)? else {
+        return Ok(false);
+    };
     if holder.has_started(tx) || holder.has_expired(tx) || holder.earlier_jobs(tx)?.is_empty() {
         return Ok(false);
     }
     let Holder { row, job } = holder;
     row.waiting().delete(tx)?;
     let mut past = row.past_or_fresh();
-    past.due_ms =
-        tx.now_ms + look_ahead_ms + (tx.now_ms.saturating_sub(job.enqueued_ms) / 10).clamp(100, 30_000);
+    past.due_ms = tx.now_ms
+        + look_ahead_ms
+        + (tx.now_ms.saturating_sub(job.enqueued_ms) / 10).clamp(100, 30_000);
     past.save(tx, record)?;
     Heads::default().put(tx, &row.waiting_with(&past, tx.anchor))?;
     Ok(true)
 }
 
 fn has_expired(tx: &Tx<'_>, job: &ClaimedJob) -> Result<bool, StoreError> {
-    Ok(job.job.start_by_ms(job.due_ms, true).is_some_and(|ms| ms < tx.now_ms)
+    Ok(job
+        .job
+        .start_by_ms(job.due_ms, true)
+        .is_some_and(|ms| ms < tx.now_ms)
         && Holder::load(tx, job.lease.record)?.is_some_and(|holder| holder.has_expired(tx)))
 }
 
@@ -328,12 +414,21 @@ fn lease(
 ) -> Result<(), StoreError> {
     let (gate, drawn) = match limits {
         Some(limits) if !has_expired(tx, job)? => {
-            let limit_key = entry.gate.as_deref().filter(|_| matches!(job.job.key(), Some(Key::Limit(_))));
+            let limit_key = entry
+                .gate
+                .as_deref()
+                .filter(|_| matches!(job.job.key(), Some(Key::Limit(_))));
             (limits.with_places(), limits.draw(tx, limit_key)?)
         }
         _ => (None, None),
     };
-    delete_waiting(tx, lane, entry.part.into(), entry.due_ms, entry.place as i64)?;
+    delete_waiting(
+        tx,
+        lane,
+        entry.part.into(),
+        entry.due_ms,
+        entry.place as i64,
+    )?;
     tx.exec(
         "INSERT INTO leases (record, ns, lane, session, token, attempt, max_attempts, crashes, due_ms, place, claimed_ms, \
          anchor, gate, drawn, for_key) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15)",
@@ -360,13 +455,22 @@ fn lease(
     }
     if matches!(job.job.key(), Some(Key::Ordering(_))) {
         let keeps = limits.is_some_and(|gate| gate.limits.dead_keeps_key);
-        tx.exec("UPDATE places SET keeps = ?2 WHERE record = ?1", (entry.record, keeps))?;
+        tx.exec(
+            "UPDATE places SET keeps = ?2 WHERE record = ?1",
+            (entry.record, keeps),
+        )?;
     }
     Ok(())
 }
 
 fn set_aside(tx: &Tx<'_>, lane: &Open, entry: &Entry, what: &str) -> Result<(), StoreError> {
-    delete_waiting(tx, lane.lane, entry.part.into(), entry.due_ms, entry.place as i64)?;
+    delete_waiting(
+        tx,
+        lane.lane,
+        entry.part.into(),
+        entry.due_ms,
+        entry.place as i64,
+    )?;
     tx.exec(
         "INSERT INTO aside (ns, what, at_ms, lane, part, due_ms, place, record) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
         (tx.ns, what, tx.now_ms, lane.lane, entry.part, entry.due_ms, entry.place, entry.record as i64),

@@ -25,7 +25,11 @@ pub(crate) enum Committed {
 }
 
 /// Writes the effects of a completion or a step.
-pub(crate) fn commit(tx: &Tx<'_>, of: &Settlement, effects: &Effects) -> Result<Committed, StoreError> {
+pub(crate) fn commit(
+    tx: &Tx<'_>,
+    of: &Settlement,
+    effects: &Effects,
+) -> Result<Committed, StoreError> {
     let judged = match &effects.state {
         None => None,
         Some(state) => match judge(tx, state)? {
@@ -64,7 +68,9 @@ fn judge(tx: &Tx<'_>, state: &StateEffects) -> Result<Judged, StoreError> {
                 let found = entry(tx, bucket, key)?;
                 let before = whole_number(found.as_ref().map(|found| &found.value[..]));
                 let Some(sum) = before.and_then(|before| before.checked_add(*by)) else {
-                    let why = format!("state had changed and cannot grow by {by}: {key} of bucket {bucket}");
+                    let why = format!(
+                        "state had changed and cannot grow by {by}: {key} of bucket {bucket}"
+                    );
                     return Ok(Judged::Conflict(why));
                 };
                 Some(sum.to_string().into_bytes())
@@ -76,8 +82,12 @@ fn judge(tx: &Tx<'_>, state: &StateEffects) -> Result<Judged, StoreError> {
     for ((key, _), value) in state.changes.iter().zip(&values) {
         held.count(tx, key, value.as_deref())?;
     }
-    Ok(match held.outgrown(before, (state.entries_max, state.bytes_max)) {
-        Some(why) => Judged::Conflict(format!("state had changed and has no room for this: {why}")),
-        None => Judged::Values(values, held),
-    })
+    Ok(
+        match held.outgrown(before, (state.entries_max, state.bytes_max)) {
+            Some(why) => {
+                Judged::Conflict(format!("state had changed and has no room for this: {why}"))
+            }
+            None => Judged::Values(values, held),
+        },
+    )
 }

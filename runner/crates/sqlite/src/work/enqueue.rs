@@ -35,8 +35,11 @@ impl EnqueueJobs for SqliteStore {
             .write(Durable::Yes, move |tx| {
                 check_room(tx, bytes as u64)?;
                 let mut batch = Batch::begin(tx, suffix)?;
-                let taken: Result<_, StoreError> =
-                    jobs.iter().enumerate().map(|(index, job)| batch.take(index, job)).collect();
+                let taken: Result<_, StoreError> = jobs
+                    .iter()
+                    .enumerate()
+                    .map(|(index, job)| batch.take(index, job))
+                    .collect();
                 let taken = taken?;
                 batch.end()?;
                 Ok(taken)
@@ -77,7 +80,10 @@ pub(crate) fn enqueue_slots(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(), StoreErr
     let mut batch = Batch::begin(tx, String::new())?;
     for (index, job) in jobs.iter().enumerate() {
         let due_ms = batch.due_ms(index, job)?;
-        if batch.owner(job)?.is_none_or(|owner| owner.until_ms().is_some()) {
+        if batch
+            .owner(job)?
+            .is_none_or(|owner| owner.until_ms().is_some())
+        {
             batch.create(job, due_ms)?;
         }
     }
@@ -125,7 +131,10 @@ impl<'a> Batch<'a> {
     fn end(self) -> Result<(), StoreError> {
         self.tx.exec("UPDATE sequence SET last = ?1", [self.last])?;
         for (queue, jobs) in self.counts {
-            self.tx.exec("UPDATE queues SET enqueued = enqueued + ?2 WHERE queue = ?1", (queue, jobs))?;
+            self.tx.exec(
+                "UPDATE queues SET enqueued = enqueued + ?2 WHERE queue = ?1",
+                (queue, jobs),
+            )?;
         }
         self.heads.signal(self.tx)
     }
@@ -144,18 +153,28 @@ impl<'a> Batch<'a> {
             && is_same_row(&old.job.meta, &job.meta)
         {
             let (state, due_ms) = (old.row.state(self.tx), old.row.due_ms());
-            return Ok(Enqueued { id: id.clone(), disposition: Disposition::Kept, state, due_ms });
+            return Ok(Enqueued {
+                id: id.clone(),
+                disposition: Disposition::Kept,
+                state,
+                due_ms,
+            });
         }
         if self.is_next(job, &owner)? || self.may_have_id(job, id, &owner)? {
             return self.create(&self.following(job, &owner)?, due_ms);
         }
         let (is_same, state, old_ms) = match &owner {
             Owner::Remembered { state, due_ms, .. } => (true, *state, *due_ms),
-            Owner::Job { job: old, .. } => {
-                (old.job.kind == job.kind, old.row.state(self.tx), old.row.due_ms())
-            }
+            Owner::Job { job: old, .. } => (
+                old.job.kind == job.kind,
+                old.row.state(self.tx),
+                old.row.due_ms(),
+            ),
         };
-        if let Owner::Job { job: old, lasting: false } = &owner
+        if let Owner::Job {
+            job: old,
+            lasting: false,
+        } = &owner
             && is_same
             && old.row.is_waiting()
             && let Some(moved) = self.debounce(job, old, due_ms)?
@@ -163,21 +182,35 @@ impl<'a> Batch<'a> {
             return Ok(moved);
         }
         let is_kept = is_same && job.on_conflict == OnConflict::Keep;
-        let disposition = if is_kept { Disposition::Kept } else { Disposition::Conflict };
-        Ok(Enqueued { id: id.clone(), disposition, state, due_ms: old_ms })
+        let disposition = if is_kept {
+            Disposition::Kept
+        } else {
+            Disposition::Conflict
+        };
+        Ok(Enqueued {
+            id: id.clone(),
+            disposition,
+            state,
+            due_ms: old_ms,
+        })
     }
 
     fn owner(&self, job: &NewJob) -> Result<Option<Owner>, StoreError> {
         let Some(id) = &job.id else { return Ok(None) };
-        self.tx.find_queue(&job.queue)?.map_or(Ok(None), |queue| owner(self.tx, queue, id))
+        self.tx
+            .find_queue(&job.queue)?
+            .map_or(Ok(None), |queue| owner(self.tx, queue, id))
     }
 
     /// A job that takes its id from `owner`, with the earlier jobs that it waits for.
     fn following(&self, job: &NewJob, owner: &Owner) -> Result<NewJob, StoreError> {
         let mut job = job.clone();
-        let Owner::Job { job: holder, .. } = owner else { return Ok(job) };
+        let Owner::Job { job: holder, .. } = owner else {
+            return Ok(job);
+        };
         let earlier = holder.earlier_jobs(self.tx)?;
-        let counts = |other: &&Holder| other.may_run(self.tx) && Some(other.row.record) != self.completes;
+        let counts =
+            |other: &&Holder| other.may_run(self.tx) && Some(other.row.record) != self.completes;
         let records: Vec<String> = earlier
             .iter()
             .chain([&**holder])
@@ -193,26 +226,34 @@ impl<'a> Batch<'a> {
     /// Whether `job` is a batch's follow-up job that may take over the id of `owner`. A new batch may reuse the name of
     /// a finished one, so its follow-up job may reuse the id of the earlier follow-up job.
     fn is_next(&self, job: &NewJob, owner: &Owner) -> Result<bool, StoreError> {
-        let Some(Key::AfterBatch(batch)) = job.key() else { return Ok(false) };
+        let Some(Key::AfterBatch(batch)) = job.key() else {
+            return Ok(false);
+        };
         let is_over = match owner {
             Owner::Remembered { .. } => true,
             Owner::Job { lasting: true, .. } => false,
             Owner::Job { job: old, .. } => {
                 old.row.state(self.tx).is_finished()
-                    || (old.has_started(self.tx) || old.row.past.as_ref().is_some_and(|past| past.ran))
+                    || (old.has_started(self.tx)
+                        || old.row.past.as_ref().is_some_and(|past| past.ran))
                         && matches!(old.job.key(), Some(Key::AfterBatch(_)))
             }
         };
         let is_open = "SELECT 1 FROM members WHERE gate = ?1 UNION ALL \
                        SELECT 1 FROM batches WHERE gate = ?1 AND state <> 'e' AND completed + dead + cancelled > 0 LIMIT 1";
-        Ok(is_over && self.tx.number(is_open, [format!("b{}/{batch}", self.tx.ns)])? > 0)
+        Ok(is_over
+            && self
+                .tx
+                .number(is_open, [format!("b{}/{batch}", self.tx.ns)])?
+                > 0)
     }
 
     /// Whether a new job may take over the id of `owner`. It may once the owner has ended and its reservation has
     /// expired. It need not wait for the expiry if it replaces or reschedules. A child job may also reuse the id of the
     /// job that is completing, or of that job's parent.
     fn may_have_id(&self, job: &NewJob, id: &JobId, owner: &Owner) -> Result<bool, StoreError> {
-        if matches!(owner, Owner::Job { job, lasting: false } if Some(job.row.record) == self.completes) {
+        if matches!(owner, Owner::Job { job, lasting: false } if Some(job.row.record) == self.completes)
+        {
             return Ok(!self.is_step);
         }
         if owner.until_ms().is_none() || owner.has_left(self.tx) {
@@ -224,7 +265,10 @@ impl<'a> Batch<'a> {
                 Ok(Holder::load(self.tx, completes)?
                     .is_some_and(|it| value(&it.job.meta, META_PARENT) == Some(&place)))
             }
-            None => Ok(matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)),
+            None => Ok(matches!(
+                job.on_conflict,
+                OnConflict::Replace | OnConflict::Reschedule
+            )),
         }
     }
 
@@ -250,12 +294,20 @@ impl<'a> Batch<'a> {
             None => loop {
                 let id = format!("{record}-{}", self.suffix);
                 if self.is_free(lane, &id)? {
-                    break JobId::new(&id).map_err(|error| StoreError::Refused(error.to_string()))?;
+                    break JobId::new(&id)
+                        .map_err(|error| StoreError::Refused(error.to_string()))?;
                 }
                 record = self.next_number();
             },
         };
-        insert_job(tx, record, lane.lane, &accepted(job, &id, tx.now_ms), due_ms, job.id.is_some())?;
+        insert_job(
+            tx,
+            record,
+            lane.lane,
+            &accepted(job, &id, tx.now_ms),
+            due_ms,
+            job.id.is_some(),
+        )?;
         let entry = Waiting {
             lane: lane.lane,
             part: part_of(job.priority, 0),
@@ -279,13 +331,26 @@ impl<'a> Batch<'a> {
         }
         Ok(self
             .tx
-            .row("SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2", (lane.queue, id), |_| Ok(()))?
+            .row(
+                "SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2",
+                (lane.queue, id),
+                |_| Ok(()),
+            )?
             .is_none())
     }
 
     fn answer(&self, id: JobId, disposition: Disposition, due_ms: u64) -> Enqueued {
-        let state = if due_ms <= self.tx.now_ms { State::Ready } else { State::Scheduled };
-        Enqueued { id, disposition, state, due_ms }
+        let state = if due_ms <= self.tx.now_ms {
+            State::Ready
+        } else {
+            State::Scheduled
+        };
+        Enqueued {
+            id,
+            disposition,
+            state,
+            due_ms,
+        }
     }
 }
 

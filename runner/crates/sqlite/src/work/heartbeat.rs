@@ -7,8 +7,8 @@ use hourhand_store::checks::check_heartbeat;
 use hourhand_store::records::schedules::away_after;
 use hourhand_store::work::session::said;
 use hourhand_store::{
-    Away, LISTED_MAX, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo, RunnerSessions,
-    SessionId, SessionSeen, StoreError,
+    Away, LISTED_MAX, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo,
+    RunnerSessions, SessionId, SessionSeen, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -82,14 +82,24 @@ impl RunnerSessions for SqliteStore {
             })
             .await?;
         // Runners set their clock by this answer, so it is read as late as possible.
-        Ok((Pulse { now_us: self.database.shared.time.latest_us(), ..pulse }, reports))
+        Ok((
+            Pulse {
+                now_us: self.database.shared.time.latest_us(),
+                ..pulse
+            },
+            reports,
+        ))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
         let session = session.clone();
         self.database
             .write(Durable::No, move |tx| {
-                tx.exec("DELETE FROM sessions WHERE ns = ?1 AND session = ?2", (tx.ns, &*session.0)).map(drop)
+                tx.exec(
+                    "DELETE FROM sessions WHERE ns = ?1 AND session = ?2",
+                    (tx.ns, &*session.0),
+                )
+                .map(drop)
             })
             .await
     }
@@ -105,16 +115,30 @@ impl RunnerSessions for SqliteStore {
 
 /// Records the time of this heartbeat for the namespace. Returns the latest gap without any runner.
 fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
-    let known =
-        tx.row("SELECT lived_ms, away_from_ms, away_to_ms FROM namespaces WHERE ns = ?1", [tx.ns], |row| {
-            Ok((row.get::<_, Option<u64>>(0)?, row.get::<_, Option<u64>>(1)?, row.get::<_, Option<u64>>(2)?))
-        })?;
+    let known = tx.row(
+        "SELECT lived_ms, away_from_ms, away_to_ms FROM namespaces WHERE ns = ?1",
+        [tx.ns],
+        |row| {
+            Ok((
+                row.get::<_, Option<u64>>(0)?,
+                row.get::<_, Option<u64>>(1)?,
+                row.get::<_, Option<u64>>(2)?,
+            ))
+        },
+    )?;
     let (lived_ms, from_ms, to_ms) = known.unwrap_or_default();
-    let before = from_ms.zip(to_ms).map(|(from_ms, to_ms)| Away { from_ms, to_ms });
+    let before = from_ms
+        .zip(to_ms)
+        .map(|(from_ms, to_ms)| Away { from_ms, to_ms });
     let away = away_after(before, lived_ms, tx.now_ms);
     tx.exec(
         "UPDATE namespaces SET lived_ms = ?2, away_from_ms = ?3, away_to_ms = ?4 WHERE ns = ?1",
-        (tx.ns, tx.now_ms, away.map(|away| away.from_ms), away.map(|away| away.to_ms)),
+        (
+            tx.ns,
+            tx.now_ms,
+            away.map(|away| away.from_ms),
+            away.map(|away| away.to_ms),
+        ),
     )?;
     Ok(away)
 }
@@ -122,36 +146,55 @@ fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
 /// A number that changes with each new lane: the number of lanes, or with many lanes a value based on the range of lane ids.
 fn lanes_so_far(tx: &Tx<'_>) -> Result<u64, StoreError> {
     if has_many_lanes(tx)? {
-        return Ok(LISTED_MAX + tx.number("SELECT max(max(lane), 0) - min(min(lane), 0) FROM lanes", [])?);
+        return Ok(LISTED_MAX
+            + tx.number(
+                "SELECT max(max(lane), 0) - min(min(lane), 0) FROM lanes",
+                [],
+            )?);
     }
-    tx.number("SELECT count(*) FROM queues JOIN lanes USING (queue) WHERE ns = ?1", [tx.ns])
+    tx.number(
+        "SELECT count(*) FROM queues JOIN lanes USING (queue) WHERE ns = ?1",
+        [tx.ns],
+    )
 }
 
 /// The store's identity; empty if none has been generated yet.
 fn identity(tx: &Tx<'_>) -> Result<String, StoreError> {
-    let name = tx.row("SELECT identity FROM namespaces WHERE ns = ?1", [tx.ns], |row| {
-        row.get::<_, Option<String>>(0)
-    })?;
+    let name = tx.row(
+        "SELECT identity FROM namespaces WHERE ns = ?1",
+        [tx.ns],
+        |row| row.get::<_, Option<String>>(0),
+    )?;
     Ok(name.flatten().unwrap_or_default())
 }
 
 fn registered(tx: &Tx<'_>) -> Result<Registered, StoreError> {
-    let rows =
-        tx.rows("SELECT session, beat, beat_ms, info FROM sessions WHERE ns = ?1", [tx.ns], |row| {
+    let rows = tx.rows(
+        "SELECT session, beat, beat_ms, info FROM sessions WHERE ns = ?1",
+        [tx.ns],
+        |row| {
             let session = SessionId(Arc::from(row.get::<_, String>(0)?));
             let said: String = row.get(3)?;
-            Ok((SessionSeen::heard(session, row.get(1)?, row.get(2)?, &said), said))
-        })?;
+            Ok((
+                SessionSeen::heard(session, row.get(1)?, row.get(2)?, &said),
+                said,
+            ))
+        },
+    )?;
     let mut all = Registered::default();
-    rows.into_iter().for_each(|(seen, said)| all.add(seen, &said));
+    rows.into_iter()
+        .for_each(|(seen, said)| all.add(seen, &said));
     Ok(all)
 }
 
 /// Every session that is registered or has a lease.
 fn pulse_sessions(tx: &Tx<'_>) -> Result<Registered, StoreError> {
     let mut all = registered(tx)?;
-    let holders =
-        tx.rows("SELECT DISTINCT session FROM leases WHERE ns = ?1", [tx.ns], |row| row.get::<_, String>(0))?;
+    let holders = tx.rows(
+        "SELECT DISTINCT session FROM leases WHERE ns = ?1",
+        [tx.ns],
+        |row| row.get::<_, String>(0),
+    )?;
     for holder in holders {
         if !all.sessions.iter().any(|seen| *seen.session.0 == holder) {
             let session = SessionId(Arc::from(holder));
@@ -169,7 +212,10 @@ fn next_due(tx: &Tx<'_>, lanes: &[Lane]) -> Result<Option<u64>, StoreError> {
             continue;
         }
         for part in 1..=SUSPECTS {
-            next = [next, head(tx, row.1.lane, part)?].into_iter().flatten().min();
+            next = [next, head(tx, row.1.lane, part)?]
+                .into_iter()
+                .flatten()
+                .min();
         }
     }
     Ok(next)
@@ -189,9 +235,10 @@ fn recalls(tx: &Tx<'_>, session: &SessionId) -> Result<Vec<Recall>, StoreError> 
 
 /// The name of a session's runner, for people.
 pub(crate) fn runner_of(tx: &Tx<'_>, session: &str) -> Result<String, StoreError> {
-    let name =
-        tx.row("SELECT runner FROM sessions WHERE ns = ?1 AND session = ?2", (tx.ns, session), |row| {
-            row.get(0)
-        })?;
+    let name = tx.row(
+        "SELECT runner FROM sessions WHERE ns = ?1 AND session = ?2",
+        (tx.ns, session),
+        |row| row.get(0),
+    )?;
     Ok(name.unwrap_or_default())
 }

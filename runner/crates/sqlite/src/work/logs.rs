@@ -24,14 +24,20 @@ impl JobLogs for SqliteStore {
         }
         check_logs(logs)?;
         let logs = logs.to_vec();
-        self.database.write(Durable::No, move |tx| logs.iter().map(|log| write(tx, log)).collect()).await
+        self.database
+            .write(Durable::No, move |tx| {
+                logs.iter().map(|log| write(tx, log)).collect()
+            })
+            .await
     }
 
     async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
         let job = job.clone();
         self.database
             .read(move |tx| {
-                let Some(record) = locate(tx, &job)? else { return Ok(Vec::new()) };
+                let Some(record) = locate(tx, &job)? else {
+                    return Ok(Vec::new());
+                };
                 tx.rows(
                     "SELECT attempt, text FROM logs WHERE record = ?1 ORDER BY attempt",
                     [record],
@@ -52,9 +58,15 @@ fn write(tx: &Tx<'_>, log: &LogWrite) -> Result<Settled, StoreError> {
     let number = number_for(latest, log.attempt);
     if number > latest && opening_after(latest).is_none() {
         // The first log after a requeue replaces its mark.
-        tx.exec("DELETE FROM logs WHERE record = ?1 AND attempt = ?2", (lease.record, latest))?;
+        tx.exec(
+            "DELETE FROM logs WHERE record = ?1 AND attempt = ?2",
+            (lease.record, latest),
+        )?;
     }
-    tx.exec("INSERT OR REPLACE INTO logs VALUES (?1, ?2, ?3)", (lease.record, number, &log.text))?;
+    tx.exec(
+        "INSERT OR REPLACE INTO logs VALUES (?1, ?2, ?3)",
+        (lease.record, number, &log.text),
+    )?;
     tx.exec(
         "DELETE FROM logs WHERE record = ?1 AND attempt <= \
          (SELECT attempt FROM logs WHERE record = ?1 ORDER BY attempt DESC LIMIT 1 OFFSET ?2)",
@@ -67,7 +79,10 @@ fn write(tx: &Tx<'_>, log: &LogWrite) -> Result<Settled, StoreError> {
             attempt: log.attempt,
             at_us: tx.now_us,
         };
-        let by = Owner { session: lease.session.to_string(), token: lease.token };
+        let by = Owner {
+            session: lease.session.to_string(),
+            token: lease.token,
+        };
         save_progress(tx, lease.record, &ReportedProgress { by, seen })?;
     }
     Ok(Settled::Done)
@@ -80,8 +95,11 @@ fn latest(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
 
 /// Marks a requeue: later attempts get higher log numbers.
 pub(crate) fn open_life(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-    let Some(opening) = opening_after(latest(tx, record)?) else { return Ok(()) };
-    tx.exec("INSERT INTO logs VALUES (?1, ?2, '')", (record, opening)).map(drop)
+    let Some(opening) = opening_after(latest(tx, record)?) else {
+        return Ok(());
+    };
+    tx.exec("INSERT INTO logs VALUES (?1, ?2, '')", (record, opening))
+        .map(drop)
 }
 
 /// The progress that a job has reported last.
@@ -90,7 +108,10 @@ pub(crate) fn progress(tx: &Tx<'_>, record: u64) -> Result<Option<ReportedProgre
         "SELECT session, token, percent, message, attempt, at_us FROM progress WHERE record = ?1",
         [record],
         |row| {
-            let by = Owner { session: row.get(0)?, token: row.get(1)? };
+            let by = Owner {
+                session: row.get(0)?,
+                token: row.get(1)?,
+            };
             let seen = ProgressSeen {
                 percent: row.get(2)?,
                 message: row.get(3)?,
@@ -102,7 +123,11 @@ pub(crate) fn progress(tx: &Tx<'_>, record: u64) -> Result<Option<ReportedProgre
     )
 }
 
-pub(crate) fn save_progress(tx: &Tx<'_>, record: u64, reported: &ReportedProgress) -> Result<(), StoreError> {
+pub(crate) fn save_progress(
+    tx: &Tx<'_>,
+    record: u64,
+    reported: &ReportedProgress,
+) -> Result<(), StoreError> {
     let ReportedProgress { by, seen } = reported;
     tx.exec(
         "INSERT OR REPLACE INTO progress (record, attempt, session, token, at_us, percent, message) \
@@ -128,5 +153,6 @@ pub(crate) fn drop_progress_of_others(
 }
 
 pub(crate) fn drop_progress(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-    tx.exec("DELETE FROM progress WHERE record = ?1", [record]).map(drop)
+    tx.exec("DELETE FROM progress WHERE record = ?1", [record])
+        .map(drop)
 }

@@ -47,7 +47,9 @@ impl Offering<'_> {
     fn take(&mut self, claimed: &ClaimedJob) -> Result<Offered, StoreError> {
         let (tx, lease) = (self.tx, &claimed.lease);
         if LeaseRow::load(tx, lease.record)?.is_some_and(|found| is_of(&found, claimed)) {
-            return Ok(Offered::Kept { record: lease.record });
+            return Ok(Offered::Kept {
+                record: lease.record,
+            });
         }
         let lane = claimed.lane.clone();
         let known = tx.find_lane(&lane)?;
@@ -59,7 +61,11 @@ impl Offering<'_> {
         let record = job.record;
         if let Some(found) = &job.lease {
             let kept = is_of(found, claimed);
-            return Ok(if kept { Offered::Kept { record } } else { Offered::Taken });
+            return Ok(if kept {
+                Offered::Kept { record }
+            } else {
+                Offered::Taken
+            });
         }
         let attempt = job.past.as_ref().map_or(0, |past| past.attempt);
         if !job.is_waiting() || attempt >= claimed.attempt {
@@ -94,7 +100,10 @@ impl Offering<'_> {
         past.attempt = claimed.attempt.saturating_sub(1);
         past.note(tx, "restored", "", "", "the store had lost it");
         past.save(tx, record)?;
-        tx.exec("UPDATE queues SET enqueued = enqueued + 1 WHERE queue = ?1", [lane.queue])?;
+        tx.exec(
+            "UPDATE queues SET enqueued = enqueued + 1 WHERE queue = ?1",
+            [lane.queue],
+        )?;
         put_lease(tx, record, lane.lane, (claimed.due_ms, place), claimed)
     }
 }
@@ -115,9 +124,13 @@ fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<
     if is_same(offered)? {
         return load(tx, offered);
     }
-    let Some(queue) = tx.find_queue(&job.queue)? else { return Ok(Found::Nothing) };
+    let Some(queue) = tx.find_queue(&job.queue)? else {
+        return Ok(Found::Nothing);
+    };
     match owner(tx, queue, &job.id)? {
-        Some(Owner::Job { job, .. }) if is_same(job.row.record)? => Ok(Found::Job(Box::new(job.row))),
+        Some(Owner::Job { job, .. }) if is_same(job.row.record)? => {
+            Ok(Found::Job(Box::new(job.row)))
+        }
         Some(owner) if !came_before(tx, &owner, claimed) => Ok(Found::Other),
         _ => Ok(Found::Nothing),
     }
@@ -127,7 +140,9 @@ fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<
 fn came_before(tx: &Tx<'_>, owner: &Owner, later: &ClaimedJob) -> bool {
     match owner {
         Owner::Job { job, .. } if is_same_row(&job.job.meta, &later.job.meta) => false,
-        Owner::Job { job, .. } if owner.until_ms().is_some() => job.job.enqueued_ms < later.job.enqueued_ms,
+        Owner::Job { job, .. } if owner.until_ms().is_some() => {
+            job.job.enqueued_ms < later.job.enqueued_ms
+        }
         Owner::Job { .. } => false,
         Owner::Remembered { due_ms, .. } => {
             *due_ms < later.job.enqueued_ms && *due_ms != later.due_ms || owner.has_left(tx)

@@ -32,7 +32,10 @@ pub(crate) struct Round {
 impl Default for Round {
     fn default() -> Self {
         // Lanes for jobs with keys have numbers below 0.
-        Self { after: i64::MIN, next_end: None }
+        Self {
+            after: i64::MIN,
+            next_end: None,
+        }
     }
 }
 
@@ -43,7 +46,10 @@ type Slice = (i64, i64);
 impl PruneJobs for SqliteStore {
     async fn prune(&self) -> Result<Pruned, StoreError> {
         let round = *self.prune_round.lock();
-        let (pruned, round) = self.database.write(Durable::No, move |tx| prune(tx, round)).await?;
+        let (pruned, round) = self
+            .database
+            .write(Durable::No, move |tx| prune(tx, round))
+            .await?;
         *self.prune_round.lock() = round;
         Ok(pruned)
     }
@@ -56,14 +62,24 @@ fn dead_dropped(tx: &Tx<'_>, (after, last): Slice) -> Result<Vec<(Name, u64)>, S
         (after, last, tx.ns),
         |row| Ok((row.get::<_, String>(0)?, row.get(1)?)),
     )?;
-    Ok(rows.into_iter().filter_map(|(name, dropped)| Some((Name::new(&name).ok()?, dropped))).collect())
+    Ok(rows
+        .into_iter()
+        .filter_map(|(name, dropped)| Some((Name::new(&name).ok()?, dropped)))
+        .collect())
 }
 
 /// Removes expired jobs and ids, and returns free pages to the disk, up to a bound. Returns also where the round
 /// continues.
 fn prune(tx: &Tx<'_>, mut round: Round) -> Result<(Pruned, Round), StoreError> {
     if tx.correcting {
-        return Ok((Pruned { more: true, again_ms: Some(0), ..Pruned::default() }, round));
+        return Ok((
+            Pruned {
+                more: true,
+                again_ms: Some(0),
+                ..Pruned::default()
+            },
+            round,
+        ));
     }
     let last = tx.row(
         "SELECT lane FROM lanes WHERE lane > ?1 ORDER BY lane LIMIT 1 OFFSET ?2",
@@ -85,25 +101,41 @@ fn prune(tx: &Tx<'_>, mut round: Round) -> Result<(Pruned, Round), StoreError> {
     trim_signals(tx)?;
     drop_old_journals(tx)?;
     pruned.dead_dropped = dead_dropped(tx, lanes)?;
-    let over = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])? > tx.id_memory.bytes;
+    let over =
+        tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])? > tx.id_memory.bytes;
     pruned.more = has_more || pruned.ids >= JOBS || over;
     let free = tx
         .connection()
         .pragma_query_value(None, "freelist_count", |row| row.get::<_, u64>(0))
         .map_err(|error| tx.error(&error))?;
     if free > PAGES_KEPT {
-        tx.rows(&format!("PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})"), [], |_| Ok(()))?;
+        tx.rows(
+            &format!("PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})"),
+            [],
+            |_| Ok(()),
+        )?;
     }
     if !pruned.more {
-        round.next_end = [round.next_end, next_end(tx, lanes)?].into_iter().flatten().min();
+        round.next_end = [round.next_end, next_end(tx, lanes)?]
+            .into_iter()
+            .flatten()
+            .min();
         round.after = lanes.1;
         pruned.round = last.is_none();
         // Where jobs were removed, there are probably more.
         pruned.more = !pruned.round && pruned.jobs > 0;
     }
     let rest = !pruned.round || free > PAGES_KEPT;
-    pruned.again_ms = if rest { Some(0) } else { round.next_end.map(|at| at.saturating_sub(tx.now_ms)) };
-    let round = if pruned.round { Round::default() } else { round };
+    pruned.again_ms = if rest {
+        Some(0)
+    } else {
+        round.next_end.map(|at| at.saturating_sub(tx.now_ms))
+    };
+    let round = if pruned.round {
+        Round::default()
+    } else {
+        round
+    };
     Ok((pruned, round))
 }
 

@@ -9,7 +9,8 @@ use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::Fate;
 use hourhand_store::{
-    BATCH_MAX, Lane, Lease, LeaseSeen, Page, ReclaimJobs, Reclaimed, Retention, SessionId, StoreError,
+    BATCH_MAX, Lane, Lease, LeaseSeen, Page, ReclaimJobs, Reclaimed, Retention, SessionId,
+    StoreError,
 };
 
 use super::claim::beat_of;
@@ -51,7 +52,9 @@ impl ReclaimJobs for SqliteStore {
                 let mut call = Reclaim::new(tx, dead);
                 for seen in &leases {
                     match beat {
-                        Some(beat) if beat_of(tx, &seen.lease.session)? != beat => call.done.stale += 1,
+                        Some(beat) if beat_of(tx, &seen.lease.session)? != beat => {
+                            call.done.stale += 1
+                        }
                         _ => call.take(seen)?,
                     }
                 }
@@ -80,12 +83,22 @@ fn lease_step(tx: &Tx<'_>, after: u64) -> Result<Page<LeaseSeen>, StoreError> {
         },
     )?;
     let full = rows.len() as u64 == LEASES_STEP;
-    let cursor = rows.last().filter(|_| full).map(|(lease, ..)| lease.record.to_string());
+    let cursor = rows
+        .last()
+        .filter(|_| full)
+        .map(|(lease, ..)| lease.record.to_string());
     let seen = |(lease, lane, claimed_ms): (Lease, Option<(Name, Name)>, u64)| {
         let (queue, kind) = lane?;
-        Some(LeaseSeen { lease, lane: Lane { queue, kind }, claimed_ms })
+        Some(LeaseSeen {
+            lease,
+            lane: Lane { queue, kind },
+            claimed_ms,
+        })
     };
-    Ok(Page { items: rows.into_iter().filter_map(seen).collect(), cursor })
+    Ok(Page {
+        items: rows.into_iter().filter_map(seen).collect(),
+        cursor,
+    })
 }
 
 /// Takes leases from lost sessions.
@@ -101,15 +114,25 @@ struct Reclaim<'a> {
 
 impl<'a> Reclaim<'a> {
     fn new(tx: &'a Tx<'a>, dead: Retention) -> Self {
-        Self { tx, dead, heads: Heads::default(), finished: Finished::default(), done: Reclaimed::default() }
+        Self {
+            tx,
+            dead,
+            heads: Heads::default(),
+            finished: Finished::default(),
+            done: Reclaimed::default(),
+        }
     }
 
     fn take(&mut self, seen: &LeaseSeen) -> Result<(), StoreError> {
         let tx = self.tx;
-        let found = LeaseRow::load(tx, seen.lease.record)?
-            .filter(|lease| lease.session == *seen.lease.session.0 && lease.token == seen.lease.token);
+        let found = LeaseRow::load(tx, seen.lease.record)?.filter(|lease| {
+            lease.session == *seen.lease.session.0 && lease.token == seen.lease.token
+        });
         let lane = tx.find_lane(&seen.lane)?;
-        let Some((lease, lane)) = found.zip(lane).filter(|(lease, lane)| lease.lane == lane.lane) else {
+        let Some((lease, lane)) = found
+            .zip(lane)
+            .filter(|(lease, lane)| lease.lane == lane.lane)
+        else {
             self.done.stale += 1;
             return Ok(());
         };
@@ -129,11 +152,19 @@ impl<'a> Reclaim<'a> {
         past.settled = None;
         (past.max_attempts, past.due_ms) = (lease.max_attempts, lease.due_ms);
         let runner = runner_of(tx, &lease.session)?;
-        let Fate { attempt, crashes, events, end } = lease.lost(&runner).fate(tx.now_ms);
+        let Fate {
+            attempt,
+            crashes,
+            events,
+            end,
+        } = lease.lost(&runner).fate(tx.now_ms);
         past.crashes = crashes;
         if let Some(attempt) = attempt {
             past.attempt = attempt;
-            tx.exec("UPDATE queues SET failed = failed + 1 WHERE queue = ?1", [job.queue])?;
+            tx.exec(
+                "UPDATE queues SET failed = failed + 1 WHERE queue = ?1",
+                [job.queue],
+            )?;
             drop_progress_of_others(tx, job.record, &lease.session, lease.token)?;
         }
         for (word, runner, reason, message) in events {
@@ -145,8 +176,13 @@ impl<'a> Reclaim<'a> {
                 _ => (&mut self.done.cancelled, Retention::FINISHED),
             };
             *done += 1;
-            let policy = Policy { retention, memory: memory_of(tx, job.record, tx.id_memory)? };
-            return self.finished.finish(tx, job.ending(), &mut past, state, policy);
+            let policy = Policy {
+                retention,
+                memory: memory_of(tx, job.record, tx.id_memory)?,
+            };
+            return self
+                .finished
+                .finish(tx, job.ending(), &mut past, state, policy);
         }
         past.save(tx, job.record)?;
         self.done.ready += 1;

@@ -30,7 +30,9 @@ impl SettleJobs for SqliteStore {
         }
         check_settlements(settlements)?;
         let settlements = settlements.to_vec();
-        self.database.write(Durable::Yes, move |tx| settle_all(tx, &settlements)).await
+        self.database
+            .write(Durable::Yes, move |tx| settle_all(tx, &settlements))
+            .await
     }
 }
 
@@ -62,8 +64,12 @@ fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<Settled>, S
         }
         worths.push(worth);
     }
-    let mut calls =
-        Writing { tx, heads: Heads::default(), finished: Finished::default(), counts: HashMap::new() };
+    let mut calls = Writing {
+        tx,
+        heads: Heads::default(),
+        finished: Finished::default(),
+        counts: HashMap::new(),
+    };
     let mut answers: Vec<Settled> = Vec::with_capacity(worths.len());
     let mut stale = 0;
     for (settlement, worth) in settlements.iter().zip(worths) {
@@ -85,7 +91,10 @@ fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<Settled>, S
         });
     }
     if stale > 0 {
-        tx.exec("UPDATE namespaces SET stale = stale + ?2 WHERE ns = ?1", (tx.ns, stale))?;
+        tx.exec(
+            "UPDATE namespaces SET stale = stale + ?2 WHERE ns = ?1",
+            (tx.ns, stale),
+        )?;
     }
     calls.end()?;
     Ok(answers)
@@ -94,19 +103,31 @@ fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<Settled>, S
 fn worth(tx: &Tx<'_>, index: usize, settlement: &Settlement) -> Result<Worth, StoreError> {
     let lease = &settlement.lease;
     let found = LeaseRow::load(tx, lease.record)?;
-    if let Some(found) = found.filter(|found| found.session == *lease.session.0 && found.token == lease.token)
+    if let Some(found) =
+        found.filter(|found| found.session == *lease.session.0 && found.token == lease.token)
     {
         return match tx.find_lane(&settlement.lane)? {
             Some(lane) if lane.lane == found.lane => Ok(Worth::Valid(found, lane)),
-            _ => Err(StoreError::Invalid(format!("settlement {index} of another lane than its job has"))),
+            _ => Err(StoreError::Invalid(format!(
+                "settlement {index} of another lane than its job has"
+            ))),
         };
     }
-    let settled = tx.row("SELECT session, token FROM past WHERE record = ?1", [lease.record], |row| {
-        Ok((row.get::<_, Option<String>>(0)?, row.get::<_, Option<u64>>(1)?))
-    })?;
-    let Some((Some(session), Some(token))) = settled else { return Ok(Worth::Stale) };
-    let conflicted =
-        session.starts_with(CONFLICTED) && session.trim_start_matches(CONFLICTED) == &*lease.session.0;
+    let settled = tx.row(
+        "SELECT session, token FROM past WHERE record = ?1",
+        [lease.record],
+        |row| {
+            Ok((
+                row.get::<_, Option<String>>(0)?,
+                row.get::<_, Option<u64>>(1)?,
+            ))
+        },
+    )?;
+    let Some((Some(session), Some(token))) = settled else {
+        return Ok(Worth::Stale);
+    };
+    let conflicted = session.starts_with(CONFLICTED)
+        && session.trim_start_matches(CONFLICTED) == &*lease.session.0;
     Ok(match token == lease.token {
         true if session == *lease.session.0 => Worth::Again(Settled::Done),
         true if conflicted && settlement.commits().is_some() => Worth::Again(Settled::Conflict),
@@ -132,7 +153,10 @@ impl Writing<'_> {
     ) -> Result<Settled, StoreError> {
         let tx = self.tx;
         // Commit the effects before the job ends, because its record may be removed then.
-        let committed = settlement.commits().map(|effects| commit(tx, settlement, effects)).transpose()?;
+        let committed = settlement
+            .commits()
+            .map(|effects| commit(tx, settlement, effects))
+            .transpose()?;
         let (conflict, skipped) = match committed {
             Some(Committed::Conflict(why)) => (Some(why), String::new()),
             Some(Committed::Done { skipped }) => (None, skipped_children::text(&skipped)),
@@ -141,13 +165,19 @@ impl Writing<'_> {
         if !skipped.is_empty() {
             skipped_children::log(settlement, &skipped);
         }
-        let answer = if conflict.is_some() { Settled::Conflict } else { Settled::Done };
+        let answer = if conflict.is_some() {
+            Settled::Conflict
+        } else {
+            Settled::Done
+        };
         lease.delete(tx)?;
         if settlement.run.is_none() {
             give_back(tx, lease)?;
         }
         // If the job's record is lost, deleting the lease is all there is to do.
-        let Some(job) = JobRow::load_unleased(tx, lease.record, lane)? else { return Ok(answer) };
+        let Some(job) = JobRow::load_unleased(tx, lease.record, lane)? else {
+            return Ok(answer);
+        };
         let released = conflict.map(|why| Outcome::Released { message: Some(why) });
         let outcome = released.as_ref().unwrap_or(&settlement.outcome);
         let counts = self.counts.entry(job.queue).or_default();
@@ -159,18 +189,31 @@ impl Writing<'_> {
         let fresh = PastRow::fresh(lease.max_attempts, lease.crashes, lease.due_ms, lease.place);
         let mut past = job.past.clone().unwrap_or(fresh);
         let before = past.settled.as_ref().map_or("", |(session, _)| session);
-        let conflicts = if released.is_some() { conflicts_of(before) } else { 0 };
-        let marks = if released.is_some() { conflicts.min(CONFLICTS_COUNTED) + 1 } else { 0 };
+        let conflicts = if released.is_some() {
+            conflicts_of(before)
+        } else {
+            0
+        };
+        let marks = if released.is_some() {
+            conflicts.min(CONFLICTS_COUNTED) + 1
+        } else {
+            0
+        };
         past.settled = Some(("\u{1e}".repeat(marks) + &lease.session, lease.token));
         past.max_attempts = lease.max_attempts;
         (past.attempt, past.crashes, past.due_ms) = (lease.attempt, lease.crashes, lease.due_ms);
         add_event(tx, &mut past, settlement, outcome, &skipped);
         past.started |= settlement.is_start();
-        let policy = Policy { retention: settlement.retention, memory: settlement.id_memory };
+        let policy = Policy {
+            retention: settlement.retention,
+            memory: settlement.id_memory,
+        };
         let state = match outcome {
             Outcome::Completed { result } => {
-                past.result =
-                    result.as_ref().filter(|result| !result.is_empty()).map(|result| result.to_vec());
+                past.result = result
+                    .as_ref()
+                    .filter(|result| !result.is_empty())
+                    .map(|result| result.to_vec());
                 State::Completed
             }
             Outcome::Dead { .. } => State::Dead,
@@ -196,7 +239,8 @@ impl Writing<'_> {
                 return Ok(answer);
             }
         };
-        self.finished.finish(tx, job.ending(), &mut past, state, policy)?;
+        self.finished
+            .finish(tx, job.ending(), &mut past, state, policy)?;
         Ok(answer)
     }
 
@@ -213,7 +257,9 @@ impl Writing<'_> {
         let mut anchor = tx.anchor;
         if !matches!(outcome, Outcome::Retry { .. }) {
             // This attempt doesn't count, nor do those of the crashes that this run has reset.
-            past.attempt = past.attempt.saturating_sub(1 + lease.crashes - past.crashes);
+            past.attempt = past
+                .attempt
+                .saturating_sub(1 + lease.crashes - past.crashes);
         }
         match (due_ms, outcome) {
             (Some(due_ms), _) => past.due_ms = due_ms,
@@ -254,12 +300,24 @@ fn conflict_wait_ms(conflicts: usize, token: u64) -> u64 {
 }
 
 /// Adds the settlement's event to the history, and appends `more` to its message.
-fn add_event(tx: &Tx<'_>, past: &mut PastRow, settlement: &Settlement, outcome: &Outcome, more: &str) {
+fn add_event(
+    tx: &Tx<'_>,
+    past: &mut PastRow,
+    settlement: &Settlement,
+    outcome: &Outcome,
+    more: &str,
+) {
     let mut event = event_text(settlement, outcome);
     let has_note = !event.ends_with('\u{1f}');
-    event += if has_note && !more.is_empty() { "; " } else { "" };
+    event += if has_note && !more.is_empty() {
+        "; "
+    } else {
+        ""
+    };
     event += more;
-    let Some((kind, rest)) = event.split_at_checked(1) else { return };
+    let Some((kind, rest)) = event.split_at_checked(1) else {
+        return;
+    };
     let attempt = past.attempt;
     if kind == "R" {
         past.add(&format!("R{attempt}\u{1f}{rest}"));

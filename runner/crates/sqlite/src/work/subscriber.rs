@@ -47,7 +47,9 @@ impl WakeSignals for SqliteStore {
             .name("sqlite-wakes".to_owned())
             .spawn(move || Listener { shared, sender }.listen());
         if let Err(error) = spawned {
-            tracing::warn!("cannot listen to wake-ups, so jobs may start up to a second late: {error}");
+            tracing::warn!(
+                "cannot listen to wake-ups, so jobs may start up to a second late: {error}"
+            );
             Trouble::Resources.begin("the thread for wake-ups", error);
         }
         receiver
@@ -97,7 +99,11 @@ impl Listener {
                     return Ok(());
                 }
             }
-            let every = if heard.load(Ordering::Relaxed) { LOOK_EVERY_HEARD } else { LOOK_EVERY };
+            let every = if heard.load(Ordering::Relaxed) {
+                LOOK_EVERY_HEARD
+            } else {
+                LOOK_EVERY
+            };
             match poked.recv_timeout(every) {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK_EVERY),
@@ -125,7 +131,9 @@ impl Listener {
         while let Some(row) = rows.next()? {
             let wake: i64 = row.get(0)?;
             *last = wake;
-            let Some(wake) = read_wake(row)? else { continue };
+            let Some(wake) = read_wake(row)? else {
+                continue;
+            };
             missed |= matches!(self.sender.try_send(wake), Err(TrySendError::Full(_)));
         }
         drop(rows);
@@ -145,17 +153,26 @@ fn read_wake(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<Wake>> {
     }
     let (queue, kind): (Option<String>, Option<String>) = (row.get(1)?, row.get(2)?);
     let name = |text: Option<String>| text.and_then(|text| Name::new(&text).ok());
-    let Some((queue, kind)) = name(queue).zip(name(kind)) else { return Ok(None) };
-    Ok(Some(Wake::Due { lane: Lane { queue, kind }.served(), due_ms: row.get(3)? }))
+    let Some((queue, kind)) = name(queue).zip(name(kind)) else {
+        return Ok(None);
+    };
+    Ok(Some(Wake::Due {
+        lane: Lane { queue, kind }.served(),
+        due_ms: row.get(3)?,
+    }))
 }
 
 /// Changes after each write of another connection.
 fn data_version(connection: &Connection) -> rusqlite::Result<i64> {
-    connection.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))
+    connection
+        .prepare_cached("PRAGMA data_version")?
+        .query_row([], |row| row.get(0))
 }
 
 fn last_signal(connection: &Connection) -> rusqlite::Result<i64> {
-    connection.prepare_cached("SELECT ifnull(max(wake), 0) FROM wakes")?.query_row([], |row| row.get(0))
+    connection
+        .prepare_cached("SELECT ifnull(max(wake), 0) FROM wakes")?
+        .query_row([], |row| row.get(0))
 }
 
 /// An inotify watch on the timestamp of the write-ahead log. Dropping it ends the watch.
@@ -171,18 +188,20 @@ impl Ear {
         let mut inotify = Inotify::init()?;
         let mut watches = inotify.watches();
         let log = watches.add(log, WatchMask::ATTRIB)?;
-        std::thread::Builder::new().name("sqlite-touches".to_owned()).spawn(move || {
-            let mut buffer = [0; 1_024];
-            while let Ok(mut events) = inotify.read_events_blocking(&mut buffer) {
-                // The watch has ended.
-                if events.any(|event| event.mask.contains(EventMask::IGNORED)) {
-                    return;
+        std::thread::Builder::new()
+            .name("sqlite-touches".to_owned())
+            .spawn(move || {
+                let mut buffer = [0; 1_024];
+                while let Ok(mut events) = inotify.read_events_blocking(&mut buffer) {
+                    // The watch has ended.
+                    if events.any(|event| event.mask.contains(EventMask::IGNORED)) {
+                        return;
+                    }
+                    heard.store(true, Ordering::Relaxed);
+                    // One waiting message is enough.
+                    let _ = poke.try_send(());
                 }
-                heard.store(true, Ordering::Relaxed);
-                // One waiting message is enough.
-                let _ = poke.try_send(());
-            }
-        })?;
+            })?;
         Ok(Self { watches, log })
     }
 }
@@ -196,12 +215,18 @@ impl Drop for Ear {
 
 /// Updates the log's timestamp to notify subscribers of a new signal. If that fails, they find it at their next poll.
 pub(crate) fn touch(log: &Path) {
-    let Ok(path) = CString::new(log.as_os_str().as_bytes()) else { return };
+    let Ok(path) = CString::new(log.as_os_str().as_bytes()) else {
+        return;
+    };
     // SAFETY: the path outlives the call, and a null pointer for the times is allowed: it means now.
     unsafe { libc::utimensat(libc::AT_FDCWD, path.as_ptr(), std::ptr::null(), 0) };
 }
 
 /// Removes signals that every subscriber has had time to read.
 pub(crate) fn trim_signals(tx: &crate::file::tx::Tx<'_>) -> Result<(), StoreError> {
-    tx.exec("DELETE FROM wakes WHERE wake < (SELECT max(wake) FROM wakes) - ?1", [SIGNALS_KEPT]).map(drop)
+    tx.exec(
+        "DELETE FROM wakes WHERE wake < (SELECT max(wake) FROM wakes) - ?1",
+        [SIGNALS_KEPT],
+    )
+    .map(drop)
 }

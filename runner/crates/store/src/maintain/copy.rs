@@ -69,14 +69,22 @@ pub trait CopyNotes: Send + Sync {
     async fn copy_note(&self, line: &str, what: &str) -> Result<Option<String>, StoreError>;
 
     /// Writes or deletes a note, also if the store is at its limit.
-    async fn set_copy_note(&self, line: &str, what: &str, text: Option<&str>) -> Result<(), StoreError>;
+    async fn set_copy_note(
+        &self,
+        line: &str,
+        what: &str,
+        text: Option<&str>,
+    ) -> Result<(), StoreError>;
 }
 
 /// Begins a copy. Returns the source and the target's line of copies; `None` when both are one store.
 ///
 /// # Errors
 /// When a store is unavailable, or the target refuses.
-pub async fn begin(from: &dyn Maintain, to: &dyn Store) -> Result<Option<(Source, Line)>, StoreError> {
+pub async fn begin(
+    from: &dyn Maintain,
+    to: &dyn Store,
+) -> Result<Option<(Source, Line)>, StoreError> {
     // Contact the target first, so that the source stays unchanged if the target is unavailable.
     let target = to.identity().await?;
     let origin = from.export_source().await?;
@@ -96,5 +104,13 @@ pub async fn begin(from: &dyn Maintain, to: &dyn Store) -> Result<Option<(Source
     }
     let line = to.import_begin(&mark, &before).await?;
     let back = from.import_line(&marks_of_target).await?;
-    Ok(Some((Source { name: line.name.clone(), last, backup, back }, line)))
+    Ok(Some((
+        Source {
+            name: line.name.clone(),
+            last,
+            backup,
+            back,
+        },
+        line,
+    )))
 }

@@ -51,7 +51,12 @@ impl Examination {
     ///
     /// # Errors
     /// Returns `error` if no finding explains it: the store is unavailable, or may work later.
-    pub fn explain(&mut self, error: StoreError, what: &str, place: &str) -> Result<(), StoreError> {
+    pub fn explain(
+        &mut self,
+        error: StoreError,
+        what: &str,
+        place: &str,
+    ) -> Result<(), StoreError> {
         let explained = match &error {
             StoreError::Unreachable(_) => false,
             StoreError::Refused(_) => true,
@@ -61,13 +66,23 @@ impl Examination {
             return Err(error);
         }
         let text = match &error {
-            StoreError::Refused(_) | StoreError::NotReady(_) | StoreError::Full(_) => error.text().to_owned(),
+            StoreError::Refused(_) | StoreError::NotReady(_) | StoreError::Full(_) => {
+                error.text().to_owned()
+            }
             error => error.to_string(),
         };
-        let text = text.replacen(&format!("{place}: "), "", 1).replacen(place, "it", 1);
+        let text = text
+            .replacen(&format!("{place}: "), "", 1)
+            .replacen(place, "it", 1);
         let fix = "fix the other findings, and run this again";
         let message = format!("{what}: {text}");
-        self.findings.push(Finding::around("access", Severity::Error, place, message, fix));
+        self.findings.push(Finding::around(
+            "access",
+            Severity::Error,
+            place,
+            message,
+            fix,
+        ));
         Ok(())
     }
 }
@@ -109,7 +124,10 @@ impl Facts {
 
     /// A fact by name.
     pub fn get(&self, name: &str) -> Option<&Value> {
-        self.0.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
+        self.0
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| value)
     }
 }
 
@@ -134,7 +152,10 @@ impl Spread {
     pub fn of(mut took: Vec<Duration>) -> Self {
         took.sort_unstable();
         let ms = |took: Option<&Duration>| took.map_or(0.0, |took| took.as_secs_f64() * 1_000.0);
-        Self { median_ms: ms(took.get(took.len() / 2)), max_ms: ms(took.last()) }
+        Self {
+            median_ms: ms(took.get(took.len() / 2)),
+            max_ms: ms(took.last()),
+        }
     }
 }
 
@@ -176,7 +197,11 @@ impl Measures {
         let mut found = Vec::new();
         let apart_ms = self.clock.ahead_ms.abs();
         if apart_ms - self.clock.uncertainty_ms > CLOCK_DIFFERENCE_MS {
-            let way = if self.clock.ahead_ms > 0.0 { "ahead of" } else { "behind" };
+            let way = if self.clock.ahead_ms > 0.0 {
+                "ahead of"
+            } else {
+                "behind"
+            };
             found.push(warning(
                 "clock",
                 format!(
@@ -215,7 +240,10 @@ impl Measures {
 pub async fn time_claims(store: &dyn ClaimJobs) -> Result<Spread, StoreError> {
     let mark = random_text(20)?;
     let name = |text: &str| Name::new(text).map_err(|error| StoreError::Invalid(error.to_string()));
-    let lane = Lane { queue: name(&format!("doctor.{mark}"))?, kind: name("doctor")? };
+    let lane = Lane {
+        queue: name(&format!("doctor.{mark}"))?,
+        kind: name("doctor")?,
+    };
     let request = ClaimRequest {
         session: SessionId(format!("doctor-{mark}").into()),
         lanes: vec![LaneClaim::new(lane, 1)],
@@ -241,29 +269,58 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<Spread, StoreError> {
 mod tests {
     use super::*;
 
-    fn measured(ahead_ms: f64, uncertainty_ms: f64, round_trip_ms: f64, claim_ms: f64) -> Vec<&'static str> {
-        let spread = |ms| Spread { median_ms: ms, max_ms: 10.0 * ms };
+    fn measured(
+        ahead_ms: f64,
+        uncertainty_ms: f64,
+        round_trip_ms: f64,
+        claim_ms: f64,
+    ) -> Vec<&'static str> {
+        let spread = |ms| Spread {
+            median_ms: ms,
+            max_ms: 10.0 * ms,
+        };
         let measures = Measures {
-            clock: ClockSeen { ahead_ms, uncertainty_ms },
+            clock: ClockSeen {
+                ahead_ms,
+                uncertainty_ms,
+            },
             round_trip: spread(round_trip_ms),
             claim: spread(claim_ms),
         };
-        measures.judge("there", 10.0, "move").into_iter().map(|finding| finding.check).collect()
+        measures
+            .judge("there", 10.0, "move")
+            .into_iter()
+            .map(|finding| finding.check)
+            .collect()
     }
 
     #[test]
     fn what_was_measured_is_judged_by_the_middle_and_with_its_doubt() {
         assert_eq!(measured(900.0, 0.0, 1.0, 5.9), [""; 0]);
         assert_eq!(measured(-1_500.0, 0.2, 9.9, 9.9), ["clock"]);
-        assert_eq!(measured(1_500.0, 600.0, 11.0, 11.0), ["round-trip"], "the difference may be the way");
+        assert_eq!(
+            measured(1_500.0, 600.0, 11.0, 11.0),
+            ["round-trip"],
+            "the difference may be the way"
+        );
         assert_eq!(measured(0.0, 0.0, 0.5, 5.6), ["claim-latency"]);
-        assert_eq!(measured(0.0, 0.0, 20.0, 24.0), ["round-trip"], "the way is no part of the claim");
+        assert_eq!(
+            measured(0.0, 0.0, 20.0, 24.0),
+            ["round-trip"],
+            "the way is no part of the claim"
+        );
     }
 
     #[test]
     fn a_spread_has_its_middle_and_its_end() {
         let ms = Duration::from_millis;
-        assert_eq!(Spread::of(vec![ms(9), ms(1), ms(2)]), Spread { median_ms: 2.0, max_ms: 9.0 });
+        assert_eq!(
+            Spread::of(vec![ms(9), ms(1), ms(2)]),
+            Spread {
+                median_ms: 2.0,
+                max_ms: 9.0
+            }
+        );
         assert_eq!(Spread::of(Vec::new()), Spread::default());
     }
 

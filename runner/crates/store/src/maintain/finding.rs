@@ -97,7 +97,12 @@ const COUNT: &str =
 
 impl Finding {
     /// An error inside the store. `None` when `check` is not one of [`CHECKS`].
-    pub fn new(check: &str, place: String, message: String, repaired: Option<String>) -> Option<Self> {
+    pub fn new(
+        check: &str,
+        place: String,
+        message: String,
+        repaired: Option<String>,
+    ) -> Option<Self> {
         let check = CHECKS.into_iter().find(|known| *known == check)?;
         let advice = match check {
             "integrity" => DAMAGED_FILE,
@@ -105,13 +110,27 @@ impl Finding {
             _ => REPAIR,
         };
         let fix = repaired.is_none().then(|| advice.to_owned());
-        Some(Self { check, severity: Severity::Error, place, message, fix, repaired })
+        Some(Self {
+            check,
+            severity: Severity::Error,
+            place,
+            message,
+            fix,
+            repaired,
+        })
     }
 
     /// Harmless foreign data under our names, of another program or of a newer Hourhand. A repair leaves it alone.
     pub fn stranger(place: String, message: String) -> Self {
         let fix = Some("delete it if no program needs it".to_owned());
-        Self { check: "unknown-name", severity: Severity::Warning, place, message, fix, repaired: None }
+        Self {
+            check: "unknown-name",
+            severity: Severity::Warning,
+            place,
+            message,
+            fix,
+            repaired: None,
+        }
     }
 
     /// A problem of the server or the file; `check` is one of [`SERVER_CHECKS`].
@@ -124,12 +143,23 @@ impl Finding {
     ) -> Self {
         debug_assert!(SERVER_CHECKS.contains(&check), "{check} is not listed");
         let (place, message, fix) = (place.into(), message.into(), Some(fix.into()));
-        Self { check, severity, place, message, fix, repaired: None }
+        Self {
+            check,
+            severity,
+            place,
+            message,
+            fix,
+            repaired: None,
+        }
     }
 
     /// The finding as one line for a log.
     pub fn line(&self) -> String {
-        let fix = self.fix.as_ref().map(|fix| format!("; {fix}")).unwrap_or_default();
+        let fix = self
+            .fix
+            .as_ref()
+            .map(|fix| format!("; {fix}"))
+            .unwrap_or_default();
         format!("{}: {}{fix}", self.place, self.message)
     }
 

@@ -72,7 +72,9 @@ impl BatchQuery {
     pub fn check(&self) -> Result<(), StoreError> {
         match self.limit {
             1..=LIMIT_MAX => Ok(()),
-            limit => Err(StoreError::Invalid(format!("limit of {limit}: expected 1 to {LIMIT_MAX}"))),
+            limit => Err(StoreError::Invalid(format!(
+                "limit of {limit}: expected 1 to {LIMIT_MAX}"
+            ))),
         }
     }
 

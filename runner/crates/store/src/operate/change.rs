@@ -73,5 +73,9 @@ pub fn message_of(by: &str) -> Result<String, StoreError> {
             "invalid name {by:?} of who changes a job: expected at most {BY_BYTES_MAX} bytes without control characters"
         )));
     }
-    Ok(if by.is_empty() { String::new() } else { format!("by {by}") })
+    Ok(if by.is_empty() {
+        String::new()
+    } else {
+        format!("by {by}")
+    })
 }

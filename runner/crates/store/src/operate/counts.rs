@@ -27,7 +27,10 @@ pub struct Pile {
 impl Pile {
     /// Ignores the time if there are no jobs.
     pub fn new(jobs: u64, since_ms: Option<u64>) -> Self {
-        Self { jobs, since_ms: since_ms.filter(|_| jobs > 0) }
+        Self {
+            jobs,
+            since_ms: since_ms.filter(|_| jobs > 0),
+        }
     }
 
     /// Adds the jobs of another pile.
@@ -136,7 +139,11 @@ impl QueueCounts {
     pub fn add(&mut self, other: &Self) {
         other.kinds.iter().for_each(|kind| self.add_kind(kind));
         self.kinds.sort_unstable();
-        self.oldest_due_ms = self.oldest_due_ms.into_iter().chain(other.oldest_due_ms).min();
+        self.oldest_due_ms = self
+            .oldest_due_ms
+            .into_iter()
+            .chain(other.oldest_due_ms)
+            .min();
         self.paused |= other.paused;
         self.scheduled += other.scheduled;
         self.ready += other.ready;
@@ -154,7 +161,12 @@ impl QueueCounts {
 
     /// The totals, in the order of [`ExportedQueue::totals`](crate::maintain::copy::ExportedQueue::totals).
     pub fn totals(&self) -> [u64; 4] {
-        [self.enqueued_total, self.completed_total, self.failed_total, self.dead_dropped_total]
+        [
+            self.enqueued_total,
+            self.completed_total,
+            self.failed_total,
+            self.dead_dropped_total,
+        ]
     }
 }
 

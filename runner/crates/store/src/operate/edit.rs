@@ -33,7 +33,11 @@ pub struct Amendment {
 impl Amendment {
     /// Checks the size of the payload.
     pub fn check(&self) -> Result<(), StoreError> {
-        Edit { payload: self.payload.clone().unwrap_or_default(), ..Edit::default() }.check()
+        Edit {
+            payload: self.payload.clone().unwrap_or_default(),
+            ..Edit::default()
+        }
+        .check()
     }
 }
 

@@ -139,7 +139,11 @@ pub trait JobKeys: Send + Sync {
 
     /// The next ordering keys that have due jobs, and are held by a job without a lease. It skips the keys that no job
     /// holds, and those without waiting jobs. A cursor is `<queue>/<key>` with the store's own text for the queue, and any text is a valid one.
-    async fn held_step(&self, queue: Option<&Name>, cursor: &str) -> Result<Page<KeyRef>, StoreError>;
+    async fn held_step(
+        &self,
+        queue: Option<&Name>,
+        cursor: &str,
+    ) -> Result<Page<KeyRef>, StoreError>;
 
     /// The next keys with waiting jobs; the first cursor is empty. With `samples`, it takes every n-th job's key, with n
     /// chosen so that all steps together return about `samples` keys.
@@ -160,7 +164,9 @@ pub trait JobKeys: Send + Sync {
         let (mut names, mut of_queue) = (Vec::new(), HashMap::<Name, usize>::new());
         let (mut cursor, mut is_part) = (Some(String::new()), false);
         for _ in 0..HELD_STEPS {
-            let Some(from) = cursor.take_if(|_| names.len() < ALL_HELD_KEYS_MAX) else { break };
+            let Some(from) = cursor.take_if(|_| names.len() < ALL_HELD_KEYS_MAX) else {
+                break;
+            };
             let page = self.held_step(queue, &from).await?;
             let mut is_full = false;
             for name in page.items {
@@ -171,10 +177,14 @@ pub trait JobKeys: Send + Sync {
                 names.extend((!is_full).then_some(name));
             }
             // Many held keys of one queue must not hide those of the next. '0' follows '/'.
-            cursor = page.cursor.map(|next| match (next.split_once('/'), from.split_once('/')) {
-                (Some((queue, _)), Some((same, _))) if is_full && queue == same => format!("{queue}0"),
-                _ => next,
-            });
+            cursor = page
+                .cursor
+                .map(|next| match (next.split_once('/'), from.split_once('/')) {
+                    (Some((queue, _)), Some((same, _))) if is_full && queue == same => {
+                        format!("{queue}0")
+                    }
+                    _ => next,
+                });
         }
         is_part |= cursor.is_some() || names.len() > ALL_HELD_KEYS_MAX;
         names.truncate(ALL_HELD_KEYS_MAX);
@@ -185,7 +195,11 @@ pub trait JobKeys: Send + Sync {
 
     /// Up to `limit` keys with the most due jobs, of one queue or of all. A key with a thousandth of the waiting jobs that
     /// have keys is never skipped.
-    async fn longest_keys(&self, queue: Option<&Name>, limit: usize) -> Result<LongestKeys, StoreError> {
+    async fn longest_keys(
+        &self,
+        queue: Option<&Name>,
+        limit: usize,
+    ) -> Result<LongestKeys, StoreError> {
         let (mut found, mut cursor, mut skipped_below) = (Vec::new(), Some(String::new()), 1);
         let mut steps = 0;
         while let Some(from) = cursor {
@@ -195,8 +209,15 @@ pub trait JobKeys: Send + Sync {
             (cursor, skipped_below, steps) = (page.cursor, skipped_below.max(stride), steps + 1);
         }
         found.sort_by_key(|(_, due)| Reverse(*due));
-        let names: Vec<KeyRef> = found.into_iter().take(limit).map(|(name, _)| name).collect();
-        Ok(LongestKeys { keys: by_backlog(self.keys(&names).await?), skipped_below })
+        let names: Vec<KeyRef> = found
+            .into_iter()
+            .take(limit)
+            .map(|(name, _)| name)
+            .collect();
+        Ok(LongestKeys {
+            keys: by_backlog(self.keys(&names).await?),
+            skipped_below,
+        })
     }
 }
 

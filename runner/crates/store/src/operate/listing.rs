@@ -39,14 +39,22 @@ impl ListQuery {
     ///
     /// # Errors
     /// If a word is not the name of a state.
-    pub fn in_states<'a>(mut self, words: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
+    pub fn in_states<'a>(
+        mut self,
+        words: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Self, String> {
         let (mut ready, mut blocked) = (false, false);
         for word in words {
             let parsed = || {
-                word.parse()
-                    .map_err(|error: String| error.replace("ready, running", "ready, blocked, running"))
+                word.parse().map_err(|error: String| {
+                    error.replace("ready, running", "ready, blocked, running")
+                })
             };
-            let state = if word.eq_ignore_ascii_case(BLOCKED) { State::Ready } else { parsed()? };
+            let state = if word.eq_ignore_ascii_case(BLOCKED) {
+                State::Ready
+            } else {
+                parsed()?
+            };
             match state {
                 State::Ready if word.eq_ignore_ascii_case(BLOCKED) => blocked = true,
                 State::Ready => ready = true,
@@ -80,7 +88,10 @@ impl<T> Page<T> {
     where
         F: Future<Output = Result<Self, E>>,
     {
-        let Self { mut items, mut cursor } = read(None).await?;
+        let Self {
+            mut items,
+            mut cursor,
+        } = read(None).await?;
         while cursor.is_some() {
             let page = read(cursor).await?;
             items.extend(page.items);
@@ -126,15 +137,25 @@ type Start<T> = (Phase, Option<(u64, T)>);
 ///
 /// A cursor is `<phase>:<number>:<rest>`. It holds a sort key, not an offset, so concurrent inserts and deletes never
 /// make a list skip an unchanged job. `read` parses the store-specific `<rest>`.
-pub fn begin<T>(query: &ListQuery, read: impl Fn(&str) -> Option<T>) -> Result<Option<Start<T>>, StoreError> {
+pub fn begin<T>(
+    query: &ListQuery,
+    read: impl Fn(&str) -> Option<T>,
+) -> Result<Option<Start<T>>, StoreError> {
     if !(1..=LIMIT_MAX).contains(&query.limit) {
-        return Err(StoreError::Invalid(format!("limit of {}: expected 1 to {LIMIT_MAX}", query.limit)));
+        return Err(StoreError::Invalid(format!(
+            "limit of {}: expected 1 to {LIMIT_MAX}",
+            query.limit
+        )));
     }
     let parse = |cursor: &str| {
         let mut parts = cursor.splitn(3, ':');
         let (phase, number, rest) = (parts.next()?, parts.next()?, parts.next()?);
         let phase = Phase::ALL.into_iter().find(|p| p.as_str() == phase)?;
-        let after = if number.is_empty() { None } else { Some((exact_number(number)?, read(rest)?)) };
+        let after = if number.is_empty() {
+            None
+        } else {
+            Some((exact_number(number)?, read(rest)?))
+        };
         Some((phase, after))
     };
     let (phase, after) = match &query.cursor {
@@ -148,7 +169,11 @@ pub fn begin<T>(query: &ListQuery, read: impl Fn(&str) -> Option<T>) -> Result<O
 }
 
 /// The cursor of the next page: after `last` in the same phase, or at the next phase. `None` at the end.
-pub fn cursor_behind<T: Display>(phase: Phase, last: Option<(u64, T)>, query: &ListQuery) -> Option<String> {
+pub fn cursor_behind<T: Display>(
+    phase: Phase,
+    last: Option<(u64, T)>,
+    query: &ListQuery,
+) -> Option<String> {
     match last {
         Some((number, rest)) => Some(format!("{phase}:{number}:{rest}")),
         None => next_phase(phase, query).map(|next| format!("{next}::")),
@@ -159,7 +184,9 @@ pub fn cursor_behind<T: Display>(phase: Phase, last: Option<(u64, T)>, query: &L
 pub fn reached(cursor: &str) -> Option<(Phase, u64)> {
     let mut parts = cursor.split(':');
     let letter = parts.next()?;
-    let phase = [Phase::Waiting, Phase::Finished].into_iter().find(|phase| phase.as_str() == letter)?;
+    let phase = [Phase::Waiting, Phase::Finished]
+        .into_iter()
+        .find(|phase| phase.as_str() == letter)?;
     Some((phase, exact_number(parts.next()?)?))
 }
 
@@ -169,12 +196,18 @@ pub fn exact_number(text: &str) -> Option<u64> {
 }
 
 pub fn invalid_cursor(cursor: &str) -> StoreError {
-    StoreError::Invalid(format!("invalid cursor {cursor:?}: expected the one of the previous page"))
+    StoreError::Invalid(format!(
+        "invalid cursor {cursor:?}: expected the one of the previous page"
+    ))
 }
 
 fn next_phase(phase: Phase, query: &ListQuery) -> Option<Phase> {
     let next = phase.next()?;
-    if phase_wanted(next, query) { Some(next) } else { next_phase(next, query) }
+    if phase_wanted(next, query) {
+        Some(next)
+    } else {
+        next_phase(next, query)
+    }
 }
 
 fn phase_wanted(phase: Phase, query: &ListQuery) -> bool {
@@ -193,18 +226,26 @@ pub fn wanted(view: &JobView, query: &ListQuery) -> bool {
         _ => view.job.enqueued_ms >= since_ms,
     });
     let error = query.error.as_ref().is_none_or(|text| {
-        view.error.as_ref().is_some_and(|e| e.message.contains(text) || e.reason.as_str().contains(text))
+        view.error
+            .as_ref()
+            .is_some_and(|e| e.message.contains(text) || e.reason.as_str().contains(text))
     });
     since
         && error
         && (query.states.is_empty() || query.states.contains(&view.state))
-        && (view.state != State::Ready || query.blocked.is_none_or(|wanted| wanted == view.blocked.is_some()))
+        && (view.state != State::Ready
+            || query
+                .blocked
+                .is_none_or(|wanted| wanted == view.blocked.is_some()))
         && lane_wanted(&view.job.queue, &view.job.kind, query)
 }
 
 pub fn lane_wanted(queue: &Name, kind: &Name, query: &ListQuery) -> bool {
     query.queue.as_ref().is_none_or(|wanted| wanted == queue)
-        && query.kind.as_ref().is_none_or(|wanted| *wanted == *served_kind(kind))
+        && query
+            .kind
+            .as_ref()
+            .is_none_or(|wanted| *wanted == *served_kind(kind))
 }
 
 /// Whether a store skips waiting jobs that have used no attempt. Its index has the attempts, so it reads no record for that.
@@ -225,5 +266,9 @@ pub fn entries_of(phase: Phase, query: &ListQuery) -> usize {
         Phase::Finished => query.kind.is_none(),
     };
     let exact = in_index && query.error.is_none() && query.since_ms.is_none();
-    if exact { query.limit } else { STEP_ENTRIES.max(query.limit) }
+    if exact {
+        query.limit
+    } else {
+        STEP_ENTRIES.max(query.limit)
+    }
 }

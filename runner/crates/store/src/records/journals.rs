@@ -32,7 +32,11 @@ pub struct StoredJournal {
 
 /// Checks journals.
 pub fn check_journals(journals: &[JournalWrite]) -> Result<(), StoreError> {
-    let longest = journals.iter().map(|write| write.journal.len()).max().unwrap_or(0);
+    let longest = journals
+        .iter()
+        .map(|write| write.journal.len())
+        .max()
+        .unwrap_or(0);
     if longest > JOURNAL_BYTES_MAX {
         return Err(StoreError::Invalid(format!(
             "journal of {longest} bytes: expected at most {JOURNAL_BYTES_MAX}"

@@ -14,7 +14,15 @@ use crate::{SessionId, Settled, Settlement, StoreError};
 const CONFLICT: &str = "conflict";
 
 /// The words of [`Outcome::as_str`](hourhand_core::outcome::Outcome::as_str), and `conflict`: metrics and charts count these.
-pub const OUTCOMES: [&str; 7] = ["completed", "retry", "dead", "snoozed", "released", "cancelled", CONFLICT];
+pub const OUTCOMES: [&str; 7] = [
+    "completed",
+    "retry",
+    "dead",
+    "snoozed",
+    "released",
+    "cancelled",
+    CONFLICT,
+];
 /// These follow [`OUTCOMES`]. A step doesn't count as `snoozed`, and an event doesn't count as `completed`.
 pub const STEP_OUTCOMES: [&str; 2] = ["step", "event"];
 
@@ -130,7 +138,12 @@ pub enum CanaryCount {
 impl KindMinute {
     /// An entry with all counts at 0.
     pub fn new(minute: u64, kind: &str, handler: &str) -> Self {
-        Self { minute, kind: kind.to_owned(), handler: handler.to_owned(), ..Self::default() }
+        Self {
+            minute,
+            kind: kind.to_owned(),
+            handler: handler.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// How many runs there were. Jobs that were released or cancelled before their start are not among them.
@@ -145,14 +158,25 @@ impl KindMinute {
 
     /// Counts the start or the end of a run for a canary.
     pub fn of_canary(&mut self, count: CanaryCount) {
-        let [completed, failed, released, snoozed, taken_back, failed_again, ended_after_snooze] =
-            &mut self.outcomes;
+        let [
+            completed,
+            failed,
+            released,
+            snoozed,
+            taken_back,
+            failed_again,
+            ended_after_snooze,
+        ] = &mut self.outcomes;
         let fine = self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
         match count {
             CanaryCount::Begun { delay_us } => self.start_delay[bucket_of(delay_us)] += 1,
-            CanaryCount::Completed { duration_us, memory_bytes } => {
+            CanaryCount::Completed {
+                duration_us,
+                memory_bytes,
+            } => {
                 *completed += 1;
-                for (counts, bucket) in fine.iter_mut().zip(fine_buckets(duration_us, memory_bytes)) {
+                for (counts, bucket) in fine.iter_mut().zip(fine_buckets(duration_us, memory_bytes))
+                {
                     counts[bucket] += 1;
                 }
             }
@@ -168,18 +192,25 @@ impl KindMinute {
 
     /// How many attempts failed, with a retry or as a dead letter.
     pub fn failed(&self) -> u64 {
-        let failed = OUTCOMES.iter().zip(self.outcomes).filter(|(word, _)| ["retry", "dead"].contains(word));
+        let failed = OUTCOMES
+            .iter()
+            .zip(self.outcomes)
+            .filter(|(word, _)| ["retry", "dead"].contains(word));
         failed.map(|(_, count)| count).sum()
     }
 
     /// The numbers of [`STEP_OUTCOMES`].
     pub fn steps_and_events(&self) -> [u64; 2] {
-        self.fine.as_ref().map_or([0; 2], |fine| [fine[0][0], fine[0][1]])
+        self.fine
+            .as_ref()
+            .map_or([0; 2], |fine| [fine[0][0], fine[0][1]])
     }
 
     /// How many attempts completed a job, a step or an event.
     pub fn succeeded(&self) -> u64 {
-        self.steps_and_events().into_iter().fold(self.outcomes[0], u64::saturating_add)
+        self.steps_and_events()
+            .into_iter()
+            .fold(self.outcomes[0], u64::saturating_add)
     }
 
     /// Adds the counts of another one.
@@ -194,7 +225,9 @@ impl KindMinute {
 
     /// Counts a settlement, if the store has written it.
     pub fn settled(&mut self, settlement: &Settlement, answer: Settled) {
-        let Some(place) = outcome_place(settlement, answer) else { return };
+        let Some(place) = outcome_place(settlement, answer) else {
+            return;
+        };
         match place.checked_sub(OUTCOMES.len()) {
             None => self.outcomes[place] += 1,
             Some(place) => self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS))[0][place] += 1,
@@ -211,13 +244,25 @@ impl KindMinute {
 
     /// All counts, in the order of the fields.
     fn counts(&self) -> impl Iterator<Item = &u64> {
-        let usual = self.outcomes.iter().chain(&self.start_delay).chain(&self.run);
+        let usual = self
+            .outcomes
+            .iter()
+            .chain(&self.start_delay)
+            .chain(&self.run);
         usual.chain(self.fine.iter().flat_map(|fine| fine.iter().flatten()))
     }
 
     fn counts_mut(&mut self) -> impl Iterator<Item = &mut u64> {
-        let usual = self.outcomes.iter_mut().chain(&mut self.start_delay).chain(&mut self.run);
-        usual.chain(self.fine.iter_mut().flat_map(|fine| fine.iter_mut().flatten()))
+        let usual = self
+            .outcomes
+            .iter_mut()
+            .chain(&mut self.start_delay)
+            .chain(&mut self.run);
+        usual.chain(
+            self.fine
+                .iter_mut()
+                .flat_map(|fine| fine.iter_mut().flatten()),
+        )
     }
 }
 
@@ -228,7 +273,10 @@ pub fn outcome_place(settlement: &Settlement, answer: Settled) -> Option<usize> 
         Settled::Conflict => CONFLICT,
         Settled::Stale => return None,
     };
-    OUTCOMES.iter().chain(&STEP_OUTCOMES).position(|word| *word == outcome)
+    OUTCOMES
+        .iter()
+        .chain(&STEP_OUTCOMES)
+        .position(|word| *word == outcome)
 }
 
 /// The bucket of a duration: that of the first limit that it does not exceed.
@@ -265,14 +313,20 @@ pub fn check_counts(session: &SessionId, counts: &[KindMinute]) -> Result<(), St
     check_session(session)?;
     if counts.len() > REPORT_MAX {
         let got = counts.len();
-        return Err(StoreError::Invalid(format!("report of {got} counts: expected at most {REPORT_MAX}")));
+        return Err(StoreError::Invalid(format!(
+            "report of {got} counts: expected at most {REPORT_MAX}"
+        )));
     }
     for KindMinute { kind, handler, .. } in counts {
         if kind != OTHERS {
             Name::new(kind).map_err(|error| StoreError::Invalid(error.to_string()))?;
         }
-        if handler.len() > HANDLER_DIGITS || !handler.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            return Err(StoreError::Invalid(format!("invalid handler {handler:?}: expected 12 hex digits")));
+        if handler.len() > HANDLER_DIGITS
+            || !handler.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        {
+            return Err(StoreError::Invalid(format!(
+                "invalid handler {handler:?}: expected 12 hex digits"
+            )));
         }
     }
     Ok(())
@@ -300,7 +354,10 @@ impl Minute {
         let report = |pair: &[&str]| Some((pair[0].to_owned(), pair.get(1)?.parse().ok()?));
         Self {
             reports: words.chunks(2).filter_map(report).collect(),
-            kinds: lines.lines().filter_map(|line| read_line(minute, line)).collect(),
+            kinds: lines
+                .lines()
+                .filter_map(|line| read_line(minute, line))
+                .collect(),
         }
     }
 
@@ -310,7 +367,11 @@ impl Minute {
         (session, number): (&SessionId, u64),
         counts: impl Iterator<Item = &'a KindMinute>,
     ) -> bool {
-        if self.reports.iter().any(|(name, last)| *name == *session.0 && *last >= number) {
+        if self
+            .reports
+            .iter()
+            .any(|(name, last)| *name == *session.0 && *last >= number)
+        {
             return false;
         }
         self.reports.retain(|(name, _)| *name != *session.0);
@@ -318,12 +379,19 @@ impl Minute {
             self.reports.push((session.to_string(), number));
         }
         for more in counts {
-            let is_known = self.kinds.iter().any(|known| known.is_of(&more.kind, &more.handler));
+            let is_known = self
+                .kinds
+                .iter()
+                .any(|known| known.is_of(&more.kind, &more.handler));
             let (kind, handler) = match is_known || self.kinds.len() < MINUTE_KINDS_MAX {
                 true => (&*more.kind, &*more.handler),
                 false => (OTHERS, ""),
             };
-            match self.kinds.iter_mut().find(|known| known.is_of(kind, handler)) {
+            match self
+                .kinds
+                .iter_mut()
+                .find(|known| known.is_of(kind, handler))
+            {
                 Some(known) => known.add(more),
                 None => self.kinds.push(KindMinute {
                     kind: kind.to_owned(),
@@ -336,8 +404,11 @@ impl Minute {
     }
 
     pub fn text(&self) -> String {
-        let reports: Vec<String> =
-            self.reports.iter().map(|(session, number)| format!("{session} {number}")).collect();
+        let reports: Vec<String> = self
+            .reports
+            .iter()
+            .map(|(session, number)| format!("{session} {number}"))
+            .collect();
         format!("{}\n{}", reports.join(" "), lines(self.kinds.iter()))
     }
 
@@ -351,11 +422,17 @@ impl Minute {
 pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinute>) -> String {
     let mut text = String::new();
     for kind in kinds {
-        let handler = if kind.handler.is_empty() { NO_HANDLER } else { &kind.handler };
+        let handler = if kind.handler.is_empty() {
+            NO_HANDLER
+        } else {
+            &kind.handler
+        };
         let counted = kind.counts().enumerate().filter(|(_, count)| **count > 0);
         // Writing to a string does not fail.
         let _ = write!(text, "{} {handler} ", kind.kind);
-        let counts: Vec<String> = counted.map(|(place, count)| format!("{place}:{count}")).collect();
+        let counts: Vec<String> = counted
+            .map(|(place, count)| format!("{place}:{count}"))
+            .collect();
         text.push_str(&counts.join(" "));
         text.push('\n');
     }
@@ -365,10 +442,16 @@ pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinute>) -> String {
 fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
     let mut words = line.split(' ');
     let (kind, handler) = (words.next()?, words.next()?);
-    let mut read = KindMinute::new(minute, kind, if handler == NO_HANDLER { "" } else { handler });
+    let mut read = KindMinute::new(
+        minute,
+        kind,
+        if handler == NO_HANDLER { "" } else { handler },
+    );
     read.fine = Some(Box::new(NO_FINE_COUNTS));
     for word in words {
-        let Some((place, count)) = word.split_once(':') else { continue };
+        let Some((place, count)) = word.split_once(':') else {
+            continue;
+        };
         if let (Ok(place), Ok(count)) = (place.parse(), count.parse())
             && let Some(known) = read.counts_mut().nth(place)
         {

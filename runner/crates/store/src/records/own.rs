@@ -77,7 +77,9 @@ impl Bucket {
 
     /// The bucket with this name.
     pub fn named(name: &Name) -> Option<Self> {
-        Self::ALL.into_iter().find(|bucket| bucket.row().0 == name.as_str())
+        Self::ALL
+            .into_iter()
+            .find(|bucket| bucket.row().0 == name.as_str())
     }
 
     /// Its name in a store.
@@ -223,24 +225,41 @@ fn stored<K: Key>(key: &K) -> String {
 }
 
 /// Reads some records at one moment, in the order of their keys.
-pub async fn read<K: Key>(store: &dyn HandlerState, keys: &[K]) -> Result<Vec<Option<Bytes>>, StoreError> {
+pub async fn read<K: Key>(
+    store: &dyn HandlerState,
+    keys: &[K],
+) -> Result<Vec<Option<Bytes>>, StoreError> {
     let keys: Vec<String> = keys.iter().map(stored).collect();
     let found = store.read_state(&K::BUCKET.name(), &keys).await?;
-    Ok(found.values.into_iter().map(|found| Some(found?.value)).collect())
+    Ok(found
+        .values
+        .into_iter()
+        .map(|found| Some(found?.value))
+        .collect())
 }
 
 /// Reads one record.
-pub async fn read_one<K: Key>(store: &dyn HandlerState, key: K) -> Result<Option<Bytes>, StoreError> {
+pub async fn read_one<K: Key>(
+    store: &dyn HandlerState,
+    key: K,
+) -> Result<Option<Bytes>, StoreError> {
     Ok(read(store, &[key]).await?.pop().flatten())
 }
 
 /// Reads all records of a sort, each with the [text](Key::text) of its key. A record may come twice.
-pub async fn read_all<K: Key>(store: &dyn HandlerState) -> Result<Vec<(String, Bytes)>, StoreError> {
+pub async fn read_all<K: Key>(
+    store: &dyn HandlerState,
+) -> Result<Vec<(String, Bytes)>, StoreError> {
     let (mut all, mut cursor) = (Vec::new(), None);
     loop {
         let page = store.state_page(&K::BUCKET.name(), cursor).await?;
         for entry in page.items {
-            all.extend(entry.key.strip_prefix(K::PREFIX).map(|key| (key.to_owned(), entry.found.value)));
+            all.extend(
+                entry
+                    .key
+                    .strip_prefix(K::PREFIX)
+                    .map(|key| (key.to_owned(), entry.found.value)),
+            );
         }
         cursor = page.cursor;
         if cursor.is_none() {
@@ -250,20 +269,35 @@ pub async fn read_all<K: Key>(store: &dyn HandlerState) -> Result<Vec<(String, B
 }
 
 /// Writes a record. Safe to repeat.
-pub async fn write<K: Key>(store: &dyn HandlerState, key: K, value: &[u8]) -> Result<(), StoreError> {
-    store.set_state(&K::BUCKET.name(), &stored(&key), value).await.map(drop)
+pub async fn write<K: Key>(
+    store: &dyn HandlerState,
+    key: K,
+    value: &[u8],
+) -> Result<(), StoreError> {
+    store
+        .set_state(&K::BUCKET.name(), &stored(&key), value)
+        .await
+        .map(drop)
 }
 
 /// Deletes a record, if there is one. A full store does that too.
 pub async fn delete<K: Key>(store: &dyn HandlerState, key: K) -> Result<(), StoreError> {
-    store.delete_state(&K::BUCKET.name(), &stored(&key)).await.map(drop)
+    store
+        .delete_state(&K::BUCKET.name(), &stored(&key))
+        .await
+        .map(drop)
 }
 
 /// Reads and deletes a record that is written only once. Of several callers, at most one gets it.
 pub async fn take<K: Key>(store: &dyn HandlerState, key: K) -> Result<Option<Bytes>, StoreError> {
     let place = stored(&key);
-    let Some(value) = read_one(store, key).await? else { return Ok(None) };
-    Ok(store.delete_state(&K::BUCKET.name(), &place).await?.then_some(value))
+    let Some(value) = read_one(store, key).await? else {
+        return Ok(None);
+    };
+    Ok(store
+        .delete_state(&K::BUCKET.name(), &place)
+        .await?
+        .then_some(value))
 }
 
 /// Checks a new record of canaries and releases. Each part has its own limit, so neither takes the room of the other.
@@ -273,7 +307,8 @@ pub fn check_canaries(record: &str) -> Result<(), StoreError> {
         #[serde(borrow)]
         releases: &'a RawValue,
     }
-    let releases = serde_json::from_str(record).map_or(0, |parts: Parts<'_>| parts.releases.get().len());
+    let releases =
+        serde_json::from_str(record).map_or(0, |parts: Parts<'_>| parts.releases.get().len());
     for (what, bytes, max) in [
         ("canaries", record.len() - releases, CANARIES_BYTES_MAX),
         ("releases", releases, RELEASES_BYTES_MAX),
@@ -297,7 +332,10 @@ mod tests {
     fn each_record_has_its_stored_place_in_a_reserved_bucket() {
         fn place<K: Key>(key: &K) -> String {
             let name = K::BUCKET.name();
-            assert!(is_reserved(&name) && Bucket::named(&name) == Some(K::BUCKET), "{name}");
+            assert!(
+                is_reserved(&name) && Bucket::named(&name) == Some(K::BUCKET),
+                "{name}"
+            );
             format!("{name} {}", stored(key))
         }
         let shop = Name::new("shop").expect("a name");
@@ -320,7 +358,15 @@ mod tests {
             check_canaries(&record.to_string()).map_err(|error| error.to_string())
         };
         assert_eq!(check(1_000_000, 1_000_000), Ok(()));
-        assert!(check(1 << 20, 0).expect_err("too long").contains("for canaries"));
-        assert!(check(0, 1 << 20).expect_err("too long").contains("1048578 bytes for releases"));
+        assert!(
+            check(1 << 20, 0)
+                .expect_err("too long")
+                .contains("for canaries")
+        );
+        assert!(
+            check(0, 1 << 20)
+                .expect_err("too long")
+                .contains("1048578 bytes for releases")
+        );
     }
 }

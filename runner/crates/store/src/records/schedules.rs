@@ -48,7 +48,14 @@ pub struct ScheduleChange {
 impl ScheduleChange {
     /// A change of this version that leaves the jobs alone.
     pub fn new(name: Name, version: u64, becomes: Option<ScheduleText>) -> Self {
-        Self { name, version, before_ms: None, becomes, withdrawn: Vec::new(), jobs: Vec::new() }
+        Self {
+            name,
+            version,
+            before_ms: None,
+            becomes,
+            withdrawn: Vec::new(),
+            jobs: Vec::new(),
+        }
     }
 
     /// The size of its payloads and record, in bytes.
@@ -92,10 +99,14 @@ pub struct Away {
 /// time of the previous heartbeat of any runner.
 pub fn away_after(before: Option<Away>, lived_ms: Option<u64>, now_ms: u64) -> Option<Away> {
     match (before, lived_ms) {
-        (None, None) => Some(Away { from_ms: 0, to_ms: now_ms }),
-        (_, Some(lived_ms)) if now_ms.saturating_sub(lived_ms) > AWAY_MS => {
-            Some(Away { from_ms: lived_ms, to_ms: now_ms })
-        }
+        (None, None) => Some(Away {
+            from_ms: 0,
+            to_ms: now_ms,
+        }),
+        (_, Some(lived_ms)) if now_ms.saturating_sub(lived_ms) > AWAY_MS => Some(Away {
+            from_ms: lived_ms,
+            to_ms: now_ms,
+        }),
         _ => before,
     }
 }
@@ -111,10 +122,16 @@ pub fn check_changes(changes: &[ScheduleChange]) -> Result<(), StoreError> {
             )));
         }
         if let Some(error) = change.jobs.iter().find_map(|job| job.validate().err()) {
-            return Err(StoreError::Invalid(format!("a job of schedule {}: {error}", change.name)));
+            return Err(StoreError::Invalid(format!(
+                "a job of schedule {}: {error}",
+                change.name
+            )));
         }
         if change.jobs.iter().any(|job| job.id.is_none()) {
-            return Err(StoreError::Invalid(format!("a job of schedule {}: expected an id", change.name)));
+            return Err(StoreError::Invalid(format!(
+                "a job of schedule {}: expected an id",
+                change.name
+            )));
         }
     }
     Ok(())
@@ -134,10 +151,17 @@ mod tests {
     #[test]
     fn runners_were_away_after_five_seconds_without_a_heartbeat() {
         let away = |from_ms, to_ms| Some(Away { from_ms, to_ms });
-        assert_eq!(away_after(None, None, 9_000), away(0, 9_000), "the first runner of all");
+        assert_eq!(
+            away_after(None, None, 9_000),
+            away(0, 9_000),
+            "the first runner of all"
+        );
         assert_eq!(away_after(None, Some(1_000), 6_000), None);
         assert_eq!(away_after(None, Some(1_000), 6_001), away(1_000, 6_001));
         assert_eq!(away_after(away(1, 2), Some(100_000), 101_000), away(1, 2));
-        assert_eq!(away_after(away(1_000, 20_000), Some(21_000), 90_000), away(21_000, 90_000));
+        assert_eq!(
+            away_after(away(1_000, 20_000), Some(21_000), 90_000),
+            away(21_000, 90_000)
+        );
     }
 }

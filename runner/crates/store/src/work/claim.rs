@@ -30,7 +30,14 @@ pub struct LaneClaim {
 impl LaneClaim {
     /// A lane of a kind without weight or limits.
     pub fn new(lane: Lane, max_attempts: u32) -> Self {
-        Self { lane, max_attempts, weight: 1, kind_max: None, attempts_cap: None, fleet: None }
+        Self {
+            lane,
+            max_attempts,
+            weight: 1,
+            kind_max: None,
+            attempts_cap: None,
+            fleet: None,
+        }
     }
 }
 
@@ -77,17 +84,22 @@ impl Rate {
     /// When the full burst is available again, in microseconds since 1970. `known` is the stored value of that time. It
     /// is clamped: a value too far ahead stems from a different rate, or from before the clock was set back.
     pub fn rested_us(self, known: u64, now_us: u64) -> u64 {
-        known.min(now_us + u64::from(self.burst.max(1)) * self.interval_us).max(now_us)
+        known
+            .min(now_us + u64::from(self.burst.max(1)) * self.interval_us)
+            .max(now_us)
     }
 
     /// The earliest time at which the next job may start, in microseconds since 1970.
     pub fn next_start_us(self, known: u64, now_us: u64) -> u64 {
-        self.rested_us(known, now_us).saturating_sub(u64::from(self.burst.max(1) - 1) * self.interval_us)
+        self.rested_us(known, now_us)
+            .saturating_sub(u64::from(self.burst.max(1) - 1) * self.interval_us)
     }
 
     /// How many jobs may start by now, if the first of them may at `next_us`.
     pub fn starts_by(self, next_us: u64, now_us: u64) -> usize {
-        now_us.checked_sub(next_us).map_or(0, |late| (late / self.interval_us.max(1)) as usize + 1)
+        now_us
+            .checked_sub(next_us)
+            .map_or(0, |late| (late / self.interval_us.max(1)) as usize + 1)
     }
 }
 
@@ -130,10 +142,18 @@ impl ClaimRequest {
         let suspect = self.suspect && !jobs.iter().any(ClaimedJob::is_suspect);
         let is_full = |claim: &LaneClaim| {
             let of_kind = jobs.iter().filter(|job| job.job.kind == claim.lane.kind);
-            claim.kind_max.is_some_and(|most| of_kind.count() >= most as usize)
+            claim
+                .kind_max
+                .is_some_and(|most| of_kind.count() >= most as usize)
         };
-        let open = self.lanes.iter().zip(heads).filter(|(claim, _)| !is_full(claim));
-        open.flat_map(|(_, head)| [head.due_ms, head.suspect_ms.filter(|_| suspect)]).flatten().min()
+        let open = self
+            .lanes
+            .iter()
+            .zip(heads)
+            .filter(|(claim, _)| !is_full(claim));
+        open.flat_map(|(_, head)| [head.due_ms, head.suspect_ms.filter(|_| suspect)])
+            .flatten()
+            .min()
     }
 }
 
@@ -230,7 +250,13 @@ mod tests {
 
     #[test]
     fn a_rate_allows_a_burst_after_a_rest_and_outlives_a_clock_that_is_set_back() {
-        let (rate, now) = (Rate { interval_us: 10_000, burst: 10 }, 1_000_000_000);
+        let (rate, now) = (
+            Rate {
+                interval_us: 10_000,
+                burst: 10,
+            },
+            1_000_000_000,
+        );
         let starts = |known| rate.starts_by(rate.next_start_us(known, now), now);
         assert_eq!((starts(0), starts(now), starts(now + 30_000)), (10, 10, 7));
         assert_eq!(starts(now + 100_000), 0);

@@ -58,7 +58,10 @@ impl RollbackDetector {
             self.claimed(pulse.beat);
             self.seen.sequence = self.seen.sequence.max(pulse.mark);
         } else {
-            self.seen = Watermark { beat: pulse.beat, sequence: pulse.mark };
+            self.seen = Watermark {
+                beat: pulse.beat,
+                sequence: pulse.mark,
+            };
         }
         if self.identity.is_empty() {
             self.set_identity(&pulse.identity);
@@ -77,7 +80,9 @@ impl RollbackDetector {
             return Continuity::RolledBack("its sequence is lower than it was");
         }
         match pulse.beat_before {
-            Some(beat) if beat < before.beat => Continuity::RolledBack("it has lost calls of this runner"),
+            Some(beat) if beat < before.beat => {
+                Continuity::RolledBack("it has lost calls of this runner")
+            }
             Some(_) => Continuity::Intact,
             None => Continuity::Forgotten,
         }
@@ -123,12 +128,18 @@ mod tests {
         let mut detector = detector();
         for mark in [51, 52, 5_000] {
             let seen = detector.watermark();
-            assert_eq!(detector.check(seen, &pulse(Some(seen.beat), mark, "a")), Continuity::Intact);
+            assert_eq!(
+                detector.check(seen, &pulse(Some(seen.beat), mark, "a")),
+                Continuity::Intact
+            );
         }
         // Two other calls incremented the beat: one whose reply was lost, and one that was answered in between.
         let seen = detector.watermark();
         detector.claimed(seen.beat + 1);
-        assert_eq!(detector.check(seen, &pulse(Some(seen.beat + 3), 5_001, "a")), Continuity::Intact);
+        assert_eq!(
+            detector.check(seen, &pulse(Some(seen.beat + 3), 5_001, "a")),
+            Continuity::Intact
+        );
     }
 
     #[test]
@@ -136,9 +147,16 @@ mod tests {
         let mut detector = detector();
         let seen = detector.watermark();
         let continuity = detector.check(seen, &pulse(Some(1_000), 51, "a"));
-        assert!(matches!(continuity, Continuity::RolledBack(_)), "{continuity:?}");
+        assert!(
+            matches!(continuity, Continuity::RolledBack(_)),
+            "{continuity:?}"
+        );
         let seen = detector.watermark();
-        assert_eq!(detector.check(seen, &pulse(Some(1_001), 52, "a")), Continuity::Intact, "reported once");
+        assert_eq!(
+            detector.check(seen, &pulse(Some(1_001), 52, "a")),
+            Continuity::Intact,
+            "reported once"
+        );
     }
 
     #[test]
@@ -158,10 +176,16 @@ mod tests {
     fn a_session_that_others_ended_is_no_loss() {
         let mut detector = detector();
         let seen = detector.watermark();
-        assert_eq!(detector.check(seen, &pulse(None, 51, "a")), Continuity::Forgotten);
+        assert_eq!(
+            detector.check(seen, &pulse(None, 51, "a")),
+            Continuity::Forgotten
+        );
         let seen = detector.watermark();
         assert_eq!(seen.beat, 1_000, "it starts again");
-        assert_eq!(detector.check(seen, &pulse(Some(1_000), 52, "a")), Continuity::Intact);
+        assert_eq!(
+            detector.check(seen, &pulse(Some(1_000), 52, "a")),
+            Continuity::Intact
+        );
     }
 
     #[test]
@@ -169,6 +193,9 @@ mod tests {
         let mut detector = RollbackDetector::default();
         detector.check(Watermark::default(), &pulse(None, 1, ""));
         let seen = detector.watermark();
-        assert_eq!(detector.check(seen, &pulse(Some(1_000), 2, "a")), Continuity::Intact);
+        assert_eq!(
+            detector.check(seen, &pulse(Some(1_000), 2, "a")),
+            Continuity::Intact
+        );
     }
 }

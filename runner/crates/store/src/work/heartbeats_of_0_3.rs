@@ -50,11 +50,23 @@ impl Fields {
         let parts: Vec<&str> = entry.kind.strip_prefix(PREFIX)?.split('/').collect();
         let database = Name::new(parts[0]).ok()?;
         match parts[1..] {
-            ["outbox"] => _ = self.outboxes.insert(database, serde_json::from_str(&entry.error).ok()?),
+            ["outbox"] => {
+                _ = self
+                    .outboxes
+                    .insert(database, serde_json::from_str(&entry.error).ok()?)
+            }
             [state @ ("unavailable" | "busy"), kinds] => {
-                let kinds = kinds.split(',').filter_map(|kind| Name::new(kind).ok()).collect();
+                let kinds = kinds
+                    .split(',')
+                    .filter_map(|kind| Name::new(kind).ok())
+                    .collect();
                 let (state, message) = (state.to_owned(), entry.error.clone());
-                self.databases.push(Wait { database, state, kinds, message });
+                self.databases.push(Wait {
+                    database,
+                    state,
+                    kinds,
+                    message,
+                });
             }
             _ => return None,
         }
@@ -67,12 +79,16 @@ fn is_of_0_3(report: &RawValue) -> bool {
     struct Numbered {
         format: Option<u32>,
     }
-    matches!(serde_json::from_str(report.get()), Ok(Numbered { format: None }))
+    matches!(
+        serde_json::from_str(report.get()),
+        Ok(Numbered { format: None })
+    )
 }
 
 /// Leaves only the real modules in the heartbeat of any version.
 pub(super) fn remove_entries(info: &mut RunnerInfo) {
-    info.broken.retain(|module| !module.kind.starts_with(PREFIX));
+    info.broken
+        .retain(|module| !module.kind.starts_with(PREFIX));
 }
 
 /// A report of 0.3 with the entries of its heartbeat as fields. `None` if the report is complete as it is.
@@ -97,7 +113,8 @@ impl OlderPeers {
     /// Takes in the live sessions of a heartbeat's reply. Runners of 0.1 and 0.2 have no report, and need no entries.
     pub fn note<'a>(&self, live: impl Iterator<Item = &'a SessionSeen>, reports: &Reports) {
         let mut reports = live.filter_map(|seen| reports.get(&seen.session));
-        self.are_absent.store(!reports.any(|report| is_of_0_3(report)), SeqCst);
+        self.are_absent
+            .store(!reports.any(|report| is_of_0_3(report)), SeqCst);
     }
 
     /// Repeats the databases and outbox tables of `report` as entries of `info`, if a runner of 0.3 may read them.
@@ -105,15 +122,30 @@ impl OlderPeers {
         if self.are_absent.load(SeqCst) {
             return;
         }
-        let Fields { databases, outboxes } = serde_json::from_str(report.get()).unwrap_or_default();
-        for Wait { database, state, kinds, message } in databases {
+        let Fields {
+            databases,
+            outboxes,
+        } = serde_json::from_str(report.get()).unwrap_or_default();
+        for Wait {
+            database,
+            state,
+            kinds,
+            message,
+        } in databases
+        {
             let kinds = Vec::from_iter(kinds.iter().map(Name::as_str)).join(",");
             let kind = format!("{PREFIX}{database}/{state}/{kinds}");
-            info.broken.push(BrokenModule { kind, error: message });
+            info.broken.push(BrokenModule {
+                kind,
+                error: message,
+            });
         }
         for (database, outbox) in outboxes {
             let error = serde_json::to_string(&outbox).expect("numbers and texts are JSON");
-            info.broken.push(BrokenModule { kind: format!("{PREFIX}{database}/outbox"), error });
+            info.broken.push(BrokenModule {
+                kind: format!("{PREFIX}{database}/outbox"),
+                error,
+            });
         }
     }
 }
@@ -160,8 +192,10 @@ mod tests {
     }
 
     fn info(entries: &[(&str, &str)]) -> RunnerInfo {
-        let broken: Vec<_> =
-            entries.iter().map(|(kind, error)| json!({"kind": kind, "error": error})).collect();
+        let broken: Vec<_> = entries
+            .iter()
+            .map(|(kind, error)| json!({"kind": kind, "error": error}))
+            .collect();
         let info = json!({"name": "host:7", "host": "host", "pid": 7, "version": "0.3.0", "started_ms": 1,
             "concurrency": 128, "running": 0, "held": 0, "kinds": ["a", "b"], "stopping": false, "broken": broken});
         serde_json::from_str(&info.to_string()).expect("info")
@@ -171,7 +205,10 @@ mod tests {
     fn stored(entries: &[(&str, &str)], report: Option<&Value>) -> Registered {
         let text = said(&info(entries), report.map(raw).as_deref(), None).expect("text");
         let mut all = Registered::default();
-        all.add(SessionSeen::heard(SessionId("s".into()), 1, 1, &text), &text);
+        all.add(
+            SessionSeen::heard(SessionId("s".into()), 1, 1, &text),
+            &text,
+        );
         all
     }
 
@@ -196,8 +233,15 @@ mod tests {
 
     #[test]
     fn a_damaged_entry_spoils_no_other() {
-        let damaged = [("database/", ""), ("database/logs/outbox", "{}"), ("database/shop/asleep/a", "")];
-        assert_eq!(read(&[&damaged[..], &ENTRIES[..]].concat(), &report_of_0_3()), report(None));
+        let damaged = [
+            ("database/", ""),
+            ("database/logs/outbox", "{}"),
+            ("database/shop/asleep/a", ""),
+        ];
+        assert_eq!(
+            read(&[&damaged[..], &ENTRIES[..]].concat(), &report_of_0_3()),
+            report(None)
+        );
     }
 
     #[test]
@@ -214,10 +258,18 @@ mod tests {
         };
         let (with, without) = (info(&ENTRIES), info(&ENTRIES[..1]));
         assert_eq!(written(), with, "before the first reply");
-        assert_eq!(beside(stored(&ENTRIES, Some(&own)), 1), without, "a later version that writes entries");
+        assert_eq!(
+            beside(stored(&ENTRIES, Some(&own)), 1),
+            without,
+            "a later version that writes entries"
+        );
         assert_eq!(beside(stored(&[], Some(&report_of_0_3())), 1), with);
         assert_eq!(beside(stored(&[], None), 1), without, "0.1 or 0.2");
         assert_eq!(beside(stored(&ENTRIES, Some(&report_of_0_3())), 1), with);
-        assert_eq!(beside(stored(&ENTRIES, Some(&report_of_0_3())), 0), without, "0.3, but not live");
+        assert_eq!(
+            beside(stored(&ENTRIES, Some(&report_of_0_3())), 0),
+            without,
+            "0.3, but not live"
+        );
     }
 }

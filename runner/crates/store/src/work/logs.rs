@@ -38,7 +38,11 @@ const LIFE: u64 = 1_000_000;
 impl AttemptLog {
     /// A log as it is stored.
     pub fn kept(number: u64, text: String) -> Self {
-        Self { attempt: (number % LIFE) as u32, text, life: (number / LIFE) as u32 + 1 }
+        Self {
+            attempt: (number % LIFE) as u32,
+            text,
+            life: (number / LIFE) as u32 + 1,
+        }
     }
 
     /// The number under which it is stored.

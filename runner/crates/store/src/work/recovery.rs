@@ -89,10 +89,20 @@ impl<'a> LostLease<'a> {
     pub fn fate(&self, now_ms: u64) -> Fate<'a> {
         let started = self.due_ms <= now_ms && !self.for_key;
         let crashes = self.crashes + u32::from(started);
-        let mut fate = Fate { attempt: None, crashes, events: Vec::new(), end: None };
+        let mut fate = Fate {
+            attempt: None,
+            crashes,
+            events: Vec::new(),
+            end: None,
+        };
         if started {
             fate.attempt = Some(self.attempt);
-            fate.events.push(("reclaimed", self.runner, "lost", "its runner went away".to_owned()));
+            fate.events.push((
+                "reclaimed",
+                self.runner,
+                "lost",
+                "its runner went away".to_owned(),
+            ));
         }
         if self.cancel {
             fate.events.push(("cancelled", "", "", String::new()));
@@ -126,20 +136,46 @@ mod tests {
             for_key: false,
         };
         let fate = |lease: LostLease<'_>, now_ms| {
-            let Fate { attempt, crashes, events, end } = lease.fate(now_ms);
-            (attempt, crashes, events.iter().map(|event| event.0).collect::<Vec<_>>(), end)
+            let Fate {
+                attempt,
+                crashes,
+                events,
+                end,
+            } = lease.fate(now_ms);
+            (
+                attempt,
+                crashes,
+                events.iter().map(|event| event.0).collect::<Vec<_>>(),
+                end,
+            )
         };
-        assert_eq!(fate(lease(1, 0, false), 99), (None, 0, vec![], None), "it had not started");
-        assert_eq!(fate(lease(1, 0, false), 100), (Some(1), 1, vec!["reclaimed"], None));
+        assert_eq!(
+            fate(lease(1, 0, false), 99),
+            (None, 0, vec![], None),
+            "it had not started"
+        );
+        assert_eq!(
+            fate(lease(1, 0, false), 100),
+            (Some(1), 1, vec!["reclaimed"], None)
+        );
         let dead = vec!["reclaimed", "dead"];
-        assert_eq!(fate(lease(3, 2, false), 100), (Some(3), 3, dead.clone(), Some(State::Dead)));
+        assert_eq!(
+            fate(lease(3, 2, false), 100),
+            (Some(3), 3, dead.clone(), Some(State::Dead))
+        );
         assert_eq!(
             fate(lease(5, 0, false), 100),
             (Some(5), 1, dead, Some(State::Dead)),
             "no attempt is left"
         );
-        assert_eq!(fate(lease(1, 0, true), 99), (None, 0, vec!["cancelled"], Some(State::Cancelled)));
+        assert_eq!(
+            fate(lease(1, 0, true), 99),
+            (None, 0, vec!["cancelled"], Some(State::Cancelled))
+        );
         let cancelled = vec!["reclaimed", "cancelled"];
-        assert_eq!(fate(lease(5, 2, true), 100), (Some(5), 3, cancelled, Some(State::Cancelled)));
+        assert_eq!(
+            fate(lease(5, 2, true), 100),
+            (Some(5), 3, cancelled, Some(State::Cancelled))
+        );
     }
 }

@@ -19,19 +19,33 @@ pub struct Retention {
 
 impl Retention {
     /// Completed and cancelled jobs: 7 days, 10,000 jobs and 64 MiB of each kind in a queue.
-    pub const FINISHED: Self =
-        Self { age_ms: Some(7 * 86_400_000), count: Some(10_000), bytes: Some(64 << 20) };
+    pub const FINISHED: Self = Self {
+        age_ms: Some(7 * 86_400_000),
+        count: Some(10_000),
+        bytes: Some(64 << 20),
+    };
     /// Dead letters: 30 days.
-    pub const DEAD: Self = Self { age_ms: Some(30 * 86_400_000), count: None, bytes: None };
+    pub const DEAD: Self = Self {
+        age_ms: Some(30 * 86_400_000),
+        count: None,
+        bytes: None,
+    };
 
     /// The retention for a job that a command waits for: the record stays for at least two minutes, so that the command
     /// can read it.
     #[must_use]
     pub fn for_awaited(self) -> Self {
         if [self.age_ms, self.count, self.bytes].contains(&Some(0)) {
-            return Self { age_ms: Some(AWAITED_MS), count: None, bytes: None };
+            return Self {
+                age_ms: Some(AWAITED_MS),
+                count: None,
+                bytes: None,
+            };
         }
-        Self { age_ms: self.age_ms.map(|age_ms| age_ms.max(AWAITED_MS)), ..self }
+        Self {
+            age_ms: self.age_ms.map(|age_ms| age_ms.max(AWAITED_MS)),
+            ..self
+        }
     }
 }
 
@@ -48,7 +62,10 @@ pub struct IdMemory {
 impl Default for IdMemory {
     /// 12 hours, 64 MiB: a daily job with a fixed id runs each day.
     fn default() -> Self {
-        Self { age_ms: 43_200_000, bytes: 64 << 20 }
+        Self {
+            age_ms: 43_200_000,
+            bytes: 64 << 20,
+        }
     }
 }
 
@@ -56,7 +73,10 @@ impl IdMemory {
     /// This setting without the limit in bytes. Operator commands use it, so that only a runner, which has the
     /// deployment's settings, evicts ids.
     pub fn untrimmed(self) -> Self {
-        Self { bytes: u64::MAX, ..self }
+        Self {
+            bytes: u64::MAX,
+            ..self
+        }
     }
 }
 

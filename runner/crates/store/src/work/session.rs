@@ -205,8 +205,12 @@ pub fn said(
     lease: Option<Duration>,
 ) -> Result<String, StoreError> {
     let lease_ms = lease.map_or(0, |lease| lease.as_millis() as u64);
-    serde_json::to_string(&Said { info, lease_ms, report })
-        .map_err(|error| StoreError::Invalid(format!("invalid runner info: {error}")))
+    serde_json::to_string(&Said {
+        info,
+        lease_ms,
+        report,
+    })
+    .map_err(|error| StoreError::Invalid(format!("invalid runner info: {error}")))
 }
 
 impl Registered {
@@ -234,7 +238,13 @@ impl SessionSeen {
             heartbeats_of_0_3::remove_entries(info);
         }
         let lease_ms = heard.as_ref().map_or(0, |heard| heard.lease_ms);
-        Self { session, beat, beat_ms, info: heard.map(|heard| heard.info), lease_ms }
+        Self {
+            session,
+            beat,
+            beat_ms,
+            info: heard.map(|heard| heard.info),
+            lease_ms,
+        }
     }
 
     /// How long it may miss heartbeats before other runners may reclaim its jobs. This is its own runner's setting, not
@@ -259,10 +269,20 @@ mod tests {
         let info: RunnerInfo = serde_json::from_str(first_version).expect("info");
         let heard = |text: &str| SessionSeen::heard(SessionId("s".into()), 1, 0, text);
         let seen = heard(&said(&info, None, Some(Duration::from_secs(7))).expect("text"));
-        assert_eq!((seen.lease(), seen.info.as_ref()), (Some(Duration::from_secs(7)), Some(&info)));
+        assert_eq!(
+            (seen.lease(), seen.info.as_ref()),
+            (Some(Duration::from_secs(7)), Some(&info))
+        );
         let seen = heard(first_version);
         assert_eq!((seen.lease(), seen.info), (Some(LEASE_UNSAID), Some(info)));
-        assert_eq!(heard("{").lease(), Some(LEASE_UNSAID), "who beats has a lease");
-        assert_eq!(SessionSeen::heard(SessionId("s".into()), 0, 0, "").lease(), None);
+        assert_eq!(
+            heard("{").lease(),
+            Some(LEASE_UNSAID),
+            "who beats has a lease"
+        );
+        assert_eq!(
+            SessionSeen::heard(SessionId("s".into()), 0, 0, "").lease(),
+            None
+        );
     }
 }

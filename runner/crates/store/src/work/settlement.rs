@@ -32,8 +32,15 @@ pub struct Settlement {
 impl Settlement {
     /// The effects that are written with it: those of a completion or a step, if there are any.
     pub fn commits(&self) -> Option<&Effects> {
-        let effects = self.effects.as_deref().filter(|effects| !effects.is_empty())?;
-        matches!(self.outcome, Outcome::Completed { .. } | Outcome::Snoozed { .. }).then_some(effects)
+        let effects = self
+            .effects
+            .as_deref()
+            .filter(|effects| !effects.is_empty())?;
+        matches!(
+            self.outcome,
+            Outcome::Completed { .. } | Outcome::Snoozed { .. }
+        )
+        .then_some(effects)
     }
 
     /// Whether it is a step of a run: a snooze with effects. A step resets the job's attempts.
@@ -44,7 +51,9 @@ impl Settlement {
     /// The word of its outcome, or `step`, or `event` for a job that has completed without a module.
     pub fn word(&self) -> &'static str {
         match (&self.outcome, &self.run) {
-            (Outcome::Completed { result: Some(_) }, Some(run)) if run.handler.is_empty() => "event",
+            (Outcome::Completed { result: Some(_) }, Some(run)) if run.handler.is_empty() => {
+                "event"
+            }
             _ if self.is_step() => "step",
             (outcome, _) => outcome.as_str(),
         }
@@ -60,15 +69,27 @@ impl Settlement {
 
     /// Whether the job counts as started from now on: see [`RunFacts::note`].
     pub fn is_start(&self) -> bool {
-        let waits = matches!(self.outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
-        self.run.as_ref().is_some_and(|run| !waits || run.note.is_none()) || self.is_step()
+        let waits = matches!(
+            self.outcome,
+            Outcome::Snoozed { .. } | Outcome::Released { .. }
+        );
+        self.run
+            .as_ref()
+            .is_some_and(|run| !waits || run.note.is_none())
+            || self.is_step()
     }
 
     /// When a snooze that is no start ends, in milliseconds since 1970. It counts from the end of the run, so that a slow
     /// settle can't move the job beyond its `expires_in`, which would lift that. So does the wait of a step.
     pub fn fixed_due_ms(&self) -> Option<u64> {
-        let (Outcome::Snoozed { delay_ms }, Some(run)) = (&self.outcome, &self.run) else { return None };
-        let is_fixed = if self.is_step() { *delay_ms > 0 } else { !self.is_start() };
+        let (Outcome::Snoozed { delay_ms }, Some(run)) = (&self.outcome, &self.run) else {
+            return None;
+        };
+        let is_fixed = if self.is_step() {
+            *delay_ms > 0
+        } else {
+            !self.is_start()
+        };
         is_fixed.then(|| run.ended_ms() + delay_ms.min(&DELAY_MS_MAX))
     }
 }

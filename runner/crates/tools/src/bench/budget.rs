@@ -31,22 +31,113 @@ type Line = (Part, &'static str, On, Bound, f64, Option<f64>);
 const MIB: f64 = 1_048_576.0;
 
 const LINES: [Line; 16] = [
-    (Part::Throughput, "jobs_per_second", On::Redis, AtLeast, 45_000.0, Some(60_000.0)),
-    (Part::Throughput, "jobs_per_second", On::Sqlite(Durability::Normal), AtLeast, 20_000.0, Some(30_000.0)),
-    (Part::Throughput, "jobs_per_second", On::Sqlite(Durability::Full), AtLeast, 15_000.0, Some(25_000.0)),
-    (Part::Throughput, "enqueue_single_per_second", On::Redis, AtLeast, 8_000.0, None),
-    (Part::Throughput, "enqueue_bulk_per_second", On::Redis, AtLeast, 100_000.0, Some(150_000.0)),
+    (
+        Part::Throughput,
+        "jobs_per_second",
+        On::Redis,
+        AtLeast,
+        45_000.0,
+        Some(60_000.0),
+    ),
+    (
+        Part::Throughput,
+        "jobs_per_second",
+        On::Sqlite(Durability::Normal),
+        AtLeast,
+        20_000.0,
+        Some(30_000.0),
+    ),
+    (
+        Part::Throughput,
+        "jobs_per_second",
+        On::Sqlite(Durability::Full),
+        AtLeast,
+        15_000.0,
+        Some(25_000.0),
+    ),
+    (
+        Part::Throughput,
+        "enqueue_single_per_second",
+        On::Redis,
+        AtLeast,
+        8_000.0,
+        None,
+    ),
+    (
+        Part::Throughput,
+        "enqueue_bulk_per_second",
+        On::Redis,
+        AtLeast,
+        100_000.0,
+        Some(150_000.0),
+    ),
     (Part::Lateness, "idle_p50_ms", On::Any, AtMost, 1.0, None),
-    (Part::Lateness, "idle_p99_ms", On::Any, AtMost, 2.5, Some(1.0)),
-    (Part::Lateness, "loaded_p99_ms", On::Any, AtMost, 20.0, Some(5.0)),
+    (
+        Part::Lateness,
+        "idle_p99_ms",
+        On::Any,
+        AtMost,
+        2.5,
+        Some(1.0),
+    ),
+    (
+        Part::Lateness,
+        "loaded_p99_ms",
+        On::Any,
+        AtMost,
+        20.0,
+        Some(5.0),
+    ),
     (Part::Backlog, "ratio", On::Any, AtLeast, 0.95, Some(1.0)),
-    (Part::Memory, "scheduled_job_bytes", On::Redis, AtMost, 400.0, Some(370.0)),
-    (Part::Memory, "runner_idle_bytes", On::Any, AtMost, 60.0 * MIB, None),
-    (Part::Memory, "runner_crowded_bytes", On::Any, AtMost, 400.0 * MIB, None),
-    (Part::Duplicates, "duplicate_jobs", On::Any, AtMost, 0.0, None),
-    (Part::Duplicates, "duplicate_nonces", On::Any, AtMost, 0.0, None),
+    (
+        Part::Memory,
+        "scheduled_job_bytes",
+        On::Redis,
+        AtMost,
+        400.0,
+        Some(370.0),
+    ),
+    (
+        Part::Memory,
+        "runner_idle_bytes",
+        On::Any,
+        AtMost,
+        60.0 * MIB,
+        None,
+    ),
+    (
+        Part::Memory,
+        "runner_crowded_bytes",
+        On::Any,
+        AtMost,
+        400.0 * MIB,
+        None,
+    ),
+    (
+        Part::Duplicates,
+        "duplicate_jobs",
+        On::Any,
+        AtMost,
+        0.0,
+        None,
+    ),
+    (
+        Part::Duplicates,
+        "duplicate_nonces",
+        On::Any,
+        AtMost,
+        0.0,
+        None,
+    ),
     (Part::Duplicates, "missing_jobs", On::Any, AtMost, 0.0, None),
-    (Part::Reload, "drop_to_first_job_ms", On::Any, AtMost, 500.0, Some(250.0)),
+    (
+        Part::Reload,
+        "drop_to_first_job_ms",
+        On::Any,
+        AtMost,
+        500.0,
+        Some(250.0),
+    ),
 ];
 
 /// A measured figure with its minimum, target and verdict.
@@ -80,10 +171,15 @@ fn as_number_or_null<S: Serializer>(value: &Option<f64>, serializer: S) -> Resul
 
 /// Compares the measured figures with the budget for this type of store.
 pub(super) fn judge(measured: &[Measurement], store: On) -> Vec<Judged> {
-    let lines = LINES.iter().filter(|(_, _, on, ..)| *on == On::Any || *on == store);
+    let lines = LINES
+        .iter()
+        .filter(|(_, _, on, ..)| *on == On::Any || *on == store);
     lines
         .filter_map(|&(part, figure, _, bound, must, aim)| {
-            let seen = measured.iter().find(|one| one.part == part)?.median(figure)?;
+            let seen = measured
+                .iter()
+                .find(|one| one.part == part)?
+                .median(figure)?;
             let reaches = |wanted: f64| match bound {
                 AtLeast => seen >= wanted,
                 AtMost => seen <= wanted,
@@ -116,9 +212,15 @@ mod tests {
         ];
         let verdicts = |store| {
             let judged = judge(&measured, store);
-            judged.iter().map(|line| (line.figure, line.verdict, line.aim_reached)).collect::<Vec<_>>()
+            judged
+                .iter()
+                .map(|line| (line.figure, line.verdict, line.aim_reached))
+                .collect::<Vec<_>>()
         };
-        let rest = [("idle_p99_ms", "ok", Some(true)), ("drop_to_first_job_ms", "below", Some(false))];
+        let rest = [
+            ("idle_p99_ms", "ok", Some(true)),
+            ("drop_to_first_job_ms", "below", Some(false)),
+        ];
         for (store, verdict) in [
             (On::Redis, "below"),
             (On::Sqlite(Durability::Full), "ok"),

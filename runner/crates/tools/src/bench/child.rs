@@ -27,7 +27,8 @@ impl ChildRunner {
         concurrency: u32,
     ) -> Result<Self, CliError> {
         let settings = bench.site.runner_settings(world, Some(handler))?;
-        let failed = |error: std::io::Error| CliError::failed(format!("cannot start a runner: {error}"));
+        let failed =
+            |error: std::io::Error| CliError::failed(format!("cannot start a runner: {error}"));
         let log = settings.handlers.with_file_name("runner.log");
         let file = File::create(&log).map_err(failed)?;
         let mut command = Command::new(hourhand_commands::binary::this_binary());
@@ -62,48 +63,64 @@ impl ChildRunner {
             command.arg(flag).arg(value);
         }
         if settings.store.url.file().is_some() {
-            command.arg("--durability").arg(settings.store.durability.as_str());
+            command
+                .arg("--durability")
+                .arg(settings.store.durability.as_str());
         }
         // The URL may contain a password, and other users can't read the environment. The child must not notify a service manager.
         command.env("HOURHAND_STORE", settings.store.url.expose());
-        command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file);
+        command
+            .env_remove("NOTIFY_SOCKET")
+            .env_remove("WATCHDOG_USEC");
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(file);
         die_with_us(&mut command);
         let mut runner = Self(command.spawn().map_err(failed)?);
-        until("a runner in a process of its own does not serve", READY_WITHIN, async || {
-            if let Some(status) = runner.0.try_wait().map_err(failed)? {
-                let said = fs::read_to_string(&log).unwrap_or_default();
-                let last = said.lines().last().unwrap_or("it said nothing");
-                return Err(CliError::failed(format!("a runner ended ({status}) before it served: {last}")));
-            }
-            let sessions = world.store.sessions().await?;
-            Ok(sessions.iter().any(|session| {
-                session
-                    .info
-                    .as_ref()
-                    .is_some_and(|info| info.pid == runner.0.id() && info.kinds.contains(&handler.kind))
-            }))
-        })
+        until(
+            "a runner in a process of its own does not serve",
+            READY_WITHIN,
+            async || {
+                if let Some(status) = runner.0.try_wait().map_err(failed)? {
+                    let said = fs::read_to_string(&log).unwrap_or_default();
+                    let last = said.lines().last().unwrap_or("it said nothing");
+                    return Err(CliError::failed(format!(
+                        "a runner ended ({status}) before it served: {last}"
+                    )));
+                }
+                let sessions = world.store.sessions().await?;
+                Ok(sessions.iter().any(|session| {
+                    session.info.as_ref().is_some_and(|info| {
+                        info.pid == runner.0.id() && info.kinds.contains(&handler.kind)
+                    })
+                }))
+            },
+        )
         .await?;
         Ok(runner)
     }
 
     /// Its resident memory.
     pub(super) fn resident_bytes(&self) -> Result<u64, CliError> {
-        super::machine::resident_bytes(self.0.id())
-            .ok_or_else(|| CliError::failed("the system does not tell how much memory a runner has"))
+        super::machine::resident_bytes(self.0.id()).ok_or_else(|| {
+            CliError::failed("the system does not tell how much memory a runner has")
+        })
     }
 
     /// The CPU time that it has used, in milliseconds.
     pub(super) fn cpu_ms(&self) -> Result<f64, CliError> {
-        super::machine::cpu_ms(self.0.id())
-            .ok_or_else(|| CliError::failed("the system does not tell how much CPU time a runner has used"))
+        super::machine::cpu_ms(self.0.id()).ok_or_else(|| {
+            CliError::failed("the system does not tell how much CPU time a runner has used")
+        })
     }
 
     /// Kills it with SIGKILL to simulate a crash, and waits until it has exited.
     pub(super) fn kill(mut self) -> Result<(), CliError> {
         let killed = self.0.kill().and_then(|()| self.0.wait());
-        killed.map(drop).map_err(|error| CliError::failed(format!("cannot kill a runner: {error}")))
+        killed
+            .map(drop)
+            .map_err(|error| CliError::failed(format!("cannot kill a runner: {error}")))
     }
 }
 

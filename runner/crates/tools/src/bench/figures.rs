@@ -35,9 +35,18 @@ impl Measurement {
             let last = values.len() - 1;
             // For an even number of rounds, the mean of the two middle values.
             let median = f64::midpoint(values[last / 2], values[values.len() / 2]);
-            Row { name, median, min: values[0], max: values[last] }
+            Row {
+                name,
+                median,
+                min: values[0],
+                max: values[last],
+            }
         });
-        Self { part, samples: rounds.len(), rows: rows.collect() }
+        Self {
+            part,
+            samples: rounds.len(),
+            rows: rows.collect(),
+        }
     }
 
     fn row(&self, name: &str) -> Option<&Row> {
@@ -58,7 +67,10 @@ impl Measurement {
 /// The quantile `share` (0 to 1) of `sorted`, which is in ascending order. 0 if it is empty.
 pub(super) fn at(sorted: &[f64], share: f64) -> f64 {
     let last = sorted.len().saturating_sub(1);
-    sorted.get((last as f64 * share).round() as usize).copied().unwrap_or(0.0)
+    sorted
+        .get((last as f64 * share).round() as usize)
+        .copied()
+        .unwrap_or(0.0)
 }
 
 /// Formats a value as an integer with thousands separators.
@@ -76,8 +88,11 @@ pub(crate) fn whole(value: f64) -> String {
 
 /// Formats a figure with its unit.
 pub(crate) fn shown(name: &str, value: f64) -> String {
-    const UNITS: [(&str, f64); 3] =
-        [("TiB", 1_099_511_627_776.0), ("GiB", 1_073_741_824.0), ("MiB", 1_048_576.0)];
+    const UNITS: [(&str, f64); 3] = [
+        ("TiB", 1_099_511_627_776.0),
+        ("GiB", 1_073_741_824.0),
+        ("MiB", 1_048_576.0),
+    ];
     if name.ends_with("_per_second") && value < 10.0 {
         format!("{value:.2}/s")
     } else if name.ends_with("_per_second") {
@@ -102,8 +117,12 @@ pub(crate) fn shown(name: &str, value: f64) -> String {
 
 /// The label of a figure: its name without the unit, with spaces for underscores.
 pub(crate) fn words(name: &str) -> String {
-    let unit = ["_per_second", "_seconds", "_ms", "_bytes"].into_iter().find(|unit| name.ends_with(unit));
-    name.strip_suffix(unit.unwrap_or_default()).unwrap_or(name).replace('_', " ")
+    let unit = ["_per_second", "_seconds", "_ms", "_bytes"]
+        .into_iter()
+        .find(|unit| name.ends_with(unit));
+    name.strip_suffix(unit.unwrap_or_default())
+        .unwrap_or(name)
+        .replace('_', " ")
 }
 
 #[cfg(test)]
@@ -112,13 +131,29 @@ mod tests {
 
     #[test]
     fn the_median_counts_and_min_and_max_are_told() {
-        let rounds = |values: &[f64]| values.iter().map(|value| vec![("a_ms", *value)]).collect::<Vec<_>>();
+        let rounds = |values: &[f64]| {
+            values
+                .iter()
+                .map(|value| vec![("a_ms", *value)])
+                .collect::<Vec<_>>()
+        };
         let row = |values: &[f64]| Measurement::new(Part::Reload, &rounds(values)).rows[0];
-        assert_eq!(row(&[3.0, 1.0, 2.0]), Row { name: "a_ms", median: 2.0, min: 1.0, max: 3.0 });
+        assert_eq!(
+            row(&[3.0, 1.0, 2.0]),
+            Row {
+                name: "a_ms",
+                median: 2.0,
+                min: 1.0,
+                max: 3.0
+            }
+        );
         assert_eq!(row(&[4.0, 1.0]).median, 2.5);
         assert_eq!(row(&[4.0]).median, 4.0);
         let all: Vec<f64> = (0..=100).map(f64::from).collect();
-        assert_eq!((at(&all, 0.5), at(&all, 0.99), at(&all, 1.0), at(&[], 0.5)), (50.0, 99.0, 100.0, 0.0));
+        assert_eq!(
+            (at(&all, 0.5), at(&all, 0.99), at(&all, 1.0), at(&[], 0.5)),
+            (50.0, 99.0, 100.0, 0.0)
+        );
     }
 
     #[test]

@@ -37,8 +37,16 @@ impl Load<'_> {
     fn job(&self, number: usize, due: Due) -> NewJob {
         let payload = self.plan.payloads[number % self.plan.payloads.len()].clone();
         // As long as a typical order id.
-        let id = self.named.then(|| JobId::new(&format!("order-{number:014}")).ok()).flatten();
-        NewJob { id, payload, due, ..NewJob::new(self.kind.clone()) }
+        let id = self
+            .named
+            .then(|| JobId::new(&format!("order-{number:014}")).ok())
+            .flatten();
+        NewJob {
+            id,
+            payload,
+            due,
+            ..NewJob::new(self.kind.clone())
+        }
     }
 
     /// Enqueues from one caller, one job per call. Stops after `jobs` jobs, or after `within`.
@@ -77,7 +85,10 @@ impl Load<'_> {
             Ok(())
         };
         try_join_all((0..callers).map(|_| caller())).await?;
-        Ok(Taken { jobs: next.get(), per_second: next.get() as f64 / began.elapsed().as_secs_f64() })
+        Ok(Taken {
+            jobs: next.get(),
+            per_second: next.get() as f64 / began.elapsed().as_secs_f64(),
+        })
     }
 
     /// Enqueues one job per call at a constant rate, for `seconds`.
@@ -103,7 +114,10 @@ impl Load<'_> {
         };
         try_join_all((0..CALLERS).map(|_| caller())).await?;
         let took = began.elapsed().as_secs_f64().max(seconds);
-        Ok(Taken { jobs: next.get(), per_second: next.get() as f64 / took })
+        Ok(Taken {
+            jobs: next.get(),
+            per_second: next.get() as f64 / took,
+        })
     }
 
     /// Enqueues in the largest batches that a call allows.
@@ -113,19 +127,25 @@ impl Load<'_> {
         jobs: usize,
         due: impl Fn(usize) -> Due,
     ) -> Result<Taken, StoreError> {
-        let batch = (BATCH_PAYLOAD_BYTES_MAX / self.plan.payload_bytes().max(1)).clamp(1, BATCH_MAX);
+        let batch =
+            (BATCH_PAYLOAD_BYTES_MAX / self.plan.payload_bytes().max(1)).clamp(1, BATCH_MAX);
         let (began, next) = (monotonic(), Cell::new(0));
         let caller = || async {
             while next.get() < jobs {
                 let from = next.get();
                 let to = (from + batch).min(jobs);
                 next.set(to);
-                let some: Vec<NewJob> = (from..to).map(|number| self.job(number, due(number))).collect();
+                let some: Vec<NewJob> = (from..to)
+                    .map(|number| self.job(number, due(number)))
+                    .collect();
                 store.enqueue(&some).await?;
             }
             Ok(())
         };
         try_join_all((0..BULK_CALLERS).map(|_| caller())).await?;
-        Ok(Taken { jobs, per_second: jobs as f64 / began.elapsed().as_secs_f64() })
+        Ok(Taken {
+            jobs,
+            per_second: jobs as f64 / began.elapsed().as_secs_f64(),
+        })
     }
 }

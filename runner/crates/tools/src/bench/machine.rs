@@ -24,7 +24,10 @@ pub(super) struct MachineOut {
 impl MachineOut {
     pub(super) fn read(concurrency: u32) -> Self {
         let text = |path: &str| fs::read_to_string(path).ok();
-        let config = SandboxConfig { concurrency, ..SandboxConfig::default() };
+        let config = SandboxConfig {
+            concurrency,
+            ..SandboxConfig::default()
+        };
         let field = |path: &str, name: &str| {
             let all = text(path)?;
             let line = all.lines().find_map(|line| line.strip_prefix(name))?;
@@ -36,7 +39,11 @@ impl MachineOut {
             memory_bytes: field("/proc/meminfo", "MemTotal").as_deref().and_then(kib),
             kernel: text("/proc/sys/kernel/osrelease").map(|release| release.trim().to_owned()),
             hourhand: env!("CARGO_PKG_VERSION"),
-            build: if cfg!(debug_assertions) { "debug" } else { "release" },
+            build: if cfg!(debug_assertions) {
+                "debug"
+            } else {
+                "release"
+            },
             sandbox_pool: Sandbox::new(config).ok().map(|sandbox| sandbox.pooled()),
             pagemap_scan: sandbox::has_pagemap_scan(),
         }
@@ -46,7 +53,9 @@ impl MachineOut {
 /// The resident memory of a process.
 pub(super) fn resident_bytes(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    kib(status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?)
+    kib(status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))?)
 }
 
 /// The CPU time of a process, in milliseconds.
@@ -62,7 +71,12 @@ pub(super) fn cpu_ms(pid: u32) -> Option<f64> {
 
 /// Converts text such as `1234 kB` to bytes.
 fn kib(text: &str) -> Option<u64> {
-    text.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1_024)
+    text.trim()
+        .strip_suffix("kB")?
+        .trim()
+        .parse::<u64>()
+        .ok()?
+        .checked_mul(1_024)
 }
 
 #[cfg(test)]
@@ -72,7 +86,10 @@ mod tests {
     #[test]
     fn the_machine_tells_of_itself() {
         let machine = MachineOut::read(1);
-        assert!(machine.cores > 0 && machine.memory_bytes > Some(1 << 20), "{machine:?}");
+        assert!(
+            machine.cores > 0 && machine.memory_bytes > Some(1 << 20),
+            "{machine:?}"
+        );
         assert!(machine.kernel.is_some_and(|kernel| kernel.contains('.')));
         assert!(resident_bytes(std::process::id()) > Some(1 << 20));
         assert_eq!(resident_bytes(u32::MAX), None);

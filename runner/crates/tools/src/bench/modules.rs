@@ -15,14 +15,23 @@ const START: &[u8] = &[0x60, 0, 0];
 
 /// A module that prints 16 random bytes, so that each run has a unique result.
 pub(super) fn nonce() -> Vec<u8> {
-    let types = [START, &[0x60, 2, I32, I32, 1, I32], &[0x60, 4, I32, I32, I32, I32, 1, I32]];
+    let types = [
+        START,
+        &[0x60, 2, I32, I32, 1, I32],
+        &[0x60, 4, I32, I32, I32, I32, 1, I32],
+    ];
     let imports = [import("random_get", 1), import("fd_write", 2)];
     // The random bytes go to address 16. Address 0 holds the iovec that points to them.
     let body = [
         calls(&[16, 16], 0),
         calls(&[1, 0, 1, 8], 1), // stdout, that one iovec, and the written length to address 8
     ];
-    module(&types, &imports, &[body.concat()], Some((0, &[16, 0, 0, 0, 16, 0, 0, 0])))
+    module(
+        &types,
+        &imports,
+        &[body.concat()],
+        Some((0, &[16, 0, 0, 0, 16, 0, 0, 0])),
+    )
 }
 
 /// A module that sleeps for [`NAP_MS`].
@@ -31,7 +40,12 @@ pub(super) fn nap() -> Vec<u8> {
     // A clock subscription at address 0: the monotonic clock (id 1), and the timeout in nanoseconds.
     let mut clock = vec![1, 0, 0, 0, 0, 0, 0, 0];
     clock.extend((NAP_MS * 1_000_000).to_le_bytes());
-    module(&types, &[import("poll_oneoff", 1)], &[calls(&[0, 64, 1, 128], 0)], Some((16, &clock)))
+    module(
+        &types,
+        &[import("poll_oneoff", 1)],
+        &[calls(&[0, 64, 1, 128], 0)],
+        Some((16, &clock)),
+    )
 }
 
 /// A module of 100 kB that does nothing. It has as much code to compile as a real handler.
@@ -54,11 +68,19 @@ pub(super) fn marked(module: &[u8], mark: &str) -> Vec<u8> {
 }
 
 /// Encodes a module with one page of memory. Its first function is `_start`; all others have the second type.
-fn module(types: &[&[u8]], imports: &[Vec<u8>], bodies: &[Vec<u8>], data: Option<(u8, &[u8])>) -> Vec<u8> {
+fn module(
+    types: &[&[u8]],
+    imports: &[Vec<u8>],
+    bodies: &[Vec<u8>],
+    data: Option<(u8, &[u8])>,
+) -> Vec<u8> {
     let types: Vec<Vec<u8>> = types.iter().map(|one| one.to_vec()).collect();
     let functions: Vec<Vec<u8>> = (0..bodies.len()).map(|at| vec![u8::from(at > 0)]).collect();
     let start = number(imports.len());
-    let exports = [[name("memory"), vec![2, 0]].concat(), [name("_start"), vec![0], start].concat()];
+    let exports = [
+        [name("memory"), vec![2, 0]].concat(),
+        [name("_start"), vec![0], start].concat(),
+    ];
     let code: Vec<Vec<u8>> = bodies
         .iter()
         .map(|body| {
@@ -135,13 +157,24 @@ mod tests {
 
     #[test]
     fn each_module_loads_and_a_mark_makes_it_another() {
-        let sandbox =
-            Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).expect("one");
+        let sandbox = Sandbox::new(SandboxConfig {
+            concurrency: 1,
+            ..SandboxConfig::default()
+        })
+        .expect("one");
         let (nonce, nap, large) = (nonce(), nap(), large());
-        assert!((90_000..110_000).contains(&large.len()), "{} bytes", large.len());
+        assert!(
+            (90_000..110_000).contains(&large.len()),
+            "{} bytes",
+            large.len()
+        );
         for (name, module) in [("nonce", &nonce), ("nap", &nap), ("large", &large)] {
-            let plain = sandbox.load(name, module).unwrap_or_else(|error| panic!("{name}: {error}"));
-            let marked = sandbox.load(name, &marked(module, "1")).expect("loads as well");
+            let plain = sandbox
+                .load(name, module)
+                .unwrap_or_else(|error| panic!("{name}: {error}"));
+            let marked = sandbox
+                .load(name, &marked(module, "1"))
+                .expect("loads as well");
             assert_ne!(plain.sha256(), marked.sha256());
         }
     }

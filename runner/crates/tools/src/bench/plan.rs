@@ -118,7 +118,11 @@ impl Plan {
     /// # Errors
     /// When the system provides no random bytes.
     pub(super) fn of_cost(sizes: Sizes, per_second: f64) -> Result<Self, CliError> {
-        let Sizes { payload, log, journal } = sizes;
+        let Sizes {
+            payload,
+            log,
+            journal,
+        } = sizes;
         let seed = drawn()?;
         Ok(Self {
             parts: vec![Part::Cost],
@@ -143,20 +147,31 @@ impl Plan {
 }
 
 impl Measured {
-    async fn load(context: &Context, file: Option<&Path>, kind: Option<&Name>) -> Result<Self, CliError> {
-        let Some(file) = file else { return Self::built_in(NO_OP.to_vec()) };
+    async fn load(
+        context: &Context,
+        file: Option<&Path>,
+        kind: Option<&Name>,
+    ) -> Result<Self, CliError> {
+        let Some(file) = file else {
+            return Self::built_in(NO_OP.to_vec());
+        };
         if check_module(file)? != hourhand_sandbox::Format::Wasm {
             let shown = file.display();
             return Err(CliError::usage(format!(
                 "{shown}: expected a .wasm file: the benchmark has no database and no application"
             )));
         }
-        let artifact = Artifact::with_manifest_in(file.to_owned(), file.parent().unwrap_or(Path::new("")));
+        let artifact =
+            Artifact::with_manifest_in(file.to_owned(), file.parent().unwrap_or(Path::new("")));
         let stage = LoadedHandlers::load(context, std::slice::from_ref(&artifact)).await?;
-        let handler = stage.handler(kind).map_err(|message| flag("--kind", &message))?;
+        let handler = stage
+            .handler(kind)
+            .map_err(|message| flag("--kind", &message))?;
         let read = |path: &Path| {
             let read = std::fs::read(path);
-            read.map_err(|error| CliError::usage(format!("cannot read {}: {error}", path.display())))
+            read.map_err(|error| {
+                CliError::usage(format!("cannot read {}: {error}", path.display()))
+            })
         };
         Ok(Self {
             kind: handler.kind.clone(),
@@ -171,8 +186,18 @@ impl Measured {
     /// Wraps a built-in module.
     pub(super) fn built_in(module: Vec<u8>) -> Result<Self, CliError> {
         let kind = Name::new(KIND).map_err(|error| CliError::failed(error.to_string()))?;
-        let hash = hourhand_handlers::sha256_of(&module).chars().take(12).collect();
-        Ok(Self { kind, stem: KIND.to_owned(), module, manifest: None, hash, built_in: true })
+        let hash = hourhand_handlers::sha256_of(&module)
+            .chars()
+            .take(12)
+            .collect();
+        Ok(Self {
+            kind,
+            stem: KIND.to_owned(),
+            module,
+            manifest: None,
+            hash,
+            built_in: true,
+        })
     }
 }
 

@@ -15,7 +15,8 @@ use super::plan::Plan;
 use crate::bench::args::Part;
 
 /// The warning under the figures of a debug build.
-pub(crate) const DEBUG_BUILD: &str = "this is a debug build: its figures say nothing of a release build";
+pub(crate) const DEBUG_BUILD: &str =
+    "this is a debug build: its figures say nothing of a release build";
 /// The properties of a store that affect the figures.
 const STORE_FACTS: [&str; 10] = [
     "version",
@@ -91,7 +92,13 @@ pub(super) fn print(
     let machine = MachineOut::read(settings.concurrency);
     let judged = with_budget.then(|| budget::judge(measured, store_of(facts)));
     if out.json() {
-        out.value(&Answer { settings, machine: &machine, facts, measured, judged: judged.as_deref() });
+        out.value(&Answer {
+            settings,
+            machine: &machine,
+            facts,
+            measured,
+            judged: judged.as_deref(),
+        });
         return;
     }
     facts_table(settings, &machine, facts).print(out, "");
@@ -171,7 +178,11 @@ impl Serialize for Named<'_> {
 /// A JSON number, rounded to three decimals. Whole numbers are written as integers.
 pub(crate) fn number(value: f64) -> Value {
     let rounded = (value * 1_000.0).round() / 1_000.0;
-    if rounded.fract() == 0.0 { json!(rounded as i64) } else { json!(rounded) }
+    if rounded.fract() == 0.0 {
+        json!(rounded as i64)
+    } else {
+        json!(rounded)
+    }
 }
 
 fn facts_table(settings: &Settings, machine: &MachineOut, facts: &Facts) -> Table {
@@ -182,7 +193,11 @@ fn facts_table(settings: &Settings, machine: &MachineOut, facts: &Facts) -> Tabl
     };
     let mut all = of(json!(machine));
     for name in STORE_FACTS {
-        all.extend(facts.get(name).map(|fact| (format!("store_{name}"), json!(fact))));
+        all.extend(
+            facts
+                .get(name)
+                .map(|fact| (format!("store_{name}"), json!(fact))),
+        );
     }
     all.extend(of(json!(settings)));
     for (name, value) in all {
@@ -224,7 +239,9 @@ fn budget_table(judged: &[Judged]) -> Table {
 /// The type of the store. Only an embedded store reports a durability.
 fn store_of(facts: &Facts) -> On {
     match facts.get("durability") {
-        Some(examination::Value::Text(text)) => On::Sqlite(text.parse::<Durability>().unwrap_or_default()),
+        Some(examination::Value::Text(text)) => {
+            On::Sqlite(text.parse::<Durability>().unwrap_or_default())
+        }
         _ => On::Redis,
     }
 }

@@ -69,13 +69,23 @@ impl Site {
         if plan.handler.built_in {
             settings.operator = OperatorSettings::default();
         }
-        let prefix = format!("{}-bench-{}-{}", settings.store.namespace, plan.seed, random_text(6)?);
+        let prefix = format!(
+            "{}-bench-{}-{}",
+            settings.store.namespace,
+            plan.seed,
+            random_text(6)?
+        );
         let folder = folder(&settings.store.url)?;
         let url = &settings.store.url;
         match url.file() {
-            None => note(&format!("works in namespaces {prefix}-* of {url}, which are deleted at the end")),
+            None => note(&format!(
+                "works in namespaces {prefix}-* of {url}, which are deleted at the end"
+            )),
             Some(_) => {
-                note(&format!("works in {}, which is deleted at the end", folder.path().display()));
+                note(&format!(
+                    "works in {}, which is deleted at the end",
+                    folder.path().display()
+                ));
             }
         }
         note(&format!("seed {}", plan.seed));
@@ -110,38 +120,68 @@ impl Site {
     pub(super) fn world(&self) -> Result<World, CliError> {
         let number = self.worlds.get() + 1;
         self.worlds.set(number);
-        let failed = |error: std::io::Error| CliError::failed(format!("cannot make a directory: {error}"));
+        let failed =
+            |error: std::io::Error| CliError::failed(format!("cannot make a directory: {error}"));
         let dir = self.folder.path().join(number.to_string());
         fs::create_dir(&dir).map_err(failed)?;
         let namespace = Name::new(&format!("{}-{number}", self.prefix)).map_err(|error| {
-            CliError::usage(format!("namespace {}: it is too long to measure in: {error}", self.prefix))
+            CliError::usage(format!(
+                "namespace {}: it is too long to measure in: {error}",
+                self.prefix
+            ))
         })?;
-        let mut settings = StoreSettings { namespace, ..self.settings.store.clone() };
+        let mut settings = StoreSettings {
+            namespace,
+            ..self.settings.store.clone()
+        };
         let redis = if settings.url.file().is_some() {
             settings.url = StoreUrl::new(&format!("sqlite://{}", dir.join("bench.db").display()))
                 .map_err(CliError::failed)?;
             None
         } else {
-            let options = RedisOptions { wait_replicas: settings.wait_replicas, ..RedisOptions::default() };
-            Some(RedisStore::connect(settings.url.expose(), &settings.namespace, options)?)
+            let options = RedisOptions {
+                wait_replicas: settings.wait_replicas,
+                ..RedisOptions::default()
+            };
+            Some(RedisStore::connect(
+                settings.url.expose(),
+                &settings.namespace,
+                options,
+            )?)
         };
         let store = match &redis {
             Some(redis) => {
-                self.made.borrow_mut().push((settings.namespace.clone(), redis.clone()));
+                self.made
+                    .borrow_mut()
+                    .push((settings.namespace.clone(), redis.clone()));
                 Arc::new(redis.clone())
             }
             None => setup::open_store(&settings)?,
         };
-        Ok(World { store, settings, dir, redis, runners: Cell::new(0) })
+        Ok(World {
+            store,
+            settings,
+            dir,
+            redis,
+            runners: Cell::new(0),
+        })
     }
 
     /// Deletes a world. Its runners must have ended.
     pub(super) async fn end(&self, world: World) -> Result<(), CliError> {
-        let World { store, settings, dir, redis, .. } = world;
+        let World {
+            store,
+            settings,
+            dir,
+            redis,
+            ..
+        } = world;
         drop(store);
         if let Some(redis) = redis {
             erase(&settings.namespace, &redis).await?;
-            self.made.borrow_mut().retain(|(name, _)| *name != settings.namespace);
+            self.made
+                .borrow_mut()
+                .retain(|(name, _)| *name != settings.namespace);
         }
         fs::remove_dir_all(&dir)
             .map_err(|error| CliError::failed(format!("cannot delete {}: {error}", dir.display())))
@@ -160,16 +200,24 @@ impl Site {
         if let Err(error) = self.folder.close().or_else(|_| fs::remove_dir_all(&path)) {
             left.push(format!("cannot delete {}: {error}", path.display()));
         }
-        if left.is_empty() { Ok(()) } else { Err(CliError::failed(left.join("\n"))) }
+        if left.is_empty() {
+            Ok(())
+        } else {
+            Err(CliError::failed(left.join("\n")))
+        }
     }
 
     /// Rejects a load that would take more than half of the store's free space, as other programs may use the store.
     pub(super) fn check_room(&self, jobs: usize, payload_bytes: usize) -> Result<(), CliError> {
         let needed = jobs as u64 * (payload_bytes as u64 + JOB_BYTES);
-        let free = ["free_memory_bytes", "disk_free_bytes"].into_iter().find_map(|name| {
-            let Some(Value::Number(bytes)) = self.facts.get(name) else { return None };
-            Some(*bytes)
-        });
+        let free = ["free_memory_bytes", "disk_free_bytes"]
+            .into_iter()
+            .find_map(|name| {
+                let Some(Value::Number(bytes)) = self.facts.get(name) else {
+                    return None;
+                };
+                Some(*bytes)
+            });
         match free {
             Some(free) if needed > free / 2 => Err(CliError::usage(format!(
                 "{jobs} jobs take about {} MiB, which is more than half of the {} MiB that the store has free: \
@@ -213,7 +261,8 @@ impl Site {
         onlooker: Option<Arc<dyn RunnerEvents>>,
     ) -> Result<OwnRunner, CliError> {
         let settings = self.runner_settings(world, Some(handler))?;
-        let mut runner = OwnRunner::start("the measurement", settings, Some(&handler.kind), onlooker)?;
+        let mut runner =
+            OwnRunner::start("the measurement", settings, Some(&handler.kind), onlooker)?;
         match runner.ready().await {
             Ok(_) => Ok(runner),
             // The runner's own error, if any, explains the failure. Otherwise the handler did not load.
@@ -244,15 +293,21 @@ impl World {
                 return Ok(*bytes);
             }
         }
-        Err(CliError::failed("the store does not tell how much memory it uses (INFO is not allowed)"))
+        Err(CliError::failed(
+            "the store does not tell how much memory it uses (INFO is not allowed)",
+        ))
     }
 
     /// The CPU time of the server's main thread, in milliseconds; 0 for an embedded store, which is a part of the processes that
     /// use it.
     pub(super) async fn cpu_ms(&self) -> Result<f64, CliError> {
-        let Some(redis) = &self.redis else { return Ok(0.0) };
+        let Some(redis) = &self.redis else {
+            return Ok(0.0);
+        };
         redis.cpu_ms().await?.ok_or_else(|| {
-            CliError::failed("the store does not tell how much CPU time it uses (INFO is not allowed)")
+            CliError::failed(
+                "the store does not tell how much CPU time it uses (INFO is not allowed)",
+            )
         })
     }
 
@@ -272,14 +327,19 @@ impl World {
 
 /// Installs a handler in a handlers directory. Each file appears atomically, by a rename.
 pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), CliError> {
-    let files = [(Some(&handler.module), "wasm"), (handler.manifest.as_ref(), "toml")];
+    let files = [
+        (Some(&handler.module), "wasm"),
+        (handler.manifest.as_ref(), "toml"),
+    ];
     // The manifest first: a module is loaded with the manifest that is beside it at that moment.
     for (content, extension) in files.into_iter().rev() {
         let Some(content) = content else { continue };
         let staged = folder.join(".staged");
         let target = folder.join(format!("{}.{extension}", handler.stem));
         let placed = fs::write(&staged, content).and_then(|()| fs::rename(&staged, &target));
-        placed.map_err(|error| CliError::failed(format!("cannot write {}: {error}", target.display())))?;
+        placed.map_err(|error| {
+            CliError::failed(format!("cannot write {}: {error}", target.display()))
+        })?;
     }
     Ok(())
 }
@@ -290,7 +350,9 @@ fn folder(url: &StoreUrl) -> Result<TempDir, CliError> {
     let folder = match url.file() {
         None => builder.prefix("hourhand-bench-").tempdir(),
         Some(file) => std::path::absolute(file).and_then(|file| {
-            builder.prefix(".hourhand-bench-").tempdir_in(file.parent().unwrap_or(Path::new("/")))
+            builder
+                .prefix(".hourhand-bench-")
+                .tempdir_in(file.parent().unwrap_or(Path::new("/")))
         }),
     };
     folder.map_err(|error| {

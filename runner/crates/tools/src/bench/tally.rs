@@ -13,7 +13,9 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::{Failure, Outcome};
 use hourhand_engine::RunnerEvents;
 use hourhand_sandbox::JobLog;
-use hourhand_store::{ClaimedJob, CountJobs, FindJobs, ListQuery, Operate, QueueCounts, Settlement};
+use hourhand_store::{
+    ClaimedJob, CountJobs, FindJobs, ListQuery, Operate, QueueCounts, Settlement,
+};
 use parking_lot::Mutex;
 
 /// The interval for polling the store. Each poll takes some of the store's time.
@@ -87,8 +89,13 @@ impl Tally {
 
     /// The start delays of the finished runs in milliseconds, sorted.
     pub(super) fn lateness_ms(&self) -> Vec<f64> {
-        let mut late: Vec<f64> =
-            self.0.lock().ended.iter().map(|run| run.lateness_us as f64 / 1_000.0).collect();
+        let mut late: Vec<f64> = self
+            .0
+            .lock()
+            .ended
+            .iter()
+            .map(|run| run.lateness_us as f64 / 1_000.0)
+            .collect();
         late.sort_by(f64::total_cmp);
         late
     }
@@ -149,7 +156,10 @@ impl Counter {
 /// Counts of the queue; all 0 before its first job.
 pub(super) async fn counts(store: &dyn CountJobs, queue: &Name) -> Result<QueueCounts, CliError> {
     let counts = store.counts().await?;
-    let found = counts.queues.into_iter().find(|counts| counts.queue == *queue);
+    let found = counts
+        .queues
+        .into_iter()
+        .find(|counts| counts.queue == *queue);
     Ok(found.unwrap_or_else(|| QueueCounts::none(queue.clone())))
 }
 
@@ -191,9 +201,15 @@ pub(super) async fn completed(
 
 /// Why a job of the queue has failed.
 async fn failure(store: &dyn FindJobs, queue: &Name) -> CliError {
-    let why = first_error(store, queue).await.map_or_else(String::new, |error| {
-        format!(": {} ({})", error.message.lines().next().unwrap_or_default(), error.reason.as_str())
-    });
+    let why = first_error(store, queue)
+        .await
+        .map_or_else(String::new, |error| {
+            format!(
+                ": {} ({})",
+                error.message.lines().next().unwrap_or_default(),
+                error.reason.as_str()
+            )
+        });
     CliError::failed(format!(
         "a job of kind {queue} failed, and only handlers that complete are measured{why}"
     ))
@@ -229,7 +245,10 @@ pub(super) async fn until(
     let end = monotonic() + within;
     while !so().await? {
         if monotonic() >= end {
-            return Err(CliError::failed(format!("{what}: not within {} s", within.as_secs())));
+            return Err(CliError::failed(format!(
+                "{what}: not within {} s",
+                within.as_secs()
+            )));
         }
         tokio::time::sleep(LOOK_SOON).await;
     }

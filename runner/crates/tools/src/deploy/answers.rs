@@ -25,13 +25,20 @@ pub(crate) struct Made {
 impl Made {
     /// `release 4 serves on 3 runners`
     pub(crate) fn summary(&self) -> String {
-        let Self { release: Some(release), whole, .. } = *self else {
+        let Self {
+            release: Some(release),
+            whole,
+            ..
+        } = *self
+        else {
             return "dry run: no switch was made".to_owned();
         };
         match self.runners.len() {
             0 => format!("release {release} is current"),
             all if whole < all => {
-                format!("release {release} is current, but fully serves on {whole} of {all} runners")
+                format!(
+                    "release {release} is current, but fully serves on {whole} of {all} runners"
+                )
             }
             1 => format!("release {release} serves on 1 runner"),
             count => format!("release {release} serves on {count} runners"),
@@ -41,9 +48,14 @@ impl Made {
     pub(super) fn print(&self, out: &mut Out) {
         let mut lines = self.changes.lines();
         lines.push(self.summary());
-        out.answer(self, &Vec::from_iter(lines.iter().map(|line| plain(line))).join("\n"));
+        out.answer(
+            self,
+            &Vec::from_iter(lines.iter().map(|line| plain(line))).join("\n"),
+        );
         out.flush();
-        self.warnings.iter().for_each(|text| note(&plain(&format!("warning: {text}"))));
+        self.warnings
+            .iter()
+            .for_each(|text| note(&plain(&format!("warning: {text}"))));
     }
 }
 
@@ -53,8 +65,21 @@ pub(super) fn print_list(out: &mut Out, listing: &Listing) {
         return out.value(listing);
     }
     let current = listing.releases.first();
-    let mut table = Table::new(&["release", "state", "at", "by", "what", "signed", "message", "changes"]);
-    for ReleaseOut { number, at, by, what, signed, refused, left, message, changes, .. } in &listing.releases
+    let mut table = Table::new(&[
+        "release", "state", "at", "by", "what", "signed", "message", "changes",
+    ]);
+    for ReleaseOut {
+        number,
+        at,
+        by,
+        what,
+        signed,
+        refused,
+        left,
+        message,
+        changes,
+        ..
+    } in &listing.releases
     {
         let state = match Some(*number) {
             number if number == current.map(|current| current.number) => "current",
@@ -64,24 +89,66 @@ pub(super) fn print_list(out: &mut Out, listing: &Listing) {
             _ => "",
         };
         let is_known = *number == 1 || listing.releases.iter().any(|other| other.number < *number);
-        let changes = if is_known { changes.in_short() } else { String::new() };
+        let changes = if is_known {
+            changes.in_short()
+        } else {
+            String::new()
+        };
         let message = message.as_deref().unwrap_or_default();
-        table.row([&number.to_string(), state, at, by, what, yes_or_no(*signed), message, &changes]);
+        table.row([
+            &number.to_string(),
+            state,
+            at,
+            by,
+            what,
+            yes_or_no(*signed),
+            message,
+            &changes,
+        ]);
     }
     table.print(out, "no releases: `hourhand deploy DIR` makes one");
     if let Some(current) = current {
-        let mut table = Table::new(&["module", "version", "kinds", "pinned", "candidate", "canary"]);
-        for ModuleOut { name, kinds, version, pinned, candidate, canary } in &current.modules {
+        let mut table = Table::new(&[
+            "module",
+            "version",
+            "kinds",
+            "pinned",
+            "candidate",
+            "canary",
+        ]);
+        for ModuleOut {
+            name,
+            kinds,
+            version,
+            pinned,
+            candidate,
+            canary,
+        } in &current.modules
+        {
             let kinds = Vec::from_iter(kinds.iter().map(|kind| kind.as_str())).join(", ");
-            let [candidate, canary] = [candidate, canary].map(|text| text.as_deref().unwrap_or_default());
-            table.row([name.as_str(), version, &kinds, yes_or_no(*pinned), candidate, canary]);
+            let [candidate, canary] =
+                [candidate, canary].map(|text| text.as_deref().unwrap_or_default());
+            table.row([
+                name.as_str(),
+                version,
+                &kinds,
+                yes_or_no(*pinned),
+                candidate,
+                canary,
+            ]);
         }
         out.line("");
         table.print(out, "no modules");
-        out.line(&format!("\nall releases together have {}", HumanBytes(listing.bytes)));
+        out.line(&format!(
+            "\nall releases together have {}",
+            HumanBytes(listing.bytes)
+        ));
     }
     if let Some(pending) = &listing.pending {
-        out.line(&plain(&format!("the {} by {} is under way", pending.what, pending.by)));
+        out.line(&plain(&format!(
+            "the {} by {} is under way",
+            pending.what, pending.by
+        )));
     }
 }
 

@@ -58,9 +58,24 @@ pub(super) struct Order<'a> {
 ///
 /// # Errors
 /// Why not every live runner serves it. The last line says what serves instead.
-pub(super) async fn drive(context: &Context, steps: &Steps, order: Order<'_>) -> Result<Made, CliError> {
-    let Order { request, from, upload, review, canaries, within_ms } = order;
-    let terms = Advance { checked: false, hold: review.dry_run || review.strict, canaries };
+pub(super) async fn drive(
+    context: &Context,
+    steps: &Steps,
+    order: Order<'_>,
+) -> Result<Made, CliError> {
+    let Order {
+        request,
+        from,
+        upload,
+        review,
+        canaries,
+        within_ms,
+    } = order;
+    let terms = Advance {
+        checked: false,
+        hold: review.dry_run || review.strict,
+        canaries,
+    };
     let mut stop = Stop::new()?;
     let mut driver = Driver {
         context,
@@ -89,11 +104,16 @@ pub(super) async fn drive(context: &Context, steps: &Steps, order: Order<'_>) ->
         None => {
             // A runner that has died counts until its heartbeat is stale.
             let doing = match driver.screen.doing().split_once(" on ") {
-                Some((verb @ ("loading" | "switching"), runners)) => format!("{verb} or silent on {runners}"),
+                Some((verb @ ("loading" | "switching"), runners)) => {
+                    format!("{verb} or silent on {runners}")
+                }
                 _ => driver.screen.doing().to_owned(),
             };
             let late = format!("not done within {}: still {doing}", units_of_ms(within_ms));
-            driver.unavailable.take().map_or_else(|| CliError::failed(&late), |error| error.and(&late))
+            driver
+                .unavailable
+                .take()
+                .map_or_else(|| CliError::failed(&late), |error| error.and(&late))
         }
     };
     Err(driver.give_up(error, &request.change).await)
@@ -140,17 +160,23 @@ impl Driver<'_> {
         let changes = loop {
             match self.retried(async || steps.begin(&request).await).await? {
                 Begun::Taken(changes) => {
-                    let removals =
-                        review::removals(&changes).filter(|it| asks && confirmed.as_ref() != Some(it));
-                    let Some(removals) = removals else { break changes };
+                    let removals = review::removals(&changes)
+                        .filter(|it| asks && confirmed.as_ref() != Some(it));
+                    let Some(removals) = removals else {
+                        break changes;
+                    };
                     // An open question must not block other deploys.
-                    self.retried(async || steps.give_up(request.id).await).await?;
+                    self.retried(async || steps.give_up(request.id).await)
+                        .await?;
                     self.screen.clear();
                     review::confirm(&removals).await?;
                     (confirmed, self.review.yes) = (Some(removals), true);
                 }
                 Begun::Busy(holder) => {
-                    self.screen.show("waiting for the", &format!("{} by {}", holder.what, holder.by));
+                    self.screen.show(
+                        "waiting for the",
+                        &format!("{} by {}", holder.what, holder.by),
+                    );
                     request.waited_for = Some(holder);
                     sleep(PAUSE).await;
                 }
@@ -160,9 +186,13 @@ impl Driver<'_> {
         // A release that comes after this check makes the switch fail.
         self.check_current().await?;
         if !changes.unchanged {
-            self.screen.above(|| note(&plain(&format!("plan: {}", changes.in_short()))));
+            self.screen
+                .above(|| note(&plain(&format!("plan: {}", changes.in_short()))));
         }
-        if matches!(request.change, Change::Deploy { .. } | Change::Rollback { .. }) {
+        if matches!(
+            request.change,
+            Change::Deploy { .. } | Change::Rollback { .. }
+        ) {
             self.warnings.extend(self.review.warnings(&changes));
         }
         Ok(changes)
@@ -185,14 +215,19 @@ impl Driver<'_> {
     /// Makes one step, and collects its warnings.
     async fn advance(&mut self, terms: &Advance) -> Result<Progress, CliError> {
         let (steps, id) = (self.steps, self.id);
-        let progress = self.retried(async || steps.advance(id, terms).await).await?;
+        let progress = self
+            .retried(async || steps.advance(id, terms).await)
+            .await?;
         // Between these moments, only some runners have reported.
-        let has_switched = progress.release.is_some() && !matches!(self.reached, Reached::Switch(_));
+        let has_switched =
+            progress.release.is_some() && !matches!(self.reached, Reached::Switch(_));
         if has_switched || matches!(progress.stage, Stage::Ready | Stage::Done) {
-            self.warnings.extend(by_text(&progress.runners, |runner| &runner.notes, ":"));
+            self.warnings
+                .extend(by_text(&progress.runners, |runner| &runner.notes, ":"));
             self.warnings.extend(progress.warnings.clone());
             if terms.checked && progress.runners.is_empty() {
-                self.warnings.extend(review::without_runners(self.context, self.upload));
+                self.warnings
+                    .extend(review::without_runners(self.context, self.upload));
             }
         }
         self.reached = match progress.release {
@@ -203,10 +238,22 @@ impl Driver<'_> {
         Ok(progress)
     }
 
-    fn made(&self, changes: Changes, Progress { release, runners, .. }: Progress) -> Made {
+    fn made(
+        &self,
+        changes: Changes,
+        Progress {
+            release, runners, ..
+        }: Progress,
+    ) -> Made {
         let whole = runners.iter().filter(|runner| runner.whole).count();
         let runners = runners.into_iter().map(|runner| runner.name).collect();
-        Made { release, changes, runners, whole, warnings: self.warnings.iter().cloned().collect() }
+        Made {
+            release,
+            changes,
+            runners,
+            whole,
+            warnings: self.warnings.iter().cloned().collect(),
+        }
     }
 
     async fn run(&mut self, request: Begin, mut terms: Advance) -> Result<Made, CliError> {
@@ -216,7 +263,9 @@ impl Driver<'_> {
         let mut restored_by = None;
         loop {
             let progress = self.advance(&terms).await?;
-            let are_all_known = self.recovered.is_none_or(|at| monotonic().duration_since(at) > RECOVERY);
+            let are_all_known = self
+                .recovered
+                .is_none_or(|at| monotonic().duration_since(at) > RECOVERY);
             let runners = &progress.runners;
             match progress.stage {
                 Stage::Verifying => continue,
@@ -234,11 +283,18 @@ impl Driver<'_> {
                             lacking.join(", ")
                         )));
                     }
-                    self.screen.show("waiting for", &format!("a runner to restore {}", lacking.join(", ")));
+                    self.screen.show(
+                        "waiting for",
+                        &format!("a runner to restore {}", lacking.join(", ")),
+                    );
                 }
                 Stage::Failed => return Err(failures(runners)),
-                Stage::Loading => self.screen.show("loading on", &lagging(runners, RunnerState::Ready)),
-                Stage::Switched => self.screen.show("switching on", &lagging(runners, RunnerState::Serving)),
+                Stage::Loading => self
+                    .screen
+                    .show("loading on", &lagging(runners, RunnerState::Ready)),
+                Stage::Switched => self
+                    .screen
+                    .show("switching on", &lagging(runners, RunnerState::Serving)),
                 Stage::Ready if self.review.strict && !self.warnings.is_empty() => {
                     let error = CliError::failed("--strict allows no warnings:");
                     return Err(self
@@ -263,13 +319,17 @@ impl Driver<'_> {
                             "compiling here,",
                             "because no live runner takes its handlers from the store",
                         );
-                        let Ok(done) = timeout(PAUSE, task).await else { continue };
+                        let Ok(done) = timeout(PAUSE, task).await else {
+                            continue;
+                        };
                         done.map_err(|error| CliError::failed(error.to_string()))??;
                     }
                     (compiling, terms.checked) = (None, true);
                     continue;
                 }
-                Stage::Done | Stage::NoRunner => self.screen.show("waiting for", "runners to reconnect"),
+                Stage::Done | Stage::NoRunner => {
+                    self.screen.show("waiting for", "runners to reconnect")
+                }
             }
             sleep(PAUSE).await;
         }
@@ -285,17 +345,29 @@ impl Driver<'_> {
                 lacking.push(format!("{} ({})", file.name, file.hash.short()));
                 continue;
             };
-            if self.uploaded.iter().filter(|hash| **hash == file.hash).count() == UPLOADS_MAX {
+            if self
+                .uploaded
+                .iter()
+                .filter(|hash| **hash == file.hash)
+                .count()
+                == UPLOADS_MAX
+            {
                 let name = &file.name;
                 return Err(CliError::failed(format!(
                     "the store keeps losing {name}: run `hourhand doctor`"
                 )));
             }
             self.uploaded.push(file.hash.clone());
-            for (offset, part) in (0..).step_by(PUT_BYTES_MAX).zip(bytes.chunks(PUT_BYTES_MAX)) {
-                self.screen
-                    .show("uploading", &format!("{}, {} of {total} in all", file.name, HumanBytes(sent)));
-                self.retried(async || steps.put(id, &file.hash, offset, part).await).await?;
+            for (offset, part) in (0..)
+                .step_by(PUT_BYTES_MAX)
+                .zip(bytes.chunks(PUT_BYTES_MAX))
+            {
+                self.screen.show(
+                    "uploading",
+                    &format!("{}, {} of {total} in all", file.name, HumanBytes(sent)),
+                );
+                self.retried(async || steps.put(id, &file.hash, offset, part).await)
+                    .await?;
                 sent += part.len() as u64;
             }
         }
@@ -303,7 +375,10 @@ impl Driver<'_> {
     }
 
     /// Makes a step, and repeats it during a short outage.
-    async fn retried<T>(&mut self, step: impl AsyncFn() -> Result<T, CliError>) -> Result<T, CliError> {
+    async fn retried<T>(
+        &mut self,
+        step: impl AsyncFn() -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
         let began = monotonic();
         loop {
             let answer = step().await;
@@ -311,10 +386,16 @@ impl Driver<'_> {
             let may_wait = has_answered || now.duration_since(self.started) < FIRST_ANSWER_WITHIN;
             let is_passing = |error: &CliError| may_wait && error.code == ExitCode::Unavailable;
             self.unavailable = answer.as_ref().err().cloned();
-            if let Some(answer) = self.screen.above(|| self.outage.bridge_if(answer, is_passing))? {
+            if let Some(answer) = self
+                .screen
+                .above(|| self.outage.bridge_if(answer, is_passing))?
+            {
                 self.has_answered = true;
-                self.recovered =
-                    if now.duration_since(began) > RECOVERY { Some(now) } else { self.recovered };
+                self.recovered = if now.duration_since(began) > RECOVERY {
+                    Some(now)
+                } else {
+                    self.recovered
+                };
                 return Ok(answer);
             }
             sleep(PAUSE).await;
@@ -324,13 +405,19 @@ impl Driver<'_> {
     /// Frees the slot, and adds to `error` what serves now.
     async fn give_up(self, error: CliError, change: &Change) -> CliError {
         let (steps, id, reached) = (self.steps, self.id, self.reached);
-        let is_refusal = matches!(error.code, ExitCode::Usage | ExitCode::NotFound | ExitCode::Conflict);
+        let is_refusal = matches!(
+            error.code,
+            ExitCode::Usage | ExitCode::NotFound | ExitCode::Conflict
+        );
         if reached == Reached::Start && is_refusal {
             return error;
         }
         let answer = match reached {
             Reached::Switch(number) => Some(Some(number)),
-            _ => timeout(GIVE_UP_WITHIN, steps.give_up(id)).await.ok().and_then(Result::ok),
+            _ => timeout(GIVE_UP_WITHIN, steps.give_up(id))
+                .await
+                .ok()
+                .and_then(Result::ok),
         };
         error.and(&match answer {
             Some(Some(number)) => format!(
@@ -355,29 +442,54 @@ impl Driver<'_> {
 
 /// Compiles the modules of an upload on another thread. The runners' settings may differ from those here, so it checks no
 /// grants and no limits.
-fn compile(context: &Context, upload: &Upload) -> Result<JoinHandle<Result<(), CliError>>, CliError> {
+fn compile(
+    context: &Context,
+    upload: &Upload,
+) -> Result<JoinHandle<Result<(), CliError>>, CliError> {
     let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
-    let (sandbox, modules) =
-        (load::sandbox(cache_dir, context.layers.operator(), None)?, upload.contents().modules);
+    let (sandbox, modules) = (
+        load::sandbox(cache_dir, context.layers.operator(), None)?,
+        upload.contents().modules,
+    );
     Ok(tokio::task::spawn_blocking(move || {
         let problems = Vec::from_iter(modules.iter().filter_map(|module| {
-            let error = sandbox.load_as(module.format, &module.name, &module.bytes).err()?;
+            let error = sandbox
+                .load_as(module.format, &module.name, &module.bytes)
+                .err()?;
             Some(format!("{}: {error}", module.file()))
         }));
-        if problems.is_empty() { Ok(()) } else { Err(CliError::usage(problems.join("\n"))) }
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(CliError::usage(problems.join("\n")))
+        }
     }))
 }
 
 /// `2 of 3 runners: a, b`
 fn lagging(runners: &[RunnerProgress], goal: RunnerState) -> String {
-    let lagging =
-        Vec::from_iter(runners.iter().filter(|runner| runner.state != goal).map(|it| it.name.as_str()));
-    format!("{} of {} runners: {}", lagging.len(), runners.len(), named(&lagging))
+    let lagging = Vec::from_iter(
+        runners
+            .iter()
+            .filter(|runner| runner.state != goal)
+            .map(|it| it.name.as_str()),
+    );
+    format!(
+        "{} of {} runners: {}",
+        lagging.len(),
+        runners.len(),
+        named(&lagging)
+    )
 }
 
 fn failures(runners: &[RunnerProgress]) -> CliError {
     CliError::failed(
-        by_text(runners, |runner| runner.reason.as_slice(), " cannot load the release:").join("\n"),
+        by_text(
+            runners,
+            |runner| runner.reason.as_slice(),
+            " cannot load the release:",
+        )
+        .join("\n"),
     )
 }
 
@@ -389,10 +501,16 @@ fn by_text(
 ) -> Vec<String> {
     let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for runner in runners {
-        texts(runner).iter().for_each(|text| names.entry(text).or_default().push(&runner.name));
+        texts(runner)
+            .iter()
+            .for_each(|text| names.entry(text).or_default().push(&runner.name));
     }
     let line = |(text, names): (&str, Vec<&str>)| {
-        let runners = if names.len() == 1 { "runner" } else { "runners" };
+        let runners = if names.len() == 1 {
+            "runner"
+        } else {
+            "runners"
+        };
         plain(&format!("{runners} {}{between} {text}", named(&names)))
     };
     names.into_iter().map(line).collect()

@@ -16,14 +16,27 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Runs `deploy key`: writes a new private key, and prints the public one.
 pub(super) fn create(out: &mut Out, path: &Path) -> Result<(), CliError> {
     let pem = PrivateKey::generate().map_err(CliError::failed)?;
-    let public = PrivateKey::from_pem(&pem).map_err(CliError::failed)?.public().to_string();
+    let public = PrivateKey::from_pem(&pem)
+        .map_err(CliError::failed)?
+        .public()
+        .to_string();
     let shown = path.display().to_string();
     let failed = |error: io::Error| match error.kind() {
-        io::ErrorKind::AlreadyExists => CliError::conflict(format!("{shown} exists: name a new file")),
+        io::ErrorKind::AlreadyExists => {
+            CliError::conflict(format!("{shown} exists: name a new file"))
+        }
         _ => CliError::failed(format!("cannot write {shown}: {error}")),
     };
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
-    if let Err(error) = file.write_all(pem.as_bytes()).and_then(|()| file.sync_all()) {
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(failed)?;
+    if let Err(error) = file
+        .write_all(pem.as_bytes())
+        .and_then(|()| file.sync_all())
+    {
         let _ = fs::remove_file(path);
         return Err(failed(error));
     }
@@ -39,7 +52,10 @@ pub(super) fn read(path: &Path) -> Result<PrivateKey, CliError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| {
-        flag("--sign", &format!("expected a file with a key, and cannot read it: {error}"))
+        flag(
+            "--sign",
+            &format!("expected a file with a key, and cannot read it: {error}"),
+        )
     })?;
     PrivateKey::from_pem(&String::from_utf8_lossy(&bytes)).map_err(|why| flag("--sign", &why))
 }

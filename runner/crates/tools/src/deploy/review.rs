@@ -46,7 +46,10 @@ impl Review {
 /// `handler mail, schedule nightly`
 pub(super) fn removals(changes: &Changes) -> Option<String> {
     let handlers = changes.removed.iter().map(|name| format!("handler {name}"));
-    let schedules = changes.schedules_removed.iter().map(|name| format!("schedule {name}"));
+    let schedules = changes
+        .schedules_removed
+        .iter()
+        .map(|name| format!("schedule {name}"));
     Some(Vec::from_iter(handlers.chain(schedules)).join(", ")).filter(|all| !all.is_empty())
 }
 
@@ -58,17 +61,27 @@ pub(super) async fn confirm(removals: &str) -> Result<(), CliError> {
     std::thread::spawn(move || sender.send(agrees(&question)));
     match answer.await {
         Ok(true) => Ok(()),
-        _ => Err(CliError::failed("nothing was removed: deploy all files, or try some with --canary")),
+        _ => Err(CliError::failed(
+            "nothing was removed: deploy all files, or try some with --canary",
+        )),
     }
 }
 
 /// The warnings for a release that no runner has checked.
 pub(super) fn without_runners(context: &Context, upload: Option<&Upload>) -> Vec<String> {
     // The runners may have secrets and databases that this machine lacks.
-    let operator = Operator { stands_in: true, ..setup::operator_without_secrets(context.layers.operator()) };
-    let notes = upload.into_iter().flat_map(|upload| upload.notes(&operator.for_releases()));
+    let operator = Operator {
+        stands_in: true,
+        ..setup::operator_without_secrets(context.layers.operator())
+    };
+    let notes = upload
+        .into_iter()
+        .flat_map(|upload| upload.notes(&operator.for_releases()));
     notes
         .map(|note| format!("on a runner with the settings of this machine: {note}"))
-        .chain(["no live runner has handlers_from = \"store\", so none checks or serves it yet".to_owned()])
+        .chain([
+            "no live runner has handlers_from = \"store\", so none checks or serves it yet"
+                .to_owned(),
+        ])
         .collect()
 }

@@ -23,7 +23,11 @@ impl Screen {
         let style = ProgressStyle::with_template("{spinner} {wide_msg}");
         let line = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
         let line = line.with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
-        Self { line, doing: "beginning".to_owned(), logged: None }
+        Self {
+            line,
+            doing: "beginning".to_owned(),
+            logged: None,
+        }
     }
 
     pub(super) fn show(&mut self, phase: &'static str, details: &str) {
@@ -32,7 +36,9 @@ impl Screen {
         if !self.line.is_hidden() {
             self.line.set_message(self.doing.clone());
             self.line.tick();
-        } else if self.logged.is_none_or(|(last, at)| last != phase || now.duration_since(at) >= REPEAT_AFTER)
+        } else if self
+            .logged
+            .is_none_or(|(last, at)| last != phase || now.duration_since(at) >= REPEAT_AFTER)
         {
             self.logged = Some((phase, now));
             note(&self.doing);
@@ -41,7 +47,10 @@ impl Screen {
 
     /// Leaves the terminal to a question.
     pub(super) fn clear(&mut self) {
-        *self = Self { doing: "waiting for your answer".to_owned(), ..Self::new() };
+        *self = Self {
+            doing: "waiting for your answer".to_owned(),
+            ..Self::new()
+        };
     }
 
     /// The last text of [`show`](Self::show).

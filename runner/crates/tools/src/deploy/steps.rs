@@ -18,23 +18,41 @@ use http::Method;
 
 /// Where the steps of [`releases`] are made.
 pub(super) enum Steps {
-    Store { store: Arc<dyn Store>, by: String, settings: DeploySettings },
+    Store {
+        store: Arc<dyn Store>,
+        by: String,
+        settings: DeploySettings,
+    },
     Http(Remote),
 }
 
 impl Steps {
     /// By the API at `url`, or else on the store. With `may_create`, an embedded store is created if it is missing.
-    pub(super) fn new(context: &Context, url: Option<&str>, may_create: bool) -> Result<Self, CliError> {
+    pub(super) fn new(
+        context: &Context,
+        url: Option<&str>,
+        may_create: bool,
+    ) -> Result<Self, CliError> {
         if let Some(url) = url {
             return Remote::new(context, url).map(Self::Http);
         }
         let settings = DeploySettings::resolve(&context.layers)?;
-        let store = if may_create { context.store_or_new() } else { context.store() };
+        let store = if may_create {
+            context.store_or_new()
+        } else {
+            context.store()
+        };
         let store = store.map_err(|error| match given_token() {
-            Some(_) => error.and("HOURHAND_TOKEN is set, but `hourhand deploy` uses it only with --url"),
+            Some(_) => {
+                error.and("HOURHAND_TOKEN is set, but `hourhand deploy` uses it only with --url")
+            }
             None => error,
         })?;
-        Ok(Self::Store { store, by: context.machine.source(), settings })
+        Ok(Self::Store {
+            store,
+            by: context.machine.source(),
+            settings,
+        })
     }
 
     pub(super) async fn list(&self) -> Result<Listing, CliError> {
@@ -46,7 +64,11 @@ impl Steps {
 
     pub(super) async fn begin(&self, request: &Begin) -> Result<Begun, CliError> {
         match self {
-            Self::Store { store, by, settings } => releases::begin(&**store, request, by, settings).await,
+            Self::Store {
+                store,
+                by,
+                settings,
+            } => releases::begin(&**store, request, by, settings).await,
             Self::Http(api) => api.post("/v1/deploys", request).await,
         }
     }
@@ -61,8 +83,14 @@ impl Steps {
         match self {
             Self::Store { store, .. } => releases::put(&**store, id, hash, offset, part).await,
             Self::Http(api) => {
-                let part = Part { hash: hash.clone(), offset, data_base64: BASE64.encode(part) };
-                api.post::<PartWritten>(&format!("/v1/deploys/{id}/parts"), &part).await.map(drop)
+                let part = Part {
+                    hash: hash.clone(),
+                    offset,
+                    data_base64: BASE64.encode(part),
+                };
+                api.post::<PartWritten>(&format!("/v1/deploys/{id}/parts"), &part)
+                    .await
+                    .map(drop)
             }
         }
     }
@@ -78,9 +106,10 @@ impl Steps {
     pub(super) async fn give_up(&self, id: u64) -> Result<Option<u64>, CliError> {
         match self {
             Self::Store { store, .. } => releases::give_up(&**store, id).await,
-            Self::Http(api) => {
-                Ok(api.ask::<GivenUp>(Method::DELETE, &format!("/v1/deploys/{id}")).await?.release)
-            }
+            Self::Http(api) => Ok(api
+                .ask::<GivenUp>(Method::DELETE, &format!("/v1/deploys/{id}"))
+                .await?
+                .release),
         }
     }
 }

@@ -61,10 +61,13 @@ impl Watched {
             Next::BuildIn(pause, files) => {
                 self.again_at = Some(clock::monotonic() + pause);
                 // Each file is reported only once, as the output may be redirected to that file.
-                let new: Vec<PathBuf> =
-                    files.into_iter().filter(|file| self.named.insert(file.clone())).collect();
+                let new: Vec<PathBuf> = files
+                    .into_iter()
+                    .filter(|file| self.named.insert(file.clone()))
+                    .collect();
                 if !new.is_empty() {
-                    let names: Vec<String> = new.iter().map(|file| file.display().to_string()).collect();
+                    let names: Vec<String> =
+                        new.iter().map(|file| file.display().to_string()).collect();
                     let _ = news.send(News::Remark(format!(
                         "{} changes with every build: builds for it alone become less and less frequent",
                         names.join(", ")
@@ -85,15 +88,24 @@ pub(super) fn run(
 ) {
     let watched = |project: Project| {
         let sources = Sources::new(project.dir.clone());
-        Watched { sources, project, dirty: true, again_at: None, cut_reported: false, named: BTreeSet::new() }
+        Watched {
+            sources,
+            project,
+            dirty: true,
+            again_at: None,
+            cut_reported: false,
+            named: BTreeSet::new(),
+        }
     };
     let mut all: Vec<Watched> = projects.into_iter().map(watched).collect();
     let mut watch = Watch::new();
     let mut said = false;
-    all.iter_mut().for_each(|watched| watched.look(printed, news));
+    all.iter_mut()
+        .for_each(|watched| watched.look(printed, news));
     watch.follow(all.iter().flat_map(|watched| watched.sources.folders()));
     // Finds files that were saved before the watch began.
-    all.iter_mut().for_each(|watched| watched.look(printed, news));
+    all.iter_mut()
+        .for_each(|watched| watched.look(printed, news));
     while !stop.is_stopped() {
         for number in 0..all.len() {
             if all[number].dirty
@@ -114,7 +126,8 @@ pub(super) fn run(
         }
         while !stop.is_stopped() && !all.iter().any(|watched| watched.dirty) {
             if watch.wait() {
-                all.iter_mut().for_each(|watched| watched.look(printed, news));
+                all.iter_mut()
+                    .for_each(|watched| watched.look(printed, news));
                 watch.follow(all.iter().flat_map(|watched| watched.sources.folders()));
             }
         }
@@ -130,7 +143,10 @@ fn build(
     news: &Sender<News>,
 ) -> Option<LastBuild> {
     let project = watched.project.name();
-    let _ = news.send(News::Building { project: project.clone(), tool: watched.project.tool_name() });
+    let _ = news.send(News::Building {
+        project: project.clone(),
+        tool: watched.project.tool_name(),
+    });
     (watched.dirty, watched.again_at) = (false, None);
     let started = clock::monotonic();
     let built = watched.project.build(stop);
@@ -146,16 +162,29 @@ fn build(
                     "{}: it is still being written: it loads when the writer closes it",
                     file.display()
                 )),
-                None => folder.install(number, &artifacts).map_err(|error| error.to_string()),
+                None => folder
+                    .install(number, &artifacts)
+                    .map_err(|error| error.to_string()),
             }
         }
         Err(BuildError::Stopped) => return None,
         Err(error) => Err(error.to_string()),
     };
-    let (failed, changed) = (installed.is_err(), installed.as_ref().is_ok_and(|changed| !changed.is_empty()));
+    let (failed, changed) = (
+        installed.is_err(),
+        installed.as_ref().is_ok_and(|changed| !changed.is_empty()),
+    );
     let _ = news.send(match installed {
-        Ok(changed) => News::Built { project, build_ms, changed },
+        Ok(changed) => News::Built {
+            project,
+            build_ms,
+            changed,
+        },
         Err(error) => News::NotBuilt { project, error },
     });
-    Some(LastBuild { ended_at, failed, changed })
+    Some(LastBuild {
+        ended_at,
+        failed,
+        changed,
+    })
 }

@@ -24,7 +24,11 @@ const BACKDATED: Duration = Duration::from_secs(10);
 /// When no directory can be created or locked.
 pub(super) fn own_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
     for number in 1..=SESSIONS_MAX {
-        let name = if number == 1 { "handlers".to_owned() } else { format!("handlers-{number}") };
+        let name = if number == 1 {
+            "handlers".to_owned()
+        } else {
+            format!("handlers-{number}")
+        };
         let dir = folder.join(name);
         fs::create_dir_all(&dir)?;
         let lock = File::create(dir.join(SESSION))?;
@@ -34,7 +38,9 @@ pub(super) fn own_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
             Err(TryLockError::Error(error)) => return Err(error),
         }
     }
-    Err(io::Error::other(format!("{SESSIONS_MAX} sessions are running here already")))
+    Err(io::Error::other(format!(
+        "{SESSIONS_MAX} sessions are running here already"
+    )))
 }
 
 /// The handlers directory of this session.
@@ -51,7 +57,12 @@ pub(super) struct HandlersFolder {
 impl HandlersFolder {
     /// An existing directory for this many projects.
     pub(super) fn new(dir: PathBuf, lock: File, projects: usize) -> Self {
-        Self { dir, lock, files: BTreeMap::new(), projects }
+        Self {
+            dir,
+            lock,
+            files: BTreeMap::new(),
+            projects,
+        }
     }
 
     /// Creates and locks the directory again if it was deleted. Fails if another session has taken it since.
@@ -65,7 +76,9 @@ impl HandlersFolder {
         let lock = File::create(&path)?;
         lock.try_lock().map_err(|_| {
             let dir = self.dir.display();
-            io::Error::other(format!("{dir} was deleted and another session uses it now: restart this one"))
+            io::Error::other(format!(
+                "{dir} was deleted and another session uses it now: restart this one"
+            ))
         })?;
         self.lock = lock;
         Ok(())
@@ -76,17 +89,29 @@ impl HandlersFolder {
     ///
     /// # Errors
     /// When a file cannot be read or written, or two projects build a module of the same name.
-    pub(super) fn install(&mut self, project: usize, artifacts: &[Artifact]) -> io::Result<Vec<String>> {
+    pub(super) fn install(
+        &mut self,
+        project: usize,
+        artifacts: &[Artifact],
+    ) -> io::Result<Vec<String>> {
         let mut files = BTreeSet::new();
         let mut changed = Vec::new();
         self.keep()?;
         for artifact in artifacts {
             let stem = artifact.stem();
-            let name = Format::of_file(&artifact.module).unwrap_or(Format::Wasm).file_name(&stem);
+            let name = Format::of_file(&artifact.module)
+                .unwrap_or(Format::Wasm)
+                .file_name(&stem);
             let (module, manifest) = (self.dir.join(&name), self.dir.join(format!("{stem}.toml")));
             let others = self.files.iter().filter(|(owner, _)| **owner != project);
-            if others.into_iter().any(|(_, theirs)| theirs.contains(&module)) || files.contains(&module) {
-                return Err(io::Error::other(format!("two modules are called {name}: rename a crate")));
+            if others
+                .into_iter()
+                .any(|(_, theirs)| theirs.contains(&module))
+                || files.contains(&module)
+            {
+                return Err(io::Error::other(format!(
+                    "two modules are called {name}: rename a crate"
+                )));
             }
             // The manifest first, so that a new module never gets the grants of the old one.
             if let Some(source) = &artifact.manifest {
@@ -125,7 +150,8 @@ impl HandlersFolder {
 
 /// Installs a file by a rename. False if the target is already the same.
 fn put(source: &Path, target: &Path) -> io::Result<bool> {
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
+    let named =
+        |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
     let bytes = fs::read(source).map_err(named)?;
     if fs::read(target).is_ok_and(|there| there == bytes) {
         return Ok(false);
@@ -153,7 +179,13 @@ mod tests {
     fn names(dir: &Path) -> Vec<String> {
         let entries = fs::read_dir(dir).expect("a folder");
         let mut names: Vec<String> = entries
-            .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
+            .map(|entry| {
+                entry
+                    .expect("an entry")
+                    .file_name()
+                    .to_string_lossy()
+                    .into_owned()
+            })
             .filter(|name| name != SESSION)
             .collect();
         names.sort();
@@ -165,7 +197,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let (first, lock) = own_folder(dir.path()).expect("a folder");
         let (second, _other) = own_folder(dir.path()).expect("a folder");
-        assert_eq!((first.as_path(), second), (&*dir.path().join("handlers"), dir.path().join("handlers-2")));
+        assert_eq!(
+            (first.as_path(), second),
+            (&*dir.path().join("handlers"), dir.path().join("handlers-2"))
+        );
         drop(lock);
         assert_eq!(own_folder(dir.path()).expect("a folder").0, first);
     }
@@ -176,24 +211,53 @@ mod tests {
         let at = |name: &str| dir.path().join(name);
         let handlers = at("handlers");
         fs::create_dir(&handlers).expect("a folder");
-        for (name, text) in [("a.wasm", "a"), ("b.wasm", "b"), ("a.toml", "t"), ("handlers/old.wasm", "o")] {
+        for (name, text) in [
+            ("a.wasm", "a"),
+            ("b.wasm", "b"),
+            ("a.toml", "t"),
+            ("handlers/old.wasm", "o"),
+        ] {
             fs::write(at(name), text).expect("a file");
         }
         let artifact = |name: &str| Artifact::with_manifest_in(at(name), dir.path());
         let lock = File::create(handlers.join(SESSION)).expect("a lock");
         let mut folder = HandlersFolder::new(handlers.clone(), lock, 2);
-        assert_eq!(folder.install(0, &[artifact("a.wasm")]).expect("installed"), ["a.toml", "a.wasm"]);
-        assert_eq!(names(&handlers), ["a.toml", "a.wasm", "old.wasm"], "the second project may have made it");
-        assert_eq!(folder.install(1, &[artifact("b.wasm")]).expect("installed"), ["b.wasm"]);
+        assert_eq!(
+            folder.install(0, &[artifact("a.wasm")]).expect("installed"),
+            ["a.toml", "a.wasm"]
+        );
+        assert_eq!(
+            names(&handlers),
+            ["a.toml", "a.wasm", "old.wasm"],
+            "the second project may have made it"
+        );
+        assert_eq!(
+            folder.install(1, &[artifact("b.wasm")]).expect("installed"),
+            ["b.wasm"]
+        );
         assert_eq!(names(&handlers), ["a.toml", "a.wasm", "b.wasm"]);
-        assert_eq!(folder.install(0, &[artifact("a.wasm")]).expect("installed"), [] as [String; 0]);
+        assert_eq!(
+            folder.install(0, &[artifact("a.wasm")]).expect("installed"),
+            [] as [String; 0]
+        );
         fs::remove_file(at("a.toml")).expect("removed");
         fs::write(at("a.wasm"), "other").expect("a file");
-        assert_eq!(folder.install(0, &[artifact("a.wasm")]).expect("installed"), ["a.wasm"]);
+        assert_eq!(
+            folder.install(0, &[artifact("a.wasm")]).expect("installed"),
+            ["a.wasm"]
+        );
         assert_eq!(names(&handlers), ["a.wasm", "b.wasm"]);
-        let twins = folder.install(1, &[artifact("a.wasm")]).expect_err("the same name");
-        assert!(twins.to_string().contains("two modules are called a.wasm"), "{twins}");
-        assert_eq!(folder.install(1, &[]).expect("installed"), [] as [String; 0]);
+        let twins = folder
+            .install(1, &[artifact("a.wasm")])
+            .expect_err("the same name");
+        assert!(
+            twins.to_string().contains("two modules are called a.wasm"),
+            "{twins}"
+        );
+        assert_eq!(
+            folder.install(1, &[]).expect("installed"),
+            [] as [String; 0]
+        );
         assert_eq!(names(&handlers), ["a.wasm"]);
     }
 }

@@ -23,13 +23,21 @@ pub(super) enum News {
     /// A build has started.
     Building { project: String, tool: &'static str },
     /// A build has finished. `changed` are the new files.
-    Built { project: String, build_ms: f64, changed: Vec<String> },
+    Built {
+        project: String,
+        build_ms: f64,
+        changed: Vec<String>,
+    },
     /// A build has failed, or its modules could not be installed.
     NotBuilt { project: String, error: String },
     /// The current handlers.
     Serving(Vec<Served>),
     /// A job from stdin was enqueued.
-    Enqueued { id: String, kind: String, served: bool },
+    Enqueued {
+        id: String,
+        kind: String,
+        served: bool,
+    },
     /// An attempt has started.
     Begun(Begun),
     /// An attempt has ended.
@@ -77,7 +85,12 @@ pub(super) struct Screen<'a> {
 
 impl<'a> Screen<'a> {
     pub(super) fn new(out: &'a mut Out) -> Self {
-        Self { out, running: BTreeMap::new(), serving: Vec::new(), installed: None }
+        Self {
+            out,
+            running: BTreeMap::new(),
+            serving: Vec::new(),
+            installed: None,
+        }
     }
 
     fn say(&mut self, text: &str, value: &Value) {
@@ -92,30 +105,61 @@ impl<'a> Screen<'a> {
     /// Prints an event.
     pub(super) fn show(&mut self, news: News) {
         match news {
-            News::Remark(text) => self.say(&plain(&text), &json!({"event": "remark", "message": text})),
+            News::Remark(text) => {
+                self.say(&plain(&text), &json!({"event": "remark", "message": text}))
+            }
             News::Building { project, tool } => {
                 let value = json!({"event": "building", "project": project, "tool": tool});
-                self.say(&format!("{}: building with {tool}", plain(&project)), &value);
-            }
-            News::Built { project, build_ms, changed } => {
-                let what = if changed.is_empty() { "nothing new".to_owned() } else { changed.join(", ") };
-                self.installed = if changed.is_empty() { self.installed } else { Some(monotonic()) };
-                let value =
-                    json!({"event": "built", "project": project, "build_ms": build_ms, "changed": changed});
                 self.say(
-                    &format!("{}: built in {:.2} s: {what}", plain(&project), build_ms / 1_000.0),
+                    &format!("{}: building with {tool}", plain(&project)),
+                    &value,
+                );
+            }
+            News::Built {
+                project,
+                build_ms,
+                changed,
+            } => {
+                let what = if changed.is_empty() {
+                    "nothing new".to_owned()
+                } else {
+                    changed.join(", ")
+                };
+                self.installed = if changed.is_empty() {
+                    self.installed
+                } else {
+                    Some(monotonic())
+                };
+                let value = json!({"event": "built", "project": project, "build_ms": build_ms, "changed": changed});
+                self.say(
+                    &format!(
+                        "{}: built in {:.2} s: {what}",
+                        plain(&project),
+                        build_ms / 1_000.0
+                    ),
                     &value,
                 );
             }
             News::NotBuilt { project, error } => {
                 let value = json!({"event": "not_built", "project": project, "error": error});
-                let serves = if self.serving.is_empty() { "" } else { "; the old modules keep serving" };
-                self.say(&format!("{}: NOT BUILT: {}{serves}", plain(&project), plain(&error)), &value);
+                let serves = if self.serving.is_empty() {
+                    ""
+                } else {
+                    "; the old modules keep serving"
+                };
+                self.say(
+                    &format!("{}: NOT BUILT: {}{serves}", plain(&project), plain(&error)),
+                    &value,
+                );
             }
             News::Serving(now) => self.serving(now),
             News::Enqueued { id, kind, served } => {
                 let value = json!({"event": "enqueued", "id": id, "kind": kind, "served": served});
-                let unserved = if served { "" } else { ": it waits, as no handler serves its kind yet" };
+                let unserved = if served {
+                    ""
+                } else {
+                    ": it waits, as no handler serves its kind yet"
+                };
                 self.say(&format!("{id} {kind} enqueued{unserved}"), &value);
             }
             News::Begun(begun) => {
@@ -123,8 +167,22 @@ impl<'a> Screen<'a> {
                 let value = json!({
                     "event": "began", "id": begun.id, "kind": begun.kind, "attempt": attempt, "max_attempts": max
                 });
-                self.say(&format!("{} {} attempt {attempt} of {max}", plain(&begun.id), begun.kind), &value);
-                self.running.insert(begun.token, Running { begun, version: 0, shown: 0 });
+                self.say(
+                    &format!(
+                        "{} {} attempt {attempt} of {max}",
+                        plain(&begun.id),
+                        begun.kind
+                    ),
+                    &value,
+                );
+                self.running.insert(
+                    begun.token,
+                    Running {
+                        begun,
+                        version: 0,
+                        shown: 0,
+                    },
+                );
             }
             News::Ended(settlement) => self.ended(&settlement),
             News::Over => {}
@@ -133,14 +191,23 @@ impl<'a> Screen<'a> {
 
     fn serving(&mut self, now: Vec<Served>) {
         let before = std::mem::replace(&mut self.serving, now.clone());
-        let after_ms = self.installed.map(|at| ms_of_us(monotonic().duration_since(at).as_micros() as u64));
+        let after_ms = self
+            .installed
+            .map(|at| ms_of_us(monotonic().duration_since(at).as_micros() as u64));
         // If one of two files with the same kind was broken and is gone, the other is reported again.
         let was_broken = |served: &Served| {
             let of_kind = |other: &&Served| other.kind == served.kind && other.error.is_some();
             before.iter().any(|old| of_kind(&old)) && !now.iter().any(|new| of_kind(&new))
         };
-        for served in now.iter().filter(|served| !before.contains(served) || was_broken(served)) {
-            let Served { kind, handler, error } = served;
+        for served in now
+            .iter()
+            .filter(|served| !before.contains(served) || was_broken(served))
+        {
+            let Served {
+                kind,
+                handler,
+                error,
+            } = served;
             let value = json!({
                 "event": if error.is_some() { "broken" } else { "serving" },
                 "kind": kind, "handler": handler, "error": error, "after_ms": after_ms
@@ -153,7 +220,10 @@ impl<'a> Screen<'a> {
         }
         // A kind can be there twice: served, and by a broken file.
         let kinds: BTreeSet<&str> = before.iter().map(|old| old.kind.as_str()).collect();
-        for gone in kinds.into_iter().filter(|kind| !now.iter().any(|new| new.kind == *kind)) {
+        for gone in kinds
+            .into_iter()
+            .filter(|kind| !now.iter().any(|new| new.kind == *kind))
+        {
             let value = json!({"event": "gone", "kind": gone});
             self.say(&format!("{} is no longer served", plain(gone)), &value);
         }
@@ -180,17 +250,27 @@ impl<'a> Screen<'a> {
         }
         let new = &text[run.shown..];
         // The last line may be incomplete.
-        let whole = if ended { new.len() } else { new.rfind('\n').map_or(0, |at| at + 1) };
+        let whole = if ended {
+            new.len()
+        } else {
+            new.rfind('\n').map_or(0, |at| at + 1)
+        };
         for line in new[..whole].lines() {
-            let value = json!({"event": "log", "id": run.begun.id, "kind": run.begun.kind, "line": line});
-            self.say(&format!("{} | {}", plain(&run.begun.id), plain(line)), &value);
+            let value =
+                json!({"event": "log", "id": run.begun.id, "kind": run.begun.kind, "line": line});
+            self.say(
+                &format!("{} | {}", plain(&run.begun.id), plain(line)),
+                &value,
+            );
         }
         run.shown += whole;
         run.version = version;
     }
 
     fn ended(&mut self, settlement: &Settlement) {
-        let Some(mut run) = self.running.remove(&settlement.lease.token) else { return };
+        let Some(mut run) = self.running.remove(&settlement.lease.token) else {
+            return;
+        };
         self.show_log(&mut run, true);
         let facts = settlement.run.as_ref();
         let times = facts.map(|facts| (ms_of_us(facts.duration_us), ms_of_us(facts.lateness_us)));
@@ -206,7 +286,10 @@ impl<'a> Screen<'a> {
             "duration_ms": times.map(|times| times.0), "lateness_ms": times.map(|times| times.1)
         });
         let step = settlement.step().filter(|_| settlement.is_step());
-        let words = step.map_or_else(|| outcome_words(&settlement.outcome), |step| step.to_string());
+        let words = step.map_or_else(
+            || outcome_words(&settlement.outcome),
+            |step| step.to_string(),
+        );
         let mut text = format!("{} {words}", plain(&run.begun.id));
         if let Some((duration, lateness)) = times {
             text.push_str(&format!(" ({duration:.3} ms, {lateness:.3} ms late)"));

@@ -84,12 +84,20 @@ impl Sources {
             return Next::Build;
         }
         let ended_at = self.last_build.map(|last| last.ended_at);
-        if ended_at.max(said_at).is_some_and(|at| now.saturating_duration_since(at) < ECHO) {
+        if ended_at
+            .max(said_at)
+            .is_some_and(|at| now.saturating_duration_since(at) < ECHO)
+        {
             self.echoes.extend(changes.other.iter().cloned());
             return self.suspect(changes.other);
         }
-        self.suspects.retain(|path, _| !changes.other.contains(path));
-        if changes.other.is_empty() { Next::Rest } else { Next::Build }
+        self.suspects
+            .retain(|path, _| !changes.other.contains(path));
+        if changes.other.is_empty() {
+            Next::Rest
+        } else {
+            Next::Build
+        }
     }
 
     /// Looks for changes after a build, as files may have been saved meanwhile. `own` is true for a build of this
@@ -97,14 +105,16 @@ impl Sources {
     pub(super) fn look_after_build(&mut self, build: LastBuild, own: bool) -> Next {
         // The first build of cargo or npm writes a lock file.
         let is_lock = |path: &PathBuf| {
-            path.file_name().is_some_and(|name| name == "Cargo.lock" || name == "package-lock.json")
+            path.file_name()
+                .is_some_and(|name| name == "Cargo.lock" || name == "package-lock.json")
         };
         let unlocked = !self.files.paths().any(is_lock);
         let mut changes = self.files.changes();
         changes.other.retain(|path| !(unlocked && is_lock(path)));
         self.last_build = Some(build);
         let echoes = std::mem::take(&mut self.echoes);
-        self.suspects.retain(|path, _| changes.other.contains(path) || echoes.contains(path));
+        self.suspects
+            .retain(|path, _| changes.other.contains(path) || echoes.contains(path));
         let mut between = false;
         if own {
             self.failed = build.failed;
@@ -170,7 +180,11 @@ mod tests {
         fn new() -> Self {
             let dir = tempfile::tempdir().expect("a folder");
             let sources = Sources::new(dir.path().to_owned());
-            Self { dir, sources, now: clock::monotonic() }
+            Self {
+                dir,
+                sources,
+                now: clock::monotonic(),
+            }
         }
 
         fn write(&self, name: &str, text: &str) {
@@ -186,7 +200,14 @@ mod tests {
         }
 
         fn built(&mut self, failed: bool, changed: bool) -> Next {
-            self.sources.look_after_build(LastBuild { ended_at: self.now, failed, changed }, true)
+            self.sources.look_after_build(
+                LastBuild {
+                    ended_at: self.now,
+                    failed,
+                    changed,
+                },
+                true,
+            )
         }
 
         /// The seconds until the next build.
@@ -217,15 +238,23 @@ mod tests {
             "node_modules/a/b.js",
         ];
         project.write("crates/one/target/CACHEDIR.TAG", "");
-        for (n, sources) in [["src/lib.rs", ".cargo/config.toml"], ["src/env/mod.rs", "crates/build/main.rs"]]
-            .iter()
-            .enumerate()
+        for (n, sources) in [
+            ["src/lib.rs", ".cargo/config.toml"],
+            ["src/env/mod.rs", "crates/build/main.rs"],
+        ]
+        .iter()
+        .enumerate()
         {
-            made.iter().for_each(|name| project.write(name, &n.to_string()));
+            made.iter()
+                .for_each(|name| project.write(name, &n.to_string()));
             assert_eq!(project.look(), Next::Rest, "{n}");
             for name in sources {
                 project.write(name, "1");
-                assert_eq!((project.look(), project.look()), (Next::Build, Next::Rest), "{name}");
+                assert_eq!(
+                    (project.look(), project.look()),
+                    (Next::Build, Next::Rest),
+                    "{name}"
+                );
                 project.write(name, "1");
                 assert_eq!(project.look(), Next::Rest, "it was touched");
                 project.write(name, "2");
@@ -234,8 +263,18 @@ mod tests {
         }
         fs::remove_file(project.dir.path().join("src/lib.rs")).expect("removed");
         assert_eq!(project.look(), Next::Build);
-        assert!(project.sources.folders().contains(&project.dir.path().join("src")));
-        assert!(!project.sources.folders().contains(&project.dir.path().join("target")));
+        assert!(
+            project
+                .sources
+                .folders()
+                .contains(&project.dir.path().join("src"))
+        );
+        assert!(
+            !project
+                .sources
+                .folders()
+                .contains(&project.dir.path().join("target"))
+        );
     }
 
     #[test]
@@ -252,9 +291,10 @@ mod tests {
 
     #[test]
     fn no_save_during_a_build_is_missed_and_what_each_build_writes_sets_off_ever_fewer() {
-        for (changed, expected) in
-            [(false, [0, 2, 4, 8, 16, 32, 64, 128, 256, 512]), (true, [0, 0, 0, 0, 0, 0, 0, 0, 2, 4])]
-        {
+        for (changed, expected) in [
+            (false, [0, 2, 4, 8, 16, 32, 64, 128, 256, 512]),
+            (true, [0, 0, 0, 0, 0, 0, 0, 0, 2, 4]),
+        ] {
             let mut project = Project::new();
             project.write("src/lib.rs", "0");
             project.look();
@@ -273,7 +313,10 @@ mod tests {
             project.write("stamp.txt", "by hand");
             assert_eq!(project.look(), Next::Build);
             project.write("stamp.txt", "once more");
-            assert_eq!((project.pause(changed), project.built(false, changed)), (0, Next::Rest));
+            assert_eq!(
+                (project.pause(changed), project.built(false, changed)),
+                (0, Next::Rest)
+            );
         }
     }
 
@@ -304,7 +347,11 @@ mod tests {
         assert_eq!(project.built(false, true), Next::Build, "twice");
         // A tool that rewrites the file unchanged in every build causes no endless rebuilds, even if other projects are built
         // in between.
-        let other = LastBuild { ended_at: project.now, failed: false, changed: true };
+        let other = LastBuild {
+            ended_at: project.now,
+            failed: false,
+            changed: true,
+        };
         for _ in 0..3 {
             assert_eq!(project.sources.look_after_build(other, false), Next::Rest);
             project.write("src/lib.rs", "0");
@@ -320,7 +367,11 @@ mod tests {
         assert_eq!(project.built(true, false), Next::Rest);
         assert_eq!(project.look(), Next::Rest);
         project.write("src/lib.rs", "0");
-        let other = LastBuild { ended_at: project.now, failed: false, changed: true };
+        let other = LastBuild {
+            ended_at: project.now,
+            failed: false,
+            changed: true,
+        };
         assert_eq!(project.sources.look_after_build(other, false), Next::Rest);
         project.write("src/lib.rs", "0");
         assert_eq!(project.look(), Next::Build);
@@ -348,6 +399,10 @@ mod tests {
         project.write("Cargo.lock", "1");
         assert_eq!(project.built(false, true), Next::Rest);
         project.write("Cargo.lock", "2");
-        assert_eq!(project.built(false, true), Next::Build, "somebody has changed it");
+        assert_eq!(
+            project.built(false, true),
+            Next::Build,
+            "somebody has changed it"
+        );
     }
 }

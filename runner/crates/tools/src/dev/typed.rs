@@ -19,7 +19,10 @@ pub(super) fn run(parts: &Parts, source: &str, news: &Sender<News>) {
     let mut lines = BufReader::new(std::io::stdin());
     loop {
         let mut line = Vec::new();
-        match (&mut lines).take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+        match (&mut lines)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+        {
             Ok(0) | Err(_) => return,
             Ok(_) => {}
         }
@@ -38,11 +41,19 @@ pub(super) fn run(parts: &Parts, source: &str, news: &Sender<News>) {
 
 fn enqueue(parts: &Parts, job: &NewJob) -> News {
     let kind = job.kind.to_string();
-    match parts.io.block_on(parts.store.enqueue(std::slice::from_ref(job))) {
+    match parts
+        .io
+        .block_on(parts.store.enqueue(std::slice::from_ref(job)))
+    {
         Ok(answers) => match answers.first() {
             Some(answer) => News::Enqueued {
                 id: answer.id.to_string(),
-                served: parts.registry.snapshot().handlers.keys().any(|it| covers(it, job.kind.as_str())),
+                served: parts
+                    .registry
+                    .snapshot()
+                    .handlers
+                    .keys()
+                    .any(|it| covers(it, job.kind.as_str())),
                 kind,
             },
             None => News::Remark("the store returned no answer for the job".to_owned()),
@@ -60,8 +71,11 @@ fn job(line: &[u8], source: &str) -> Result<NewJob, String> {
     };
     let kind = Name::new(&String::from_utf8_lossy(kind))
         .map_err(|error| format!("expected KIND PAYLOAD: {error}"))?;
-    let job =
-        NewJob { payload: Bytes::copy_from_slice(payload), source: source.to_owned(), ..NewJob::new(kind) };
+    let job = NewJob {
+        payload: Bytes::copy_from_slice(payload),
+        source: source.to_owned(),
+        ..NewJob::new(kind)
+    };
     job.validate()?;
     Ok(job)
 }
@@ -72,9 +86,17 @@ mod tests {
 
     #[test]
     fn a_line_is_a_kind_and_a_payload() {
-        let read = |line: &[u8]| job(line, "me").map(|job| (job.kind.to_string(), job.payload.to_vec()));
-        assert_eq!(read(b"greet  {\"a\": 1} \r\n"), Ok(("greet".to_owned(), b"{\"a\": 1}".to_vec())));
+        let read =
+            |line: &[u8]| job(line, "me").map(|job| (job.kind.to_string(), job.payload.to_vec()));
+        assert_eq!(
+            read(b"greet  {\"a\": 1} \r\n"),
+            Ok(("greet".to_owned(), b"{\"a\": 1}".to_vec()))
+        );
         assert_eq!(read(b" greet\n"), Ok(("greet".to_owned(), Vec::new())));
-        assert!(read(b"{\"a\":1}\n").expect_err("no kind").contains("expected KIND PAYLOAD"));
+        assert!(
+            read(b"{\"a\":1}\n")
+                .expect_err("no kind")
+                .contains("expected KIND PAYLOAD")
+        );
     }
 }

@@ -42,13 +42,21 @@ impl Watch {
             Ok(watcher) => (Some(watcher), None),
             Err(error) => (None, Some(error.to_string())),
         };
-        Self { events, watcher, watched: BTreeSet::new(), trouble, quiet: 0 }
+        Self {
+            events,
+            watcher,
+            watched: BTreeSet::new(),
+            trouble,
+            quiet: 0,
+        }
     }
 
     /// Watches exactly these directories from now on.
     pub(super) fn follow<'a>(&mut self, folders: impl Iterator<Item = &'a PathBuf>) {
         let wanted: BTreeSet<PathBuf> = folders.cloned().collect();
-        let Some(watcher) = &mut self.watcher else { return };
+        let Some(watcher) = &mut self.watcher else {
+            return;
+        };
         for gone in self.watched.difference(&wanted) {
             // Fails for a deleted directory, which is no longer watched anyway.
             let _ = watcher.unwatch(gone);

@@ -60,7 +60,8 @@ pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<Exit
         (None, None) => args.shadow.then_some(Decision::Shadow),
     };
     if let Some(decision) = &decision
-        && let Some(decided) = decide(&*store, &args.kind, decision, &context.machine.source()).await?
+        && let Some(decided) =
+            decide(&*store, &args.kind, decision, &context.machine.source()).await?
     {
         for line in canaries::followed(&*store, &decided).await? {
             note(&plain(&line));
@@ -68,9 +69,14 @@ pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<Exit
     }
     if decision == Some(Decision::Restart) {
         let live = fleet::live(&*store).await?;
-        let mut trials = live.iter().flat_map(|runner| &runner.report).flat_map(|report| &report.trials);
+        let mut trials = live
+            .iter()
+            .flat_map(|runner| &runner.report)
+            .flat_map(|report| &report.trials);
         note(
-            match trials.any(|trial| trial.kinds.contains(&args.kind) || trial.module == args.kind.as_str()) {
+            match trials
+                .any(|trial| trial.kinds.contains(&args.kind) || trial.module == args.kind.as_str())
+            {
                 true => "the canary is forgotten: if the manifest has a ramp, that begins again",
                 false => "the canary is forgotten",
             },
@@ -116,19 +122,42 @@ fn print(out: &mut Out, canary: &CanaryOut) {
     for line in canary.lines().into_iter().chain(canary.examples()) {
         out.line(&plain(&line));
     }
-    let mut table =
-        Table::new(&["version", "hash", "runs", "failed", "slow", "memory", "snoozed", "unfinished"]);
+    let mut table = Table::new(&[
+        "version",
+        "hash",
+        "runs",
+        "failed",
+        "slow",
+        "memory",
+        "snoozed",
+        "unfinished",
+    ]);
     for runs in &canary.runs {
         let (name, version) = match runs.is_candidate {
             true => ("candidate", canary.versions.candidate_name()),
             false => ("stable", canary.versions.stable_name()),
         };
-        let counts = [runs.runs, runs.failed, runs.slow, runs.fat, runs.snoozed, runs.unfinished]
-            .map(|count| count.to_string());
-        table.row([name, &version].into_iter().map(str::to_owned).chain(counts));
+        let counts = [
+            runs.runs,
+            runs.failed,
+            runs.slow,
+            runs.fat,
+            runs.snoozed,
+            runs.unfinished,
+        ]
+        .map(|count| count.to_string());
+        table.row(
+            [name, &version]
+                .into_iter()
+                .map(str::to_owned)
+                .chain(counts),
+        );
     }
     table.print(out, "no runs");
     for event in canary.events.iter().rev() {
-        out.line(&plain(&format!("{}  {} at {} %: {}", event.at, event.event, event.percent, event.why)));
+        out.line(&plain(&format!(
+            "{}  {} at {} %: {}",
+            event.at, event.event, event.percent, event.why
+        )));
     }
 }

@@ -85,7 +85,10 @@ impl<'a> From<&'a (Name, Effective)> for GetsOut<'a> {
             schedule: effective.schedule.as_ref().map(|schedule| FiresOut {
                 cron: &schedule.cron,
                 tz: &schedule.tz,
-                words: schedule.times().map(|times| times.in_words()).unwrap_or_default(),
+                words: schedule
+                    .times()
+                    .map(|times| times.in_words())
+                    .unwrap_or_default(),
                 warnings: schedule
                     .times()
                     .map(|times| times.surprises(hourhand_core::clock::wall_ms(), None))
@@ -107,9 +110,19 @@ struct NeedsOut {
 
 impl From<&Build> for NeedsOut {
     fn from(build: &Build) -> Self {
-        let Build { compile_ms, memories, tables, table_elements } = *build;
+        let Build {
+            compile_ms,
+            memories,
+            tables,
+            table_elements,
+        } = *build;
         // Only an engine comes from the cache.
-        Self { compile_ms: compile_ms.unwrap_or_default(), memories, tables, table_elements }
+        Self {
+            compile_ms: compile_ms.unwrap_or_default(),
+            memories,
+            tables,
+            table_elements,
+        }
     }
 }
 
@@ -141,7 +154,10 @@ impl<'a> From<&'a Asks> for AsksOut<'a> {
     fn from(asks: &'a Asks) -> Self {
         Self {
             memory_bytes: asks.memory_bytes,
-            http: asks.http.as_ref().map(|http| http.iter().map(ToString::to_string).collect()),
+            http: asks
+                .http
+                .as_ref()
+                .map(|http| http.iter().map(ToString::to_string).collect()),
             env: asks.env.as_deref(),
             secrets: asks.secrets.as_deref(),
             state: asks.state,
@@ -155,11 +171,13 @@ impl AsksOut<'_> {
     fn in_short(&self) -> String {
         let list = |key: &str, of: &[String]| format!("{key} {}", of.join(", "));
         let parts = [
-            self.memory_bytes.map(|bytes| format!("memory {} MiB", bytes >> 20)),
+            self.memory_bytes
+                .map(|bytes| format!("memory {} MiB", bytes >> 20)),
             self.http.as_deref().map(|http| list("http", http)),
             self.env.map(|env| list("env", env)),
             self.secrets.map(|secrets| list("secrets", secrets)),
-            self.state.map(|state| if state { "state" } else { "no state" }.to_owned()),
+            self.state
+                .map(|state| if state { "state" } else { "no state" }.to_owned()),
             self.enqueue.map(|kinds| list("enqueue", kinds)),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
@@ -191,19 +209,35 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         is_of_releases: config::DeploySettings::resolve(&context.layers)?.is_from_store(),
         ..hourhand_admin::setup::operator_without_secrets(settings)
     };
-    let is_webhook = Format::of_file(file) == Some(Format::Webhook) && hourhand_handlers::is_webhook(file);
+    let is_webhook =
+        Format::of_file(file) == Some(Format::Webhook) && hourhand_handlers::is_webhook(file);
     // The secret is most of what can be wrong with a webhook. The runner's environment may have one that is missing here.
     let mut unread = BTreeMap::new();
     for (name, (source, _)) in settings.secrets.iter().filter(|_| is_webhook) {
         match source.read() {
-            Ok(text) => _ = operator.secrets.insert(name.clone(), Some(SecretText(text))),
+            Ok(text) => {
+                _ = operator
+                    .secrets
+                    .insert(name.clone(), Some(SecretText(text)))
+            }
             Err(why) => {
-                _ = unread.insert(name, format!("a runner does not start without the secret {name}: {why}"))
+                _ = unread.insert(
+                    name,
+                    format!("a runner does not start without the secret {name}: {why}"),
+                )
             }
         }
     }
-    let cache_dir = config::handlers(&context.layers, &context.machine).ok().and_then(|(_, dir)| dir);
-    let FileCheck { inspection, kinds, effective, refusal: error, warnings } = check_file(
+    let cache_dir = config::handlers(&context.layers, &context.machine)
+        .ok()
+        .and_then(|(_, dir)| dir);
+    let FileCheck {
+        inspection,
+        kinds,
+        effective,
+        refusal: error,
+        warnings,
+    } = check_file(
         file,
         &bytes,
         &operator,
@@ -211,7 +245,9 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         cache_dir.as_deref(),
     );
     let mut notes = in_its_way(context, file, &kinds);
-    let secrets = effective.iter().flat_map(|(_, effective)| &effective.grants.secrets);
+    let secrets = effective
+        .iter()
+        .flat_map(|(_, effective)| &effective.grants.secrets);
     notes.extend(secrets.filter_map(|secret| unread.remove(&secret.name)));
     let answer = CheckOut {
         file: file.display().to_string(),
@@ -258,15 +294,34 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
 
 /// Finds what keeps a module in the handlers directory from serving its kinds: a pin, or another module.
 fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
-    let Ok((dir, cache_dir)) = config::handlers(&context.layers, &context.machine) else { return Vec::new() };
-    let real =
-        |dir: &Path| std::fs::canonicalize(if dir == Path::new("") { Path::new(".") } else { dir }).ok();
-    let lies_there = file.parent().and_then(real).is_some_and(|parent| real(&dir) == Some(parent));
+    let Ok((dir, cache_dir)) = config::handlers(&context.layers, &context.machine) else {
+        return Vec::new();
+    };
+    let real = |dir: &Path| {
+        std::fs::canonicalize(if dir == Path::new("") {
+            Path::new(".")
+        } else {
+            dir
+        })
+        .ok()
+    };
+    let lies_there = file
+        .parent()
+        .and_then(real)
+        .is_some_and(|parent| real(&dir) == Some(parent));
     let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-    let versions = cache_dir.as_deref().map(|cache| Versions::of_folder(cache, &dir).read_only());
-    let survey = lies_there.then(|| Survey::of(&dir, versions, None).ok()).flatten();
-    let Some(survey) = survey else { return Vec::new() };
-    let Some(place) = survey.names.iter().position(|name| name.stem == stem) else { return Vec::new() };
+    let versions = cache_dir
+        .as_deref()
+        .map(|cache| Versions::of_folder(cache, &dir).read_only());
+    let survey = lies_there
+        .then(|| Survey::of(&dir, versions, None).ok())
+        .flatten();
+    let Some(survey) = survey else {
+        return Vec::new();
+    };
+    let Some(place) = survey.names.iter().position(|name| name.stem == stem) else {
+        return Vec::new();
+    };
     let decision = survey.decide();
     let mut notes = Vec::new();
     if survey.names[place].pin.is_some() {
@@ -274,20 +329,23 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
             Some(Source::Pin) => {
                 "it is pinned: the pinned version serves, not the one in the directory".to_owned()
             }
-            _ => {
-                "the pinned version cannot serve: the last version keeps serving, if there is one".to_owned()
-            }
+            _ => "the pinned version cannot serve: the last version keeps serving, if there is one"
+                .to_owned(),
         });
     }
     if decision.sources[place] == Some(Source::Promoted) {
         notes.push(
-            "a promoted candidate serves in its place, until the directory gets another module".to_owned(),
+            "a promoted candidate serves in its place, until the directory gets another module"
+                .to_owned(),
         );
     }
     for kind in kinds {
         if let Some(server) = decision.server(kind).filter(|server| *server != place) {
             let server = survey.file(&survey.names[server].stem);
-            notes.push(format!("kind {kind} is already served by {}", server.display()));
+            notes.push(format!(
+                "kind {kind} is already served by {}",
+                server.display()
+            ));
         }
     }
     notes
@@ -295,7 +353,8 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
 
 fn read(file: &Path) -> Result<Vec<u8>, CliError> {
     let shown = file.display();
-    let unreadable = |error: std::io::Error| CliError::usage(format!("cannot read {shown}: {error}"));
+    let unreadable =
+        |error: std::io::Error| CliError::usage(format!("cannot read {shown}: {error}"));
     let facts = std::fs::metadata(file).map_err(unreadable)?;
     if !facts.is_file() {
         return Err(CliError::usage(format!("cannot read {shown}: not a file")));
@@ -303,7 +362,10 @@ fn read(file: &Path) -> Result<Vec<u8>, CliError> {
     let bytes_max = RegistryConfig::new(Default::default()).module_bytes_max;
     if facts.len() > bytes_max {
         let mib = bytes_max >> 20;
-        let message = format!("{shown}: expected at most {bytes_max} bytes ({mib} MiB), got {}", facts.len());
+        let message = format!(
+            "{shown}: expected at most {bytes_max} bytes ({mib} MiB), got {}",
+            facts.len()
+        );
         return Err(CliError::usage(message));
     }
     std::fs::read(file).map_err(unreadable)
@@ -313,7 +375,9 @@ fn runs_as(answer: &CheckOut<'_>) -> String {
     match (answer.role, answer.interface) {
         _ if answer.form == Some("sql") => "statements, with :names from the payload".to_owned(),
         _ if answer.form == Some("webhook") => "a signed POST to the application".to_owned(),
-        (Some("command"), _) => "command (payload on stdin, result on stdout, exit code)".to_owned(),
+        (Some("command"), _) => {
+            "command (payload on stdin, result on stdout, exit code)".to_owned()
+        }
         (_, Some(version)) => format!("handler of hourhand:job@{version}"),
         _ => "nothing".to_owned(),
     }
@@ -332,8 +396,15 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
     if let Some(bytes) = answer.memory_bytes_initial {
         fields.push(("memory", format!("{} KiB at the start", bytes >> 10)));
     }
-    if let Some(NeedsOut { compile_ms, memories, tables, table_elements }) = &answer.needs {
-        let in_pool = format!("memories {memories}, tables {tables}, table elements {table_elements}");
+    if let Some(NeedsOut {
+        compile_ms,
+        memories,
+        tables,
+        table_elements,
+    }) = &answer.needs
+    {
+        let in_pool =
+            format!("memories {memories}, tables {tables}, table elements {table_elements}");
         fields.push(("pool", in_pool));
         fields.push(("compiled in", format!("{compile_ms} ms")));
     }
@@ -344,7 +415,11 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
             format!(
                 "{}: {}timeout {}, attempts {}",
                 handler.kind,
-                if handler.steps { "steps, each with " } else { "" },
+                if handler.steps {
+                    "steps, each with "
+                } else {
+                    ""
+                },
                 or_default(handler.timeout_ms.map(|ms| format!("{ms} ms"))),
                 or_default(handler.max_attempts.map(|n| n.to_string()))
             ),
@@ -355,8 +430,16 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
         }
     }
     for gets in &answer.gets {
-        let LimitsOut { timeout_ms, memory_bytes, .. } = &gets.limits;
-        let reach = if gets.grants_in_short.is_empty() { "nothing" } else { &gets.grants_in_short };
+        let LimitsOut {
+            timeout_ms,
+            memory_bytes,
+            ..
+        } = &gets.limits;
+        let reach = if gets.grants_in_short.is_empty() {
+            "nothing"
+        } else {
+            &gets.grants_in_short
+        };
         fields.push((
             "gets",
             format!(
@@ -369,7 +452,13 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
         if let Some(fleet) = &gets.limits.fleet {
             fields.push(("all runners", format!("{}: {fleet}", gets.kind)));
         }
-        if let Some(FiresOut { cron, tz, words, warnings }) = &gets.schedule {
+        if let Some(FiresOut {
+            cron,
+            tz,
+            words,
+            warnings,
+        }) = &gets.schedule
+        {
             fields.push(("fires", format!("{}: {words} ({cron}, {tz})", gets.kind)));
             fields.extend(warnings.iter().map(|text| ("warning", text.clone())));
         }
@@ -377,12 +466,17 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
     }
     fields.extend(answer.warnings.iter().map(|text| ("warning", text.clone())));
     fields.extend(answer.notes.iter().map(|text| ("note", text.clone())));
-    for (name, list) in
-        [("producers", answer.producers), ("imports", answer.imports), ("exports", answer.exports)]
-    {
+    for (name, list) in [
+        ("producers", answer.producers),
+        ("imports", answer.imports),
+        ("exports", answer.exports),
+    ] {
         if !list.is_empty() {
             fields.push((name, list.join(", ")));
         }
     }
-    out.fields(11, fields.into_iter().map(|(name, text)| (name, plain(&text))));
+    out.fields(
+        11,
+        fields.into_iter().map(|(name, text)| (name, plain(&text))),
+    );
 }

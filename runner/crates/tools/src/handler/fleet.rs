@@ -43,32 +43,56 @@ impl Fleet {
     }
 
     pub(super) async fn try_ask(context: &Context, within: Duration) -> Result<Self, String> {
-        if StoreSettings::resolve(&context.layers).is_ok_and(|settings| settings.missing_file().is_some()) {
+        if StoreSettings::resolve(&context.layers)
+            .is_ok_and(|settings| settings.missing_file().is_some())
+        {
             return Ok(Self::default());
         }
         let store = context.store().map_err(|error| error.message)?;
-        let canaries = in_time(within, async { Canaries::read(&store.canaries().await?.record) }).await?;
-        Ok(Self { store: Some(store), canaries: Some(Arc::new(canaries)) })
+        let canaries = in_time(within, async {
+            Canaries::read(&store.canaries().await?.record)
+        })
+        .await?;
+        Ok(Self {
+            store: Some(store),
+            canaries: Some(Arc::new(canaries)),
+        })
     }
 
     /// The live runners, as far as they are known.
     pub(super) async fn runners(&self, within: Duration) -> Vec<LiveRunner> {
-        let Some(store) = &self.store else { return Vec::new() };
+        let Some(store) = &self.store else {
+            return Vec::new();
+        };
         in_time(within, live(&**store)).await.unwrap_or_default()
     }
 
     /// The versions of a kind that live runners serve because of a promotion, each with the name of a runner.
     pub(super) async fn promoted(&self, kind: &Name) -> Vec<(String, String)> {
         let promoted = |runner: LiveRunner| {
-            let serving = runner.report?.versions.remove(kind).filter(|it| it.source == Source::Promoted)?;
+            let serving = runner
+                .report?
+                .versions
+                .remove(kind)
+                .filter(|it| it.source == Source::Promoted)?;
             Some((serving.version, runner.info.name))
         };
-        self.runners(ANSWER_WITHIN).await.into_iter().filter_map(promoted).collect()
+        self.runners(ANSWER_WITHIN)
+            .await
+            .into_iter()
+            .filter_map(promoted)
+            .collect()
     }
 
     /// Lines that name the live runners with other versions than these, once they have had `within` to follow.
-    pub(super) async fn differing(&self, versions: &BTreeMap<Name, String>, within: Duration) -> Vec<String> {
-        let Some(store) = &self.store else { return Vec::new() };
+    pub(super) async fn differing(
+        &self,
+        versions: &BTreeMap<Name, String>,
+        within: Duration,
+    ) -> Vec<String> {
+        let Some(store) = &self.store else {
+            return Vec::new();
+        };
         let until = monotonic() + within;
         loop {
             let lines = match in_time(ANSWER_WITHIN, live(&**store)).await {

@@ -22,11 +22,18 @@ use super::fleet::Fleet;
 /// Loads the handlers directory and lists its handlers.
 pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     let (dir, cache_dir) = config::handlers(&context.layers, &context.machine)?;
-    hourhand_admin::setup::check_handlers_dir(&dir).map_err(|e| CliError::usage(format!("{e:#}")))?;
-    let versions = cache_dir.as_deref().map(|cache| Versions::of_folder(cache, &dir).read_only());
+    hourhand_admin::setup::check_handlers_dir(&dir)
+        .map_err(|e| CliError::usage(format!("{e:#}")))?;
+    let versions = cache_dir
+        .as_deref()
+        .map(|cache| Versions::of_folder(cache, &dir).read_only());
     let settings = context.layers.operator();
     let operator = Arc::new(hourhand_admin::setup::operator_with_known_secrets(settings));
-    let config = RegistryConfig { operator, versions, ..RegistryConfig::new(dir) };
+    let config = RegistryConfig {
+        operator,
+        versions,
+        ..RegistryConfig::new(dir)
+    };
     let (registry, _sandbox) = load(config, cache_dir, settings, None).await?;
     let fleet = Fleet::ask(context).await;
     if let Some(canaries) = &fleet.canaries {
@@ -37,40 +44,69 @@ pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
 }
 
 /// Prints handlers, and names the runners that serve other versions. `place` is the word for where new versions arrive.
-pub(super) async fn show(context: &mut Context, fleet: &Fleet, snapshot: &Snapshot, place: &str) -> ExitCode {
-    let versions =
-        snapshot.handlers.iter().map(|(kind, handler)| (kind.clone(), handler.version.full_name()));
+pub(super) async fn show(
+    context: &mut Context,
+    fleet: &Fleet,
+    snapshot: &Snapshot,
+    place: &str,
+) -> ExitCode {
+    let versions = snapshot
+        .handlers
+        .iter()
+        .map(|(kind, handler)| (kind.clone(), handler.version.full_name()));
     for line in fleet.differing(&versions.collect(), Duration::ZERO).await {
         note(&plain(&format!("warning: {line}")));
     }
     if context.out.json() {
-        listing::whole(context, snapshot.files.iter().map(HandlerOut::from).collect());
+        listing::whole(
+            context,
+            snapshot.files.iter().map(HandlerOut::from).collect(),
+        );
         return ExitCode::Done;
     }
     let mut table = Table::new(&[
-        "kind", "status", "file", "sha256", "timeout", "memory", "grants", "compiled", "pinned", "error",
+        "kind", "status", "file", "sha256", "timeout", "memory", "grants", "compiled", "pinned",
+        "error",
     ]);
     for handler in &snapshot.files {
         table.row([
             handler.kind.clone(),
-            format!("{}{}", handler.status, if handler.steps { ", steps" } else { "" }),
+            format!(
+                "{}{}",
+                handler.status,
+                if handler.steps { ", steps" } else { "" }
+            ),
             match handler.file.file_name().unwrap_or_default().display() {
                 file if handler.source == Some(Source::Promoted) => format!("promoted over {file}"),
                 file => file.to_string(),
             },
-            handler.sha256.as_deref().map(|s| s.chars().take(12).collect()).unwrap_or_default(),
+            handler
+                .sha256
+                .as_deref()
+                .map(|s| s.chars().take(12).collect())
+                .unwrap_or_default(),
             format!("{} ms", handler.limits.timeout_ms),
             format!("{} MiB", handler.limits.memory_bytes >> 20),
             in_short(&handler.grants),
             handler.build.as_ref().map_or_else(String::new, |build| {
-                build.compile_ms.map_or_else(|| "from cache".to_owned(), |ms| format!("{ms} ms"))
+                build
+                    .compile_ms
+                    .map_or_else(|| "from cache".to_owned(), |ms| format!("{ms} ms"))
             }),
-            handler.pin.as_ref().map(|pin| pinned(pin, place)).unwrap_or_default(),
+            handler
+                .pin
+                .as_ref()
+                .map(|pin| pinned(pin, place))
+                .unwrap_or_default(),
             handler.error.clone().unwrap_or_default(),
         ]);
     }
     table.print(&mut context.out, "no handlers");
-    let notes: BTreeSet<&String> = snapshot.files.iter().flat_map(|handler| &handler.notes).collect();
+    let notes: BTreeSet<&String> = snapshot
+        .files
+        .iter()
+        .flat_map(|handler| &handler.notes)
+        .collect();
     for text in notes {
         note(&format!("note: {}", plain(text)));
     }

@@ -45,8 +45,12 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Cli
             "invalid name: its manifest would be {file}, which has another meaning: choose another name"
         )));
     }
-    let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(args.name.as_str()));
-    let taken = |what: &str| CliError::conflict(format!("{}: {what}: nothing was written", dir.display()));
+    let dir = args
+        .dir
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(args.name.as_str()));
+    let taken =
+        |what: &str| CliError::conflict(format!("{}: {what}: nothing was written", dir.display()));
     match fs::read_dir(&dir).map(|mut entries| entries.next().is_some()) {
         Ok(true) => return Err(taken("the directory is not empty")),
         Ok(false) => {}
@@ -58,10 +62,15 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Cli
         (Lang::Rust, Some(path)) => Some(Sdk::at(path)?),
         (_, None) => None,
         (_, Some(_)) => {
-            return Err(CliError::usage("--sdk: only a handler in Rust (--lang rust) uses the SDK"));
+            return Err(CliError::usage(
+                "--sdk: only a handler in Rust (--lang rust) uses the SDK",
+            ));
         }
     };
-    let values = Values { names: &names, sdk: sdk.as_ref().map(|sdk| sdk.dependency.as_str()) };
+    let values = Values {
+        names: &names,
+        sdk: sdk.as_ref().map(|sdk| sdk.dependency.as_str()),
+    };
     let mut files = files(args.lang, &values);
     files.extend(sdk.iter().flat_map(|sdk| sdk.files.iter().cloned()));
     NewFiles::write(&dir, &files)?.keep();
@@ -94,7 +103,11 @@ fn workspace_above(project: &Path) -> Option<PathBuf> {
         let manifest = fs::read_to_string(dir.join("Cargo.toml")).unwrap_or_default();
         manifest.lines().any(|line| line.trim() == "[workspace]")
     };
-    project.ancestors().skip(1).find(is_workspace).map(Path::to_owned)
+    project
+        .ancestors()
+        .skip(1)
+        .find(is_workspace)
+        .map(Path::to_owned)
 }
 
 fn say_next(lang: Lang, dir: &Path) {
@@ -103,7 +116,9 @@ fn say_next(lang: Lang, dir: &Path) {
         Lang::Ts | Lang::Js => "npm ci                            # once",
         // The Python project's build script installs its dependencies.
         Lang::Python => "",
-        Lang::Sql => "# before `hourhand dev`: name your database in hourhand.toml, as README.md shows",
+        Lang::Sql => {
+            "# before `hourhand dev`: name your database in hourhand.toml, as README.md shows"
+        }
         Lang::Webhook => "export HOURHAND_WEBHOOK_SECRET=whsec_$(openssl rand -base64 32)",
     };
     note("next:");

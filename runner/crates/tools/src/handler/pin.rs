@@ -41,10 +41,16 @@ pub(super) async fn rollback(
 ) -> Result<ExitCode, CliError> {
     let subject = ModuleVersions::find(context, kind).await?;
     match to {
-        Some(name) => subject.pin_to(context, &subject.named(name, false)?, OnTakeover::Allow).await,
+        Some(name) => {
+            subject
+                .pin_to(context, &subject.named(name, false)?, OnTakeover::Allow)
+                .await
+        }
         None => {
             subject.check_promoted_is_known().await?;
-            subject.pin_to(context, &subject.version_before()?, OnTakeover::Refuse).await
+            subject
+                .pin_to(context, &subject.version_before()?, OnTakeover::Refuse)
+                .await
         }
     }
 }
@@ -64,7 +70,10 @@ pub(super) async fn pin(
         (None, Some((_, promoted))) => promoted.clone(),
         (None, None) => subject.survey.in_folder(subject.stem()).map_err(|error| {
             let file = subject.file();
-            CliError::not_found(format!("cannot read {}: {error}; name a version", file.display()))
+            CliError::not_found(format!(
+                "cannot read {}: {error}; name a version",
+                file.display()
+            ))
         })?,
     };
     subject.pin_to(context, &version, OnTakeover::Allow).await
@@ -119,12 +128,23 @@ struct KindChange {
 
 impl fmt::Display for KindChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |file: &Path| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = |file: &Path| {
+            file.file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned()
+        };
         match (&self.from, &self.to) {
             (_, None) => write!(f, "no module serves {} from now on", self.kind),
             (None, Some(to)) => write!(f, "{} is served by {} from now on", self.kind, name(to)),
             (Some(from), Some(to)) => {
-                write!(f, "{} is served by {} from now on, no longer by {}", self.kind, name(to), name(from))
+                write!(
+                    f,
+                    "{} is served by {} from now on, no longer by {}",
+                    self.kind,
+                    name(to),
+                    name(from)
+                )
             }
         }
     }
@@ -135,10 +155,15 @@ impl ModuleVersions<'_> {
     fn changes(&self, after: &Decision) -> Vec<KindChange> {
         let before = self.survey.decide();
         let file = |place: usize| self.survey.file(&self.survey.names[place].stem);
-        let kinds =
-            before.by_kind.keys().chain(after.by_kind.keys().filter(|k| !before.by_kind.contains_key(*k)));
+        let kinds = before.by_kind.keys().chain(
+            after
+                .by_kind
+                .keys()
+                .filter(|k| !before.by_kind.contains_key(*k)),
+        );
         let changed = kinds.filter(|kind| before.server(kind) != after.server(kind));
-        let changed = changed.filter(|kind| *kind != self.kind || after.server(kind) != Some(self.place));
+        let changed =
+            changed.filter(|kind| *kind != self.kind || after.server(kind) != Some(self.place));
         changed
             .map(|kind| KindChange {
                 kind: kind.clone(),
@@ -150,11 +175,24 @@ impl ModuleVersions<'_> {
 
     /// Names the live runners that don't serve this version, after they have had time to follow.
     async fn not_reached(&self, version: Option<&FoundVersion>, after: &Decision) -> Vec<String> {
-        let Some(FoundVersion { version, kinds: Ok(kinds), .. }) = version else { return Vec::new() };
-        let kinds = kinds.iter().filter(|kind| after.server(kind) == Some(self.place));
-        let versions = kinds.map(|kind| (kind.clone(), version.full_name())).collect();
+        let Some(FoundVersion {
+            version,
+            kinds: Ok(kinds),
+            ..
+        }) = version
+        else {
+            return Vec::new();
+        };
+        let kinds = kinds
+            .iter()
+            .filter(|kind| after.server(kind) == Some(self.place));
+        let versions = kinds
+            .map(|kind| (kind.clone(), version.full_name()))
+            .collect();
         let lines = self.fleet.differing(&versions, FOLLOW_WITHIN).await;
-        lines.iter().for_each(|line| note(&plain(&format!("warning: {line}"))));
+        lines
+            .iter()
+            .for_each(|line| note(&plain(&format!("warning: {line}"))));
         if !lines.is_empty() {
             note(&format!(
                 "a pin holds only for the runners of {}, once they have compiled the version: repeat the command on each \
@@ -179,7 +217,11 @@ impl ModuleVersions<'_> {
             .as_ref()
             .map_err(|why| CliError::usage(format!("version {name} cannot serve: {why}")))?;
         if !kinds.contains(self.kind) {
-            let served = kinds.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+            let served = kinds
+                .iter()
+                .map(Name::as_str)
+                .collect::<Vec<_>>()
+                .join(", ");
             return Err(CliError::conflict(format!(
                 "version {name} does not serve {}, but {served}",
                 self.kind
@@ -188,11 +230,17 @@ impl ModuleVersions<'_> {
         let after = self.survey.decide_with(self.place, Some(&found));
         let changes = self.changes(&after);
         let here = self.file();
-        let taken = |change: &&KindChange| change.from.is_some() && change.to.as_ref() == Some(&here);
+        let taken =
+            |change: &&KindChange| change.from.is_some() && change.to.as_ref() == Some(&here);
         if on_takeover == OnTakeover::Refuse
             && let Some(taken) = changes.iter().find(taken)
         {
-            let from = taken.from.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
+            let from = taken
+                .from
+                .as_deref()
+                .and_then(Path::file_name)
+                .unwrap_or_default()
+                .to_string_lossy();
             return Err(CliError::conflict(format!(
                 "nothing was changed: version {name} would take {} from {from}. To allow that, use `hourhand handler pin {} {name}`",
                 taken.kind, self.kind
@@ -223,10 +271,17 @@ impl ModuleVersions<'_> {
 
     /// Refuses to take the steps from a kind with open runs, if the store answers.
     async fn check_steps(&self, next: Option<&FoundVersion>) -> Result<(), CliError> {
-        let serves = self.survey.decide().sources[self.place].and_then(|source| self.name().of(source));
-        let Some((store, serves)) = self.fleet.store.as_deref().zip(serves) else { return Ok(()) };
-        hourhand_admin::operate::open_runs::check(store, &serves.steps, next.map_or(&[], |it| &it.steps))
-            .await
+        let serves =
+            self.survey.decide().sources[self.place].and_then(|source| self.name().of(source));
+        let Some((store, serves)) = self.fleet.store.as_deref().zip(serves) else {
+            return Ok(());
+        };
+        hourhand_admin::operate::open_runs::check(
+            store,
+            &serves.steps,
+            next.map_or(&[], |it| &it.steps),
+        )
+        .await
     }
 
     /// Checks that a version loads. Kept versions have loaded before.
@@ -236,18 +291,30 @@ impl ModuleVersions<'_> {
         version: &StoredVersion,
         found: &FoundVersion,
     ) -> Result<(), CliError> {
-        if self.kept.iter().any(|kept| kept.sha256 == found.version.sha256) {
+        if self
+            .kept
+            .iter()
+            .any(|kept| kept.sha256 == found.version.sha256)
+        {
             return Ok(());
         }
         let memory_bytes_max = hourhand_admin::setup::memory_bytes_max(context.layers.operator());
         let (_, cache_dir) = hourhand_admin::config::handlers(&context.layers, &context.machine)?;
-        match inspect(found.format, self.stem(), &version.bytes, memory_bytes_max, cache_dir.as_deref())
-            .refusal
+        match inspect(
+            found.format,
+            self.stem(),
+            &version.bytes,
+            memory_bytes_max,
+            cache_dir.as_deref(),
+        )
+        .refusal
         {
             None => Ok(()),
             Some(refusal) => {
                 let name = self.call(&found.version);
-                Err(CliError::usage(format!("version {name} does not load: {refusal}")))
+                Err(CliError::usage(format!(
+                    "version {name} does not load: {refusal}"
+                )))
             }
         }
     }
@@ -266,13 +333,18 @@ impl ModuleVersions<'_> {
             });
             return;
         }
-        let (kind, mut in_folder) =
-            (self.kind, folder.map_or("no module".to_owned(), |folder| self.call(folder)));
+        let (kind, mut in_folder) = (
+            self.kind,
+            folder.map_or("no module".to_owned(), |folder| self.call(folder)),
+        );
         if let Some((promoted, _)) = self.name().promoted() {
             in_folder += &format!(", over which {} was promoted", self.call(&promoted.version));
         }
         context.out.line(&match pin {
-            Some(pin) => format!("{kind} is pinned to {}; the directory has {in_folder}", self.call(pin)),
+            Some(pin) => format!(
+                "{kind} is pinned to {}; the directory has {in_folder}",
+                self.call(pin)
+            ),
             None => format!("{kind} is not pinned; the directory has {in_folder}"),
         });
     }

@@ -84,18 +84,26 @@ pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCod
     let databases = args.databases.read(context, &args.file)?;
     let mut job = job(args)?;
     let loaded = LoadedHandlers::load(context, &[artifact(args)?]).await?;
-    let handler = &loaded.handler(args.kind.as_ref()).map_err(|message| flag("--kind", &message))?;
+    let handler = &loaded
+        .handler(args.kind.as_ref())
+        .map_err(|message| flag("--kind", &message))?;
     job.validate(&handler.kind).map_err(CliError::usage)?;
     databases.check(&loaded).await?;
     // Last, so that stdin is read only if the module loads.
     job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
-    let trial = trial::run(&loaded.sandbox, handler, job, &databases).await.map_err(CliError::usage)?;
+    let trial = trial::run(&loaded.sandbox, handler, job, &databases)
+        .await
+        .map_err(CliError::usage)?;
     if context.out.json() {
         context.out.value(&report::value(&trial));
     } else {
         report::show(&mut context.out, &trial);
     }
-    Ok(if matches!(trial.outcome, Outcome::Completed { .. }) { ExitCode::Done } else { ExitCode::Failed })
+    Ok(if matches!(trial.outcome, Outcome::Completed { .. }) {
+        ExitCode::Done
+    } else {
+        ExitCode::Failed
+    })
 }
 
 fn artifact(args: &TryArgs) -> Result<Artifact, CliError> {
@@ -104,7 +112,10 @@ fn artifact(args: &TryArgs) -> Result<Artifact, CliError> {
     let mut artifact = Artifact::with_manifest_in(args.file.clone(), folder);
     if let Some(manifest) = &args.manifest {
         if !manifest.is_file() {
-            return Err(flag("--manifest", &format!("no such file: {}", manifest.display())));
+            return Err(flag(
+                "--manifest",
+                &format!("no such file: {}", manifest.display()),
+            ));
         }
         artifact.manifest = Some(manifest.clone());
     }
@@ -126,19 +137,39 @@ fn job(args: &TryArgs) -> Result<TrialJob, CliError> {
         due_ms: due_ms.map_err(|e| flag("--due", &e))?,
         meta: args.meta.clone(),
         payload: bytes::Bytes::new(),
-        state: args.state.as_deref().map(read_state).transpose()?.unwrap_or_default(),
-        http: args.http.as_deref().map(http_answers::read).transpose().map_err(|e| flag("--http", &e))?,
+        state: args
+            .state
+            .as_deref()
+            .map(read_state)
+            .transpose()?
+            .unwrap_or_default(),
+        http: args
+            .http
+            .as_deref()
+            .map(http_answers::read)
+            .transpose()
+            .map_err(|e| flag("--http", &e))?,
         sql: None,
-        given: Given { events: by_name("--event", &args.event)?, calls: by_name("--call", &args.call)? },
+        given: Given {
+            events: by_name("--event", &args.event)?,
+            calls: by_name("--call", &args.call)?,
+        },
     })
 }
 
-fn by_name<T: DeserializeOwned>(of: &str, all: &[(String, String)]) -> Result<BTreeMap<String, T>, CliError> {
+fn by_name<T: DeserializeOwned>(
+    of: &str,
+    all: &[(String, String)],
+) -> Result<BTreeMap<String, T>, CliError> {
     let mut values = BTreeMap::new();
     for (name, json) in all {
-        let value = serde_json::from_str(json).map_err(|e| flag(of, &format!("JSON of {name:?}: {e}")))?;
+        let value =
+            serde_json::from_str(json).map_err(|e| flag(of, &format!("JSON of {name:?}: {e}")))?;
         if values.insert(name.clone(), value).is_some() {
-            return Err(flag(of, &format!("expected each name once, got {name:?} twice")));
+            return Err(flag(
+                of,
+                &format!("expected each name once, got {name:?} twice"),
+            ));
         }
     }
     Ok(values)
@@ -151,14 +182,18 @@ fn read_state(path: &Path) -> Result<Entries, CliError> {
     let wrong = |message: String| flag("--state", &format!("{}: {message}", path.display()));
     let facts = std::fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
     if !facts.is_file() || facts.len() > STATE_FILE_BYTES_MAX {
-        return Err(wrong(format!("expected a file of at most {STATE_FILE_BYTES_MAX} bytes")));
+        return Err(wrong(format!(
+            "expected a file of at most {STATE_FILE_BYTES_MAX} bytes"
+        )));
     }
     let bytes = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
     let text = text::decoded(&bytes).map_err(wrong)?;
     let value: Value =
         serde_json::from_str(&text).map_err(|error| wrong(format!("expected JSON: {error}")))?;
     let Value::Object(values) = value else {
-        return Err(wrong("expected a JSON object with the entries of the state".to_owned()));
+        return Err(wrong(
+            "expected a JSON object with the entries of the state".to_owned(),
+        ));
     };
     state::entries(&values).map_err(wrong)
 }

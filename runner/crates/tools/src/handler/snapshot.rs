@@ -22,7 +22,9 @@ const COMPILING_MAX: Duration = Duration::from_secs(900);
 
 /// Flags of `handler snapshot`.
 #[derive(Debug, Args)]
-#[command(after_help = "Exit codes: 0 done, 1 the program failed, 2 wrong use, or the engine does not load.")]
+#[command(
+    after_help = "Exit codes: 0 done, 1 the program failed, 2 wrong use, or the engine does not load."
+)]
 pub struct SnapshotArgs {
     /// File of the engine: a handler that also exports `prepare`
     engine: PathBuf,
@@ -34,8 +36,8 @@ pub struct SnapshotArgs {
 /// Runs `handler snapshot`.
 pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode, CliError> {
     let shown = args.engine.display();
-    let engine =
-        fs::read(&args.engine).map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
+    let engine = fs::read(&args.engine)
+        .map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
     let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
     let sandbox = load::sandbox(cache_dir.clone(), context.layers.operator(), None)?;
     let program = program(sandbox.memory_bytes_max())?;
@@ -49,14 +51,23 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
             how_often(cache_dir.as_deref())
         ));
     }
-    let time_max = if args.output.is_some() { LOADING_MAX } else { COMPILING_MAX };
-    let prepared = sandbox.prepare(&engine, &program, time_max, note).map_err(failed)?;
+    let time_max = if args.output.is_some() {
+        LOADING_MAX
+    } else {
+        COMPILING_MAX
+    };
+    let prepared = sandbox
+        .prepare(&engine, &program, time_max, note)
+        .map_err(failed)?;
     let Some(output) = &args.output else {
         context.out.bytes(&prepared.answer);
         return Ok(ExitCode::Done);
     };
     let module = prepared.into_module().map_err(failed)?;
-    let (bytes, most) = (module.len() as u64, RegistryConfig::new(PathBuf::new()).module_bytes_max);
+    let (bytes, most) = (
+        module.len() as u64,
+        RegistryConfig::new(PathBuf::new()).module_bytes_max,
+    );
     if bytes > most {
         return Err(CliError::failed(format!(
             "the module would have {bytes} bytes, and runners load at most {most}: use fewer packages or files"
@@ -65,7 +76,9 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
     own_dir::write_whole(output, &module, |_| Ok(()))
         .map_err(|error| CliError::failed(format!("cannot write {}: {error}", output.display())))?;
     if context.out.json() {
-        context.out.value(&serde_json::json!({"file": output.display().to_string(), "bytes": bytes}));
+        context
+            .out
+            .value(&serde_json::json!({"file": output.display().to_string(), "bytes": bytes}));
     }
     Ok(ExitCode::Done)
 }
@@ -83,7 +96,10 @@ fn how_often(cache_dir: Option<&Path>) -> String {
 /// Reads the program, which must fit into the engine's memory.
 fn program(bytes_max: u64) -> Result<Vec<u8>, CliError> {
     let mut program = Vec::new();
-    let read = io::stdin().lock().take(bytes_max + 1).read_to_end(&mut program);
+    let read = io::stdin()
+        .lock()
+        .take(bytes_max + 1)
+        .read_to_end(&mut program);
     read.map_err(|error| CliError::usage(format!("cannot read the program from stdin: {error}")))?;
     if program.len() as u64 > bytes_max {
         return Err(CliError::usage(format!(

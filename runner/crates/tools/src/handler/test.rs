@@ -70,13 +70,27 @@ pub(super) async fn run(context: &mut Context, args: &TestArgs) -> Result<ExitCo
     } else {
         show(&mut context.out, &all);
     }
-    Ok(if all.iter().all(Ran::passed) { ExitCode::Done } else { ExitCode::Failed })
+    Ok(if all.iter().all(Ran::passed) {
+        ExitCode::Done
+    } else {
+        ExitCode::Failed
+    })
 }
 
 fn fixtures(path: &Path, args: &TestArgs) -> PathBuf {
-    let beside = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new("")) };
-    let beside = if beside == Path::new(".") { Path::new("") } else { beside };
-    args.fixtures.clone().unwrap_or_else(|| beside.join(FIXTURES))
+    let beside = if path.is_dir() {
+        path
+    } else {
+        path.parent().unwrap_or(Path::new(""))
+    };
+    let beside = if beside == Path::new(".") {
+        Path::new("")
+    } else {
+        beside
+    };
+    args.fixtures
+        .clone()
+        .unwrap_or_else(|| beside.join(FIXTURES))
 }
 
 /// Reads all cases in the directory, by name, and reports all their problems together.
@@ -89,20 +103,39 @@ fn read_cases(folder: &Path, only: Option<&str>) -> Result<Vec<Case>, CliError> 
     })?;
     let mut files: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
-        .filter(|file| file.extension().is_some_and(|extension| extension == "toml") && !file.is_dir())
-        // Skips hidden files: editors lock a file with a hidden link beside it.
-        .filter(|file| !file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".")))
         .filter(|file| {
-            only.is_none_or(|part| file.file_stem().unwrap_or_default().to_string_lossy().contains(part))
+            file.extension()
+                .is_some_and(|extension| extension == "toml")
+                && !file.is_dir()
+        })
+        // Skips hidden files: editors lock a file with a hidden link beside it.
+        .filter(|file| {
+            !file
+                .file_name()
+                .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
+        })
+        .filter(|file| {
+            only.is_none_or(|part| {
+                file.file_stem()
+                    .unwrap_or_default()
+                    .to_string_lossy()
+                    .contains(part)
+            })
         })
         .collect();
     files.sort();
     if files.is_empty() {
-        let which = only.map(|part| format!(" whose name contains {part:?}")).unwrap_or_default();
-        return Err(CliError::usage(format!("no case (*.toml){which} in {shown}")));
+        let which = only
+            .map(|part| format!(" whose name contains {part:?}"))
+            .unwrap_or_default();
+        return Err(CliError::usage(format!(
+            "no case (*.toml){which} in {shown}"
+        )));
     }
-    let (cases, problems): (Vec<_>, Vec<_>) =
-        files.iter().map(|file| Case::read(file)).partition(Result::is_ok);
+    let (cases, problems): (Vec<_>, Vec<_>) = files
+        .iter()
+        .map(|file| Case::read(file))
+        .partition(Result::is_ok);
     let problems: Vec<String> = problems.into_iter().filter_map(Result::err).collect();
     if !problems.is_empty() {
         return Err(CliError::usage(problems.join("\n")));
@@ -117,14 +150,21 @@ fn artifacts(path: &Path) -> Result<Vec<Artifact>, CliError> {
         return Ok(vec![Artifact::with_manifest_in(path.to_owned(), folder)]);
     }
     let Some(project) = Project::find(path) else {
-        return Err(CliError::usage(format!("{}: expected a module, or {WHAT_IS_ONE}", path.display())));
+        return Err(CliError::usage(format!(
+            "{}: expected a module, or {WHAT_IS_ONE}",
+            path.display()
+        )));
     };
-    project.build(&BuildStop::default()).map_err(|error| match error {
-        BuildError::NoTool { .. } | BuildError::NoModule(_) => CliError::usage(error.to_string()),
-        BuildError::Failed { .. } | BuildError::NotInstalled(_) | BuildError::Stopped => {
-            CliError::failed(error.to_string())
-        }
-    })
+    project
+        .build(&BuildStop::default())
+        .map_err(|error| match error {
+            BuildError::NoTool { .. } | BuildError::NoModule(_) => {
+                CliError::usage(error.to_string())
+            }
+            BuildError::Failed { .. } | BuildError::NotInstalled(_) | BuildError::Stopped => {
+                CliError::failed(error.to_string())
+            }
+        })
 }
 
 async fn run_case(
@@ -134,10 +174,18 @@ async fn run_case(
     bless: bool,
 ) -> Result<Ran, CliError> {
     let wrong = |message: String| CliError::usage(format!("{}: {message}", case.file.display()));
-    let handler = &loaded.handler(case.kind.as_ref()).map_err(|message| wrong(format!("kind: {message}")))?;
+    let handler = &loaded
+        .handler(case.kind.as_ref())
+        .map_err(|message| wrong(format!("kind: {message}")))?;
     case.job.validate(&handler.kind).map_err(wrong)?;
-    let trial = trial::run(&loaded.sandbox, handler, case.job.clone(), databases).await.map_err(wrong)?;
-    for warning in trial.log.lines().filter_map(|line| line.strip_prefix("WARN mock: ")) {
+    let trial = trial::run(&loaded.sandbox, handler, case.job.clone(), databases)
+        .await
+        .map_err(wrong)?;
+    for warning in trial
+        .log
+        .lines()
+        .filter_map(|line| line.strip_prefix("WARN mock: "))
+    {
         note(&plain(&format!("warning: {}: {warning}", case.name)));
     }
     let mut differences = match &case.expect {
@@ -151,10 +199,16 @@ async fn run_case(
     let blessed = bless && !differences.is_empty();
     if blessed {
         let text = bless::blessed(&case, &trial).map_err(wrong)?;
-        std::fs::write(&case.file, text).map_err(|error| wrong(format!("cannot be written: {error}")))?;
+        std::fs::write(&case.file, text)
+            .map_err(|error| wrong(format!("cannot be written: {error}")))?;
         differences.clear();
     }
-    Ok(Ran { case, trial, differences, blessed })
+    Ok(Ran {
+        case,
+        trial,
+        differences,
+        blessed,
+    })
 }
 
 impl Ran {
@@ -175,14 +229,28 @@ fn show(out: &mut Out, all: &[Ran]) {
     let mut table = Table::new(&["case", "", "outcome", "time", "memory"]);
     for ran in all {
         let (time, memory) = report::cost(&ran.trial);
-        table.row([ran.case.name.as_str(), ran.word(), ran.trial.outcome.as_str(), &time, &memory]);
+        table.row([
+            ran.case.name.as_str(),
+            ran.word(),
+            ran.trial.outcome.as_str(),
+            &time,
+            &memory,
+        ]);
     }
     table.print(out, "no cases");
     for ran in all.iter().filter(|ran| !ran.passed()) {
         out.line("");
-        out.line(&format!("{} ({})", plain(&ran.case.name), plain(&ran.case.file.display().to_string())));
+        out.line(&format!(
+            "{} ({})",
+            plain(&ran.case.name),
+            plain(&ran.case.file.display().to_string())
+        ));
         for difference in &ran.differences {
-            out.line(&format!("  {:10} expected {}", difference.what, plain(&difference.expected)));
+            out.line(&format!(
+                "  {:10} expected {}",
+                difference.what,
+                plain(&difference.expected)
+            ));
             out.line(&format!("  {:10} got      {}", "", plain(&difference.got)));
         }
         for line in ran.trial.log.lines() {
@@ -194,7 +262,11 @@ fn show(out: &mut Out, all: &[Ran]) {
     let passed = all.len() - failed - blessed;
     // Flushes stdout first, so that a terminal shows the summary last.
     out.flush();
-    let blessed = if blessed > 0 { format!(", {blessed} blessed") } else { String::new() };
+    let blessed = if blessed > 0 {
+        format!(", {blessed} blessed")
+    } else {
+        String::new()
+    };
     note(&format!("{passed} passed, {failed} failed{blessed}"));
 }
 

@@ -59,8 +59,14 @@ pub(super) struct VersionOut {
 /// Runs `handler versions`.
 pub(super) async fn run(context: &mut Context, kind: &Name) -> Result<ExitCode, CliError> {
     let subject = ModuleVersions::find(context, kind).await?;
-    let serving = subject.serving().map(|version| (kind.clone(), version.full_name()));
-    for line in subject.fleet.differing(&serving.into_iter().collect(), Duration::ZERO).await {
+    let serving = subject
+        .serving()
+        .map(|version| (kind.clone(), version.full_name()));
+    for line in subject
+        .fleet
+        .differing(&serving.into_iter().collect(), Duration::ZERO)
+        .await
+    {
         note(&plain(&format!("warning: {line}")));
     }
     Ok(show(context, subject.all(), "directory"))
@@ -85,10 +91,19 @@ pub(super) fn show(context: &mut Context, versions: Vec<VersionOut>, place: &str
         ];
         table.row([
             short(&version.sha256).to_owned(),
-            version.manifest_sha256.as_deref().map_or("-", short).to_owned(),
+            version
+                .manifest_sha256
+                .as_deref()
+                .map_or("-", short)
+                .to_owned(),
             version.loaded_at.unwrap_or_default(),
             format!("{} bytes", version.size_bytes),
-            places.iter().filter(|(is, _)| *is).map(|(_, place)| *place).collect::<Vec<_>>().join(", "),
+            places
+                .iter()
+                .filter(|(is, _)| *is)
+                .map(|(_, place)| *place)
+                .collect::<Vec<_>>()
+                .join(", "),
         ]);
     }
     table.print(&mut context.out, "no versions");
@@ -105,9 +120,13 @@ impl<'a> ModuleVersions<'a> {
 
     /// Finds the module that serves a kind, or could serve it, or has served it. Does not read the kept versions:
     /// removing a pin needs no right to read them.
-    pub(super) async fn find_without_versions(context: &Context, kind: &'a Name) -> Result<Self, CliError> {
+    pub(super) async fn find_without_versions(
+        context: &Context,
+        kind: &'a Name,
+    ) -> Result<Self, CliError> {
         let (dir, cache_dir) = config::handlers(&context.layers, &context.machine)?;
-        hourhand_admin::setup::check_handlers_dir(&dir).map_err(|e| CliError::usage(format!("{e:#}")))?;
+        hourhand_admin::setup::check_handlers_dir(&dir)
+            .map_err(|e| CliError::usage(format!("{e:#}")))?;
         let versions = cache_dir.map(|cache| Versions::of_folder(&cache, &dir).read_only());
         let fleet = Fleet::ask(context).await;
         let survey = Survey::of(&dir, versions, fleet.canaries.as_deref())
@@ -117,14 +136,26 @@ impl<'a> ModuleVersions<'a> {
         let mut places: Vec<usize> = (0..survey.names.len()).collect();
         places.sort_by_key(|place| survey.names[*place].stem != kind.as_str());
         let first = |knows: &dyn Fn(&SurveyedName) -> bool| {
-            places.iter().copied().find(|place| knows(&survey.names[*place]))
+            places
+                .iter()
+                .copied()
+                .find(|place| knows(&survey.names[*place]))
         };
         let place = decision
             .server(kind)
-            .or_else(|| first(&|name| name.knows(kind) || name.stem == kind.as_str() && name.pin.is_some()))
+            .or_else(|| {
+                first(&|name| name.knows(kind) || name.stem == kind.as_str() && name.pin.is_some())
+            })
             .or_else(|| first(&|name| survey.has_served(&name.stem, kind)));
         let place = place.ok_or_else(|| unknown(kind, &dir, &decision))?;
-        Ok(Self { kind, survey, fleet, place, kept: Vec::new(), history: History::default() })
+        Ok(Self {
+            kind,
+            survey,
+            fleet,
+            place,
+            kept: Vec::new(),
+            history: History::default(),
+        })
     }
 
     pub(super) fn name(&self) -> &SurveyedName {
@@ -149,12 +180,21 @@ impl<'a> ModuleVersions<'a> {
 
     /// The version of this module that serves now.
     fn serving(&self) -> Option<&VersionKey> {
-        Some(&self.name().of(self.survey.decide().sources[self.place]?)?.version)
+        Some(
+            &self
+                .name()
+                .of(self.survey.decide().sources[self.place]?)?
+                .version,
+        )
     }
 
     /// The pinned version, if it can serve.
     pub(super) fn pinned(&self) -> Option<&VersionKey> {
-        self.name().pinned.as_ref().filter(|found| found.kinds.is_ok()).map(|found| &found.version)
+        self.name()
+            .pinned
+            .as_ref()
+            .filter(|found| found.kinds.is_ok())
+            .map(|found| &found.version)
     }
 
     /// The version that served before the current one, or before a stable version that has never served.
@@ -163,7 +203,9 @@ impl<'a> ModuleVersions<'a> {
             (Some(pinned), _) => self.history.before(pinned),
             // The pinned version cannot serve, so the last one keeps serving.
             (None, Some(_)) => self.history.before(&self.history.newest()?.version),
-            (None, None) => self.history.before_folder(self.promoted().or(self.in_folder())),
+            (None, None) => self
+                .history
+                .before_folder(self.promoted().or(self.in_folder())),
         };
         served.map(|served| &served.version)
     }
@@ -172,7 +214,10 @@ impl<'a> ModuleVersions<'a> {
     fn hashes(&self) -> Vec<&str> {
         let kept = |sha256: &str| self.kept.iter().any(|version| version.sha256 == sha256);
         let mut all: Vec<&str> = Vec::new();
-        for version in [self.promoted(), self.in_folder(), self.pinned()].into_iter().flatten() {
+        for version in [self.promoted(), self.in_folder(), self.pinned()]
+            .into_iter()
+            .flatten()
+        {
             if !kept(&version.sha256) && !all.contains(&version.sha256.as_str()) {
                 all.push(&version.sha256);
             }
@@ -183,19 +228,30 @@ impl<'a> ModuleVersions<'a> {
 
     /// All known pairs of module and manifest, with the last served first.
     fn versions(&self) -> Vec<VersionKey> {
-        let served = || self.history.served().iter().rev().map(|served| &served.version);
+        let served = || {
+            self.history
+                .served()
+                .iter()
+                .rev()
+                .map(|served| &served.version)
+        };
         let mut all: Vec<VersionKey> = Vec::new();
         for sha256 in self.hashes() {
             let before = all.len();
-            let known =
-                [self.promoted(), self.in_folder(), self.pinned()].into_iter().flatten().chain(served());
+            let known = [self.promoted(), self.in_folder(), self.pinned()]
+                .into_iter()
+                .flatten()
+                .chain(served());
             for version in known.filter(|version| version.sha256 == sha256) {
                 if !all.contains(version) {
                     all.push(version.clone());
                 }
             }
             if all.len() == before {
-                all.push(VersionKey { sha256: sha256.to_owned(), manifest: ManifestKey::Directory });
+                all.push(VersionKey {
+                    sha256: sha256.to_owned(),
+                    manifest: ManifestKey::Directory,
+                });
             }
         }
         all
@@ -204,21 +260,34 @@ impl<'a> ModuleVersions<'a> {
     fn all(&self) -> Vec<VersionOut> {
         let line = |version: VersionKey| {
             let kept = self.kept.iter().find(|kept| kept.sha256 == version.sha256);
-            let beside = [self.name().stable(), self.name().in_folder(), self.name().pinned.as_ref()]
-                .into_iter()
-                .flatten();
-            let size =
-                beside.filter(|found| found.version.sha256 == version.sha256).map(|f| f.size_bytes).next();
+            let beside = [
+                self.name().stable(),
+                self.name().in_folder(),
+                self.name().pinned.as_ref(),
+            ]
+            .into_iter()
+            .flatten();
+            let size = beside
+                .filter(|found| found.version.sha256 == version.sha256)
+                .map(|f| f.size_bytes)
+                .next();
             VersionOut {
                 manifest_sha256: version.manifest.hash().map(str::to_owned),
                 loaded_at: kept.map(|version| rfc3339(version.since_ms)),
-                size_bytes: kept.map(|version| version.size_bytes).or(size).unwrap_or_default(),
+                size_bytes: kept
+                    .map(|version| version.size_bytes)
+                    .or(size)
+                    .unwrap_or_default(),
                 in_folder: self.in_folder() == Some(&version),
                 pinned: self.pinned() == Some(&version),
                 promoted: self.promoted() == Some(&version),
                 serves: self.serving() == Some(&version),
                 kept: kept.is_some(),
-                served: self.history.served().iter().any(|served| served.version == version),
+                served: self
+                    .history
+                    .served()
+                    .iter()
+                    .any(|served| served.version == version),
                 before: self.before() == Some(&version),
                 sha256: version.sha256,
             }
@@ -231,7 +300,10 @@ impl<'a> ModuleVersions<'a> {
     pub(super) async fn check_promoted_is_known(&self) -> Result<(), CliError> {
         let known: Vec<String> = self.versions().iter().map(VersionKey::full_name).collect();
         let promoted = self.fleet.promoted(self.kind).await;
-        let Some((version, runner)) = promoted.iter().find(|(version, _)| !known.contains(version)) else {
+        let Some((version, runner)) = promoted
+            .iter()
+            .find(|(version, _)| !known.contains(version))
+        else {
             return Ok(());
         };
         Err(CliError::conflict(format!(
@@ -247,7 +319,11 @@ impl<'a> ModuleVersions<'a> {
                 None => "no versions are kept, as cache_dir is off".to_owned(),
                 Some(versions) => format!("kept in {}", versions.dir().display()),
             };
-            let how = if self.hashes().len() > 1 { ": --to HASH pins any of them" } else { "" };
+            let how = if self.hashes().len() > 1 {
+                ": --to HASH pins any of them"
+            } else {
+                ""
+            };
             return Err(CliError::not_found(format!(
                 "no earlier version of {} has served from {}; {} ({kept}){how}",
                 self.kind,
@@ -266,11 +342,17 @@ impl<'a> ModuleVersions<'a> {
 
     /// Finds a version by its name: see [`matching`].
     pub(super) fn named(&self, name: &str, hold: bool) -> Result<StoredVersion, CliError> {
-        let serving =
-            self.pinned().or(self.promoted()).or_else(|| self.history.last().map(|last| &last.version));
+        let serving = self
+            .pinned()
+            .or(self.promoted())
+            .or_else(|| self.history.last().map(|last| &last.version));
         let found = matching(name, self.versions(), serving, hold)?;
-        let has_served =
-            |version: &&VersionKey| self.history.served().iter().any(|it| it.version == **version);
+        let has_served = |version: &&VersionKey| {
+            self.history
+                .served()
+                .iter()
+                .any(|it| it.version == **version)
+        };
         let chosen = found.iter().find(has_served).or(found.first());
         let Some(version) = chosen else {
             let file = self.file();
@@ -292,7 +374,11 @@ impl<'a> ModuleVersions<'a> {
 
     /// Reads a version from the directory, the cache or the pin.
     fn stored(&self, version: &VersionKey) -> Result<Option<StoredVersion>, CliError> {
-        if let Some((_, stored)) = self.name().promoted().filter(|(found, _)| found.version == *version) {
+        if let Some((_, stored)) = self
+            .name()
+            .promoted()
+            .filter(|(found, _)| found.version == *version)
+        {
             return Ok(Some(stored.clone()));
         }
         if self.in_folder() == Some(version)
@@ -301,8 +387,10 @@ impl<'a> ModuleVersions<'a> {
             return Ok(Some(stored));
         }
         if let Some(versions) = self.survey.versions()
-            && let Some(stored) =
-                versions.stored(self.stem(), version).or_else(gone).map_err(|e| self.unreadable(&e))?
+            && let Some(stored) = versions
+                .stored(self.stem(), version)
+                .or_else(gone)
+                .map_err(|e| self.unreadable(&e))?
         {
             return Ok(Some(stored));
         }
@@ -316,12 +404,22 @@ impl<'a> ModuleVersions<'a> {
     /// The short name of a version: the module's hash, with that of the manifest if the module has several.
     pub(super) fn call(&self, version: &VersionKey) -> String {
         let others = self.versions();
-        let has_several = others.iter().any(|other| other.sha256 == version.sha256 && other != version);
-        if has_several { version.full_name() } else { short(&version.sha256).to_owned() }
+        let has_several = others
+            .iter()
+            .any(|other| other.sha256 == version.sha256 && other != version);
+        if has_several {
+            version.full_name()
+        } else {
+            short(&version.sha256).to_owned()
+        }
     }
 
     fn existing(&self) -> String {
-        let all: Vec<String> = self.versions().iter().map(|version| self.call(version)).collect();
+        let all: Vec<String> = self
+            .versions()
+            .iter()
+            .map(|version| self.call(version))
+            .collect();
         if all.is_empty() {
             "there are no versions".to_owned()
         } else {
@@ -330,8 +428,11 @@ impl<'a> ModuleVersions<'a> {
     }
 
     fn unreadable(&self, error: &io::Error) -> CliError {
-        let dir =
-            self.survey.versions().map(|versions| versions.dir().display().to_string()).unwrap_or_default();
+        let dir = self
+            .survey
+            .versions()
+            .map(|versions| versions.dir().display().to_string())
+            .unwrap_or_default();
         CliError::failed(format!(
             "cannot read the versions in {dir}: {error}; run this as the runner's user, and with its cache_dir"
         ))
@@ -346,20 +447,29 @@ pub(super) fn matching(
     serving: Option<&VersionKey>,
     hold: bool,
 ) -> Result<Vec<VersionKey>, CliError> {
-    let (module, manifest) = name.split_once('+').map_or((name, None), |(module, rest)| (module, Some(rest)));
+    let (module, manifest) = name
+        .split_once('+')
+        .map_or((name, None), |(module, rest)| (module, Some(rest)));
     let wanted = pins::wanted(module).map_err(CliError::usage)?;
     found.retain(|version| version.sha256.starts_with(&wanted));
     if let Some(first) = found.first()
         && let Some(other) = found.iter().find(|version| version.sha256 != first.sha256)
     {
         let both = format!("{} and of {}", first.sha256, other.sha256);
-        return Err(CliError::conflict(format!("{module} is the start of {both}")));
+        return Err(CliError::conflict(format!(
+            "{module} is the start of {both}"
+        )));
     }
     match manifest {
         Some(NO_MANIFEST) => found.retain(|version| version.manifest.hash().is_none()),
         Some(manifest) => {
             let manifest = pins::wanted(manifest).map_err(CliError::usage)?;
-            found.retain(|version| version.manifest.hash().is_some_and(|hash| hash.starts_with(&manifest)));
+            found.retain(|version| {
+                version
+                    .manifest
+                    .hash()
+                    .is_some_and(|hash| hash.starts_with(&manifest))
+            });
         }
         None => {}
     }
@@ -376,7 +486,11 @@ pub(super) fn matching(
 }
 
 fn gone<T>(error: io::Error) -> io::Result<Option<T>> {
-    if error.kind() == io::ErrorKind::NotFound { Ok(None) } else { Err(error) }
+    if error.kind() == io::ErrorKind::NotFound {
+        Ok(None)
+    } else {
+        Err(error)
+    }
 }
 
 /// The first 12 digits of a hash, as in the records of jobs.
@@ -386,6 +500,13 @@ fn short(sha256: &str) -> &str {
 
 fn unknown(kind: &Name, dir: &Path, decision: &Decision) -> CliError {
     let kinds: Vec<&str> = decision.by_kind.keys().map(Name::as_str).collect();
-    let there = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
-    CliError::not_found(format!("no module in {} serves {kind}; served kinds: {there}", dir.display()))
+    let there = if kinds.is_empty() {
+        "none".to_owned()
+    } else {
+        kinds.join(", ")
+    };
+    CliError::not_found(format!(
+        "no module in {} serves {kind}; served kinds: {there}",
+        dir.display()
+    ))
 }

@@ -121,8 +121,11 @@ impl Ending {
         let counted = COUNTED_FOR_JOB + f64::from(load.payload_bytes) + self.attempts * attempt;
         let of_all_kinds = |limit: u64| limit as f64 * f64::from(load.kinds);
         let by_bytes = retention.bytes.map(|bytes| of_all_kinds(bytes) / counted);
-        let limits =
-            [retention.age_ms.map(|ms| self.within(ms)), retention.count.map(of_all_kinds), by_bytes];
+        let limits = [
+            retention.age_ms.map(|ms| self.within(ms)),
+            retention.count.map(of_all_kinds),
+            by_bytes,
+        ];
         limits.into_iter().flatten().fold(f64::INFINITY, f64::min)
     }
 
@@ -133,7 +136,11 @@ impl Ending {
         let journals = kept.min(self.within(JOURNAL_MS_MAX)) * self.attempts;
         let mut because = format!("{} jobs × {} B", whole(kept), whole(job));
         if costs.journal_bytes > 0.0 {
-            because += &format!(" + {} journals × {} B", whole(journals), whole(costs.journal_bytes));
+            because += &format!(
+                " + {} journals × {} B",
+                whole(journals),
+                whole(costs.journal_bytes)
+            );
         }
         (kept * job + journals * costs.journal_bytes, because)
     }
@@ -143,7 +150,11 @@ impl Ending {
 pub(super) fn needs(load: &Load, costs: &Costs, set: &Setting) -> Vec<Need> {
     let mut all = Vec::new();
     let mut add = |name, value: f64, because: String| {
-        all.push(Need { name, value, because });
+        all.push(Need {
+            name,
+            value,
+            because,
+        });
         value
     };
     let mean = add(
@@ -151,13 +162,22 @@ pub(super) fn needs(load: &Load, costs: &Costs, set: &Setting) -> Vec<Need> {
         load.per_second(),
         format!("{} a day / 86,400 s", whole(load.jobs_per_day as f64)),
     );
-    let peak = add("peak_per_second", load.peak_per_second(), format!("{} × the mean", load.peak));
+    let peak = add(
+        "peak_per_second",
+        load.peak_per_second(),
+        format!("{} × the mean", load.peak),
+    );
 
     let kept = |ms: u64| mean * ms as f64 / 1_000.0;
     let waiting = kept(load.delay_ms);
-    let completing = Ending { per_day: load.jobs_per_day - load.dead_per_day, attempts: 1.0 };
+    let completing = Ending {
+        per_day: load.jobs_per_day - load.dead_per_day,
+        attempts: 1.0,
+    };
     let by_settings = completing.kept_by(&set.finished, load);
-    let finished = load.retention_ms.map_or(by_settings, |ms| completing.within(ms));
+    let finished = load
+        .retention_ms
+        .map_or(by_settings, |ms| completing.within(ms));
     let limits = match finished > by_settings {
         true => ": completed_age, completed_count and completed_bytes must allow so many",
         false => "",
@@ -165,25 +185,41 @@ pub(super) fn needs(load: &Load, costs: &Costs, set: &Setting) -> Vec<Need> {
     let waiting = add(
         "waiting_jobs_bytes",
         waiting * costs.waiting_job_bytes,
-        format!("{} jobs × {} B", whole(waiting), whole(costs.waiting_job_bytes)),
+        format!(
+            "{} jobs × {} B",
+            whole(waiting),
+            whole(costs.waiting_job_bytes)
+        ),
     );
     let (room, because) = completing.room(finished, costs);
     let done = add("finished_jobs_bytes", room, because + limits);
-    let dying = Ending { per_day: load.dead_per_day, attempts: MAX_ATTEMPTS_DEFAULT.into() };
+    let dying = Ending {
+        per_day: load.dead_per_day,
+        attempts: MAX_ATTEMPTS_DEFAULT.into(),
+    };
     let (mut dead, mut dead_bytes) = (0.0, 0.0);
     if load.dead_per_day > 0 {
         dead = dying.kept_by(&set.dead, load);
         let (room, because) = dying.room(dead, costs);
-        let limit = if set.dead.bytes.is_none() { ": dead_bytes would limit them" } else { "" };
+        let limit = if set.dead.bytes.is_none() {
+            ": dead_bytes would limit them"
+        } else {
+            ""
+        };
         dead_bytes = add("dead_letters_bytes", room, because + limit);
     }
     // The id of a retained job is part of its record, so it is not counted again.
-    let without_record = |ending: &Ending, kept: f64| (ending.within(set.ids.age_ms) - kept).max(0.0);
+    let without_record =
+        |ending: &Ending, kept: f64| (ending.within(set.ids.age_ms) - kept).max(0.0);
     let ids = without_record(&completing, finished) + without_record(&dying, dead);
     let ids = add(
         "remembered_ids_bytes",
         (ids * costs.remembered_id_bytes).min(set.ids.bytes as f64),
-        format!("{} ids × {:.0} B, at most id_memory_bytes", whole(ids), costs.remembered_id_bytes),
+        format!(
+            "{} ids × {:.0} B, at most id_memory_bytes",
+            whole(ids),
+            costs.remembered_id_bytes
+        ),
     );
     add(
         "store_data_bytes",
@@ -203,7 +239,9 @@ pub(super) fn needs(load: &Load, costs: &Costs, set: &Setting) -> Vec<Need> {
         add(
             "store_servers",
             (busy / USE).ceil().max(1.0),
-            format!("one for each {USE} cores, because a server runs scripts on one core; as many shards"),
+            format!(
+                "one for each {USE} cores, because a server runs scripts on one core; as many shards"
+            ),
         );
     }
 
@@ -271,7 +309,11 @@ mod tests {
             is_embedded,
         };
         let all = needs(load, costs, &set);
-        move |name| all.iter().find(|need| need.name == name).map_or(f64::NAN, |need| need.value)
+        move |name| {
+            all.iter()
+                .find(|need| need.name == name)
+                .map_or(f64::NAN, |need| need.value)
+        }
     }
 
     const LOAD: Load = Load {
@@ -301,30 +343,53 @@ mod tests {
             retention_ms: None,
             ..LOAD
         };
-        let need = of(&load, &Costs { log_bytes: 65_000.0, journal_bytes: 6_000.0, ..COSTS }, false);
+        let need = of(
+            &load,
+            &Costs {
+                log_bytes: 65_000.0,
+                journal_bytes: 6_000.0,
+                ..COSTS
+            },
+            false,
+        );
         assert_eq!(need("finished_jobs_bytes"), 3.0 * 1_024.0 * 71_500.0);
         // Dead letters stay for 30 days, and their journals for 7.
-        let dead = 300.0 * (500.0 + 4.0 * COUNTED_FOR_ATTEMPT + 5.0 * 65_000.0) + 70.0 * 5.0 * 6_000.0;
+        let dead =
+            300.0 * (500.0 + 4.0 * COUNTED_FOR_ATTEMPT + 5.0 * 65_000.0) + 70.0 * 5.0 * 6_000.0;
         assert!((need("dead_letters_bytes") - dead).abs() < 1.0);
     }
 
     #[test]
     fn old_dead_letters_do_not_stand_in_for_remembered_ids() {
-        let load = Load { jobs_per_day: 100_000, dead_per_day: 1_000, retention_ms: None, ..LOAD };
+        let load = Load {
+            jobs_per_day: 100_000,
+            dead_per_day: 1_000,
+            retention_ms: None,
+            ..LOAD
+        };
         // Of the 50,000 jobs of 12 hours, 10,000 completed ones and all 500 dead letters have a record.
-        assert_eq!((of(&load, &COSTS, false)("remembered_ids_bytes") / 200.0).round(), 39_500.0);
+        assert_eq!(
+            (of(&load, &COSTS, false)("remembered_ids_bytes") / 200.0).round(),
+            39_500.0
+        );
     }
 
     #[test]
     fn each_figure_follows_from_the_load_and_what_a_job_costs() {
         let load = LOAD;
         let need = of(&load, &COSTS, false);
-        assert_eq!((need("mean_per_second"), need("peak_per_second")), (100.0, 300.0));
+        assert_eq!(
+            (need("mean_per_second"), need("peak_per_second")),
+            (100.0, 300.0)
+        );
         assert_eq!(need("waiting_jobs_bytes"), 6_000.0 * 400.0);
         assert_eq!(need("finished_jobs_bytes"), 360_000.0 * 500.0);
         // 12 hours of ids exceed `id_memory_bytes`.
         assert_eq!(need("remembered_ids_bytes"), f64::from(64 << 20));
-        assert_eq!(need("store_data_bytes"), 2_400_000.0 + 180_000_000.0 + f64::from(64 << 20));
+        assert_eq!(
+            need("store_data_bytes"),
+            2_400_000.0 + 180_000_000.0 + f64::from(64 << 20)
+        );
         assert!((need("store_cores") - 0.03).abs() < 1e-9);
         assert_eq!(need("store_servers"), 1.0);
         assert_eq!(need("running_jobs"), 300.0);
@@ -332,11 +397,28 @@ mod tests {
         // Slots decide: 300 jobs at 60 per runner need more runners than 3.06 cores at 1.2 per runner.
         assert_eq!(need("runners"), 5.0);
         assert_eq!(need("runner_memory_bytes"), 40_000_000.0 + 60.0 * 100_000.0);
-        assert!(of(&load, &COSTS, true)("store_servers").is_nan(), "an embedded store has none");
+        assert!(
+            of(&load, &COSTS, true)("store_servers").is_nan(),
+            "an embedded store has none"
+        );
 
-        let by_settings = of(&Load { retention_ms: None, ..load.clone() }, &COSTS, false);
+        let by_settings = of(
+            &Load {
+                retention_ms: None,
+                ..load.clone()
+            },
+            &COSTS,
+            false,
+        );
         assert_eq!(by_settings("finished_jobs_bytes"), 10_000.0 * 500.0);
-        let huge = of(&Load { jobs_per_day: 864_000_000, ..load }, &COSTS, false);
+        let huge = of(
+            &Load {
+                jobs_per_day: 864_000_000,
+                ..load
+            },
+            &COSTS,
+            false,
+        );
         assert_eq!(huge("store_servers"), 5.0, "3 cores of scripts");
     }
 }

@@ -49,7 +49,14 @@ mod tests {
         let nested = |levels| format!("a = {}1{}", "{b.c = ".repeat(levels), "}".repeat(levels));
         assert_eq!(too_deep_at(&nested(DEPTH_MAX / 2)), None);
         assert!(too_deep_at(&nested(DEPTH_MAX / 2 + 1)).is_some());
-        let flat = format!("a = [{}]\nb = '{1}' # {1}\n", "{b.c = [1.5]},".repeat(200), "[{.".repeat(200));
-        assert_eq!(too_deep_at(&(flat + &"[t.u]\nv.w = 1.5\n".repeat(200))), None);
+        let flat = format!(
+            "a = [{}]\nb = '{1}' # {1}\n",
+            "{b.c = [1.5]},".repeat(200),
+            "[{.".repeat(200)
+        );
+        assert_eq!(
+            too_deep_at(&(flat + &"[t.u]\nv.w = 1.5\n".repeat(200))),
+            None
+        );
     }
 }

@@ -56,14 +56,22 @@ impl Watch {
                 self.signed.insert(name, steps(sign));
             }
         } else {
-            self.signed = signs.iter().map(|(name, sign)| (*name, steps(sign))).collect();
+            self.signed = signs
+                .iter()
+                .map(|(name, sign)| (*name, steps(sign)))
+                .collect();
         }
         !stuck
     }
 
     /// Logs the stalled loops.
     pub fn log_stalled(&mut self, signs: &[(&'static str, Sign)], now: Monotonic) {
-        for Stuck { name, since, blocked } in self.stuck(signs, now) {
+        for Stuck {
+            name,
+            since,
+            blocked,
+        } in self.stuck(signs, now)
+        {
             let seconds = since.as_secs();
             Trouble::Stalled.recur(name, format_args!("no progress for {seconds} s"));
             if blocked {
@@ -80,12 +88,21 @@ impl Watch {
 
     /// The stalled loops that are due to be logged now.
     fn stuck(&mut self, signs: &[(&'static str, Sign)], now: Monotonic) -> Vec<Stuck> {
-        self.still.retain(|name, _| signs.iter().any(|(it, _)| it == name));
+        self.still
+            .retain(|name, _| signs.iter().any(|(it, _)| it == name));
         let mut stuck = Vec::new();
         for &(name, sign) in signs {
-            let still = self.still.entry(name).or_insert(Still { sign, since: now, logged: None });
+            let still = self.still.entry(name).or_insert(Still {
+                sign,
+                since: now,
+                logged: None,
+            });
             if still.sign != sign {
-                *still = Still { sign, since: now, logged: None };
+                *still = Still {
+                    sign,
+                    since: now,
+                    logged: None,
+                };
             }
             let since = now.duration_since(still.since);
             let (blocked, most) = match sign {
@@ -93,9 +110,17 @@ impl Watch {
                 Sign::Steps(_) => (false, STILL_MAX),
                 Sign::Blocked(_) => (true, BLOCKED_MAX),
             };
-            if since >= most && still.logged.is_none_or(|logged| now.duration_since(logged) >= AGAIN_AFTER) {
+            if since >= most
+                && still
+                    .logged
+                    .is_none_or(|logged| now.duration_since(logged) >= AGAIN_AFTER)
+            {
                 still.logged = Some(now);
-                stuck.push(Stuck { name, since, blocked });
+                stuck.push(Stuck {
+                    name,
+                    since,
+                    blocked,
+                });
             }
         }
         stuck
@@ -122,7 +147,10 @@ mod tests {
                 signs[stuck] = Steps(0);
                 assert!(!watch.all_went_on(&three(signs)), "loop {stuck}");
             }
-            assert!(watch.all_went_on(&three([Steps(100); 3])), "it was only slow");
+            assert!(
+                watch.all_went_on(&three([Steps(100); 3])),
+                "it was only slow"
+            );
         }
     }
 
@@ -131,11 +159,20 @@ mod tests {
         let mut watch = Watch::default();
         assert!(watch.all_went_on(&three([Steps(1), Steps(1), Steps(5)])));
         assert!(watch.all_went_on(&three([Steps(2), Steps(2), Idle])));
-        assert!(watch.all_went_on(&three([Steps(3), Steps(3), Steps(5)])), "new work, a moment ago");
+        assert!(
+            watch.all_went_on(&three([Steps(3), Steps(3), Steps(5)])),
+            "new work, a moment ago"
+        );
         assert!(!watch.all_went_on(&three([Steps(4), Steps(4), Steps(5)])));
-        assert!(!watch.all_went_on(&three([Steps(3), Steps(9), Idle])), "another one is stuck");
+        assert!(
+            !watch.all_went_on(&three([Steps(3), Steps(9), Idle])),
+            "another one is stuck"
+        );
         assert!(watch.all_went_on(&three([Idle, Blocked(9), Steps(5)])));
-        assert!(watch.all_went_on(&[("d", Steps(0))]), "others came in their place");
+        assert!(
+            watch.all_went_on(&[("d", Steps(0))]),
+            "others came in their place"
+        );
         assert!(!watch.all_went_on(&[("d", Steps(0))]));
     }
 
@@ -144,13 +181,28 @@ mod tests {
         let (mut watch, start) = (Watch::default(), monotonic());
         let mut logged = Vec::new();
         for second in 0..=200u64 {
-            let signs = three([Steps(second), if second < 100 { Steps(7) } else { Idle }, Blocked(3)]);
+            let signs = three([
+                Steps(second),
+                if second < 100 { Steps(7) } else { Idle },
+                Blocked(3),
+            ]);
             let now = start + Duration::from_secs(second);
-            logged.extend(watch.stuck(&signs, now).into_iter().map(|it| (second, it.name, it.blocked)));
+            logged.extend(
+                watch
+                    .stuck(&signs, now)
+                    .into_iter()
+                    .map(|it| (second, it.name, it.blocked)),
+            );
         }
         assert_eq!(
             logged,
-            [(15, "b", false), (60, "c", true), (75, "b", false), (120, "c", true), (180, "c", true)]
+            [
+                (15, "b", false),
+                (60, "c", true),
+                (75, "b", false),
+                (120, "c", true),
+                (180, "c", true)
+            ]
         );
     }
 }

@@ -29,7 +29,13 @@ const BYTES_MAX: usize = 256;
 /// # Errors
 /// When the text is not a duration, or is finer than a millisecond.
 pub fn duration_ms(text: &str) -> Result<u64, String> {
-    in_ms(text, |ns| if ns % MS == 0 { Ok(ns / MS) } else { Err(": it is finer than a millisecond") })
+    in_ms(text, |ns| {
+        if ns % MS == 0 {
+            Ok(ns / MS)
+        } else {
+            Err(": it is finer than a millisecond")
+        }
+    })
 }
 
 /// Parses a duration that a program may have computed, in milliseconds, rounded up.
@@ -41,9 +47,12 @@ pub fn rounded_ms(text: &str) -> Result<u64, String> {
 }
 
 fn in_ms(text: &str, ms_of: fn(u128) -> Result<u128, &'static str>) -> Result<u64, String> {
-    let ms = nanoseconds(text).and_then(|ns| Ok(u64::try_from(ms_of(ns)?).map_err(|_| ": it is too long")?));
+    let ms = nanoseconds(text)
+        .and_then(|ns| Ok(u64::try_from(ms_of(ns)?).map_err(|_| ": it is too long")?));
     ms.map_err(|hint| {
-        cut_short(format!("expected a duration such as 500ms, 3s or 1h30m, got {text:?}{hint}"))
+        cut_short(format!(
+            "expected a duration such as 500ms, 3s or 1h30m, got {text:?}{hint}"
+        ))
     })
 }
 
@@ -62,13 +71,19 @@ fn nanoseconds(text: &str) -> Result<u128, Cow<'static, str>> {
     }
     let own = match text.strip_prefix('P') {
         Some(period) => of_iso(period)?,
-        None if text.contains(':') => of_clock(text).ok_or(": with colons it is hours:minutes:seconds")?,
+        None if text.contains(':') => {
+            of_clock(text).ok_or(": with colons it is hours:minutes:seconds")?
+        }
         None => text.to_owned(),
     };
     let (mut rest, mut units, mut total) = (own.as_str(), UNITS.as_slice(), 0);
     while !rest.is_empty() {
         let (number, after) = split_number(rest).ok_or("")?;
-        let (unit, tail) = after.split_at(after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len()));
+        let (unit, tail) = after.split_at(
+            after
+                .find(|c: char| !c.is_alphabetic())
+                .unwrap_or(after.len()),
+        );
         let Some(at) = units.iter().position(|(name, _)| *name == unit) else {
             let known = UNITS.iter().any(|(name, _)| *name == unit);
             return Err(if known {
@@ -89,17 +104,22 @@ fn of_iso(period: &str) -> Result<String, &'static str> {
     const FORM: &str = ": in ISO 8601 it is as in PT30M or P1DT2H";
     let (date, time) = period.split_once('T').unwrap_or((period, ""));
     // PHP writes the parts that are 0 too.
-    let date = ["0Y", "0M"].iter().fold(date, |date, zero| date.strip_prefix(zero).unwrap_or(date));
+    let date = ["0Y", "0M"]
+        .iter()
+        .fold(date, |date, zero| date.strip_prefix(zero).unwrap_or(date));
     if date.contains(['Y', 'M']) {
         return Err(
             ": months and years have no fixed length: write days, as in P30D, or minutes, as in PT30M",
         );
     }
     let has_only = |part: &str, units: &str| {
-        part.chars().all(|c| c.is_ascii_digit() || ".,".contains(c) || units.contains(c))
+        part.chars()
+            .all(|c| c.is_ascii_digit() || ".,".contains(c) || units.contains(c))
             && part.chars().last().is_none_or(|last| units.contains(last))
     };
-    let own = format!("{date}{time}").to_ascii_lowercase().replace(',', ".");
+    let own = format!("{date}{time}")
+        .to_ascii_lowercase()
+        .replace(',', ".");
     (has_only(date, "WD") && has_only(time, "HMS") && !own.is_empty() && !own.contains("ms"))
         .then_some(own)
         .ok_or(FORM)
@@ -107,23 +127,34 @@ fn of_iso(period: &str) -> Result<String, &'static str> {
 
 /// Python's `1 day, 2:30:00` or .NET's `1.02:30:00` in our own form.
 fn of_clock(text: &str) -> Option<String> {
-    let [start, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] else { return None };
+    let [start, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] else {
+        return None;
+    };
     let (days, hours) = [" days, ", " day, ", "."]
         .iter()
         .find_map(|between| start.split_once(between))
         .unwrap_or(("0", start));
     let whole_seconds = seconds.split('.').next()?;
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    let is_clock = [days, hours, minutes, &seconds.replace('.', "")].into_iter().all(is_digits)
-        && [minutes, whole_seconds].iter().all(|part| part.len() == 2 && *part < "60");
+    let is_clock = [days, hours, minutes, &seconds.replace('.', "")]
+        .into_iter()
+        .all(is_digits)
+        && [minutes, whole_seconds]
+            .iter()
+            .all(|part| part.len() == 2 && *part < "60");
     is_clock.then(|| format!("{days}d{hours}h{minutes}m{seconds}s"))
 }
 
 /// The approximate milliseconds of a duration that is too large for exact numbers, or has an exponent.
 pub(super) fn rough_ms(text: &str) -> Option<f64> {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let (_, unit) = UNITS.iter().find(|(name, _)| *name == &text[number.len()..])?;
-    number.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'E' | b'+')).then_some(())?;
+    let (_, unit) = UNITS
+        .iter()
+        .find(|(name, _)| *name == &text[number.len()..])?;
+    number
+        .bytes()
+        .all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'E' | b'+'))
+        .then_some(())?;
     Some(number.parse::<f64>().ok()? * (*unit as f64 / MS as f64))
 }
 

@@ -5,7 +5,9 @@ const SIZES: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "
 /// A limit, without rounding: `64 MiB`, `1.5 MiB`, `1048577 bytes`. Two sizes that differ never look the same.
 pub fn exact_size(bytes: u64) -> String {
     // At most one digit after the point.
-    match SIZES.into_iter().find(|&(unit, _)| bytes >= unit && u128::from(bytes) * 10 % u128::from(unit) == 0)
+    match SIZES
+        .into_iter()
+        .find(|&(unit, _)| bytes >= unit && u128::from(bytes) * 10 % u128::from(unit) == 0)
     {
         Some((unit, name)) => format!("{} {name}", bytes as f64 / unit as f64),
         None => format!("{bytes} bytes"),

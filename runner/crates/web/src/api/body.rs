@@ -22,7 +22,15 @@ const BODY_WITHIN: Duration = Duration::from_secs(10);
 const DISCARDED_MAX: usize = 32 << 20;
 const DISCARD_FOR: Duration = Duration::from_secs(1);
 /// Other values of `Content-Encoding` are ignored: some clients put their charset or the content type there.
-const COMPRESSIONS: [&str; 7] = ["gzip", "x-gzip", "deflate", "br", "zstd", "compress", "x-compress"];
+const COMPRESSIONS: [&str; 7] = [
+    "gzip",
+    "x-gzip",
+    "deflate",
+    "br",
+    "zstd",
+    "compress",
+    "x-compress",
+];
 
 /// Reads a body of JSON in UTF-8, without a byte order mark. Many clients name another charset for plain ASCII, so the bytes decide.
 ///
@@ -34,8 +42,14 @@ pub(super) async fn read_json(
     body: &mut Body,
 ) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
     let (bytes, room) = read(api, headers, body, "application/json").await?;
-    let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let charset = kind.to_ascii_lowercase().split_once("charset=").map(|(_, name)| name.replace('"', ""));
+    let kind = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let charset = kind
+        .to_ascii_lowercase()
+        .split_once("charset=")
+        .map(|(_, name)| name.replace('"', ""));
     let got = match (&bytes[..], charset) {
         ([0xef, 0xbb, 0xbf, ..], _) => return Ok((bytes.slice(3..), room)),
         ([0x1f, 0x8b, ..], _) => not_utf8(&bytes),
@@ -60,7 +74,10 @@ pub(crate) async fn read(
     body: &mut Body,
     wanted: &str,
 ) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
-    let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let kind = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     let kind = kind.split(';').next().unwrap_or_default().trim();
     if !kind.eq_ignore_ascii_case(wanted) {
         return Err(Problem::new(
@@ -68,10 +85,22 @@ pub(crate) async fn read(
             format!("expected the header `Content-Type: {wanted}`, got {kind:?}"),
         ));
     }
-    let encodings = headers.get_all(CONTENT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    let is_compression = |name: &&str| COMPRESSIONS.iter().any(|known| name.eq_ignore_ascii_case(known));
-    if let Some(name) = encodings.flat_map(|names| names.split(',')).map(str::trim).find(is_compression) {
-        let detail = format!("expected a body without Content-Encoding, got {name:?}: send it uncompressed");
+    let encodings = headers
+        .get_all(CONTENT_ENCODING)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let is_compression = |name: &&str| {
+        COMPRESSIONS
+            .iter()
+            .any(|known| name.eq_ignore_ascii_case(known))
+    };
+    if let Some(name) = encodings
+        .flat_map(|names| names.split(','))
+        .map(str::trim)
+        .find(is_compression)
+    {
+        let detail =
+            format!("expected a body without Content-Encoding, got {name:?}: send it uncompressed");
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     }
     let take = |kib: usize| {
@@ -99,7 +128,9 @@ pub(crate) async fn collect(
 ) -> Result<Bytes, Problem> {
     let mut make_room = |bytes: &mut Vec<u8>, needed: usize| {
         if needed > max {
-            let detail = format!("expected a body of at most {max} bytes: send the jobs in several requests");
+            let detail = format!(
+                "expected a body of at most {max} bytes: send the jobs in several requests"
+            );
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
         }
         if needed > bytes.capacity() {
@@ -110,11 +141,14 @@ pub(crate) async fn collect(
         Ok(())
     };
     let mut bytes = Vec::new();
-    let length = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+    let length = headers
+        .get(CONTENT_LENGTH)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
     make_room(&mut bytes, length.unwrap_or(0))?;
     let all = async {
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| Problem::wrong(format!("the body cannot be read: {error}")))?;
+            let frame = frame
+                .map_err(|error| Problem::wrong(format!("the body cannot be read: {error}")))?;
             // Copied at once: even a frame of one byte keeps a whole buffer of the connection in memory.
             if let Some(data) = frame.data_ref() {
                 let needed = bytes.len() + data.len();
@@ -125,7 +159,9 @@ pub(crate) async fn collect(
         Ok(bytes.into())
     };
     let slow = || Problem::new(StatusCode::REQUEST_TIMEOUT, "the body comes too slowly");
-    timeout(BODY_WITHIN, all).await.unwrap_or_else(|_| Err(slow()))
+    timeout(BODY_WITHIN, all)
+        .await
+        .unwrap_or_else(|_| Err(slow()))
 }
 
 /// Reads what a refused request still sends. Its client would not see the answer otherwise.

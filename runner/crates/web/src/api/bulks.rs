@@ -56,7 +56,11 @@ impl Order {
         until_ms: u64,
     ) -> Result<Self, Problem> {
         let is_of_admins = matches!(action, Action::Retry | Action::Delete);
-        caller.check_role(if is_of_admins { Role::Admin } else { Role::Cancel })?;
+        caller.check_role(if is_of_admins {
+            Role::Admin
+        } else {
+            Role::Cancel
+        })?;
         caller.check_role(Role::Read)?;
         check_filter(caller, &filter.query, &filter.wanted)?;
         let states = action.states(&filter.query.states);
@@ -79,18 +83,32 @@ impl Order {
             (Action::Delete, [State::Dead]) => Change::DeleteDead(until_ms),
             _ => action.change(api.retention.finished),
         };
-        filter.query = ListQuery { states: states.clone(), cursor: None, ..filter.query };
+        filter.query = ListQuery {
+            states: states.clone(),
+            cursor: None,
+            ..filter.query
+        };
         let which = format!("{} ({})", action.of("all"), filter.words(given));
         // Another failure moves a job only into a filter by error, by runner, or by one waiting state.
         let follows_retries = action == Action::Cancel
-            && [State::Scheduled, State::Ready].iter().all(|state| states.contains(state))
+            && [State::Scheduled, State::Ready]
+                .iter()
+                .all(|state| states.contains(state))
             && filter.query.error.is_none()
             && filter.wanted.group.is_none()
             && !filter.wanted.names_a_runner();
         let was_there = Box::new(move |view: &JobView| {
-            was_there(view, &states, until_ms) || follows_retries && was_retrying(view, &states, until_ms)
+            was_there(view, &states, until_ms)
+                || follows_retries && was_retrying(view, &states, until_ms)
         });
-        Ok(Self { change, which, filter, until_ms, confirmed: 0, was_there })
+        Ok(Self {
+            change,
+            which,
+            filter,
+            until_ms,
+            confirmed: 0,
+            was_there,
+        })
     }
 }
 
@@ -140,7 +158,11 @@ impl Bulk {
 
     /// Works through all jobs of the order, in each queue of a caller that is bound to some.
     async fn run(&self, store: &dyn Operate, order: Order) -> Result<(), Problem> {
-        let Order { filter: Filter { query, mut wanted }, was_there, .. } = order;
+        let Order {
+            filter: Filter { query, mut wanted },
+            was_there,
+            ..
+        } = order;
         wanted.without_payloads = !self.by.payloads;
         let keeps = |view: &mut JobView| {
             hide(view, &self.by);
@@ -148,7 +170,13 @@ impl Bulk {
         };
         let mut before = Counts::default();
         for queue in self.by.queues_for(query.queue.as_ref()) {
-            let filter = (ListQuery { queue, ..query.clone() }, &wanted);
+            let filter = (
+                ListQuery {
+                    queue,
+                    ..query.clone()
+                },
+                &wanted,
+            );
             let shown = |counts: Counts| {
                 *self.counts.lock() = before.and(counts);
                 !self.was_stopped()
@@ -171,18 +199,28 @@ impl Bulks {
     ///
     /// # Errors
     /// When too many run, or the runner has no store yet.
-    pub(crate) fn start(&self, api: &Arc<Api>, by: Caller, order: Order) -> Result<Arc<Bulk>, Problem> {
+    pub(crate) fn start(
+        &self,
+        api: &Arc<Api>,
+        by: Caller,
+        order: Order,
+    ) -> Result<Arc<Bulk>, Problem> {
         let (api, opened) = (Arc::clone(api), api.store()?);
         let mut all = self.0.lock();
         let is_same = |one: &&Arc<Bulk>| {
             let has_failed = matches!(one.ended(), Some(Err(_)));
-            one.by.is_same(&by) && one.which == order.which && one.until_ms == order.until_ms && !has_failed
+            one.by.is_same(&by)
+                && one.which == order.which
+                && one.until_ms == order.until_ms
+                && !has_failed
         };
         if let Some(same) = all.iter().find(is_same) {
             return Ok(Arc::clone(same));
         }
         if all.iter().filter(|other| other.ended().is_none()).count() >= RUNNING_MAX {
-            return Err(Problem::unavailable("others are under way: wait for them, or stop one"));
+            return Err(Problem::unavailable(
+                "others are under way: wait for them, or stop one",
+            ));
         }
         let bulk = Arc::new(Bulk {
             id: getrandom::u64()
@@ -197,7 +235,8 @@ impl Bulks {
             stopped: AtomicBool::new(false),
             ended: watch::Sender::new(None),
         });
-        let oldest = (all.len() >= SHOWN_MAX).then(|| all.iter().position(|one| one.ended().is_some()));
+        let oldest =
+            (all.len() >= SHOWN_MAX).then(|| all.iter().position(|one| one.ended().is_some()));
         oldest.flatten().map(|place| all.remove(place));
         all.push(Arc::clone(&bulk));
         let started = Arc::clone(&bulk);
@@ -226,6 +265,12 @@ impl Bulks {
     /// Those that this caller may see, the newest first. Their filters may quote errors and payloads.
     pub(crate) fn seen_by(&self, caller: &Caller) -> Vec<Arc<Bulk>> {
         let sees_all = caller.queues.is_none() && caller.payloads;
-        self.0.lock().iter().rev().filter(|bulk| sees_all || caller.is_same(&bulk.by)).cloned().collect()
+        self.0
+            .lock()
+            .iter()
+            .rev()
+            .filter(|bulk| sees_all || caller.is_same(&bulk.by))
+            .cloned()
+            .collect()
     }
 }

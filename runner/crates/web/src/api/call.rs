@@ -58,12 +58,23 @@ pub(crate) struct Answer {
 impl Answer {
     pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Result<Self, Problem> {
         let body = serde_json::to_vec(value);
-        let body = body.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
-        Ok(Self { status, content_type: "application/json", headers: Vec::new(), body })
+        let body =
+            body.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
+        Ok(Self {
+            status,
+            content_type: "application/json",
+            headers: Vec::new(),
+            body,
+        })
     }
 
     pub(crate) fn text(content_type: &'static str, text: String) -> Self {
-        Self { status: StatusCode::OK, content_type, headers: Vec::new(), body: text.into_bytes() }
+        Self {
+            status: StatusCode::OK,
+            content_type,
+            headers: Vec::new(),
+            body: text.into_bytes(),
+        }
     }
 
     /// The answer, with its part of what all answers may hold until they are sent.
@@ -74,11 +85,18 @@ impl Answer {
     ) -> Result<Response<Body>, Problem> {
         let size = (self.body.len() >> 10).min(BODIES_KIB_MAX) as u32;
         let room = Arc::clone(&api.answers).try_acquire_many_owned(size);
-        let room = room.map_err(|_| Problem::unavailable("too many large answers are being sent"))?;
-        let body = Bytes::from_owner(Sending { body: self.body, _room: room, _place: place });
+        let room =
+            room.map_err(|_| Problem::unavailable("too many large answers are being sent"))?;
+        let body = Bytes::from_owner(Sending {
+            body: self.body,
+            _room: room,
+            _place: place,
+        });
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = self.status;
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(self.content_type));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static(self.content_type));
         response.headers_mut().extend(self.headers);
         Ok(response)
     }
@@ -103,12 +121,17 @@ impl Call {
     /// # Errors
     /// Without a token.
     pub(super) fn caller(&self) -> Result<&Caller, Problem> {
-        self.caller.as_ref().ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "expected a token"))
+        self.caller
+            .as_ref()
+            .ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "expected a token"))
     }
 
     /// Whether a request that needs no token has a valid one.
     pub(super) async fn has_token(&self) -> bool {
-        matches!(timeout(PROBE_WITHIN, caller_of(&self.api, &self.headers)).await, Ok(Ok(_)))
+        matches!(
+            timeout(PROBE_WITHIN, caller_of(&self.api, &self.headers)).await,
+            Ok(Ok(_))
+        )
     }
 
     /// # Errors
@@ -121,8 +144,14 @@ impl Call {
     /// which may not have more places than stay free for others.
     pub(super) fn begin_waiting(&mut self) -> bool {
         (self.body, self.room) = (Bytes::new(), None);
-        let name = self.caller.as_ref().map(|caller| Arc::clone(&caller.name)).unwrap_or_default();
-        let waiter = self.waiter.insert(Arc::clone(self.api.waiters.lock().entry(name).or_default()));
+        let name = self
+            .caller
+            .as_ref()
+            .map(|caller| Arc::clone(&caller.name))
+            .unwrap_or_default();
+        let waiter = self
+            .waiter
+            .insert(Arc::clone(self.api.waiters.lock().entry(name).or_default()));
         // The map has one reference.
         if Arc::strong_count(waiter) - 1 > self.api.waiting.available_permits() {
             self.waiter = None;
@@ -145,7 +174,9 @@ impl Call {
         if (1..=LIMIT_MAX).contains(&limit) {
             return Ok(limit);
         }
-        Err(Problem::wrong(format!("limit: expected 1 to {LIMIT_MAX}, got {limit}")))
+        Err(Problem::wrong(format!(
+            "limit: expected 1 to {LIMIT_MAX}, got {limit}"
+        )))
     }
 
     /// The name in the path.
@@ -154,7 +185,8 @@ impl Call {
     /// When it is not valid.
     pub(super) fn named<T: std::str::FromStr<Err: std::fmt::Display>>(&self) -> Result<T, Problem> {
         let name = self.name.as_deref().unwrap_or_default();
-        name.parse().map_err(|error: T::Err| Problem::wrong(error.to_string()))
+        name.parse()
+            .map_err(|error: T::Err| Problem::wrong(error.to_string()))
     }
 }
 
@@ -166,15 +198,25 @@ pub(super) async fn answer(
     request: Request<Body>,
 ) -> Response<Body> {
     let began = monotonic();
-    let answered = timeout(REQUEST_TIMEOUT, answer_in_time(Arc::clone(&api), route, name, request)).await;
-    let late = || Problem::unavailable("the request took too long: it may or may not have been done");
-    let response = answered.unwrap_or_else(|_| Err(late())).unwrap_or_else(|problem| problem.response());
+    let answered = timeout(
+        REQUEST_TIMEOUT,
+        answer_in_time(Arc::clone(&api), route, name, request),
+    )
+    .await;
+    let late =
+        || Problem::unavailable("the request took too long: it may or may not have been done");
+    let response = answered
+        .unwrap_or_else(|_| Err(late()))
+        .unwrap_or_else(|problem| problem.response());
     let is_accepted = response.status().is_success() || response.status() == StatusCode::GONE;
     if route.needs == Needs::Role(Role::Enqueue) && !is_accepted {
         api.status.metrics.enqueue_rejected(response.status());
         super::refusals::count(&api, response.status());
     }
-    let (status, took) = (response.status().as_u16(), monotonic().saturating_duration_since(began));
+    let (status, took) = (
+        response.status().as_u16(),
+        monotonic().saturating_duration_since(began),
+    );
     tracing::debug!(method = %route.method, route = route.path, status, ms = took.as_millis() as u64, "answered a request");
     response
 }
@@ -193,7 +235,11 @@ async fn answer_in_time(
             Some(_) => Some(read_json(&api, &parts.headers, &mut body).await?).unzip(),
             None => (None, None),
         };
-        let (headers, body, place) = (parts.headers, body.unwrap_or_default(), Arc::new(Mutex::new(place)));
+        let (headers, body, place) = (
+            parts.headers,
+            body.unwrap_or_default(),
+            Arc::new(Mutex::new(place)),
+        );
         Ok::<_, Problem>(Call {
             api: Arc::clone(&api),
             caller,
@@ -212,7 +258,10 @@ async fn answer_in_time(
     // Also the `{}` that some clients send to a route without a body.
     discard(body).await;
     let call = call?;
-    let is_bound = call.caller.as_ref().is_some_and(|caller| caller.queues.is_some());
+    let is_bound = call
+        .caller
+        .as_ref()
+        .is_some_and(|caller| caller.queues.is_some());
     let place = Arc::clone(&call.place);
     match run_recorded(route, call).await {
         Ok(answer) => {
@@ -233,7 +282,9 @@ async fn run_recorded(route: &Route, call: Call) -> Result<Answer, Problem> {
     if route.method.is_safe() || matches!(route.needs, Needs::Role(Role::Enqueue | Role::Cancel)) {
         return (route.run)(call).await;
     }
-    let Ok(opened) = call.store() else { return (route.run)(call).await };
+    let Ok(opened) = call.store() else {
+        return (route.run)(call).await;
+    };
     let by = call.caller()?.operator();
     Box::pin(actions::recorded(&*opened.store, &by, (route.run)(call))).await
 }
@@ -255,7 +306,9 @@ async fn admit(
 
 async fn caller_of(api: &Api, headers: &HeaderMap) -> Result<Caller, Problem> {
     let opened = api.store().ok();
-    api.tokens.caller(headers, opened.map(|opened| opened.store.clone() as _)).await
+    api.tokens
+        .caller(headers, opened.map(|opened| opened.store.clone() as _))
+        .await
 }
 
 /// The caller, if it may have now what this needs, with its place among the requests.
@@ -272,21 +325,26 @@ pub(crate) fn allowed(
             Role::Deploy
         }
         Needs::AdminOrDeploy => Role::Admin,
-        Needs::Nothing | Needs::AllQueues | Needs::AllQueuesOrDeploy | Needs::ReadOrDeploy => Role::Read,
+        Needs::Nothing | Needs::AllQueues | Needs::AllQueuesOrDeploy | Needs::ReadOrDeploy => {
+            Role::Read
+        }
     };
     // Guesses have a limit of their own.
     let name = caller.as_ref().map_or("", |caller| &caller.name);
     if !api.rate.admits(name) {
-        let detail =
-            "more requests a second than http_rate allows: wait, or send several jobs in one request";
+        let detail = "more requests a second than http_rate allows: wait, or send several jobs in one request";
         return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, detail));
     }
     let caller = caller?;
     caller.check_role(role)?;
-    if matches!(needs, Needs::AllQueues | Needs::AllQueuesOrDeploy | Needs::AdminOrDeploy)
-        && caller.queues.is_some()
+    if matches!(
+        needs,
+        Needs::AllQueues | Needs::AllQueuesOrDeploy | Needs::AdminOrDeploy
+    ) && caller.queues.is_some()
     {
-        return Err(Problem::forbidden("this answer is about all queues, and the token is bound to some"));
+        return Err(Problem::forbidden(
+            "this answer is about all queues, and the token is bound to some",
+        ));
     }
     let place = Arc::clone(&api.requests).try_acquire_owned();
     let place = place.map_err(|_| Problem::unavailable("too many requests are being worked on"))?;

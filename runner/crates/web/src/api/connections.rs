@@ -59,7 +59,11 @@ pub async fn serve(
         listener = listen(&address) => listener,
         () = &mut stop => return,
     };
-    let scheme = if certificate.is_some() { "https" } else { "http" };
+    let scheme = if certificate.is_some() {
+        "https"
+    } else {
+        "http"
+    };
     tracing::info!(address = %listener.address(&address), scheme, "the HTTP API is open");
     opened(listener.reached_at().map(|at| format!("{scheme}://{at}")));
     let certificate = certificate.map(Arc::new);
@@ -79,7 +83,9 @@ pub async fn serve(
                 continue;
             }
         };
-        let Some((place, expired)) = places.take() else { continue };
+        let Some((place, expired)) = places.take() else {
+            continue;
+        };
         let served = serve_connection(stream, certificate.clone(), place, dispatch.clone());
         tokio::spawn(async move {
             tokio::select! {
@@ -114,7 +120,10 @@ async fn serve_connection(
     let (stream, open) = Patient::new(stream, place.clone());
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(open.clone());
-        let (busy, answer) = (place.busy(), dispatch.clone().answer(request.map(Body::new)));
+        let (busy, answer) = (
+            place.busy(),
+            dispatch.clone().answer(request.map(Body::new)),
+        );
         // The body owns the guard, so that a streamed answer keeps its connection busy.
         let keep_busy = move |error: axum::Error| {
             let _busy = &busy;
@@ -125,7 +134,8 @@ async fn serve_connection(
     let mut http = http1::Builder::new();
     // hyper's timeout for a head would count the idle time before it.
     http.header_read_timeout(None).half_close(true);
-    http.max_header_size(HEAD_BYTES_MAX).max_buf_size(HEAD_BYTES_MAX);
+    http.max_header_size(HEAD_BYTES_MAX)
+        .max_buf_size(HEAD_BYTES_MAX);
     // A client that goes away is no fault of ours.
     let _ = http.serve_connection(TokioIo::new(stream), service).await;
 }
@@ -134,9 +144,9 @@ impl Listener {
     /// Where it really listens: the system chooses port 0.
     fn address(&self, wanted: &HttpAddress) -> String {
         match self {
-            Self::Tcp(listener) => {
-                listener.local_addr().map_or_else(|_| wanted.to_string(), |at| at.to_string())
-            }
+            Self::Tcp(listener) => listener
+                .local_addr()
+                .map_or_else(|_| wanted.to_string(), |at| at.to_string()),
             Self::Unix(_) => wanted.to_string(),
         }
     }
@@ -178,7 +188,13 @@ async fn listen(address: &HttpAddress) -> Listener {
     loop {
         let listened = try_listen(address).await;
         // The runners of one machine may share an address.
-        Trouble::Api.set("address", listened.as_ref().err().filter(|it| it.kind() != ErrorKind::AddrInUse));
+        Trouble::Api.set(
+            "address",
+            listened
+                .as_ref()
+                .err()
+                .filter(|it| it.kind() != ErrorKind::AddrInUse),
+        );
         let error = match listened {
             Ok(listener) => return listener,
             Err(error) => error,
@@ -208,8 +224,13 @@ async fn try_listen(address: &HttpAddress) -> io::Result<Listener> {
 
 /// Removes a socket that an ended process has left.
 async fn remove_unused(path: &Path) -> io::Result<()> {
-    let is_socket = std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
-    if is_socket && UnixStream::connect(path).await.is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused) {
+    let is_socket =
+        std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
+    if is_socket
+        && UnixStream::connect(path)
+            .await
+            .is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused)
+    {
         std::fs::remove_file(path)?;
     }
     Ok(())

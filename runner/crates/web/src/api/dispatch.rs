@@ -29,12 +29,18 @@ pub(super) struct Dispatch {
 impl Dispatch {
     pub(super) fn new(router: Router, requests: Handle) -> Self {
         let handed_over = Arc::new(Semaphore::new(HANDED_OVER_MAX));
-        Self { routes: TowerToHyperService::new(router), requests, handed_over }
+        Self {
+            routes: TowerToHyperService::new(router),
+            requests,
+            handed_over,
+        }
     }
 
     pub(super) async fn answer(self, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path();
-        let is_probe = ROUTES.iter().any(|route| route.needs == Needs::Nothing && route.path == path);
+        let is_probe = ROUTES
+            .iter()
+            .any(|route| route.needs == Needs::Nothing && route.path == path);
         let answer = async move {
             let Ok(response) = self.routes.call(request).await;
             response
@@ -50,7 +56,9 @@ impl Dispatch {
             answer.await
         });
         let failed = "the request failed: it may or may not have been done";
-        answered.await.unwrap_or_else(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, failed).response())
+        answered
+            .await
+            .unwrap_or_else(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, failed).response())
     }
 }
 
@@ -66,18 +74,30 @@ mod tests {
 
     #[tokio::test]
     async fn probes_are_answered_while_a_route_blocks_its_thread() {
-        let requests = Builder::new_multi_thread().worker_threads(1).build().expect("a thread");
+        let requests = Builder::new_multi_thread()
+            .worker_threads(1)
+            .build()
+            .expect("a thread");
         let barrier = Arc::new(Barrier::new(2));
         let in_route = Arc::clone(&barrier);
         let blocks = move || async move { (0..2).for_each(|_| _ = in_route.wait()) };
-        let router = Router::new().route("/blocks", get(blocks)).route("/healthz", get(async || ()));
+        let router = Router::new()
+            .route("/blocks", get(blocks))
+            .route("/healthz", get(async || ()));
         let dispatch = Dispatch::new(router, requests.handle().clone());
-        let ask = |path| dispatch.clone().answer(Request::get(path).body(Body::empty()).expect("a request"));
+        let ask = |path| {
+            dispatch
+                .clone()
+                .answer(Request::get(path).body(Body::empty()).expect("a request"))
+        };
         let mut blocked = Box::pin(ask("/blocks"));
         assert!(blocked.as_mut().now_or_never().is_none());
         barrier.wait();
         (1..HANDED_OVER_MAX).for_each(|_| assert!(ask("/waits").now_or_never().is_none()));
-        assert_eq!(ask("/waits").await.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(
+            ask("/waits").await.status(),
+            StatusCode::SERVICE_UNAVAILABLE
+        );
         assert_eq!(ask("/healthz").await.status(), StatusCode::OK);
         barrier.wait();
         assert_eq!(blocked.await.status(), StatusCode::OK);

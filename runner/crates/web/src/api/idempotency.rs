@@ -55,33 +55,47 @@ struct Recent {
 /// Adds a warning to the answer if the request has the header, although its repeat can't be recognized. A refusal would break
 /// programs that send the header with every request.
 pub(super) fn warned(headers: &HeaderMap, mut answer: Answer) -> Answer {
-    const TEXT: &str =
-        "299 hourhand \"Idempotency-Key cannot make this request safe to repeat: look at the jobs first\"";
+    const TEXT: &str = "299 hourhand \"Idempotency-Key cannot make this request safe to repeat: look at the jobs first\"";
     answer.headers.extend(
-        matches!(key_of(headers), Ok(Some(_)) | Err(_)).then_some((WARNING, HeaderValue::from_static(TEXT))),
+        matches!(key_of(headers), Ok(Some(_)) | Err(_))
+            .then_some((WARNING, HeaderValue::from_static(TEXT))),
     );
     answer
 }
 
 fn reused(done: &str) -> Problem {
-    let detail =
-        format!("this {HEADER} was used for other jobs: choose a new key for each new request; {done}");
+    let detail = format!(
+        "this {HEADER} was used for other jobs: choose a new key for each new request; {done}"
+    );
     Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
 }
 
 /// The key of a request, without the quotes of a structured header (RFC 8941). An empty one is none.
 fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
-    let mut values =
-        headers.get_all(HEADER).iter().filter(|value| !matches!(value.as_bytes(), b"" | b"\"\""));
-    let Some(value) = values.next() else { return Ok(None) };
-    let key = value.to_str().ok().filter(|_| values.next().is_none()).unwrap_or_default();
-    let key =
-        if key.starts_with('"') { serde_json::from_str(key).unwrap_or_default() } else { key.to_owned() };
+    let mut values = headers
+        .get_all(HEADER)
+        .iter()
+        .filter(|value| !matches!(value.as_bytes(), b"" | b"\"\""));
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
+    let key = value
+        .to_str()
+        .ok()
+        .filter(|_| values.next().is_none())
+        .unwrap_or_default();
+    let key = if key.starts_with('"') {
+        serde_json::from_str(key).unwrap_or_default()
+    } else {
+        key.to_owned()
+    };
     if (1..=KEY_BYTES_MAX).contains(&key.len()) {
         return Ok(Some(key));
     }
     let expected = format!("one header with 1 to {KEY_BYTES_MAX} ASCII characters, such as a UUID");
-    Err(Problem::wrong(format!("{HEADER}: expected {expected}, in quotes or not")))
+    Err(Problem::wrong(format!(
+        "{HEADER}: expected {expected}, in quotes or not"
+    )))
 }
 
 /// The first bytes of a hash, in hex. Stored jobs have these hashes: they must stay as they are.
@@ -100,7 +114,16 @@ fn payload_hash(payload: &[u8]) -> String {
 
 /// What a repeat has in common with its request. It may have other spaces, another order of keys, and another `traceparent`.
 fn content(job: &NewJob) -> serde_json::Value {
-    let NewJob { id, kind, queue, priority, max_attempts, timeout_ms, on_conflict, .. } = job;
+    let NewJob {
+        id,
+        kind,
+        queue,
+        priority,
+        max_attempts,
+        timeout_ms,
+        on_conflict,
+        ..
+    } = job;
     let due = match job.due {
         Due::In(ms) => ("in", ms),
         Due::At(ms) => ("at", ms),
@@ -127,12 +150,20 @@ impl Keyed {
         caller: &Caller,
         jobs: &mut [NewJob],
     ) -> Result<Option<Self>, Problem> {
-        let Some(key) = key_of(headers)? else { return Ok(None) };
+        let Some(key) = key_of(headers)? else {
+            return Ok(None);
+        };
         // Not the token's secret: a token that replaces another one must recognize its requests.
         let key = format!("{}\n{key}", caller.name);
         let keyed = Self {
             key: hashed(10, &key),
-            jobs: hashed(6, jobs.iter().map(content).collect::<serde_json::Value>().to_string()),
+            jobs: hashed(
+                6,
+                jobs.iter()
+                    .map(content)
+                    .collect::<serde_json::Value>()
+                    .to_string(),
+            ),
             witness: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
         };
         for (index, job) in jobs.iter_mut().enumerate() {
@@ -166,7 +197,11 @@ impl Keyed {
                 .ok()
                 .and_then(|found| found.ok()?),
         };
-        if is_same == Some(false) { Err(reused("nothing was enqueued")) } else { Ok(()) }
+        if is_same == Some(false) {
+            Err(reused("nothing was enqueued"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Compares the request with the jobs that had its ids. A job that `reject` has met is `kept` if this request made it.
@@ -178,8 +213,10 @@ impl Keyed {
         answers: &mut [Accepted],
     ) -> Result<(), Problem> {
         let is_new = |answer: &Accepted| matches!(answer, Accepted::Stored(it) if it.disposition == Disposition::Created);
-        let (created, first) =
-            (answers.iter().filter(|answer| is_new(answer)).count(), recent.get(&self.key));
+        let (created, first) = (
+            answers.iter().filter(|answer| is_new(answer)).count(),
+            recent.get(&self.key),
+        );
         let first = first.filter(|first| first.jobs == self.jobs);
         let (mut is_accepted, mut is_own) = (created > 0, vec![false; jobs.len()]);
         for (index, (job, answer)) in jobs.iter().zip(answers).enumerate() {
@@ -189,15 +226,26 @@ impl Keyed {
                     || (answer.disposition == Disposition::Kept && index == self.witness))
             {
                 // The id belongs to an earlier job of the same array.
-                if jobs[..index].iter().any(|other| other.id == job.id && other.queue == job.queue) {
+                if jobs[..index]
+                    .iter()
+                    .any(|other| other.id == job.id && other.queue == job.queue)
+                {
                     continue;
                 }
-                let is_known = first.as_ref().is_some_and(|first| first.is_own.get(index) == Some(&true));
-                match if is_known { Some(true) } else { self.is_stored(store, job).await? } {
+                let is_known = first
+                    .as_ref()
+                    .is_some_and(|first| first.is_own.get(index) == Some(&true));
+                match if is_known {
+                    Some(true)
+                } else {
+                    self.is_stored(store, job).await?
+                } {
                     Some(true) => (answer.disposition, is_own[index]) = (Disposition::Kept, true),
                     Some(false) if created == 0 => return Err(reused("nothing was enqueued")),
                     Some(false) => {
-                        return Err(reused(&format!("{created} of these jobs were enqueued all the same")));
+                        return Err(reused(&format!(
+                            "{created} of these jobs were enqueued all the same"
+                        )));
                     }
                     None => continue,
                 }
@@ -205,17 +253,32 @@ impl Keyed {
             is_accepted |= index == self.witness;
         }
         if is_accepted && first.is_none() {
-            recent.add(self.key, Recent { jobs: self.jobs, is_own, at: monotonic() });
+            recent.add(
+                self.key,
+                Recent {
+                    jobs: self.jobs,
+                    is_own,
+                    at: monotonic(),
+                },
+            );
         }
         Ok(())
     }
 
     /// Whether the stored job with this job's id is of the same request. `None` if it has another key, or no record.
-    async fn is_stored(&self, store: &dyn FindJobs, job: &NewJob) -> Result<Option<bool>, StoreError> {
+    async fn is_stored(
+        &self,
+        store: &dyn FindJobs,
+        job: &NewJob,
+    ) -> Result<Option<bool>, StoreError> {
         let Some(id) = &job.id else { return Ok(None) };
-        let Some(view) = store.find(Some(&job.queue), id).await?.pop() else { return Ok(None) };
+        let Some(view) = store.find(Some(&job.queue), id).await?.pop() else {
+            return Ok(None);
+        };
         let hashes = view.job.request().and_then(|hashes| hashes.split_once('.'));
-        Ok(hashes.filter(|(key, _)| *key == self.key).map(|(_, jobs)| jobs == self.jobs))
+        Ok(hashes
+            .filter(|(key, _)| *key == self.key)
+            .map(|(_, jobs)| jobs == self.jobs))
     }
 }
 

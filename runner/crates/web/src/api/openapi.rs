@@ -29,8 +29,12 @@ fn document() -> Value {
     let mut paths: Map<String, Value> = Map::new();
     for route in ROUTES {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
-        path[route.method.as_str().to_lowercase()] =
-            operation(route, &parts["routes"][route.id], &parts["parameters"], &mut schemas);
+        path[route.method.as_str().to_lowercase()] = operation(
+            route,
+            &parts["routes"][route.id],
+            &parts["parameters"],
+            &mut schemas,
+        );
     }
     json!({
         "openapi": "3.1.0",
@@ -51,7 +55,8 @@ fn document() -> Value {
 fn join_descriptions(named: &mut Value) {
     for part in named.as_object_mut().into_iter().flat_map(Map::values_mut) {
         if let Some(lines) = part["description"].as_array() {
-            part["description"] = json!(Vec::from_iter(lines.iter().filter_map(Value::as_str)).join("\n"));
+            part["description"] =
+                json!(Vec::from_iter(lines.iter().filter_map(Value::as_str)).join("\n"));
         }
     }
 }
@@ -67,13 +72,16 @@ fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Sch
         json!({"name": name, "in": "path", "required": true, "schema": reference(schema)})
     });
     let named = |name: &str, place: &str| {
-        let Value::Object(mut parameter) = parameters[name].clone() else { return Value::Null };
+        let Value::Object(mut parameter) = parameters[name].clone() else {
+            return Value::Null;
+        };
         parameter.insert("name".to_owned(), json!(name));
         parameter.insert("in".to_owned(), json!(place));
         Value::Object(parameter)
     };
     let in_query = route.query.iter().map(|name| named(name, "query"));
-    let in_head = (route.needs == Needs::Role(Role::Enqueue)).then(|| named(idempotency::HEADER, "header"));
+    let in_head =
+        (route.needs == Needs::Role(Role::Enqueue)).then(|| named(idempotency::HEADER, "header"));
     let problem = schemas.answer(of::<ProblemOut>);
     let mut operation = json!({
         "operationId": route.id,
@@ -87,12 +95,19 @@ fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Sch
     for (status, schema) in route.answers {
         let meaning = texts[status.to_string()].as_str().unwrap_or("Success");
         let schema = schemas.answer(*schema);
-        let content_type = if schema["type"] == "string" { "text/plain" } else { "application/json" };
+        let content_type = if schema["type"] == "string" {
+            "text/plain"
+        } else {
+            "application/json"
+        };
         operation["responses"][status.to_string()] = answer(meaning, content_type, schema);
     }
     if route.path.ends_with('z') {
-        operation["responses"]["503"] =
-            answer("The check fails", "application/json", reference("Health").into());
+        operation["responses"]["503"] = answer(
+            "The check fails",
+            "application/json",
+            reference("Health").into(),
+        );
     }
     if let Some(schema) = route.body {
         let content = json!({"application/json": {"schema": schemas.request(schema)}});
@@ -104,11 +119,19 @@ fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Sch
         Needs::ReadOrDeploy => Role::Read.to_string(),
         Needs::AllQueues | Needs::AllQueuesOrDeploy | Needs::AdminOrDeploy => {
             operation["x-all-queues"] = json!(true);
-            if route.needs == Needs::AdminOrDeploy { Role::Admin } else { Role::Read }.to_string()
+            if route.needs == Needs::AdminOrDeploy {
+                Role::Admin
+            } else {
+                Role::Read
+            }
+            .to_string()
         }
     };
     operation["x-role"] = json!(role);
-    if matches!(route.needs, Needs::AllQueuesOrDeploy | Needs::ReadOrDeploy | Needs::AdminOrDeploy) {
+    if matches!(
+        route.needs,
+        Needs::AllQueuesOrDeploy | Needs::ReadOrDeploy | Needs::AdminOrDeploy
+    ) {
         operation["x-other-role"] = json!(Role::Deploy);
     }
     operation["security"] = json!([{"token": []}]);
@@ -130,24 +153,37 @@ mod tests {
         let mut references = 0;
         for part in text.split("#/components/schemas/").skip(1) {
             let name = part.split('"').next().expect("a name");
-            assert!(document["components"]["schemas"].get(name).is_some(), "{name}");
+            assert!(
+                document["components"]["schemas"].get(name).is_some(),
+                "{name}"
+            );
             references += 1;
         }
         assert!(references > 50);
-        assert!(!text.contains("null,\"parameters\"") && !text.contains("[null"), "an unknown parameter");
+        assert!(
+            !text.contains("null,\"parameters\"") && !text.contains("[null"),
+            "an unknown parameter"
+        );
     }
 
     #[test]
     fn no_description_has_a_link_of_rustdoc() {
         let text = document().to_string();
-        assert_eq!(text.find("[`").and_then(|start| text[start..].split(']').next()), None);
+        assert_eq!(
+            text.find("[`")
+                .and_then(|start| text[start..].split(']').next()),
+            None
+        );
     }
 
     /// Generated clients name their types after the schemas. An object within another one is `#[schemars(inline)]`.
     #[test]
     fn the_schemas_keep_their_names() {
         let document = document();
-        let names = document["components"]["schemas"].as_object().expect("schemas").keys();
+        let names = document["components"]["schemas"]
+            .as_object()
+            .expect("schemas")
+            .keys();
         let expected = "Advance Batch BatchDeleted BatchName Batches BrokenSchedule Bulk Canaries Canary CanaryDecided \
             CanarySeen Changed DeployBegun DeployGivenUp DeployId DeployProgress DeployUnderWay Difference \
             Document Duration Edit EnqueueAnswer Enqueued FileHash FleetEvent FleetEvents \
@@ -163,8 +199,19 @@ mod tests {
         let parts: Value = serde_json::from_str(PARTS).expect("JSON");
         for (id, texts) in parts["routes"].as_object().expect("routes") {
             let route = ROUTES.iter().find(|route| route.id == id).expect(id);
-            for key in texts.as_object().expect("texts").keys().filter(|key| *key != "description") {
-                assert!(route.answers.iter().any(|(status, _)| status.to_string() == *key), "{id}: {key}");
+            for key in texts
+                .as_object()
+                .expect("texts")
+                .keys()
+                .filter(|key| *key != "description")
+            {
+                assert!(
+                    route
+                        .answers
+                        .iter()
+                        .any(|(status, _)| status.to_string() == *key),
+                    "{id}: {key}"
+                );
             }
         }
     }

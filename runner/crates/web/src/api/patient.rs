@@ -33,16 +33,35 @@ pub(super) struct Patient<S> {
 impl<S> Patient<S> {
     pub(super) fn new(stream: S, place: Place) -> (Self, Open) {
         let (open, seen) = watch::channel(());
-        (Self { stream, place, stuck_for: STUCK_FOR, stuck: None, open: Some(open), ahead: None }, Open(seen))
+        (
+            Self {
+                stream,
+                place,
+                stuck_for: STUCK_FOR,
+                stuck: None,
+                open: Some(open),
+                ahead: None,
+            },
+            Open(seen),
+        )
     }
 
-    fn checked<T>(&mut self, done: Poll<io::Result<T>>, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+    fn checked<T>(
+        &mut self,
+        done: Poll<io::Result<T>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
         if done.is_ready() {
             self.stuck = None;
             return done;
         }
         let stuck_for = self.stuck_for;
-        ready!(self.stuck.get_or_insert_with(|| Box::pin(sleep(stuck_for))).as_mut().poll(context));
+        ready!(
+            self.stuck
+                .get_or_insert_with(|| Box::pin(sleep(stuck_for)))
+                .as_mut()
+                .poll(context)
+        );
         Poll::Ready(Err(ErrorKind::TimedOut.into()))
     }
 }
@@ -54,7 +73,9 @@ impl<S: AsyncRead + Unpin> Patient<S> {
         let mut buffer = ReadBuf::new(&mut byte);
         if self.open.is_some()
             && self.ahead.is_none()
-            && Pin::new(&mut self.stream).poll_read(context, &mut buffer).is_ready()
+            && Pin::new(&mut self.stream)
+                .poll_read(context, &mut buffer)
+                .is_ready()
         {
             self.ahead = buffer.filled().first().copied();
             self.open.take_if(|_| self.ahead.is_none());
@@ -73,7 +94,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Patient<S> {
         buffer.put_slice(ahead.as_slice());
         let done = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.place.received(&buffer.filled()[before..]);
-        if ahead.is_some() { Poll::Ready(Ok(())) } else { done }
+        if ahead.is_some() {
+            Poll::Ready(Ok(()))
+        } else {
+            done
+        }
     }
 }
 
@@ -126,8 +151,14 @@ mod tests {
     async fn a_client_that_takes_nothing_is_given_up() {
         let (ours, _theirs) = duplex(4);
         let (place, _) = Places::new().take().expect("a place");
-        let mut patient = Patient { stuck_for: Duration::from_millis(20), ..Patient::new(ours, place).0 };
-        let error = patient.write_all(b"an answer").await.expect_err("nobody reads");
+        let mut patient = Patient {
+            stuck_for: Duration::from_millis(20),
+            ..Patient::new(ours, place).0
+        };
+        let error = patient
+            .write_all(b"an answer")
+            .await
+            .expect_err("nobody reads");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
     }
 }

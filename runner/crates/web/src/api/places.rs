@@ -44,7 +44,11 @@ pub(super) struct Busy(Place);
 
 impl Places {
     pub(super) fn new() -> Self {
-        Self { taken: Vec::new(), max: CONNECTIONS_MAX, head_within: HEAD_WITHIN }
+        Self {
+            taken: Vec::new(),
+            max: CONNECTIONS_MAX,
+            head_within: HEAD_WITHIN,
+        }
     }
 
     /// A place for a new connection, and a future that resolves when the connection must close. Dropping that future frees the
@@ -55,9 +59,12 @@ impl Places {
         }
         if self.taken.len() >= self.max {
             let phases = self.taken.iter().map(|place| *place.0.borrow()).enumerate();
-            let waiting = phases.filter(|(_, (phase, _))| matches!(phase, Phase::Idle | Phase::Head));
+            let waiting =
+                phases.filter(|(_, (phase, _))| matches!(phase, Phase::Idle | Phase::Head));
             let (longest, _) = waiting.min_by_key(|(_, (_, since))| *since)?;
-            self.taken.swap_remove(longest).turn(&[Phase::Idle, Phase::Head], Phase::Evicted);
+            self.taken
+                .swap_remove(longest)
+                .turn(&[Phase::Idle, Phase::Head], Phase::Evicted);
         }
         let (phase, phases) = watch::channel((Phase::Idle, monotonic()));
         self.taken.push(Place(phase.clone()));
@@ -129,7 +136,10 @@ mod tests {
     #[tokio::test]
     async fn only_a_head_that_has_begun_has_the_short_timeout() {
         assert!(IDLE_FOR > Duration::from_secs(620));
-        let mut places = Places { head_within: Duration::from_millis(10), ..Places::new() };
+        let mut places = Places {
+            head_within: Duration::from_millis(10),
+            ..Places::new()
+        };
         let ((answered, idle), (slow, late)) = (places.take().unwrap(), places.take().unwrap());
         answered.received(b"GET / HTTP/1.1\r\n\r\n");
         drop(answered.busy());
@@ -145,14 +155,23 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_connection_without_a_request_yields_its_place() {
-        let mut places = Places { max: 2, ..Places::new() };
+        let mut places = Places {
+            max: 2,
+            ..Places::new()
+        };
         let ((first, kept), (_, evicted)) = (places.take().unwrap(), places.take().unwrap());
         let (busy, mut kept) = (first.busy(), pin!(kept));
         let (third, closed) = places.take().expect("the place of the idle one");
-        assert_eq!((kept.as_mut().now_or_never(), evicted.now_or_never()), (None, Some(())));
+        assert_eq!(
+            (kept.as_mut().now_or_never(), evicted.now_or_never()),
+            (None, Some(()))
+        );
         let _busy = third.busy();
         drop(busy);
-        assert!(places.take().is_none(), "one is answered, and the other one sends");
+        assert!(
+            places.take().is_none(),
+            "one is answered, and the other one sends"
+        );
         drop(closed);
         assert!(places.take().is_some());
         assert_eq!(kept.now_or_never(), None);

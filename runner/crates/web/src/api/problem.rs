@@ -53,14 +53,28 @@ impl Problem {
         if detail.len() > 2 * DETAIL_ENDS {
             let start = (0..=DETAIL_ENDS).rev().find_map(|end| detail.get(..end));
             let end = (detail.len() - DETAIL_ENDS..).find_map(|start| detail.get(start..));
-            detail = format!("{} … {}", start.unwrap_or_default(), end.unwrap_or_default());
+            detail = format!(
+                "{} … {}",
+                start.unwrap_or_default(),
+                end.unwrap_or_default()
+            );
         }
-        Self { status, detail, is_of_store: false, result: None, state: None }
+        Self {
+            status,
+            detail,
+            is_of_store: false,
+            result: None,
+            state: None,
+        }
     }
 
     /// With the words by which programs tell the causes of one status apart.
     pub(crate) fn because(self, result: &'static str, state: Option<&'static str>) -> Self {
-        Self { result: Some(result), state, ..self }
+        Self {
+            result: Some(result),
+            state,
+            ..self
+        }
     }
 
     /// The request is wrong.
@@ -83,7 +97,10 @@ impl Problem {
         if !(self.is_of_store && is_bound) {
             return self;
         }
-        tracing::debug!(error = self.detail, "the store failed a request of a bound token");
+        tracing::debug!(
+            error = self.detail,
+            "the store failed a request of a bound token"
+        );
         Self::new(
             self.status,
             "the store is unavailable or has failed: a change may or may not have been made",
@@ -102,7 +119,10 @@ impl Problem {
         let mut response = Response::new(Body::from(serde_json::to_vec(&out).unwrap_or_default()));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        headers.insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("application/problem+json"),
+        );
         match self.status {
             StatusCode::UNAUTHORIZED => {
                 headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
@@ -126,7 +146,11 @@ impl From<CliError> for Problem {
             ExitCode::Done | ExitCode::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let result = (status == StatusCode::NOT_FOUND).then_some("not_found");
-        Self { is_of_store: status.is_server_error(), result, ..Self::new(status, error.message) }
+        Self {
+            is_of_store: status.is_server_error(),
+            result,
+            ..Self::new(status, error.message)
+        }
     }
 }
 

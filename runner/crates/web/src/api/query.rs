@@ -22,10 +22,14 @@ impl Query {
                     [] => "none".to_owned(),
                     names => format!("one of {}", names.join(", ")),
                 };
-                return Err(Problem::wrong(format!("unknown parameter {name:?}: expected {expected}")));
+                return Err(Problem::wrong(format!(
+                    "unknown parameter {name:?}: expected {expected}"
+                )));
             }
             if given.iter().any(|(other, _)| *other == name) {
-                return Err(Problem::wrong(format!("{name}: expected once, got it twice")));
+                return Err(Problem::wrong(format!(
+                    "{name}: expected once, got it twice"
+                )));
             }
             given.push((name.into_owned(), value.into_owned()));
         }
@@ -34,18 +38,34 @@ impl Query {
 
     /// The same with some parameters changed. An empty value removes its parameter.
     pub(crate) fn with(&self, changed: &[(&str, &str)]) -> Self {
-        let kept =
-            self.pairs().into_iter().filter(|(name, _)| changed.iter().all(|(other, _)| other != name));
-        let all = kept.chain(changed.iter().copied().filter(|(_, value)| !value.is_empty()));
-        Self(all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        let kept = self
+            .pairs()
+            .into_iter()
+            .filter(|(name, _)| changed.iter().all(|(other, _)| other != name));
+        let all = kept.chain(
+            changed
+                .iter()
+                .copied()
+                .filter(|(_, value)| !value.is_empty()),
+        );
+        Self(
+            all.map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+        )
     }
 
     pub(crate) fn pairs(&self) -> Vec<(&str, &str)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+        self.0
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect()
     }
 
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .find(|(given, _)| given == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// The parsed value. An empty one is an error and never means all: most likely a program's variable is not set.
@@ -56,10 +76,16 @@ impl Query {
         &self,
         name: &str,
     ) -> Result<Option<T>, Problem> {
-        let Some(text) = self.text(name) else { return Ok(None) };
+        let Some(text) = self.text(name) else {
+            return Ok(None);
+        };
         if text.trim().is_empty() {
-            return Err(Problem::wrong(format!("{name}: empty: leave it out for all")));
+            return Err(Problem::wrong(format!(
+                "{name}: empty: leave it out for all"
+            )));
         }
-        text.parse().map(Some).map_err(|error| Problem::wrong(format!("{name}: {error}")))
+        text.parse()
+            .map(Some)
+            .map_err(|error| Problem::wrong(format!("{name}: {error}")))
     }
 }

@@ -28,15 +28,24 @@ pub(super) fn count(api: &Arc<Api>, status: StatusCode) {
 }
 
 async fn record(api: Arc<Api>, status: StatusCode) {
-    let text = format!("the HTTP API refused enqueues with status {}: {}", status.as_str(), meaning(status));
+    let text = format!(
+        "the HTTP API refused enqueues with status {}: {}",
+        status.as_str(),
+        meaning(status)
+    );
     let event = Event::new(Sort::EnqueuesRefused, status.as_str(), text);
     loop {
         tokio::time::sleep(RECORD_EVERY).await;
         let Ok(opened) = api.store() else { continue };
         let times = api.refusals.0.lock()[&status];
-        if events::record(&*opened.store, event.clone().times(times)).await.is_ok() {
+        if events::record(&*opened.store, event.clone().times(times))
+            .await
+            .is_ok()
+        {
             let mut waiting = api.refusals.0.lock();
-            let Some(all) = waiting.remove(&status).filter(|all| *all > times) else { return };
+            let Some(all) = waiting.remove(&status).filter(|all| *all > times) else {
+                return;
+            };
             waiting.insert(status, all - times);
         }
     }

@@ -88,7 +88,9 @@ const CANCEL: Needs = Needs::Role(Role::Cancel);
 const ADMIN: Needs = Needs::Role(Role::Admin);
 const DEPLOY: Needs = Needs::Role(Role::Deploy);
 const JOB: &[&str] = &["queue", "job"];
-const LIST: &[&str] = &["kind", "queue", "state", "retrying", "error", "since", "limit", "cursor"];
+const LIST: &[&str] = &[
+    "kind", "queue", "state", "retrying", "error", "since", "limit", "cursor",
+];
 const DEAD: &[&str] = &["kind", "queue", "error", "since", "limit", "cursor"];
 
 macro_rules! routes {
@@ -190,7 +192,9 @@ pub(crate) fn router(api: &Arc<Api>) -> Router {
         let run = move |path: PathParts, request: Request<Body>| async move {
             match path {
                 Ok(parts) => {
-                    let name = parts.and_then(|Path(parts)| parts.into_iter().next()).map(|(_, value)| value);
+                    let name = parts
+                        .and_then(|Path(parts)| parts.into_iter().next())
+                        .map(|(_, value)| value);
                     answer(api, route, name, request).await
                 }
                 Err(error) => Problem::wrong(error.body_text()).response(),
@@ -200,7 +204,11 @@ pub(crate) fn router(api: &Arc<Api>) -> Router {
         router = router.route(route.path, on(method, run));
     }
     let unknown = || async {
-        Problem::new(StatusCode::NOT_FOUND, "there is no such route: GET /openapi.json lists all").response()
+        Problem::new(
+            StatusCode::NOT_FOUND,
+            "there is no such route: GET /openapi.json lists all",
+        )
+        .response()
     };
     let other = || async {
         Problem::new(

@@ -33,8 +33,15 @@ impl Certificate {
     /// # Errors
     /// When the files cannot be read, or do not belong together.
     pub fn load(files: &TlsFiles) -> Result<Self, String> {
-        let loaded = Loaded { config: read(files)?, changed: changed(files), looked: monotonic() };
-        Ok(Self { files: files.clone(), loaded: Mutex::new(loaded) })
+        let loaded = Loaded {
+            config: read(files)?,
+            changed: changed(files),
+            looked: monotonic(),
+        };
+        Ok(Self {
+            files: files.clone(),
+            loaded: Mutex::new(loaded),
+        })
     }
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {
@@ -61,17 +68,25 @@ impl Certificate {
 }
 
 fn changed(files: &TlsFiles) -> Option<SystemTime> {
-    let of = |path: &Path| std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    let of = |path: &Path| {
+        std::fs::metadata(path)
+            .and_then(|metadata| metadata.modified())
+            .ok()
+    };
     of(&files.certificate).max(of(&files.key))
 }
 
 fn read(files: &TlsFiles) -> Result<Arc<ServerConfig>, String> {
     let TlsFiles { certificate, key } = files;
     let wrong = |path: &Path, error: &dyn Display| format!("{}: {error}", path.display());
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain =
+        CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let chain = chain.map_err(|error| wrong(certificate, &error))?;
     if chain.is_empty() {
-        return Err(wrong(certificate, &"expected a certificate in PEM, got none"));
+        return Err(wrong(
+            certificate,
+            &"expected a certificate in PEM, got none",
+        ));
     }
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, &error))?;
     let provider = hourhand_core::tls::provider();

@@ -17,19 +17,31 @@ const HOPS_MAX: u8 = 14;
 /// The first parameter with this name.
 pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
     let mut given = form_urlencoded::parse(uri.query()?.as_bytes());
-    given.find(|(given, _)| given == name).map(|(_, value)| value.into_owned())
+    given
+        .find(|(given, _)| given == name)
+        .map(|(_, value)| value.into_owned())
 }
 
 /// Makes the browser repeat its request, so that a load balancer picks a runner again. `None` after too many tries.
 pub(super) fn at_another_runner(uri: &Uri) -> Option<Answer> {
     let hops = parameter(uri, HOP).map_or(Some(0), |hops| hops.parse().ok());
     let next = (hops.filter(|hops| *hops < HOPS_MAX)? + 1).to_string();
-    let given = Vec::from_iter(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()));
-    let kept = given.iter().map(|(name, value)| (&**name, &**value)).filter(|(name, _)| *name != HOP);
-    let mut answer = lead_to(&link(uri.path(), &Vec::from_iter(kept.chain([(HOP, next.as_str())]))));
+    let given = Vec::from_iter(form_urlencoded::parse(
+        uri.query().unwrap_or_default().as_bytes(),
+    ));
+    let kept = given
+        .iter()
+        .map(|(name, value)| (&**name, &**value))
+        .filter(|(name, _)| *name != HOP);
+    let mut answer = lead_to(&link(
+        uri.path(),
+        &Vec::from_iter(kept.chain([(HOP, next.as_str())])),
+    ));
     answer.status = StatusCode::TEMPORARY_REDIRECT;
     // Some load balancers pick a runner for each connection.
-    answer.headers.push((CONNECTION, HeaderValue::from_static("close")));
+    answer
+        .headers
+        .push((CONNECTION, HeaderValue::from_static("close")));
     Some(answer)
 }
 

@@ -13,8 +13,16 @@ use super::visit::guarded;
 
 /// Name, type and content of each.
 const FILES: [(&str, &str, &str); 3] = [
-    ("style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
-    ("script.js", "text/javascript; charset=utf-8", include_str!("assets/script.js")),
+    (
+        "style.css",
+        "text/css; charset=utf-8",
+        include_str!("assets/style.css"),
+    ),
+    (
+        "script.js",
+        "text/javascript; charset=utf-8",
+        include_str!("assets/script.js"),
+    ),
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
@@ -35,7 +43,9 @@ pub(super) async fn serve(Path(name): Path<String>, RawQuery(query): RawQuery) -
         return guarded(response);
     };
     let mut response = Response::new(Body::from(*content));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     // Behind a load balancer, the page may come from a runner of another version.
     if query.is_some_and(|query| query.strip_prefix("v=") == Some(&VERSION)) {
         let kept = HeaderValue::from_static("public, max-age=31536000, immutable");

@@ -30,8 +30,9 @@ impl Form {
             }
             let bytes = name.len().max(value.len());
             if bytes > FIELD_BYTES_MAX && name != "payload" {
-                let detail =
-                    format!("expected fields of at most {FIELD_BYTES_MAX} bytes, got one of {bytes}");
+                let detail = format!(
+                    "expected fields of at most {FIELD_BYTES_MAX} bytes, got one of {bytes}"
+                );
                 return Err(Problem::wrong(detail));
             }
             fields.push((name.into_owned(), value.into_owned()));
@@ -41,7 +42,10 @@ impl Form {
 
     /// The values of all fields with this name.
     pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(given, _)| given == name).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .filter(move |(given, _)| given == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Whether the page of this form showed a thing as it is now.
@@ -65,8 +69,19 @@ impl Mark {
     /// A job in a list, which has only the start of its payload. Becoming due is no change.
     pub(super) fn of_row(view: &JobView) -> Self {
         let job = &view.job;
-        let events: Vec<_> = view.history.iter().map(|event| (event.at_us, &event.event)).collect();
-        Self::of(&(&job.queue, &job.id, &job.kind, job.enqueued_ms, view.started_us, events))
+        let events: Vec<_> = view
+            .history
+            .iter()
+            .map(|event| (event.at_us, &event.event))
+            .collect();
+        Self::of(&(
+            &job.queue,
+            &job.id,
+            &job.kind,
+            job.enqueued_ms,
+            view.started_us,
+            events,
+        ))
     }
 
     /// A job on its own page.

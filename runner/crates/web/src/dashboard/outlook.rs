@@ -32,7 +32,10 @@ pub(super) fn broken_modules(seen: &Seen) -> BTreeMap<(&str, &str), Vec<&str>> {
     let mut broken: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for info in serving(&seen.sessions, seen.counts.now_ms) {
         for module in &info.broken {
-            broken.entry((&module.kind, &module.error)).or_default().push(&info.name);
+            broken
+                .entry((&module.kind, &module.error))
+                .or_default()
+                .push(&info.name);
         }
     }
     broken
@@ -64,7 +67,10 @@ impl Outlooks {
         if let Some(last) = last.as_ref().filter(|last| Arc::ptr_eq(&last.seen, &seen)) {
             return Some(Arc::clone(last));
         }
-        let now = Earlier { at: monotonic(), seen: Arc::clone(&seen) };
+        let now = Earlier {
+            at: monotonic(),
+            seen: Arc::clone(&seen),
+        };
         let [old, new] = earlier.get_or_insert_with(|| [now.clone(), now.clone()]);
         let age = now.at.saturating_duration_since(new.at);
         if age >= COMPARED_AFTER * 2 {
@@ -76,23 +82,37 @@ impl Outlooks {
         let (queues, now_ms) = (&seen.counts.queues, seen.counts.now_ms);
         // Problems come worst first.
         let of_problems = verdict.problems.iter().enumerate().rev();
-        let ranks: BTreeMap<_, _> =
-            of_problems.filter_map(|(rank, one)| Some((one.queue.as_ref()?, rank))).collect();
+        let ranks: BTreeMap<_, _> = of_problems
+            .filter_map(|(rank, one)| Some((one.queue.as_ref()?, rank)))
+            .collect();
         let mut order: Vec<usize> = (0..queues.len()).collect();
         order.sort_by_cached_key(|place| {
             let queue = &queues[*place];
-            (ranks.get(&queue.queue).copied().unwrap_or(usize::MAX), attention(queue, &seen.sessions, now_ms))
+            (
+                ranks.get(&queue.queue).copied().unwrap_or(usize::MAX),
+                attention(queue, &seen.sessions, now_ms),
+            )
         });
         let since = monotonic().saturating_duration_since(old.at);
-        Some(Arc::clone(last.insert(Arc::new(Outlook { seen, order, earlier: old.clone(), since }))))
+        Some(Arc::clone(last.insert(Arc::new(Outlook {
+            seen,
+            order,
+            earlier: old.clone(),
+            since,
+        }))))
     }
 }
 
 impl Outlook {
     /// How much a total of a queue grows in a minute; `None` until it was counted for a moment.
     pub(super) fn per_minute(&self, place: usize, total: fn(&QueueCounts) -> u64) -> Option<u64> {
-        let (queue, before) = (&self.seen.counts.queues[place], &self.earlier.seen.counts.queues);
-        let before = &before[before.binary_search_by(|other| other.queue.cmp(&queue.queue)).ok()?];
+        let (queue, before) = (
+            &self.seen.counts.queues[place],
+            &self.earlier.seen.counts.queues,
+        );
+        let before = &before[before
+            .binary_search_by(|other| other.queue.cmp(&queue.queue))
+            .ok()?];
         let growth = total(queue).saturating_sub(total(before));
         (self.since >= COUNTED_AFTER)
             .then(|| (growth as f64 * 60.0 / self.since.as_secs_f64()).round() as u64)

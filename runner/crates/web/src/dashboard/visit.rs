@@ -12,7 +12,8 @@ use hourhand_admin::operate::actions;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::JobRef;
 use http::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, LOCATION, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, LOCATION, REFERRER_POLICY,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
@@ -23,8 +24,8 @@ use url::form_urlencoded;
 use super::address::{HOP, at_another_runner};
 use super::form::{Form, Mark};
 use super::pages::{
-    batches, charts, dead, events, handlers, job, jobs, keys, live, new_job, new_schedule, overview, runner,
-    schedule, schedules, sign_in,
+    batches, charts, dead, events, handlers, job, jobs, keys, live, new_job, new_schedule,
+    overview, runner, schedule, schedules, sign_in,
 };
 use super::parts::frame::{self, Badges};
 use super::parts::text::link;
@@ -101,13 +102,24 @@ pub(super) fn router(dashboard: &Arc<Dashboard>, mut router: Router) -> Router {
     for page in PAGES {
         let dashboard = Arc::clone(dashboard);
         let run = move |request: Request<Body>| answer(dashboard, page, request);
-        let method = if page.act.is_some() { get(run.clone()).post(run) } else { get(run) };
+        let method = if page.act.is_some() {
+            get(run.clone()).post(run)
+        } else {
+            get(run)
+        };
         router = router.route(page.path, method);
     }
-    let (signing_in, out, streaming) = (Arc::clone(dashboard), Arc::clone(dashboard), Arc::clone(dashboard));
-    let signing = get(sign_in::show).post(sign_in::with_token).with_state(signing_in);
+    let (signing_in, out, streaming) = (
+        Arc::clone(dashboard),
+        Arc::clone(dashboard),
+        Arc::clone(dashboard),
+    );
+    let signing = get(sign_in::show)
+        .post(sign_in::with_token)
+        .with_state(signing_in);
     let unknown = |request: Request<Body>| async move {
-        let what = "there is no such page, and no such route: GET /openapi.json lists those of the API";
+        let what =
+            "there is no such page, and no such route: GET /openapi.json lists those of the API";
         let problem = Problem::new(StatusCode::NOT_FOUND, what);
         if wants_html(request.headers()) {
             guarded(frame::message(request.uri().path(), None, &problem))
@@ -118,14 +130,21 @@ pub(super) fn router(dashboard: &Arc<Dashboard>, mut router: Router) -> Router {
     router
         .route("/sign-in", signing)
         .route("/sign-out", post(sign_in::out).with_state(out))
-        .route("/live", get(live::stream).with_state(streaming).layer(map_response(unbuffered)))
+        .route(
+            "/live",
+            get(live::stream)
+                .with_state(streaming)
+                .layer(map_response(unbuffered)),
+        )
         .route("/assets/{name}", get(assets::serve))
         .fallback(unknown)
 }
 
 /// Makes nginx pass on each message at once.
 async fn unbuffered(mut response: Response<Body>) -> Response<Body> {
-    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+        .headers_mut()
+        .insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
@@ -146,14 +165,28 @@ pub(super) fn guarded(mut response: Response<Body>) -> Response<Body> {
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    headers
+        .entry(CACHE_CONTROL)
+        .or_insert(HeaderValue::from_static("no-store"));
     response
 }
 
-async fn answer(dashboard: Arc<Dashboard>, page: &'static Page, request: Request<Body>) -> Response<Body> {
-    let late = || Err(Problem::unavailable("the request took too long: it may or may not have been done"));
+async fn answer(
+    dashboard: Arc<Dashboard>,
+    page: &'static Page,
+    request: Request<Body>,
+) -> Response<Body> {
+    let late = || {
+        Err(Problem::unavailable(
+            "the request took too long: it may or may not have been done",
+        ))
+    };
     let (parts, mut body) = request.into_parts();
-    let answered = timeout(REQUEST_TIMEOUT, answer_in_time(dashboard, page, parts, &mut body)).await;
+    let answered = timeout(
+        REQUEST_TIMEOUT,
+        answer_in_time(dashboard, page, parts, &mut body),
+    )
+    .await;
     discard(body).await;
     guarded(
         answered
@@ -170,7 +203,11 @@ async fn answer_in_time(
 ) -> Result<Response<Body>, Problem> {
     let api = Arc::clone(&dashboard.api);
     let acts = parts.method == Method::POST;
-    if acts { api.origin.check_form(&parts.headers) } else { api.origin.check_host(&parts.headers) }?;
+    if acts {
+        api.origin.check_form(&parts.headers)
+    } else {
+        api.origin.check_host(&parts.headers)
+    }?;
     let viewer = match api.signed_in(&parts.headers).await {
         Ok(viewer) => viewer,
         Err(problem) if problem.status == StatusCode::UNAUTHORIZED => {
@@ -187,7 +224,13 @@ async fn answer_in_time(
     };
     let (caller, place) = allowed(&api, needs, Ok(viewer.caller.clone()))?;
     let (form, _room) = if acts {
-        let (bytes, room) = read(&api, &parts.headers, body, "application/x-www-form-urlencoded").await?;
+        let (bytes, room) = read(
+            &api,
+            &parts.headers,
+            body,
+            "application/x-www-form-urlencoded",
+        )
+        .await?;
         (Form::read(&bytes)?, Some(room))
     } else {
         (Form::default(), None)
@@ -196,13 +239,22 @@ async fn answer_in_time(
     // A form that is sent with an empty field means all.
     let given = form_urlencoded::parse(query_text.as_bytes())
         .filter(|(name, value)| !value.is_empty() && name != HOP);
-    let given = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
+    let given = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(given)
+        .finish();
     let query = Query::read(&given, page.query)?;
     let badges = match api.store() {
         Ok(opened) => Badges::new(&*opened.verdicts.look().await, &caller),
         Err(_) => Badges::default(),
     };
-    let visit = Visit { dashboard, viewer: viewer.clone(), query, uri: parts.uri, form, badges };
+    let visit = Visit {
+        dashboard,
+        viewer: viewer.clone(),
+        query,
+        uri: parts.uri,
+        form,
+        badges,
+    };
     let answered = match page.act {
         Some(act) if acts => match viewer.check_form(visit.field("form")) {
             Ok(()) => actions::recorded(&*api.store()?.store, &caller.operator(), act(visit)).await,
@@ -212,7 +264,11 @@ async fn answer_in_time(
     };
     match answered {
         Ok(answer) => answer.response(&api, Some(place)),
-        Err(problem) => Ok(frame::message(page.path, Some(&caller), &problem.told(caller.queues.is_some()))),
+        Err(problem) => Ok(frame::message(
+            page.path,
+            Some(&caller),
+            &problem.told(caller.queues.is_some()),
+        )),
     }
 }
 
@@ -229,9 +285,9 @@ impl Visit {
     /// For a page about the whole fleet.
     pub(super) fn check_unbound(&self) -> Result<(), Problem> {
         match self.caller().queues {
-            Some(_) => {
-                Err(Problem::forbidden("this page is about all queues, and the token is bound to some"))
-            }
+            Some(_) => Err(Problem::forbidden(
+                "this page is about all queues, and the token is bound to some",
+            )),
             None => Ok(()),
         }
     }
@@ -263,7 +319,9 @@ impl Visit {
     /// # Errors
     /// When it is not valid, or the caller may not use it.
     pub(super) fn queue(&self, text: &str) -> Result<Name, Problem> {
-        let queue: Name = text.parse().map_err(|error| Problem::wrong(format!("{error}")))?;
+        let queue: Name = text
+            .parse()
+            .map_err(|error| Problem::wrong(format!("{error}")))?;
         self.caller().check_queue(&queue)?;
         Ok(queue)
     }
@@ -286,7 +344,10 @@ impl Visit {
     /// When it is not valid, or the caller may not use the queue.
     pub(super) fn job_of(&self, queue: &str, id: &str) -> Result<JobRef, Problem> {
         let id = JobId::new(id).map_err(|error| Problem::wrong(error.to_string()))?;
-        Ok(JobRef { queue: self.queue(queue)?, id })
+        Ok(JobRef {
+            queue: self.queue(queue)?,
+            id,
+        })
     }
 }
 
@@ -294,6 +355,10 @@ impl Visit {
 pub(super) fn lead_to(path: &str) -> Answer {
     let mut answer = Answer::text("text/plain", String::new());
     answer.status = StatusCode::SEE_OTHER;
-    answer.headers.extend(HeaderValue::from_str(&link(path, &[])).ok().map(|path| (LOCATION, path)));
+    answer.headers.extend(
+        HeaderValue::from_str(&link(path, &[]))
+            .ok()
+            .map(|path| (LOCATION, path)),
+    );
     answer
 }

@@ -1,5 +1,8 @@
 //! apalis-redis: MODE COUNT [SPREAD_MS], where the modes are those of ../queues.py.
-#![allow(clippy::disallowed_methods, reason = "a program of its own has its own clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a program of its own has its own clock"
+)]
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -38,7 +41,11 @@ static LAST: AtomicU64 = AtomicU64::new(0);
 static LATE: Mutex<Vec<f64>> = Mutex::new(Vec::new());
 
 fn now_ms() -> f64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_secs_f64() * 1_000.0
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .expect("a time after 1970")
+        .as_secs_f64()
+        * 1_000.0
 }
 
 /// The job: it is counted, and when it began is noted.
@@ -49,19 +56,27 @@ async fn job(payload: Payload) -> Result<(), Any> {
     }
     LAST.store(now as u64, Relaxed);
     if payload.due != PAYLOAD.due {
-        LATE.lock().unwrap_or_else(PoisonError::into_inner).push(now - payload.due as f64);
+        LATE.lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(now - payload.due as f64);
     }
     Ok(())
 }
 
 /// A worker tells what it has run when it is asked to end.
 async fn tell_at_end() -> Result<(), Any> {
-    tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?.recv().await;
+    tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?
+        .recv()
+        .await;
     let seen = serde_json::json!({
         "count": COUNT.load(Relaxed), "first": FIRST.load(Relaxed), "last": LAST.load(Relaxed),
         "late": *LATE.lock().unwrap_or_else(PoisonError::into_inner),
     });
-    let file = format!("{}/{}.json", std::env::var("BENCH_OUT")?, std::process::id());
+    let file = format!(
+        "{}/{}.json",
+        std::env::var("BENCH_OUT")?,
+        std::process::id()
+    );
     Ok(std::fs::write(file, seen.to_string())?)
 }
 
@@ -123,7 +138,9 @@ async fn bulk(storage: &mut Storage, count: usize) -> Result<Duration, Any> {
         let jobs = STEP.min(count - step);
         let start = Instant::now();
         for batch in (0..jobs).step_by(BATCH) {
-            storage.push_bulk(vec![payload_of(None); BATCH.min(jobs - batch)]).await?;
+            storage
+                .push_bulk(vec![payload_of(None); BATCH.min(jobs - batch)])
+                .await?;
         }
         took += start.elapsed();
         promote(storage.get_connection()).await?;
@@ -135,7 +152,11 @@ async fn far(storage: &mut Storage, count: usize) -> Result<Duration, Any> {
     let start = Instant::now();
     let due = now_ms() as u64 / 1_000 + FAR_SECONDS;
     for batch in (0..count).step_by(BATCH) {
-        let task = |n| TaskBuilder::new(payload_of(None)).run_at_timestamp(due + n as u64 / 1_000).build();
+        let task = |n| {
+            TaskBuilder::new(payload_of(None))
+                .run_at_timestamp(due + n as u64 / 1_000)
+                .build()
+        };
         let tasks: Vec<_> = (batch..count.min(batch + BATCH)).map(task).collect();
         storage.push_all(futures::stream::iter(tasks)).await?;
     }
@@ -148,19 +169,26 @@ async fn delayed(storage: &mut Storage, count: usize, spread_ms: usize) -> Resul
     for n in 0..count {
         let due = begun + LEAD_MS + (spread_ms * n / count) as u64;
         // Due times are whole seconds: the next one, so that no job is early.
-        let task = TaskBuilder::new(payload_of(Some(due))).run_at_timestamp(due.div_ceil(1_000)).build();
+        let task = TaskBuilder::new(payload_of(Some(due)))
+            .run_at_timestamp(due.div_ceil(1_000))
+            .build();
         storage.push_task(task).await?;
     }
     Ok(start.elapsed())
 }
 
 fn payload_of(due: Option<u64>) -> Payload {
-    Payload { due: due.unwrap_or(PAYLOAD.due), ..PAYLOAD.clone() }
+    Payload {
+        due: due.unwrap_or(PAYLOAD.due),
+        ..PAYLOAD.clone()
+    }
 }
 
 /// Lets what is due wait for workers, as its own script does, which cannot do it for more than a few thousand jobs.
 async fn promote(connection: &mut redis::aio::ConnectionManager) -> Result<(), Any> {
-    let due: Vec<String> = connection.zrangebyscore("bench:scheduled", 0, now_ms() / 1_000.0 + 1.0).await?;
+    let due: Vec<String> = connection
+        .zrangebyscore("bench:scheduled", 0, now_ms() / 1_000.0 + 1.0)
+        .await?;
     if !due.is_empty() {
         let _: () = connection.rpush("bench:active", &due).await?;
         let _: () = connection.zrem("bench:scheduled", &due).await?;

@@ -19,8 +19,10 @@ const BOOKINGS: &str = "create table bookings (job text not null, customer text 
 fn settings_manifests_and_cases_with_every_key_mean_the_same() {
     let (here, application) = (Hourhand::new("sqlite://jobs.db", &[]), Web::start(reply));
     let directory = here.dir.path();
-    let blanks =
-        [("@DIR@", directory.to_str().expect("a path")), ("@PORT@", &application.port().to_string())];
+    let blanks = [
+        ("@DIR@", directory.to_str().expect("a path")),
+        ("@PORT@", &application.port().to_string()),
+    ];
     THIRD.copy("files", directory, &blanks);
     // The settings refuse the queues of the last two rows.
     let rows = r#"create table customers (name text);
@@ -34,10 +36,15 @@ fn settings_manifests_and_cases_with_every_key_mean_the_same() {
 
     here.ok(&["enqueue", "report", "--id", "reported"]);
     let mut runner = here.runner_with(&[], &VARIABLES);
-    eventually("the runner reads the outbox and stores the schedule", SOON, || {
-        let is_read = column(&here, "select job from hourhand_outbox where state = 0").is_empty();
-        (is_read && here.json(&["cron", "list"])["items"][0].is_object()).then_some(())
-    });
+    eventually(
+        "the runner reads the outbox and stores the schedule",
+        SOON,
+        || {
+            let is_read =
+                column(&here, "select job from hourhand_outbox where state = 0").is_empty();
+            (is_read && here.json(&["cron", "list"])["items"][0].is_object()).then_some(())
+        },
+    );
     for id in ["booked", "notified", "reported"] {
         here.job_in(id, "completed", SOON);
     }
@@ -45,17 +52,39 @@ fn settings_manifests_and_cases_with_every_key_mean_the_same() {
     THIRD.assert_answers(&here, "files");
 
     let succeeds = |args: &[&str], variables: &[(&str, &str)]| {
-        let output =
-            here.command(args).envs(VARIABLES).envs(variables.iter().copied()).output().expect("run");
-        assert!(output.status.success(), "{args:?} with {variables:?}: {}", text(&output.stderr));
+        let output = here
+            .command(args)
+            .envs(VARIABLES)
+            .envs(variables.iter().copied())
+            .output()
+            .expect("run");
+        assert!(
+            output.status.success(),
+            "{args:?} with {variables:?}: {}",
+            text(&output.stderr)
+        );
     };
-    succeeds(&["handler", "run", "handlers/report.sql"], &[("HOURHAND_TRIAL_DATABASES", "reports")]);
-    for (format, keys) in THIRD.json("alert-formats.json").as_object().expect("formats") {
+    succeeds(
+        &["handler", "run", "handlers/report.sql"],
+        &[("HOURHAND_TRIAL_DATABASES", "reports")],
+    );
+    for (format, keys) in THIRD
+        .json("alert-formats.json")
+        .as_object()
+        .expect("formats")
+    {
         let has_secret = !["slack", "teams", "google_chat", "wecom"].contains(&format.as_str());
-        let secret = if has_secret { "a-secret-for-alerts" } else { "" };
+        let secret = if has_secret {
+            "a-secret-for-alerts"
+        } else {
+            ""
+        };
         succeeds(
             &["alerts", "test"],
-            &[("HOURHAND_ALERT_FORMAT", format), ("HOURHAND_ALERT_SECRET", secret)],
+            &[
+                ("HOURHAND_ALERT_FORMAT", format),
+                ("HOURHAND_ALERT_SECRET", secret),
+            ],
         );
         let alert = application.seen().pop().expect("an alert");
         assert_answer(format, &json!({"keys": keys}), &text(&alert.body));
@@ -83,7 +112,8 @@ fn the_released_tables_take_a_row_and_a_receipt(kind: DatabaseKind, tables: &str
         (shop.number("select state from hourhand_outbox") == 1).then_some(())
     });
     let job = here.job_in("one", "completed", SOON);
-    let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
+    let result: Value =
+        serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
     assert_eq!(result["rows"], json!([{"bookings": 1}]));
     assert_eq!(shop.number("select count(*) from hourhand_receipts"), 1);
 }

@@ -27,34 +27,56 @@ fn bring_up_to_date(store: &Backing, url: &str) {
     let now = hourhand::clock::wall_ms() / 600_000;
     let moved = |key: &str, value: &str| {
         if key.starts_with("alerts/") {
-            let receiver = *Sha256::digest(format!("hourhand {url} ")).first_chunk().expect("a hash");
-            return (format!("alerts/{:08x}", u32::from_be_bytes(receiver)), value.to_owned());
+            let receiver = *Sha256::digest(format!("hourhand {url} "))
+                .first_chunk()
+                .expect("a hash");
+            return (
+                format!("alerts/{:08x}", u32::from_be_bytes(receiver)),
+                value.to_owned(),
+            );
         }
         // The key of a step is its place in the ring, and its value begins with its first minute.
-        let step = (0..now - 18).rfind(|step| (step % STEPS).to_string().len() == key.len()).expect("a step");
+        let step = (0..now - 18)
+            .rfind(|step| (step % STEPS).to_string().len() == key.len())
+            .expect("a step");
         let (_, counts) = value.split_once('\n').expect("a first line");
-        ((step % STEPS).to_string(), format!("{}\n{counts}", step * 10))
+        (
+            (step % STEPS).to_string(),
+            format!("{}\n{counts}", step * 10),
+        )
     };
     match store {
         Backing::Sqlite(file) => {
             let store = file.client();
-            let select = "select key, cast(value as text) from state where bucket = 'hourhand.charts'";
+            let select =
+                "select key, cast(value as text) from state where bucket = 'hourhand.charts'";
             let mut select = store.prepare(select).expect("a query");
-            let entries = select.query_map([], |row| Ok((row.get(0)?, row.get(1)?))).expect("entries");
-            for (key, value) in entries.collect::<Result<Vec<(String, String)>, _>>().expect("texts") {
+            let entries = select
+                .query_map([], |row| Ok((row.get(0)?, row.get(1)?)))
+                .expect("entries");
+            for (key, value) in entries
+                .collect::<Result<Vec<(String, String)>, _>>()
+                .expect("texts")
+            {
                 let (new_key, value) = moved(&key, &value);
-                let update =
-                    "update state set key = ?, value = ? where bucket = 'hourhand.charts' and key = ?";
-                store.execute(update, (new_key, value.as_bytes(), key)).expect("an update");
+                let update = "update state set key = ?, value = ? where bucket = 'hourhand.charts' and key = ?";
+                store
+                    .execute(update, (new_key, value.as_bytes(), key))
+                    .expect("an update");
             }
         }
         Backing::Redis(server) => {
             let (mut store, bucket) = (server.client(), "hourhand:{0}:state:hourhand.charts");
-            for (key, entry) in store.hgetall::<_, BTreeMap<String, String>>(bucket).expect("entries") {
+            for (key, entry) in store
+                .hgetall::<_, BTreeMap<String, String>>(bucket)
+                .expect("entries")
+            {
                 let (version, value) = entry.split_once(' ').expect("a version");
                 let (new_key, value) = moved(&key, value);
                 let mut update = redis::pipe();
-                update.hdel(bucket, key).hset(bucket, new_key, format!("{version} {value}"));
+                update
+                    .hdel(bucket, key)
+                    .hset(bucket, new_key, format!("{version} {value}"));
                 update.exec(&mut store).expect("an update");
             }
         }
@@ -64,8 +86,13 @@ fn bring_up_to_date(store: &Backing, url: &str) {
 /// The words of a page of the dashboard.
 fn words_of(api: &Api, path: &str) -> Vec<String> {
     let page = Browser::sign_in(api).get(path).text;
-    let texts = page.split('<').filter_map(|part| Some(part.split_once('>')?.1));
-    texts.flat_map(|text| text.split(|c: char| !c.is_alphanumeric())).map(str::to_owned).collect()
+    let texts = page
+        .split('<')
+        .filter_map(|part| Some(part.split_once('>')?.1));
+    texts
+        .flat_map(|text| text.split(|c: char| !c.is_alphanumeric()))
+        .map(str::to_owned)
+        .collect()
 }
 
 fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
@@ -75,28 +102,56 @@ fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
     // The problem ends before the runner starts, so only the store has its alert.
     here.ok(&["job", "delete", "unserved"]);
     here.ok(&["enqueue", "mistyped"]);
-    let options = ["--http", "127.0.0.1:0", "--alert-webhook", &url, "--alert-after", "1s"];
+    let options = [
+        "--http",
+        "127.0.0.1:0",
+        "--alert-webhook",
+        &url,
+        "--alert-after",
+        "1s",
+    ];
     let runner = here.runner_with(&options, &VARIABLES);
 
     let words = words_of(&api_of(&runner, here), "/charts?range=7d&kind=charted");
-    assert!(words.iter().any(|word| word == "137"), "the charts lack the 137 stored runs: {words:?}");
+    assert!(
+        words.iter().any(|word| word == "137"),
+        "the charts lack the 137 stored runs: {words:?}"
+    );
 
     let before = THIRD.json("alerts.json");
-    for (status, key, value) in
-        [("resolved", "key", &shop.known["open_alert"]), ("firing", "queue", &"mistyped".into())]
-    {
-        let alert = eventually(&format!("a {status} alert with the {key} {value}"), SOON, || {
-            let requests = shop.application.seen();
-            let mut bodies =
-                requests.iter().filter_map(|seen| serde_json::from_slice::<Value>(&seen.body).ok());
-            bodies.find(|body| body["status"] == status && body[key] == *value)
-        });
+    for (status, key, value) in [
+        ("resolved", "key", &shop.known["open_alert"]),
+        ("firing", "queue", &"mistyped".into()),
+    ] {
+        let alert = eventually(
+            &format!("a {status} alert with the {key} {value}"),
+            SOON,
+            || {
+                let requests = shop.application.seen();
+                let mut bodies = requests
+                    .iter()
+                    .filter_map(|seen| serde_json::from_slice::<Value>(&seen.body).ok());
+                bodies.find(|body| body["status"] == status && body[key] == *value)
+            },
+        );
         assert_holds(status, &before[status], &alert);
     }
-    let (io, store) = (tokio::runtime::Runtime::new().expect("a runtime"), shop.stored.store.open());
-    eventually("the open alerts have moved into their own bucket", SOON, || {
-        let former = io.block_on(own::read_all::<FormerOpenAlerts<'_>>(&*store)).expect("records");
-        let (_, open) = io.block_on(own::read_all::<OpenAlerts<'_>>(&*store)).expect("records").pop()?;
-        (former.is_empty() && String::from_utf8_lossy(&open).contains("mistyped")).then_some(())
-    });
+    let (io, store) = (
+        tokio::runtime::Runtime::new().expect("a runtime"),
+        shop.stored.store.open(),
+    );
+    eventually(
+        "the open alerts have moved into their own bucket",
+        SOON,
+        || {
+            let former = io
+                .block_on(own::read_all::<FormerOpenAlerts<'_>>(&*store))
+                .expect("records");
+            let (_, open) = io
+                .block_on(own::read_all::<OpenAlerts<'_>>(&*store))
+                .expect("records")
+                .pop()?;
+            (former.is_empty() && String::from_utf8_lossy(&open).contains("mistyped")).then_some(())
+        },
+    );
 }

@@ -20,7 +20,8 @@ fn assert_serves(here: &Hourhand, versions: &[(&str, &str)]) {
     for (kind, version) in versions {
         let id = here.json(&["enqueue", kind])["id"].clone();
         let job = here.job_in(id.as_str().expect("an id"), "completed", SOON);
-        let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
+        let result: Value =
+            serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
         assert_eq!(result["rows"][0]["version"], *version, "{kind}");
     }
 }
@@ -50,9 +51,16 @@ fn stored_releases_serve_roll_back_and_take_new_deploys(on: StoreKind) {
     let stored = THIRD_RELEASES.store(on);
     let here = Hourhand::new(&stored.store.url(), &[]);
     let known = THIRD_RELEASES.json(&format!("{}.known.json", name_of(on)));
-    let keys =
-        json!([known["public_key"], here.json(&["deploy", "key", "new.pem"])["public_key"]]).to_string();
-    THIRD_RELEASES.copy("hourhand.toml", &here.dir.path().join("hourhand.toml"), &[("@KEYS@", &keys)]);
+    let keys = json!([
+        known["public_key"],
+        here.json(&["deploy", "key", "new.pem"])["public_key"]
+    ])
+    .to_string();
+    THIRD_RELEASES.copy(
+        "hourhand.toml",
+        &here.dir.path().join("hourhand.toml"),
+        &[("@KEYS@", &keys)],
+    );
     THIRD_RELEASES.copy("first", &here.dir.path().join("first"), &[]);
     fs::write(here.dir.path().join("shop.db"), "").expect("a database");
     THIRD_RELEASES.assert_answers(&here, name_of(on));
@@ -62,18 +70,34 @@ fn stored_releases_serve_roll_back_and_take_new_deploys(on: StoreKind) {
     eventually("the runner loads the candidate", SOON, || {
         (here.json(&["handler", "canary", "tried"])["runners_with_it"] == 1).then_some(())
     });
-    assert_serves(&here, &[("greet", "two"), ("pinned", "one"), ("tried", "candidate")]);
+    assert_serves(
+        &here,
+        &[("greet", "two"), ("pinned", "one"), ("tried", "candidate")],
+    );
 
     let deploy = |args: &[&str]| here.json(&[&["deploy"], args, &["--within", "2m"]].concat());
-    assert_eq!(deploy(&["rollback"])["changes"]["candidates_ended"], json!(["tried"]));
-    assert_holds("rollback", &known["rollback"], &deploy(&["rollback", "--to", "1"]));
+    assert_eq!(
+        deploy(&["rollback"])["changes"]["candidates_ended"],
+        json!(["tried"])
+    );
+    assert_holds(
+        "rollback",
+        &known["rollback"],
+        &deploy(&["rollback", "--to", "1"]),
+    );
     assert_serves(&here, &[("greet", "one"), ("tried", "stable")]);
     eventually("the schedule is that of the first release", SOON, || {
         (here.json(&["cron", "show", "greeting"])["cron"] == "2090-01-01 00:00").then_some(())
     });
 
     let token = known["token"].as_str().map(str::to_owned);
-    deploy_as_released(&Api { token, ..api_of(&runner, &here) }, &known["deploy"]);
+    deploy_as_released(
+        &Api {
+            token,
+            ..api_of(&runner, &here)
+        },
+        &known["deploy"],
+    );
     assert_serves(&here, &[("greet", "by-http")]);
     deploy(&["first", "--sign", "new.pem"]);
     assert_serves(&here, &[("greet", "one")]);

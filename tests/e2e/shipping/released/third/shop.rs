@@ -21,11 +21,20 @@ impl Shop {
     pub(super) fn stored(on: StoreKind) -> Self {
         let (stored, application) = (THIRD.store(on), Web::start(reply));
         let here = Hourhand::new(&stored.store.url(), &[]);
-        THIRD.copy("handlers", &here.handlers(), &[("@PORT@", &application.port().to_string())]);
+        THIRD.copy(
+            "handlers",
+            &here.handlers(),
+            &[("@PORT@", &application.port().to_string())],
+        );
         THIRD.copy("hourhand.toml", &here.dir.path().join("hourhand.toml"), &[]);
         let dump = THIRD.text(&format!("{}.shop.sql", name_of(on)));
         database(&here).execute_batch(&dump).expect("the tables");
-        Self { here, stored, application, known: THIRD.json(&format!("{}.known.json", name_of(on))) }
+        Self {
+            here,
+            stored,
+            application,
+            known: THIRD.json(&format!("{}.known.json", name_of(on))),
+        }
     }
 
     pub(super) fn column(&self, query: &str) -> Vec<String> {
@@ -37,7 +46,9 @@ impl Shop {
 pub(super) fn database(here: &Hourhand) -> Connection {
     let database = Connection::open(here.dir.path().join("shop.db")).expect("the database");
     database.busy_timeout(SOON).expect("a timeout");
-    database.execute_batch("pragma journal_mode = wal").expect("WAL mode");
+    database
+        .execute_batch("pragma journal_mode = wal")
+        .expect("WAL mode");
     database
 }
 
@@ -45,12 +56,20 @@ pub(super) fn database(here: &Hourhand) -> Connection {
 pub(super) fn column(here: &Hourhand, query: &str) -> Vec<String> {
     let database = database(here);
     let mut statement = database.prepare(query).expect(query);
-    statement.query_map([], |row| row.get(0)).expect(query).map(|text| text.expect("a text")).collect()
+    statement
+        .query_map([], |row| row.get(0))
+        .expect(query)
+        .map(|text| text.expect("a text"))
+        .collect()
 }
 
 pub(super) fn reply(request: &Seen) -> Reply {
     let json = |status, body: Value| {
-        Reply::Plain(status, vec![("Content-Type", "application/json".to_owned())], body.to_string().into())
+        Reply::Plain(
+            status,
+            vec![("Content-Type", "application/json".to_owned())],
+            body.to_string().into(),
+        )
     };
     if request.target.starts_with("/alerts") {
         // Each format of alerts takes this for a success.

@@ -24,10 +24,17 @@ impl Model {
         let mut postponed = Vec::new();
         for (key, job) in &self.jobs {
             if leased.contains(key) {
-                ensure!(!must_wait(job, &[]), "{key:?} overtakes one of {:?}", job.follows);
+                ensure!(
+                    !must_wait(job, &[]),
+                    "{key:?} overtakes one of {:?}",
+                    job.follows
+                );
             } else if matches!(seen.views.get(key), Some(Some(view)) if view.due_ms != job.due()) {
                 // An expired job that this claim leases may count as open, or not.
-                ensure!(must_wait(job, &leased), "{key:?} is postponed without a reason");
+                ensure!(
+                    must_wait(job, &leased),
+                    "{key:?} is postponed without a reason"
+                );
                 postponed.push(key.clone());
             }
         }
@@ -36,7 +43,9 @@ impl Model {
 
     /// The longer a job has waited, the later it is due again.
     pub(super) fn postpone(&mut self, key: &Key, request: &ClaimRequest, now_ms: u64) {
-        let Some(job) = self.jobs.get_mut(key) else { return };
+        let Some(job) = self.jobs.get_mut(key) else {
+            return;
+        };
         let delay_ms = (now_ms.saturating_sub(job.enqueued.lo) / 10).clamp(100, 30_000);
         job.set_due(Window::exact(now_ms + request.look_ahead_ms + delay_ms));
         self.hits.add(Rule::ClaimPostponesLaterJob);

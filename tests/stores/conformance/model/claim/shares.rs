@@ -32,11 +32,17 @@ impl Model {
     ) -> Result<()> {
         let there: usize = within(rooms, eligible.values().flatten());
         let mut got: Vec<Key> = leased.iter().map(|got| self.key_of(got)).collect();
-        ensure!(leased.is_sorted_by_key(|got| got.job.priority), "{got:?} are not sorted by priority");
+        ensure!(
+            leased.is_sorted_by_key(|got| got.job.priority),
+            "{got:?} are not sorted by priority"
+        );
         got.extend_from_slice(postponed);
         let priority_of = |key: &Key| self.jobs.get(key).map(|job| job.job.priority);
         got.sort_by_key(priority_of);
-        ensure!(got.len() == want.min(there), "{got:?}, asked for {want} of {there}: {eligible:?}");
+        ensure!(
+            got.len() == want.min(there),
+            "{got:?}, asked for {want} of {there}: {eligible:?}"
+        );
         let mut rest = &got[..];
         for (priority, lanes) in eligible {
             let here = within(rooms, lanes.iter());
@@ -48,16 +54,25 @@ impl Model {
             );
             // The rules do not say whether a lane without jobs counts for the order of the kinds.
             let all = kinds_of(open.iter().map(|of| &of.lane));
-            let busy = kinds_of(open.iter().map(|of| &of.lane).filter(|lane| lanes.contains_key(lane)));
-            let expected =
-                [turns(rooms, &all, lanes, keys, postponed)?, turns(rooms, &busy, lanes, keys, postponed)?];
+            let busy = kinds_of(
+                open.iter()
+                    .map(|of| &of.lane)
+                    .filter(|lane| lanes.contains_key(lane)),
+            );
+            let expected = [
+                turns(rooms, &all, lanes, keys, postponed)?,
+                turns(rooms, &busy, lanes, keys, postponed)?,
+            ];
             ensure!(
                 !ordered || expected.contains(&without(keys, postponed)),
                 "the order is {keys:?}, expected one of {expected:?}"
             );
             for key in keys {
                 let lane = lanes.iter().find(|(_, there)| there.contains(key));
-                rooms.take(lane.with_context(|| format!("{key:?} may not start: {lanes:?}"))?.0)?;
+                rooms.take(
+                    lane.with_context(|| format!("{key:?} may not start: {lanes:?}"))?
+                        .0,
+                )?;
             }
         }
         Ok(())
@@ -77,8 +92,13 @@ impl Rooms {
     }
 
     pub(super) fn take(&mut self, lane: &Lane) -> Result<()> {
-        let (left, _) = self.0.get_mut(&lane.kind).context("a kind that nobody asked for")?;
-        *left = left.checked_sub(1).with_context(|| format!("too many of {}", lane.kind))?;
+        let (left, _) = self
+            .0
+            .get_mut(&lane.kind)
+            .context("a kind that nobody asked for")?;
+        *left = left
+            .checked_sub(1)
+            .with_context(|| format!("too many of {}", lane.kind))?;
         Ok(())
     }
 }
@@ -97,9 +117,15 @@ fn kinds_of<'a>(open: impl Iterator<Item = &'a Lane>) -> Vec<(&'a Name, Vec<&'a 
 
 /// Interleaves lists: as many items of each in a turn as its weight.
 fn in_turns<T: Clone>(lists: &[(usize, Vec<T>)]) -> Vec<T> {
-    let longest = lists.iter().map(|(weight, list)| list.len().div_ceil(*weight)).max().unwrap_or(0);
+    let longest = lists
+        .iter()
+        .map(|(weight, list)| list.len().div_ceil(*weight))
+        .max()
+        .unwrap_or(0);
     let of_turn = |turn| {
-        lists.iter().flat_map(move |(weight, list)| list.iter().skip(turn * weight).take(*weight).cloned())
+        lists
+            .iter()
+            .flat_map(move |(weight, list)| list.iter().skip(turn * weight).take(*weight).cloned())
     };
     (0..longest).flat_map(of_turn).collect()
 }
@@ -128,7 +154,10 @@ fn within<'a>(rooms: &Rooms, lanes: impl Iterator<Item = (&'a Lane, &'a Vec<Key>
     for (lane, jobs) in lanes {
         *of_kinds.entry(&lane.kind).or_default() += jobs.len();
     }
-    of_kinds.into_iter().map(|(kind, count)| count.min(rooms.left(kind))).sum()
+    of_kinds
+        .into_iter()
+        .map(|(kind, count)| count.min(rooms.left(kind)))
+        .sum()
 }
 
 /// The claimed jobs of one priority, in the order of the turns.
@@ -144,18 +173,29 @@ fn turns(
         let (mut of_lanes, mut lane_shares) = (Vec::new(), Vec::new());
         for lane in lanes {
             let there = there.get(lane).map(Vec::as_slice).unwrap_or_default();
-            let got: Vec<Key> = got.iter().filter(|key| there.contains(key)).cloned().collect();
+            let got: Vec<Key> = got
+                .iter()
+                .filter(|key| there.contains(key))
+                .cloned()
+                .collect();
             let first = &there[..got.len()];
             ensure!(
                 without(&got, postponed) == without(first, postponed),
                 "{lane:?} gave {got:?}, expected {first:?}"
             );
-            lane_shares.push(Share { got: got.len(), there: there.len(), weight: 1 });
+            lane_shares.push(Share {
+                got: got.len(),
+                there: there.len(),
+                weight: 1,
+            });
             of_lanes.push((1, first.to_vec()));
         }
         check_fair("lanes of a kind", &lane_shares)?;
         let sum = |of: fn(&Share) -> usize| lane_shares.iter().map(of).sum::<usize>();
-        let (got, there) = (sum(|share| share.got), sum(|share| share.there).min(rooms.left(kind)));
+        let (got, there) = (
+            sum(|share| share.got),
+            sum(|share| share.there).min(rooms.left(kind)),
+        );
         let weight = rooms.weight(kind);
         kind_shares.push(Share { got, there, weight });
         of_kinds.push((weight, in_turns(&of_lanes)));
@@ -165,5 +205,8 @@ fn turns(
 }
 
 fn without(keys: &[Key], others: &[Key]) -> Vec<Key> {
-    keys.iter().filter(|key| !others.contains(key)).cloned().collect()
+    keys.iter()
+        .filter(|key| !others.contains(key))
+        .cloned()
+        .collect()
 }

@@ -19,17 +19,27 @@ impl Model {
         let has_ended = old.is_none_or(|old| old.finished().is_some());
         let has_started = has_ended || old.is_some_and(|old| old.has_started(now));
         // The last job of the next batch of a name may have the id of the one before.
-        let is_last_job = old.is_some_and(|old| matches!(old.job.key(), Some(JobKey::AfterBatch(_))));
-        let is_over = has_ended || is_last_job && (has_started || old.is_some_and(|old| old.has_had_turn));
-        if is_over && matches!(asked.key(), Some(JobKey::AfterBatch(batch)) if self.has_begun(batch)) {
+        let is_last_job =
+            old.is_some_and(|old| matches!(old.job.key(), Some(JobKey::AfterBatch(_))));
+        let is_over =
+            has_ended || is_last_job && (has_started || old.is_some_and(|old| old.has_had_turn));
+        if is_over
+            && matches!(asked.key(), Some(JobKey::AfterBatch(batch)) if self.has_begun(batch))
+        {
             return true;
         }
         let Some(old) = old else { return false };
         if old.has_expired(now.lo)
             && !old.life.has_steps
-            && old.finished().is_none_or(|end| end.state == State::Cancelled)
+            && old
+                .finished()
+                .is_none_or(|end| end.state == State::Cancelled)
         {
-            self.hits.add(if old.has_run { Rule::DeadlineOutlastsStart } else { Rule::ExpiryFreesId });
+            self.hits.add(if old.has_run {
+                Rule::DeadlineOutlastsStart
+            } else {
+                Rule::ExpiryFreesId
+            });
             return true;
         }
         let is_free = match id_until(&old.job.meta) {
@@ -38,20 +48,38 @@ impl Model {
             Some(IdUntil::Ended) => has_ended,
             Some(IdUntil::For(ms)) => has_ended && old.enqueued.hi + ms <= now.lo,
         };
-        self.hits.add_if(is_free, if has_ended { Rule::EndFreesId } else { Rule::StartFreesId });
+        self.hits.add_if(
+            is_free,
+            if has_ended {
+                Rule::EndFreesId
+            } else {
+                Rule::StartFreesId
+            },
+        );
         is_free
     }
 
     /// The records that the next job of an id follows, oldest first.
     pub(super) fn open_of_id(&self, key: &Key, now_ms: u64) -> Vec<u64> {
-        let Some(holder) = self.jobs.get(key) else { return Vec::new() };
-        let all = self.earlier_jobs(holder).into_iter().map(|key| &self.jobs[&key]).chain([holder]);
-        all.filter(|job| job.is_open(now_ms)).filter_map(|job| job.record).collect()
+        let Some(holder) = self.jobs.get(key) else {
+            return Vec::new();
+        };
+        let all = self
+            .earlier_jobs(holder)
+            .into_iter()
+            .map(|key| &self.jobs[&key])
+            .chain([holder]);
+        all.filter(|job| job.is_open(now_ms))
+            .filter_map(|job| job.record)
+            .collect()
     }
 
     /// The jobs that a job follows, as far as they exist.
     pub(crate) fn earlier_jobs(&self, job: &ModelJob) -> Vec<Key> {
-        job.follows.iter().filter_map(|record| self.of_record(*record)).collect()
+        job.follows
+            .iter()
+            .filter_map(|record| self.of_record(*record))
+            .collect()
     }
 
     /// Names a job that has lost its id after its record. An unknown record has a placeholder until the end of the step.
@@ -66,19 +94,30 @@ impl Model {
     /// The ids that a step may take from a job. Only the store knows the record of a job that was never claimed.
     pub(crate) fn contested_ids(&self, op: &Op) -> Vec<Key> {
         let ids = op.new_ids();
-        let is_contested =
-            |key: &&Key| self.jobs.contains_key(*key) || ids.iter().filter(|other| other == key).count() > 1;
+        let is_contested = |key: &&Key| {
+            self.jobs.contains_key(*key) || ids.iter().filter(|other| other == key).count() > 1
+        };
         ids.iter().filter(is_contested).cloned().collect()
     }
 
     /// Replaces the placeholders by the records that the store shows.
     pub(crate) fn learn_names(&mut self, seen: &Seen) -> Result<()> {
         for key in std::mem::take(&mut self.unnamed) {
-            let Some(mut job) = self.jobs.remove(&key) else { continue };
+            let Some(mut job) = self.jobs.remove(&key) else {
+                continue;
+            };
             let prefix = format!("{}~", job.own_id);
-            let names = seen.views.keys().filter(|name| name.0 == key.0 && !self.jobs.contains_key(*name));
-            let records = names.filter_map(|(_, name)| name.as_str().strip_prefix(&prefix)?.parse().ok());
-            job.record = Some(records.min().with_context(|| format!("no new name begins with {prefix}"))?);
+            let names = seen
+                .views
+                .keys()
+                .filter(|name| name.0 == key.0 && !self.jobs.contains_key(*name));
+            let records =
+                names.filter_map(|(_, name)| name.as_str().strip_prefix(&prefix)?.parse().ok());
+            job.record = Some(
+                records
+                    .min()
+                    .with_context(|| format!("no new name begins with {prefix}"))?,
+            );
             self.rename(job);
         }
         Ok(())

@@ -27,14 +27,20 @@ pub(crate) struct Batch {
 
 impl Batch {
     fn new(now: Window) -> Self {
-        Self { state: BatchState::Open, ended: [0; 3], changed: now }
+        Self {
+            state: BatchState::Open,
+            ended: [0; 3],
+            changed: now,
+        }
     }
 }
 
 impl ModelJob {
     /// The batch whose end it waits for.
     pub(crate) fn awaited_batch(&self) -> Option<&str> {
-        let Some(JobKey::AfterBatch(batch)) = self.job.key() else { return None };
+        let Some(JobKey::AfterBatch(batch)) = self.job.key() else {
+            return None;
+        };
         (!self.has_numbers).then_some(batch)
     }
 }
@@ -42,12 +48,18 @@ impl ModelJob {
 impl Model {
     /// The members that have not ended.
     pub(crate) fn members(&self, name: &str) -> Vec<&Key> {
-        let members = self.jobs.iter().filter(|(_, job)| job.is_member && job.job.batch() == Some(name));
+        let members = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.is_member && job.job.batch() == Some(name));
         members.map(|(key, _)| key).collect()
     }
 
     fn last_jobs(&self, name: &str) -> Vec<&Key> {
-        let last = self.jobs.iter().filter(|(_, job)| job.waits() && job.awaited_batch() == Some(name));
+        let last = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.waits() && job.awaited_batch() == Some(name));
         last.map(|(key, _)| key).collect()
     }
 
@@ -57,13 +69,18 @@ impl Model {
 
     /// Whether the store may forget a batch.
     fn is_old(&self, name: &str, now: Window) -> bool {
-        self.batches.get(name).is_some_and(|batch| batch.changed.lo + KEPT_MS <= now.hi)
+        self.batches
+            .get(name)
+            .is_some_and(|batch| batch.changed.lo + KEPT_MS <= now.hi)
             && !self.is_in_use(name)
     }
 
     /// Whether a batch has got members, and has not ended.
     pub(crate) fn has_begun(&self, name: &str) -> bool {
-        let batch = self.batches.get(name).filter(|batch| batch.state != BatchState::Ended);
+        let batch = self
+            .batches
+            .get(name)
+            .filter(|batch| batch.state != BatchState::Ended);
         batch.is_some_and(|batch| batch.ended != [0; 3] || !self.members(name).is_empty())
     }
 
@@ -78,12 +95,18 @@ impl Model {
     }
 
     fn add_member(&mut self, name: &str, now: Window) {
-        let is_over = self.batches.get(name).is_some_and(|batch| batch.state != BatchState::Open);
+        let is_over = self
+            .batches
+            .get(name)
+            .is_some_and(|batch| batch.state != BatchState::Open);
         if self.members(name).is_empty() && (is_over || self.is_old(name, now)) {
             self.batches.remove(name);
             self.hits.add(Rule::BatchBeginsAgain);
         }
-        self.batches.entry(name.to_owned()).or_insert(Batch::new(now)).changed = now;
+        self.batches
+            .entry(name.to_owned())
+            .or_insert(Batch::new(now))
+            .changed = now;
     }
 
     /// A rescheduled job joins a batch. Its former batch does not count it.
@@ -92,7 +115,9 @@ impl Model {
             return;
         }
         self.add_member(name, now);
-        let Some(job) = self.jobs.get_mut(key) else { return };
+        let Some(job) = self.jobs.get_mut(key) else {
+            return;
+        };
         let former = job.job.batch().filter(|_| job.is_member);
         if let Some(batch) = former.and_then(|name| self.batches.get_mut(name)) {
             batch.changed = now;
@@ -105,9 +130,14 @@ impl Model {
     /// A finished job that is requeued rejoins its batch, if that is open and counts a job in its state.
     pub(crate) fn rejoin_batch(&mut self, key: &Key, now: Window) -> Option<()> {
         let job = self.jobs.get_mut(key)?;
-        let (state, batch) = (job.finished()?.state, self.batches.get_mut(job.job.batch()?)?);
+        let (state, batch) = (
+            job.finished()?.state,
+            self.batches.get_mut(job.job.batch()?)?,
+        );
         let number = &mut batch.ended[ENDS.iter().position(|end| *end == state)?];
-        *number = number.checked_sub(1).filter(|_| batch.state == BatchState::Open)?;
+        *number = number
+            .checked_sub(1)
+            .filter(|_| batch.state == BatchState::Open)?;
         let name = job.job.batch()?.to_owned();
         self.add_member(&name, now);
         self.jobs.get_mut(key)?.is_member = true;
@@ -117,9 +147,18 @@ impl Model {
 
     /// A last job begins to wait.
     pub(crate) fn await_batch(&mut self, name: &str, now: Window) {
-        let ended = self.batches.get(name).filter(|batch| batch.state != BatchState::Ended);
+        let ended = self
+            .batches
+            .get(name)
+            .filter(|batch| batch.state != BatchState::Ended);
         let ended = ended.map_or([0; 3], |batch| batch.ended);
-        self.batches.insert(name.to_owned(), Batch { ended, ..Batch::new(now) });
+        self.batches.insert(
+            name.to_owned(),
+            Batch {
+                ended,
+                ..Batch::new(now)
+            },
+        );
     }
 
     /// Call this after a job has left the list or has ended. `job` is the job before that. `end` is `None` if another
@@ -132,7 +171,9 @@ impl Model {
             }
             batch.changed = now;
         }
-        let of_only_last_job = job.awaited_batch().filter(|name| self.last_jobs(name).is_empty());
+        let of_only_last_job = job
+            .awaited_batch()
+            .filter(|name| self.last_jobs(name).is_empty());
         if let Some(batch) = of_only_last_job.and_then(|name| self.batches.get_mut(name)) {
             (batch.state, batch.changed) = (BatchState::GivenUp, now);
             self.hits.add(Rule::BatchIsGivenUp);
@@ -141,18 +182,29 @@ impl Model {
 
     /// The first claim of a last job ends its batch. All waiting last jobs get the numbers.
     pub(crate) fn end_batch_of(&mut self, key: &Key, now: Window) {
-        let Some(name) = self.jobs.get(key).and_then(ModelJob::awaited_batch).map(str::to_owned) else {
+        let Some(name) = self
+            .jobs
+            .get(key)
+            .and_then(ModelJob::awaited_batch)
+            .map(str::to_owned)
+        else {
             return;
         };
         let last_jobs: Vec<Key> = self.last_jobs(&name).into_iter().cloned().collect();
-        let Some(batch) = self.batches.get_mut(&name) else { return };
+        let Some(batch) = self.batches.get_mut(&name) else {
+            return;
+        };
         (batch.state, batch.changed) = (BatchState::Ended, now);
         let [completed, dead, cancelled] = batch.ended;
         let jobs = completed + dead + cancelled;
         let numbers = format!(
             r#"{{"batch":"{name}","jobs":{jobs},"completed":{completed},"dead":{dead},"cancelled":{cancelled}}}"#
         );
-        for (_, job) in self.jobs.iter_mut().filter(|(key, _)| last_jobs.contains(key)) {
+        for (_, job) in self
+            .jobs
+            .iter_mut()
+            .filter(|(key, _)| last_jobs.contains(key))
+        {
             // A job that was requeued after its own batch was gone keeps the numbers that it had.
             if jobs > 0 || !job.was_requeued || job.job.payload.is_empty() {
                 job.job.payload = numbers.clone().into();
@@ -160,10 +212,16 @@ impl Model {
             job.has_numbers = true;
         }
         self.hits.add_if(jobs > 0, Rule::BatchEnds);
-        self.hits.add_if(jobs > 0 && last_jobs.len() > 1, Rule::BatchEndsForSeveral);
+        self.hits
+            .add_if(jobs > 0 && last_jobs.len() > 1, Rule::BatchEndsForSeveral);
     }
 
-    pub(crate) fn delete_batch(&mut self, name: &str, answer: &BatchDeleted, now: Window) -> Result<()> {
+    pub(crate) fn delete_batch(
+        &mut self,
+        name: &str,
+        answer: &BatchDeleted,
+        now: Window,
+    ) -> Result<()> {
         let (exists, is_in_use) = (self.batches.contains_key(name), self.is_in_use(name));
         match answer {
             BatchDeleted::InUse(seen) if is_in_use => self.check_batch(seen)?,
@@ -174,7 +232,11 @@ impl Model {
                 self.batches.get(name)
             ),
         }
-        self.hits.add(if is_in_use { Rule::BatchIsInUse } else { Rule::BatchIsDeleted });
+        self.hits.add(if is_in_use {
+            Rule::BatchIsInUse
+        } else {
+            Rule::BatchIsDeleted
+        });
         Ok(())
     }
 
@@ -182,7 +244,11 @@ impl Model {
     pub(crate) fn check_batches(&mut self, seen: &[BatchSeen], now: Window) -> Result<()> {
         for name in self.batches.keys().cloned().collect::<Vec<_>>() {
             if seen.iter().all(|seen| seen.name != name) {
-                ensure!(self.is_old(&name, now), "batch {name} is gone, expected {:?}", self.batches[&name]);
+                ensure!(
+                    self.is_old(&name, now),
+                    "batch {name} is gone, expected {:?}",
+                    self.batches[&name]
+                );
                 self.batches.remove(&name);
             }
         }
@@ -190,12 +256,29 @@ impl Model {
     }
 
     fn check_batch(&self, seen: &BatchSeen) -> Result<()> {
-        let batch = self.batches.get(&seen.name).with_context(|| format!("there should be no {seen:?}"))?;
+        let batch = self
+            .batches
+            .get(&seen.name)
+            .with_context(|| format!("there should be no {seen:?}"))?;
         let last_jobs: BTreeSet<Key> = seen.last_jobs.iter().map(key_of).collect();
-        let got = (seen.state, seen.open, [seen.completed, seen.dead, seen.cancelled], last_jobs);
+        let got = (
+            seen.state,
+            seen.open,
+            [seen.completed, seen.dead, seen.cancelled],
+            last_jobs,
+        );
         let last_jobs: BTreeSet<Key> = self.last_jobs(&seen.name).into_iter().cloned().collect();
-        let expected = (batch.state, self.members(&seen.name).len() as u64, batch.ended, last_jobs);
-        ensure!(got == expected, "batch {} is {got:?}, expected {expected:?}", seen.name);
+        let expected = (
+            batch.state,
+            self.members(&seen.name).len() as u64,
+            batch.ended,
+            last_jobs,
+        );
+        ensure!(
+            got == expected,
+            "batch {} is {got:?}, expected {expected:?}",
+            seen.name
+        );
         Ok(())
     }
 }

@@ -23,23 +23,31 @@ pub(crate) struct Start {
 
 impl Rates {
     fn debt_us(&self, gate: &Gate, now_us: u64) -> u64 {
-        self.0.get(gate).map_or(0, |paid_us| paid_us.saturating_sub(now_us))
+        self.0
+            .get(gate)
+            .map_or(0, |paid_us| paid_us.saturating_sub(now_us))
     }
 
     /// How many jobs may start now.
     pub(crate) fn room(&self, gate: &Gate, rate: Rate, now_us: u64) -> usize {
-        u64::from(rate.burst).saturating_sub(self.debt_us(gate, now_us).div_ceil(rate.interval_us)) as usize
+        u64::from(rate.burst).saturating_sub(self.debt_us(gate, now_us).div_ceil(rate.interval_us))
+            as usize
     }
 
     /// From when on one job may start, in milliseconds since 1970.
     pub(crate) fn next_start_ms(&self, gate: &Gate, rate: Rate) -> u64 {
-        self.debt_us(gate, u64::from(rate.burst - 1) * rate.interval_us).div_ceil(1_000)
+        self.debt_us(gate, u64::from(rate.burst - 1) * rate.interval_us)
+            .div_ceil(1_000)
     }
 
     pub(crate) fn start(&mut self, gate: Gate, rate: Rate, now_us: u64) -> Start {
         let paid_us = now_us + self.debt_us(&gate, now_us) + rate.interval_us;
         self.0.insert(gate.clone(), paid_us);
-        Start { gate, interval_us: rate.interval_us, paid_us }
+        Start {
+            gate,
+            interval_us: rate.interval_us,
+            paid_us,
+        }
     }
 
     /// Takes a start back, unless time has paid for it. Returns whether it did.
@@ -48,7 +56,10 @@ impl Rates {
         if start.paid_us <= now_us {
             return false;
         }
-        match self.debt_us(&start.gate, now_us).saturating_sub(start.interval_us) {
+        match self
+            .debt_us(&start.gate, now_us)
+            .saturating_sub(start.interval_us)
+        {
             0 => self.0.remove(&start.gate),
             debt_us => self.0.insert(start.gate.clone(), now_us + debt_us),
         };
@@ -67,6 +78,10 @@ impl Rates {
 
     /// The limit keys of a lane that have started a job.
     pub(crate) fn keys_of(&self, lane: &Lane) -> Vec<Gate> {
-        self.0.keys().filter(|gate| matches!(gate, Gate::Limit(of, _) if of == lane)).cloned().collect()
+        self.0
+            .keys()
+            .filter(|gate| matches!(gate, Gate::Limit(of, _) if of == lane))
+            .cloned()
+            .collect()
     }
 }

@@ -35,7 +35,12 @@ pub(crate) struct Manifest {
 }
 
 /// `None` leaves the choice to the steps of all runs.
-pub(super) fn next(random: &mut Random, model: &Model, actors: &mut Actors, now_ms: u64) -> Option<Op> {
+pub(super) fn next(
+    random: &mut Random,
+    model: &Model,
+    actors: &mut Actors,
+    now_ms: u64,
+) -> Option<Op> {
     if random.once_in(60) {
         // Some faults show only while no other job has a key, others only in long lines.
         actors.jobs_max = random.pick(&[5, 25, 25, 40]);
@@ -49,7 +54,8 @@ pub(super) fn next(random: &mut Random, model: &Model, actors: &mut Actors, now_
     if actors.clears_keys || random.once_in(150) {
         return clear_keys(random, model, actors, now_ms);
     }
-    let is_leased_slot = |job: &ModelJob| job.taken().is_some() && job.job.id.as_str().starts_with("a@");
+    let is_leased_slot =
+        |job: &ModelJob| job.taken().is_some() && job.job.id.as_str().starts_with("a@");
     if model.jobs.values().any(is_leased_slot) && random.once_in(8) {
         return Some(Op::ChangeSchedules(changes(random, model, now_ms)));
     }
@@ -72,7 +78,9 @@ pub(super) fn next(random: &mut Random, model: &Model, actors: &mut Actors, now_
         66 => Op::Release(job(random, model, actors)),
         67 => Op::Life(job(random, model, actors)),
         68..=70 => Op::DeleteBatch(random.pick(&BATCHES).to_owned()),
-        71..=72 => Op::Requeue(vec![one_of(random, model, |job| job.is_keyed && job.finished().is_some())?]),
+        71..=72 => Op::Requeue(vec![one_of(random, model, |job| {
+            job.is_keyed && job.finished().is_some()
+        })?]),
         73..=77 => Op::Cancel(all(model, |job| job.is_member), retention(random)),
         78 if random.once_in(3) => Op::PassTime(KEPT_MS + FAR_MS / 2),
         78 => Op::Prune,
@@ -87,7 +95,11 @@ pub(super) fn crowded(random: &mut Random, model: &Model, actors: &mut Actors) -
     };
     let mut dull = all(model, is_dull);
     dull.retain(|_| !random.once_in(4));
-    Op::Delete(if dull.len() > 3 { dull } else { jobs(random, model, actors, 20) })
+    Op::Delete(if dull.len() > 3 {
+        dull
+    } else {
+        jobs(random, model, actors, 20)
+    })
 }
 
 /// Leads to a store in which no key is in use, and then requeues a job with a key.
@@ -95,35 +107,68 @@ fn clear_keys(random: &mut Random, model: &Model, actors: &mut Actors, now_ms: u
     let in_use = all(model, |job| job.is_keyed && job.finished().is_none());
     let holders = all(model, ModelJob::is_dead_holder);
     actors.clears_keys = !in_use.is_empty() || !holders.is_empty();
-    Some(if model.jobs.values().any(|job| job.is_keyed && job.waits()) {
-        Op::Cancel(in_use, KEEP)
-    } else if !in_use.is_empty() {
-        super::jobs::settle(random, model, actors, now_ms)
-    } else if !holders.is_empty() {
-        Op::Delete(holders)
-    } else {
-        Op::Requeue(vec![one_of(random, model, |job| job.is_keyed)?])
-    })
+    Some(
+        if model.jobs.values().any(|job| job.is_keyed && job.waits()) {
+            Op::Cancel(in_use, KEEP)
+        } else if !in_use.is_empty() {
+            super::jobs::settle(random, model, actors, now_ms)
+        } else if !holders.is_empty() {
+            Op::Delete(holders)
+        } else {
+            Op::Requeue(vec![one_of(random, model, |job| job.is_keyed)?])
+        },
+    )
 }
 
 /// A job with an ordering key dies, often under a retention that keeps nothing.
 fn dies(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Option<Op> {
-    let runs = |job: &ModelJob| job.taken().is_some() && job.has_ordering_key() && job.due() <= now_ms;
-    let blocks =
-        |job: &ModelJob| model.jobs.values().any(|other| other.waits() && other.gate() == job.gate());
-    let job =
-        one_of(random, model, |job| runs(job) && blocks(job)).or_else(|| one_of(random, model, runs))?;
-    let end = super::ids::ended(random, model, actors, &model.jobs[&key_of(&job)], dead(), now_ms)?;
-    let retention =
-        random.pick(&[KEEP, Retention { count: Some(0), ..KEEP }, Retention { age_ms: Some(0), ..KEEP }]);
+    let runs =
+        |job: &ModelJob| job.taken().is_some() && job.has_ordering_key() && job.due() <= now_ms;
+    let blocks = |job: &ModelJob| {
+        model
+            .jobs
+            .values()
+            .any(|other| other.waits() && other.gate() == job.gate())
+    };
+    let job = one_of(random, model, |job| runs(job) && blocks(job))
+        .or_else(|| one_of(random, model, runs))?;
+    let end = super::ids::ended(
+        random,
+        model,
+        actors,
+        &model.jobs[&key_of(&job)],
+        dead(),
+        now_ms,
+    )?;
+    let retention = random.pick(&[
+        KEEP,
+        Retention {
+            count: Some(0),
+            ..KEEP
+        },
+        Retention {
+            age_ms: Some(0),
+            ..KEEP
+        },
+    ]);
     Some(Op::Settle(vec![Settlement { retention, ..end }]))
 }
 
 /// A claim of jobs that are due much later, by a runner whose manifests have no limits.
 fn prefetch(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
-    let lanes = model.served_lanes().into_iter().map(|lane| LaneClaim::new(lane, 5)).collect();
+    let lanes = model
+        .served_lanes()
+        .into_iter()
+        .map(|lane| LaneClaim::new(lane, 5))
+        .collect();
     let (due_max, ahead_max, look_ahead_ms) = (0, 4, 2 * FAR_MS);
-    ClaimRequest { lanes, due_max, ahead_max, look_ahead_ms, ..claim(random, model, actors) }
+    ClaimRequest {
+        lanes,
+        due_max,
+        ahead_max,
+        look_ahead_ms,
+        ..claim(random, model, actors)
+    }
 }
 
 /// Jobs of one key, or a batch with its last jobs.
@@ -134,7 +179,14 @@ fn related(random: &mut Random) -> Vec<NewJob> {
         job.meta.push((META_EXPIRES.to_owned(), "0".to_owned()));
     }
     match random.below(3) {
-        0 => vec![NewJob { priority: Priority::High, ..job }.with_key(JobKey::Ordering(key)); 3],
+        0 => vec![
+            NewJob {
+                priority: Priority::High,
+                ..job
+            }
+            .with_key(JobKey::Ordering(key));
+            3
+        ],
         1 => vec![job.with_key(JobKey::Limit(key)); 4],
         _ => {
             let last = |kind| NewJob::new(name(kind)).with_key(JobKey::AfterBatch(batch));
@@ -145,7 +197,12 @@ fn related(random: &mut Random) -> Vec<NewJob> {
 
 fn all(model: &Model, is_wanted: impl Fn(&ModelJob) -> bool) -> Vec<JobRef> {
     let wanted = model.jobs.iter().filter(|(_, job)| is_wanted(job));
-    wanted.map(|((queue, id), _)| JobRef { queue: queue.clone(), id: id.clone() }).collect()
+    wanted
+        .map(|((queue, id), _)| JobRef {
+            queue: queue.clone(),
+            id: id.clone(),
+        })
+        .collect()
 }
 
 pub(super) fn one_of(
@@ -159,19 +216,32 @@ pub(super) fn one_of(
 
 fn manifest(random: &mut Random) -> Manifest {
     let mut limits = |most: &[u32], intervals: &[u64], rarity: usize| {
-        let rate = Rate { interval_us: random.pick(intervals), burst: random.pick(&[1, 2, 5]) };
+        let rate = Rate {
+            interval_us: random.pick(intervals),
+            burst: random.pick(&[1, 2, 5]),
+        };
         let concurrency = random.once_in(rarity).then(|| random.pick(most));
-        Limits { concurrency, rate: random.once_in(rarity).then_some(rate) }
+        Limits {
+            concurrency,
+            rate: random.once_in(rarity).then_some(rate),
+        }
     };
     let (kind, key) = (
         limits(&[1, 2, 4], &[MOMENT_US, MOMENT_US, YEAR_US, 2 * YEAR_US], 3),
         limits(&[1, 1, 2], &[YEAR_US, 2 * YEAR_US], 2),
     );
-    let fleet = FleetLimits { kind, key, dead_keeps_key: !random.once_in(3) };
+    let fleet = FleetLimits {
+        kind,
+        key,
+        dead_keeps_key: !random.once_in(3),
+    };
     if random.once_in(6) {
         Manifest::default()
     } else {
-        Manifest { fleet: Some(fleet), has_from: random.once_in(4) }
+        Manifest {
+            fleet: Some(fleet),
+            has_from: random.once_in(4),
+        }
     }
 }
 
@@ -182,15 +252,27 @@ pub(super) fn limit(request: &mut ClaimRequest, model: &Model, actors: &Actors) 
     }
     for of in std::mem::take(&mut request.lanes) {
         let place = KINDS.iter().position(|kind| *kind == of.lane.kind.as_str());
-        let Manifest { fleet, has_from } = place.map(|place| actors.manifests[place]).unwrap_or_default();
+        let Manifest { fleet, has_from } = place
+            .map(|place| actors.manifests[place])
+            .unwrap_or_default();
         if !has_from {
             request.lanes.push(LaneClaim { fleet, ..of });
             continue;
         }
-        let for_keys = LaneClaim { lane: of.lane.for_keys(), fleet, kind_max: None, ..of.clone() };
-        request.lanes.push(LaneClaim { kind_max: None, ..of });
+        let for_keys = LaneClaim {
+            lane: of.lane.for_keys(),
+            fleet,
+            kind_max: None,
+            ..of.clone()
+        };
+        request.lanes.push(LaneClaim {
+            kind_max: None,
+            ..of
+        });
         // The rules do not say whether a claim from a lane that does not exist changes the rate of its kind.
-        if model.lanes.contains(&for_keys.lane) || fleet.is_some_and(|fleet| fleet.kind.rate.is_none()) {
+        if model.lanes.contains(&for_keys.lane)
+            || fleet.is_some_and(|fleet| fleet.kind.rate.is_none())
+        {
             request.lanes.push(for_keys);
         }
     }
@@ -202,7 +284,11 @@ pub(super) fn with_gates(random: &mut Random, mut job: NewJob, now_ms: u64) -> N
     job = match random.below(10) {
         0..=2 => job.with_key(JobKey::Ordering(key)),
         3..=4 => job.with_key(JobKey::Limit(key)),
-        5 => NewJob { payload: Bytes::new(), ..job }.with_key(JobKey::AfterBatch(batch)),
+        5 => NewJob {
+            payload: Bytes::new(),
+            ..job
+        }
+        .with_key(JobKey::AfterBatch(batch)),
         _ => job,
     };
     let batch = random.pick(&BATCHES);
@@ -210,15 +296,26 @@ pub(super) fn with_gates(random: &mut Random, mut job: NewJob, now_ms: u64) -> N
         job = job.in_batch(batch);
     }
     if random.once_in(3) {
-        job.meta.push((META_EXPIRES.to_owned(), random.pick(&[0, 0, 20, 2 * FAR_MS]).to_string()));
+        job.meta.push((
+            META_EXPIRES.to_owned(),
+            random.pick(&[0, 0, 20, 2 * FAR_MS]).to_string(),
+        ));
     }
-    if random.once_in(5) { with_deadline(random, job, now_ms) } else { job }
+    if random.once_in(5) {
+        with_deadline(random, job, now_ms)
+    } else {
+        job
+    }
 }
 
 /// The same job with a deadline, as a duration or as a time, which may have passed.
 pub(super) fn with_deadline(random: &mut Random, mut job: NewJob, now_ms: u64) -> NewJob {
     let ms = random.pick(&[0, 20, 1_000, FAR_MS / 4, 2 * FAR_MS]);
-    let text = if random.once_in(2) { ms.to_string() } else { format!("@{}", now_ms + ms - 10) };
+    let text = if random.once_in(2) {
+        ms.to_string()
+    } else {
+        format!("@{}", now_ms + ms - 10)
+    };
     job.meta.push((META_DEADLINE.to_owned(), text));
     job
 }
@@ -230,8 +327,13 @@ pub(super) fn is_without_batch(job: &NewJob) -> bool {
 /// The same job, often with its own rules for its id.
 pub(super) fn with_id_rules(random: &mut Random, mut job: NewJob) -> NewJob {
     if random.once_in(2) {
-        let ends =
-            [IdUntil::Started, IdUntil::Started, IdUntil::Ended, IdUntil::For(30), IdUntil::For(FAR_MS)];
+        let ends = [
+            IdUntil::Started,
+            IdUntil::Started,
+            IdUntil::Ended,
+            IdUntil::For(30),
+            IdUntil::For(FAR_MS),
+        ];
         job = job.id_until(random.pick(&ends));
     }
     // The rules do not say whether a time of day that `at_latest` has moved follows a correction of the clock.
@@ -247,19 +349,31 @@ pub(super) fn unambiguous(mut jobs: Vec<NewJob>, model: &Model) -> Vec<NewJob> {
     jobs.sort_by_key(|job| matches!(job.key(), Some(JobKey::AfterBatch(_))));
     let has_others = jobs.len() > 1 && !jobs.iter().all(is_without_batch);
     let ids: Vec<_> = jobs.iter().map(|job| job.id.clone()).collect();
-    for job in jobs.iter_mut().filter(|job| job.on_conflict == OnConflict::Replace) {
+    for job in jobs
+        .iter_mut()
+        .filter(|job| job.on_conflict == OnConflict::Replace)
+    {
         if job.put_off_ms().is_some() && ids.iter().filter(|id| **id == job.id).count() > 1 {
             // With an age, it would be due before its first enqueue.
             job.age_ms = 0;
         }
-        let old = job.id.clone().and_then(|id| model.jobs.get(&(job.queue.clone(), id)));
+        let old = job
+            .id
+            .clone()
+            .and_then(|id| model.jobs.get(&(job.queue.clone(), id)));
         let awaited = old.and_then(ModelJob::awaited_batch);
         if has_others || awaited.is_some() && awaited == job.batch() {
             job.on_conflict = OnConflict::Reschedule;
         }
     }
-    for job in jobs.iter_mut().filter(|job| has_others && job.on_conflict == OnConflict::Reschedule) {
-        let old = job.id.clone().and_then(|id| model.jobs.get(&(job.queue.clone(), id)));
+    for job in jobs
+        .iter_mut()
+        .filter(|job| has_others && job.on_conflict == OnConflict::Reschedule)
+    {
+        let old = job
+            .id
+            .clone()
+            .and_then(|id| model.jobs.get(&(job.queue.clone(), id)));
         if job.batch().is_some() && old.is_none_or(|old| old.is_member) {
             // It may leave a batch that another job of the call joins.
             job.on_conflict = OnConflict::Keep;
@@ -271,7 +385,10 @@ pub(super) fn unambiguous(mut jobs: Vec<NewJob>, model: &Model) -> Vec<NewJob> {
 /// A job with the chosen id of another one.
 fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
     let stages: [fn(&ModelJob) -> bool; 5] = [
-        |job| job.taken().is_some_and(|taken| taken.claimed_ms < job.due()),
+        |job| {
+            job.taken()
+                .is_some_and(|taken| taken.claimed_ms < job.due())
+        },
         |job| job.has_run && job.waits(),
         |job| id_until(&job.job.meta).is_some() && (job.has_run || !job.waits()),
         |job| job.waits() && job.can_expire(),
@@ -279,13 +396,28 @@ fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
     ];
     let is_chosen = |job: &ModelJob| job.explicit && job.job.id.as_str().starts_with("id");
     let first = random.pick(&[0, 1, 1, 2, 3, 4]);
-    let old =
-        stages[first..].iter().find_map(|is_at| one_of(random, model, |job| is_chosen(job) && is_at(job)))?;
+    let old = stages[first..]
+        .iter()
+        .find_map(|is_at| one_of(random, model, |job| is_chosen(job) && is_at(job)))?;
     let kind = model.jobs.get(&key_of(&old))?.job.kind.clone();
-    let on_conflict =
-        random.pick(&[OnConflict::Replace, OnConflict::Reschedule, OnConflict::Replace, OnConflict::Keep]);
-    let due = if random.once_in(3) { Due::In(FAR_MS) } else { due(random, now_ms) };
-    let job = NewJob { id: Some(old.id), queue: old.queue, due, on_conflict, ..NewJob::new(kind) };
+    let on_conflict = random.pick(&[
+        OnConflict::Replace,
+        OnConflict::Reschedule,
+        OnConflict::Replace,
+        OnConflict::Keep,
+    ]);
+    let due = if random.once_in(3) {
+        Due::In(FAR_MS)
+    } else {
+        due(random, now_ms)
+    };
+    let job = NewJob {
+        id: Some(old.id),
+        queue: old.queue,
+        due,
+        on_conflict,
+        ..NewJob::new(kind)
+    };
     let job = with_gates(random, job, now_ms);
     Some(with_id_rules(random, job))
 }
@@ -297,7 +429,11 @@ fn gets_keys(random: &mut Random, model: &Model, actors: &Actors) -> Option<Vec<
         if !matches!(claimed.job.key(), None | Some(JobKey::Limit(_))) {
             continue;
         }
-        if random.once_in(if model.leased(&claimed.lease).is_some() { 2 } else { 40 }) {
+        if random.once_in(if model.leased(&claimed.lease).is_some() {
+            2
+        } else {
+            40
+        }) {
             let mut job = claimed.clone();
             if !random.once_in(3) {
                 JobKey::Limit(random.pick(&KEYS)).put(&mut job.job.meta);
@@ -313,36 +449,73 @@ fn edit(random: &mut Random, model: &Model, actors: &mut Actors) -> Op {
     let job = holder.unwrap_or_else(|| job(random, model, actors));
     let key = model.jobs.get(&key_of(&job)).and_then(|job| job.job.key());
     let payload = Bytes::from(random.pick(&["", "mended", "mended again"]));
-    let op = Op::Edit(job, Edit { payload, requeue: random.once_in(2), ..Edit::default() });
+    let op = Op::Edit(
+        job,
+        Edit {
+            payload,
+            requeue: random.once_in(2),
+            ..Edit::default()
+        },
+    );
     // The payload of a last job has the numbers of its batch.
-    if matches!(key, Some(JobKey::AfterBatch(_))) { Op::Refused(Box::new(op)) } else { op }
+    if matches!(key, Some(JobKey::AfterBatch(_))) {
+        Op::Refused(Box::new(op))
+    } else {
+        op
+    }
 }
 
 /// Changes of one or two schedules. Each has its own kind, and three slots.
 fn changes(random: &mut Random, model: &Model, now_ms: u64) -> Vec<ScheduleChange> {
     let kinds = &KINDS[..if random.once_in(4) { 2 } else { 1 }];
-    kinds.iter().map(|kind| change(random, model, kind, now_ms)).collect()
+    kinds
+        .iter()
+        .map(|kind| change(random, model, kind, now_ms))
+        .collect()
 }
 
 fn change(random: &mut Random, model: &Model, kind: &str, now_ms: u64) -> ScheduleChange {
-    let version = model.schedules.get(&name(kind)).map_or(0, |schedule| schedule.version);
+    let version = model
+        .schedules
+        .get(&name(kind))
+        .map_or(0, |schedule| schedule.version);
     let wake_ms = random.pick(&[None, Some(now_ms), Some(now_ms + FAR_MS)]);
-    let text = ScheduleText { wake_ms, record: format!(r#"{{"changed":{now_ms}}}"#) };
+    let text = ScheduleText {
+        wake_ms,
+        record: format!(r#"{{"changed":{now_ms}}}"#),
+    };
     let becomes = (!random.once_in(6)).then_some(text);
-    let mut change = ScheduleChange::new(name(kind), version + u64::from(random.once_in(12)), becomes);
+    let mut change =
+        ScheduleChange::new(name(kind), version + u64::from(random.once_in(12)), becomes);
     // Later than the end of any step.
-    change.before_ms = random.once_in(4).then(|| random.pick(&[now_ms - 1_000, now_ms + 100 * FAR_MS]));
+    change.before_ms = random
+        .once_in(4)
+        .then(|| random.pick(&[now_ms - 1_000, now_ms + 100 * FAR_MS]));
     for slot in 0..3 {
         let id = id(&format!("{kind}@{slot}"));
-        let is_leased = model.jobs.get(&(name(kind), id.clone())).is_some_and(|job| job.taken().is_some());
+        let is_leased = model
+            .jobs
+            .get(&(name(kind), id.clone()))
+            .is_some_and(|job| job.taken().is_some());
         if random.once_in(3) || is_leased {
-            change.withdrawn.push((Lane { queue: name(kind), kind: name(kind) }, id.clone()));
+            change.withdrawn.push((
+                Lane {
+                    queue: name(kind),
+                    kind: name(kind),
+                },
+                id.clone(),
+            ));
         }
         if random.once_in(3) {
             let due = Due::At(now_ms + random.pick(&[0, 20, FAR_MS, FAR_MS]));
             change.jobs.push(with_gates(
                 random,
-                NewJob { id: Some(id), due, priority: Priority::High, ..NewJob::new(name(kind)) },
+                NewJob {
+                    id: Some(id),
+                    due,
+                    priority: Priority::High,
+                    ..NewJob::new(name(kind))
+                },
                 now_ms,
             ));
         }

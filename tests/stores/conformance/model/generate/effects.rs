@@ -41,18 +41,30 @@ pub(super) fn effects(
     if random.once_in(3) {
         return None;
     }
-    let children = (0..random.below(4)).filter_map(|_| child(random, model, actors, now_ms)).collect();
+    let children = (0..random.below(4))
+        .filter_map(|_| child(random, model, actors, now_ms))
+        .collect();
     let state = random.once_in(2).then(|| state(random, model));
-    Some(Box::new(Effects { children: crossed::unambiguous(children, model), state }))
+    Some(Box::new(Effects {
+        children: crossed::unambiguous(children, model),
+        state,
+    }))
 }
 
 /// A job with a free id, or with the id of a waiting job.
 fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Option<NewJob> {
     let kind = name(random.pick(&KINDS));
-    let queue = if random.once_in(3) { queue(random) } else { kind.clone() };
+    let queue = if random.once_in(3) {
+        queue(random)
+    } else {
+        kind.clone()
+    };
     let id = id(&format!("child{}", random.below(CHILDREN)));
     let place = (queue.clone(), id.clone());
-    let settled = model.jobs.get(&place).is_some_and(|job| !job.waits() || job.can_expire());
+    let settled = model
+        .jobs
+        .get(&place)
+        .is_some_and(|job| !job.waits() || job.can_expire());
     if settled || model.remembered.contains_key(&place) {
         return None;
     }
@@ -71,7 +83,11 @@ fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op
         ..NewJob::new(kind)
     };
     let is_new = !model.jobs.contains_key(&place);
-    Some(if actors.is_crossed && is_new { crossed::with_gates(random, job, now_ms) } else { job })
+    Some(if actors.is_crossed && is_new {
+        crossed::with_gates(random, job, now_ms)
+    } else {
+        job
+    })
 }
 
 fn state(random: &mut Random, model: &Model) -> StateEffects {
@@ -86,10 +102,17 @@ fn state(random: &mut Random, model: &Model) -> StateEffects {
         if effects.reads.iter().any(|(read, _)| *read == key) {
             continue;
         }
-        let entry = model.buckets.get(&bucket).and_then(|entries| entries.get(&key));
+        let entry = model
+            .buckets
+            .get(&bucket)
+            .and_then(|entries| entries.get(&key));
         let version = entry.and_then(|entry| entry.version).unwrap_or(0);
         // Mostly the present version.
-        let version = if random.once_in(8) { version + 1 } else { version };
+        let version = if random.once_in(8) {
+            version + 1
+        } else {
+            version
+        };
         effects.reads.push((key, version));
     }
     for _ in 0..random.below(4) {

@@ -34,44 +34,82 @@ fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
     let job = match random.below(18) {
         0 | 1 => first_job(random, now_ms),
         2..=4 => event(holder(random, model, frees_id)?, OnConflict::Keep),
-        5 => event(holder(random, model, |job| job.has_run && job.deadline.is_some())?, OnConflict::Keep),
+        5 => event(
+            holder(random, model, |job| job.has_run && job.deadline.is_some())?,
+            OnConflict::Keep,
+        ),
         6 | 7 => {
             let old = holder(random, model, |job| job.waits() && job.holds_key)?;
-            NewJob { due: due(random, now_ms), ..event(old, OnConflict::Replace) }.with_key(old.job.key()?)
+            NewJob {
+                due: due(random, now_ms),
+                ..event(old, OnConflict::Replace)
+            }
+            .with_key(old.job.key()?)
         }
         8 => {
-            let old = holder(random, model, |job| job.waits() && (job.is_member || !job.follows.is_empty()))?;
+            let old = holder(random, model, |job| {
+                job.waits() && (job.is_member || !job.follows.is_empty())
+            })?;
             event(old, OnConflict::Replace)
         }
         9 | 10 => {
-            let job = event(holder(random, model, ModelJob::waits)?, OnConflict::Reschedule);
-            let job = NewJob { due: Due::In(random.pick(&[0, 0, FAR_MS])), ..job };
+            let job = event(
+                holder(random, model, ModelJob::waits)?,
+                OnConflict::Reschedule,
+            );
+            let job = NewJob {
+                due: Due::In(random.pick(&[0, 0, FAR_MS])),
+                ..job
+            };
             with_deadline(random, job, now_ms).in_batch(random.pick(&BATCHES))
         }
-        11 => NewJob { kind: name(KINDS[1]), ..event(holder(random, model, |_| true)?, OnConflict::Keep) },
+        11 => NewJob {
+            kind: name(KINDS[1]),
+            ..event(holder(random, model, |_| true)?, OnConflict::Keep)
+        },
         12 => {
             let later = one_of(random, model, |job| !model.earlier_jobs(job).is_empty())?;
             return Some(Op::Cancel(vec![later], retention(random)));
         }
         13 => {
-            let member = one_of(random, model, |job| job.job.batch().is_some() && job.finished().is_some())?;
+            let member = one_of(random, model, |job| {
+                job.job.batch().is_some() && job.finished().is_some()
+            })?;
             return Some(Op::Requeue(vec![member]));
         }
         14 => {
             let old = holder(random, model, |job| job.waits() && job.has_run)?;
-            NewJob { due: Due::In(FAR_MS), ..event(old, OnConflict::Reschedule) }.at_latest(10)
+            NewJob {
+                due: Due::In(FAR_MS),
+                ..event(old, OnConflict::Reschedule)
+            }
+            .at_latest(10)
         }
         15 => {
             let child = event(holder(random, model, frees_id)?, OnConflict::Keep);
             let parent = one_of(random, model, |job| job.runs(now))?;
-            let end = ended(random, model, actors, &model.jobs[&key_of(&parent)], completed(b""), now_ms)?;
-            let effects = Some(Box::new(Effects { children: vec![child], state: None }));
+            let end = ended(
+                random,
+                model,
+                actors,
+                &model.jobs[&key_of(&parent)],
+                completed(b""),
+                now_ms,
+            )?;
+            let effects = Some(Box::new(Effects {
+                children: vec![child],
+                state: None,
+            }));
             return Some(Op::Settle(vec![Settlement { effects, ..end }]));
         }
         _ => {
-            let (job, outcome) =
-                (holder(random, model, |job| job.runs(now))?, retry(random.pick(&[0, FAR_MS, FAR_MS])));
-            return Some(Op::Settle(vec![ended(random, model, actors, job, outcome, now_ms)?]));
+            let (job, outcome) = (
+                holder(random, model, |job| job.runs(now))?,
+                retry(random.pick(&[0, FAR_MS, FAR_MS])),
+            );
+            return Some(Op::Settle(vec![ended(
+                random, model, actors, job, outcome, now_ms,
+            )?]));
         }
     };
     Some(Op::Enqueue(vec![job]))
@@ -79,8 +117,16 @@ fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
 
 /// A job with a chosen id that is claimed soon.
 fn first_job(random: &mut Random, now_ms: u64) -> NewJob {
-    let job = NewJob { id: Some(chosen_id(random)), priority: Priority::High, ..NewJob::new(name(KINDS[2])) };
-    let job = NewJob { on_conflict: OnConflict::Replace, meta: far_expiry(), ..job };
+    let job = NewJob {
+        id: Some(chosen_id(random)),
+        priority: Priority::High,
+        ..NewJob::new(name(KINDS[2]))
+    };
+    let job = NewJob {
+        on_conflict: OnConflict::Replace,
+        meta: far_expiry(),
+        ..job
+    };
     match random.below(7) {
         0..=2 => job.with_key(JobKey::Ordering(random.pick(&["u", "v", "w"]))),
         3 | 4 => with_deadline(random, job, now_ms),
@@ -99,15 +145,28 @@ fn holder<'a>(
     is_wanted: impl Fn(&ModelJob) -> bool,
 ) -> Option<&'a ModelJob> {
     let is_chosen = |job: &ModelJob| job.explicit && job.job.id.as_str().starts_with("id");
-    let job = one_of(random, model, |job| is_chosen(job) && job.finished().is_none() && is_wanted(job))?;
+    let job = one_of(random, model, |job| {
+        is_chosen(job) && job.finished().is_none() && is_wanted(job)
+    })?;
     model.jobs.get(&key_of(&job))
 }
 
 /// The next job of the id of `old`.
 fn event(old: &ModelJob, on_conflict: OnConflict) -> NewJob {
-    let (id, queue, priority) = (Some(old.job.id.clone()), old.job.queue.clone(), old.job.priority);
-    NewJob { id, queue, priority, on_conflict, meta: far_expiry(), ..NewJob::new(old.job.kind.clone()) }
-        .id_until(IdUntil::Started)
+    let (id, queue, priority) = (
+        Some(old.job.id.clone()),
+        old.job.queue.clone(),
+        old.job.priority,
+    );
+    NewJob {
+        id,
+        queue,
+        priority,
+        on_conflict,
+        meta: far_expiry(),
+        ..NewJob::new(old.job.kind.clone())
+    }
+    .id_until(IdUntil::Started)
 }
 
 /// The end of a job's run.
@@ -119,8 +178,19 @@ pub(super) fn ended(
     outcome: Outcome,
     now_ms: u64,
 ) -> Option<Settlement> {
-    let seen = model.leases().into_iter().find(|seen| job.is_under(&seen.lease))?;
+    let seen = model
+        .leases()
+        .into_iter()
+        .find(|seen| job.is_under(&seen.lease))?;
     let any = super::jobs::settlement(random, model, actors, seen, now_ms);
-    let run = Some(RunFacts { note: None, ..any.run? });
-    Some(Settlement { outcome, run, retention: KEEP, ..any })
+    let run = Some(RunFacts {
+        note: None,
+        ..any.run?
+    });
+    Some(Settlement {
+        outcome,
+        run,
+        retention: KEEP,
+        ..any
+    })
 }

@@ -16,13 +16,24 @@ use crate::conformance::model::ops::Op;
 use crate::conformance::model::state::Model;
 use crate::conformance::random::Random;
 
-const CONFLICTS: [OnConflict; 4] =
-    [OnConflict::Keep, OnConflict::Replace, OnConflict::Reschedule, OnConflict::Reject];
+const CONFLICTS: [OnConflict; 4] = [
+    OnConflict::Keep,
+    OnConflict::Replace,
+    OnConflict::Reschedule,
+    OnConflict::Reject,
+];
 
 /// Some jobs, of which several may have one id.
-pub(super) fn batch(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Vec<NewJob> {
+pub(super) fn batch(
+    random: &mut Random,
+    model: &Model,
+    actors: &Actors,
+    now_ms: u64,
+) -> Vec<NewJob> {
     let most = if random.once_in(40) { 40 } else { 4 };
-    let jobs = (0..1 + random.below(most)).map(|_| job(random, model, actors, now_ms)).collect();
+    let jobs = (0..1 + random.below(most))
+        .map(|_| job(random, model, actors, now_ms))
+        .collect();
     crossed::unambiguous(jobs, model)
 }
 
@@ -32,17 +43,28 @@ fn job(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> NewJ
     let (queue, id) = place(random, model, actors, &kind);
     let text = |random: &mut Random| "xyz".repeat(random.below(5));
     let due = due(random, now_ms);
-    let age_ms = if random.once_in(6) { random.pick(&[1, 30, AGE_MS_MAX]) } else { 0 };
+    let age_ms = if random.once_in(6) {
+        random.pick(&[1, 30, AGE_MS_MAX])
+    } else {
+        0
+    };
     let job = NewJob {
         id,
         queue,
-        priority: random.pick(&[Priority::High, Priority::Normal, Priority::Normal, Priority::Low]),
+        priority: random.pick(&[
+            Priority::High,
+            Priority::Normal,
+            Priority::Normal,
+            Priority::Low,
+        ]),
         due,
         age_ms,
         payload: payload(random),
         max_attempts: random.pick(&[None, None, Some(1), Some(2), Some(4), Some(1_000)]),
         timeout_ms: random.pick(&[None, Some(1_000)]),
-        meta: (0..random.below(3)).map(|i| (format!("key{i}"), text(random))).collect(),
+        meta: (0..random.below(3))
+            .map(|i| (format!("key{i}"), text(random)))
+            .collect(),
         traceparent: random.once_in(4).then(|| format!("00-{}", text(random))),
         source: text(random),
         on_conflict: random.pick(&CONFLICTS),
@@ -61,24 +83,44 @@ fn job(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> NewJ
 }
 
 /// Queue and id of a job: an id that others use too, a generated one, or none.
-fn place(random: &mut Random, model: &Model, actors: &Actors, kind: &Name) -> (Name, Option<JobId>) {
+fn place(
+    random: &mut Random,
+    model: &Model,
+    actors: &Actors,
+    kind: &Name,
+) -> (Name, Option<JobId>) {
     let made = actors.made.len();
     if made > 0 && random.once_in(20) {
         let key = actors.made[random.below(made)].clone();
         // Once a job with a generated id has ended or expired, its name depends on when the next job of that id is forgotten.
-        let has_ended = |job: &ModelJob| !job.followed && (job.finished().is_some() || job.can_expire());
+        let has_ended =
+            |job: &ModelJob| !job.followed && (job.finished().is_some() || job.can_expire());
         if !model.jobs.get(&key).is_some_and(has_ended) {
             return (key.0, Some(key.1));
         }
     }
-    let queue = if random.once_in(3) { queue(random) } else { kind.clone() };
+    let queue = if random.once_in(3) {
+        queue(random)
+    } else {
+        kind.clone()
+    };
     let id = (!random.once_in(3)).then(|| chosen_id(random));
     (queue, id)
 }
 
 fn payload(random: &mut Random) -> Bytes {
-    let length = if random.once_in(20) { random.below(5_000) } else { random.below(60) };
-    (0..length).map(|i| (i as u8).wrapping_mul(31).wrapping_add(random.below(256) as u8)).collect()
+    let length = if random.once_in(20) {
+        random.below(5_000)
+    } else {
+        random.below(60)
+    };
+    (0..length)
+        .map(|i| {
+            (i as u8)
+                .wrapping_mul(31)
+                .wrapping_add(random.below(256) as u8)
+        })
+        .collect()
 }
 
 /// Outcomes of jobs, or of old leases.
@@ -87,7 +129,9 @@ pub(super) fn settle(random: &mut Random, model: &Model, actors: &Actors, now_ms
     let limits = retention(random);
     let mut settlements: Vec<Settlement> = Vec::new();
     for _ in 0..1 + random.below(4) {
-        let Some(seen) = lease(random, model, actors) else { break };
+        let Some(seen) = lease(random, model, actors) else {
+            break;
+        };
         let mut one = settlement(random, model, actors, seen, now_ms);
         one.retention = limits;
         if actors.is_crossed && limits != KEEP {
@@ -101,15 +145,23 @@ pub(super) fn settle(random: &mut Random, model: &Model, actors: &Actors, now_ms
     }
     if settlements.len() > 1 {
         // The store may choose the order of the settlements, and that decides whether a child begins a new batch.
-        let children =
-            settlements.iter_mut().filter_map(|one| one.effects.as_mut()).map(|of| &mut of.children);
+        let children = settlements
+            .iter_mut()
+            .filter_map(|one| one.effects.as_mut())
+            .map(|of| &mut of.children);
         children.for_each(|children| children.retain(crossed::is_without_batch));
     }
     if actors.is_crossed {
         // A child may expire between two settlements, and so free its id for another child.
         let mut ids = BTreeSet::new();
-        let effects = settlements.iter_mut().filter_map(|one| one.effects.as_mut());
-        effects.for_each(|effects| effects.children.retain(|child| ids.insert(child.id.clone())));
+        let effects = settlements
+            .iter_mut()
+            .filter_map(|one| one.effects.as_mut());
+        effects.for_each(|effects| {
+            effects
+                .children
+                .retain(|child| ids.insert(child.id.clone()))
+        });
     }
     if random.once_in(10) {
         settlements.extend(settlements.first().cloned());
@@ -119,13 +171,23 @@ pub(super) fn settle(random: &mut Random, model: &Model, actors: &Actors, now_ms
 
 /// A settlement with the wrong lane, among valid ones.
 pub(super) fn foreign_lane(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op {
-    let Op::Settle(mut settlements) = settle(random, model, actors, now_ms) else { return Op::Prune };
-    let Some(seen) = model.leases().pop() else { return Op::Settle(Vec::new()) };
+    let Op::Settle(mut settlements) = settle(random, model, actors, now_ms) else {
+        return Op::Prune;
+    };
+    let Some(seen) = model.leases().pop() else {
+        return Op::Settle(Vec::new());
+    };
     let mut wrong = settlement(random, model, actors, seen, now_ms);
     settlements.retain(|other| other.lease != wrong.lease);
     // A store may write settlements with effects one by one.
-    settlements.iter_mut().chain([&mut wrong]).for_each(|settlement| settlement.effects = None);
-    wrong.lane = Lane { kind: name("other"), ..wrong.lane };
+    settlements
+        .iter_mut()
+        .chain([&mut wrong])
+        .for_each(|settlement| settlement.effects = None);
+    wrong.lane = Lane {
+        kind: name("other"),
+        ..wrong.lane
+    };
     settlements.push(wrong);
     Op::Settle(settlements)
 }
@@ -137,30 +199,51 @@ pub(super) fn settlement(
     seen: LeaseSeen,
     now_ms: u64,
 ) -> Settlement {
-    let job = model.leased(&seen.lease).and_then(|key| model.jobs.get(&key));
+    let job = model
+        .leased(&seen.lease)
+        .and_then(|key| model.jobs.get(&key));
     let mut run = run_facts(random, actors, job, &seen, now_ms);
     // A prefetched job that has not started can only be released.
     let outcome = match (run.is_some(), random.below(14)) {
-        (true, 0..=3) => Outcome::Completed { result: random.pick(&[None, Some(Bytes::from("result"))]) },
+        (true, 0..=3) => Outcome::Completed {
+            result: random.pick(&[None, Some(Bytes::from("result"))]),
+        },
         (true, 4..=7) => Outcome::Retry {
             reason: random.pick(&[Reason::Error, Reason::Panic, Reason::Timeout]),
             message: random.pick(&["", "not yet"]).to_owned(),
             delay_ms: delay(random),
         },
         (true, 8) => dead(),
-        (true, 9) => Outcome::Snoozed { delay_ms: delay(random) },
-        (_, 0..=11) => Outcome::Released { message: random.pick(&[None, Some("stopping".to_owned())]) },
+        (true, 9) => Outcome::Snoozed {
+            delay_ms: delay(random),
+        },
+        (_, 0..=11) => Outcome::Released {
+            message: random.pick(&[None, Some("stopping".to_owned())]),
+        },
         _ => Outcome::Cancelled,
     };
     let is_put_back = matches!(outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
-    if let Some(run) = run.as_mut().filter(|_| is_put_back && actors.is_crossed && random.once_in(2)) {
+    if let Some(run) = run
+        .as_mut()
+        .filter(|_| is_put_back && actors.is_crossed && random.once_in(2))
+    {
         run.note = Some("the database is down".to_owned());
     }
     let effects = super::effects::effects(random, model, actors, now_ms);
-    let age_ms = job.and_then(|job| job.job.id_stays_ms(now_ms)).unwrap_or(random.pick(&[0, 30, FAR_MS]));
-    let id_memory = IdMemory { age_ms, ..IdMemory::default() };
-    let claimed = actors.claimed.iter().find(|claimed| claimed.lease == seen.lease);
-    let receipt = claimed.map(|claimed| claimed.receipt.clone()).unwrap_or_default();
+    let age_ms = job
+        .and_then(|job| job.job.id_stays_ms(now_ms))
+        .unwrap_or(random.pick(&[0, 30, FAR_MS]));
+    let id_memory = IdMemory {
+        age_ms,
+        ..IdMemory::default()
+    };
+    let claimed = actors
+        .claimed
+        .iter()
+        .find(|claimed| claimed.lease == seen.lease);
+    let receipt = claimed
+        .map(|claimed| claimed.receipt.clone())
+        .unwrap_or_default();
     Settlement {
         lease: seen.lease,
         lane: seen.lane,

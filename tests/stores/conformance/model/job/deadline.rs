@@ -35,7 +35,8 @@ impl ModelJob {
                 || running.is_some_and(|taken| taken.claimed_ms <= ms)
                 || self.due() > ms && self.follows.is_empty()
         };
-        self.expiry.is_some_and(|expiry| expiry.lo < now_ms && !is_lifted(expiry.lo))
+        self.expiry
+            .is_some_and(|expiry| expiry.lo < now_ms && !is_lifted(expiry.lo))
             || self.deadline.is_some_and(|deadline| deadline.lo < now_ms)
     }
 
@@ -48,12 +49,24 @@ impl ModelJob {
     pub(super) fn agree_on_deadlines(&mut self, seen: &Job) -> Result<()> {
         let enqueued = Window::exact(seen.enqueued_ms);
         for (name, expected, got) in [
-            (META_EXPIRES, &mut self.expiry, expiry_of(&seen.meta, enqueued)),
-            (META_DEADLINE, &mut self.deadline, deadline_of(&seen.meta, enqueued)),
+            (
+                META_EXPIRES,
+                &mut self.expiry,
+                expiry_of(&seen.meta, enqueued),
+            ),
+            (
+                META_DEADLINE,
+                &mut self.deadline,
+                deadline_of(&seen.meta, enqueued),
+            ),
         ] {
             let Some(expected) = expected else { continue };
             expected.pin(name, got.with_context(|| format!("it has no {name}"))?.lo)?;
-            set(&mut self.job.meta, name, value(&seen.meta, name).unwrap_or_default().to_owned());
+            set(
+                &mut self.job.meta,
+                name,
+                value(&seen.meta, name).unwrap_or_default().to_owned(),
+            );
         }
         Ok(())
     }

@@ -35,7 +35,9 @@ pub(super) fn payload(text: Option<&str>, base64: Option<&str>) -> Result<Bytes,
                 return Err(too_large("payload_base64", text.len() / 4 * 3));
             }
             let bytes = BASE64.decode(&text).map_err(|e| {
-                format!("payload_base64: expected base64 with the standard alphabet and padding: {e}")
+                format!(
+                    "payload_base64: expected base64 with the standard alphabet and padding: {e}"
+                )
             })?;
             Ok(bytes.into())
         }
@@ -64,7 +66,10 @@ pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
         }
     }
     if raw.len() > META_TEXT_BYTES_MAX {
-        return Err(format!("meta of {} bytes: expected at most {META_BYTES_MAX}", raw.len()));
+        return Err(format!(
+            "meta of {} bytes: expected at most {META_BYTES_MAX}",
+            raw.len()
+        ));
     }
     // PHP writes an empty map so.
     if serde_json::from_str::<[(); 0]>(raw).is_ok() {
@@ -75,7 +80,10 @@ pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
         .map_err(|_| format!("meta: expected an object of texts, got {}", shown(raw)))?;
     let mut keys = HashSet::with_capacity(pairs.len());
     if let Some((key, _)) = pairs.iter().find(|(key, _)| !keys.insert(key)) {
-        return Err(format!("meta: expected each key once, got {:?} twice", shown(key)));
+        return Err(format!(
+            "meta: expected each key once, got {:?} twice",
+            shown(key)
+        ));
     }
     let mut meta = Vec::with_capacity(pairs.len());
     for (key, value) in pairs {
@@ -92,7 +100,8 @@ pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
 
 /// The text of a JSON string.
 pub(super) fn string(key: &str, raw: &str) -> Result<String, String> {
-    serde_json::from_str(raw).map_err(|_| format!("{key}: expected a text in quotes, got {}", shown(raw)))
+    serde_json::from_str(raw)
+        .map_err(|_| format!("{key}: expected a text in quotes, got {}", shown(raw)))
 }
 
 fn is_number(raw: &str) -> bool {
@@ -104,9 +113,10 @@ pub(super) fn label(key: &str, raw: &str) -> Result<String, String> {
     let (sign, number) = raw.split_at(usize::from(raw.starts_with('-')));
     match units::whole_digits(number) {
         Some(digits) => Ok(format!("{sign}{digits}")),
-        None if is_number(raw) => {
-            Err(format!("{key}: expected a text in quotes or a whole number, got {}", shown(raw)))
-        }
+        None if is_number(raw) => Err(format!(
+            "{key}: expected a text in quotes or a whole number, got {}",
+            shown(raw)
+        )),
         None => string(key, raw),
     }
 }
@@ -118,8 +128,15 @@ pub(super) fn parsed<T>(
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Result<T, String> {
     if raw.len() > WORD_BYTES_MAX {
-        return Err(format!("{key}: expected at most {WORD_BYTES_MAX} bytes, got {}", shown(raw)));
+        return Err(format!(
+            "{key}: expected at most {WORD_BYTES_MAX} bytes, got {}",
+            shown(raw)
+        ));
     }
-    let text = if is_number(raw) { raw.to_owned() } else { string(key, raw)? };
+    let text = if is_number(raw) {
+        raw.to_owned()
+    } else {
+        string(key, raw)?
+    };
     parse(&text).map_err(|e| format!("{key}: {e}"))
 }

@@ -56,12 +56,18 @@ struct Alert {
 
 impl Board {
     pub(super) fn new(has_webhook: bool) -> Self {
-        Self { has_webhook, ..Self::default() }
+        Self {
+            has_webhook,
+            ..Self::default()
+        }
     }
 
     /// A board that posts to `count` URLs.
     pub(super) fn for_urls(count: usize) -> Self {
-        Self { members: (1..count).map(|_| Self::new(true)).collect(), ..Self::new(count > 0) }
+        Self {
+            members: (1..count).map(|_| Self::new(true)).collect(),
+            ..Self::new(count > 0)
+        }
     }
 
     /// This board and those of the further members.
@@ -87,19 +93,31 @@ impl Board {
 
     /// The last message of an open alert.
     pub(super) fn firing(&self, key: &str) -> Option<Arc<Message>> {
-        self.open.lock().get(key).map(|alert| alert.message.clone()).filter(|it| it.status == Status::Firing)
+        self.open
+            .lock()
+            .get(key)
+            .map(|alert| alert.message.clone())
+            .filter(|it| it.status == Status::Firing)
     }
 
     /// The open alerts about this.
     pub(super) fn open(&self, subject: Subject) -> Vec<Arc<Message>> {
         let open = self.open.lock();
-        let is_open = |message: &&Arc<Message>| message.alert == subject && message.status == Status::Firing;
-        open.values().map(|alert| &alert.message).filter(is_open).cloned().collect()
+        let is_open =
+            |message: &&Arc<Message>| message.alert == subject && message.status == Status::Firing;
+        open.values()
+            .map(|alert| &alert.message)
+            .filter(is_open)
+            .cloned()
+            .collect()
     }
 
     /// Reports what is good to know.
     pub(super) fn tell(&self, message: Message) {
-        self.put(Message { status: Status::Info, ..message });
+        self.put(Message {
+            status: Status::Info,
+            ..message
+        });
     }
 
     /// Reports that something is wrong, or has news about it.
@@ -108,7 +126,12 @@ impl Board {
     }
 
     /// Reports with this message's text that its alert is over, if it is open. The other keys are those of the alert.
-    pub(super) fn resolve(&self, Message { key, text, context, .. }: Message) {
+    pub(super) fn resolve(
+        &self,
+        Message {
+            key, text, context, ..
+        }: Message,
+    ) {
         if let Some(open) = self.firing(&key) {
             self.put(Open::of(&open).end(key, text, &context));
         }
@@ -117,7 +140,10 @@ impl Board {
     /// Another runner reports what is wrong with the store from now on, and finds the open alerts there.
     pub(super) fn hand_over(&self) {
         for board in self.each() {
-            board.open.lock().retain(|_, alert| alert.message.alert == Subject::Claims);
+            board
+                .open
+                .lock()
+                .retain(|_, alert| alert.message.alert == Subject::Claims);
         }
         self.left.lock().clear();
     }
@@ -154,7 +180,9 @@ impl Board {
 
     /// The store has these changes. There may be newer ones by now.
     pub(super) fn saved(&self, changes: &Changes) {
-        self.unsaved.lock().retain(|key, open| changes.get(key) != Some(open));
+        self.unsaved
+            .lock()
+            .retain(|key, open| changes.get(key) != Some(open));
     }
 
     /// From now on the webhook may have an alert as open, or has its end.
@@ -172,14 +200,16 @@ impl Board {
     pub(super) fn put(&self, message: Message) {
         message.log();
         let is_repeat = |open: Arc<Message>| {
-            (open.status, open.urgent, open.cause) == (message.status, message.urgent, message.cause)
+            (open.status, open.urgent, open.cause)
+                == (message.status, message.urgent, message.cause)
         };
         if !self.firing(&message.key).is_some_and(is_repeat) {
             self.events.lock().push(history::event(&message));
             self.news.notify_one();
         }
         let inherited = self.left.lock().remove(&message.key);
-        self.each().for_each(|board| board.queue(message.clone(), inherited.clone()));
+        self.each()
+            .for_each(|board| board.queue(message.clone(), inherited.clone()));
     }
 
     fn queue(&self, message: Message, inherited: Option<Open>) {
@@ -188,11 +218,19 @@ impl Board {
             open.remove(&message.key);
             return;
         }
-        let (known, error) = open.remove(&message.key).map(|it| (it.known, it.error)).unwrap_or_default();
+        let (known, error) = open
+            .remove(&message.key)
+            .map(|it| (it.known, it.error))
+            .unwrap_or_default();
         let known = known.or(inherited);
         open.insert(
             message.key.clone(),
-            Alert { message: Arc::new(message), send_at: Some(monotonic()), known, error },
+            Alert {
+                message: Arc::new(message),
+                send_at: Some(monotonic()),
+                known,
+                error,
+            },
         );
         self.changed.notify_one();
     }
@@ -201,17 +239,32 @@ impl Board {
     fn next(&self) -> Option<(Monotonic, Arc<Message>)> {
         let mut open = self.open.lock();
         open.retain(|_, alert| alert.known.is_some() || alert.message.status != Status::Resolved);
-        let pending = open.values().filter_map(|alert| Some((alert.send_at?, alert.message.clone())));
+        let pending = open
+            .values()
+            .filter_map(|alert| Some((alert.send_at?, alert.message.clone())));
         let now = monotonic();
-        pending
-            .min_by_key(|(at, message)| (now.max(*at), if message.urgent { *at } else { *at + HEAD_START }))
+        pending.min_by_key(|(at, message)| {
+            (
+                now.max(*at),
+                if message.urgent {
+                    *at
+                } else {
+                    *at + HEAD_START
+                },
+            )
+        })
     }
 
     /// The webhook has got this message, and needs an open alert again after `repeat`. There may be a newer one by now.
     fn delivered(&self, message: &Arc<Message>, repeat: Option<Duration>) {
-        self.set_known(&message.key, (message.status == Status::Firing).then(|| Open::of(message)));
+        self.set_known(
+            &message.key,
+            (message.status == Status::Firing).then(|| Open::of(message)),
+        );
         let mut open = self.open.lock();
-        let Some(alert) = open.get_mut(&message.key) else { return };
+        let Some(alert) = open.get_mut(&message.key) else {
+            return;
+        };
         if Arc::ptr_eq(&alert.message, message) {
             alert.send_at = repeat.map(|repeat| monotonic() + repeat);
             alert.error = None;
@@ -241,7 +294,11 @@ impl Board {
     async fn post_to(&self, mut poster: Poster, number: u32, after: Duration) {
         let repeat = (poster.format() == Format::Alertmanager).then_some(after.min(REPEAT_MAX));
         loop {
-            let error = self.open.lock().values().find_map(|alert| alert.error.clone());
+            let error = self
+                .open
+                .lock()
+                .values()
+                .find_map(|alert| alert.error.clone());
             Trouble::AlertWebhook.set(&format!("URL {number}"), error);
             poster.wait().await;
             let Some((at, message)) = self.next() else {
@@ -272,16 +329,32 @@ impl Board {
     /// Sends a message. At a pager, another severity makes another alert, so the one before is resolved; and a message that
     /// needs no action is left out.
     async fn send(&self, poster: &mut Poster, message: &Message) -> Result<(), Failure> {
-        let known = self.open.lock().get(&message.key).and_then(|alert| Some(alert.known.as_ref()?.urgent));
+        let known = self
+            .open
+            .lock()
+            .get(&message.key)
+            .and_then(|alert| Some(alert.known.as_ref()?.urgent));
         let (is_pager, is_firing) = (poster.format().is_pager(), message.status == Status::Firing);
-        if let Some(urgent) = known.filter(|urgent| is_pager && (!is_firing || *urgent != message.urgent)) {
-            poster.deliver(&Message { status: Status::Resolved, urgent, ..message.clone() }).await?;
+        if let Some(urgent) =
+            known.filter(|urgent| is_pager && (!is_firing || *urgent != message.urgent))
+        {
+            poster
+                .deliver(&Message {
+                    status: Status::Resolved,
+                    urgent,
+                    ..message.clone()
+                })
+                .await?;
         }
         if is_firing {
             // A call that fails may still have arrived, and then needs its end.
             self.set_known(&message.key, Some(Open::of(message)));
         }
-        if is_firing || !is_pager { poster.deliver(message).await } else { Ok(()) }
+        if is_firing || !is_pager {
+            poster.deliver(message).await
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -291,11 +364,18 @@ mod tests {
     use crate::observe::alerts::message::Context;
 
     fn message(key: &str) -> Message {
-        Message::new(Subject::Overdue, key.to_owned(), String::new(), &Context::default())
+        Message::new(
+            Subject::Overdue,
+            key.to_owned(),
+            String::new(),
+            &Context::default(),
+        )
     }
 
     fn next(board: &Board) -> Option<(String, Status)> {
-        board.next().map(|(_, message)| (message.key.clone(), message.status))
+        board
+            .next()
+            .map(|(_, message)| (message.key.clone(), message.status))
     }
 
     #[test]
@@ -323,7 +403,13 @@ mod tests {
         board.raise(message("a"));
         let (_, refused) = board.next().expect("a message");
         board.raise(message("b"));
-        board.rejected(&refused, Failure { error: "refused".to_owned(), rest: Duration::from_secs(60) });
+        board.rejected(
+            &refused,
+            Failure {
+                error: "refused".to_owned(),
+                rest: Duration::from_secs(60),
+            },
+        );
         let (at, other) = board.next().expect("a message");
         assert!(other.key == "b" && at <= monotonic());
         board.delivered(&other, None);
@@ -350,8 +436,14 @@ mod tests {
     #[test]
     fn an_urgent_message_goes_first() {
         let board = Board::new(true);
-        board.raise(Message { urgent: false, ..message("a") });
-        board.raise(Message { urgent: true, ..message("b") });
+        board.raise(Message {
+            urgent: false,
+            ..message("a")
+        });
+        board.raise(Message {
+            urgent: true,
+            ..message("b")
+        });
         assert_eq!(next(&board), Some(("b".to_owned(), Status::Firing)));
     }
 

@@ -30,8 +30,13 @@ impl CanaryEvents {
         store: &dyn hourhand_store::Canaries,
         seen: &Seen,
     ) -> Result<Vec<(Name, Event)>, StoreError> {
-        let since_ms = *self.since_ms.get_or_insert(seen.counts.now_ms.saturating_sub(OVERLAP_MS));
-        let mut reports = seen.sessions.iter().filter_map(|session| Report::read(session, &seen.reports));
+        let since_ms = *self
+            .since_ms
+            .get_or_insert(seen.counts.now_ms.saturating_sub(OVERLAP_MS));
+        let mut reports = seen
+            .sessions
+            .iter()
+            .filter_map(|session| Report::read(session, &seen.reports));
         if reports.all(|report| report.follows == self.version) {
             return Ok(Vec::new());
         }
@@ -42,11 +47,17 @@ impl CanaryEvents {
         let mut new = Vec::new();
         for (kind, canary) in Canaries::read(&stored.record)?.kinds {
             let known = self.last.get(&kind);
-            let place =
-                canary.events.iter().rposition(|event| Some(event) == known).map_or(0, |place| place + 1);
-            let later = canary.events[place..].iter().filter(|event| event.at_ms >= since_ms);
+            let place = canary
+                .events
+                .iter()
+                .rposition(|event| Some(event) == known)
+                .map_or(0, |place| place + 1);
+            let later = canary.events[place..]
+                .iter()
+                .filter(|event| event.at_ms >= since_ms);
             new.extend(later.map(|event| (kind.clone(), event.clone())));
-            self.last.extend(canary.events.last().map(|last| (kind, last.clone())));
+            self.last
+                .extend(canary.events.last().map(|last| (kind, last.clone())));
         }
         Ok(new)
     }
@@ -54,7 +65,12 @@ impl CanaryEvents {
 
 /// What an event says, for people.
 pub(super) fn text(kind: &Name, event: &Event) -> String {
-    let (Event { what, percent, why, .. }, candidate) = (event, event.candidate_name());
+    let (
+        Event {
+            what, percent, why, ..
+        },
+        candidate,
+    ) = (event, event.candidate_name());
     match what {
         What::Started | What::Raised => {
             format!("canary of {kind}: {candidate} runs {percent} % of the jobs ({why})")
@@ -64,10 +80,14 @@ pub(super) fn text(kind: &Name, event: &Event) -> String {
             format!("canary of {kind}: {candidate} runs finished jobs again as a shadow ({why})")
         }
         What::Aborted => {
-            format!("canary of {kind}: {candidate} was aborted, the stable version runs all jobs ({why})")
+            format!(
+                "canary of {kind}: {candidate} was aborted, the stable version runs all jobs ({why})"
+            )
         }
         What::Ended => {
-            format!("canary of {kind}: the trial of {candidate} has ended without a verdict ({why})")
+            format!(
+                "canary of {kind}: the trial of {candidate} has ended without a verdict ({why})"
+            )
         }
         What::Promoted => format!("canary of {kind}: {candidate} runs all jobs ({why})"),
     }

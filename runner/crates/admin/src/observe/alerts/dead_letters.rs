@@ -44,23 +44,42 @@ struct Kind {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum News {
     /// So many new dead letters, or more, and the commonest reason.
-    New { count: u64, more: bool, reason: Reason },
+    New {
+        count: u64,
+        more: bool,
+        reason: Reason,
+    },
     /// None for a while.
     Over,
 }
 
 impl DeadLetters {
     pub(super) fn new(began: Monotonic) -> Self {
-        Self { began, since_ms: None, failed: HashMap::new(), read: HashSet::new(), kinds: BTreeMap::new() }
+        Self {
+            began,
+            since_ms: None,
+            failed: HashMap::new(),
+            read: HashSet::new(),
+            kinds: BTreeMap::new(),
+        }
     }
 
     /// Takes in new counts, and reads the new dead letters if there may be any.
-    pub(super) async fn look(&mut self, store: &dyn FindJobs, counts: &Counts) -> Result<(), StoreError> {
-        let age_ms = monotonic().saturating_duration_since(self.began).as_millis() as u64;
-        let since_ms = self.since_ms.unwrap_or(counts.now_ms.saturating_sub(age_ms));
+    pub(super) async fn look(
+        &mut self,
+        store: &dyn FindJobs,
+        counts: &Counts,
+    ) -> Result<(), StoreError> {
+        let age_ms = monotonic()
+            .saturating_duration_since(self.began)
+            .as_millis() as u64;
+        let since_ms = self
+            .since_ms
+            .unwrap_or(counts.now_ms.saturating_sub(age_ms));
         let with_dead = counts.queues.iter().filter(|queue| queue.dead > 0);
-        let failed: HashMap<_, _> =
-            with_dead.map(|queue| (queue.queue.clone(), queue.failed_total)).collect();
+        let failed: HashMap<_, _> = with_dead
+            .map(|queue| (queue.queue.clone(), queue.failed_total))
+            .collect();
         if failed != self.failed {
             self.read_since(store, since_ms).await?;
             self.failed = failed;
@@ -109,20 +128,31 @@ impl DeadLetters {
 
     /// What is to be reported now.
     pub(super) fn news(&mut self, now: Monotonic) -> Vec<(Name, News)> {
-        let due = self.kinds.iter_mut().filter(|(_, kind)| kind.next.is_none_or(|next| next <= now));
+        let due = self
+            .kinds
+            .iter_mut()
+            .filter(|(_, kind)| kind.next.is_none_or(|next| next <= now));
         let mut news = Vec::new();
         for (name, kind) in due.take(KINDS_MAX) {
-            let commonest = kind.reasons.iter().max_by_key(|(reason, count)| (**count, reason.as_str()));
+            let commonest = kind
+                .reasons
+                .iter()
+                .max_by_key(|(reason, count)| (**count, reason.as_str()));
             news.push((
                 name.clone(),
                 match commonest {
-                    Some((reason, _)) => {
-                        News::New { count: kind.reasons.values().sum(), more: kind.more, reason: *reason }
-                    }
+                    Some((reason, _)) => News::New {
+                        count: kind.reasons.values().sum(),
+                        more: kind.more,
+                        reason: *reason,
+                    },
                     None => News::Over,
                 },
             ));
-            *kind = Kind { next: Some(now + PERIOD), ..Kind::default() };
+            *kind = Kind {
+                next: Some(now + PERIOD),
+                ..Kind::default()
+            };
         }
         for (name, _) in news.iter().filter(|(_, news)| *news == News::Over) {
             self.kinds.remove(name);
@@ -140,7 +170,16 @@ mod tests {
         let (mut letters, start) = (DeadLetters::new(monotonic()), monotonic());
         let kind = || Name::new("k").expect("a name");
         let at = |seconds| start + Duration::from_secs(seconds);
-        let new = |count, reason| vec![(kind(), News::New { count, more: false, reason })];
+        let new = |count, reason| {
+            vec![(
+                kind(),
+                News::New {
+                    count,
+                    more: false,
+                    reason,
+                },
+            )]
+        };
         for reason in [Reason::Timeout, Reason::Error, Reason::Timeout] {
             letters.add(kind(), reason, false);
         }
@@ -154,6 +193,16 @@ mod tests {
         assert_eq!(letters.news(at(1_200)), [(kind(), News::Over)]);
         letters.add(kind(), Reason::Trap, true);
         let news = letters.news(at(1_201));
-        assert_eq!(news, [(kind(), News::New { count: 1, more: true, reason: Reason::Trap })]);
+        assert_eq!(
+            news,
+            [(
+                kind(),
+                News::New {
+                    count: 1,
+                    more: true,
+                    reason: Reason::Trap
+                }
+            )]
+        );
     }
 }

@@ -19,9 +19,15 @@ use crate::config::alerts::{Format, Webhook};
 
 /// A part of the URLs of a receiver, and the formats that work there. The first is its own.
 const RECEIVERS: [(&str, &[Format]); 8] = [
-    ("//hooks.slack.com/services/", &[Format::Slack, Format::Hourhand, Format::Text]),
+    (
+        "//hooks.slack.com/services/",
+        &[Format::Slack, Format::Hourhand, Format::Text],
+    ),
     ("/triggers/manual/paths/invoke", &[Format::Teams]),
-    ("//chat.googleapis.com/", &[Format::GoogleChat, Format::Text]),
+    (
+        "//chat.googleapis.com/",
+        &[Format::GoogleChat, Format::Text],
+    ),
     ("/open-apis/bot/v2/hook/", &[Format::Feishu]),
     ("/robot/send", &[Format::DingTalk]),
     ("/cgi-bin/webhook/send", &[Format::WeCom]),
@@ -49,10 +55,16 @@ pub(super) fn pause(format: Format) -> Duration {
 }
 
 /// The call for a message at this time.
-pub(super) fn request(webhook: &Webhook, message: &Message, now_ms: u64) -> http::Result<Request<Bytes>> {
+pub(super) fn request(
+    webhook: &Webhook,
+    message: &Message,
+    now_ms: u64,
+) -> http::Result<Request<Bytes>> {
     let secret = webhook.secret.as_ref().map(|secret| secret.0.as_str());
     let (mut url, seconds) = (webhook.url.clone(), now_ms / 1_000);
-    let mut request = Request::builder().method("POST").header(CONTENT_TYPE, "application/json");
+    let mut request = Request::builder()
+        .method("POST")
+        .header(CONTENT_TYPE, "application/json");
     let bytes = |body: Value| body.to_string().into_bytes();
     let sign = sign(webhook, now_ms);
     let body = match webhook.format {
@@ -82,11 +94,16 @@ pub(super) fn request(webhook: &Webhook, message: &Message, now_ms: u64) -> http
         }
         (Format::DingTalk, Some(_)) => {
             let sign = sign.unwrap_or_default();
-            url.query_pairs_mut().append_pair("timestamp", &now_ms.to_string()).append_pair("sign", &sign);
+            url.query_pairs_mut()
+                .append_pair("timestamp", &now_ms.to_string())
+                .append_pair("sign", &sign);
         }
         // A bearer token has no colon.
         (Format::Alertmanager, Some(login)) if login.contains(':') => {
-            request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(login)));
+            request = request.header(
+                AUTHORIZATION,
+                format!("Basic {}", BASE64_STANDARD.encode(login)),
+            );
         }
         (Format::Alertmanager, Some(token)) => {
             request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes())
@@ -98,7 +115,11 @@ pub(super) fn request(webhook: &Webhook, message: &Message, now_ms: u64) -> http
 
 /// The body in the default format.
 fn own(message: &Message) -> Vec<u8> {
-    let begin = if message.status == Status::Resolved { "Hourhand, over" } else { "Hourhand" };
+    let begin = if message.status == Status::Resolved {
+        "Hourhand, over"
+    } else {
+        "Hourhand"
+    };
     let text = match message.alert {
         // These have texts from jobs and files, and chat programs show this format too.
         Subject::Held | Subject::Failing | Subject::Broken | Subject::Versions => {
@@ -106,8 +127,11 @@ fn own(message: &Message) -> Vec<u8> {
         }
         _ => message.text.clone(),
     };
-    serde_json::to_vec(&Message { text: format!("{begin}: {text}"), ..message.clone() })
-        .expect("names and numbers are JSON")
+    serde_json::to_vec(&Message {
+        text: format!("{begin}: {text}"),
+        ..message.clone()
+    })
+    .expect("names and numbers are JSON")
 }
 
 /// The signature of Feishu or DingTalk. It is good for any message within an hour, so it is a secret too.
@@ -134,7 +158,11 @@ fn signature(secret: &str, time: u64, body: &[u8]) -> String {
 /// Whether the receiver has accepted the message. Some refuse with status 200.
 pub(super) fn is_accepted(format: Format, status: StatusCode, answer: &str) -> bool {
     let json: Value = serde_json::from_str(answer).unwrap_or_default();
-    let number = |key: &str| json[key].as_i64().or_else(|| json[key].as_str()?.parse().ok());
+    let number = |key: &str| {
+        json[key]
+            .as_i64()
+            .or_else(|| json[key].as_str()?.parse().ok())
+    };
     // Many programs repeat the HTTP status as their code.
     let is_error = |key| number(key).is_some_and(|code| !matches!(code, 0 | 200..300));
     // Other programs have codes of their own for success, such as 1 or 1000. So only those of Feishu's bots count.
@@ -169,12 +197,24 @@ mod tests {
     #[test]
     fn the_signature_is_the_released_one() {
         let url = Url::parse("https://hooks.example.com/T0?a=1#part").expect("a URL");
-        let webhook = Webhook { url, format: Format::Hourhand, secret: Some(SecretText("hush".to_owned())) };
-        let message = Message::new(Subject::Test, String::new(), String::new(), &Context::default());
+        let webhook = Webhook {
+            url,
+            format: Format::Hourhand,
+            secret: Some(SecretText("hush".to_owned())),
+        };
+        let message = Message::new(
+            Subject::Test,
+            String::new(),
+            String::new(),
+            &Context::default(),
+        );
         let request = request(&webhook, &message, 1_800_000_000_999).expect("a request");
         assert_eq!(request.uri(), "https://hooks.example.com/T0?a=1");
         assert_eq!(request.headers()["webhook-timestamp"], "1800000000");
-        assert_eq!(request.headers()["webhook-signature"], signature("hush", 1_800_000_000, request.body()));
+        assert_eq!(
+            request.headers()["webhook-signature"],
+            signature("hush", 1_800_000_000, request.body())
+        );
         // printf '1800000000.{"order": 17,  "paid": true}' | openssl dgst -sha256 -hmac hush
         assert_eq!(
             signature("hush", 1_800_000_000, br#"{"order": 17,  "paid": true}"#),
@@ -185,14 +225,42 @@ mod tests {
     #[test]
     fn a_known_host_needs_a_format_that_works_there() {
         for (url, format, expected) in [
-            ("https://hooks.slack.com/services/T0/B0/x", Format::Hourhand, None),
-            ("https://hooks.slack.com/services/T0/B0/x", Format::Teams, Some(Format::Slack)),
-            ("https://chat.googleapis.com/v1/spaces/x/messages", Format::Text, None),
-            ("https://chat.googleapis.com/v1/spaces/x/messages", Format::Hourhand, Some(Format::GoogleChat)),
-            ("https://events.eu.pagerduty.com/v2/enqueue", Format::Hourhand, Some(Format::PagerDuty)),
-            ("https://example.com/relay?to=/api/v2/alerts", Format::Hourhand, None),
+            (
+                "https://hooks.slack.com/services/T0/B0/x",
+                Format::Hourhand,
+                None,
+            ),
+            (
+                "https://hooks.slack.com/services/T0/B0/x",
+                Format::Teams,
+                Some(Format::Slack),
+            ),
+            (
+                "https://chat.googleapis.com/v1/spaces/x/messages",
+                Format::Text,
+                None,
+            ),
+            (
+                "https://chat.googleapis.com/v1/spaces/x/messages",
+                Format::Hourhand,
+                Some(Format::GoogleChat),
+            ),
+            (
+                "https://events.eu.pagerduty.com/v2/enqueue",
+                Format::Hourhand,
+                Some(Format::PagerDuty),
+            ),
+            (
+                "https://example.com/relay?to=/api/v2/alerts",
+                Format::Hourhand,
+                None,
+            ),
         ] {
-            let webhook = Webhook { url: Url::parse(url).expect("a URL"), format, secret: None };
+            let webhook = Webhook {
+                url: Url::parse(url).expect("a URL"),
+                format,
+                secret: None,
+            };
             assert_eq!(needed(&webhook), expected, "{url}");
         }
     }

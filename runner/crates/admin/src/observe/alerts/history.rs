@@ -9,14 +9,23 @@ use crate::observe::events::{Event, Sort};
 use crate::observe::verdict::Verdict;
 
 pub(super) fn event(message: &Message) -> Event {
-    let Message { key, text, status, context, .. } = message;
+    let Message {
+        key,
+        text,
+        status,
+        context,
+        ..
+    } = message;
     let event = match status {
         Status::Resolved => Event::new(Sort::Alert, end_of(key), format!("ended: {text}")),
         Status::Info => Event::new(Sort::Alert, key, text),
         Status::Firing => Event::new(Sort::Alert, key, format!("fired: {text}")),
     };
     let alert = (*status == Status::Firing).then(|| Box::new(Open::of(message)));
-    Event { alert, ..event.by(&context.runner) }
+    Event {
+        alert,
+        ..event.by(&context.runner)
+    }
 }
 
 /// The name of the event that ends the alert with this key.
@@ -28,11 +37,18 @@ fn end_of(key: &str) -> String {
 /// records no end.
 pub fn open_alerts(verdict: &Verdict) -> Vec<(&Event, &Open)> {
     let (mut open, mut newer) = (Vec::new(), HashSet::new());
-    for event in verdict.events.iter().filter(|event| event.sort == Sort::Alert) {
+    for event in verdict
+        .events
+        .iter()
+        .filter(|event| event.sort == Sort::Alert)
+    {
         if newer.insert(&event.name)
             && !newer.contains(&end_of(&event.name))
             && let Some(alert) = event.alert.as_deref()
-            && verdict.problems.iter().any(|problem| is_about(&event.name, alert, problem, Duration::ZERO))
+            && verdict
+                .problems
+                .iter()
+                .any(|problem| is_about(&event.name, alert, problem, Duration::ZERO))
         {
             open.push((event, alert));
         }

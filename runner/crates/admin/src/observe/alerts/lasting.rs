@@ -40,11 +40,21 @@ struct Known {
 
 /// How long the problem of an alert has to be gone. A runner that restarts reports nothing for a moment.
 pub(super) fn quiet(subject: Subject, after: Duration) -> Duration {
-    after * if subject == Subject::Failing { FAILURES_OVER } else { 1 }
+    after
+        * if subject == Subject::Failing {
+            FAILURES_OVER
+        } else {
+            1
+        }
 }
 
 fn what(problem: &Problem) -> &str {
-    problem.queue.as_ref().map(Name::as_str).or(problem.name.as_deref()).unwrap_or_default()
+    problem
+        .queue
+        .as_ref()
+        .map(Name::as_str)
+        .or(problem.name.as_deref())
+        .unwrap_or_default()
 }
 
 /// The subject of a problem's alert; `None` if other rules decide about it.
@@ -52,7 +62,9 @@ fn subject(problem: &Problem) -> Option<Subject> {
     match (problem.state, problem.cause) {
         (State::Held, Delay::HeldKey) => Some(Subject::Held),
         (_, Delay::DataLost) => Some(Subject::DataLost),
-        (_, Delay::LostRunner | Delay::SkippedSchedule | Delay::RefusedEnqueues) => Some(Subject::Failing),
+        (_, Delay::LostRunner | Delay::SkippedSchedule | Delay::RefusedEnqueues) => {
+            Some(Subject::Failing)
+        }
         (
             State::Failing,
             Delay::Failing
@@ -72,7 +84,10 @@ fn subject(problem: &Problem) -> Option<Subject> {
 
 impl Lasting {
     pub(super) fn new(after: Duration) -> Self {
-        Self { after, known: BTreeMap::new() }
+        Self {
+            after,
+            known: BTreeMap::new(),
+        }
     }
 
     /// Whether no problem is about to get an alert.
@@ -92,14 +107,24 @@ impl Lasting {
         for (subject, problem) in problems.iter().filter_map(|one| Some((subject(one)?, one))) {
             let cause = problem.cause;
             let own = outlet.key(&format!("{}/{}", cause.as_str(), what(problem)));
-            let taken = self.known.values().filter(|it| it.cause == cause && it.what.is_some()).count();
+            let taken = self
+                .known
+                .values()
+                .filter(|it| it.cause == cause && it.what.is_some())
+                .count();
             let (key, what) = if taken < ALERTS_MAX || self.known.contains_key(&own) {
                 (own, Some(what(problem).to_owned()))
             } else {
                 (outlet.key(&format!("more-{}", cause.as_str())), None)
             };
-            let new =
-                Known { subject, cause, what, next: now + self.after, seen: now, told: BTreeSet::new() };
+            let new = Known {
+                subject,
+                cause,
+                what,
+                next: now + self.after,
+                seen: now,
+                told: BTreeSet::new(),
+            };
             self.known.entry(key.clone()).or_insert(new).seen = now;
             alerts.entry(key).or_default().push(problem);
         }
@@ -108,7 +133,8 @@ impl Lasting {
                 if unjudged.contains(&known.cause) {
                     known.seen = now;
                 }
-                let lasts = now.saturating_duration_since(known.seen) < quiet(known.subject, self.after);
+                let lasts =
+                    now.saturating_duration_since(known.seen) < quiet(known.subject, self.after);
                 if !lasts {
                     outlet.board.resolve(Message::new(
                         known.subject,
@@ -121,7 +147,9 @@ impl Lasting {
             };
             problems.sort_by_key(|one| known.told.contains(what(one)));
             if known.next <= now && !known.told.contains(what(problems[0])) {
-                outlet.board.raise(message(key.clone(), known, problems, outlet));
+                outlet
+                    .board
+                    .raise(message(key.clone(), known, problems, outlet));
                 known.told = problems.iter().map(|one| what(one).to_owned()).collect();
                 known.next = now + NEWS_AFTER * self.after;
             }
@@ -139,25 +167,36 @@ fn message(key: String, known: &Known, problems: &[&Problem], outlet: &Outlet<'_
         _ => problem.text(),
     };
     if problems.len() > 1 {
-        text += &format!(". The same for {}", listed(problems[1..].iter().map(|one| what(one))));
+        text += &format!(
+            ". The same for {}",
+            listed(problems[1..].iter().map(|one| what(one)))
+        );
     }
     Message {
         queue: problem.queue.clone(),
         kind: problem.kinds.first().cloned(),
-        late_seconds: problem.age.filter(|_| subject == Subject::Held).map(|age| age.as_secs()),
+        late_seconds: problem
+            .age
+            .filter(|_| subject == Subject::Held)
+            .map(|age| age.as_secs()),
         ..Message::new(subject, key, text, outlet.context).about(problem)
     }
 }
 
 fn end(Known { cause, what, .. }: &Known) -> String {
     let Some(what) = what else {
-        return format!("each problem {} that is left has an alert of its own", cause.as_str());
+        return format!(
+            "each problem {} that is left has an alert of its own",
+            cause.as_str()
+        );
     };
     match cause {
         Delay::HeldKey => format!("no dead letter holds jobs of queue {what} any more"),
         Delay::DataLost => "the events have no unacknowledged loss of data any more".to_owned(),
         Delay::LostRunner => "lost runners are no longer reported".to_owned(),
-        Delay::SkippedSchedule => format!("schedule {what} is no longer blocked, or that is acknowledged"),
+        Delay::SkippedSchedule => {
+            format!("schedule {what} is no longer blocked, or that is acknowledged")
+        }
         Delay::RefusedEnqueues => format!("enqueues are no longer refused with status {what}"),
         Delay::RefusingStore => "the store takes new jobs again".to_owned(),
         Delay::Trouble | Delay::NotGranted | Delay::UnservedSchedule | Delay::StoreAtRisk => {
@@ -166,7 +205,9 @@ fn end(Known { cause, what, .. }: &Known) -> String {
         Delay::Failing => format!("kind {what} has few or no new failures"),
         Delay::Expired => format!("kind {what} has few or no newly expired jobs"),
         Delay::Retrying => format!("long retries of kind {what} are no longer reported"),
-        Delay::UnavailableDatabase => format!("no live runner finds database {what} unavailable any more"),
+        Delay::UnavailableDatabase => {
+            format!("no live runner finds database {what} unavailable any more")
+        }
         Delay::UnavailableOrigin => format!("no live runner finds {what} unavailable any more"),
         _ => format!("no live runner fails to load {what} any more"),
     }
@@ -185,18 +226,38 @@ mod tests {
     #[test]
     fn problems_without_a_place_share_an_alert_that_names_new_ones_now_and_then() {
         let (board, context, start) = (Board::new(false), Context::default(), monotonic());
-        let outlet = Outlet { board: &board, context: &context, store: "s" };
+        let outlet = Outlet {
+            board: &board,
+            context: &context,
+            store: "s",
+        };
         let mut lasting = Lasting::new(Duration::from_secs(1));
         let held = |n: u64| {
             let queue = Some(name(&format!("q{n}")));
-            Problem { state: State::Held, cause: Delay::HeldKey, queue, ..late_by(9_000).remove(0) }
+            Problem {
+                state: State::Held,
+                cause: Delay::HeldKey,
+                queue,
+                ..late_by(9_000).remove(0)
+            }
         };
         let look = |(second, queues): (u64, u64)| {
             let problems: Vec<Problem> = (0..queues).map(held).collect();
             lasting.look(&problems, &[], start + Duration::from_secs(second), &outlet);
-            board.firing("s/more-held_key").and_then(|message| message.queue.clone())
+            board
+                .firing("s/more-held_key")
+                .and_then(|message| message.queue.clone())
         };
         let first = [(0, 11), (1, 11), (2, 12), (11, 12), (12, 10)].map(look);
-        assert_eq!(first, [None, Some(name("q10")), Some(name("q10")), Some(name("q11")), None]);
+        assert_eq!(
+            first,
+            [
+                None,
+                Some(name("q10")),
+                Some(name("q10")),
+                Some(name("q11")),
+                None
+            ]
+        );
     }
 }

@@ -40,12 +40,24 @@ pub(super) struct Ledger {
 impl Ledger {
     pub(super) fn new(view: Arc<StoreView>, webhook: &Webhook, after: Duration) -> Self {
         // All services of PagerDuty have the same URL.
-        let service = webhook.secret.as_ref().filter(|_| webhook.format == Format::PagerDuty);
-        let receiver =
-            format!("{} {} {}", webhook.format.as_str(), webhook.url, service.map_or("", |key| &key.0));
+        let service = webhook
+            .secret
+            .as_ref()
+            .filter(|_| webhook.format == Format::PagerDuty);
+        let receiver = format!(
+            "{} {} {}",
+            webhook.format.as_str(),
+            webhook.url,
+            service.map_or("", |key| &key.0)
+        );
         // So short that it tells receivers apart, but can't give their tokens away.
         let receiver = sha256_of(receiver.as_bytes())[..8].to_owned();
-        Self { view, receiver, after, quiet_since: BTreeMap::new() }
+        Self {
+            view,
+            receiver,
+            after,
+            quiet_since: BTreeMap::new(),
+        }
     }
 
     /// The record with these changes, and whether version 0.3 has one.
@@ -54,7 +66,11 @@ impl Ledger {
         // In this order, alerts that another process is moving are found in one of the two places.
         let former = own::read_one(store, FormerOpenAlerts(&self.receiver)).await?;
         let stored = own::read_one(store, OpenAlerts(&self.receiver)).await?;
-        let mut alerts: Map<String, Value> = stored.iter().chain(&former).flat_map(|it| parsed(it)).collect();
+        let mut alerts: Map<String, Value> = stored
+            .iter()
+            .chain(&former)
+            .flat_map(|it| parsed(it))
+            .collect();
         alerts.retain(|key, _| !changes.contains_key(key));
         for (key, open) in changes {
             if let Some(open) =
@@ -71,10 +87,18 @@ impl Ledger {
         if alerts.is_empty() {
             own::delete(store, OpenAlerts(&self.receiver)).await?;
         } else {
-            own::write(store, OpenAlerts(&self.receiver), Value::Object(alerts).to_string().as_bytes())
-                .await?;
+            own::write(
+                store,
+                OpenAlerts(&self.receiver),
+                Value::Object(alerts).to_string().as_bytes(),
+            )
+            .await?;
         }
-        if has_former { own::delete(store, FormerOpenAlerts(&self.receiver)).await } else { Ok(()) }
+        if has_former {
+            own::delete(store, FormerOpenAlerts(&self.receiver)).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes the changes of the board until it is dropped. No call of the webhook waits for that.
@@ -101,7 +125,9 @@ impl Ledger {
 
     /// Tells the board what other processes have raised. If that can't be read, the next look does it.
     pub(super) async fn inherit(&self, board: &Board) {
-        let Ok((alerts, _)) = self.read(board.changes()).await else { return };
+        let Ok((alerts, _)) = self.read(board.changes()).await else {
+            return;
+        };
         // A later version may have other subjects.
         board.inherit(
             alerts
@@ -115,8 +141,14 @@ impl Ledger {
     pub(super) fn end_left(&mut self, verdict: &Verdict, now: Monotonic, outlet: &Outlet<'_>) {
         let before = std::mem::take(&mut self.quiet_since);
         for (key, open) in outlet.board.left() {
-            if verdict.unjudged.iter().any(|cause| open.cause.as_deref() == Some(cause.as_str()))
-                || verdict.problems.iter().any(|problem| is_about(&key, &open, problem, self.after))
+            if verdict
+                .unjudged
+                .iter()
+                .any(|cause| open.cause.as_deref() == Some(cause.as_str()))
+                || verdict
+                    .problems
+                    .iter()
+                    .any(|problem| is_about(&key, &open, problem, self.after))
             {
                 continue;
             }
@@ -125,8 +157,13 @@ impl Ledger {
                 self.quiet_since.insert(key, since);
                 continue;
             }
-            let what = key.strip_prefix(&format!("{}/", outlet.store)).unwrap_or(&key);
-            let text = format!("the problem {what}, which {} reported, has ended", open.runner);
+            let what = key
+                .strip_prefix(&format!("{}/", outlet.store))
+                .unwrap_or(&key);
+            let text = format!(
+                "the problem {what}, which {} reported, has ended",
+                open.runner
+            );
             outlet.board.put(open.end(key, text, outlet.context));
         }
     }
@@ -141,7 +178,11 @@ fn parsed(record: &[u8]) -> Map<String, Value> {
 pub async fn open_keys(store: &dyn Store) -> Result<BTreeSet<String>, StoreError> {
     let mut records = own::read_all::<FormerOpenAlerts<'_>>(store).await?;
     records.extend(own::read_all::<OpenAlerts<'_>>(store).await?);
-    Ok(records.iter().flat_map(|(_, record)| parsed(record)).map(|(key, _)| key).collect())
+    Ok(records
+        .iter()
+        .flat_map(|(_, record)| parsed(record))
+        .map(|(key, _)| key)
+        .collect())
 }
 
 /// The key of a shared alert names no queue, kind or file. Its members are not kept, so each problem of its sort counts.
@@ -170,20 +211,66 @@ mod tests {
 
     #[test]
     fn a_shared_alert_lasts_while_any_problem_of_its_sort_does() {
-        let late = Problem { cause: Delay::NoHandler, ..late_by(60_000).remove(0) };
-        let paused = Problem { state: State::Held, cause: Delay::PausedQueue, ..late.clone() };
-        let differs = Problem { state: State::Broken, cause: Delay::Versions, ..late.clone() };
+        let late = Problem {
+            cause: Delay::NoHandler,
+            ..late_by(60_000).remove(0)
+        };
+        let paused = Problem {
+            state: State::Held,
+            cause: Delay::PausedQueue,
+            ..late.clone()
+        };
+        let differs = Problem {
+            state: State::Broken,
+            cause: Delay::Versions,
+            ..late.clone()
+        };
         for (key, subject, cause, urgent, expected) in [
-            ("s/more-queues", Subject::Overdue, None, true, [true, false, false]),
-            ("s/more-queues", Subject::Overdue, None, false, [true, true, false]),
-            ("s/runners", Subject::Overdue, Some(Delay::NoRunner), true, [false; 3]),
-            ("s/overdue/other", Subject::Overdue, Some(Delay::NoHandler), true, [false; 3]),
-            ("s/versions", Subject::Versions, Some(Delay::Versions), false, [false, false, true]),
+            (
+                "s/more-queues",
+                Subject::Overdue,
+                None,
+                true,
+                [true, false, false],
+            ),
+            (
+                "s/more-queues",
+                Subject::Overdue,
+                None,
+                false,
+                [true, true, false],
+            ),
+            (
+                "s/runners",
+                Subject::Overdue,
+                Some(Delay::NoRunner),
+                true,
+                [false; 3],
+            ),
+            (
+                "s/overdue/other",
+                Subject::Overdue,
+                Some(Delay::NoHandler),
+                true,
+                [false; 3],
+            ),
+            (
+                "s/versions",
+                Subject::Versions,
+                Some(Delay::Versions),
+                false,
+                [false, false, true],
+            ),
         ] {
             let message = Message::new(subject, key.to_owned(), String::new(), &Context::default());
-            let open = Open::of(&Message { cause, urgent, name: Some("other".to_owned()), ..message });
-            let found =
-                [&late, &paused, &differs].map(|one| is_about(key, &open, one, Duration::from_secs(30)));
+            let open = Open::of(&Message {
+                cause,
+                urgent,
+                name: Some("other".to_owned()),
+                ..message
+            });
+            let found = [&late, &paused, &differs]
+                .map(|one| is_about(key, &open, one, Duration::from_secs(30)));
             assert_eq!(found, expected, "{key}");
         }
     }

@@ -122,18 +122,61 @@ pub struct Open {
 
 impl Open {
     pub(super) fn of(message: &Message) -> Self {
-        let Message { alert, urgent, context, state, cause, queue, name, kind, database, .. } =
-            message.clone();
-        let (state, cause) = (state.map(|it| it.as_str().to_owned()), cause.map(|it| it.as_str().to_owned()));
-        Self { alert, urgent, runner: context.runner, cause, queue, name, state, kind, database }
+        let Message {
+            alert,
+            urgent,
+            context,
+            state,
+            cause,
+            queue,
+            name,
+            kind,
+            database,
+            ..
+        } = message.clone();
+        let (state, cause) = (
+            state.map(|it| it.as_str().to_owned()),
+            cause.map(|it| it.as_str().to_owned()),
+        );
+        Self {
+            alert,
+            urgent,
+            runner: context.runner,
+            cause,
+            queue,
+            name,
+            state,
+            kind,
+            database,
+        }
     }
 
     /// The message about its end.
     pub(super) fn end(self, key: String, text: String, context: &Context) -> Message {
-        let Self { alert, urgent, queue, name, state, kind, database, .. } = self;
-        let state = State::ALL.into_iter().find(|one| Some(one.as_str()) == state.as_deref());
+        let Self {
+            alert,
+            urgent,
+            queue,
+            name,
+            state,
+            kind,
+            database,
+            ..
+        } = self;
+        let state = State::ALL
+            .into_iter()
+            .find(|one| Some(one.as_str()) == state.as_deref());
         let message = Message::new(alert, key, text, context);
-        Message { status: Status::Resolved, urgent, state, queue, name, kind, database, ..message }
+        Message {
+            status: Status::Resolved,
+            urgent,
+            state,
+            queue,
+            name,
+            kind,
+            database,
+            ..message
+        }
     }
 }
 
@@ -165,8 +208,17 @@ impl Message {
 
     /// With what the list of problems has about it.
     pub(super) fn about(self, problem: &Problem) -> Self {
-        let (urgent, Problem { state, cause, size, name, next_step, .. }) =
-            (problem.is_urgent(), problem.clone());
+        let (
+            urgent,
+            Problem {
+                state,
+                cause,
+                size,
+                name,
+                next_step,
+                ..
+            },
+        ) = (problem.is_urgent(), problem.clone());
         Self {
             state: Some(state),
             cause: Some(cause),

@@ -43,12 +43,19 @@ pub(super) fn is_limited(problem: &Problem) -> bool {
 }
 
 fn lanes(problem: &Problem) -> impl Iterator<Item = (Name, Name)> {
-    problem.kinds.iter().filter_map(|kind| Some((problem.queue.clone()?, kind.clone())))
+    problem
+        .kinds
+        .iter()
+        .filter_map(|kind| Some((problem.queue.clone()?, kind.clone())))
 }
 
 impl LateQueues {
     pub(super) fn new(after: Duration) -> Self {
-        Self { after, queues: BTreeMap::new(), limited: BTreeMap::new() }
+        Self {
+            after,
+            queues: BTreeMap::new(),
+            limited: BTreeMap::new(),
+        }
     }
 
     pub(super) fn has(&self, queue: &Name) -> bool {
@@ -62,16 +69,33 @@ impl LateQueues {
     /// Takes in new problems.
     pub(super) fn look<'a>(&mut self, problems: &'a [Problem], now: Monotonic) -> Vec<Found<'a>> {
         let limited = std::mem::take(&mut self.limited);
-        let still_late = problems.iter().filter(|one| one.is_overdue()).flat_map(lanes);
-        self.limited.extend(still_late.filter_map(|lane| limited.get(&lane).map(|at| (lane, *at))));
+        let still_late = problems
+            .iter()
+            .filter(|one| one.is_overdue())
+            .flat_map(lanes);
         self.limited
-            .extend(problems.iter().filter(|one| is_limited(one)).flat_map(lanes).map(|it| (it, now)));
+            .extend(still_late.filter_map(|lane| limited.get(&lane).map(|at| (lane, *at))));
+        self.limited.extend(
+            problems
+                .iter()
+                .filter(|one| is_limited(one))
+                .flat_map(lanes)
+                .map(|it| (it, now)),
+        );
         let mut before = std::mem::take(&mut self.queues);
         let mut found = Vec::new();
-        for queue in
-            self.by_queue(problems, now).filter(|queue| queue.late >= self.after / 2).collect::<Vec<_>>()
+        for queue in self
+            .by_queue(problems, now)
+            .filter(|queue| queue.late >= self.after / 2)
+            .collect::<Vec<_>>()
         {
-            let (name, mut next) = (queue.queue.clone(), Late { at: now, late: queue.late });
+            let (name, mut next) = (
+                queue.queue.clone(),
+                Late {
+                    at: now,
+                    late: queue.late,
+                },
+            );
             if let Some(before) = before.remove(&name) {
                 if now.saturating_duration_since(before.at) < self.after / 4 {
                     next = before;
@@ -85,21 +109,44 @@ impl LateQueues {
     }
 
     fn late(&self, problem: &Problem, now: Monotonic) -> Option<Duration> {
-        let since =
-            |lane| self.limited.get(&lane).map_or(Duration::MAX, |at| now.saturating_duration_since(*at));
-        Some(problem.age?.min(lanes(problem).map(since).max().unwrap_or(Duration::MAX)))
+        let since = |lane| {
+            self.limited
+                .get(&lane)
+                .map_or(Duration::MAX, |at| now.saturating_duration_since(*at))
+        };
+        Some(
+            problem
+                .age?
+                .min(lanes(problem).map(since).max().unwrap_or(Duration::MAX)),
+        )
     }
 
-    fn by_queue<'a>(&self, problems: &'a [Problem], now: Monotonic) -> impl Iterator<Item = Found<'a>> {
+    fn by_queue<'a>(
+        &self,
+        problems: &'a [Problem],
+        now: Monotonic,
+    ) -> impl Iterator<Item = Found<'a>> {
         // A job without a handler stays late whatever becomes of the others, so it hides no cause but a pause.
         let rank = |one: &Problem| {
             let late = self.late(one, now);
-            (late >= Some(self.after), one.is_urgent(), one.cause != Delay::NoHandler, late)
+            (
+                late >= Some(self.after),
+                one.is_urgent(),
+                one.cause != Delay::NoHandler,
+                late,
+            )
         };
         let mut queues: BTreeMap<&Name, Found<'a>> = BTreeMap::new();
         for problem in problems.iter().filter(|problem| problem.is_overdue()) {
-            let (Some(queue), Some(late)) = (&problem.queue, self.late(problem, now)) else { continue };
-            let sum = queues.entry(queue).or_insert(Found { queue, overdue: 0, late, problem });
+            let (Some(queue), Some(late)) = (&problem.queue, self.late(problem, now)) else {
+                continue;
+            };
+            let sum = queues.entry(queue).or_insert(Found {
+                queue,
+                overdue: 0,
+                late,
+                problem,
+            });
             (sum.overdue, sum.late) = (sum.overdue + problem.size, sum.late.max(late));
             if rank(problem) > rank(sum.problem) {
                 sum.problem = problem;
@@ -121,26 +168,49 @@ mod tests {
     fn found(late_s: &[u64]) -> Vec<bool> {
         let (mut queues, start) = (LateQueues::new(Duration::from_secs(30)), monotonic());
         let look = |(n, late_s): (u64, &u64)| {
-            !queues.look(&late_by(late_s * 1_000), start + Duration::from_secs(10 * n)).is_empty()
+            !queues
+                .look(
+                    &late_by(late_s * 1_000),
+                    start + Duration::from_secs(10 * n),
+                )
+                .is_empty()
         };
         (0..).zip(late_s).map(look).collect()
     }
 
     #[test]
     fn a_queue_is_found_once_its_oldest_job_is_late_and_does_not_catch_up() {
-        assert_eq!(found(&[5, 15, 25, 35, 45]), [false, false, false, true, true]);
-        assert_eq!(found(&[600, 610]), [false, true], "it was late before anybody watched");
+        assert_eq!(
+            found(&[5, 15, 25, 35, 45]),
+            [false, false, false, true, true]
+        );
+        assert_eq!(
+            found(&[600, 610]),
+            [false, true],
+            "it was late before anybody watched"
+        );
         assert_eq!(found(&[600, 400, 200, 31, 0]), [false; 5], "it catches up");
-        assert_eq!(found(&[40, 40, 10, 40, 39, 41]), [false, true, false, false, false, true]);
+        assert_eq!(
+            found(&[40, 40, 10, 40, 39, 41]),
+            [false, true, false, false, false, true]
+        );
     }
 
     #[test]
     fn the_time_in_which_a_backlog_kept_to_its_rate_does_not_count() {
         let (mut queues, start) = (LateQueues::new(Duration::from_secs(30)), monotonic());
         let mut limited = late_by(1_200_000);
-        (limited[0].state, limited[0].cause) = (crate::observe::verdict::State::Waiting, Delay::Rate);
+        (limited[0].state, limited[0].cause) =
+            (crate::observe::verdict::State::Waiting, Delay::Rate);
         queues.look(&limited, start);
-        let look = |s| !queues.look(&late_by((1_200 + s) * 1_000), start + Duration::from_secs(s)).is_empty();
+        let look = |s| {
+            !queues
+                .look(
+                    &late_by((1_200 + s) * 1_000),
+                    start + Duration::from_secs(s),
+                )
+                .is_empty()
+        };
         assert_eq!([10, 20, 30].map(look), [false, false, true]);
     }
 
@@ -150,7 +220,11 @@ mod tests {
         let name = name("q");
         for (late_ms, is_late) in [(14_999, false), (15_000, true), (14_999, false)] {
             queues.look(&late_by(late_ms), monotonic());
-            assert_eq!((queues.has(&name), queues.is_empty()), (is_late, !is_late), "{late_ms}");
+            assert_eq!(
+                (queues.has(&name), queues.is_empty()),
+                (is_late, !is_late),
+                "{late_ms}"
+            );
         }
     }
 }

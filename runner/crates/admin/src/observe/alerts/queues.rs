@@ -43,7 +43,14 @@ struct Member {
 impl Queues {
     pub(super) fn new(after: Duration, now: Monotonic) -> Self {
         let (late, sharing) = (LateQueues::new(after), BTreeMap::new());
-        Self { after, late, read_ms: None, sharing, next_members: now, next_causes: now }
+        Self {
+            after,
+            late,
+            read_ms: None,
+            sharing,
+            next_members: now,
+            next_causes: now,
+        }
     }
 
     /// Takes in the latest reading, which a runner or `watch` has made.
@@ -59,7 +66,10 @@ impl Queues {
             return;
         }
         let (board, mut found) = (outlet.board, self.late.look(problems, now));
-        let is_dead = !seen.sessions.iter().any(|session| has_started(session, seen.counts.now_ms));
+        let is_dead = !seen
+            .sessions
+            .iter()
+            .any(|session| has_started(session, seen.counts.now_ms));
         if is_dead && (is_runner || problems.iter().any(|one| one.cause == Delay::FailingClaims)) {
             // Runners look lost because their heartbeats fail. The claims or the store have an alert for that.
             return;
@@ -68,14 +78,26 @@ impl Queues {
         self.resolve(is_dead, outlet);
         if is_dead && !was_dead && !found.is_empty() {
             found.sort_by_key(|one| !one.problem.is_urgent());
-            board.raise(shared(outlet.key("runners"), &found, Some(Delay::NoRunner), outlet));
+            board.raise(shared(
+                outlet.key("runners"),
+                &found,
+                Some(Delay::NoRunner),
+                outlet,
+            ));
         }
         if is_dead || was_dead {
             // A new runner has until the next look to catch up.
             return;
         }
-        let own: Vec<_> = board.open(Subject::Overdue).into_iter().filter(|it| it.queue.is_some()).collect();
-        let (mut all, mut urgent) = (own.len(), own.iter().filter(|message| message.urgent).count());
+        let own: Vec<_> = board
+            .open(Subject::Overdue)
+            .into_iter()
+            .filter(|it| it.queue.is_some())
+            .collect();
+        let (mut all, mut urgent) = (
+            own.len(),
+            own.iter().filter(|message| message.urgent).count(),
+        );
         let is_time = self.next_causes <= now;
         if is_time {
             self.next_causes = now + NEWS_AFTER * self.after;
@@ -84,7 +106,10 @@ impl Queues {
         found.sort_by_key(|one| Reverse((one.problem.is_urgent(), one.late)));
         for one in &found {
             let (cause, is_urgent) = (one.problem.cause, one.problem.is_urgent());
-            let is_news = match own.iter().find(|message| message.queue.as_ref() == Some(one.queue)) {
+            let is_news = match own
+                .iter()
+                .find(|message| message.queue.as_ref() == Some(one.queue))
+            {
                 Some(open) => open.urgent != is_urgent || is_time && open.cause != Some(cause),
                 None if self.gets_place(one, if is_urgent { urgent } else { all }) => {
                     (all, urgent) = (all + 1, urgent + usize::from(is_urgent));
@@ -109,19 +134,35 @@ impl Queues {
         if stays.is_none() && taken < QUEUES_MAX {
             return true;
         }
-        self.sharing.insert(one.queue.clone(), Member { urgent, told: stays.is_some_and(|it| it.told) });
+        self.sharing.insert(
+            one.queue.clone(),
+            Member {
+                urgent,
+                told: stays.is_some_and(|it| it.told),
+            },
+        );
         false
     }
 
     /// Sends the shared alert at once if it is new or has another urgency, and now and then if it has new members.
     fn report_sharing(&mut self, mut found: Vec<Found<'_>>, now: Monotonic, outlet: &Outlet<'_>) {
-        let (key, urgent) = (outlet.key("more-queues"), self.sharing.values().any(|member| member.urgent));
+        let (key, urgent) = (
+            outlet.key("more-queues"),
+            self.sharing.values().any(|member| member.urgent),
+        );
         found.sort_by_key(|one| (!one.problem.is_urgent(), self.sharing[one.queue].told));
         // The urgent members may be catching up.
-        if found.first().is_none_or(|worst| worst.problem.is_urgent() != urgent) {
+        if found
+            .first()
+            .is_none_or(|worst| worst.problem.is_urgent() != urgent)
+        {
             return;
         }
-        if outlet.board.firing(&key).is_some_and(|open| open.urgent == urgent) {
+        if outlet
+            .board
+            .firing(&key)
+            .is_some_and(|open| open.urgent == urgent)
+        {
             if now < self.next_members || found.iter().all(|one| self.sharing[one.queue].told) {
                 return;
             }
@@ -129,7 +170,9 @@ impl Queues {
         }
         outlet.board.raise(shared(key, &found, None, outlet));
         for one in found {
-            self.sharing.entry(one.queue.clone()).and_modify(|member| member.told = true);
+            self.sharing
+                .entry(one.queue.clone())
+                .and_modify(|member| member.told = true);
         }
     }
 
@@ -145,18 +188,35 @@ impl Queues {
                 (None, None) if sharing.is_empty() => "no other queue is late any more".to_owned(),
                 _ => continue,
             };
-            outlet.board.resolve(Message::new(Subject::Overdue, open.key.clone(), text, outlet.context));
+            outlet.board.resolve(Message::new(
+                Subject::Overdue,
+                open.key.clone(),
+                text,
+                outlet.context,
+            ));
         }
     }
 }
 
-fn alone(&Found { queue, overdue, late, problem }: &Found<'_>, outlet: &Outlet<'_>) -> Message {
+fn alone(
+    &Found {
+        queue,
+        overdue,
+        late,
+        problem,
+    }: &Found<'_>,
+    outlet: &Outlet<'_>,
+) -> Message {
     let why = match problem.cause {
         Delay::PausedQueue => "the queue is paused",
         Delay::NoRunner => NO_RUNNER,
         _ => &problem.detail,
     };
-    let text = format!("{} of queue {queue}, overdue by up to {}: {why}", jobs(overdue), span(late));
+    let text = format!(
+        "{} of queue {queue}, overdue by up to {}: {why}",
+        jobs(overdue),
+        span(late)
+    );
     let key = outlet.key(&format!("overdue/{queue}"));
     Message {
         queue: Some(queue.clone()),
@@ -169,11 +229,21 @@ fn alone(&Found { queue, overdue, late, problem }: &Found<'_>, outlet: &Outlet<'
 /// One alert for several queues. The first is the worst.
 fn shared(key: String, found: &[Found<'_>], cause: Option<Delay>, outlet: &Outlet<'_>) -> Message {
     let late = found.iter().map(|one| one.late).max().unwrap_or_default();
-    let (overdue, queues) =
-        (found.iter().map(|one| one.overdue).sum(), listed(found.iter().map(|one| one.queue)));
+    let (overdue, queues) = (
+        found.iter().map(|one| one.overdue).sum(),
+        listed(found.iter().map(|one| one.queue)),
+    );
     let why = cause.map(|_| format!(": {NO_RUNNER}")).unwrap_or_default();
-    let text = format!("{} of queues {queues}, overdue by up to {}{why}", jobs(overdue), span(late));
-    let next_step = if cause.is_some() { START_A_RUNNER } else { "`hourhand stats` lists their causes" };
+    let text = format!(
+        "{} of queues {queues}, overdue by up to {}{why}",
+        jobs(overdue),
+        span(late)
+    );
+    let next_step = if cause.is_some() {
+        START_A_RUNNER
+    } else {
+        "`hourhand stats` lists their causes"
+    };
     Message {
         cause,
         size: Some(overdue),
@@ -187,7 +257,10 @@ fn shared(key: String, found: &[Found<'_>], cause: Option<Delay>, outlet: &Outle
 /// Whether a runner is live, and no longer waits for its first handler.
 fn has_started(session: &SessionSeen, now_ms: u64) -> bool {
     is_live(session, now_ms)
-        && !session.info.as_ref().is_some_and(|info| info.loading && info.kinds.is_empty())
+        && !session
+            .info
+            .as_ref()
+            .is_some_and(|info| info.loading && info.kinds.is_empty())
 }
 
 #[cfg(test)]
@@ -204,7 +277,11 @@ mod tests {
     #[test]
     fn only_a_second_reading_confirms_a_late_queue() {
         let (board, context, start) = (Board::new(false), Context::default(), monotonic());
-        let outlet = Outlet { board: &board, context: &context, store: "s" };
+        let outlet = Outlet {
+            board: &board,
+            context: &context,
+            store: "s",
+        };
         let mut queues = Queues::new(Duration::from_secs(30), start);
         let look = |(second, now_ms)| {
             let seen = Seen {
@@ -214,10 +291,18 @@ mod tests {
                 reports: Reports::default(),
                 took: Duration::ZERO,
             };
-            queues.look((&late_by(90_000), &seen), true, start + Duration::from_secs(second), &outlet);
+            queues.look(
+                (&late_by(90_000), &seen),
+                true,
+                start + Duration::from_secs(second),
+                &outlet,
+            );
             board.is_open("s/overdue/q")
         };
-        assert_eq!([(0, NOW), (10, NOW), (20, NOW + 1)].map(look), [false, false, true]);
+        assert_eq!(
+            [(0, NOW), (10, NOW), (20, NOW + 1)].map(look),
+            [false, false, true]
+        );
     }
 
     #[test]

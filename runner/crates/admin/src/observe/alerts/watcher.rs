@@ -80,10 +80,17 @@ impl Watcher {
         runner: Option<RunnerStatus>,
         ledger: Option<Ledger>,
     ) -> Self {
-        let context = Context { runner: name, store: view.store().describe(), ..Context::default() };
+        let context = Context {
+            runner: name,
+            store: view.store().describe(),
+            ..Context::default()
+        };
         Self {
             after,
-            verdicts: Verdicts::new(view.clone(), runner.as_ref().map(|runner| runner.claims.clone())),
+            verdicts: Verdicts::new(
+                view.clone(),
+                runner.as_ref().map(|runner| runner.claims.clone()),
+            ),
             view,
             runner,
             context,
@@ -99,7 +106,10 @@ impl Watcher {
         loop {
             let began = monotonic();
             self.look_at_claims(board);
-            let reports = self.runner.as_ref().is_none_or(|runner| runner.reporter.is_chosen());
+            let reports = self
+                .runner
+                .as_ref()
+                .is_none_or(|runner| runner.reporter.is_chosen());
             if !reports {
                 // Until now another runner has reported.
                 self.store = OfStore::new(self.after);
@@ -121,18 +131,31 @@ impl Watcher {
     fn look_at_claims(&mut self, board: &Board) {
         let Some(runner) = &self.runner else { return };
         self.context.last_claim_seconds = Some(runner.claims.since_good().as_secs());
-        self.context.round_trip_ms = runner.claims.round_trip().map(|took| took.as_millis() as u64);
+        self.context.round_trip_ms = runner
+            .claims
+            .round_trip()
+            .map(|took| took.as_millis() as u64);
         let name = &self.context.runner;
-        let message = |text| Message::new(Subject::Claims, format!("claims/{name}"), text, &self.context);
+        let message = |text| {
+            Message::new(
+                Subject::Claims,
+                format!("claims/{name}"),
+                text,
+                &self.context,
+            )
+        };
         match runner.claims.ready() {
-            Err(ref why @ NotReady::NoClaim { since, ref error }) if since >= self.after.max(READY_FOR) => {
+            Err(ref why @ NotReady::NoClaim { since, ref error })
+                if since >= self.after.max(READY_FOR) =>
+            {
                 let problem = match error {
                     Some(error @ (StoreError::Unreachable(_) | StoreError::NotReady(_))) => {
                         verdict::unknown(error)
                     }
                     _ => verdict::failing_claims(),
                 };
-                let message = message(format!("runner {name} starts no jobs: {why}")).about(&problem);
+                let message =
+                    message(format!("runner {name} starts no jobs: {why}")).about(&problem);
                 if !board.is_open(&message.key) {
                     board.raise(message);
                 }
@@ -150,15 +173,19 @@ impl Watcher {
             return;
         }
         let name = &self.context.runner;
-        let message = |text| Message::new(Subject::Store, format!("store/{name}"), text, &self.context);
+        let message =
+            |text| Message::new(Subject::Store, format!("store/{name}"), text, &self.context);
         let Some(error) = error else {
             self.failing = None;
             return board.resolve(message(format!("{name} can read the store again")));
         };
-        let since = monotonic().saturating_duration_since(*self.failing.get_or_insert_with(monotonic));
-        let message =
-            message(format!("{name} has not been able to read the store for {}: {error}", span(since)))
-                .about(&verdict::unknown(&error));
+        let since =
+            monotonic().saturating_duration_since(*self.failing.get_or_insert_with(monotonic));
+        let message = message(format!(
+            "{name} has not been able to read the store for {}: {error}",
+            span(since)
+        ))
+        .about(&verdict::unknown(&error));
         if since >= self.after && !board.is_open(&message.key) {
             board.raise(message);
         }
@@ -166,8 +193,11 @@ impl Watcher {
 
     async fn look_at_store(&mut self, board: &Board) -> Result<(), StoreError> {
         let began = monotonic();
-        let (verdict, seen) =
-            self.verdicts.read().await.inspect_err(|_| self.look_at_outboxes(board, None))?;
+        let (verdict, seen) = self
+            .verdicts
+            .read()
+            .await
+            .inspect_err(|_| self.look_at_outboxes(board, None))?;
         if self.store.name.is_none() {
             self.store.name = Some(name_of(&**self.view.store()).await?);
         }
@@ -181,34 +211,74 @@ impl Watcher {
             self.context.round_trip_ms = Some(seen.took.as_millis() as u64);
         }
         self.look_at_outboxes(board, Some(&seen));
-        let outlet =
-            Outlet { board, context: &self.context, store: self.store.name.as_deref().unwrap_or_default() };
-        self.store.versions.look(&verdict.differences, began, &outlet);
-        self.store.lasting.look(&verdict.problems, &verdict.unjudged, began, &outlet);
-        self.store.dead.look(&**self.view.store(), &seen.counts).await?;
+        let outlet = Outlet {
+            board,
+            context: &self.context,
+            store: self.store.name.as_deref().unwrap_or_default(),
+        };
+        self.store
+            .versions
+            .look(&verdict.differences, began, &outlet);
+        self.store
+            .lasting
+            .look(&verdict.problems, &verdict.unjudged, began, &outlet);
+        self.store
+            .dead
+            .look(&**self.view.store(), &seen.counts)
+            .await?;
         for (kind, news) in self.store.dead.news(began) {
             report_dead(kind, &news, &outlet);
         }
-        for (kind, event) in self.store.canaries.look(&**self.view.store(), &seen).await? {
+        for (kind, event) in self
+            .store
+            .canaries
+            .look(&**self.view.store(), &seen)
+            .await?
+        {
             report_canary(&kind, &event, &outlet);
         }
-        self.store.queues.look((&verdict.problems, &seen), self.runner.is_some(), began, &outlet);
+        self.store.queues.look(
+            (&verdict.problems, &seen),
+            self.runner.is_some(),
+            began,
+            &outlet,
+        );
         if let Some(ledger) = &mut self.ledger {
             ledger.end_left(&verdict, began, &outlet);
         }
         // While nothing is late, looks that are as far apart as jobs may be late are early enough.
-        let is_late = verdict.problems.iter().any(|one| one.is_overdue() || is_limited(one));
+        let is_late = verdict
+            .problems
+            .iter()
+            .any(|one| one.is_overdue() || is_limited(one));
         let is_calm = !is_late && self.store.outboxes.is_calm() && self.store.lasting.is_calm();
-        self.store.next_look = if is_calm { began + LOOK_EVERY[1].min(self.after) } else { began };
+        self.store.next_look = if is_calm {
+            began + LOOK_EVERY[1].min(self.after)
+        } else {
+            began
+        };
         Ok(())
     }
 
     /// Without a reading of the store, a runner still has its own reports.
     fn look_at_outboxes(&mut self, board: &Board, seen: Option<&Seen>) {
-        let Some(store) = &self.store.name else { return };
-        let (now, outlet) = (monotonic(), Outlet { board, context: &self.context, store });
+        let Some(store) = &self.store.name else {
+            return;
+        };
+        let (now, outlet) = (
+            monotonic(),
+            Outlet {
+                board,
+                context: &self.context,
+                store,
+            },
+        );
         let Some(seen) = seen else {
-            let own = self.runner.iter().flat_map(|runner| runner.metrics.outboxes.reports()).collect();
+            let own = self
+                .runner
+                .iter()
+                .flat_map(|runner| runner.metrics.outboxes.reports())
+                .collect();
             return self.store.outboxes.look(own, now, &outlet);
         };
         let runners = live(&seen.sessions, &seen.reports, seen.counts.now_ms);
@@ -222,9 +292,12 @@ impl Watcher {
 /// [`Store::identity`] writes. A store that takes no writes may have its name already.
 async fn name_of(store: &dyn Store) -> Result<String, StoreError> {
     match store.identity().await {
-        Err(error @ StoreError::NotReady(_)) => {
-            store.export_source().await.ok().and_then(|it| it.name).ok_or(error)
-        }
+        Err(error @ StoreError::NotReady(_)) => store
+            .export_source()
+            .await
+            .ok()
+            .and_then(|it| it.name)
+            .ok_or(error),
         name => name,
     }
 }
@@ -246,10 +319,20 @@ fn report_dead(kind: Name, news: &News, outlet: &Outlet<'_>) {
         ..Message::new(Subject::DeadLetters, key, text, outlet.context)
     };
     match *news {
-        News::New { count, more, reason } => {
+        News::New {
+            count,
+            more,
+            reason,
+        } => {
             let least = if more { "at least " } else { "" };
-            let letters = if count == 1 { "dead letter" } else { "dead letters" };
-            let text = format!("{least}{count} new {letters} of kind {kind}; the commonest reason: {reason}");
+            let letters = if count == 1 {
+                "dead letter"
+            } else {
+                "dead letters"
+            };
+            let text = format!(
+                "{least}{count} new {letters} of kind {kind}; the commonest reason: {reason}"
+            );
             outlet.board.raise(Message {
                 dead: Some(count),
                 reason: Some(reason),
@@ -257,7 +340,10 @@ fn report_dead(kind: Name, news: &News, outlet: &Outlet<'_>) {
             });
         }
         News::Over => {
-            outlet.board.resolve(message(format!("no new dead letters of kind {kind} for {}", span(PERIOD))));
+            outlet.board.resolve(message(format!(
+                "no new dead letters of kind {kind} for {}",
+                span(PERIOD)
+            )));
         }
     }
 }

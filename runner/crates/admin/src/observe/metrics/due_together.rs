@@ -23,7 +23,11 @@ impl DueTogether {
     pub(super) fn claimed(&mut self, due_ms: impl Iterator<Item = u64>, now: Monotonic) {
         self.turn(now);
         for due_ms in due_ms {
-            self.jobs = if due_ms == self.due_ms { self.jobs + 1 } else { 1 };
+            self.jobs = if due_ms == self.due_ms {
+                self.jobs + 1
+            } else {
+                1
+            };
             self.due_ms = due_ms;
             self.most = self.most.max(self.jobs);
         }

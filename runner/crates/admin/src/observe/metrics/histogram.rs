@@ -52,9 +52,15 @@ mod tests {
         for us in [0, 1_000, 1_001, 1_800_000_000, 1_800_000_001] {
             histogram.observe_us(us);
         }
-        let counted: Vec<(f64, u64)> =
-            histogram.buckets().into_iter().filter(|(_, count)| *count > 0).collect();
-        assert_eq!(counted, [(0.001, 2), (0.0025, 1), (1_800.0, 1), (f64::INFINITY, 1)]);
+        let counted: Vec<(f64, u64)> = histogram
+            .buckets()
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .collect();
+        assert_eq!(
+            counted,
+            [(0.001, 2), (0.0025, 1), (1_800.0, 1), (f64::INFINITY, 1)]
+        );
         assert_eq!((histogram.count(), histogram.sum()), (5, 3_600.002_002));
     }
 }

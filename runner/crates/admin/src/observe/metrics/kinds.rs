@@ -44,7 +44,9 @@ impl Kinds {
 
     /// Counts one outcome, if the store has written it.
     pub(super) fn settled(&mut self, settlement: &Settlement, answer: Settled) {
-        let Some(place) = outcome_place(settlement, answer) else { return };
+        let Some(place) = outcome_place(settlement, answer) else {
+            return;
+        };
         let kind = settlement.lane.served_kind();
         if settlement.run.is_some() {
             // It has a handler, which may be so new that the runner has not announced it yet.
@@ -52,8 +54,13 @@ impl Kinds {
         }
         let counts = self.own.get_mut(&*kind).unwrap_or(&mut self.others);
         counts.outcomes[place] += 1;
-        counts.expired +=
-            u64::from(matches!(settlement.outcome, Outcome::NotStarted { reason: Reason::Expired, .. }));
+        counts.expired += u64::from(matches!(
+            settlement.outcome,
+            Outcome::NotStarted {
+                reason: Reason::Expired,
+                ..
+            }
+        ));
         if let Some(run) = &settlement.run {
             counts.start_delay.observe_us(run.lateness_us);
             counts.run.observe_us(run.duration_us);
@@ -62,7 +69,10 @@ impl Kinds {
 
     /// The counts of each kind, then those of all others.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &KindCounts)> {
-        let own = self.own.iter().map(|(kind, counts)| (kind.as_str(), counts));
+        let own = self
+            .own
+            .iter()
+            .map(|(kind, counts)| (kind.as_str(), counts));
         own.chain([(super::OTHERS, &self.others)])
     }
 }

@@ -13,11 +13,20 @@ impl Loads {
     /// How many versions have begun to serve since the last call, and how many problems are new.
     pub fn count(&mut self, files: &[HandlerStatus]) -> (u64, u64) {
         let current = files.iter().filter(|file| file.status != Status::Draining);
-        let current: BTreeSet<_> =
-            current.map(|file| (file.status == Status::Active, file.file.clone(), file.since_ms)).collect();
+        let current: BTreeSet<_> = current
+            .map(|file| {
+                (
+                    file.status == Status::Active,
+                    file.file.clone(),
+                    file.since_ms,
+                )
+            })
+            .collect();
         let new = |serves: bool| {
             let of_state = current.iter().filter(|(active, ..)| *active == serves);
-            of_state.filter(|version| !self.0.contains(*version)).count() as u64
+            of_state
+                .filter(|version| !self.0.contains(*version))
+                .count() as u64
         };
         let counted = (new(true), new(false));
         self.0 = current;

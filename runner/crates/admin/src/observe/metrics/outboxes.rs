@@ -51,11 +51,13 @@ impl Outboxes {
     pub fn watch(&self, database: &Name) -> Arc<OutboxWatch> {
         let mut all = self.0.lock();
         all.retain(|_, watch| watch.strong_count() > 0);
-        all.get(database).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let watch = Arc::new(OutboxWatch(Mutex::new(Seen::new(monotonic()))));
-            all.insert(database.clone(), Arc::downgrade(&watch));
-            watch
-        })
+        all.get(database)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                let watch = Arc::new(OutboxWatch(Mutex::new(Seen::new(monotonic()))));
+                all.insert(database.clone(), Arc::downgrade(&watch));
+                watch
+            })
     }
 
     /// Each table as it is now.
@@ -70,7 +72,10 @@ impl Outboxes {
 
     /// The report of each table.
     pub fn reports(&self) -> BTreeMap<Name, OutboxReport> {
-        self.samples().into_iter().map(|(database, report, _)| (database, report)).collect()
+        self.samples()
+            .into_iter()
+            .map(|(database, report, _)| (database, report))
+            .collect()
     }
 }
 
@@ -108,21 +113,36 @@ impl OutboxWatch {
         seen.rows.sent += rows.sent;
         seen.rows.refused += rows.refused;
         seen.rows.resent += rows.resent;
-        seen.rows.ignored.iter_mut().zip(rows.ignored).for_each(|(sum, rows)| *sum += rows);
+        seen.rows
+            .ignored
+            .iter_mut()
+            .zip(rows.ignored)
+            .for_each(|(sum, rows)| *sum += rows);
     }
 }
 
 impl Seen {
     fn new(now: Monotonic) -> Self {
         let rows = RowCounts::default();
-        Self { looked: now, oldest: None, is_readable: false, refused: None, obstacle: None, rows }
+        Self {
+            looked: now,
+            oldest: None,
+            is_readable: false,
+            refused: None,
+            obstacle: None,
+            rows,
+        }
     }
 
     /// A row grows older between looks, as while the drainer waits for the store.
     fn report(&self, now: Monotonic) -> OutboxReport {
         let since = now.saturating_duration_since(self.looked);
         let is_readable = self.is_readable && (self.oldest.is_some() || since < LOOK_VALID_FOR);
-        let waited = if is_readable { self.oldest.map_or(Duration::ZERO, |age| age + since) } else { since };
+        let waited = if is_readable {
+            self.oldest.map_or(Duration::ZERO, |age| age + since)
+        } else {
+            since
+        };
         OutboxReport {
             is_readable,
             waited_ms: waited.as_millis() as u64,
@@ -143,7 +163,11 @@ mod tests {
         let after = |seconds| {
             let seen = watch.0.lock();
             let report = seen.report(seen.looked + Duration::from_secs(seconds));
-            (report.is_readable, report.waited().as_secs(), report.obstacle.map(|(culprit, _)| culprit))
+            (
+                report.is_readable,
+                report.waited().as_secs(),
+                report.obstacle.map(|(culprit, _)| culprit),
+            )
         };
         assert_eq!(after(1), (false, 1, None), "before the first look");
         watch.looked(None);

@@ -62,8 +62,14 @@ impl Samples {
         if self.of.as_ptr() != Arc::as_ptr(verdict) {
             let store = self.shown.sample(verdict, monotonic());
             let problems = ProblemSample::new(&verdict.problems, |queue| self.shown.has(queue));
-            (self.of, self.last) =
-                (Arc::downgrade(verdict), Arc::new(Sample { problems, is_up: store.is_some(), store }));
+            (self.of, self.last) = (
+                Arc::downgrade(verdict),
+                Arc::new(Sample {
+                    problems,
+                    is_up: store.is_some(),
+                    store,
+                }),
+            );
         }
         Arc::clone(&self.last)
     }
@@ -72,37 +78,46 @@ impl Samples {
 impl MetricsPage {
     /// For the runner with this status, and the verdicts of its store.
     pub fn new(status: RunnerStatus, verdicts: Verdicts) -> Self {
-        Self { status, verdicts, samples: Arc::default() }
+        Self {
+            status,
+            verdicts,
+            samples: Arc::default(),
+        }
     }
 
     /// The text of one answer. If the store doesn't answer, it leaves out what needs the store.
     pub async fn text(&self) -> String {
         let sample = self.sample().await;
-        let page = Page {
-            recorded: self.status.metrics.recorded.lock().clone(),
-            slots: self.status.metrics.slots(),
-            connections: self.status.metrics.http_connections(),
-            databases: self.status.metrics.databases(),
-            outboxes: self.status.metrics.outboxes.samples(),
-            spans: self
-                .status
-                .spans
-                .get()
-                .map(|spans| [&spans.exported, &spans.dropped].map(|count| count.load(Relaxed))),
-            since_claim: self.status.claims.since_good(),
-            sample,
-        };
+        let page =
+            Page {
+                recorded: self.status.metrics.recorded.lock().clone(),
+                slots: self.status.metrics.slots(),
+                connections: self.status.metrics.http_connections(),
+                databases: self.status.metrics.databases(),
+                outboxes: self.status.metrics.outboxes.samples(),
+                spans: self.status.spans.get().map(|spans| {
+                    [&spans.exported, &spans.dropped].map(|count| count.load(Relaxed))
+                }),
+                since_claim: self.status.claims.since_good(),
+                sample,
+            };
         page.text()
     }
 
     async fn sample(&self) -> Arc<Sample> {
         let Ok(verdict) = tokio::time::timeout(WAIT, self.verdicts.look()).await else {
             // The reading goes on, so that the next page has it.
-            return Arc::new(Sample { problems: ProblemSample::unknown(), is_up: true, store: None });
+            return Arc::new(Sample {
+                problems: ProblemSample::unknown(),
+                is_up: true,
+                store: None,
+            });
         };
         let samples = Arc::clone(&self.samples);
         // A hundred thousand queues take their time.
-        tokio::task::spawn_blocking(move || samples.lock().of(&verdict)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || samples.lock().of(&verdict))
+            .await
+            .unwrap_or_default()
     }
 }
 
@@ -129,7 +144,9 @@ impl Collector for Page {
         self.encode_connections(&mut metrics)?;
         self.encode_databases(&mut metrics)?;
         self.encode_outboxes(&mut metrics)?;
-        let spans = ["exported", "dropped"].into_iter().zip(self.spans.into_iter().flatten());
+        let spans = ["exported", "dropped"]
+            .into_iter()
+            .zip(self.spans.into_iter().flatten());
         metrics.counters(
             "hourhand_trace_spans",
             "Spans that this runner has exported or dropped. It is missing unless traces are turned on",
@@ -162,7 +179,12 @@ impl Page {
 
     /// How this runner's calls of the store fare.
     fn encode_claims(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Recorded { claims, heartbeats, due_together, .. } = &self.recorded;
+        let Recorded {
+            claims,
+            heartbeats,
+            due_together,
+            ..
+        } = &self.recorded;
         metrics.gauge(
             "hourhand_last_claim_age_seconds",
             "Time since the store last answered a claim of this runner. A runner makes no claims while all \
@@ -189,7 +211,9 @@ impl Page {
 
     /// What became of jobs.
     fn encode_jobs(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Recorded { kinds, reclaimed, .. } = &self.recorded;
+        let Recorded {
+            kinds, reclaimed, ..
+        } = &self.recorded;
         let ran = || kinds.iter().filter(|(_, counts)| counts.run.count() > 0);
         metrics.histograms(
             "hourhand_start_delay_seconds",
@@ -202,7 +226,10 @@ impl Page {
             ran().map(|(kind, counts)| ([("kind", kind)], &counts.run)),
         )?;
         let outcomes = kinds.iter().flat_map(|(kind, counts)| {
-            let of_kind = OUTCOMES.into_iter().chain(STEP_OUTCOMES).zip(counts.outcomes);
+            let of_kind = OUTCOMES
+                .into_iter()
+                .chain(STEP_OUTCOMES)
+                .zip(counts.outcomes);
             let of_kind = of_kind.filter(|(outcome, jobs)| *jobs > 0 || OUTCOMES.contains(outcome));
             of_kind.map(move |(outcome, jobs)| ([("kind", kind), ("outcome", outcome)], jobs))
         });
@@ -215,10 +242,15 @@ impl Page {
         metrics.counters(
             "hourhand_expired_jobs",
             "Jobs that this runner has cancelled, because it was too late to start them",
-            kinds.iter().map(|(kind, counts)| ([("kind", kind)], counts.expired)),
+            kinds
+                .iter()
+                .map(|(kind, counts)| ([("kind", kind)], counts.expired)),
         )?;
-        let reclaimed =
-            [("ready", reclaimed.ready), ("dead", reclaimed.dead), ("cancelled", reclaimed.cancelled)];
+        let reclaimed = [
+            ("ready", reclaimed.ready),
+            ("dead", reclaimed.dead),
+            ("cancelled", reclaimed.cancelled),
+        ];
         metrics.counters(
             "hourhand_reclaimed_jobs",
             "Jobs that this runner has reclaimed from lost runners. Three crashes in a row make a job `dead`",
@@ -234,7 +266,15 @@ impl Page {
 
     /// The HTTP connections of handlers.
     fn encode_connections(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Some(HttpConnections { opened, reused, resumed, idle }) = self.connections else { return Ok(()) };
+        let Some(HttpConnections {
+            opened,
+            reused,
+            resumed,
+            idle,
+        }) = self.connections
+        else {
+            return Ok(());
+        };
         for (name, help, count) in [
             (
                 "hourhand_http_connections_opened",
@@ -242,19 +282,33 @@ impl Page {
              servers that handlers call",
                 opened,
             ),
-            ("hourhand_http_connections_reused", "Requests of handlers sent on a pooled connection", reused),
-            ("hourhand_http_connections_resumed", "Connections opened with a resumed TLS session", resumed),
+            (
+                "hourhand_http_connections_reused",
+                "Requests of handlers sent on a pooled connection",
+                reused,
+            ),
+            (
+                "hourhand_http_connections_resumed",
+                "Connections opened with a resumed TLS session",
+                resumed,
+            ),
         ] {
             metrics.counters(name, help, [([], count)])?;
         }
-        metrics.gauge("hourhand_http_connections_idle", "Connections of handlers that wait in the pool", idle)
+        metrics.gauge(
+            "hourhand_http_connections_idle",
+            "Connections of handlers that wait in the pool",
+            idle,
+        )
     }
 
     /// The databases of handlers.
     fn encode_databases(&self, metrics: &mut Writer<'_>) -> fmt::Result {
         let mut gauge = |name, help, value: fn(&DatabaseSample) -> usize| {
-            let samples =
-                self.databases.iter().map(|one| ([("database", one.name.as_str())], value(one) as u64));
+            let samples = self
+                .databases
+                .iter()
+                .map(|one| ([("database", one.name.as_str())], value(one) as u64));
             metrics.gauges(name, help, samples)
         };
         gauge(
@@ -268,9 +322,11 @@ impl Page {
              refuses more",
             |one| one.usage.max,
         )?;
-        gauge("hourhand_database_connections_open", "Connections that this runner has", |one| {
-            one.usage.open
-        })?;
+        gauge(
+            "hourhand_database_connections_open",
+            "Connections that this runner has",
+            |one| one.usage.open,
+        )?;
         gauge(
             "hourhand_database_connections_busy",
             "Connections in use. If all are busy while jobs are late, shorten the transactions or raise \
@@ -287,7 +343,11 @@ impl Page {
 
     /// The outbox tables. One that cannot be read has no age and no number of refused rows.
     fn encode_outboxes(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let all = || self.outboxes.iter().map(|(name, report, _)| ([("database", name.as_str())], report));
+        let all = || {
+            self.outboxes
+                .iter()
+                .map(|(name, report, _)| ([("database", name.as_str())], report))
+        };
         metrics.gauges(
             "hourhand_outbox_up",
             "1 if this runner can read the outbox table, else 0. At 0, the age and the number of refused \
@@ -307,8 +367,12 @@ impl Page {
             all().filter_map(|(labels, report)| Some((labels, report.refused?))),
         )?;
         let drained = self.outboxes.iter().flat_map(|(name, _, rows)| {
-            [("sent", rows.sent), ("refused", rows.refused), ("resent", rows.resent)]
-                .map(|(result, rows)| ([("database", name.as_str()), ("result", result)], rows))
+            [
+                ("sent", rows.sent),
+                ("refused", rows.refused),
+                ("resent", rows.resent),
+            ]
+            .map(|(result, rows)| ([("database", name.as_str()), ("result", result)], rows))
         });
         metrics.counters(
             "hourhand_outbox_rows",
@@ -317,21 +381,28 @@ impl Page {
             drained,
         )?;
         let ignored = self.outboxes.iter().flat_map(|(name, _, rows)| {
-            let labels = RowResult::IGNORED.map(|it| [("database", name.as_str()), ("result", it.as_str())]);
+            let labels =
+                RowResult::IGNORED.map(|it| [("database", name.as_str()), ("result", it.as_str())]);
             labels.into_iter().zip(rows.ignored)
         });
-        let help =
-            "Sent rows that had no effect. `kept` counts enqueues that made no job, because the id was taken";
+        let help = "Sent rows that had no effect. `kept` counts enqueues that made no job, because the id was taken";
         metrics.counters("hourhand_outbox_ignored_rows", help, ignored)
     }
 
     /// What this runner runs with.
     fn encode_pool(&self, metrics: &mut Writer<'_>) -> fmt::Result {
-        let Recorded { modules_loaded, modules_failed, .. } = self.recorded;
+        let Recorded {
+            modules_loaded,
+            modules_failed,
+            ..
+        } = self.recorded;
         metrics.counters(
             "hourhand_handler_loads",
             "Versions of handler modules that were loaded, or failed to load",
-            [([("outcome", "loaded")], modules_loaded), ([("outcome", "failed")], modules_failed)],
+            [
+                ([("outcome", "loaded")], modules_loaded),
+                ([("outcome", "failed")], modules_failed),
+            ],
         )?;
         metrics.counters(
             "hourhand_canary_decisions",
@@ -344,10 +415,24 @@ impl Page {
         metrics.gauges(
             "hourhand_canary_share_ratio",
             "Share of a kind's jobs that its candidate runs, 0 to 1",
-            self.recorded.canary_shares.iter().map(|(kind, share)| ([("kind", kind.as_str())], *share)),
+            self.recorded
+                .canary_shares
+                .iter()
+                .map(|(kind, share)| ([("kind", kind.as_str())], *share)),
         )?;
-        let Some(Slots { all, running, prefetched }) = self.slots else { return Ok(()) };
-        metrics.gauge("hourhand_slots", "Jobs that this runner may run at once", all as u64)?;
+        let Some(Slots {
+            all,
+            running,
+            prefetched,
+        }) = self.slots
+        else {
+            return Ok(());
+        };
+        metrics.gauge(
+            "hourhand_slots",
+            "Jobs that this runner may run at once",
+            all as u64,
+        )?;
         metrics.gauge(
             "hourhand_slots_busy",
             "Jobs that run in this runner. If all slots are busy, add runners or raise `concurrency`",
@@ -363,11 +448,22 @@ impl Page {
 
 /// What every runner of a store shows alike.
 fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
-    let StoreSample { queues, others, runners, differences, quarantined } = store;
-    let own = queues.iter().map(|(queue, sample)| (queue.as_str(), sample));
-    let all: Vec<(&str, &QueueSample)> = own.chain(others.iter().map(|sample| (OTHERS, sample))).collect();
+    let StoreSample {
+        queues,
+        others,
+        runners,
+        differences,
+        quarantined,
+    } = store;
+    let own = queues
+        .iter()
+        .map(|(queue, sample)| (queue.as_str(), sample));
+    let all: Vec<(&str, &QueueSample)> = own
+        .chain(others.iter().map(|sample| (OTHERS, sample)))
+        .collect();
     let by_queue = |value: fn(&QueueSample) -> u64| {
-        all.iter().map(move |(queue, sample)| ([("queue", *queue)], value(sample)))
+        all.iter()
+            .map(move |(queue, sample)| ([("queue", *queue)], value(sample)))
     };
     let by_state = all.iter().flat_map(|(queue, sample)| {
         let jobs = STATES.into_iter().zip(sample.jobs);
@@ -380,7 +476,9 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
              for a limit of their kind",
         by_queue(|sample| sample.overdue),
     )?;
-    let ages = all.iter().map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_ms as f64 / 1e3));
+    let ages = all
+        .iter()
+        .map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_ms as f64 / 1e3));
     metrics.gauges(
         "hourhand_oldest_due_age_seconds",
         "Time since the oldest overdue job was due; 0 if there is none. Jobs of a paused queue count, \
@@ -393,8 +491,16 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
         "1 if the queue has overdue jobs and no live runner serves any of its kinds",
         by_queue(|sample| sample.unserved),
     )?;
-    metrics.gauges("hourhand_paused_queues", "1 if the queue is paused", by_queue(|sample| sample.paused))?;
-    metrics.gauge("hourhand_runners", "Runners with a heartbeat in the last 10 s", *runners)?;
+    metrics.gauges(
+        "hourhand_paused_queues",
+        "1 if the queue is paused",
+        by_queue(|sample| sample.paused),
+    )?;
+    metrics.gauge(
+        "hourhand_runners",
+        "Runners with a heartbeat in the last 10 s",
+        *runners,
+    )?;
     metrics.gauges(
         "hourhand_version_differences",
         "Differences in the versions that live runners serve, as in `hourhand runner list`. Kinds that \

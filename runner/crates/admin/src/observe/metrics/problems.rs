@@ -30,8 +30,13 @@ impl ProblemSample {
         let (mut sample, mut names) = (Self::default(), BTreeMap::<State, BTreeSet<&str>>::new());
         for problem in problems {
             *sample.counts.entry(problem.state).or_default() += 1;
-            let queue =
-                problem.queue.as_ref().map(|queue| if is_shown(queue) { queue.as_str() } else { OTHERS });
+            let queue = problem.queue.as_ref().map(|queue| {
+                if is_shown(queue) {
+                    queue.as_str()
+                } else {
+                    OTHERS
+                }
+            });
             let name = problem.name.as_deref().map(|name| {
                 let shown = names.entry(problem.state).or_default();
                 if shown.len() < NAMES_MAX {
@@ -40,8 +45,10 @@ impl ProblemSample {
                 if shown.contains(name) { name } else { OTHERS }
             });
             let [queue, name] = [queue, name].map(|label| label.unwrap_or_default().to_owned());
-            let (size, age) =
-                sample.series.entry((problem.state, problem.cause.as_str(), queue, name)).or_default();
+            let (size, age) = sample
+                .series
+                .entry((problem.state, problem.cause.as_str(), queue, name))
+                .or_default();
             (*size, *age) = (*size + problem.size, problem.age.max(*age));
         }
         sample
@@ -49,7 +56,10 @@ impl ProblemSample {
 
     /// For a store that answers, but has not been read yet.
     pub(super) fn unknown() -> Self {
-        Self { counts: [(State::Unknown, 1)].into(), ..Self::default() }
+        Self {
+            counts: [(State::Unknown, 1)].into(),
+            ..Self::default()
+        }
     }
 
     pub(super) fn encode(&self, metrics: &mut Writer<'_>) -> fmt::Result {
@@ -61,12 +71,19 @@ impl ProblemSample {
             State::ALL.map(|state| ([("state", state.as_str())], count(state))),
         )?;
         let all = || {
-            self.series.iter().map(|((state, cause, queue, name), values)| {
-                (
-                    [("state", state.as_str()), ("cause", *cause), ("queue", &**queue), ("name", &**name)],
-                    *values,
-                )
-            })
+            self.series
+                .iter()
+                .map(|((state, cause, queue, name), values)| {
+                    (
+                        [
+                            ("state", state.as_str()),
+                            ("cause", *cause),
+                            ("queue", &**queue),
+                            ("name", &**name),
+                        ],
+                        *values,
+                    )
+                })
         };
         metrics.gauges(
             "hourhand_problem_size",

@@ -47,8 +47,15 @@ pub(super) struct QueueSample {
     pub(super) paused: u64,
 }
 
-pub(super) const STATES: [&str; 7] =
-    ["scheduled", "ready", "blocked", "running", "completed", "dead", "cancelled"];
+pub(super) const STATES: [&str; 7] = [
+    "scheduled",
+    "ready",
+    "blocked",
+    "running",
+    "completed",
+    "dead",
+    "cancelled",
+];
 
 /// The attention that a queue needs, the most first: the state of its worst problem, and then its rank by [`attention`].
 type Rank = (State, u8);
@@ -69,38 +76,65 @@ impl ShownQueues {
         let seen = verdict.seen.as_deref()?;
         self.choose(verdict, seen, now);
         // One that is at rest may be missing among the counts. It is still shown.
-        let mut queues: HashMap<&Name, QueueSample> =
-            self.0.keys().map(|queue| (queue, QueueSample::default())).collect();
+        let mut queues: HashMap<&Name, QueueSample> = self
+            .0
+            .keys()
+            .map(|queue| (queue, QueueSample::default()))
+            .collect();
         let mut others = None;
         for counts in &seen.counts.queues {
-            let sample =
-                queues.get_mut(&counts.queue).unwrap_or_else(|| others.get_or_insert_with(Default::default));
+            let sample = queues
+                .get_mut(&counts.queue)
+                .unwrap_or_else(|| others.get_or_insert_with(Default::default));
             sample.add(counts, seen, verdict.late_ms(&counts.queue));
         }
-        let mut queues: Vec<_> = queues.into_iter().map(|(queue, sample)| (queue.clone(), sample)).collect();
+        let mut queues: Vec<_> = queues
+            .into_iter()
+            .map(|(queue, sample)| (queue.clone(), sample))
+            .collect();
         queues.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         let (counts, differences) = (&seen.counts, &verdict.differences);
         Some(StoreSample {
             queues,
             others,
-            runners: seen.sessions.iter().filter(|session| is_live(session, counts.now_ms)).count() as u64,
-            differences: What::ALL
-                .map(|what| (what, differences.iter().filter(|one| one.what == what).count() as u64)),
+            runners: seen
+                .sessions
+                .iter()
+                .filter(|session| is_live(session, counts.now_ms))
+                .count() as u64,
+            differences: What::ALL.map(|what| {
+                (
+                    what,
+                    differences.iter().filter(|one| one.what == what).count() as u64,
+                )
+            }),
             quarantined: counts.orphans + counts.quarantined,
         })
     }
 
     fn choose(&mut self, verdict: &Verdict, seen: &Seen, now: Monotonic) {
         // The worst problem of a queue comes last here, and so it stays.
-        let worst: HashMap<&Name, State> =
-            verdict.problems.iter().rev().filter_map(|one| Some((one.queue.as_ref()?, one.state))).collect();
+        let worst: HashMap<&Name, State> = verdict
+            .problems
+            .iter()
+            .rev()
+            .filter_map(|one| Some((one.queue.as_ref()?, one.state)))
+            .collect();
         let mut candidates = Vec::new();
         for counts in &seen.counts.queues {
             let (rank, place) = attention(counts, &seen.sessions, seen.counts.now_ms);
-            let needs = ((worst.get(&counts.queue).copied().unwrap_or(State::Waiting), rank), place);
+            let needs = (
+                (
+                    worst.get(&counts.queue).copied().unwrap_or(State::Waiting),
+                    rank,
+                ),
+                place,
+            );
             match self.0.get_mut(&counts.queue) {
                 None => candidates.push((needs, &counts.queue)),
-                Some((rank, at)) if needs.0 <= *rank || now.saturating_duration_since(*at) >= REMEMBERED => {
+                Some((rank, at))
+                    if needs.0 <= *rank || now.saturating_duration_since(*at) >= REMEMBERED =>
+                {
                     (*rank, *at) = (needs.0, now);
                 }
                 Some(_) => {}
@@ -114,7 +148,9 @@ impl ShownQueues {
         for ((rank, _), queue) in candidates {
             if self.0.len() >= QUEUES_MAX {
                 let calmest = self.0.iter().max_by_key(|(_, (rank, _))| *rank);
-                let Some((calmest, _)) = calmest.filter(|(_, (calm, _))| *calm > rank) else { return };
+                let Some((calmest, _)) = calmest.filter(|(_, (calm, _))| *calm > rank) else {
+                    return;
+                };
                 let calmest = calmest.clone();
                 self.0.remove(&calmest);
             }
@@ -126,12 +162,27 @@ impl ShownQueues {
 impl QueueSample {
     fn add(&mut self, counts: &QueueCounts, seen: &Seen, late_ms: u64) {
         let now_ms = seen.counts.now_ms;
-        let QueueCounts { scheduled, ready, blocked, running, completed, dead, cancelled, .. } = *counts;
-        let jobs = [scheduled, ready, blocked, running, completed, dead, cancelled];
-        self.jobs.iter_mut().zip(jobs).for_each(|(sum, jobs)| *sum += jobs);
+        let QueueCounts {
+            scheduled,
+            ready,
+            blocked,
+            running,
+            completed,
+            dead,
+            cancelled,
+            ..
+        } = *counts;
+        let jobs = [
+            scheduled, ready, blocked, running, completed, dead, cancelled,
+        ];
+        self.jobs
+            .iter_mut()
+            .zip(jobs)
+            .for_each(|(sum, jobs)| *sum += jobs);
         self.overdue += counts.overdue;
         self.oldest_due_ms = self.oldest_due_ms.max(late_ms);
         self.paused += u64::from(counts.paused);
-        self.unserved += u64::from(counts.overdue > 0 && !is_queue_served(counts, &seen.sessions, now_ms));
+        self.unserved +=
+            u64::from(counts.overdue > 0 && !is_queue_served(counts, &seen.sessions, now_ms));
     }
 }

@@ -68,6 +68,9 @@ impl Recorded {
 
     /// How many were rejected, by reason.
     pub(super) fn rejected(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        Rejection::ALL.into_iter().map(Rejection::as_str).zip(self.rejected)
+        Rejection::ALL
+            .into_iter()
+            .map(Rejection::as_str)
+            .zip(self.rejected)
     }
 }

@@ -32,11 +32,29 @@ fn seen(queues: Vec<QueueCounts>) -> Verdict {
     let mut backlogs = Backlogs::default();
     for counts in queues.iter().filter(|counts| counts.overdue > 0) {
         let overdue = Pile::new(counts.overdue, counts.oldest_due_ms);
-        let lane = Lane { queue: counts.queue.clone(), kind: name("close") };
-        backlogs.add(&lane, Backlog { overdue, ..Backlog::default() });
+        let lane = Lane {
+            queue: counts.queue.clone(),
+            kind: name("close"),
+        };
+        backlogs.add(
+            &lane,
+            Backlog {
+                overdue,
+                ..Backlog::default()
+            },
+        );
     }
-    let (counts, sessions) = (hourhand_store::Counts { queues, ..counts() }, vec![session(&["close"], 0)]);
-    let seen = Seen { counts, backlogs, sessions, reports: Default::default(), took: Duration::ZERO };
+    let (counts, sessions) = (
+        hourhand_store::Counts { queues, ..counts() },
+        vec![session(&["close"], 0)],
+    );
+    let seen = Seen {
+        counts,
+        backlogs,
+        sessions,
+        reports: Default::default(),
+        took: Duration::ZERO,
+    };
     judge(&Known {
         seen: seen.into(),
         hour: Ok(Default::default()),
@@ -51,8 +69,15 @@ fn seen(queues: Vec<QueueCounts>) -> Verdict {
 
 fn settlement(kind: &str, outcome: Outcome, run: Option<RunFacts>) -> Settlement {
     Settlement {
-        lease: Lease { record: 1, session: SessionId("s".into()), token: 1 },
-        lane: Lane { queue: name("orders"), kind: name(kind) },
+        lease: Lease {
+            record: 1,
+            session: SessionId("s".into()),
+            token: 1,
+        },
+        lane: Lane {
+            queue: name("orders"),
+            kind: name(kind),
+        },
         outcome,
         run,
         retention: Retention::FINISHED,
@@ -64,17 +89,37 @@ fn settlement(kind: &str, outcome: Outcome, run: Option<RunFacts>) -> Settlement
 
 fn facts(lateness_us: u64) -> RunFacts {
     let (runner, handler) = ("r".to_owned(), "0".to_owned());
-    RunFacts { started_us: 1, duration_us: 2_000, lateness_us, runner, handler, note: None }
+    RunFacts {
+        started_us: 1,
+        duration_us: 2_000,
+        lateness_us,
+        runner,
+        handler,
+        note: None,
+    }
 }
 
 #[test]
 fn a_hundred_thousand_queues_are_fifty_and_the_rest_together() {
     let mut shown = ShownQueues::default();
-    let queues = (0..100_000).map(|n| queue(&format!("customer-{n:05}"), u64::from(n % 1_000 == 7) * 5_000));
-    let sample = shown.sample(&seen(queues.collect()), monotonic()).expect("a store");
+    let queues = (0..100_000).map(|n| {
+        queue(
+            &format!("customer-{n:05}"),
+            u64::from(n % 1_000 == 7) * 5_000,
+        )
+    });
+    let sample = shown
+        .sample(&seen(queues.collect()), monotonic())
+        .expect("a store");
     assert_eq!(sample.queues.len(), QUEUES_MAX);
     let late = |queue: &super::queues::QueueSample| (queue.oldest_due_ms, queue.overdue);
-    assert!(sample.queues.iter().all(|(_, queue)| late(queue) == (5_000, 1)), "the late ones are shown");
+    assert!(
+        sample
+            .queues
+            .iter()
+            .all(|(_, queue)| late(queue) == (5_000, 1)),
+        "the late ones are shown"
+    );
     let others = sample.others.expect("there are others");
     assert_eq!((others.jobs[1], late(&others)), (99_950, (5_000, 50)));
 }
@@ -82,18 +127,37 @@ fn a_hundred_thousand_queues_are_fifty_and_the_rest_together() {
 #[test]
 fn a_queue_keeps_its_place_until_another_needs_more_attention_for_ten_minutes() {
     let start = monotonic();
-    let all =
-        |late: &dyn Fn(usize) -> u64| seen((0..60).map(|n| queue(&format!("q{n:02}"), late(n))).collect());
+    let all = |late: &dyn Fn(usize) -> u64| {
+        seen(
+            (0..60)
+                .map(|n| queue(&format!("q{n:02}"), late(n)))
+                .collect(),
+        )
+    };
     let mut shown = ShownQueues::default();
     let mut names_at = |late: &dyn Fn(usize) -> u64, minute: u64| -> BTreeSet<String> {
-        let sample = shown.sample(&all(late), start + Duration::from_secs(60 * minute)).expect("a store");
-        sample.queues.iter().map(|(queue, _)| queue.to_string()).collect()
+        let sample = shown
+            .sample(&all(late), start + Duration::from_secs(60 * minute))
+            .expect("a store");
+        sample
+            .queues
+            .iter()
+            .map(|(queue, _)| queue.to_string())
+            .collect()
     };
     let first = names_at(&|_| 0, 0);
     let late_one = names_at(&|n| if n == 59 { 2_000 } else { 0 }, 1);
     assert!(late_one.contains("q59"));
-    assert_eq!(first.intersection(&late_one).count(), QUEUES_MAX - 1, "one has made room");
-    assert_eq!(names_at(&|_| 0, 2), late_one, "it stays when it is no longer late");
+    assert_eq!(
+        first.intersection(&late_one).count(),
+        QUEUES_MAX - 1,
+        "one has made room"
+    );
+    assert_eq!(
+        names_at(&|_| 0, 2),
+        late_one,
+        "it stays when it is no longer late"
+    );
     // All others are late: they displace those that were never late, and not the one that was.
     assert!(names_at(&|n| if n == 59 { 0 } else { 2_000 }, 3).contains("q59"));
     assert!(!names_at(&|n| if n == 59 { 0 } else { 2_000 }, 14).contains("q59"));
@@ -103,7 +167,9 @@ fn a_queue_keeps_its_place_until_another_needs_more_attention_for_ten_minutes() 
 fn a_shown_queue_that_the_store_leaves_out_is_at_rest() {
     let mut shown = ShownQueues::default();
     shown.sample(&seen(vec![queue("orders", 0)]), monotonic());
-    let sample = shown.sample(&seen(Vec::new()), monotonic()).expect("a store");
+    let sample = shown
+        .sample(&seen(Vec::new()), monotonic())
+        .expect("a store");
     assert_eq!(sample.queues, [(name("orders"), Default::default())]);
     assert_eq!(sample.others, None);
 }
@@ -113,20 +179,35 @@ fn a_thousand_problems_with_names_are_twenty_and_the_rest_together() {
     let late = seen(vec![queue("orders", 5_000)]).problems.remove(0);
     let named = |n: u64| {
         let age = Some(Duration::from_secs(n));
-        Problem { queue: None, name: Some(format!("name-{n}")), age, ..late.clone() }
+        Problem {
+            queue: None,
+            name: Some(format!("name-{n}")),
+            age,
+            ..late.clone()
+        }
     };
     let sample = ProblemSample::new(&(1..=1_000).map(named).collect::<Vec<_>>(), |_| true);
     assert_eq!(sample.series.len(), NAMES_MAX + 1);
-    let others = sample.series.iter().find(|((.., name), _)| name == OTHERS).expect("there are others");
+    let others = sample
+        .series
+        .iter()
+        .find(|((.., name), _)| name == OTHERS)
+        .expect("there are others");
     assert_eq!(*others.1, (980, Some(Duration::from_secs(1_000))));
 }
 
 /// A page for a runner with this status, on a store that is made at the first call.
 async fn page(status: &RunnerStatus, dir: &std::path::Path) -> String {
     let store = SqliteStore::open(&dir.join("jobs.db"), &name("n"), SqliteOptions::default());
-    let store: std::sync::Arc<dyn hourhand_store::Store> = std::sync::Arc::new(store.expect("a path"));
+    let store: std::sync::Arc<dyn hourhand_store::Store> =
+        std::sync::Arc::new(store.expect("a path"));
     status.has_opened(store.clone());
-    MetricsPage::new(status.clone(), Verdicts::new(StoreView::new(store).into(), None)).text().await
+    MetricsPage::new(
+        status.clone(),
+        Verdicts::new(StoreView::new(store).into(), None),
+    )
+    .text()
+    .await
 }
 
 #[tokio::test]
@@ -135,15 +216,35 @@ async fn two_thousand_kinds_are_a_hundred_and_the_rest_together() {
     let kinds: Vec<Name> = (0..2_000).map(|n| name(&format!("kind-{n}"))).collect();
     status.metrics.handlers(&kinds[..1], (1, 0));
     for kind in &kinds {
-        let done = settlement(kind.as_str(), Outcome::Completed { result: None }, Some(facts(900)));
+        let done = settlement(
+            kind.as_str(),
+            Outcome::Completed { result: None },
+            Some(facts(900)),
+        );
         // Released, because no handler was left.
-        let unserved = settlement(&format!("no-{kind}"), Outcome::Released { message: None }, None);
-        let answers = [Settled::Done, Settled::Conflict, Settled::Stale, Settled::Done];
-        status.metrics.settled(&[done.clone(), done.clone(), done, unserved], &answers);
+        let unserved = settlement(
+            &format!("no-{kind}"),
+            Outcome::Released { message: None },
+            None,
+        );
+        let answers = [
+            Settled::Done,
+            Settled::Conflict,
+            Settled::Stale,
+            Settled::Done,
+        ];
+        status
+            .metrics
+            .settled(&[done.clone(), done.clone(), done, unserved], &answers);
     }
     let dir = tempfile::tempdir().expect("a directory");
     let text = page(&status, dir.path()).await;
-    let has = |line: &str| assert!(text.lines().any(|found| found == line), "{line} is missing:\n{text}");
+    let has = |line: &str| {
+        assert!(
+            text.lines().any(|found| found == line),
+            "{line} is missing:\n{text}"
+        )
+    };
     has(r#"hourhand_outcomes_total{kind="kind-0",outcome="completed"} 1"#);
     has(r#"hourhand_outcomes_total{kind="(other)",outcome="completed"} 1900"#);
     has(r#"hourhand_outcomes_total{kind="(other)",outcome="conflict"} 1900"#);
@@ -158,7 +259,11 @@ async fn two_thousand_kinds_are_a_hundred_and_the_rest_together() {
 async fn without_its_store_a_runner_shows_what_it_knows_itself() {
     let status = RunnerStatus::default();
     status.metrics.heartbeat(Duration::from_millis(3));
-    status.metrics.watch_slots(|| Slots { all: 8, running: 5, prefetched: 1 });
+    status.metrics.watch_slots(|| Slots {
+        all: 8,
+        running: 5,
+        prefetched: 1,
+    });
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("jobs.db"), "no database").expect("a file");
     let text = page(&status, dir.path()).await;
@@ -171,9 +276,15 @@ async fn without_its_store_a_runner_shows_what_it_knows_itself() {
         "hourhand_slots_busy 5",
         "hourhand_prefetched_jobs 1",
     ] {
-        assert!(text.lines().any(|found| found == line), "{line} is missing:\n{text}");
+        assert!(
+            text.lines().any(|found| found == line),
+            "{line} is missing:\n{text}"
+        );
     }
-    assert!(!text.contains("hourhand_jobs{") && !text.contains("hourhand_runners"), "{text}");
+    assert!(
+        !text.contains("hourhand_jobs{") && !text.contains("hourhand_runners"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -182,13 +293,23 @@ fn every_outcome_has_its_word() {
     let reason = hourhand_core::outcome::Reason::Error;
     let outcomes = [
         Outcome::Completed { result: None },
-        Outcome::Retry { reason, message: message(), delay_ms: 1 },
-        Outcome::Dead { reason, message: message() },
+        Outcome::Retry {
+            reason,
+            message: message(),
+            delay_ms: 1,
+        },
+        Outcome::Dead {
+            reason,
+            message: message(),
+        },
         Outcome::Snoozed { delay_ms: 1 },
         Outcome::Released { message: None },
         Outcome::Cancelled,
     ];
-    assert_eq!(outcomes.map(|outcome| outcome.as_str()), hourhand_store::records::minutes::OUTCOMES[..6]);
+    assert_eq!(
+        outcomes.map(|outcome| outcome.as_str()),
+        hourhand_store::records::minutes::OUTCOMES[..6]
+    );
 }
 
 #[test]
@@ -199,7 +320,13 @@ fn an_answer_to_a_program_says_why_its_job_was_rejected() {
     }
     metrics.spooled_rejected(7);
     let rejected: Vec<_> = metrics.recorded.lock().rejected().collect();
-    let wanted =
-        [("invalid", 3), ("conflict", 1), ("denied", 2), ("limit", 2), ("unavailable", 2), ("spooled", 7)];
+    let wanted = [
+        ("invalid", 3),
+        ("conflict", 1),
+        ("denied", 2),
+        ("limit", 2),
+        ("unavailable", 2),
+        ("spooled", 7),
+    ];
     assert_eq!(rejected, wanted);
 }

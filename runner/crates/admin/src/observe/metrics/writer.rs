@@ -16,7 +16,12 @@ pub(super) struct Writer<'a>(pub(super) DescriptorEncoder<'a>);
 type Labels<'l, const N: usize> = [(&'static str, &'l str); N];
 
 impl Writer<'_> {
-    pub(super) fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+    pub(super) fn gauge(
+        &mut self,
+        name: &str,
+        help: &str,
+        value: impl EncodeGaugeValue,
+    ) -> fmt::Result {
         self.gauges(name, help, [([], value)])
     }
 
@@ -26,7 +31,13 @@ impl Writer<'_> {
         help: &str,
         samples: impl IntoIterator<Item = (Labels<'l, N>, V)>,
     ) -> fmt::Result {
-        self.all(name, help, MetricType::Gauge, samples, |mut sample, value| sample.encode_gauge(&value))
+        self.all(
+            name,
+            help,
+            MetricType::Gauge,
+            samples,
+            |mut sample, value| sample.encode_gauge(&value),
+        )
     }
 
     /// `_total` is added to the name.
@@ -36,7 +47,13 @@ impl Writer<'_> {
         help: &str,
         samples: impl IntoIterator<Item = (Labels<'l, N>, u64)>,
     ) -> fmt::Result {
-        self.all(name, help, MetricType::Counter, samples, |mut sample, value| counted(&mut sample, &value))
+        self.all(
+            name,
+            help,
+            MetricType::Counter,
+            samples,
+            |mut sample, value| counted(&mut sample, &value),
+        )
     }
 
     pub(super) fn histograms<'l, 'h, const N: usize>(
@@ -45,10 +62,16 @@ impl Writer<'_> {
         help: &str,
         samples: impl IntoIterator<Item = (Labels<'l, N>, &'h Histogram)>,
     ) -> fmt::Result {
-        self.all(name, help, MetricType::Histogram, samples, |mut sample, histogram| {
-            let (sum, count) = (histogram.sum(), histogram.count());
-            sample.encode_histogram::<NoLabelSet>(sum, count, &histogram.buckets(), None)
-        })
+        self.all(
+            name,
+            help,
+            MetricType::Histogram,
+            samples,
+            |mut sample, histogram| {
+                let (sum, count) = (histogram.sum(), histogram.count());
+                sample.encode_histogram::<NoLabelSet>(sum, count, &histogram.buckets(), None)
+            },
+        )
     }
 
     fn all<'l, const N: usize, V>(

@@ -67,16 +67,32 @@ impl fmt::Display for NotReady {
         match self {
             Self::Stopping => f.write_str("the runner is stopping"),
             Self::Loading => f.write_str("the runner is loading its handlers"),
-            Self::Broken(kind) => write!(f, "the handler {kind} does not load: the log has the reason"),
-            Self::NoRelease => f.write_str("the current release does not load: the log has the reason"),
+            Self::Broken(kind) => write!(
+                f,
+                "the handler {kind} does not load: the log has the reason"
+            ),
+            Self::NoRelease => {
+                f.write_str("the current release does not load: the log has the reason")
+            }
             Self::Full { slots, since } => {
-                write!(f, "no claim for {} s: all {slots} slots are busy", since.as_secs())
+                write!(
+                    f,
+                    "no claim for {} s: all {slots} slots are busy",
+                    since.as_secs()
+                )
             }
             Self::NoClaim { since, error: None } => {
                 write!(f, "no claim has succeeded for {} s", since.as_secs())
             }
-            Self::NoClaim { since, error: Some(error) } => {
-                write!(f, "no claim has succeeded for {} s: {error}", since.as_secs())
+            Self::NoClaim {
+                since,
+                error: Some(error),
+            } => {
+                write!(
+                    f,
+                    "no claim has succeeded for {} s: {error}",
+                    since.as_secs()
+                )
             }
         }
     }
@@ -84,7 +100,13 @@ impl fmt::Display for NotReady {
 
 impl Default for ClaimHealth {
     fn default() -> Self {
-        Self(Mutex::new(State { good: monotonic(), took: None, full: None, obstacle: None, stopping: false }))
+        Self(Mutex::new(State {
+            good: monotonic(),
+            took: None,
+            full: None,
+            obstacle: None,
+            stopping: false,
+        }))
     }
 }
 
@@ -93,7 +115,8 @@ impl ClaimHealth {
     pub fn succeeded(&self, asked: Monotonic) {
         let now = monotonic();
         let mut state = self.0.lock();
-        (state.good, state.took, state.obstacle) = (now, Some(now.saturating_duration_since(asked)), None);
+        (state.good, state.took, state.obstacle) =
+            (now, Some(now.saturating_duration_since(asked)), None);
     }
 
     /// A claim failed, or a call that has to come before it.
@@ -119,7 +142,11 @@ impl ClaimHealth {
 
     /// The time until a claim is due, whether or not there are jobs: none before the first one.
     pub fn next_claim_in(&self) -> Duration {
-        if self.has_claimed() { CLAIM_EVERY.saturating_sub(self.since_good()) } else { Duration::ZERO }
+        if self.has_claimed() {
+            CLAIM_EVERY.saturating_sub(self.since_good())
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// How long the last good claim took; `None` before the first.
@@ -159,11 +186,18 @@ impl ClaimHealth {
             return Ok(());
         }
         let error = match &state.obstacle {
-            Some(Obstacle::Full(slots)) => return Err(NotReady::Full { slots: *slots, since }),
+            Some(Obstacle::Full(slots)) => {
+                return Err(NotReady::Full {
+                    slots: *slots,
+                    since,
+                });
+            }
             Some(Obstacle::Failed(error)) => Some(error.clone()),
             None => None,
         };
-        let since = state.full.map_or(since, |full| since.min(now.saturating_duration_since(full)));
+        let since = state
+            .full
+            .map_or(since, |full| since.min(now.saturating_duration_since(full)));
         Err(NotReady::NoClaim { since, error })
     }
 }
@@ -180,13 +214,18 @@ mod tests {
     fn seconds_in(health: &ClaimHealth, text: &str) -> u64 {
         let why = health.ready().expect_err("not ready").to_string();
         let (before, after) = text.split_once('N').expect("a place for the number");
-        why.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)?.parse().ok()).expect(&why)
+        why.strip_prefix(before)
+            .and_then(|rest| rest.strip_suffix(after)?.parse().ok())
+            .expect(&why)
     }
 
     #[test]
     fn a_runner_is_ready_from_its_first_claim_until_it_stops() {
         let health = ClaimHealth::default();
-        assert!(matches!(health.ready(), Err(NotReady::NoClaim { error: None, .. })));
+        assert!(matches!(
+            health.ready(),
+            Err(NotReady::NoClaim { error: None, .. })
+        ));
         health.succeeded(monotonic());
         assert_eq!(health.ready(), Ok(()));
         health.stopping();
@@ -203,11 +242,19 @@ mod tests {
         aged(&health, READY_FOR);
         assert!(health.ready().is_err());
         aged(&health, Duration::from_secs(3_600));
-        assert!(seconds_in(&health, "no claim has succeeded for N s: store refused: NOPERM") >= 3_600);
+        assert!(
+            seconds_in(
+                &health,
+                "no claim has succeeded for N s: store refused: NOPERM"
+            ) >= 3_600
+        );
         health.full(4);
         assert!(seconds_in(&health, "no claim for N s: all 4 slots are busy") >= 3_600);
         health.failed(&StoreError::Refused("NOPERM".to_owned()));
-        let seconds = seconds_in(&health, "no claim has succeeded for N s: store refused: NOPERM");
+        let seconds = seconds_in(
+            &health,
+            "no claim has succeeded for N s: store refused: NOPERM",
+        );
         assert!(seconds < 3_600, "it could not claim before");
         health.succeeded(monotonic());
         assert_eq!((health.ready(), health.error()), (Ok(()), None));

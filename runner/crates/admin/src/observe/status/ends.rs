@@ -14,11 +14,16 @@ impl Ends {
     pub fn watch(&self, id: &JobId) -> watch::Receiver<()> {
         let mut watched = self.0.lock();
         watched.retain(|_, signal| !signal.is_closed());
-        watched.entry(id.clone()).or_insert_with(|| watch::Sender::new(())).subscribe()
+        watched
+            .entry(id.clone())
+            .or_insert_with(|| watch::Sender::new(()))
+            .subscribe()
     }
 
     pub fn signal<'a>(&self, ids: impl IntoIterator<Item = &'a JobId>) {
         let watched = self.0.lock();
-        ids.into_iter().filter_map(|id| watched.get(id)).for_each(|signal| signal.send_replace(()));
+        ids.into_iter()
+            .filter_map(|id| watched.get(id))
+            .for_each(|signal| signal.send_replace(()));
     }
 }

@@ -41,18 +41,35 @@ impl Reporter {
     /// nothing over. All runners come to the same result.
     pub fn choose(&self, own: &SessionId, sessions: &[SessionSeen], now_ms: u64) {
         // A runner that has just started does not know the store's clock yet.
-        let started = |info: &RunnerInfo| if info.started_ms > 0 { info.started_ms } else { u64::MAX };
+        let started = |info: &RunnerInfo| {
+            if info.started_ms > 0 {
+                info.started_ms
+            } else {
+                u64::MAX
+            }
+        };
         let live = || sessions.iter().filter(|seen| is_live(seen, now_ms));
         let rank = |seen: &SessionSeen| {
             let info = seen.info.as_ref()?;
-            Some((info.stopping, !info.reports?, started(info), seen.session.clone()))
+            Some((
+                info.stopping,
+                !info.reports?,
+                started(info),
+                seen.session.clone(),
+            ))
         };
         // Only a runner that has a candidate is sure to know canaries.
         let rank_of_judge = |seen: &SessionSeen| {
-            let info = seen.info.as_ref().filter(|info| !info.candidates.is_empty())?;
+            let info = seen
+                .info
+                .as_ref()
+                .filter(|info| !info.candidates.is_empty())?;
             Some((info.stopping, started(info), seen.session.clone()))
         };
-        let (first, judge) = (live().filter_map(rank).min(), live().filter_map(rank_of_judge).min());
+        let (first, judge) = (
+            live().filter_map(rank).min(),
+            live().filter_map(rank_of_judge).min(),
+        );
         let mut state = self.0.lock();
         state.chosen = first.is_some_and(|(.., session)| session == *own);
         state.judge = judge.is_some_and(|(.., session)| session == *own);
@@ -81,15 +98,32 @@ mod tests {
                 reporter.is_chosen()
             };
             let chosen = sessions.iter().filter(is_chosen);
-            chosen.map(|seen| seen.session.to_string()).collect::<Vec<_>>().join(" ")
+            chosen
+                .map(|seen| seen.session.to_string())
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         let of_old_version = seen("a", 1, None, 0);
         let gone = seen("b", 2, Some(true), FRESH_MS);
         let without = seen("c", 3, Some(false), 0);
         let (older, newer) = (seen("e", 4, Some(true), 0), seen("d", 5, Some(true), 0));
         let new = seen("0", 0, Some(true), 0);
-        assert_eq!(chosen(&[of_old_version.clone(), gone, without.clone(), newer, older, new]), "e");
-        assert_eq!(chosen(&[of_old_version.clone(), without]), "c", "it has a log");
+        assert_eq!(
+            chosen(&[
+                of_old_version.clone(),
+                gone,
+                without.clone(),
+                newer,
+                older,
+                new
+            ]),
+            "e"
+        );
+        assert_eq!(
+            chosen(&[of_old_version.clone(), without]),
+            "c",
+            "it has a log"
+        );
         assert_eq!(chosen(&[of_old_version]), "");
     }
 }

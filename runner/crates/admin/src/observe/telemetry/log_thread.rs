@@ -57,7 +57,10 @@ pub(super) fn start() -> io::Result<LogQueue> {
     // The standard library's handle is locked while it blocks, and would block all others.
     let stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     let (entries, to_write) = sync_channel(QUEUED_MAX);
-    let queue = LogQueue { entries, state: Arc::default() };
+    let queue = LogQueue {
+        entries,
+        state: Arc::default(),
+    };
     let state = Arc::clone(&queue.state);
     let report = |lines| tracing::error!(lines, "log lines dropped: stderr was not read");
     std::thread::Builder::new()
@@ -72,14 +75,17 @@ pub(super) fn start() -> io::Result<LogQueue> {
 pub fn flush() {
     let Some(queue) = QUEUE.get() else { return };
     let (reply, written) = sync_channel(1);
-    let asked = !queue.state.is_stuck.load(Relaxed) && queue.entries.try_send(Entry::Flush(reply)).is_ok();
+    let asked =
+        !queue.state.is_stuck.load(Relaxed) && queue.entries.try_send(Entry::Flush(reply)).is_ok();
     let done = asked && written.recv_timeout(FLUSH_MAX).is_ok();
     queue.state.is_stuck.store(!done, Relaxed);
 }
 
 /// Writes the last message of a command after all log lines. False without a log thread: then the caller writes it.
 pub fn write_last(text: &str) -> bool {
-    let Some(queue) = QUEUE.get() else { return false };
+    let Some(queue) = QUEUE.get() else {
+        return false;
+    };
     // Never fails: what does not fit is counted.
     let _ = queue.clone().write(text.as_bytes());
     flush();
@@ -177,11 +183,20 @@ mod tests {
     fn lines_that_do_not_fit_are_dropped_and_counted() {
         let (reader, writer) = io::pipe().expect("a pipe");
         let (entries, to_write) = sync_channel(10);
-        let mut queue = LogQueue { entries, state: Arc::default() };
+        let mut queue = LogQueue {
+            entries,
+            state: Arc::default(),
+        };
         let (state, later) = (Arc::clone(&queue.state), queue.clone());
-        let report =
-            move |dropped| later.clone().write_all(format!("{dropped} dropped\n").as_bytes()).expect("taken");
-        std::thread::spawn(move || write(File::from(OwnedFd::from(writer)), &to_write, &state, report));
+        let report = move |dropped| {
+            later
+                .clone()
+                .write_all(format!("{dropped} dropped\n").as_bytes())
+                .expect("taken")
+        };
+        std::thread::spawn(move || {
+            write(File::from(OwnedFd::from(writer)), &to_write, &state, report)
+        });
         // More than the pipe and the queue hold.
         let line = [&[b'.'; 9_999][..], b"\n"].concat();
         for _ in 0..1_000 {
@@ -196,7 +211,10 @@ mod tests {
         }
         let text = String::from_utf8(text).expect("text");
         let whole = text.lines().filter(|line| line.len() == 9_999).count();
-        let dropped = text.lines().last().and_then(|line| line.split(' ').next()?.parse::<usize>().ok());
+        let dropped = text
+            .lines()
+            .last()
+            .and_then(|line| line.split(' ').next()?.parse::<usize>().ok());
         assert!(whole >= 10, "{whole} lines");
         assert_eq!(dropped, Some(1_000 - whole));
     }

@@ -49,8 +49,21 @@ struct Failure {
 }
 
 impl Exporter {
-    pub(super) fn new(client: OwnClient, settings: Settings, head: String, queue: Arc<SpanQueue>) -> Self {
-        Self { client, settings, head, queue, sending: 0, failure: None, warned: None }
+    pub(super) fn new(
+        client: OwnClient,
+        settings: Settings,
+        head: String,
+        queue: Arc<SpanQueue>,
+    ) -> Self {
+        Self {
+            client,
+            settings,
+            head,
+            queue,
+            sending: 0,
+            failure: None,
+            warned: None,
+        }
     }
 
     /// Runs until the queue is closed, and empty or past its deadline.
@@ -84,14 +97,18 @@ impl Exporter {
             let Failure { why, retry_after } = match self.post(body.clone()).await {
                 Ok((0, _)) => break 0,
                 Ok((rejected, why)) => {
-                    self.failure =
-                        Some(format!("the collector rejected a part of the spans{}", self.quoted(&why)));
+                    self.failure = Some(format!(
+                        "the collector rejected a part of the spans{}",
+                        self.quoted(&why)
+                    ));
                     break rejected.min(spans);
                 }
                 Err(failure) => failure,
             };
             self.failure = Some(why);
-            let Some((least, pause)) = retry_after.zip(pauses.next()).filter(|_| !self.queue.is_closed())
+            let Some((least, pause)) = retry_after
+                .zip(pauses.next())
+                .filter(|_| !self.queue.is_closed())
             else {
                 break spans;
             };
@@ -101,35 +118,57 @@ impl Exporter {
             let _ = tokio::time::timeout(pause, self.queue.closed()).await;
         };
         self.sending = 0;
-        self.queue.counts.exported.fetch_add(spans - dropped, Relaxed);
+        self.queue
+            .counts
+            .exported
+            .fetch_add(spans - dropped, Relaxed);
         self.queue.counts.dropped.fetch_add(dropped, Relaxed);
     }
 
     /// Returns how many spans the collector has rejected, and why.
     async fn post(&self, body: Bytes) -> Result<(u64, String), Failure> {
-        let Settings { url, headers, timeout, .. } = &self.settings;
+        let Settings {
+            url,
+            headers,
+            timeout,
+            ..
+        } = &self.settings;
         let request = Request::post(&url[..Position::AfterQuery]).body(body);
-        let mut request = request.map_err(|error| Failure { why: error.to_string(), retry_after: None })?;
+        let mut request = request.map_err(|error| Failure {
+            why: error.to_string(),
+            retry_after: None,
+        })?;
         *request.headers_mut() = headers.clone();
-        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        request
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let response = self.client.send(request, *timeout).await;
         let response = response.map_err(|mut why| {
             // A server of gRPC answers in HTTP/2, or just closes the connection.
             if why.contains("invalid HTTP version") || url.port() == Some(4317) {
                 why = format!("{why}: this may be a port for gRPC: {WRONG_PORT}");
             }
-            Failure { why, retry_after: Some(Duration::ZERO) }
+            Failure {
+                why,
+                retry_after: Some(Duration::ZERO),
+            }
         })?;
         let status = response.status();
         if status.is_success() {
             if response.body().trim_ascii_start().starts_with(b"<") {
-                let why = format!("expected an answer of a collector, got a web page: {WRONG_PORT}");
-                return Err(Failure { why, retry_after: None });
+                let why =
+                    format!("expected an answer of a collector, got a web page: {WRONG_PORT}");
+                return Err(Failure {
+                    why,
+                    retry_after: None,
+                });
             }
             return Ok(otlp::rejected(response.body()));
         }
-        let seconds: Option<u64> =
-            response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let seconds: Option<u64> = response
+            .headers()
+            .get(RETRY_AFTER)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
         let asked = Duration::from_secs(seconds.unwrap_or(0).min(RETRY_AFTER_MAX));
         let advice = match status.as_u16() {
             401 | 403 => ": check OTEL_EXPORTER_OTLP_HEADERS",
@@ -145,8 +184,15 @@ impl Exporter {
 
     /// The start of a text of the collector, after a colon.
     fn quoted(&self, text: &str) -> String {
-        let text = self.settings.scrub().message(text.trim().to_owned(), QUOTE_BYTES_MAX);
-        if text.is_empty() { text } else { format!(": {text}") }
+        let text = self
+            .settings
+            .scrub()
+            .message(text.trim().to_owned(), QUOTE_BYTES_MAX);
+        if text.is_empty() {
+            text
+        } else {
+            format!(": {text}")
+        }
     }
 
     /// Logs the spans that were dropped since the last warning.
@@ -154,7 +200,9 @@ impl Exporter {
         let (dropped, failure) = (self.queue.counts.dropped.load(Relaxed), self.failure.take());
         let spans = dropped - self.warned.map_or(0, |(_, before)| before);
         if spans > 0 {
-            let error = failure.as_deref().unwrap_or("the collector is too slow, and the queue was full");
+            let error = failure
+                .as_deref()
+                .unwrap_or("the collector is too slow, and the queue was full");
             tracing::warn!(spans, error, "spans were dropped");
             Trouble::Traces.recur("export", error);
             self.warned = Some((monotonic(), dropped));

@@ -17,7 +17,9 @@ pub(super) fn head(resource: &BTreeMap<String, String>) -> String {
     let attribute = |(key, value)| json!({"key": key, "value": {"stringValue": value}});
     let resource = json!({"attributes": resource.iter().map(attribute).collect::<Value>()});
     let scope = json!({"name": "hourhand", "version": env!("CARGO_PKG_VERSION")});
-    format!(r#"{{"resourceSpans":[{{"resource":{resource},"scopeSpans":[{{"scope":{scope},"spans":["#)
+    format!(
+        r#"{{"resourceSpans":[{{"resource":{resource},"scopeSpans":[{{"scope":{scope},"spans":["#
+    )
 }
 
 /// The spans of an attempt, with commas between them. The attempt links to its creator, which is also its parent if both are
@@ -30,10 +32,18 @@ pub(super) fn spans(
 ) -> Vec<u8> {
     let mut json = Vec::with_capacity(1_024 * (1 + calls.len()));
     let mut write = || -> io::Result<()> {
-        let parent = creator.filter(|creator| creator.trace_id == trace_id).map(|creator| creator.span_id);
+        let parent = creator
+            .filter(|creator| creator.trace_id == trace_id)
+            .map(|creator| creator.span_id);
         fields(&mut json, trace_id, parent, KIND_CONSUMER, attempt)?;
-        if let Some(TraceContext { trace_id, span_id, .. }) = creator {
-            write!(json, r#","links":[{{"traceId":"{trace_id:032x}","spanId":"{span_id:016x}"}}]"#)?;
+        if let Some(TraceContext {
+            trace_id, span_id, ..
+        }) = creator
+        {
+            write!(
+                json,
+                r#","links":[{{"traceId":"{trace_id:032x}","spanId":"{span_id:016x}"}}]"#
+            )?;
         }
         for call in calls {
             json.extend(b"},");
@@ -47,23 +57,46 @@ pub(super) fn spans(
 }
 
 /// Writes a span without its closing brace.
-fn fields(json: &mut Vec<u8>, trace_id: u128, parent: Option<u64>, kind: u8, span: &Span) -> io::Result<()> {
-    let Span { id, name, start_ns, end_ns, attributes, error } = span;
-    write!(json, r#"{{"traceId":"{trace_id:032x}","spanId":"{id:016x}","kind":{kind},"#)?;
+fn fields(
+    json: &mut Vec<u8>,
+    trace_id: u128,
+    parent: Option<u64>,
+    kind: u8,
+    span: &Span,
+) -> io::Result<()> {
+    let Span {
+        id,
+        name,
+        start_ns,
+        end_ns,
+        attributes,
+        error,
+    } = span;
+    write!(
+        json,
+        r#"{{"traceId":"{trace_id:032x}","spanId":"{id:016x}","kind":{kind},"#
+    )?;
     if let Some(parent) = parent {
         write!(json, r#""parentSpanId":"{parent:016x}","#)?;
     }
     if error.is_some() {
         write!(json, r#""status":{{"code":{STATUS_ERROR}}},"#)?;
     }
-    write!(json, r#""startTimeUnixNano":"{start_ns}","endTimeUnixNano":"{end_ns}","name":"#)?;
+    write!(
+        json,
+        r#""startTimeUnixNano":"{start_ns}","endTimeUnixNano":"{end_ns}","name":"#
+    )?;
     serde_json::to_writer(&mut *json, name)?;
     json.extend(br#","attributes":["#);
-    let error = error.as_ref().map(|error| ("error.type", Attribute::text(error)));
+    let error = error
+        .as_ref()
+        .map(|error| ("error.type", Attribute::text(error)));
     for (place, (key, value)) in attributes.iter().chain(&error).enumerate() {
         json.extend((place > 0).then_some(b','));
         match value {
-            Attribute::Number(number) => write!(json, r#"{{"key":"{key}","value":{{"intValue":"{number}""#)?,
+            Attribute::Number(number) => {
+                write!(json, r#"{{"key":"{key}","value":{{"intValue":"{number}""#)?
+            }
             Attribute::Text(text) => {
                 write!(json, r#"{{"key":"{key}","value":{{"stringValue":"#)?;
                 serde_json::to_writer(&mut *json, text)?;
@@ -78,6 +111,14 @@ fn fields(json: &mut Vec<u8>, trace_id: u128, parent: Option<u64>, kind: u8, spa
 pub(super) fn rejected(response: &[u8]) -> (u64, String) {
     let response: Value = serde_json::from_slice(response).unwrap_or_default();
     let count = &response["partialSuccess"]["rejectedSpans"];
-    let why = response["partialSuccess"]["errorMessage"].as_str().unwrap_or_default();
-    (count.as_u64().or_else(|| count.as_str()?.parse().ok()).unwrap_or(0), why.to_owned())
+    let why = response["partialSuccess"]["errorMessage"]
+        .as_str()
+        .unwrap_or_default();
+    (
+        count
+            .as_u64()
+            .or_else(|| count.as_str()?.parse().ok())
+            .unwrap_or(0),
+        why.to_owned(),
+    )
 }

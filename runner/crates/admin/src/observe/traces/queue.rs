@@ -52,7 +52,10 @@ impl SpanQueue {
             return;
         }
         *bytes += json.len();
-        match batches.back_mut().filter(|batch| batch.json.len() + json.len() < BATCH_BYTES) {
+        match batches
+            .back_mut()
+            .filter(|batch| batch.json.len() + json.len() < BATCH_BYTES)
+        {
             Some(batch) => {
                 *bytes += 1;
                 batch.json.push(b',');
@@ -60,8 +63,14 @@ impl SpanQueue {
                 batch.spans += spans;
             }
             None => {
-                batches.back_mut().into_iter().for_each(|full| full.json.shrink_to_fit());
-                batches.push_back(Batch { json: json.to_vec(), spans });
+                batches
+                    .back_mut()
+                    .into_iter()
+                    .for_each(|full| full.json.shrink_to_fit());
+                batches.push_back(Batch {
+                    json: json.to_vec(),
+                    spans,
+                });
                 self.new_batch.notify_one();
             }
         }
@@ -81,7 +90,9 @@ impl SpanQueue {
 
     pub(super) fn pop(&self) -> Option<Batch> {
         let (batches, bytes) = &mut *self.waiting.lock();
-        batches.pop_front().inspect(|batch| *bytes -= batch.json.len())
+        batches
+            .pop_front()
+            .inspect(|batch| *bytes -= batch.json.len())
     }
 
     async fn has_batches(&self, count: usize) {
@@ -103,7 +114,12 @@ impl SpanQueue {
     pub(super) async fn closed(&self) -> Monotonic {
         let mut deadline = self.deadline.subscribe();
         // The sender lives as long as `self`.
-        deadline.wait_for(Option::is_some).await.ok().and_then(|deadline| *deadline).unwrap_or_else(monotonic)
+        deadline
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|deadline| *deadline)
+            .unwrap_or_else(monotonic)
     }
 }
 
@@ -118,8 +134,20 @@ mod tests {
             (0..200).for_each(|_| queue.push(&attempt, 3));
             let batches: Vec<Batch> = std::iter::from_fn(|| queue.pop()).collect();
             assert!(batches.iter().all(|batch| batch.json.len() <= BATCH_BYTES));
-            assert_eq!((batches.len(), batches.iter().map(|batch| batch.spans).sum::<u64>()), (34, 3 * 167));
-            assert_eq!((queue.counts.dropped.swap(0, Relaxed), queue.waiting.lock().1), (3 * 33, 0));
+            assert_eq!(
+                (
+                    batches.len(),
+                    batches.iter().map(|batch| batch.spans).sum::<u64>()
+                ),
+                (34, 3 * 167)
+            );
+            assert_eq!(
+                (
+                    queue.counts.dropped.swap(0, Relaxed),
+                    queue.waiting.lock().1
+                ),
+                (3 * 33, 0)
+            );
         }
     }
 }

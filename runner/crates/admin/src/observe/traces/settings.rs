@@ -33,8 +33,11 @@ pub(super) struct Sampler {
 impl Sampler {
     /// Whether an attempt is sampled. `creator` is the context that may decide it.
     pub(super) fn samples(self, trace_id: u128, creator: Option<TraceContext>) -> bool {
-        let by_ratio = trace_id as u64 % RANDOM_END >= ((1.0 - self.ratio) * RANDOM_END as f64) as u64;
-        creator.filter(|_| self.follows_creator).map_or(by_ratio, |creator| creator.is_sampled)
+        let by_ratio =
+            trace_id as u64 % RANDOM_END >= ((1.0 - self.ratio) * RANDOM_END as f64) as u64;
+        creator
+            .filter(|_| self.follows_creator)
+            .map_or(by_ratio, |creator| creator.is_sampled)
     }
 }
 
@@ -49,15 +52,22 @@ type Found = (String, String);
 impl Settings {
     /// The settings, or `None` if traces are off, and what cannot be used.
     pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> (Option<Self>, Vec<String>) {
-        let mut reader = Reader { variable, problems: Vec::new() };
+        let mut reader = Reader {
+            variable,
+            problems: Vec::new(),
+        };
         (reader.settings(), reader.problems)
     }
 
     /// Hides what may be a key in a collector's answer: each word of the headers' values, and of the URL's path and query.
     pub(super) fn scrub(&self) -> Scrub {
-        let values = self.headers.values().map(|value| String::from_utf8_lossy(value.as_bytes()));
-        let url =
-            self.url[Position::BeforePath..].replace("/v1/traces", "").replace(['/', '?', '&', '='], " ");
+        let values = self
+            .headers
+            .values()
+            .map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let url = self.url[Position::BeforePath..]
+            .replace("/v1/traces", "")
+            .replace(['/', '?', '&', '='], " ");
         let words = values.fold(url, |all, value| format!("{all} {value}"));
         let secret = |word: &str| SecretGrant {
             name: "OTEL_EXPORTER_OTLP".to_owned(),
@@ -78,14 +88,18 @@ impl Reader<'_> {
         if !self.is_on() {
             return None;
         }
-        let url = self.parsed(endpoint.clone(), "an http or https URL without a user", |text| {
-            let mut url = Url::parse(text).ok()?;
-            if !endpoint.0.contains("TRACES") {
-                url.set_path(&format!("{}/v1/traces", url.path().trim_end_matches('/')));
-            }
-            let has_user = !url.username().is_empty() || url.password().is_some();
-            (matches!(url.scheme(), "http" | "https") && !has_user).then_some(url)
-        })?;
+        let url = self.parsed(
+            endpoint.clone(),
+            "an http or https URL without a user",
+            |text| {
+                let mut url = Url::parse(text).ok()?;
+                if !endpoint.0.contains("TRACES") {
+                    url.set_path(&format!("{}/v1/traces", url.path().trim_end_matches('/')));
+                }
+                let has_user = !url.username().is_empty() || url.password().is_some();
+                (matches!(url.scheme(), "http" | "https") && !has_user).then_some(url)
+            },
+        )?;
         match self.of_exporter("PROTOCOL").map(|(name, value)| (name, value.to_lowercase())) {
             Some((name, value)) if value == "grpc" => {
                 self.problems.push(format!(
@@ -100,37 +114,64 @@ impl Reader<'_> {
             _ => {}
         }
         let headers = match self.of_exporter("HEADERS") {
-            Some(found) => self.parsed(found, "name=value pairs with commas between them", headers)?,
+            Some(found) => {
+                self.parsed(found, "name=value pairs with commas between them", headers)?
+            }
             None => HeaderMap::new(),
         };
         for file in ["CERTIFICATE", "CLIENT_CERTIFICATE"] {
-            let why =
-                "not supported: the runner has no client certificate, and trusts those in SSL_CERT_FILE";
-            self.problems.extend(self.of_exporter(file).map(|(name, _)| format!("{name}: {why}")));
+            let why = "not supported: the runner has no client certificate, and trusts those in SSL_CERT_FILE";
+            self.problems.extend(
+                self.of_exporter(file)
+                    .map(|(name, _)| format!("{name}: {why}")),
+            );
         }
         let timeout = self.of_exporter("TIMEOUT").and_then(|found| {
-            let ms: u64 = self.parsed(found, "a number of milliseconds", |text| text.parse().ok())?;
-            Some(Duration::from_millis(if ms == 0 { TIMEOUT_MS_MAX } else { ms.min(TIMEOUT_MS_MAX) }))
+            let ms: u64 =
+                self.parsed(found, "a number of milliseconds", |text| text.parse().ok())?;
+            Some(Duration::from_millis(if ms == 0 {
+                TIMEOUT_MS_MAX
+            } else {
+                ms.min(TIMEOUT_MS_MAX)
+            }))
         });
         let resource = self.get("OTEL_RESOURCE_ATTRIBUTES");
-        let resource =
-            resource.and_then(|found| self.parsed(found, "key=value pairs with commas between them", pairs));
+        let resource = resource.and_then(|found| {
+            self.parsed(found, "key=value pairs with commas between them", pairs)
+        });
         let mut resource: BTreeMap<String, String> = resource.into_iter().flatten().collect();
-        resource.extend(self.get("OTEL_SERVICE_NAME").map(|(_, name)| ("service.name".to_owned(), name)));
+        resource.extend(
+            self.get("OTEL_SERVICE_NAME")
+                .map(|(_, name)| ("service.name".to_owned(), name)),
+        );
         let timeout = timeout.unwrap_or(TIMEOUT_DEFAULT);
-        Some(Settings { url, headers, timeout, resource, sampler: self.sampler() })
+        Some(Settings {
+            url,
+            headers,
+            timeout,
+            resource,
+            sampler: self.sampler(),
+        })
     }
 
     fn is_on(&mut self) -> bool {
         let is_disabled = self.get("OTEL_SDK_DISABLED").and_then(|found| {
-            self.parsed(found, "true or false", |text| text.to_lowercase().parse::<bool>().ok())
+            self.parsed(found, "true or false", |text| {
+                text.to_lowercase().parse::<bool>().ok()
+            })
         });
         if is_disabled == Some(true) {
             return false;
         }
-        let Some(found) = self.get("OTEL_TRACES_EXPORTER") else { return true };
-        let has = |text: &str, word: &str| text.split(',').any(|item| item.trim().eq_ignore_ascii_case(word));
-        let is_otlp = |text: &str| (has(text, "otlp") || has(text, "none")).then(|| !has(text, "none"));
+        let Some(found) = self.get("OTEL_TRACES_EXPORTER") else {
+            return true;
+        };
+        let has = |text: &str, word: &str| {
+            text.split(',')
+                .any(|item| item.trim().eq_ignore_ascii_case(word))
+        };
+        let is_otlp =
+            |text: &str| (has(text, "otlp") || has(text, "none")).then(|| !has(text, "none"));
         self.parsed(found, "otlp or none", is_otlp) == Some(true)
     }
 
@@ -154,10 +195,21 @@ impl Reader<'_> {
         });
         let (follows_creator, ratio) = named.unwrap_or((true, Some(1.0)));
         let ratio = ratio.or_else(|| {
-            let ratio = |text: &str| text.parse::<f64>().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
-            self.parsed(self.get("OTEL_TRACES_SAMPLER_ARG")?, "a number from 0 to 1", ratio)
+            let ratio = |text: &str| {
+                text.parse::<f64>()
+                    .ok()
+                    .filter(|ratio| (0.0..=1.0).contains(ratio))
+            };
+            self.parsed(
+                self.get("OTEL_TRACES_SAMPLER_ARG")?,
+                "a number from 0 to 1",
+                ratio,
+            )
         });
-        Sampler { follows_creator, ratio: ratio.unwrap_or(1.0) }
+        Sampler {
+            follows_creator,
+            ratio: ratio.unwrap_or(1.0),
+        }
     }
 
     /// An empty variable counts as unset.
@@ -168,7 +220,9 @@ impl Reader<'_> {
 
     /// A setting of the exporter: that for traces, or else that for all signals.
     fn of_exporter(&self, name: &str) -> Option<Found> {
-        ["TRACES_", ""].iter().find_map(|signal| self.get(&format!("OTEL_EXPORTER_OTLP_{signal}{name}")))
+        ["TRACES_", ""]
+            .iter()
+            .find_map(|signal| self.get(&format!("OTEL_EXPORTER_OTLP_{signal}{name}")))
     }
 
     fn parsed<T>(
@@ -178,9 +232,16 @@ impl Reader<'_> {
         parse: impl Fn(&str) -> Option<T>,
     ) -> Option<T> {
         parse(&value).or_else(|| {
-            let is_secret = ["ENDPOINT", "HEADERS", "ATTRIBUTES"].iter().any(|end| name.ends_with(end));
-            let got = if is_secret { "other text".to_owned() } else { format!("{value:?}") };
-            self.problems.push(format!("{name}: expected {expected}, got {got}"));
+            let is_secret = ["ENDPOINT", "HEADERS", "ATTRIBUTES"]
+                .iter()
+                .any(|end| name.ends_with(end));
+            let got = if is_secret {
+                "other text".to_owned()
+            } else {
+                format!("{value:?}")
+            };
+            self.problems
+                .push(format!("{name}: expected {expected}, got {got}"));
             None
         })
     }
@@ -188,19 +249,34 @@ impl Reader<'_> {
 
 /// `a=1,b=2`, with percent-encoded keys and values.
 fn pairs(text: &str) -> Option<Vec<(String, String)>> {
-    let decoded = |text: &str| Some(percent_decode_str(text.trim()).decode_utf8().ok()?.into_owned());
+    let decoded = |text: &str| {
+        Some(
+            percent_decode_str(text.trim())
+                .decode_utf8()
+                .ok()?
+                .into_owned(),
+        )
+    };
     let pair = |item: &str| {
-        let (key, value) = item.split_once('=').filter(|(key, _)| !key.trim().is_empty())?;
+        let (key, value) = item
+            .split_once('=')
+            .filter(|(key, _)| !key.trim().is_empty())?;
         decoded(key).zip(decoded(value))
     };
-    text.split(',').filter(|item| !item.trim().is_empty()).map(pair).collect()
+    text.split(',')
+        .filter(|item| !item.trim().is_empty())
+        .map(pair)
+        .collect()
 }
 
 fn headers(text: &str) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in pairs(text)? {
         headers
-            .try_insert(HeaderName::try_from(name).ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?)
+            .try_insert(
+                HeaderName::try_from(name).ok()?,
+                HeaderValue::from_bytes(value.as_bytes()).ok()?,
+            )
             .ok()?;
     }
     Some(headers)
@@ -212,10 +288,14 @@ mod tests {
 
     /// The names are without `OTEL_`, and `~` stands for `EXPORTER_OTLP_`.
     fn read(variables: &str) -> (Option<Settings>, Vec<String>) {
-        let variables = format!("{variables} ~ENDPOINT=http://a:4318/b/").replace('~', "EXPORTER_OTLP_");
+        let variables =
+            format!("{variables} ~ENDPOINT=http://a:4318/b/").replace('~', "EXPORTER_OTLP_");
         Settings::read(&|name| {
-            let mut all = variables.split(' ').filter_map(|variable| variable.split_once('='));
-            all.find(|(key, _)| Some(*key) == name.strip_prefix("OTEL_")).map(|(_, value)| value.to_owned())
+            let mut all = variables
+                .split(' ')
+                .filter_map(|variable| variable.split_once('='));
+            all.find(|(key, _)| Some(*key) == name.strip_prefix("OTEL_"))
+                .map(|(_, value)| value.to_owned())
         })
     }
 
@@ -238,9 +318,17 @@ mod tests {
             ("~PROTOCOL=http/protobuf", usual, 1),
             ("~HEADERS=hush", None, 1),
             ("~HEADERS=a=hush%0a", None, 1),
-            ("~TIMEOUT=5s ~CERTIFICATE=/a RESOURCE_ATTRIBUTES=hush", usual, 3),
+            (
+                "~TIMEOUT=5s ~CERTIFICATE=/a RESOURCE_ATTRIBUTES=hush",
+                usual,
+                3,
+            ),
             ("TRACES_SAMPLER=xray", usual, 1),
-            ("TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG=NaN", usual, 1),
+            (
+                "TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG=NaN",
+                usual,
+                1,
+            ),
         ] {
             let (settings, found) = read(variables);
             assert_eq!(
@@ -254,8 +342,14 @@ mod tests {
 
     #[test]
     fn each_sampler_takes_its_share() {
-        let creator =
-            |is_sampled| Some(TraceContext { trace_id: 1, span_id: 1, is_sampled, is_random: false });
+        let creator = |is_sampled| {
+            Some(TraceContext {
+                trace_id: 1,
+                span_id: 1,
+                is_sampled,
+                is_random: false,
+            })
+        };
         for (name, expected) in [
             ("", [4, 4, 0]),
             ("always_on", [4, 4, 4]),
@@ -267,8 +361,16 @@ mod tests {
             let settings = read(&format!("TRACES_SAMPLER={name} TRACES_SAMPLER_ARG=0.25")).0;
             let sampler = settings.expect("settings").sampler;
             let ids = [1 << 56, 1 << 54, 1 << 55, u128::MAX];
-            let sampled = |creator| ids.into_iter().filter(|id| sampler.samples(*id, creator)).count();
-            assert_eq!([None, creator(true), creator(false)].map(sampled), expected, "{name}");
+            let sampled = |creator| {
+                ids.into_iter()
+                    .filter(|id| sampler.samples(*id, creator))
+                    .count()
+            };
+            assert_eq!(
+                [None, creator(true), creator(false)].map(sampled),
+                expected,
+                "{name}"
+            );
         }
     }
 }

@@ -31,7 +31,9 @@ const STANDS_OUT: u64 = 4;
 type Minutes = BTreeMap<u64, Runs>;
 
 fn is_acute(runs: Runs) -> bool {
-    ACUTE.iter().any(|&(failed, percent)| runs.failed >= failed && runs.percent() > percent)
+    ACUTE
+        .iter()
+        .any(|&(failed, percent)| runs.failed >= failed && runs.percent() > percent)
 }
 
 fn is_bad(runs: Runs) -> bool {
@@ -54,18 +56,34 @@ pub(super) fn runs_since(hour: &LastHour, minute: u64) -> BTreeMap<&str, Runs> {
 pub(super) fn problems(seen: &Seen, hour: &LastHour, runners: &[LiveRunner]) -> Vec<Problem> {
     let mut kinds: BTreeMap<&str, Minutes> = BTreeMap::new();
     for counts in &hour.counts {
-        kinds.entry(&counts.kind).or_default().entry(counts.minute).or_default().add(Runs::of(counts));
+        kinds
+            .entry(&counts.kind)
+            .or_default()
+            .entry(counts.minute)
+            .or_default()
+            .add(Runs::of(counts));
     }
     let now_ms = seen.counts.now_ms.max(hour.minute * 60_000);
-    let mut problems: Vec<Problem> =
-        kinds.iter().filter_map(|(kind, minutes)| failing(kind, minutes, runners, now_ms)).collect();
+    let mut problems: Vec<Problem> = kinds
+        .iter()
+        .filter_map(|(kind, minutes)| failing(kind, minutes, runners, now_ms))
+        .collect();
     let mut dead: BTreeMap<&Name, Pile> = BTreeMap::new();
-    for (lane, backlog) in seen.backlogs.0.iter().filter(|(_, backlog)| backlog.new_dead.jobs > 0) {
+    for (lane, backlog) in seen
+        .backlogs
+        .0
+        .iter()
+        .filter(|(_, backlog)| backlog.new_dead.jobs > 0)
+    {
         dead.entry(&lane.kind).or_default().add(backlog.new_dead);
     }
     for (kind, Pile { jobs, since_ms }) in dead {
-        let age = since_ms.map(|since_ms| Duration::from_millis(seen.counts.now_ms.saturating_sub(since_ms)));
-        problems.push(Problem { age, ..dead_letters(kind, jobs) });
+        let age = since_ms
+            .map(|since_ms| Duration::from_millis(seen.counts.now_ms.saturating_sub(since_ms)));
+        problems.push(Problem {
+            age,
+            ..dead_letters(kind, jobs)
+        });
     }
     problems.extend(expired(hour, runners));
     problems
@@ -73,21 +91,35 @@ pub(super) fn problems(seen: &Seen, hour: &LastHour, runners: &[LiveRunner]) -> 
 
 fn expired(hour: &LastHour, runners: &[LiveRunner]) -> Vec<Problem> {
     let mut kinds: BTreeMap<&Name, u64> = BTreeMap::new();
-    for (kind, jobs) in runners.iter().filter_map(|runner| runner.work()).flat_map(|work| &work.expired) {
+    for (kind, jobs) in runners
+        .iter()
+        .filter_map(|runner| runner.work())
+        .flat_map(|work| &work.expired)
+    {
         *kinds.entry(kind).or_default() += jobs;
     }
     let runs = runs_since(hour, (hour.minute + 1).saturating_sub(EXPIRED_LATELY));
     let completed = |kind: &Name| runs.get(kind.as_str()).map_or(0, |runs| runs.completed);
     let problem = |(kind, jobs): (&Name, u64)| {
-        let state =
-            if jobs >= EXPIRED_MIN && jobs > completed(kind) { State::Failing } else { State::Waiting };
-        let summary =
-            format!("{kind}: {} expired in the last {EXPIRED_LATELY} minutes", counted(jobs, "job"));
+        let state = if jobs >= EXPIRED_MIN && jobs > completed(kind) {
+            State::Failing
+        } else {
+            State::Waiting
+        };
+        let summary = format!(
+            "{kind}: {} expired in the last {EXPIRED_LATELY} minutes",
+            counted(jobs, "job")
+        );
         let list = format!("`hourhand job list --state cancelled --kind {kind}`");
         let problem = Problem::new(state, Delay::Expired, summary)
             .about(kind.as_str(), jobs as usize)
-            .next(format!("{list} lists them; remove the cause of their delay, or give them more time"));
-        Problem { kinds: vec![kind.clone()], ..problem }
+            .next(format!(
+                "{list} lists them; remove the cause of their delay, or give them more time"
+            ));
+        Problem {
+            kinds: vec![kind.clone()],
+            ..problem
+        }
     };
     kinds.into_iter().map(problem).collect()
 }
@@ -95,38 +127,59 @@ fn expired(hour: &LastHour, runners: &[LiveRunner]) -> Vec<Problem> {
 /// The problem of a kind whose failures last, or are acute in the fleet or on any runner.
 fn failing(kind: &str, minutes: &Minutes, runners: &[LiveRunner], now_ms: u64) -> Option<Problem> {
     let (name, minute) = (Name::new(kind).ok(), now_ms / 60_000);
-    let of_last =
-        |count: u64| Runs::sum(minutes.range((minute + 1).saturating_sub(count)..).map(|(_, runs)| *runs));
+    let of_last = |count: u64| {
+        Runs::sum(
+            minutes
+                .range((minute + 1).saturating_sub(count)..)
+                .map(|(_, runs)| *runs),
+        )
+    };
     let on_runners: Vec<(&str, Runs)> = runners
         .iter()
-        .filter_map(|runner| Some((&*runner.info.name, *runner.work()?.failing.get(name.as_ref()?)?)))
+        .filter_map(|runner| {
+            Some((
+                &*runner.info.name,
+                *runner.work()?.failing.get(name.as_ref()?)?,
+            ))
+        })
         .filter(|(_, runs)| is_bad(*runs))
         .collect();
-    let (fleet, worst) =
-        (of_last(LATELY), Vec::from_iter(on_runners.iter().filter(|(_, runs)| is_acute(*runs))));
+    let (fleet, worst) = (
+        of_last(LATELY),
+        Vec::from_iter(on_runners.iter().filter(|(_, runs)| is_acute(*runs))),
+    );
     let window = if is_acute(fleet) || fleet.failed > 0 && !worst.is_empty() {
         LATELY
     } else {
         lasting(minutes, minute)?
     };
     let (failed, percent) = (of_last(window).failed, of_last(window).percent());
-    let only = name.as_ref().map(|kind| format!(" --kind {kind}")).unwrap_or_default();
+    let only = name
+        .as_ref()
+        .map(|kind| format!(" --kind {kind}"))
+        .unwrap_or_default();
     let mut next = format!("`hourhand job list --retrying{only}` shows the errors");
     if stands_out(Runs::sum(worst.iter().map(|(_, runs)| *runs)), fleet) {
         let names = listed(worst.iter().map(|(runner, _)| runner));
-        next =
-            format!("stop {names}, or compare secrets, settings and network with the other runners; {next}");
+        next = format!(
+            "stop {names}, or compare secrets, settings and network with the other runners; {next}"
+        );
     }
     // Runners report their counts a few seconds later.
-    let summary =
-        format!("{kind}: at least {failed} attempts ({percent} %) failed in the last {window} minutes");
+    let summary = format!(
+        "{kind}: at least {failed} attempts ({percent} %) failed in the last {window} minutes"
+    );
     let problem = Problem::new(State::Failing, Delay::Failing, summary)
         .about(kind, failed as usize)
-        .because(listed(
-            on_runners.iter().map(|(runner, runs)| format!("{} % fail on {runner}", runs.percent())),
-        ))
+        .because(listed(on_runners.iter().map(|(runner, runs)| {
+            format!("{} % fail on {runner}", runs.percent())
+        })))
         .next(next);
-    Some(Problem { kinds: name.into_iter().collect(), age: failing_for(minutes, now_ms), ..problem })
+    Some(Problem {
+        kinds: name.into_iter().collect(),
+        age: failing_for(minutes, now_ms),
+        ..problem
+    })
 }
 
 /// Whether the runners with these runs fail much more often than the rest of the fleet.
@@ -141,7 +194,13 @@ fn stands_out(own: Runs, fleet: Runs) -> bool {
 
 /// If a kind's failures last, the number of minutes that show it, up to the minute `now`.
 fn lasting(minutes: &Minutes, now: u64) -> Option<u64> {
-    let bad_of_last = |count| minutes.iter().rev().take(count).filter(|(_, runs)| is_bad(**runs));
+    let bad_of_last = |count| {
+        minutes
+            .iter()
+            .rev()
+            .take(count)
+            .filter(|(_, runs)| is_bad(**runs))
+    };
     let (latest, _) = bad_of_last(RECOVERY_MINUTES).next()?;
     let (first, _) = bad_of_last(LASTING_MINUTES).next_back()?;
     let is_recent = latest + LASTING_MINUTES as u64 >= now;
@@ -152,13 +211,24 @@ fn lasting(minutes: &Minutes, now: u64) -> Option<u64> {
 }
 
 pub(crate) fn dead_letters(kind: &Name, count: u64) -> Problem {
-    let letters = if count == 1 { "dead letter" } else { "dead letters" };
-    let problem = Problem::new(State::Failing, Delay::DeadLetters, format!("{kind}: {count} new {letters}"))
-        .about(kind.as_str(), count as usize)
-        .next(format!(
-            "`hourhand dead list --kind {kind} --by message` shows why; then retry or delete them"
-        ));
-    Problem { kinds: vec![kind.clone()], ..problem }
+    let letters = if count == 1 {
+        "dead letter"
+    } else {
+        "dead letters"
+    };
+    let problem = Problem::new(
+        State::Failing,
+        Delay::DeadLetters,
+        format!("{kind}: {count} new {letters}"),
+    )
+    .about(kind.as_str(), count as usize)
+    .next(format!(
+        "`hourhand dead list --kind {kind} --by message` shows why; then retry or delete them"
+    ));
+    Problem {
+        kinds: vec![kind.clone()],
+        ..problem
+    }
 }
 
 /// The time since the end of the first minute of the last row of bad minutes. `None` while that minute lasts.
@@ -170,5 +240,7 @@ fn failing_for(minutes: &Minutes, now_ms: u64) -> Option<Duration> {
         }
         first = Some(*minute);
     }
-    now_ms.checked_sub((first? + 1) * 60_000).map(Duration::from_millis)
+    now_ms
+        .checked_sub((first? + 1) * 60_000)
+        .map(Duration::from_millis)
 }

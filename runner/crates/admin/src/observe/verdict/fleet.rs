@@ -14,8 +14,7 @@ use crate::fleet::report::LiveRunner;
 pub(super) const REPAIR_ORIGIN: &str =
     "start or repair the application; its jobs wait, and one of them probes";
 
-pub(super) const DRAIN_IT: &str =
-    "check that a runner with the setting `outbox` runs, and read its log; after a bulk insert, wait";
+pub(super) const DRAIN_IT: &str = "check that a runner with the setting `outbox` runs, and read its log; after a bulk insert, wait";
 
 /// A thing by its name, and its error on a runner.
 type Fault = (String, String);
@@ -33,7 +32,14 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
     };
     problems.extend(shared(
         runners,
-        |runner| runner.info.broken.iter().map(|module| fault(&module.kind, &module.error)).collect(),
+        |runner| {
+            runner
+                .info
+                .broken
+                .iter()
+                .map(|module| fault(&module.kind, &module.error))
+                .collect()
+        },
         |name| {
             broken(Delay::BrokenModule, "module", name)
                 .next("replace or remove its file; `hourhand handler list` has the whole error")
@@ -42,7 +48,12 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
     problems.extend(shared(
         runners,
         |runner| {
-            runner.report.iter().flat_map(|it| &it.schedules).map(|it| fault(&it.name, &it.error)).collect()
+            runner
+                .report
+                .iter()
+                .flat_map(|it| &it.schedules)
+                .map(|it| fault(&it.name, &it.error))
+                .collect()
         },
         |name| {
             broken(Delay::BrokenSchedule, "schedule", name)
@@ -55,10 +66,15 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
             let unavailable = runner.database_waits().filter(|wait| wait.is_unavailable());
             // Another runner drains such a table.
             let unread = runner.outboxes().filter(|(database, own)| {
-                !own.is_readable && own.waited() >= STUCK_AFTER && tables[*database].waited() < STUCK_AFTER
+                !own.is_readable
+                    && own.waited() >= STUCK_AFTER
+                    && tables[*database].waited() < STUCK_AFTER
             });
             let unread = unread.map(|(database, own)| fault(database.as_str(), &own.explanation()));
-            unavailable.map(|wait| fault(wait.database.as_str(), &wait.message)).chain(unread).collect()
+            unavailable
+                .map(|wait| fault(wait.database.as_str(), &wait.message))
+                .chain(unread)
+                .collect()
         },
         |name| {
             Problem::new(
@@ -83,20 +99,41 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
     problems.extend(of_origins(runners));
     problems.extend(of_troubles(runners));
     problems.extend(of_grants(runners));
-    problems.extend(differences.iter().filter(|one| one.is_fault()).map(of_difference));
+    problems.extend(
+        differences
+            .iter()
+            .filter(|one| one.is_fault())
+            .map(of_difference),
+    );
     problems
 }
 
 fn of_troubles(runners: &[LiveRunner]) -> Vec<Problem> {
-    let faults = |runner: &LiveRunner| runner.report.iter().flat_map(|it| it.troubles.clone()).collect();
+    let faults = |runner: &LiveRunner| {
+        runner
+            .report
+            .iter()
+            .flat_map(|it| it.troubles.clone())
+            .collect()
+    };
     shared(runners, faults, troubles::problem)
 }
 
 fn of_grants(runners: &[LiveRunner]) -> Vec<Problem> {
-    let faults = |runner: &LiveRunner| runner.report.iter().flat_map(|it| it.not_granted.clone()).collect();
+    let faults = |runner: &LiveRunner| {
+        runner
+            .report
+            .iter()
+            .flat_map(|it| it.not_granted.clone())
+            .collect()
+    };
     shared(runners, faults, |kind| {
-        Problem::new(State::Broken, Delay::NotGranted, format!("handler {kind} gets less than it asks for"))
-            .next("allow it in the manifest and in `[ceiling]`, or let the handler ask for less")
+        Problem::new(
+            State::Broken,
+            Delay::NotGranted,
+            format!("handler {kind} gets less than it asks for"),
+        )
+        .next("allow it in the manifest and in `[ceiling]`, or let the handler ask for less")
     })
 }
 
@@ -109,14 +146,22 @@ fn of_origins(runners: &[LiveRunner]) -> Vec<Problem> {
             .collect()
     };
     shared(runners, faults, |origin| {
-        Problem::new(State::Failing, Delay::UnavailableOrigin, format!("application {origin} is unavailable"))
-            .next(REPAIR_ORIGIN)
+        Problem::new(
+            State::Failing,
+            Delay::UnavailableOrigin,
+            format!("application {origin} is unavailable"),
+        )
+        .next(REPAIR_ORIGIN)
     })
 }
 
 pub(crate) fn failing_claims() -> Problem {
-    Problem::new(State::Failing, Delay::FailingClaims, "claims fail".to_owned())
-        .next("run `hourhand doctor` on that runner's machine")
+    Problem::new(
+        State::Failing,
+        Delay::FailingClaims,
+        "claims fail".to_owned(),
+    )
+    .next("run `hourhand doctor` on that runner's machine")
 }
 
 /// One problem for each thing that any runner has a fault with. Runners often share their files and their settings.
@@ -136,7 +181,9 @@ fn shared(
     }
     let one = |(name, (error, on)): (String, (String, Vec<&LiveRunner>))| {
         let names = listed(on.iter().map(|runner| &runner.info.name));
-        problem(&name).about(&name, on.len()).because(format!("on {names}: {error}"))
+        problem(&name)
+            .about(&name, on.len())
+            .because(format!("on {names}: {error}"))
     };
     all.into_iter().map(one).collect()
 }
@@ -146,16 +193,30 @@ fn of_outboxes(tables: &BTreeMap<Name, OutboxReport>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (database, report) in tables {
         problems.extend((report.waited() >= STUCK_AFTER).then(|| stuck_outbox(database, report)));
-        problems.extend(report.refused.filter(|rows| *rows > 0).map(|rows| refusing_outbox(database, rows)));
+        problems.extend(
+            report
+                .refused
+                .filter(|rows| *rows > 0)
+                .map(|rows| refusing_outbox(database, rows)),
+        );
     }
     problems
 }
 
 fn expired_holds(runners: &[LiveRunner]) -> Vec<Problem> {
     let expired = |runner: &LiveRunner| {
-        let holds = runner.report.iter().flat_map(|it| &it.holds).filter(|(_, hold)| hold.has_expired());
+        let holds = runner
+            .report
+            .iter()
+            .flat_map(|it| &it.holds)
+            .filter(|(_, hold)| hold.has_expired());
         holds
-            .map(|(name, _)| fault(name.as_str(), "`outbox.hold` has passed, so cancels can come too late"))
+            .map(|(name, _)| {
+                fault(
+                    name.as_str(),
+                    "`outbox.hold` has passed, so cancels can come too late",
+                )
+            })
             .collect()
     };
     shared(runners, expired, |name| {
@@ -165,9 +226,19 @@ fn expired_holds(runners: &[LiveRunner]) -> Vec<Problem> {
 }
 
 pub(crate) fn stuck_outbox(database: &Name, report: &OutboxReport) -> Problem {
-    let problem = Problem::new(State::Late, report.delay(), format!("the outbox of {database} is stuck"));
-    let problem = problem.about(database.as_str(), 1).because(report.why()).next(report.next_step());
-    Problem { age: Some(report.waited()), ..problem }
+    let problem = Problem::new(
+        State::Late,
+        report.delay(),
+        format!("the outbox of {database} is stuck"),
+    );
+    let problem = problem
+        .about(database.as_str(), 1)
+        .because(report.why())
+        .next(report.next_step());
+    Problem {
+        age: Some(report.waited()),
+        ..problem
+    }
 }
 
 pub(crate) fn refusing_outbox(database: &Name, rows: u64) -> Problem {
@@ -177,10 +248,20 @@ pub(crate) fn refusing_outbox(database: &Name, rows: u64) -> Problem {
         format!("the outbox of {database} has {}", refused_rows(rows)),
     )
     .about(database.as_str(), rows as usize)
-    .next(format!("`hourhand outbox list {database}` shows why; then retry or delete them"))
+    .next(format!(
+        "`hourhand outbox list {database}` shows why; then retry or delete them"
+    ))
 }
 
-pub(crate) fn of_difference(Difference { what, kinds, runners, reason, message }: &Difference) -> Problem {
+pub(crate) fn of_difference(
+    Difference {
+        what,
+        kinds,
+        runners,
+        reason,
+        message,
+    }: &Difference,
+) -> Problem {
     let name = kinds.first().map_or(what.as_str(), Name::as_str);
     let summary = match what {
         What::Release => "runners don’t serve the current release".to_owned(),
@@ -195,6 +276,12 @@ pub(crate) fn of_difference(Difference { what, kinds, runners, reason, message }
         }
     };
     let problem = Problem::new(State::Broken, Delay::Versions, summary);
-    let problem = problem.about(name, runners.values().map(Vec::len).sum()).because(message).next(next);
-    Problem { kinds: kinds.iter().take(NAMED_MAX).cloned().collect(), ..problem }
+    let problem = problem
+        .about(name, runners.values().map(Vec::len).sum())
+        .because(message)
+        .next(next);
+    Problem {
+        kinds: kinds.iter().take(NAMED_MAX).cloned().collect(),
+        ..problem
+    }
 }

@@ -84,15 +84,25 @@ impl Problem {
     }
 
     pub(super) fn about(self, name: &str, size: usize) -> Self {
-        Self { name: Some(name.to_owned()), size: size as u64, ..self }
+        Self {
+            name: Some(name.to_owned()),
+            size: size as u64,
+            ..self
+        }
     }
 
     pub(super) fn because(self, detail: impl Into<String>) -> Self {
-        Self { detail: detail.into(), ..self }
+        Self {
+            detail: detail.into(),
+            ..self
+        }
     }
 
     pub(super) fn next(self, step: impl Into<String>) -> Self {
-        Self { next_step: step.into(), ..self }
+        Self {
+            next_step: step.into(),
+            ..self
+        }
     }
 
     /// Whether it should wake an operator, once it has lasted.
@@ -120,13 +130,20 @@ impl Problem {
 
     /// Its age for people. Only the last minutes of failures are known.
     pub fn lasted(&self) -> Option<String> {
-        let least = if self.state == State::Failing { "at least " } else { "" };
+        let least = if self.state == State::Failing {
+            "at least "
+        } else {
+            ""
+        };
         Some(format!("{least}{}", span(self.age?)))
     }
 
     /// Its summary, age and detail in one line.
     pub fn text(&self) -> String {
-        let age = self.lasted().map(|age| format!(", for {age}")).unwrap_or_default();
+        let age = self
+            .lasted()
+            .map(|age| format!(", for {age}"))
+            .unwrap_or_default();
         let colon = if self.detail.is_empty() { "" } else { ": " };
         format!("{}{age}{colon}{}", self.summary, self.detail)
     }

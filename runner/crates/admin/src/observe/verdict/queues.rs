@@ -17,7 +17,8 @@ use crate::fleet::why_waiting::{Slots, Why, why_waiting};
 use crate::fleet::work::{LATELY, Runs};
 use crate::json::stats_out::is_live;
 
-pub(crate) const START_A_RUNNER: &str = "start a runner with `hourhand run`; if one is running, read its log";
+pub(crate) const START_A_RUNNER: &str =
+    "start a runner with `hourhand run`; if one is running, read its log";
 
 const ADD_A_RUNNER: &str = "after a burst of jobs, wait; if the delay keeps growing, add a runner";
 /// Jobs that fill the runners for this many seconds may hang, and would then fill more runners too.
@@ -45,34 +46,46 @@ pub(super) fn problems(
 ) -> Vec<Problem> {
     let (now_ms, queues) = (seen.counts.now_ms, &seen.counts.queues);
     let is_paused = |queue: &Name| {
-        queues.binary_search_by(|counts| counts.queue.cmp(queue)).is_ok_and(|at| queues[at].paused)
+        queues
+            .binary_search_by(|counts| counts.queue.cmp(queue))
+            .is_ok_and(|at| queues[at].paused)
     };
     let mut alike: BTreeMap<(Name, Delay), Alike<'_>> = BTreeMap::new();
     for (lane, backlog) in &seen.backlogs.0 {
         let runs = || runs.get(lane.kind.as_str()).copied().unwrap_or_default();
-        let why = (backlog.overdue.jobs > 0)
-            .then(|| why_waiting(lane, backlog.overdue.since_ms, runners).when_late(backlog, runs()));
+        let why = (backlog.overdue.jobs > 0).then(|| {
+            why_waiting(lane, backlog.overdue.since_ms, runners).when_late(backlog, runs())
+        });
         let hanging = why.as_ref().and_then(hanging_kind);
         let is_queue_left_out = matches!(why, Some(Why::OtherQueues(_)));
         let overdue = why.map(|why| {
-            (cause_and_note(&lane.kind, backlog.overdue, is_paused(&lane.queue), why), backlog.overdue)
+            (
+                cause_and_note(&lane.kind, backlog.overdue, is_paused(&lane.queue), why),
+                backlog.overdue,
+            )
         });
         // Runners that can't write can't report that, and soon look lost.
         let overdue = overdue.map(|(why, pile)| match (no_claims, why.0) {
-            (Some(error), Delay::NoRunner | Delay::TooSlow) => {
-                ((Delay::FailingClaims, format!("claims fail: {error}")), pile)
-            }
+            (Some(error), Delay::NoRunner | Delay::TooSlow) => (
+                (Delay::FailingClaims, format!("claims fail: {error}")),
+                pile,
+            ),
             _ => (why, pile),
         });
-        let has_waited = backlog.blocked.since_ms.is_some_and(|due_ms| due_ms + OVERDUE_MS <= now_ms);
+        let has_waited = backlog
+            .blocked
+            .since_ms
+            .is_some_and(|due_ms| due_ms + OVERDUE_MS <= now_ms);
         let blocked = has_waited.then_some(((Delay::Key, String::new()), backlog.blocked));
         for ((cause, note), pile) in overdue.into_iter().chain(blocked) {
-            let sum = alike.entry((lane.queue.clone(), cause)).or_insert_with(|| Alike {
-                note,
-                hanging,
-                is_queue_left_out,
-                ..Alike::default()
-            });
+            let sum = alike
+                .entry((lane.queue.clone(), cause))
+                .or_insert_with(|| Alike {
+                    note,
+                    hanging,
+                    is_queue_left_out,
+                    ..Alike::default()
+                });
             sum.pile.add(pile);
             if sum.kinds.last() != Some(&&lane.kind) {
                 sum.kinds.push(&lane.kind);
@@ -81,13 +94,18 @@ pub(super) fn problems(
     }
     let mut problems = held_keys(held, now_ms);
     for problem in &problems {
-        if let Some(others) =
-            problem.queue.as_ref().and_then(|queue| alike.get_mut(&(queue.clone(), Delay::Key)))
+        if let Some(others) = problem
+            .queue
+            .as_ref()
+            .and_then(|queue| alike.get_mut(&(queue.clone(), Delay::Key)))
         {
             // The oldest blocked job may be a held one.
-            let is_own = |since_ms: &u64| problem.age.is_none_or(|held| age(*since_ms, now_ms) > held);
-            others.pile =
-                Pile::new(others.pile.jobs.saturating_sub(problem.size), others.pile.since_ms.filter(is_own));
+            let is_own =
+                |since_ms: &u64| problem.age.is_none_or(|held| age(*since_ms, now_ms) > held);
+            others.pile = Pile::new(
+                others.pile.jobs.saturating_sub(problem.size),
+                others.pile.since_ms.filter(is_own),
+            );
         }
     }
     // A runner that is stopping still ends its jobs.
@@ -96,11 +114,23 @@ pub(super) fn problems(
     }
     // Blocked jobs have their own problem.
     let waiting = |queue: &QueueCounts| queue.scheduled + queue.ready;
-    for queue in queues.iter().filter(|queue| queue.paused && queue.overdue == 0 && waiting(queue) > 0) {
+    for queue in queues
+        .iter()
+        .filter(|queue| queue.paused && queue.overdue == 0 && waiting(queue) > 0)
+    {
         let pile = Pile::new(waiting(queue), None);
-        alike.insert((queue.queue.clone(), Delay::PausedQueue), Alike { pile, ..Alike::default() });
+        alike.insert(
+            (queue.queue.clone(), Delay::PausedQueue),
+            Alike {
+                pile,
+                ..Alike::default()
+            },
+        );
     }
-    let to_run: u64 = queues.iter().map(|queue| waiting(queue) + queue.blocked + queue.running).sum();
+    let to_run: u64 = queues
+        .iter()
+        .map(|queue| waiting(queue) + queue.blocked + queue.running)
+        .sum();
     if runners.is_empty()
         && no_claims.is_none()
         && to_run > 0
@@ -108,22 +138,39 @@ pub(super) fn problems(
     {
         let problem = Problem::new(State::Held, Delay::NoRunner, "no runner is live".to_owned());
         problems.push(
-            Problem { size: to_run, ..problem }
-                .because(format!("none has sent a heartbeat lately, so {} will be late", jobs(to_run)))
-                .next(START_A_RUNNER),
+            Problem {
+                size: to_run,
+                ..problem
+            }
+            .because(format!(
+                "none has sent a heartbeat lately, so {} will be late",
+                jobs(to_run)
+            ))
+            .next(START_A_RUNNER),
         );
     }
     alike.retain(|_, alike| alike.pile.jobs > 0);
-    problems.extend(alike.into_iter().map(|((queue, cause), alike)| described(&queue, cause, alike, now_ms)));
+    problems.extend(
+        alike
+            .into_iter()
+            .map(|((queue, cause), alike)| described(&queue, cause, alike, now_ms)),
+    );
     problems
 }
 
 /// For a fleet without runners: a lost runner's jobs hold their keys until another runner reclaims them.
 fn count_blocked_as_late(alike: &mut BTreeMap<(Name, Delay), Alike<'_>>, queues: &[QueueCounts]) {
-    for queue in queues.iter().filter(|queue| queue.running > 0 && !queue.paused) {
+    for queue in queues
+        .iter()
+        .filter(|queue| queue.running > 0 && !queue.paused)
+    {
         let blocked = alike.remove(&(queue.queue.clone(), Delay::Key));
-        let Some(blocked) = blocked.filter(|blocked| blocked.pile.jobs > 0) else { continue };
-        let late = alike.entry((queue.queue.clone(), Delay::NoRunner)).or_default();
+        let Some(blocked) = blocked.filter(|blocked| blocked.pile.jobs > 0) else {
+            continue;
+        };
+        let late = alike
+            .entry((queue.queue.clone(), Delay::NoRunner))
+            .or_default();
         late.pile.add(blocked.pile);
         late.kinds.extend(blocked.kinds);
         late.kinds.sort_unstable();
@@ -148,42 +195,83 @@ fn cause_and_note(kind: &Name, overdue: Pile, is_paused: bool, why: Why<'_>) -> 
     }
     let cause = why.delay();
     match why {
-        Why::NoRunner | Why::OtherQueues(_) | Why::NoHandler(_) | Why::FleetLimit => (cause, String::new()),
+        Why::NoRunner | Why::OtherQueues(_) | Why::NoHandler(_) | Why::FleetLimit => {
+            (cause, String::new())
+        }
         // The module has a problem of its own, with this cause.
         Why::Broken(..) => (Delay::NoHandler, format!("; module {kind} does not load")),
         Why::Database(_, text) => (cause, format!("kind {kind} waits for {text}")),
         Why::Claims(error) => (cause, format!("claims fail: {error}")),
-        Why::Rate { interval_us, percent } => {
+        Why::Rate {
+            interval_us,
+            percent,
+        } => {
             let pace = match percent {
                 100 => "at that rate,".to_owned(),
                 _ => format!("its burst lets only {percent} % of that start, so"),
             };
-            let left =
-                Duration::from_micros(interval_us.saturating_mul(overdue.jobs * 100) / u64::from(percent));
-            (cause, format!("; {pace} the jobs of {kind} take {}", span(left)))
+            let left = Duration::from_micros(
+                interval_us.saturating_mul(overdue.jobs * 100) / u64::from(percent),
+            );
+            (
+                cause,
+                format!("; {pace} the jobs of {kind} take {}", span(left)),
+            )
         }
-        Why::Full(slots) => {
-            (cause, format!("all {} slots of its runners are busy{}", slots.all, slots.busy_with()))
-        }
+        Why::Full(slots) => (
+            cause,
+            format!(
+                "all {} slots of its runners are busy{}",
+                slots.all,
+                slots.busy_with()
+            ),
+        ),
         // Only the next jobs of keys are overdue in their turn.
         Why::Turn(_) => (Delay::Key, String::new()),
-        Why::Failing(runs) => {
-            (cause, format!("{} % of the attempts failed in the last {LATELY} min", runs.percent()))
+        Why::Failing(runs) => (
+            cause,
+            format!(
+                "{} % of the attempts failed in the last {LATELY} min",
+                runs.percent()
+            ),
+        ),
+        Why::Limit(Slots { busy, all, .. }) => {
+            (cause, format!("its runners use {busy} of {all} slots"))
         }
-        Why::Limit(Slots { busy, all, .. }) => (cause, format!("its runners use {busy} of {all} slots")),
-        Why::TooSlow => (cause, "jobs became due faster than its runners start them".to_owned()),
+        Why::TooSlow => (
+            cause,
+            "jobs became due faster than its runners start them".to_owned(),
+        ),
     }
 }
 
 fn described(
     queue: &Name,
     cause: Delay,
-    Alike { pile, kinds, note, hanging, is_queue_left_out }: Alike<'_>,
+    Alike {
+        pile,
+        kinds,
+        note,
+        hanging,
+        is_queue_left_out,
+    }: Alike<'_>,
     now_ms: u64,
 ) -> Problem {
     let (size, named) = (jobs(pile.jobs), listed(&kinds));
-    let late = |why: &str| Problem::new(State::Late, cause, format!("{queue}: {size} late because {why}"));
-    let waiting = |what: &str| Problem::new(State::Waiting, cause, format!("{queue}: {size} waiting {what}"));
+    let late = |why: &str| {
+        Problem::new(
+            State::Late,
+            cause,
+            format!("{queue}: {size} late because {why}"),
+        )
+    };
+    let waiting = |what: &str| {
+        Problem::new(
+            State::Waiting,
+            cause,
+            format!("{queue}: {size} waiting {what}"),
+        )
+    };
     let raise = |what: &str| format!("wait, or raise {what} in `[fleet]` of the manifest");
     let problem = match cause {
         Delay::NoRunner => late("no runner is live").next(START_A_RUNNER),
@@ -245,19 +333,28 @@ fn described(
 /// One problem for each queue in which dead letters hold keys. It names the dead letter with the most jobs behind it.
 fn held_keys(held: &[KeySeen], now_ms: u64) -> Vec<Problem> {
     let mut by_queue: BTreeMap<&Name, Vec<&KeySeen>> = BTreeMap::new();
-    held.iter().for_each(|key| by_queue.entry(&key.name.queue).or_default().push(key));
+    held.iter()
+        .for_each(|key| by_queue.entry(&key.name.queue).or_default().push(key));
     let problem = |(queue, keys): (&Name, Vec<&KeySeen>)| {
         let first = &keys.iter().max_by_key(|key| key.due)?.first;
         let mut pile = Pile::default();
-        keys.iter().for_each(|key| pile.add(Pile::new(key.due, key.oldest_due_ms)));
+        keys.iter()
+            .for_each(|key| pile.add(Pile::new(key.due, key.oldest_due_ms)));
         let (id, (by, more)) = (
             &first.id,
             match keys.len() {
                 1 => ("a dead letter".to_owned(), String::new()),
-                all => (format!("{all} dead letters"), "; `hourhand dead list` has the others".to_owned()),
+                all => (
+                    format!("{all} dead letters"),
+                    "; `hourhand dead list` has the others".to_owned(),
+                ),
             },
         );
-        let least = if keys.len() < HELD_KEYS_MAX { "" } else { "at least " };
+        let least = if keys.len() < HELD_KEYS_MAX {
+            ""
+        } else {
+            "at least "
+        };
         let problem = Problem::new(
             State::Held,
             Delay::HeldKey,

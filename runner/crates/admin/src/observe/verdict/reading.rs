@@ -72,7 +72,9 @@ impl Verdicts {
     /// # Errors
     /// When the store fails.
     pub async fn once(store: Arc<dyn Store>) -> Result<Read, StoreError> {
-        Self::new(Arc::new(StoreView::new(store)), None).read().await
+        Self::new(Arc::new(StoreView::new(store)), None)
+            .read()
+            .await
     }
 
     /// The latest verdict. It takes at most three seconds to find that the store doesn't answer.
@@ -105,17 +107,26 @@ impl Verdicts {
         let goes_on = |(since, at): &(_, _)| read < Some(*since) && began < *at + SAME_OUTAGE;
         let since = outage.filter(goes_on).map_or(began, |(since, _)| since);
         *outage = Some((since, now));
-        Arc::new(Verdict::without_store(&error, now.saturating_duration_since(since)))
+        Arc::new(Verdict::without_store(
+            &error,
+            now.saturating_duration_since(since),
+        ))
     }
 
     /// Whether a verdict from that time may stand in for a new one.
     fn stands_in(&self, at: Monotonic) -> bool {
-        monotonic() < at + STANDS_IN_FOR && self.0.outage.lock().is_none_or(|(_, failed)| failed < at)
+        monotonic() < at + STANDS_IN_FOR
+            && self.0.outage.lock().is_none_or(|(_, failed)| failed < at)
     }
 
     /// Whether the store still answers. One that is large or far away is read only every few seconds.
     async fn confirm(&self) -> Result<(), StoreError> {
-        if self.0.answered.lock().is_some_and(|at| monotonic() < at + CONFIRM_AFTER) {
+        if self
+            .0
+            .answered
+            .lock()
+            .is_some_and(|at| monotonic() < at + CONFIRM_AFTER)
+        {
             return Ok(());
         }
         self.probe().await
@@ -123,24 +134,46 @@ impl Verdicts {
 
     /// Makes a call that costs the store next to nothing.
     async fn probe(&self) -> Result<(), StoreError> {
-        let silent = |_| StoreError::Unreachable(format!("no answer within {} s", ANSWER_WITHIN.as_secs()));
-        timeout(ANSWER_WITHIN, self.0.view.store().counts_of(Counted::None)).await.map_err(silent)??;
+        let silent =
+            |_| StoreError::Unreachable(format!("no answer within {} s", ANSWER_WITHIN.as_secs()));
+        timeout(ANSWER_WITHIN, self.0.view.store().counts_of(Counted::None))
+            .await
+            .map_err(silent)??;
         *self.0.answered.lock() = Some(monotonic());
         Ok(())
     }
 
     /// The verdict for the latest reading of the view.
     pub async fn read(&self) -> Result<Read, StoreError> {
-        let Shared { view, claims, reading, last, .. } = &*self.0;
+        let Shared {
+            view,
+            claims,
+            reading,
+            last,
+            ..
+        } = &*self.0;
         let seen = view.look().await?;
         let (risks, retry_search) = &mut *reading.lock().await;
         if let Some(Last { verdict, .. }) = &*last.lock()
-            && verdict.seen.as_ref().is_some_and(|known| Arc::ptr_eq(known, &seen))
+            && verdict
+                .seen
+                .as_ref()
+                .is_some_and(|known| Arc::ptr_eq(known, &seen))
         {
             return Ok((Arc::clone(verdict), seen));
         }
-        let may_be_held = seen.counts.queues.iter().any(|queue| queue.blocked > 0 && queue.dead > 0);
-        let held = async { if may_be_held { view.store().held_keys().await } else { Ok(Vec::new()) } };
+        let may_be_held = seen
+            .counts
+            .queues
+            .iter()
+            .any(|queue| queue.blocked > 0 && queue.dead > 0);
+        let held = async {
+            if may_be_held {
+                view.store().held_keys().await
+            } else {
+                Ok(Vec::new())
+            }
+        };
         let happened = async {
             let events = events::list(&**view.store()).await?;
             let skipping = Skipping::still(&**view.store(), &events, seen.counts.now_ms).await?;
@@ -155,18 +188,34 @@ impl Verdicts {
             _ => None,
         };
         let risks = risks.read(&**view.store(), &seen).await;
-        let retries =
-            retry_search.read(&**view.store(), &seen.counts, &hour.clone().unwrap_or_default()).await;
+        let retries = retry_search
+            .read(
+                &**view.store(),
+                &seen.counts,
+                &hour.clone().unwrap_or_default(),
+            )
+            .await;
         let own_claims = claims
             .as_ref()
             .filter(|claims| claims.since_good() >= CLAIMS_FAIL_AFTER)
             .and_then(|claims| claims.error());
         // A hundred thousand queues take their time.
-        let known =
-            Known { seen: Arc::clone(&seen), hour, held, happened, retries, refusal, own_claims, risks };
+        let known = Known {
+            seen: Arc::clone(&seen),
+            hour,
+            held,
+            happened,
+            retries,
+            refusal,
+            own_claims,
+            risks,
+        };
         let judged = tokio::task::spawn_blocking(move || judge(&known)).await;
         let verdict = Arc::new(judged.map_err(|error| StoreError::Refused(error.to_string()))?);
-        *last.lock() = Some(Last { verdict: Arc::clone(&verdict), at: monotonic() });
+        *last.lock() = Some(Last {
+            verdict: Arc::clone(&verdict),
+            at: monotonic(),
+        });
         *self.0.answered.lock() = Some(monotonic());
         Ok((verdict, seen))
     }

@@ -27,13 +27,18 @@ pub(super) fn name_it(
         return;
     }
     let is_affected = |kind: &&Name| problem.kinds.contains(kind);
-    let current = runners.iter().filter_map(|runner| runner.report.as_ref()?.release.as_ref()?.current).max();
+    let current = runners
+        .iter()
+        .filter_map(|runner| runner.report.as_ref()?.release.as_ref()?.current)
+        .max();
     let found = latest_releases(events, current)
         // A rollback names no kinds, and may have undone any earlier release.
         .take_while(|event| !event.kinds.is_empty() && now_ms < event.last_ms + SUSPECTED_FOR_MS)
         .enumerate()
         .find_map(|(newer, event)| Some((newer, event, event.kinds.iter().find(is_affected)?)));
-    let Some((newer, release, kind)) = found else { return };
+    let Some((newer, release, kind)) = found else {
+        return;
+    };
     let began_ms = now_ms.saturating_sub(problem.age.map_or(0, |age| age.as_millis() as u64));
     let (switched, began) = (release.last_ms / 60_000, began_ms / 60_000);
     let clears_it = |counts: &KindMinute| {
@@ -44,14 +49,19 @@ pub(super) fn name_it(
             (switched + MINUTES_AROUND..began).contains(&counts.minute) && counts.failed() == 0
         }
     };
-    let mut of_kind = hour.counts.iter().filter(|counts| counts.kind == kind.as_str() && counts.runs() > 0);
+    let mut of_kind = hour
+        .counts
+        .iter()
+        .filter(|counts| counts.kind == kind.as_str() && counts.runs() > 0);
     if began_ms + RECORDED_WITHIN_MS < release.last_ms || of_kind.any(clears_it) {
         return;
     }
     let number = &release.name;
     let back = match newer {
         0 => &format!("`hourhand deploy rollback --from {number}` undoes it"),
-        _ => "`hourhand deploy list` shows the release before it, for `hourhand deploy rollback --to NUMBER`",
+        _ => {
+            "`hourhand deploy list` shows the release before it, for `hourhand deploy rollback --to NUMBER`"
+        }
     };
     problem.release = number.parse().ok();
     problem.summary += &format!(", since release {number}");
@@ -63,7 +73,11 @@ fn latest_releases(events: &[Event], current: Option<u64>) -> impl Iterator<Item
     let releases = events.iter().filter(|event| event.sort == Sort::Release);
     releases.scan(current.unwrap_or(0), |expected, event| {
         // The first number can be higher, because heartbeats lag.
-        let number: u64 = event.name.parse().ok().filter(|number| *number >= *expected)?;
+        let number: u64 = event
+            .name
+            .parse()
+            .ok()
+            .filter(|number| *number >= *expected)?;
         *expected = number.saturating_sub(1);
         Some(event)
     })
@@ -71,16 +85,26 @@ fn latest_releases(events: &[Event], current: Option<u64>) -> impl Iterator<Item
 
 fn can_come_from_handlers(cause: Delay) -> bool {
     use Delay::{
-        DeadLetters, Failing, HeldKey, Limit, NoHandler, Retrying, SkippedSchedule, UnavailableOrigin,
+        DeadLetters, Failing, HeldKey, Limit, NoHandler, Retrying, SkippedSchedule,
+        UnavailableOrigin,
     };
     matches!(
         cause,
-        Failing | Retrying | DeadLetters | HeldKey | Limit | NoHandler | SkippedSchedule | UnavailableOrigin
+        Failing
+            | Retrying
+            | DeadLetters
+            | HeldKey
+            | Limit
+            | NoHandler
+            | SkippedSchedule
+            | UnavailableOrigin
     )
 }
 
 fn serves(handler: &str, kind: &Name, runners: &[LiveRunner]) -> bool {
-    let mut versions = runners.iter().filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
+    let mut versions = runners
+        .iter()
+        .filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
     versions.any(|serving| serving.version.starts_with(handler))
 }
 
@@ -91,8 +115,8 @@ mod tests {
     #[test]
     fn a_release_without_an_event_hides_the_earlier_ones() {
         let events = ["5", "4", "2"].map(|number| Event::new(Sort::Release, number, ""));
-        let known =
-            [None, Some(4), Some(5), Some(6)].map(|current| latest_releases(&events, current).count());
+        let known = [None, Some(4), Some(5), Some(6)]
+            .map(|current| latest_releases(&events, current).count());
         assert_eq!(known, [2, 2, 2, 0]);
     }
 }

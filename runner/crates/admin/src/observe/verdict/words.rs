@@ -25,7 +25,11 @@ pub fn jobs(count: u64) -> String {
 /// The first names, and how many more there are.
 pub fn listed<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
-    let first: Vec<String> = names.by_ref().take(NAMED_MAX).map(|name| name.to_string()).collect();
+    let first: Vec<String> = names
+        .by_ref()
+        .take(NAMED_MAX)
+        .map(|name| name.to_string())
+        .collect();
     match names.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),

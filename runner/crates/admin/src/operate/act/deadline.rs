@@ -14,7 +14,9 @@ pub(super) async fn check(
     change: Option<Change>,
     deadline: Option<Due>,
 ) -> Result<Option<u64>, CliError> {
-    let Some(view) = store.find(Some(queue), id).await?.pop() else { return Ok(None) };
+    let Some(view) = store.find(Some(queue), id).await?.pop() else {
+        return Ok(None);
+    };
     let waits = matches!(view.state, State::Scheduled | State::Ready);
     let due = match change {
         Some(Change::Reschedule(due)) => waits.then_some(due),

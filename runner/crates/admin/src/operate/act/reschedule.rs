@@ -21,20 +21,32 @@ pub async fn reschedule(
     let JobRef { queue, id } = place;
     deadline::check(store, place, Some(Change::Reschedule(due)), None).await?;
     let unsure = |error| CliError::unsure(error, id.as_str(), "rescheduled");
-    match change_released(store, place, Change::Reschedule(due), by).await.map_err(unsure)? {
+    match change_released(store, place, Change::Reschedule(due), by)
+        .await
+        .map_err(unsure)?
+    {
         Verdict::Done => actions::report_job(place, "rescheduled"),
         Verdict::Asked => {
             return Err(CliError::conflict(format!("{id}: its runner did not release it")).into());
         }
         Verdict::NotFound => {
-            return Err(not_found(store, Some(queue), id).await.unwrap_or_else(CliError::from).into());
+            return Err(not_found(store, Some(queue), id)
+                .await
+                .unwrap_or_else(CliError::from)
+                .into());
         }
         Verdict::Conflict(state) => {
-            let error = CliError::conflict(format!("{id} is {state}: only a waiting job has a due time"));
-            return Err(Refusal { error, state: Some(state) });
+            let error = CliError::conflict(format!(
+                "{id} is {state}: only a waiting job has a due time"
+            ));
+            return Err(Refusal {
+                error,
+                state: Some(state),
+            });
         }
     }
     let found = store.find(Some(queue), id).await;
-    let views = found.map_err(|error| CliError::from(error).and(&format!("{id} has been rescheduled")))?;
+    let views =
+        found.map_err(|error| CliError::from(error).and(&format!("{id} has been rescheduled")))?;
     Ok(views.into_iter().next())
 }

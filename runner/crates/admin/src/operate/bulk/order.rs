@@ -26,14 +26,25 @@ impl From<&JobView> for Listed {
         let ties = Ties::of(view);
         let was_in_line = ties.line.is_some() && view.state == State::Cancelled;
         let requeued = view.history.iter().rfind(|event| event.event == "requeued");
-        let held_us = view.started_us.filter(|us| was_in_line && requeued.is_none_or(|at| at.at_us <= *us));
+        let held_us = view
+            .started_us
+            .filter(|us| was_in_line && requeued.is_none_or(|at| at.at_us <= *us));
         let turn = match (held_us, finished_us(view)) {
             (Some(held_us), _) => (held_us, 0),
             (None, Some(ended_us)) => (ended_us, if was_in_line { view.due_ms } else { 0 }),
             (None, None) => (u64::MAX, view.due_ms),
         };
-        let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
-        Self { job, ties, turn, held_key: held_us.is_some(), deadline_ms: view.job.deadline_ms() }
+        let job = JobRef {
+            queue: view.job.queue.clone(),
+            id: view.job.id.clone(),
+        };
+        Self {
+            job,
+            ties,
+            turn,
+            held_key: held_us.is_some(),
+            deadline_ms: view.job.deadline_ms(),
+        }
     }
 }
 
@@ -41,7 +52,9 @@ impl From<&JobView> for Listed {
 /// millisecond by their order of enqueue, so that page may have some that go before the last ones here.
 pub(super) fn sure(jobs: &[Listed]) -> usize {
     let last_ms = jobs.last().map_or(0, |job| job.turn.0 / 1_000);
-    jobs.iter().position(|job| job.turn.0 / 1_000 == last_ms && job.turn.1 > 0).unwrap_or(jobs.len())
+    jobs.iter()
+        .position(|job| job.turn.0 / 1_000 == last_ms && job.turn.1 > 0)
+        .unwrap_or(jobs.len())
 }
 
 /// Parts sorted jobs into calls of [`change_step`]. Jobs that get one due time go by their order of enqueue, so each due time
@@ -49,7 +62,10 @@ pub(super) fn sure(jobs: &[Listed]) -> usize {
 pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
     if removes(change) {
         let steps = removal::steps(&Vec::from_iter(jobs.iter().map(|job| &job.ties)), change);
-        return steps.iter().map(|step| step.iter().map(|n| &jobs[*n]).collect()).collect();
+        return steps
+            .iter()
+            .map(|step| step.iter().map(|n| &jobs[*n]).collect())
+            .collect();
     }
     let (mut rounds, mut last) = (Vec::<Vec<&Listed>>::new(), HashMap::new());
     for listed @ Listed { ties, turn, .. } in jobs {
@@ -62,7 +78,11 @@ pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
         rounds.resize_with(rounds.len().max(round + 1), Vec::new);
         rounds[round].push(listed);
     }
-    rounds.iter().flat_map(|round| round.chunks(BATCH_MAX)).map(<[_]>::to_vec).collect()
+    rounds
+        .iter()
+        .flat_map(|round| round.chunks(BATCH_MAX))
+        .map(<[_]>::to_vec)
+        .collect()
 }
 
 /// Removes the jobs that this change would run after their deadline, and counts them.
@@ -71,7 +91,12 @@ pub async fn drop_expired(
     jobs: &mut Vec<&Listed>,
     change: Change,
 ) -> Result<u64, StoreError> {
-    let (before, runs) = (jobs.len(), change.state_after().is_some_and(|state| !state.is_finished()));
+    let (before, runs) = (
+        jobs.len(),
+        change
+            .state_after()
+            .is_some_and(|state| !state.is_finished()),
+    );
     if runs && jobs.iter().any(|job| job.deadline_ms.is_some()) {
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
         jobs.retain(|job| job.deadline_ms.is_none_or(|ms| now_ms < ms));

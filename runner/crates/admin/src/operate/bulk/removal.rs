@@ -68,8 +68,14 @@ pub(crate) fn steps(jobs: &[&Ties], change: Change) -> Vec<Vec<usize>> {
     }
     others.sort_by_key(|n| (&jobs[*n].line, jobs[*n].has_run));
     let mut steps: Vec<Vec<usize>> = Vec::new();
-    for line in [order, last_jobs, others].concat().chunk_by(|a, b| jobs[*a].line == jobs[*b].line) {
-        match steps.last_mut().filter(|step| step.len() + line.len() <= BATCH_MAX) {
+    for line in [order, last_jobs, others]
+        .concat()
+        .chunk_by(|a, b| jobs[*a].line == jobs[*b].line)
+    {
+        match steps
+            .last_mut()
+            .filter(|step| step.len() + line.len() <= BATCH_MAX)
+        {
             Some(step) => step.extend(line),
             None => steps.extend(line.chunks(BATCH_MAX).map(<[_]>::to_vec)),
         }

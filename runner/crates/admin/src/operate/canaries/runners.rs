@@ -23,9 +23,18 @@ impl LiveRunner {
     /// Its candidate for the module with these kinds. A runner of 0.2 reports neither manifests nor the module's name.
     pub fn trial(&self, kinds: &[Name]) -> Option<Trial> {
         if let Some(report) = &self.report {
-            return report.trials.iter().find(|it| it.kinds.iter().any(|kind| kinds.contains(kind))).cloned();
+            return report
+                .trials
+                .iter()
+                .find(|it| it.kinds.iter().any(|kind| kinds.contains(kind)))
+                .cloned();
         }
-        let seen = self.info.candidates.iter().find(|seen| kinds.contains(&seen.kind))?.clone();
+        let seen = self
+            .info
+            .candidates
+            .iter()
+            .find(|seen| kinds.contains(&seen.kind))?
+            .clone();
         let versions = Versions::of_modules(seen.stable, seen.candidate);
         Some(Trial {
             module: String::new(),
@@ -38,23 +47,30 @@ impl LiveRunner {
 
     /// Its stable version of the module with these kinds, if it reports one.
     pub fn serving(&self, kinds: &[Name]) -> Option<&Serving> {
-        kinds.iter().find_map(|kind| self.report.as_ref()?.versions.get(kind))
+        kinds
+            .iter()
+            .find_map(|kind| self.report.as_ref()?.versions.get(kind))
     }
 
     /// Whether it has both of these recorded versions.
     pub(super) fn has_trial(&self, kinds: &[Name], versions: &Versions) -> bool {
-        self.trial(kinds).is_some_and(|trial| versions.matches(&trial.versions))
+        self.trial(kinds)
+            .is_some_and(|trial| versions.matches(&trial.versions))
     }
 
     /// Whether it has taken all promotions that it will, up to this version of the record. If it still has a promoted version as
     /// a candidate, its directory has ended that promotion.
     pub(super) fn has_taken_promotions(&self, record: u64) -> bool {
-        self.report.as_ref().is_some_and(|report| report.release.is_none() && report.follows >= record)
+        self.report
+            .as_ref()
+            .is_some_and(|report| report.release.is_none() && report.follows >= record)
     }
 
     /// Whether it takes its handlers from the store.
     pub fn has_releases(&self) -> bool {
-        self.report.as_ref().is_some_and(|report| report.release.is_some())
+        self.report
+            .as_ref()
+            .is_some_and(|report| report.release.is_some())
     }
 }
 
@@ -64,11 +80,21 @@ impl LiveRunner {
 /// # Errors
 /// When the store is unavailable.
 pub async fn followed(store: &dyn Store, decided: &Decided) -> Result<Vec<String>, StoreError> {
-    let Decided { kinds, versions, state, record, .. } = decided;
+    let Decided {
+        kinds,
+        versions,
+        state,
+        record,
+        ..
+    } = decided;
     let is_promoted = *state == Some(State::Promoted);
     let is_late = |runner: &&LiveRunner| {
-        let is_behind = runner.report.as_ref().is_some_and(|report| report.follows < *record);
-        runner.serving(kinds).is_some() && (is_behind || is_promoted && runner.has_trial(kinds, versions))
+        let is_behind = runner
+            .report
+            .as_ref()
+            .is_some_and(|report| report.follows < *record);
+        runner.serving(kinds).is_some()
+            && (is_behind || is_promoted && runner.has_trial(kinds, versions))
     };
     let until = monotonic() + FOLLOWED_WITHIN;
     let mut live = fleet::live(store).await?;
@@ -82,23 +108,32 @@ pub async fn followed(store: &dyn Store, decided: &Decided) -> Result<Vec<String
         Some(State::Aborted) | None => versions.is_candidate(&serving.version),
     };
     let (late, others): (Vec<&LiveRunner>, Vec<&LiveRunner>) = live.iter().partition(is_late);
-    let unreached =
-        others.into_iter().filter(|it| it.serving(kinds).is_some_and(|own| is_unreached(it, own)));
+    let unreached = others
+        .into_iter()
+        .filter(|it| it.serving(kinds).is_some_and(|own| is_unreached(it, own)));
     let named = |runners: Vec<&LiveRunner>| {
         let names: Vec<&String> = runners.iter().map(|runner| &runner.info.name).collect();
         (!names.is_empty()).then(|| some(&names))
     };
-    let (candidate, stable, kind) = (versions.candidate_name(), versions.stable_name(), &decided.kind);
+    let (candidate, stable, kind) = (
+        versions.candidate_name(),
+        versions.stable_name(),
+        &decided.kind,
+    );
     let seconds = FOLLOWED_WITHIN.as_secs();
-    let late = named(late)
-        .map(|names| format!("these runners don't follow after {seconds} s, see their logs: {names}"));
+    let late = named(late).map(|names| {
+        format!("these runners don't follow after {seconds} s, see their logs: {names}")
+    });
     let unreached = named(unreached.collect()).map(|names| match state {
         Some(State::Aborted) | None => format!(
             "{candidate} goes on serving as the stable version on {names}. To go back, run: hourhand handler rollback {kind}"
         ),
         Some(_) => format!("this has no effect on runners that lack {candidate} beside {stable}: {names}"),
     });
-    let changes_sql = live.iter().filter_map(|runner| runner.trial(kinds)).any(|trial| trial.changes_sql);
+    let changes_sql = live
+        .iter()
+        .filter_map(|runner| runner.trial(kinds))
+        .any(|trial| trial.changes_sql);
     let in_vain = (*state == Some(State::Shadow) && changes_sql).then(|| SHADOW_OF_SQL.to_owned());
     Ok(late.into_iter().chain(unreached).chain(in_vain).collect())
 }

@@ -107,13 +107,20 @@ pub struct EventOut {
 /// When the store is unavailable.
 pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
     let canaries = Canaries::read(&store.canaries().await?.record)?;
-    let Some(since) = canaries.kinds.values().map(Canary::counts_since).min() else { return Ok(Vec::new()) };
+    let Some(since) = canaries.kinds.values().map(Canary::counts_since).min() else {
+        return Ok(Vec::new());
+    };
     let (minutes, live) = (store.runs_since(since).await?, fleet::live(store).await?);
-    let is_latest =
-        |(key, canary): &(&Name, &Canary)| canaries.latest(&canary.kinds).is_some_and(|(it, _)| it == *key);
+    let is_latest = |(key, canary): &(&Name, &Canary)| {
+        canaries
+            .latest(&canary.kinds)
+            .is_some_and(|(it, _)| it == *key)
+    };
     let out = |(kind, canary)| {
         let mut out = CanaryOut::new(kind, canary, &minutes, &live);
-        out.shadow.iter_mut().for_each(|shadow| shadow.examples.clear());
+        out.shadow
+            .iter_mut()
+            .for_each(|shadow| shadow.examples.clear());
         out
     };
     Ok(canaries.kinds.iter().filter(is_latest).map(out).collect())
@@ -125,10 +132,21 @@ pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
 /// When there is none, or the store is unavailable.
 pub async fn show(store: &dyn Store, name: &Name) -> Result<CanaryOut, CliError> {
     let canaries = Canaries::read(&store.canaries().await?.record)?;
-    let none = || CliError::not_found(format!("{name} has had no canary: `--percent 10` begins one"));
+    let none = || {
+        CliError::not_found(format!(
+            "{name} has had no canary: `--percent 10` begins one"
+        ))
+    };
     let (key, canary) = known(&canaries, name).ok_or_else(none)?;
-    let (minutes, live) = (store.runs_since(canary.counts_since()).await?, fleet::live(store).await?);
-    let kind = if canary.kinds.contains(name) { name } else { key };
+    let (minutes, live) = (
+        store.runs_since(canary.counts_since()).await?,
+        fleet::live(store).await?,
+    );
+    let kind = if canary.kinds.contains(name) {
+        name
+    } else {
+        key
+    };
     let mut canary = CanaryOut::new(kind, canary, &minutes, &live);
     if let Some(shadow) = &mut canary.shadow {
         // Runners remove expired examples from the store only some seconds later.
@@ -148,7 +166,10 @@ impl CanaryOut {
         let Self { kind, kinds, .. } = self;
         match self.module.as_deref().unwrap_or(kind.as_str()) {
             module if kinds.iter().all(|kind| kind.as_str() == module) => module.to_owned(),
-            module => format!("{module} ({})", Vec::from_iter(kinds.iter().map(Name::as_str)).join(", ")),
+            module => format!(
+                "{module} ({})",
+                Vec::from_iter(kinds.iter().map(Name::as_str)).join(", ")
+            ),
         }
     }
 
@@ -160,7 +181,14 @@ impl CanaryOut {
 
     /// The state in lines for people, without anything from a job.
     pub fn lines(&self) -> Vec<String> {
-        let Self { versions, percent, since, runners_with_it, runners, .. } = self;
+        let Self {
+            versions,
+            percent,
+            since,
+            runners_with_it,
+            runners,
+            ..
+        } = self;
         let (candidate, stable) = (versions.candidate_name(), versions.stable_name());
         let (name, state) = (self.name(), self.state.as_str());
         let share = match self.steps {
@@ -172,7 +200,9 @@ impl CanaryOut {
         };
         let mut lines = vec![
             format!("{name}: {state} since {since}, {share}"),
-            format!("candidate {candidate} beside {stable}, on {runners_with_it} of {runners} runners"),
+            format!(
+                "candidate {candidate} beside {stable}, on {runners_with_it} of {runners} runners"
+            ),
         ];
         lines.extend(self.shadow_line());
         lines
@@ -180,7 +210,14 @@ impl CanaryOut {
 
     /// How the candidate compares as a shadow, once it was compared.
     pub fn shadow_line(&self) -> Option<String> {
-        let Shadow { compared, different, left_out, duration_us, memory_bytes, .. } = self.shadow.as_ref()?;
+        let Shadow {
+            compared,
+            different,
+            left_out,
+            duration_us,
+            memory_bytes,
+            ..
+        } = self.shadow.as_ref()?;
         Some(format!(
             "shadow: {compared} job{} compared, {different} different, {left_out} left out; {:.2} times as long; at most \
              {:.1} MiB of memory, stable {:.1} MiB",
@@ -194,12 +231,25 @@ impl CanaryOut {
     /// Jobs that a shadow did differently, a line each.
     pub fn examples(&self) -> Vec<String> {
         let examples = self.shadow.iter().flat_map(|shadow| &shadow.examples);
-        examples.map(|Example { job, difference, .. }| format!("  {job}: {difference}")).collect()
+        examples
+            .map(
+                |Example {
+                     job, difference, ..
+                 }| format!("  {job}: {difference}"),
+            )
+            .collect()
     }
 
     fn new(kind: &Name, canary: &Canary, minutes: &[KindMinute], live: &[LiveRunner]) -> Self {
-        let Canary { kinds, versions, .. } = canary;
-        let Versions { stable, candidate, stable_manifest, .. } = versions.clone();
+        let Canary {
+            kinds, versions, ..
+        } = canary;
+        let Versions {
+            stable,
+            candidate,
+            stable_manifest,
+            ..
+        } = versions.clone();
         let sides = canary.sides(minutes);
         let runs = |side: usize, version: &String| RunsOut {
             version: version.clone(),
@@ -211,9 +261,14 @@ impl CanaryOut {
             slow: sides.against(Ground::Slow)[side].0,
             fat: sides.against(Ground::Fat)[side].0,
         };
-        let runners = || live.iter().filter(|runner| canary.is_of(&runner.info.kinds));
+        let runners = || {
+            live.iter()
+                .filter(|runner| canary.is_of(&runner.info.kinds))
+        };
         let has_it = |runner: &&LiveRunner| {
-            let serves_it = runner.serving(kinds).is_some_and(|own| versions.is_candidate(&own.version));
+            let serves_it = runner
+                .serving(kinds)
+                .is_some_and(|own| versions.is_candidate(&own.version));
             match canary.state {
                 // A runner of 0.2 serves a promoted version as its candidate.
                 State::Promoted if runner.report.is_some() => serves_it,

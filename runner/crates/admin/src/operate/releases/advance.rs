@@ -14,7 +14,8 @@ use crate::json::deploy_bodies::Advance;
 use crate::json::stats_out::FRESH_MS;
 use crate::operate::exit::CliError;
 
-const UNCHECKED: &str = "this version of Hourhand checks no statements or grants before a switch: upgrade it";
+const UNCHECKED: &str =
+    "this version of Hourhand checks no statements or grants before a switch: upgrade it";
 
 /// How far a deploy has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -97,12 +98,21 @@ pub enum RunnerState {
 /// # Errors
 /// When the change has lost the slot, or another release has come meanwhile.
 pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Progress, CliError> {
-    if let Some(percent) = terms.canaries.values().find(|percent| !(1..=100).contains(*percent)) {
-        return Err(CliError::usage(format!("canaries: expected a percentage from 1 to 100, got {percent}")));
+    if let Some(percent) = terms
+        .canaries
+        .values()
+        .find(|percent| !(1..=100).contains(*percent))
+    {
+        return Err(CliError::usage(format!(
+            "canaries: expected a percentage from 1 to 100, got {percent}"
+        )));
     }
     let releases = Record::read(store).await?.canaries.releases;
-    if let Some((own, current)) =
-        releases.list.iter().find(|release| release.id == id).zip(releases.current())
+    if let Some((own, current)) = releases
+        .list
+        .iter()
+        .find(|release| release.id == id)
+        .zip(releases.current())
     {
         return after_switch(store, own, current).await;
     }
@@ -118,23 +128,49 @@ pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Prog
     let runners = Vec::from_iter(reports.iter().map(of));
     if !pending.loading {
         let missing = verify::step(store, &releases, &pending).await?;
-        let stage = if missing.is_empty() { Stage::Verifying } else { Stage::Uploading };
-        return Ok(Progress { stage, release: None, missing, runners, warnings: Vec::new() });
+        let stage = if missing.is_empty() {
+            Stage::Verifying
+        } else {
+            Stage::Uploading
+        };
+        return Ok(Progress {
+            stage,
+            release: None,
+            missing,
+            runners,
+            warnings: Vec::new(),
+        });
     }
     let stage = match stage_of(&runners, RunnerState::Ready, Stage::Loading) {
         Stage::Done if runners.is_empty() && !terms.checked => Stage::NoRunner,
         stage => stage,
     };
     if stage != Stage::Done {
-        return Ok(Progress { stage, release: None, missing: Vec::new(), runners, warnings: Vec::new() });
+        return Ok(Progress {
+            stage,
+            release: None,
+            missing: Vec::new(),
+            runners,
+            warnings: Vec::new(),
+        });
     }
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
     let warnings = warnings::of(store, &releases, &pending.release, &sets).await?;
     if terms.hold || pending.dry_run {
-        return Ok(Progress { stage: Stage::Ready, release: None, missing: Vec::new(), runners, warnings });
+        return Ok(Progress {
+            stage: Stage::Ready,
+            release: None,
+            missing: Vec::new(),
+            runners,
+            warnings,
+        });
     }
     // After a loss of data, runners serve numbers that the store has forgotten.
-    let above = reports.iter().filter_map(|(_, report, _)| report.serves.or(report.part)).max().unwrap_or(0);
+    let above = reports
+        .iter()
+        .filter_map(|(_, report, _)| report.serves.or(report.part))
+        .max()
+        .unwrap_or(0);
     let switched = update(store, |record| {
         let before = record.canaries.releases.current().cloned();
         // A repeat of this step may have overtaken it.
@@ -143,27 +179,62 @@ pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Prog
             record.canaries.switch(&sets, record.now_ms, above)?;
             start_canaries(record, &pending.release, &terms.canaries);
         }
-        Ok((before, record.canaries.releases.current().unwrap_or(&pending.release).clone()))
+        Ok((
+            before,
+            record
+                .canaries
+                .releases
+                .current()
+                .unwrap_or(&pending.release)
+                .clone(),
+        ))
     });
     let (before, current) = switched.await?;
     note_switch(store, before.as_ref(), Some(&current), Some(&current.by)).await;
     let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
-    Ok(Progress { stage, release: Some(current.number), missing: Vec::new(), runners, warnings })
+    Ok(Progress {
+        stage,
+        release: Some(current.number),
+        missing: Vec::new(),
+        runners,
+        warnings,
+    })
 }
 
 fn start_canaries(record: &mut Record, release: &Release, percents: &BTreeMap<String, u8>) {
     for (name, candidate) in &release.candidates {
-        let Some(ramp) = percents.get(name).copied().map(Ramp::fixed) else { continue };
-        let canary = Canary::new(candidate.versions.clone(), ramp, record.now_ms, record.version + 1);
-        record.canaries.begin(&candidate.kinds, canary.of_module(Some(name.clone())), &release.by);
+        let Some(ramp) = percents.get(name).copied().map(Ramp::fixed) else {
+            continue;
+        };
+        let canary = Canary::new(
+            candidate.versions.clone(),
+            ramp,
+            record.now_ms,
+            record.version + 1,
+        );
+        record.canaries.begin(
+            &candidate.kinds,
+            canary.of_module(Some(name.clone())),
+            &release.by,
+        );
     }
 }
 
-async fn after_switch(store: &dyn Store, own: &Release, current: &Release) -> Result<Progress, CliError> {
+async fn after_switch(
+    store: &dyn Store,
+    own: &Release,
+    current: &Release,
+) -> Result<Progress, CliError> {
     let of = |reported: &Reported| runner(reported, &own.what, current.id, Some(current.number));
     let runners = Vec::from_iter(reports(store, None).await?.iter().map(of));
     let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
-    Ok(Progress { stage, release: Some(own.number), missing: Vec::new(), runners, warnings: Vec::new() })
+    Ok(Progress {
+        stage,
+        release: Some(own.number),
+        missing: Vec::new(),
+        runners,
+        warnings: Vec::new(),
+    })
 }
 
 /// The name, the report and the notes of a runner.
@@ -175,18 +246,31 @@ async fn reports(store: &dyn Store, since_ms: Option<u64>) -> Result<Vec<Reporte
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
     let mut all = store.registered().await?;
     if since_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) < FRESH_MS) {
-        all.sessions.iter_mut().for_each(|seen| seen.beat_ms = now_ms);
+        all.sessions
+            .iter_mut()
+            .for_each(|seen| seen.beat_ms = now_ms);
     }
     let live = report::live(&all.sessions, &all.reports, now_ms).into_iter();
     Ok(live
-        .filter_map(|it| it.report.and_then(|report| Some((it.info.name, report.release?, report.notes))))
+        .filter_map(|it| {
+            it.report
+                .and_then(|report| Some((it.info.name, report.release?, report.notes)))
+        })
         .collect())
 }
 
 /// How far a runner is with the release that has this id, and this number once it is current. A failure that a runner
 /// has already stops a deploy, but no change that goes back.
-fn runner((name, report, notes): &Reported, what: &What, id: u64, number: Option<u64>) -> RunnerProgress {
-    let next = report.next.as_ref().filter(|(next, _)| *next == id || Some(*next) == number);
+fn runner(
+    (name, report, notes): &Reported,
+    what: &What,
+    id: u64,
+    number: Option<u64>,
+) -> RunnerProgress {
+    let next = report
+        .next
+        .as_ref()
+        .filter(|(next, _)| *next == id || Some(*next) == number);
     let goes_back = !what.is_deploy();
     let serves_none = report.serves.or(report.part).is_none();
     let whole = number.is_some() && report.serves == number;
@@ -199,7 +283,11 @@ fn runner((name, report, notes): &Reported, what: &What, id: u64, number: Option
         Some(report::Progress::Failed(why))
             if goes_back && (serves_none || number.is_some() && report.part == number) =>
         {
-            let how_much = if serves_none { "nothing" } else { "only a part" };
+            let how_much = if serves_none {
+                "nothing"
+            } else {
+                "only a part"
+            };
             notes.push(format!("it serves {how_much} of the release: {why}"));
             notes.push("schedules may stay as they were until a runner serves the whole release: see `hourhand cron list`".into());
             (RunnerState::Serving, None)
@@ -213,17 +301,29 @@ fn runner((name, report, notes): &Reported, what: &What, id: u64, number: Option
     };
     let notes = match state {
         RunnerState::Serving => notes,
-        RunnerState::Ready if !goes_back && number.is_none() => {
-            report.warnings.clone().unwrap_or_else(|| vec![UNCHECKED.to_owned()])
-        }
+        RunnerState::Ready if !goes_back && number.is_none() => report
+            .warnings
+            .clone()
+            .unwrap_or_else(|| vec![UNCHECKED.to_owned()]),
         _ => Vec::new(),
     };
-    RunnerProgress { name: name.clone(), state, whole, reason, notes }
+    RunnerProgress {
+        name: name.clone(),
+        state,
+        whole,
+        reason,
+        notes,
+    }
 }
 
 fn stage_of(runners: &[RunnerProgress], goal: RunnerState, meanwhile: Stage) -> Stage {
     match runners {
-        _ if runners.iter().any(|runner| runner.state == RunnerState::Failed) => Stage::Failed,
+        _ if runners
+            .iter()
+            .any(|runner| runner.state == RunnerState::Failed) =>
+        {
+            Stage::Failed
+        }
         _ if runners.iter().all(|runner| runner.state == goal) => Stage::Done,
         _ => meanwhile,
     }

@@ -14,16 +14,40 @@ pub async fn note_switch(
     after: Option<&Release>,
     source: Option<&str>,
 ) {
-    let Some(after) = after.filter(|after| before.is_none_or(|it| it.number != after.number)) else { return };
+    let Some(after) = after.filter(|after| before.is_none_or(|it| it.number != after.number))
+    else {
+        return;
+    };
     let both = Vec::from_iter(before.into_iter().chain([after]));
-    let (mut text, mut kinds) = (format!("release {}: {}", after.number, after.what), BTreeSet::new());
-    text.extend(after.message.iter().map(|message| format!(" \"{message}\"")));
+    let (mut text, mut kinds) = (
+        format!("release {}: {}", after.number, after.what),
+        BTreeSet::new(),
+    );
+    text.extend(
+        after
+            .message
+            .iter()
+            .map(|message| format!(" \"{message}\"")),
+    );
     if let Ok(sets) = files::read_sets(store, &both).await {
         let changes = Changes::between(before, after, &sets);
         text.push_str(&format!(" ({})", changes.in_short()));
-        let names = [changes.added, changes.changed, changes.removed, changes.candidates].concat();
-        let modules = both.iter().filter_map(|release| release.modules(&sets)).flatten();
-        kinds.extend(modules.filter(|(name, _)| names.contains(name)).flat_map(|(_, module)| module.kinds));
+        let names = [
+            changes.added,
+            changes.changed,
+            changes.removed,
+            changes.candidates,
+        ]
+        .concat();
+        let modules = both
+            .iter()
+            .filter_map(|release| release.modules(&sets))
+            .flatten();
+        kinds.extend(
+            modules
+                .filter(|(name, _)| names.contains(name))
+                .flat_map(|(_, module)| module.kinds),
+        );
     }
     let mut event = Event::new(Sort::Release, after.number.to_string(), text);
     event.by = source.map(operator_of);

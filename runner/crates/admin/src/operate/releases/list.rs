@@ -90,12 +90,24 @@ pub async fn read(store: &dyn Store) -> Result<(Canaries, Sets), CliError> {
 /// # Errors
 /// As [`read`].
 pub async fn all(store: &dyn Store) -> Result<Listing, CliError> {
-    let Record { mut canaries, now_ms, .. } = Record::read(store).await?;
-    let pending = canaries.releases.pending.take().and_then(|pending| Holder::of(&pending, now_ms));
+    let Record {
+        mut canaries,
+        now_ms,
+        ..
+    } = Record::read(store).await?;
+    let pending = canaries
+        .releases
+        .pending
+        .take()
+        .and_then(|pending| Holder::of(&pending, now_ms));
     let (releases, list) = (&canaries.releases, &canaries.releases.list);
     let sets = files::read_sets(store, &Vec::from_iter(list)).await?;
-    let reports = fleet::live(store).await?.into_iter().filter_map(|runner| runner.report?.release);
-    let mut keys = Vec::from_iter(reports.map(|it| it.keys.iter().flat_map(|key| key.parse()).collect()));
+    let reports = fleet::live(store)
+        .await?
+        .into_iter()
+        .filter_map(|runner| runner.report?.release);
+    let mut keys =
+        Vec::from_iter(reports.map(|it| it.keys.iter().flat_map(|key| key.parse()).collect()));
     keys.dedup();
     let out = |at: usize| ReleaseOut::new(&list[at], list[..at].last(), &sets, &canaries, &keys);
     Ok(Listing {
@@ -103,9 +115,12 @@ pub async fn all(store: &dyn Store) -> Result<Listing, CliError> {
         cursor: None,
         pending,
         rollback_to: match releases.plan(&Change::Rollback { to: None }, 0, "", &sets) {
-            Ok(next @ Release { what: What::Rollback(number), .. }) if !is_refused(&next, &keys) => {
-                Some(number)
-            }
+            Ok(
+                next @ Release {
+                    what: What::Rollback(number),
+                    ..
+                },
+            ) if !is_refused(&next, &keys) => Some(number),
             _ => None,
         },
         bytes: bytes_of(&releases.files(&sets)),
@@ -114,8 +129,10 @@ pub async fn all(store: &dyn Store) -> Result<Listing, CliError> {
 
 /// `keys` has the `deploy_keys` of each runner.
 fn is_refused(release: &Release, keys: &[Vec<PublicKey>]) -> bool {
-    let fails =
-        |set| keys.iter().any(|keys| check_signature(keys, set, release.signatures.get(set)).is_err());
+    let fails = |set| {
+        keys.iter()
+            .any(|keys| check_signature(keys, set, release.signatures.get(set)).is_err())
+    };
     release.sets().into_iter().any(fails)
 }
 
@@ -129,12 +146,14 @@ impl ReleaseOut {
     ) -> Self {
         let module = |(name, module): (String, Module)| {
             let candidate = release.candidates.get(&name);
-            let canary = candidate.and_then(|candidate| canaries.of(&candidate.kinds, &candidate.versions));
+            let canary =
+                candidate.and_then(|candidate| canaries.of(&candidate.kinds, &candidate.versions));
             ModuleOut {
                 version: module.version().full_name(),
                 kinds: module.kinds,
                 pinned: release.pins.contains_key(&name),
-                candidate: candidate.and_then(|it| Some(it.place.module(&name, sets)?.version().full_name())),
+                candidate: candidate
+                    .and_then(|it| Some(it.place.module(&name, sets)?.version().full_name())),
                 canary: canary.map(|canary| canary.state.as_str().to_owned()),
                 name,
             }
@@ -153,7 +172,12 @@ impl ReleaseOut {
                 true => Changes::between(before, release, sets),
                 false => Changes::default(),
             },
-            modules: release.modules(sets).into_iter().flatten().map(module).collect(),
+            modules: release
+                .modules(sets)
+                .into_iter()
+                .flatten()
+                .map(module)
+                .collect(),
         }
     }
 }

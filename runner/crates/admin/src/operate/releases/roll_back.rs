@@ -30,7 +30,9 @@ pub async fn roll_back(
     check_current(store, from).await?;
     let request = Begin::new(Change::Rollback { to: None })?;
     if let Begun::Busy(Holder { what, by, .. }) = begin(store, &request, by, settings).await? {
-        return Err(CliError::conflict(format!("the {what} by {by} is under way: nothing was done")));
+        return Err(CliError::conflict(format!(
+            "the {what} by {by} is under way: nothing was done"
+        )));
     }
     let switched = switch(store, request.id, from).await;
     if switched.is_err() {
@@ -41,7 +43,10 @@ pub async fn roll_back(
 
 async fn check_current(store: &dyn Store, from: u64) -> Result<(), CliError> {
     let releases = Record::read(store).await?.canaries.releases;
-    if releases.current().is_none_or(|current| current.number != from) {
+    if releases
+        .current()
+        .is_none_or(|current| current.number != from)
+    {
         return Err(CliError::conflict(format!(
             "release {from} is no longer the current one: nothing was done"
         )));
@@ -54,7 +59,12 @@ async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, Cl
     check_current(store, from).await?;
     let until = monotonic() + WITHIN;
     loop {
-        let Progress { stage, release, runners, .. } = advance(store, id, &Advance::default()).await?;
+        let Progress {
+            stage,
+            release,
+            runners,
+            ..
+        } = advance(store, id, &Advance::default()).await?;
         if !matches!(stage, Stage::Done | Stage::Failed | Stage::Uploading) && monotonic() < until {
             tokio::time::sleep(PAUSE).await;
             continue;
@@ -62,8 +72,14 @@ async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, Cl
         let mut lines = Vec::new();
         for runner in runners {
             let is_loading = runner.state == RunnerState::Loading;
-            let late = runner.reason.or(is_loading.then(|| "it is still loading".to_owned()));
-            lines.extend(late.iter().chain(&runner.notes).map(|line| format!("{}: {line}", runner.name)));
+            let late = runner
+                .reason
+                .or(is_loading.then(|| "it is still loading".to_owned()));
+            lines.extend(
+                late.iter()
+                    .chain(&runner.notes)
+                    .map(|line| format!("{}: {line}", runner.name)),
+            );
         }
         if release.is_some() {
             return Ok(lines);

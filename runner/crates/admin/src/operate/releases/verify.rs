@@ -26,17 +26,44 @@ pub(super) async fn ask_for_sets(
 ) -> Result<bool, CliError> {
     let needed = match change {
         Change::Unpin { .. } => 0,
-        Change::Deploy { .. } | Change::Candidate { .. } | Change::Promote {} | Change::Abort {} => 1,
+        Change::Deploy { .. }
+        | Change::Candidate { .. }
+        | Change::Promote {}
+        | Change::Abort {} => 1,
         _ => releases.list.len(),
     };
-    let mut lost = Vec::from_iter(releases.list.iter().rev().take(needed).flat_map(|it| it.sets()));
+    let mut lost = Vec::from_iter(
+        releases
+            .list
+            .iter()
+            .rev()
+            .take(needed)
+            .flat_map(|it| it.sets()),
+    );
     lost.retain(|set| !sets.contains_key(set));
-    if lost.is_empty() || !fleet::live(store).await?.iter().any(|runner| runner.has_releases()) {
+    if lost.is_empty()
+        || !fleet::live(store)
+            .await?
+            .iter()
+            .any(|runner| runner.has_releases())
+    {
         return Ok(false);
     }
     // After each write of the record, runners restore the files that are not listed as whole.
-    for (hash, listed) in files::catalog(store).await?.into_iter().filter(|(hash, _)| lost.contains(&hash)) {
-        files::list(store, &[&File { hash, bytes: listed.bytes }], false).await?;
+    for (hash, listed) in files::catalog(store)
+        .await?
+        .into_iter()
+        .filter(|(hash, _)| lost.contains(&hash))
+    {
+        files::list(
+            store,
+            &[&File {
+                hash,
+                bytes: listed.bytes,
+            }],
+            false,
+        )
+        .await?;
     }
     Record::read(store).await?.write(store).await?;
     let until = monotonic() + RESTORED_WITHIN;
@@ -56,14 +83,22 @@ pub(super) async fn step(
 ) -> Result<Vec<MissingFile>, CliError> {
     let id = pending.release.id;
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
-    if let Some(set) = pending.release.sets().into_iter().find(|set| !sets.contains_key(set)) {
+    if let Some(set) = pending
+        .release
+        .sets()
+        .into_iter()
+        .find(|set| !sets.contains_key(set))
+    {
         return Err(CliError::conflict(format!(
             "the store has lost set {}: run the command again",
             set.short()
         )));
     }
-    let (used, mut catalog, until) =
-        (releases.files(&sets), files::catalog(store).await?, monotonic() + STEP);
+    let (used, mut catalog, until) = (
+        releases.files(&sets),
+        files::catalog(store).await?,
+        monotonic() + STEP,
+    );
     for (hash, listed) in catalog.clone() {
         match used.get(&hash) {
             Some((_, file)) if file.bytes == listed.bytes => continue,
@@ -77,17 +112,35 @@ pub(super) async fn step(
         };
         // A later holder of the slot may need this file.
         renew(store, id, |_| ()).await?;
-        files::remove(store, &File { hash, bytes: listed.bytes }).await?;
+        files::remove(
+            store,
+            &File {
+                hash,
+                bytes: listed.bytes,
+            },
+        )
+        .await?;
         if monotonic() > until {
             return Ok(Vec::new());
         }
     }
 
     let needed = Vec::from_iter(pending.release.files(&sets).into_values());
-    let is_whole = |file: &File| catalog.get(&file.hash).is_some_and(|listed| listed.is_whole);
+    let is_whole = |file: &File| {
+        catalog
+            .get(&file.hash)
+            .is_some_and(|listed| listed.is_whole)
+    };
     let (mut missing, mut verified) = (Vec::new(), pending.verified);
-    if needed.iter().any(|(_, file)| !catalog.contains_key(&file.hash)) {
-        missing.extend(needed.iter().filter(|(_, file)| !catalog.contains_key(&file.hash)));
+    if needed
+        .iter()
+        .any(|(_, file)| !catalog.contains_key(&file.hash))
+    {
+        missing.extend(
+            needed
+                .iter()
+                .filter(|(_, file)| !catalog.contains_key(&file.hash)),
+        );
         verified = 0;
     } else {
         for named @ (_, file) in needed.iter().skip(verified) {
@@ -102,9 +155,16 @@ pub(super) async fn step(
             }
         }
     }
-    renew(store, id, |pending| (pending.verified, pending.loading) = (verified, verified >= needed.len()))
-        .await?;
-    files::list(store, &Vec::from_iter(missing.iter().map(|(_, file)| file)), false).await?;
+    renew(store, id, |pending| {
+        (pending.verified, pending.loading) = (verified, verified >= needed.len())
+    })
+    .await?;
+    files::list(
+        store,
+        &Vec::from_iter(missing.iter().map(|(_, file)| file)),
+        false,
+    )
+    .await?;
     let out = |(name, File { hash, bytes }): &(String, File)| MissingFile {
         name: name.clone(),
         hash: hash.clone(),
@@ -123,9 +183,19 @@ pub(super) async fn remove_upload(store: &dyn Store, id: u64) -> Result<(), CliE
     }
     releases.pending = None;
     let used = releases.files(&files::read_sets(store, &Vec::from_iter(releases.all())).await?);
-    for (hash, listed) in uploaded.into_iter().filter(|(hash, _)| !used.contains_key(hash)) {
+    for (hash, listed) in uploaded
+        .into_iter()
+        .filter(|(hash, _)| !used.contains_key(hash))
+    {
         slot(&mut Record::read(store).await?.canaries.releases, id)?;
-        files::remove(store, &File { hash, bytes: listed.bytes }).await?;
+        files::remove(
+            store,
+            &File {
+                hash,
+                bytes: listed.bytes,
+            },
+        )
+        .await?;
     }
     Ok(())
 }

@@ -24,15 +24,29 @@ pub(super) async fn of(
     with_directories.retain(|runner| !runner.has_releases());
     let mut warnings = unserved_schedules(store, next, sets, &with_directories).await?;
     warnings.extend(kept_schedules(store, &changes.schedules_removed, &with_directories).await?);
-    warnings.extend(changes.changed.iter().filter_map(|name| undone_promotion(name, releases, next, sets)));
+    warnings.extend(
+        changes
+            .changed
+            .iter()
+            .filter_map(|name| undone_promotion(name, releases, next, sets)),
+    );
     Ok(warnings)
 }
 
 /// A warning if the directory has a version of this module from before its promotion.
-fn undone_promotion(name: &str, releases: &Releases, next: &Release, sets: &Sets) -> Option<String> {
+fn undone_promotion(
+    name: &str,
+    releases: &Releases,
+    next: &Release,
+    sets: &Sets,
+) -> Option<String> {
     releases.current()?.promoted.get(name)?;
     let version = |release: &Release| Some(release.place(name).module(name, sets)?.version());
-    let number = releases.list.iter().find(|release| version(release) == version(next))?.number;
+    let number = releases
+        .list
+        .iter()
+        .find(|release| version(release) == version(next))?
+        .number;
     Some(format!(
         "{name} goes back from its promoted version to that of release {number}: put the promoted files into the directory"
     ))
@@ -49,13 +63,22 @@ async fn unserved_schedules(
         return Ok(Vec::new());
     };
     let text = files::read(store, file).await?.unwrap_or_default();
-    let mut served = Vec::from_iter(next.modules(sets).into_iter().flatten().flat_map(|(_, it)| it.kinds));
+    let mut served = Vec::from_iter(
+        next.modules(sets)
+            .into_iter()
+            .flatten()
+            .flat_map(|(_, it)| it.kinds),
+    );
     served.extend(others.iter().flat_map(|runner| runner.info.kinds.clone()));
-    let schedules = schedules_file::parse(&String::from_utf8_lossy(&text)).schedules.into_iter();
+    let schedules = schedules_file::parse(&String::from_utf8_lossy(&text))
+        .schedules
+        .into_iter();
     Ok(schedules
         .filter_map(|(name, schedule)| Some((name, schedule?.kind)))
         .filter(|(_, kind)| !served.iter().any(|served| covers(served, kind.as_str())))
-        .map(|(name, kind)| format!("schedule {name}: no handler has the kind {kind}, so its jobs will wait"))
+        .map(|(name, kind)| {
+            format!("schedule {name}: no handler has the kind {kind}, so its jobs will wait")
+        })
         .collect())
 }
 
@@ -69,10 +92,21 @@ async fn kept_schedules(
         return Ok(Vec::new());
     }
     let all = Page::all(|cursor| store.schedules(cursor)).await?;
-    let warnings = all.iter().filter(|it| removed.contains(&it.name.to_string())).filter_map(|stored| {
-        let Origin::Declared(declared) = Record::read(stored).ok()?.origin else { return None };
-        let by = declared.upheld.iter().find(|by| others.iter().any(|it| it.info.name == by.runner))?;
-        Some(format!("schedule {} keeps firing: remove it from {} too", stored.name, by.home))
-    });
+    let warnings = all
+        .iter()
+        .filter(|it| removed.contains(&it.name.to_string()))
+        .filter_map(|stored| {
+            let Origin::Declared(declared) = Record::read(stored).ok()?.origin else {
+                return None;
+            };
+            let by = declared
+                .upheld
+                .iter()
+                .find(|by| others.iter().any(|it| it.info.name == by.runner))?;
+            Some(format!(
+                "schedule {} keeps firing: remove it from {} too",
+                stored.name, by.home
+            ))
+        });
     Ok(warnings.collect())
 }

@@ -33,14 +33,19 @@ impl Listed {
         for stored in store.schedules_named(std::slice::from_ref(name)).await? {
             match Record::read(&stored) {
                 Ok(record) if record.is_removed() => {}
-                Ok(record) => schedules.push((stored.name, follow(store, name, record, now_ms).await?)),
+                Ok(record) => {
+                    schedules.push((stored.name, follow(store, name, record, now_ms).await?))
+                }
                 Err(error) => unreadable.push((stored.name, error)),
             }
         }
         // Without a record, it may be in the file that is rejected.
-        let may_be_in_file = schedules.iter().all(|(_, record)| is_in_file(record)) && unreadable.is_empty();
+        let may_be_in_file =
+            schedules.iter().all(|(_, record)| is_in_file(record)) && unreadable.is_empty();
         let mut listed = Self::of(store, schedules, unreadable, now_ms).await?;
-        listed.broken.retain(|it| it.name == name.as_str() || it.name == SCHEDULES_FILE && may_be_in_file);
+        listed
+            .broken
+            .retain(|it| it.name == name.as_str() || it.name == SCHEDULES_FILE && may_be_in_file);
         Ok(listed)
     }
 
@@ -50,14 +55,19 @@ impl Listed {
         unreadable: Unreadable,
         now_ms: u64,
     ) -> Result<Self, StoreError> {
-        let unreadable = unreadable.into_iter().map(|(name, error)| (name, why(error)));
+        let unreadable = unreadable
+            .into_iter()
+            .map(|(name, error)| (name, why(error)));
         // Parsing is the slowest part of a long list, and many schedules share their times.
         let mut parsed = HashMap::new();
-        let without_times = schedules.iter().filter_map(|(name, Record { schedule, .. })| {
-            let error =
-                parsed.entry((&schedule.cron, &schedule.tz)).or_insert_with(|| schedule.times().err());
-            error.clone().map(|error| (name.clone(), error))
-        });
+        let without_times = schedules
+            .iter()
+            .filter_map(|(name, Record { schedule, .. })| {
+                let error = parsed
+                    .entry((&schedule.cron, &schedule.tz))
+                    .or_insert_with(|| schedule.times().err());
+                error.clone().map(|error| (name.clone(), error))
+            });
         let stored = |(name, error): (Name, _)| BrokenSchedule {
             name: name.into(),
             error,
@@ -72,8 +82,14 @@ impl Listed {
             runners => runners?,
         };
         for runner in runners {
-            for RejectedSchedule { name, error, is_stored } in runner.report.unwrap_or_default().schedules {
-                let is_same = |it: &BrokenSchedule| it.error == error || is_stored && it.runner.is_none();
+            for RejectedSchedule {
+                name,
+                error,
+                is_stored,
+            } in runner.report.unwrap_or_default().schedules
+            {
+                let is_same =
+                    |it: &BrokenSchedule| it.error == error || is_stored && it.runner.is_none();
                 if let Some(same) = broken.iter_mut().find(|it| it.name == name && is_same(it)) {
                     same.runners.push(runner.info.name.clone());
                     continue;
@@ -84,12 +100,22 @@ impl Listed {
                             && record.fires_after(now_ms)
                     });
                 let runners = vec![runner.info.name.clone()];
-                broken.push(BrokenSchedule { name, error, runner: runners.first().cloned(), runners, fires });
+                broken.push(BrokenSchedule {
+                    name,
+                    error,
+                    runner: runners.first().cloned(),
+                    runners,
+                    fires,
+                });
             }
         }
         broken.sort_by(|a, b| a.name.cmp(&b.name));
         broken.dedup();
-        Ok(Self { schedules, broken, now_ms })
+        Ok(Self {
+            schedules,
+            broken,
+            now_ms,
+        })
     }
 
     /// The record of [`named`](Self::named).
@@ -99,7 +125,9 @@ impl Listed {
     pub fn record(&self, name: &Name) -> Result<&Record, CliError> {
         match (self.schedules.first(), self.broken.first()) {
             (Some((_, record)), _) => Ok(record),
-            (None, Some(broken)) if broken.runner.is_none() => Err(CliError::failed(broken.error.clone())),
+            (None, Some(broken)) if broken.runner.is_none() => {
+                Err(CliError::failed(broken.error.clone()))
+            }
             (None, Some(broken)) => Err(unknown(name).and(&broken.to_string())),
             (None, None) => Err(unknown(name)),
         }

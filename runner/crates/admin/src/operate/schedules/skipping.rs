@@ -31,17 +31,31 @@ impl Skipping {
         record: &Record,
         now_ms: u64,
     ) -> Result<Option<Self>, StoreError> {
-        let Some(found) = Self::in_record(name, record, now_ms) else { return Ok(None) };
+        let Some(found) = Self::in_record(name, record, now_ms) else {
+            return Ok(None);
+        };
         Ok(holder_of(store, name, record, now_ms).await?.map(|_| found))
     }
 
     fn in_record(name: &Name, record: &Record, now_ms: u64) -> Option<Self> {
         (record.schedule.overlap == Overlap::Skip && !record.paused).then_some(())?;
-        let Holder { id: job, since_ms, .. } = record.last_holder(name, now_ms)?;
+        let Holder {
+            id: job, since_ms, ..
+        } = record.last_holder(name, now_ms)?;
         let skipped = record.count_due(name, &record.schedule.times().ok()?, since_ms, now_ms);
-        let enough = if since_ms + LONG_MS <= now_ms { 1 } else { SKIPPED_MIN };
+        let enough = if since_ms + LONG_MS <= now_ms {
+            1
+        } else {
+            SKIPPED_MIN
+        };
         let kind = record.schedule.kind.clone();
-        (skipped >= enough).then(|| Self { schedule: name.clone(), kind, job, since_ms, skipped })
+        (skipped >= enough).then(|| Self {
+            schedule: name.clone(),
+            kind,
+            job,
+            since_ms,
+            skipped,
+        })
     }
 
     /// Of the schedules that these events are about, those that still skip their times.
@@ -51,13 +65,17 @@ impl Skipping {
         now_ms: u64,
     ) -> Result<Vec<Self>, StoreError> {
         let open = crate::observe::events::open(events, Sort::ScheduleSkipped);
-        let names: Vec<Name> = open.filter_map(|event| Name::new(&event.name).ok()).collect();
+        let names: Vec<Name> = open
+            .filter_map(|event| Name::new(&event.name).ok())
+            .collect();
         if names.is_empty() {
             return Ok(Vec::new());
         }
         let mut found = Vec::new();
         for stored in store.schedules_named(&names).await? {
-            let Ok(record) = Record::read(&stored) else { continue };
+            let Ok(record) = Record::read(&stored) else {
+                continue;
+            };
             found.extend(Self::of(store, &stored.name, &record, now_ms).await?);
         }
         Ok(found)
@@ -65,7 +83,12 @@ impl Skipping {
 
     /// Each blocking job counts once.
     pub fn event(&self) -> Event {
-        let Self { schedule, job, since_ms, .. } = self;
+        let Self {
+            schedule,
+            job,
+            since_ms,
+            ..
+        } = self;
         let text = format!("schedule {schedule} skips its times, because job {job} has not ended");
         Event::new(Sort::ScheduleSkipped, schedule.as_str(), text).after(*since_ms)
     }

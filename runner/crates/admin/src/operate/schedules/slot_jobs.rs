@@ -24,8 +24,12 @@ pub async fn job_of(
     queue: &Name,
     slot_ms: u64,
 ) -> Result<SlotJob, StoreError> {
-    let Some(id) = slot_id(name, slot_ms) else { return Ok(SlotJob::Gone) };
-    let Some(view) = store.find(Some(queue), &id).await?.pop() else { return Ok(SlotJob::Gone) };
+    let Some(id) = slot_id(name, slot_ms) else {
+        return Ok(SlotJob::Gone);
+    };
+    let Some(view) = store.find(Some(queue), &id).await?.pop() else {
+        return Ok(SlotJob::Gone);
+    };
     Ok(if view.state == State::Cancelled {
         SlotJob::Gone
     } else if view.state.is_finished() {
@@ -43,7 +47,10 @@ pub async fn job_of(
 
 /// Whether a job has had a run before its current lease, if any.
 pub async fn has_run(store: &dyn FindJobs, view: &JobView) -> Result<bool, StoreError> {
-    let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
+    let job = JobRef {
+        queue: view.job.queue.clone(),
+        id: view.job.id.clone(),
+    };
     Ok(store.life(&job).await?.is_some_and(|life| life.has_run))
 }
 
@@ -54,8 +61,8 @@ pub fn is_job_of(name: &Name, schedule: &Schedule, job: &Job) -> bool {
     let has_moved = (job.source == source_of(name) || overlap == Some(WAIT))
         && BatchScope::of(&job.meta) == schedule.scope;
     // A handler may have passed its own metadata on.
-    let is_own =
-        value(&job.meta, META_SCHEDULE) == Some(name.as_str()) && value(&job.meta, META_PARENT).is_none();
+    let is_own = value(&job.meta, META_SCHEDULE) == Some(name.as_str())
+        && value(&job.meta, META_PARENT).is_none();
     is_own && overlap != Some(Overlap::Allow.as_str()) && (job.queue == schedule.queue || has_moved)
 }
 
@@ -66,12 +73,22 @@ pub async fn holder_of(
     record: &Record,
     now_ms: u64,
 ) -> Result<Option<Holder>, StoreError> {
-    let Some(holder) = record.last_holder(name, now_ms) else { return Ok(None) };
-    let Some(view) = store.find(Some(&holder.queue), &holder.id).await?.pop() else { return Ok(None) };
+    let Some(holder) = record.last_holder(name, now_ms) else {
+        return Ok(None);
+    };
+    let Some(view) = store.find(Some(&holder.queue), &holder.id).await?.pop() else {
+        return Ok(None);
+    };
     // A requeued job must take the schedule again: its ordering key may be with a job that waits for the schedule.
     let has_ended = view.state.is_finished()
-        || view.job.deadline_ms().is_some_and(|deadline_ms| deadline_ms < now_ms)
-        || view.history.iter().any(|it| it.event == "requeued" && it.at_us / 1_000 > holder.since_ms);
+        || view
+            .job
+            .deadline_ms()
+            .is_some_and(|deadline_ms| deadline_ms < now_ms)
+        || view
+            .history
+            .iter()
+            .any(|it| it.event == "requeued" && it.at_us / 1_000 > holder.since_ms);
     let holds = view.state == State::Running || !has_ended && has_run(store, &view).await?;
     Ok((holds && is_job_of(name, &record.schedule, &view.job)).then_some(holder))
 }
@@ -83,9 +100,18 @@ pub async fn jobs_of(
     record: &Record,
     wanted: impl Fn(u64) -> bool,
 ) -> Result<Vec<(u64, SlotJob)>, StoreError> {
-    let slots: Vec<u64> = record.waiting.iter().copied().filter(|slot| wanted(*slot)).collect();
-    let jobs = stream::iter(slots)
-        .map(|slot| async move { Ok((slot, job_of(store, name, &record.schedule.queue, slot).await?)) });
+    let slots: Vec<u64> = record
+        .waiting
+        .iter()
+        .copied()
+        .filter(|slot| wanted(*slot))
+        .collect();
+    let jobs = stream::iter(slots).map(|slot| async move {
+        Ok((
+            slot,
+            job_of(store, name, &record.schedule.queue, slot).await?,
+        ))
+    });
     jobs.buffered(AT_ONCE).try_collect().await
 }
 
@@ -107,7 +133,10 @@ pub async fn follow_next(
     now_ms: u64,
 ) -> Result<Vec<(Name, Record)>, StoreError> {
     let followed = stream::iter(schedules).map(|(name, record)| async move {
-        let jobs = jobs_of(store, &name, &record, |slot| !record.has_ended(slot) || slot > now_ms).await?;
+        let jobs = jobs_of(store, &name, &record, |slot| {
+            !record.has_ended(slot) || slot > now_ms
+        })
+        .await?;
         let record = record.following(&name, &jobs, now_ms);
         Ok((name, record))
     });
@@ -127,8 +156,16 @@ pub async fn piling_up<'a>(
     if !schedules.iter().any(|(_, record)| is_unbounded(record)) {
         return Ok(Vec::new());
     }
-    let (counts, sessions) = (store.counts_of(Counted::Busy).await?, store.sessions().await?);
-    let paused: Vec<&Name> = counts.queues.iter().filter(|of| of.paused).map(|of| &of.queue).collect();
+    let (counts, sessions) = (
+        store.counts_of(Counted::Busy).await?,
+        store.sessions().await?,
+    );
+    let paused: Vec<&Name> = counts
+        .queues
+        .iter()
+        .filter(|of| of.paused)
+        .map(|of| &of.queue)
+        .collect();
     // Without any runner, `missed` applies.
     let has_runners = serving(&sessions, counts.now_ms).next().is_some();
     let runners = fleet::live(store).await?;
@@ -138,11 +175,17 @@ pub async fn piling_up<'a>(
         if paused.contains(&queue) {
             piling.push((name, format!("queue {queue} is paused")));
         } else if has_runners && !is_lane_served(kind, queue, &sessions, counts.now_ms) {
-            piling.push((name, format!("no live runner serves kind {kind} in queue {queue}")));
+            piling.push((
+                name,
+                format!("no live runner serves kind {kind} in queue {queue}"),
+            ));
         } else if let Why::Database(Delay::UnavailableDatabase | Delay::UnavailableOrigin, _) =
             why_waiting(&record.lane(), None, &runners)
         {
-            piling.push((name, format!("a database or server of kind {kind} is unavailable")));
+            piling.push((
+                name,
+                format!("a database or server of kind {kind} is unavailable"),
+            ));
         }
     }
     Ok(piling)

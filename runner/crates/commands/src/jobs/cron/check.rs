@@ -38,10 +38,19 @@ impl<'a> Checked<'a> {
     fn new(name: &'a Name, schedule: &'a Schedule, now_ms: u64) -> Result<Self, CliError> {
         let Schedule { kind, cron, tz, .. } = schedule;
         let times = super::times_of(schedule)?;
-        let (first_ms, mut warnings) = (schedule.first_ms(&times, now_ms), schedule.warnings(now_ms));
+        let (first_ms, mut warnings) =
+            (schedule.first_ms(&times, now_ms), schedule.warnings(now_ms));
         warnings.extend(first_ms.err().map(str::to_owned));
         let next_local = first_ms.ok().map(|ms| times.local(ms));
-        Ok(Self { name, kind, cron, tz, words: times.in_words(), next_local, warnings })
+        Ok(Self {
+            name,
+            kind,
+            cron,
+            tz,
+            words: times.in_words(),
+            next_local,
+            warnings,
+        })
     }
 }
 
@@ -49,26 +58,68 @@ impl<'a> Checked<'a> {
 pub(super) fn run(context: &mut Context, file: Option<PathBuf>) -> Result<ExitCode, CliError> {
     let path = match file {
         Some(file) => file,
-        None => config::handlers(&context.layers, &context.machine)?.0.join(SCHEDULES_FILE),
+        None => config::handlers(&context.layers, &context.machine)?
+            .0
+            .join(SCHEDULES_FILE),
     };
-    let (read, file, now_ms) = (FileSchedules::read(&path), path.display().to_string(), clock::wall_ms());
-    let valid = read.schedules.iter().filter_map(|(name, it)| Some(Checked::new(name, it.as_ref()?, now_ms)));
-    let errors: Vec<_> =
-        read.errors.iter().map(|(_, error)| error.replacen(SCHEDULES_FILE, &file, 1)).collect();
-    let answer = CheckOut { file, ok: errors.is_empty(), errors, items: valid.collect::<Result<_, _>>()? };
+    let (read, file, now_ms) = (
+        FileSchedules::read(&path),
+        path.display().to_string(),
+        clock::wall_ms(),
+    );
+    let valid = read
+        .schedules
+        .iter()
+        .filter_map(|(name, it)| Some(Checked::new(name, it.as_ref()?, now_ms)));
+    let errors: Vec<_> = read
+        .errors
+        .iter()
+        .map(|(_, error)| error.replacen(SCHEDULES_FILE, &file, 1))
+        .collect();
+    let answer = CheckOut {
+        file,
+        ok: errors.is_empty(),
+        errors,
+        items: valid.collect::<Result<_, _>>()?,
+    };
     if context.out.json() {
         context.out.value(&answer);
     } else {
         let mut table = Table::new(&["name", "kind", "cron", "zone", "in words", "next"]);
-        for Checked { name, kind, cron, tz, words, next_local, .. } in &answer.items {
-            table.row([name.as_str(), kind.as_str(), cron, tz, words, next_local.as_deref().unwrap_or("-")]);
+        for Checked {
+            name,
+            kind,
+            cron,
+            tz,
+            words,
+            next_local,
+            ..
+        } in &answer.items
+        {
+            table.row([
+                name.as_str(),
+                kind.as_str(),
+                cron,
+                tz,
+                words,
+                next_local.as_deref().unwrap_or("-"),
+            ]);
         }
         table.print(&mut context.out, "no valid schedules");
     }
     context.out.flush();
     for Checked { name, warnings, .. } in &answer.items {
-        warnings.iter().for_each(|warning| note(&format!("warning: {name}: {warning}")));
+        warnings
+            .iter()
+            .for_each(|warning| note(&format!("warning: {name}: {warning}")));
     }
-    answer.errors.iter().for_each(|error| note(&format!("error: {}", plain(error))));
-    Ok(if answer.ok { ExitCode::Done } else { ExitCode::Usage })
+    answer
+        .errors
+        .iter()
+        .for_each(|error| note(&format!("error: {}", plain(error))));
+    Ok(if answer.ok {
+        ExitCode::Done
+    } else {
+        ExitCode::Usage
+    })
 }

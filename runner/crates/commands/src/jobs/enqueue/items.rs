@@ -50,12 +50,20 @@ impl<R: Read> Items<R> {
 
     /// Whether reading the next job may block, because the buffer holds no complete job.
     pub(super) fn may_block(&self) -> bool {
-        let end = if self.layout == Some(Layout::Array) { b'}' } else { b'\n' };
+        let end = if self.layout == Some(Layout::Array) {
+            b'}'
+        } else {
+            b'\n'
+        };
         let mut nesting = Nesting::default();
-        !self.input.buffer().split_inclusive(|byte| *byte == end).any(|part| {
-            nesting.add(part);
-            part.ends_with(&[end]) && nesting.is_closed(end)
-        })
+        !self
+            .input
+            .buffer()
+            .split_inclusive(|byte| *byte == end)
+            .any(|part| {
+                nesting.add(part);
+                part.ends_with(&[end]) && nesting.is_closed(end)
+            })
     }
 
     /// Reads the next job, or a blank line. Lines before `from_line` are skipped. False at the end.
@@ -89,20 +97,29 @@ impl<R: Read> Items<R> {
     pub(super) fn numbers(&self) -> (u64, u64) {
         match self.layout {
             Some(Layout::Array) => (self.elements, self.elements),
-            _ => (self.first_line, self.line_ends + u64::from(!self.text.ends_with(b"\n"))),
+            _ => (
+                self.first_line,
+                self.line_ends + u64::from(!self.text.ends_with(b"\n")),
+            ),
         }
     }
 
     /// The unit of `numbers`: `line`, or `job` in an array.
     pub(super) fn unit(&self) -> &'static str {
-        if self.layout == Some(Layout::Array) { "job" } else { "line" }
+        if self.layout == Some(Layout::Array) {
+            "job"
+        } else {
+            "line"
+        }
     }
 
     /// The place of a line of the job, counted from 1, for messages.
     pub(super) fn place(&self, line: u64) -> String {
         let line = self.first_line + line - 1;
         match self.layout {
-            Some(Layout::Array) if self.elements > 0 => format!("job {} in line {line}", self.elements),
+            Some(Layout::Array) if self.elements > 0 => {
+                format!("job {} in line {line}", self.elements)
+            }
             _ => format!("line {line}"),
         }
     }
@@ -112,10 +129,16 @@ impl<R: Read> Items<R> {
         let blank = bytes.len() - bytes.trim_ascii_start().len();
         // Lines of a log may begin with a bracket too.
         let is_array = match bytes[blank..].split_first() {
-            Some((b'[', rest)) => matches!(rest.trim_ascii_start().first(), None | Some(b'{' | b']')),
+            Some((b'[', rest)) => {
+                matches!(rest.trim_ascii_start().first(), None | Some(b'{' | b']'))
+            }
             _ => false,
         };
-        let layout = if is_array { Layout::Array } else { Layout::Lines };
+        let layout = if is_array {
+            Layout::Array
+        } else {
+            Layout::Lines
+        };
         if layout == Layout::Array {
             self.line_ends = line_ends(&bytes[..blank]);
             self.input.consume(blank + 1);
@@ -181,7 +204,11 @@ impl<R: Read> Items<R> {
                 Some(b',') if !has_comma => has_comma = true,
                 Some(_) if has_comma => return Ok(true),
                 Some(_) => return Err("expected , or ] after it".to_owned()),
-                None => return Err("expected ] at the end of the array, got the end of the file".to_owned()),
+                None => {
+                    return Err(
+                        "expected ] at the end of the array, got the end of the file".to_owned(),
+                    );
+                }
             }
             self.input.consume(1);
         }
@@ -209,15 +236,23 @@ impl<R: Read> Items<R> {
     /// Appends the input to the text, up to and with `end`. Returns the number of bytes.
     fn read_to(&mut self, end: u8) -> Result<usize, String> {
         let room = ITEM_BYTES_MAX - self.text.len();
-        let read = self.input.by_ref().take(room as u64).read_until(end, &mut self.text);
+        let read = self
+            .input
+            .by_ref()
+            .take(room as u64)
+            .read_until(end, &mut self.text);
         let read = read.map_err(unreadable)?;
         if read == room && (room == 0 || self.text.last() != Some(&end)) {
             // A missing quote or bracket merges many jobs into one: report the syntax error, if there is one.
-            let broken =
-                serde_json::from_slice::<IgnoredAny>(&self.text).err().filter(|error| !error.is_eof());
+            let broken = serde_json::from_slice::<IgnoredAny>(&self.text)
+                .err()
+                .filter(|error| !error.is_eof());
             return Err(match broken {
                 Some(error) => format!("expected one JSON object: {error}{}", cause(&self.text)),
-                None => format!("expected at most {ITEM_BYTES_MAX} bytes, got a longer {}", self.unit()),
+                None => format!(
+                    "expected at most {ITEM_BYTES_MAX} bytes, got a longer {}",
+                    self.unit()
+                ),
             });
         }
         Ok(read)
@@ -243,7 +278,11 @@ struct Nesting {
 impl Nesting {
     /// Whether a job that ends with `end` may end here. A string never continues on the next line.
     fn is_closed(&self, end: u8) -> bool {
-        if end == b'\n' { self.depth == 0 || self.in_string } else { self.depth == 0 && !self.in_string }
+        if end == b'\n' {
+            self.depth == 0 || self.in_string
+        } else {
+            self.depth == 0 && !self.in_string
+        }
     }
 
     fn add(&mut self, mut text: &[u8]) {
@@ -251,7 +290,9 @@ impl Nesting {
             if self.in_string && !self.is_escaped {
                 text = &text[memchr::memchr2(b'"', b'\\', text).unwrap_or(text.len())..];
             }
-            let Some(byte) = text.split_off_first() else { return };
+            let Some(byte) = text.split_off_first() else {
+                return;
+            };
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
                 b'\\' => self.is_escaped = self.in_string,

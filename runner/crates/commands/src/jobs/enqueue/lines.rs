@@ -67,7 +67,10 @@ impl Reading {
         let mut items = Items::new(input);
         let mut batch = Batch::default();
         let ended = loop {
-            if self.eager && !batch.jobs.is_empty() && items.may_block() && !take(std::mem::take(&mut batch))
+            if self.eager
+                && !batch.jobs.is_empty()
+                && items.may_block()
+                && !take(std::mem::take(&mut batch))
             {
                 return Ok(());
             }
@@ -108,7 +111,11 @@ impl Reading {
             // The message has the column of a syntax error, but not its line: parse again to find the line.
             match serde_json::from_str::<IgnoredAny>(text) {
                 Ok(_) => self.wrong(items, 1, &message),
-                Err(error) => self.wrong(items, error.line() as u64, &format!("{message}{}", pasted(text))),
+                Err(error) => self.wrong(
+                    items,
+                    error.line() as u64,
+                    &format!("{message}{}", pasted(text)),
+                ),
             }
         })
     }
@@ -124,8 +131,13 @@ impl Reading {
 /// # Errors
 /// The message about the first invalid job.
 pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
-    let reading =
-        Reading { shown: "stdin".to_owned(), from_line: 1, now_ms, source: String::new(), eager: true };
+    let reading = Reading {
+        shown: "stdin".to_owned(),
+        from_line: 1,
+        now_ms,
+        source: String::new(),
+        eager: true,
+    };
     let mut jobs = 0;
     let ended = reading.batches(text, |batch| {
         jobs += batch.jobs.len();
@@ -143,14 +155,23 @@ mod tests {
     use super::*;
 
     fn reading(eager: bool) -> Reading {
-        Reading { shown: "f".to_owned(), from_line: 1, now_ms: 0, source: String::new(), eager }
+        Reading {
+            shown: "f".to_owned(),
+            from_line: 1,
+            now_ms: 0,
+            source: String::new(),
+            eager,
+        }
     }
 
     /// Returns the job ids of each batch, and the result of reading.
     fn read(reading: &Reading, input: impl Read) -> (Vec<Vec<String>>, Result<(), CliError>) {
         let mut batches = Vec::new();
         let ended = reading.batches(input, |batch| {
-            let ids = batch.jobs.iter().map(|j| j.id.as_ref().map_or("-".to_owned(), |id| id.to_string()));
+            let ids = batch
+                .jobs
+                .iter()
+                .map(|j| j.id.as_ref().map_or("-".to_owned(), |id| id.to_string()));
             batches.push(ids.collect());
             assert!(batch.first_line <= batch.last_line);
             true
@@ -181,13 +202,33 @@ mod tests {
             batches.iter().map(Vec::len).collect::<Vec<_>>(),
             [BATCH_MAX, BATCH_MAX, BATCH_MAX, BATCH_MAX, 203]
         );
-        let ids: Vec<usize> = batches.iter().flatten().map(|id| id.parse().expect("a number")).collect();
+        let ids: Vec<usize> = batches
+            .iter()
+            .flatten()
+            .map(|id| id.parse().expect("a number"))
+            .collect();
         assert!(ids.iter().copied().eq(0..1_203));
 
-        let sizes = [100_000, 100_000, 62_144, 1, 300_000, 1, 1_048_576, 1_048_576];
-        let input: String = sizes.iter().enumerate().map(|(id, bytes)| line(id, *bytes)).collect();
+        let sizes = [
+            100_000, 100_000, 62_144, 1, 300_000, 1, 1_048_576, 1_048_576,
+        ];
+        let input: String = sizes
+            .iter()
+            .enumerate()
+            .map(|(id, bytes)| line(id, *bytes))
+            .collect();
         let (batches, _) = read(&reading(false), input.as_bytes());
-        assert_eq!(batches, [vec!["0", "1", "2"], vec!["3"], vec!["4"], vec!["5"], vec!["6"], vec!["7"]]);
+        assert_eq!(
+            batches,
+            [
+                vec!["0", "1", "2"],
+                vec!["3"],
+                vec!["4"],
+                vec!["5"],
+                vec!["6"],
+                vec!["7"]
+            ]
+        );
     }
 
     #[test]
@@ -197,7 +238,12 @@ mod tests {
         input += &line(518, 2);
         let (batches, ended) = read(&reading(false), input.as_bytes());
         let error = ended.expect_err("line 517");
-        assert!(error.message.starts_with("f, line 517: expected one JSON object: "), "{error}");
+        assert!(
+            error
+                .message
+                .starts_with("f, line 517: expected one JSON object: "),
+            "{error}"
+        );
         assert_eq!(batches.iter().map(Vec::len).sum::<usize>(), 516);
     }
 
@@ -219,8 +265,10 @@ mod tests {
             // A trailing comma, as left by deleting the last job.
             format!("[{},]", compact.join(",\n")),
         ] {
-            let utf16: Vec<u8> =
-                format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let utf16: Vec<u8> = format!("\u{feff}{text}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect();
             for input in [text.as_bytes(), &utf16] {
                 for eager in [false, true] {
                     let (batches, ended) = read(&reading(eager), input);
@@ -235,7 +283,10 @@ mod tests {
         assert_eq!(read(&reading(false), &b"[ ]"[..]), (Vec::new(), Ok(())));
         let last = |text: &str, from_line| {
             let mut last = (0, "");
-            let reading = Reading { from_line, ..reading(false) };
+            let reading = Reading {
+                from_line,
+                ..reading(false)
+            };
             let ended = reading.batches(text.as_bytes(), |batch| {
                 last = (batch.last_line, batch.unit);
                 true
@@ -244,21 +295,49 @@ mod tests {
         };
         assert_eq!(last(&format!("{one}\n{two}"), 1), Ok((14, "line")));
         assert_eq!(last(&format!("{one}\n{two}"), 8), Ok((14, "line")));
-        assert_eq!(last(&format!("[{one},\n{two}]"), 2), Ok((2, "job")), "a job counts as a line");
+        assert_eq!(
+            last(&format!("[{one},\n{two}]"), 2),
+            Ok((2, "job")),
+            "a job counts as a line"
+        );
     }
 
     #[test]
     fn an_error_names_its_place_in_every_layout() {
         let good = "{\n \"kind\": \"k\"\n}";
         for (text, said) in [
-            (format!("{good}\n{{\n \"kind\": }}\n"), "f, line 5: expected one JSON object: expected value"),
-            (format!("{{\"kind\":\"k\"\n{good}"), "f, line 1: expected one JSON object: EOF"),
-            (format!("{good}\n{{\n \"kind\": \"a b\"}}"), "f, line 4: kind: invalid name"),
-            (format!("[{good},\n{{\n \"kind\": }}]"), "f, job 2 in line 5: expected one JSON object"),
-            (format!("[{good},{{\"kind\":\"k\",\"priority\":\"now\"}}]"), "f, job 2 in line 3: priority: "),
-            (format!("[{good} {good}]"), "f, job 1 in line 3: expected , or ] after it"),
-            (format!("[{good},\n"), "f, job 1 in line 4: expected ] at the end"),
-            (format!("[{good}]\n{good}"), "expected one array, got more after its ]"),
+            (
+                format!("{good}\n{{\n \"kind\": }}\n"),
+                "f, line 5: expected one JSON object: expected value",
+            ),
+            (
+                format!("{{\"kind\":\"k\"\n{good}"),
+                "f, line 1: expected one JSON object: EOF",
+            ),
+            (
+                format!("{good}\n{{\n \"kind\": \"a b\"}}"),
+                "f, line 4: kind: invalid name",
+            ),
+            (
+                format!("[{good},\n{{\n \"kind\": }}]"),
+                "f, job 2 in line 5: expected one JSON object",
+            ),
+            (
+                format!("[{good},{{\"kind\":\"k\",\"priority\":\"now\"}}]"),
+                "f, job 2 in line 3: priority: ",
+            ),
+            (
+                format!("[{good} {good}]"),
+                "f, job 1 in line 3: expected , or ] after it",
+            ),
+            (
+                format!("[{good},\n"),
+                "f, job 1 in line 4: expected ] at the end",
+            ),
+            (
+                format!("[{good}]\n{good}"),
+                "expected one array, got more after its ]",
+            ),
             ("```json\n".to_owned(), "at column 1: delete the code fence"),
             ("[1, 2]".to_owned(), "f, line 1: expected one JSON object"),
             (
@@ -271,18 +350,44 @@ mod tests {
         }
         let latin = b"{\"kind\":\"k\"}\n{\"kind\":\"k\",\"payload\":\"Zo\xeb\"}\n";
         let error = read(&reading(false), &latin[..]).1.expect_err("Latin-1");
-        assert!(error.message.starts_with("f, line 2: expected UTF-8, got Windows-1252"), "{error}");
+        assert!(
+            error
+                .message
+                .starts_with("f, line 2: expected UTF-8, got Windows-1252"),
+            "{error}"
+        );
     }
 
     #[test]
     fn reading_starts_where_it_is_told_to_whatever_is_before() {
         let input = format!("rubbish\n\n{}{}", line(3, 2), line(4, 2));
-        let from = |from_line| read(&Reading { from_line, ..reading(false) }, input.as_bytes());
-        assert_eq!(from(3), (vec![vec!["3".to_owned(), "4".to_owned()]], Ok(())));
+        let from = |from_line| {
+            read(
+                &Reading {
+                    from_line,
+                    ..reading(false)
+                },
+                input.as_bytes(),
+            )
+        };
+        assert_eq!(
+            from(3),
+            (vec![vec!["3".to_owned(), "4".to_owned()]], Ok(()))
+        );
         assert_eq!(from(4).0, [["4"]]);
         assert_eq!(from(99), (Vec::new(), Ok(())));
         let log = format!("[info] two jobs\n{}", line(2, 2));
-        assert_eq!(read(&Reading { from_line: 2, ..reading(false) }, log.as_bytes()).0, [["2"]]);
+        assert_eq!(
+            read(
+                &Reading {
+                    from_line: 2,
+                    ..reading(false)
+                },
+                log.as_bytes()
+            )
+            .0,
+            [["2"]]
+        );
         assert!(from(1).1.is_err());
     }
 
@@ -290,7 +395,12 @@ mod tests {
     fn a_line_without_end_is_not_kept_in_memory() {
         let endless = io::repeat(b' ').take(64 << 20);
         let error = read(&reading(false), endless).1.expect_err("too long");
-        assert!(error.message.contains("line 1: expected at most 4194304 bytes"), "{error}");
+        assert!(
+            error
+                .message
+                .contains("line 1: expected at most 4194304 bytes"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -299,7 +409,9 @@ mod tests {
         struct Pieces(Vec<Vec<u8>>);
         impl Read for Pieces {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-                let Some(piece) = (!self.0.is_empty()).then(|| self.0.remove(0)) else { return Ok(0) };
+                let Some(piece) = (!self.0.is_empty()).then(|| self.0.remove(0)) else {
+                    return Ok(0);
+                };
                 buffer[..piece.len()].copy_from_slice(&piece);
                 Ok(piece.len())
             }
@@ -307,7 +419,10 @@ mod tests {
         let all = line(1, 2) + &line(2, 2) + &line(3, 2);
         let (start, end) = all.as_bytes().split_at(all.len() - 10);
         let pieces = || Pieces(vec![start.to_vec(), end.to_vec()]);
-        assert_eq!(read(&reading(true), pieces()).0, [vec!["1", "2"], vec!["3"]]);
+        assert_eq!(
+            read(&reading(true), pieces()).0,
+            [vec!["1", "2"], vec!["3"]]
+        );
         assert_eq!(read(&reading(false), pieces()).0, [["1", "2", "3"]]);
     }
 

@@ -100,7 +100,15 @@ pub(super) async fn run(
     let client = client(context, &store)?;
     let bar = progress(&source);
     let mut tally = Tally::default();
-    let mut ended = enqueue(&*store, &client, (reading, of_batch), source, &bar, &mut tally).await;
+    let mut ended = enqueue(
+        &*store,
+        &client,
+        (reading, of_batch),
+        source,
+        &bar,
+        &mut tally,
+    )
+    .await;
     let mut then = None;
     if ended.is_ok()
         && let Some(last) = of_batch.follower(&context.machine.source())
@@ -139,15 +147,25 @@ fn open(path: &Path) -> Result<(String, Source), CliError> {
         return Err(unreadable(io::ErrorKind::IsADirectory.into()));
     }
     if !facts.is_file() {
-        note(&format!("{shown} can be read only once: its lines are not checked first"));
+        note(&format!(
+            "{shown} can be read only once: its lines are not checked first"
+        ));
         return Ok((shown, Source::Stream(Box::new(file))));
     }
-    Ok((shown, Source::File { file, bytes: facts.len(), jobs: 0 }))
+    Ok((
+        shown,
+        Source::File {
+            file,
+            bytes: facts.len(),
+            jobs: 0,
+        },
+    ))
 }
 
 /// Checks every line of a file. Lines that are appended meanwhile are ignored.
 fn checked(reading: &Reading, file: File) -> Result<Source, CliError> {
-    let unreadable = |error: io::Error| CliError::usage(format!("cannot read {}: {error}", reading.shown));
+    let unreadable =
+        |error: io::Error| CliError::usage(format!("cannot read {}: {error}", reading.shown));
     let bytes = file.metadata().map_err(unreadable)?.len();
     let mut jobs = 0;
     reading
@@ -166,9 +184,10 @@ fn checked(reading: &Reading, file: File) -> Result<Source, CliError> {
 /// A progress bar, which is visible on a terminal only.
 fn progress(source: &Source) -> ProgressBar {
     let (bar, template) = match source {
-        Source::File { jobs, .. } => {
-            (ProgressBar::new(*jobs), "{bar:30} {human_pos}/{human_len} jobs, {eta} to go")
-        }
+        Source::File { jobs, .. } => (
+            ProgressBar::new(*jobs),
+            "{bar:30} {human_pos}/{human_len} jobs, {eta} to go",
+        ),
         Source::Stream(_) => (ProgressBar::no_length(), "{spinner} {human_pos} jobs"),
     };
     match ProgressStyle::with_template(template) {
@@ -210,11 +229,17 @@ async fn enqueue(
         };
         let Some(mut batch) = batch else { break };
         if let Some(name) = of_batch.name {
-            if !has_warned && let Some(warning) = batch.jobs.iter().find_map(|job| other_batch(job, name)) {
+            if !has_warned
+                && let Some(warning) = batch.jobs.iter().find_map(|job| other_batch(job, name))
+            {
                 note(&warning);
                 has_warned = true;
             }
-            batch.jobs = batch.jobs.into_iter().map(|job| job.in_batch(name)).collect();
+            batch.jobs = batch
+                .jobs
+                .into_iter()
+                .map(|job| job.in_batch(name))
+                .collect();
         }
         let answers = client.enqueue(&batch.jobs).await.map_err(|error| {
             (tally.unsure, tally.unit) = (error.is_unsure(), batch.unit);
@@ -231,16 +256,25 @@ async fn enqueue(
             ));
         }
         for (job, answer) in tally.count(&batch, &answers) {
-            note(&format!("conflict: {}", conflict(store, job, answer).await.message));
+            note(&format!(
+                "conflict: {}",
+                conflict(store, job, answer).await.message
+            ));
         }
         bar.inc(batch.jobs.len() as u64);
     }
-    parser.join().unwrap_or_else(|_| Err(CliError::failed("the thread that reads the lines panicked")))
+    parser
+        .join()
+        .unwrap_or_else(|_| Err(CliError::failed("the thread that reads the lines panicked")))
 }
 
 impl Tally {
     /// Counts the answers to a batch. Returns the conflicts to print.
-    fn count<'a>(&mut self, batch: &'a Batch, answers: &'a [Accepted]) -> Vec<(&'a NewJob, &'a Enqueued)> {
+    fn count<'a>(
+        &mut self,
+        batch: &'a Batch,
+        answers: &'a [Accepted],
+    ) -> Vec<(&'a NewJob, &'a Enqueued)> {
         let mut named = Vec::new();
         for (job, answer) in batch.jobs.iter().zip(answers) {
             if self.kinds.len() < KINDS_MAX {
@@ -283,12 +317,19 @@ fn unsure(error: EnqueueError, batch: &Batch) -> CliError {
 }
 
 fn with_last_line(error: CliError, tally: &Tally) -> CliError {
-    let unit = if tally.unit.is_empty() { "line" } else { tally.unit };
+    let unit = if tally.unit.is_empty() {
+        "line"
+    } else {
+        tally.unit
+    };
     let last = match tally.last_line {
         Some(line) if tally.unsure => format!("{unit} {line} is the last one that is certain"),
         None if tally.unsure => format!("no {unit} is certain"),
         Some(line) => {
-            format!("{unit} {line} was the last one enqueued: continue with --from-line {}", line + 1)
+            format!(
+                "{unit} {line} was the last one enqueued: continue with --from-line {}",
+                line + 1
+            )
         }
         None => format!("no {unit} was enqueued"),
     };
@@ -304,7 +345,10 @@ fn report(context: &mut Context, tally: &Tally, then: Option<&Accepted>) {
         ));
     }
     if context.out.json() {
-        context.out.value(&WithLast { answer: tally, then: then.map(EnqueuedOut::from) });
+        context.out.value(&WithLast {
+            answer: tally,
+            then: then.map(EnqueuedOut::from),
+        });
         return;
     }
     let mut parts = vec![format!("{} created", tally.created)];

@@ -15,11 +15,21 @@ use crate::print::output::{note, plain};
 pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueued) -> String {
     let Enqueued { id, state, .. } = answer;
     // An error here only makes the note shorter.
-    let kept = store.kept_ids(Some(queue), id).await.unwrap_or_default().into_iter().next();
-    let until = kept.as_ref().map(|kept| format!(" until {}", rfc3339(kept.until_ms))).unwrap_or_default();
+    let kept = store
+        .kept_ids(Some(queue), id)
+        .await
+        .unwrap_or_default()
+        .into_iter()
+        .next();
+    let until = kept
+        .as_ref()
+        .map(|kept| format!(" until {}", rfc3339(kept.until_ms)))
+        .unwrap_or_default();
     let retry = match kept {
         Some(kept) if kept.has_record && *state == State::Dead => {
-            format!("; hourhand job retry {id} runs it again, and job edit --retry with another payload")
+            format!(
+                "; hourhand job retry {id} runs it again, and job edit --retry with another payload"
+            )
         }
         Some(kept) if kept.has_record => format!("; hourhand job retry {id} runs it again"),
         _ => String::new(),
@@ -38,8 +48,13 @@ pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueue
 pub(super) fn last_job_text(last: &Accepted) -> String {
     let EnqueuedOut { id, result, .. } = last.into();
     match last {
-        Accepted::Stored(kept) if kept.disposition == Disposition::Kept && kept.state.is_finished() => {
-            format!("last job {:?}: kept. It is {} already, and does not run again", id, kept.state)
+        Accepted::Stored(kept)
+            if kept.disposition == Disposition::Kept && kept.state.is_finished() =>
+        {
+            format!(
+                "last job {:?}: kept. It is {} already, and does not run again",
+                id, kept.state
+            )
         }
         _ => format!("last job {id:?}: {result}"),
     }
@@ -48,7 +63,9 @@ pub(super) fn last_job_text(last: &Accepted) -> String {
 /// The warning for a job that names another batch than `--batch`.
 pub(super) fn other_batch(job: &NewJob, name: &str) -> Option<String> {
     let own = job.batch().filter(|own| *own != name)?;
-    Some(format!("warning: a job names the batch {own:?}, but --batch puts every job into {name:?}"))
+    Some(format!(
+        "warning: a job names the batch {own:?}, but --batch puts every job into {name:?}"
+    ))
 }
 
 /// Warns of kinds, and queues where they are given, that no live runner serves. Errors of the store are ignored.
@@ -56,7 +73,9 @@ pub(crate) async fn warn_unserved(
     store: &dyn Store,
     lanes: impl IntoIterator<Item = (&Name, Option<&Name>)>,
 ) {
-    let Ok(sessions) = store.sessions().await else { return };
+    let Ok(sessions) = store.sessions().await else {
+        return;
+    };
     if sessions.is_empty() {
         // Often the runner works in another directory, and so on another store.
         note(&format!(
@@ -66,14 +85,20 @@ pub(crate) async fn warn_unserved(
         ));
         return;
     }
-    let Ok(Counts { now_ms, .. }) = store.counts_of(Counted::None).await else { return };
+    let Ok(Counts { now_ms, .. }) = store.counts_of(Counted::None).await else {
+        return;
+    };
     for (kind, queue) in lanes {
         if !stats_out::is_served(kind, &sessions, now_ms) {
-            note(&format!("warning: no live runner serves kind {kind}: its jobs wait until one does"));
+            note(&format!(
+                "warning: no live runner serves kind {kind}: its jobs wait until one does"
+            ));
         } else if let Some(queue) = queue
             && !stats_out::is_lane_served(kind, queue, &sessions, now_ms)
         {
-            note(&format!("warning: no live runner takes jobs of queue {queue}: they wait until one does"));
+            note(&format!(
+                "warning: no live runner takes jobs of queue {queue}: they wait until one does"
+            ));
         }
     }
 }

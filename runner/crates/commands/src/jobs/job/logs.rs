@@ -32,33 +32,52 @@ pub(super) async fn run(
 ) -> Result<ExitCode, CliError> {
     let store = context.store()?;
     let view = find(&*store, queue, id).await?;
-    let place = JobRef { queue: view.job.queue.clone(), id: id.clone() };
+    let place = JobRef {
+        queue: view.job.queue.clone(),
+        id: id.clone(),
+    };
     if follow {
         return self::follow(context, &*store, &place).await;
     }
     let logs = store.logs(&place).await?;
     let steps = steps_of(&*store, &view).await?;
     if context.out.json() {
-        let items: Vec<LogOut<'_>> = logs.iter().map(|log| LogOut::new(log, &log.text, &steps)).collect();
+        let items: Vec<LogOut<'_>> = logs
+            .iter()
+            .map(|log| LogOut::new(log, &log.text, &steps))
+            .collect();
         listing::whole(context, items);
         return Ok(ExitCode::Done);
     }
     let several = logs.len() > 1 || !steps.is_empty();
-    let mut printer = Printer { steps, ..Printer::default() };
+    let mut printer = Printer {
+        steps,
+        ..Printer::default()
+    };
     for log in &logs {
         printer.print(&mut context.out, log, several);
     }
     Ok(ExitCode::Done)
 }
 
-async fn follow(context: &mut Context, store: &dyn Store, place: &JobRef) -> Result<ExitCode, CliError> {
+async fn follow(
+    context: &mut Context,
+    store: &dyn Store,
+    place: &JobRef,
+) -> Result<ExitCode, CliError> {
     let mut printer = Printer::default();
     let mut outage = Outage::default();
-    let mut seen = store.find(Some(&place.queue), &place.id).await?.into_iter().next();
+    let mut seen = store
+        .find(Some(&place.queue), &place.id)
+        .await?
+        .into_iter()
+        .next();
     loop {
         if let Some((view, logs)) = outage.bridge(look(store, place, seen.as_ref()).await)? {
             // Steps can be large, so only a new log is a reason to read them.
-            if logs.iter().any(|log| !printer.seen.contains_key(&(log.life, log.attempt)))
+            if logs
+                .iter()
+                .any(|log| !printer.seen.contains_key(&(log.life, log.attempt)))
                 && let Some(view) = &view
                 && let Ok(Some(now)) = find_same(store, view).await
             {
@@ -97,8 +116,15 @@ async fn look(
         None => None,
     };
     // If a newer job has taken the id, this job has another id now.
-    let id = view.as_ref().map_or_else(|| place.id.clone(), |view| view.job.id.clone());
-    let logs = store.logs(&JobRef { queue: place.queue.clone(), id }).await?;
+    let id = view
+        .as_ref()
+        .map_or_else(|| place.id.clone(), |view| view.job.id.clone());
+    let logs = store
+        .logs(&JobRef {
+            queue: place.queue.clone(),
+            id,
+        })
+        .await?;
     Ok((view, logs))
 }
 
@@ -122,15 +148,22 @@ impl Printer {
                 out.line("");
             }
             if let Some((number, step, _)) = of_step {
-                let title = step.map_or_else(|| format!("after step {}", number - 1), StepOut::title);
+                let title =
+                    step.map_or_else(|| format!("after step {}", number - 1), StepOut::title);
                 out.line(&format!("== {title}, attempt {} ==", log.attempt));
             } else if headings {
-                let retried = if log.life > 1 { ", after job retry" } else { "" };
+                let retried = if log.life > 1 {
+                    ", after job retry"
+                } else {
+                    ""
+                };
                 out.line(&format!("== attempt {}{retried} ==", log.attempt));
             }
             self.last = Some((log.life, log.attempt));
         }
-        let new = of_step.filter(|_| new == log.text).map_or(&*new, |(.., text)| text);
+        let new = of_step
+            .filter(|_| new == log.text)
+            .map_or(&*new, |(.., text)| text);
         out.bytes(new.as_bytes());
         self.in_line = !new.ends_with('\n');
     }
@@ -159,7 +192,10 @@ fn news(seen: &str, text: &str) -> String {
     if let Some(at) = text.rfind(&seen[start..]).filter(|_| start < seen.len()) {
         return text[at + (seen.len() - start)..].to_owned();
     }
-    let same = seen.char_indices().zip(text.chars()).find(|((_, a), b)| a != b);
+    let same = seen
+        .char_indices()
+        .zip(text.chars())
+        .find(|((_, a), b)| a != b);
     let at = same.map_or(0, |((at, _), _)| at);
     format!("\n[...]\n{}", &text[at..])
 }
@@ -175,7 +211,10 @@ mod tests {
         assert_eq!(news("a\n", "a\nb\n"), "b\n");
         assert_eq!(news("a\n", "a\n"), "");
         let old = format!("head {}", "x".repeat(1_000) + "éend");
-        let new = format!("head ... 700 bytes cut ... {} more", &old[old.len() - 300..]);
+        let new = format!(
+            "head ... 700 bytes cut ... {} more",
+            &old[old.len() - 300..]
+        );
         assert_eq!(news(&old, &new), " more", "the middle was cut");
         assert_eq!(
             news("head old", "head ... cut ... new"),
@@ -188,7 +227,11 @@ mod tests {
     fn attempts_get_headings_and_start_on_their_own_line() {
         let (mut out, captured) = captured(false, None);
         let mut printer = Printer::default();
-        let log = |life, attempt, text: &str| AttemptLog { attempt, text: text.to_owned(), life };
+        let log = |life, attempt, text: &str| AttemptLog {
+            attempt,
+            text: text.to_owned(),
+            life,
+        };
         for log in [
             log(1, 1, "a"),
             log(1, 1, "ab"),

@@ -34,8 +34,10 @@ use crate::print::output::{Out, note, plain};
 
 /// Arguments of `job replay`.
 #[derive(Debug, Args)]
-#[command(after_help = "Attempts are recorded if the manifest has `record = \"failures\"` or `record = \
-                  \"all\"`.\nExit codes: 0 if the outcome is the same, or with --handler a good one; otherwise 1.")]
+#[command(
+    after_help = "Attempts are recorded if the manifest has `record = \"failures\"` or `record = \
+                  \"all\"`.\nExit codes: 0 if the outcome is the same, or with --handler a good one; otherwise 1."
+)]
 pub struct ReplayArgs {
     #[command(flatten)]
     job: OneJob,
@@ -87,9 +89,14 @@ struct OutputsOut<'a> {
 pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<ExitCode, CliError> {
     let store = context.store()?;
     let view = find(&*store, args.job.queue.as_ref(), &args.job.id).await?;
-    let place = JobRef { queue: view.job.queue.clone(), id: args.job.id.clone() };
+    let place = JobRef {
+        queue: view.job.queue.clone(),
+        id: args.job.id.clone(),
+    };
     let Some(stored) = store.journal(&place, args.attempt).await? else {
-        let which = args.attempt.map_or("any attempt".to_owned(), |attempt| format!("attempt {attempt}"));
+        let which = args.attempt.map_or("any attempt".to_owned(), |attempt| {
+            format!("attempt {attempt}")
+        });
         return Err(CliError::not_found(format!(
             "there is no journal of {which} of {}. The manifest of {} must have `record = \"failures\"` or \"all\" while the job \
              runs, and a journal is kept for 7 days at most. One that is too large is named in the job's log",
@@ -99,27 +106,42 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     let journal = Journal::read(&stored.journal).map_err(CliError::failed)?;
     let loaded = load(context, args, &journal, stored.at_ms).await?;
     let kind = Name::new(&journal.job.kind).map_err(|error| CliError::failed(error.to_string()))?;
-    let handler = &loaded.handler(Some(&kind)).map_err(|message| flag("--handler", &message))?;
+    let handler = &loaded
+        .handler(Some(&kind))
+        .map_err(|message| flag("--handler", &message))?;
 
     // What the journal hides stays hidden, also if this manifest has no `record_without`.
     let mut grants = Grants::clone(&handler.grants);
-    let hidden: BTreeSet<&str> =
-        journal.hidden_pointers().chain(handler.grants.hidden.iter().map(String::as_str)).collect();
+    let hidden: BTreeSet<&str> = journal
+        .hidden_pointers()
+        .chain(handler.grants.hidden.iter().map(String::as_str))
+        .collect();
     grants.hidden = hidden.into_iter().map(str::to_owned).collect();
     let scrub = Scrub::new(&[&grants]);
     // After an edit, the job's hidden values may not be those of the attempt.
-    let is_edited = view.history.iter().any(|it| it.event == EDITED && it.at_us / 1_000 >= stored.at_ms);
+    let is_edited = view
+        .history
+        .iter()
+        .any(|it| it.event == EDITED && it.at_us / 1_000 >= stored.at_ms);
     let mut given = scrub.fill_in(&journal, &view.job.payload);
     if is_edited {
         // The handler doesn't get them, but `scrub` has learned them: an old journal may have copies.
         given = scrub.fill_in(&journal, &[]);
     }
     given.replay_with_steps(handler.steps);
-    let (recorder, log) =
-        (Recorder::replay(&given, scrub.clone()), Arc::new(JobLog::new(handler.limits.log_bytes)));
-    if is_edited && journal.left_out.iter().any(|what| what.ends_with(" of the payload")) {
+    let (recorder, log) = (
+        Recorder::replay(&given, scrub.clone()),
+        Arc::new(JobLog::new(handler.limits.log_bytes)),
+    );
+    if is_edited
+        && journal
+            .left_out
+            .iter()
+            .any(|what| what.ends_with(" of the payload"))
+    {
         recorder.note_missing(
-            "the hidden values of the payload, which was edited since: they have stand-ins".to_owned(),
+            "the hidden values of the payload, which was edited since: they have stand-ins"
+                .to_owned(),
         );
     }
     let access = HostAccess {
@@ -131,26 +153,51 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     };
     let of_handler = handler.limits.timeout_ms;
     let limits = Limits {
-        timeout_ms: view.job.timeout_ms.map_or(of_handler, |own| own.min(of_handler)),
+        timeout_ms: view
+            .job
+            .timeout_ms
+            .map_or(of_handler, |own| own.min(of_handler)),
         ..handler.limits.clone()
     };
     let (stop, began) = (StopSignal::new(), monotonic());
-    let ran =
-        loaded.sandbox.run_with(&handler.module, given.guest_job(), &limits, access, stop, Arc::clone(&log));
+    let ran = loaded.sandbox.run_with(
+        &handler.module,
+        given.guest_job(),
+        &limits,
+        access,
+        stop,
+        Arc::clone(&log),
+    );
     let report = ran.await;
     let took = monotonic().saturating_duration_since(began);
     // The recorded run is scrubbed again: an earlier version or manifest may have marked less.
-    let [journal, again] = scrub.clean([journal, recorder.journal(&report, took).map_err(CliError::failed)?]);
-    let replay =
-        Replay { journal: &journal, stored: &stored, again: &again, handler, recorder: &recorder, log: &log };
+    let [journal, again] = scrub.clean([
+        journal,
+        recorder.journal(&report, took).map_err(CliError::failed)?,
+    ]);
+    let replay = Replay {
+        journal: &journal,
+        stored: &stored,
+        again: &again,
+        handler,
+        recorder: &recorder,
+        log: &log,
+    };
     if context.out.json() {
         context.out.value(&replay.out());
     } else {
         replay.print(&mut context.out);
     }
-    let is_good =
-        if args.handler.is_some() { again.outputs.is_good() } else { replay.difference().is_none() };
-    Ok(if is_good { ExitCode::Done } else { ExitCode::Failed })
+    let is_good = if args.handler.is_some() {
+        again.outputs.is_good()
+    } else {
+        replay.difference().is_none()
+    };
+    Ok(if is_good {
+        ExitCode::Done
+    } else {
+        ExitCode::Failed
+    })
 }
 
 /// Loads the module of `--handler`, or else the module that ran the attempt.
@@ -160,7 +207,9 @@ async fn load(
     journal: &Journal,
     at_ms: u64,
 ) -> Result<LoadedHandlers, CliError> {
-    let failed = |error: std::io::Error| CliError::failed(format!("cannot write the module to run: {error}"));
+    let failed = |error: std::io::Error| {
+        CliError::failed(format!("cannot write the module to run: {error}"))
+    };
     let dir = tempfile::tempdir().map_err(failed)?;
     let write = |name: &str, bytes: &[u8]| {
         let file = dir.path().join(name);
@@ -169,10 +218,15 @@ async fn load(
     let (module, manifest) = if let Some(file) = &args.handler {
         check_module(file)?;
         if let Some(artifact) = with_its_manifest(context, file)? {
-            artifact.manifest.iter().for_each(|file| note(&format!("using the manifest {}", file.display())));
+            artifact
+                .manifest
+                .iter()
+                .for_each(|file| note(&format!("using the manifest {}", file.display())));
             return LoadedHandlers::load_for_replay(context, &artifact).await;
         }
-        let manifest = recorded_version(context, journal, at_ms).await?.and_then(|(_, _, manifest)| manifest);
+        let manifest = recorded_version(context, journal, at_ms)
+            .await?
+            .and_then(|(_, _, manifest)| manifest);
         note(match manifest {
             Some(_) => "using the manifest of the version that ran the attempt",
             None => "no manifest found, so nothing is granted: put one beside the module",
@@ -192,9 +246,14 @@ async fn load(
                 journal.version()
             )));
         };
-        (write(&Format::of_stored(&bytes).file_name(&stem), &bytes)?, manifest)
+        (
+            write(&Format::of_stored(&bytes).file_name(&stem), &bytes)?,
+            manifest,
+        )
     };
-    let manifest = manifest.map(|text| write(".manifest", text.as_bytes())).transpose()?;
+    let manifest = manifest
+        .map(|text| write(".manifest", text.as_bytes()))
+        .transpose()?;
     LoadedHandlers::load_for_replay(context, &Artifact { module, manifest }).await
 }
 
@@ -202,9 +261,18 @@ async fn load(
 fn with_its_manifest(context: &Context, module: &Path) -> Result<Option<Artifact>, CliError> {
     let (handlers, _) = config::handlers(&context.layers, &context.machine)?;
     let absolute = std::path::absolute(module).unwrap_or_else(|_| module.to_owned());
-    let projects = absolute.ancestors().skip(2).filter(|dir| Project::find(dir).is_some());
-    let dirs = module.parent().into_iter().chain(projects).chain([handlers.as_path()]);
-    Ok(dirs.map(|dir| Artifact::with_manifest_in(module.to_owned(), dir)).find(|it| it.manifest.is_some()))
+    let projects = absolute
+        .ancestors()
+        .skip(2)
+        .filter(|dir| Project::find(dir).is_some());
+    let dirs = module
+        .parent()
+        .into_iter()
+        .chain(projects)
+        .chain([handlers.as_path()]);
+    Ok(dirs
+        .map(|dir| Artifact::with_manifest_in(module.to_owned(), dir))
+        .find(|it| it.manifest.is_some()))
 }
 
 /// The name, the bytes and the manifest of the module that ran the attempt.
@@ -220,7 +288,9 @@ async fn recorded_version(
         return Ok(found.map(|files| (files.name, files.bytes.into(), files.manifest)));
     }
     let (handlers, cache_dir) = config::handlers(&context.layers, &context.machine)?;
-    let versions = cache_dir.as_deref().map(|cache| Versions::of_folder(cache, &handlers).read_only());
+    let versions = cache_dir
+        .as_deref()
+        .map(|cache| Versions::of_folder(cache, &handlers).read_only());
     Ok(find_module(&handlers, versions.as_ref(), ran))
 }
 
@@ -230,7 +300,10 @@ struct ReadOnly(Arc<dyn Store>);
 #[async_trait]
 impl HostServices for ReadOnly {
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
-        self.0.read_state(bucket, keys).await.map_err(|error| error.to_string())
+        self.0
+            .read_state(bucket, keys)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     fn progress(&self, _: Progress) {}
@@ -255,8 +328,12 @@ impl Replay<'_> {
     fn missing(&self) -> Vec<String> {
         let secrets = self.handler.grants.secrets.iter();
         let unknown = secrets.filter(|secret| secret.value == SecretText::stand_in(&secret.name));
-        let named =
-            unknown.map(|secret| format!("the secret {}, which this machine does not have", secret.name));
+        let named = unknown.map(|secret| {
+            format!(
+                "the secret {}, which this machine does not have",
+                secret.name
+            )
+        });
         named.chain(self.recorder.missing()).collect()
     }
 
@@ -291,12 +368,27 @@ impl Replay<'_> {
             self.journal.version()
         ));
         if let Some(number) = self.journal.step_number() {
-            let step = self.journal.outputs.step.as_deref().unwrap_or("outside a step");
+            let step = self
+                .journal
+                .outputs
+                .step
+                .as_deref()
+                .unwrap_or("outside a step");
             out.line(&format!("step {number:<4} {}", plain(step)));
         }
-        out.line(&format!("recorded  {}", plain(&self.journal.outputs.line())));
-        let on = if self.handler.sha256 == *module { "" } else { &*format!(" (on {})", self.handler.hash) };
-        out.line(&format!("replayed  {}{on}", plain(&self.again.outputs.line())));
+        out.line(&format!(
+            "recorded  {}",
+            plain(&self.journal.outputs.line())
+        ));
+        let on = if self.handler.sha256 == *module {
+            ""
+        } else {
+            &*format!(" (on {})", self.handler.hash)
+        };
+        out.line(&format!(
+            "replayed  {}{on}",
+            plain(&self.again.outputs.line())
+        ));
         match self.difference() {
             None => out.line("both did the same"),
             Some(difference) => out.line(&format!("first difference: {}", plain(&difference))),
@@ -305,7 +397,10 @@ impl Replay<'_> {
             out.line(&format!("  log: {}", plain(line)));
         }
         if !self.journal.left_out.is_empty() {
-            note(&format!("the journal leaves out: {}", plain(&self.journal.left_out.join("; "))));
+            note(&format!(
+                "the journal leaves out: {}",
+                plain(&self.journal.left_out.join("; "))
+            ));
         }
         for missing in self.missing() {
             note(&format!("not in the journal: {}", plain(&missing)));
@@ -315,7 +410,15 @@ impl Replay<'_> {
 
 impl<'a> From<&'a Outputs> for OutputsOut<'a> {
     fn from(outputs: &'a Outputs) -> Self {
-        let Outputs { end, reason, message, requests, statements, jobs, .. } = outputs;
+        let Outputs {
+            end,
+            reason,
+            message,
+            requests,
+            statements,
+            jobs,
+            ..
+        } = outputs;
         let (reason, message) = (reason.as_deref(), message.as_deref());
         Self {
             outcome: end,

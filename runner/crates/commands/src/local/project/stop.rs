@@ -37,7 +37,9 @@ impl BuildStop {
             }
         };
         // If the thread cannot start, the build gets only SIGTERM.
-        let _ = std::thread::Builder::new().name("dev-kill".to_owned()).spawn(kill);
+        let _ = std::thread::Builder::new()
+            .name("dev-kill".to_owned())
+            .spawn(kill);
     }
 
     /// Whether builds are stopped.
@@ -80,11 +82,20 @@ pub(super) fn wait_and_reap(
     loop {
         // SAFETY: the pointer is to a siginfo_t of ours, which the call fills; WNOWAIT leaves the child to be waited
         // for.
-        #[allow(unsafe_code, reason = "the standard library cannot wait without reaping")]
+        #[allow(
+            unsafe_code,
+            reason = "the standard library cannot wait without reaping"
+        )]
         let waited = unsafe {
-            libc::waitid(libc::P_PID, child.id(), info.as_mut_ptr(), libc::WEXITED | libc::WNOWAIT)
+            libc::waitid(
+                libc::P_PID,
+                child.id(),
+                info.as_mut_ptr(),
+                libc::WEXITED | libc::WNOWAIT,
+            )
         };
-        if waited == 0 || std::io::Error::last_os_error().kind() != std::io::ErrorKind::Interrupted {
+        if waited == 0 || std::io::Error::last_os_error().kind() != std::io::ErrorKind::Interrupted
+        {
             break;
         }
     }

@@ -3,7 +3,9 @@
 /// The uid of the process that listens on `port`; `None` if it is unknown.
 pub(super) fn user_of(port: u16) -> Option<u32> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().find_map(|path| find(&read(path), port))
+    ["/proc/net/tcp", "/proc/net/tcp6"]
+        .into_iter()
+        .find_map(|path| find(&read(path), port))
 }
 
 /// Finds the uid in a socket table of the kernel: `sl local_address rem_address st … uid`. State 0A is LISTEN.
@@ -12,7 +14,11 @@ fn find(table: &str, port: u16) -> Option<u32> {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (_, own) = fields.get(1)?.rsplit_once(':')?;
         let listens = *fields.get(3)? == "0A" && u16::from_str_radix(own, 16) == Ok(port);
-        if listens { fields.get(7)?.parse().ok() } else { None }
+        if listens {
+            fields.get(7)?.parse().ok()
+        } else {
+            None
+        }
     })
 }
 

@@ -32,17 +32,22 @@ impl Remote {
     /// # Errors
     /// When the URL is wrong, a flag names a store too, or there is no token.
     pub fn new(context: &Context, text: &str) -> Result<Self, CliError> {
-        let mut of_store = ["store", "namespace"].into_iter().filter_map(|key| context.layers.find(key));
+        let mut of_store = ["store", "namespace"]
+            .into_iter()
+            .filter_map(|key| context.layers.find(key));
         if let Some(found) = of_store.find(|found| found.origin.starts_with("--")) {
-            return Err(flag(&found.origin, "the runner at --url uses its own: leave out one of the two"));
+            return Err(flag(
+                &found.origin,
+                "the runner at --url uses its own: leave out one of the two",
+            ));
         }
         let url = Url::parse(text).ok().filter(is_base).ok_or_else(|| {
             let expected =
                 "expected a URL such as https://jobs.example.com:7676, without a password or a query";
             flag("--url", &format!("{expected}, got {:?}", redacted(text)))
         })?;
-        let bearer =
-            given_token().and_then(|token| HeaderValue::try_from(format!("Bearer {}", token.trim())).ok());
+        let bearer = given_token()
+            .and_then(|token| HeaderValue::try_from(format!("Bearer {}", token.trim())).ok());
         let bearer = bearer.ok_or_else(|| {
             flag(
                 "--url",
@@ -52,15 +57,24 @@ impl Remote {
         if url.scheme() == "http" && !is_loopback(&url) {
             note("warning: without https, anyone on the way can read the token");
         }
-        let client = OwnClient::new(config::proxy::resolve(&context.layers)?).reading(ANSWER_BYTES_MAX);
-        Ok(Self { client, url: url.as_str().trim_end_matches('/').to_owned(), bearer })
+        let client =
+            OwnClient::new(config::proxy::resolve(&context.layers)?).reading(ANSWER_BYTES_MAX);
+        Ok(Self {
+            client,
+            url: url.as_str().trim_end_matches('/').to_owned(),
+            bearer,
+        })
     }
 
     /// Sends a request without a body.
     ///
     /// # Errors
     /// The API's error. Its code is `Unavailable` if a repeat may succeed.
-    pub async fn ask<T: DeserializeOwned>(&self, method: Method, path: &str) -> Result<T, CliError> {
+    pub async fn ask<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+    ) -> Result<T, CliError> {
         self.send(method, path, Bytes::new()).await
     }
 
@@ -68,7 +82,11 @@ impl Remote {
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
-    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, CliError> {
+    pub async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, CliError> {
         let body = serde_json::to_vec(body).map_err(|error| CliError::failed(error.to_string()))?;
         self.send(Method::POST, path, body.into()).await
     }
@@ -80,23 +98,33 @@ impl Remote {
         body: Bytes,
     ) -> Result<T, CliError> {
         let url = &self.url;
-        let request = Request::builder().method(method).uri(format!("{url}{path}"));
-        let request = request.header(AUTHORIZATION, &self.bearer).header(CONTENT_TYPE, "application/json");
-        let request = request.body(body).map_err(|error| flag("--url", &error.to_string()))?;
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("{url}{path}"));
+        let request = request
+            .header(AUTHORIZATION, &self.bearer)
+            .header(CONTENT_TYPE, "application/json");
+        let request = request
+            .body(body)
+            .map_err(|error| flag("--url", &error.to_string()))?;
         let response = self.client.send(request, ANSWER_WITHIN).await;
-        let response = response.map_err(|why| unavailable(&format!("{url} does not answer: {why}")))?;
+        let response =
+            response.map_err(|why| unavailable(&format!("{url} does not answer: {why}")))?;
         if !response.status().is_success() {
             return Err(refusal(url, &response));
         }
         serde_json::from_slice(response.body()).map_err(|error| match error.is_eof() {
             true => unavailable(&format!("the answer of {url} was cut off")),
-            false => CliError::failed(format!("expected an answer of Hourhand's API from {url}: {error}")),
+            false => CliError::failed(format!(
+                "expected an answer of Hourhand's API from {url}: {error}"
+            )),
         })
     }
 }
 
 fn is_base(url: &Url) -> bool {
-    let has_more = url.password().or(url.query()).or(url.fragment()).is_some() || !url.username().is_empty();
+    let has_more =
+        url.password().or(url.query()).or(url.fragment()).is_some() || !url.username().is_empty();
     matches!(url.scheme(), "http" | "https") && !has_more
 }
 
@@ -120,7 +148,9 @@ fn refusal(url: &str, response: &Response<Bytes>) -> CliError {
     };
     let message = match problem["detail"].as_str() {
         _ if status == StatusCode::NOT_FOUND && problem["result"].is_null() => {
-            format!("{url} has no such route: check the URL, and upgrade a runner of an earlier version")
+            format!(
+                "{url} has no such route: check the URL, and upgrade a runner of an earlier version"
+            )
         }
         Some(detail) if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
             format!("{url} answered {status}: {detail}")

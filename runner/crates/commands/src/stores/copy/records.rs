@@ -22,12 +22,22 @@ pub(super) async fn read(store: &dyn Records, survey: &mut Survey) -> Result<(),
     Ok(())
 }
 
-async fn read_all(store: &dyn Records, what: &'static str, survey: &mut Survey) -> Result<(), StoreError> {
-    let mut add = |name: Name, text: String, decided: serde_json::Value, progress: u64, is_over: bool| {
-        let decided = digest(&[decided.to_string().as_bytes()]);
-        let version = Version { decided, progress, is_over, ..Version::default() };
-        survey.add(Thing::Record(what, name, text), version);
-    };
+async fn read_all(
+    store: &dyn Records,
+    what: &'static str,
+    survey: &mut Survey,
+) -> Result<(), StoreError> {
+    let mut add =
+        |name: Name, text: String, decided: serde_json::Value, progress: u64, is_over: bool| {
+            let decided = digest(&[decided.to_string().as_bytes()]);
+            let version = Version {
+                decided,
+                progress,
+                is_over,
+                ..Version::default()
+            };
+            survey.add(Thing::Record(what, name, text), version);
+        };
     if what == TOKEN {
         for StoredToken { name, record } in store.tokens().await? {
             add(name, record.clone(), json!(record), 0, false);
@@ -37,7 +47,10 @@ async fn read_all(store: &dyn Records, what: &'static str, survey: &mut Survey) 
         for (kind, canary) in &all.kinds {
             let mut own = Canaries::default();
             own.take(kind, &all);
-            let started = canary.events.iter().rfind(|event| event.what == What::Started);
+            let started = canary
+                .events
+                .iter()
+                .rfind(|event| event.what == What::Started);
             add(
                 kind.clone(),
                 own.record(),
@@ -58,9 +71,17 @@ async fn read_all(store: &dyn Records, what: &'static str, survey: &mut Survey) 
                     continue;
                 }
             };
-            let progress = record.looked_ms.max(record.last.as_ref().map_or(0, |last| last.ended_ms));
+            let progress = record
+                .looked_ms
+                .max(record.last.as_ref().map_or(0, |last| last.ended_ms));
             let decided = json!([record.schedule, record.paused]);
-            add(name, json!(record).to_string(), decided, progress, record.is_removed());
+            add(
+                name,
+                json!(record).to_string(),
+                decided,
+                progress,
+                record.is_removed(),
+            );
         }
         return read;
     }
@@ -75,7 +96,9 @@ pub(super) async fn write(
     sort: &str,
 ) -> Result<(), StoreError> {
     for step in plan.steps.values_mut() {
-        let Thing::Record(what, name, _) = step.thing() else { continue };
+        let Thing::Record(what, name, _) = step.thing() else {
+            continue;
+        };
         let is_done = match *what {
             _ if *what != sort => continue,
             SCHEDULE if step.takes || ledger.is_some() && is_behind(step) => {
@@ -88,7 +111,9 @@ pub(super) async fn write(
         match is_done {
             Ok(true) => step.is_done = true,
             Ok(false) => step.leave_out(CHANGED),
-            Err(StoreError::Refused(_)) => step.leave_out("the target refuses it: see `hourhand doctor`"),
+            Err(StoreError::Refused(_)) => {
+                step.leave_out("the target refuses it: see `hourhand doctor`")
+            }
             Err(error) => return Err(error),
         }
         if let Some(ledger) = ledger.as_mut().filter(|_| step.is_done) {
@@ -117,24 +142,44 @@ async fn write_token(to: &dyn Records, name: &Name, step: &Step) -> Result<bool,
     if step.target.is_some() {
         to.revoke_token(name).await?;
     }
-    let Some(record) = text_of(&step.source) else { return Ok(true) };
-    to.add_token(&StoredToken { name: name.clone(), record: record.to_owned() }).await
+    let Some(record) = text_of(&step.source) else {
+        return Ok(true);
+    };
+    to.add_token(&StoredToken {
+        name: name.clone(),
+        record: record.to_owned(),
+    })
+    .await
 }
 
 async fn write_canary(to: &dyn Records, kind: &Name, step: &Step) -> Result<bool, StoreError> {
     let stored = to.canaries().await?;
     let mut all = Canaries::read(&stored.record)?;
-    all.take(kind, &Canaries::read(text_of(&step.source).unwrap_or_default())?);
-    Ok(to.change_canaries(stored.version, &all.record()).await?.is_some())
+    all.take(
+        kind,
+        &Canaries::read(text_of(&step.source).unwrap_or_default())?,
+    );
+    Ok(to
+        .change_canaries(stored.version, &all.record())
+        .await?
+        .is_some())
 }
 
 /// Its jobs are copied like any others. Runners may have changed its record since the survey, so that is read again.
 async fn write_schedule(to: &dyn Records, name: &Name, step: &Step) -> Result<bool, StoreError> {
-    let stored: Option<StoredSchedule> = to.schedules_named(std::slice::from_ref(name)).await?.pop();
-    let (own, version) =
-        (stored.as_ref().map(Record::read).transpose()?, stored.map_or(0, |stored| stored.version));
-    let source: Option<Record> = text_of(&step.source).and_then(|text| serde_json::from_str(text).ok());
-    let (winner, other) = if step.takes { (source, own) } else { (own, source) };
+    let stored: Option<StoredSchedule> =
+        to.schedules_named(std::slice::from_ref(name)).await?.pop();
+    let (own, version) = (
+        stored.as_ref().map(Record::read).transpose()?,
+        stored.map_or(0, |stored| stored.version),
+    );
+    let source: Option<Record> =
+        text_of(&step.source).and_then(|text| serde_json::from_str(text).ok());
+    let (winner, other) = if step.takes {
+        (source, own)
+    } else {
+        (own, source)
+    };
     let change = match winner {
         Some(record) => record.copied(other.as_ref(), name, version),
         None => ScheduleChange::new(name.clone(), version, None),

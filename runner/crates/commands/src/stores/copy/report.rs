@@ -51,7 +51,10 @@ impl Named {
 impl Report {
     /// `unread` are the sorts of things of the source that the plan may lack.
     pub(super) fn of(plan: &Plan, unread: &[&'static str], is_dry: bool) -> Self {
-        let mut report = Self { queues: plan.queues.len() as u64, ..Self::default() };
+        let mut report = Self {
+            queues: plan.queues.len() as u64,
+            ..Self::default()
+        };
         let mut changes = Vec::new();
         for step in plan.steps.values() {
             let named = |why| {
@@ -62,7 +65,8 @@ impl Report {
             let is_brought = u64::from(step.takes && step.source.is_some());
             report.gone += u64::from(step.is_gone());
             match (step.thing(), step.answer()) {
-                (Thing::Job(_), _) if step.source.is_none() || !step.takes && step.left_out.is_some() => {}
+                (Thing::Job(_), _)
+                    if step.source.is_none() || !step.takes && step.left_out.is_some() => {}
                 (Thing::Job(job), Imported::Copied) => {
                     report.copied += 1;
                     report.taken_back += u64::from(job.taken_back);
@@ -81,7 +85,9 @@ impl Report {
             changes.extend(match (step.thing(), step.answer()) {
                 (thing, _) if !is_dry || !step.takes || matches!(thing, Thing::Id(_)) => None,
                 (Thing::Job(_), _) if step.source.is_none() && !step.is_gone() => None,
-                _ if step.source.is_none() => Some(named("would be removed: the source no longer has it")),
+                _ if step.source.is_none() => {
+                    Some(named("would be removed: the source no longer has it"))
+                }
                 (_, Imported::Renewed) => Some(named("would become as in the source")),
                 (_, Imported::Doubtful) => Some(named("would be added as a dead letter")),
                 (Thing::Job(_) | Thing::State(_), _) => None,
@@ -89,14 +95,26 @@ impl Report {
             });
         }
         let why = "the source has some that can't be read: `hourhand doctor` shows why";
-        report.left_out.extend(unread.iter().map(|what| Named { what, name: "*".to_owned(), why }));
+        report.left_out.extend(unread.iter().map(|what| Named {
+            what,
+            name: "*".to_owned(),
+            why,
+        }));
         report.left_out.sort_unstable();
         changes.sort_unstable();
-        Self { changes: is_dry.then_some(changes), spared: plan.spared.clone(), ..report }
+        Self {
+            changes: is_dry.then_some(changes),
+            spared: plan.spared.clone(),
+            ..report
+        }
     }
 
     pub(super) fn print(&self, out: &mut Out) {
-        let [are, were] = if self.changes.is_some() { ["would be"; 2] } else { ["are now", "were"] };
+        let [are, were] = if self.changes.is_some() {
+            ["would be"; 2]
+        } else {
+            ["are now", "were"]
+        };
         let spared = plain(&self.spared[..self.spared.len().min(SPARED_SHOWN)].join(", "));
         for (count, text) in [
             (
@@ -131,11 +149,23 @@ impl Report {
         if self.releases && self.changes.is_none() {
             note("the target now has the releases of the source");
         }
-        let changes: String = self.changes.iter().flatten().map(|change| change.line() + "\n").collect();
-        let copied = if self.changes.is_some() { "would be copied" } else { "copied" };
+        let changes: String = self
+            .changes
+            .iter()
+            .flatten()
+            .map(|change| change.line() + "\n")
+            .collect();
+        let copied = if self.changes.is_some() {
+            "would be copied"
+        } else {
+            "copied"
+        };
         out.answer(
             self,
-            &format!("{changes}{} jobs {copied}, {} already there", self.copied, self.already_there),
+            &format!(
+                "{changes}{} jobs {copied}, {} already there",
+                self.copied, self.already_there
+            ),
         );
     }
 }

@@ -28,14 +28,25 @@ pub(super) struct RunnerWatch {
 impl RunnerWatch {
     pub(super) async fn start(store: &dyn Work) -> Result<Self, CliError> {
         let sessions = store.sessions().await?;
-        let holders: HashSet<SessionId> =
-            leases(store).await?.into_iter().map(|seen| seen.lease.session).collect();
+        let holders: HashSet<SessionId> = leases(store)
+            .await?
+            .into_iter()
+            .map(|seen| seen.lease.session)
+            .collect();
         // An unregistered runner does not report its lease: assume the longest one in the store.
-        let all_known = holders.iter().all(|holder| sessions.iter().any(|seen| seen.session == *holder));
-        let counts = sessions.iter().filter(|seen| !all_known || holders.contains(&seen.session));
-        let lease = counts.filter_map(SessionSeen::lease).fold(LEASE_DEFAULT, Duration::max);
-        let beats: HashMap<SessionId, u64> =
-            sessions.into_iter().map(|seen| (seen.session, seen.beat)).collect();
+        let all_known = holders
+            .iter()
+            .all(|holder| sessions.iter().any(|seen| seen.session == *holder));
+        let counts = sessions
+            .iter()
+            .filter(|seen| !all_known || holders.contains(&seen.session));
+        let lease = counts
+            .filter_map(SessionSeen::lease)
+            .fold(LEASE_DEFAULT, Duration::max);
+        let beats: HashMap<SessionId, u64> = sessions
+            .into_iter()
+            .map(|seen| (seen.session, seen.beat))
+            .collect();
         let time = match (holders.is_empty(), beats.is_empty()) {
             (false, _) => lease + BEYOND_LEASE,
             (true, false) => WATCH,
@@ -48,7 +59,9 @@ impl RunnerWatch {
     pub(super) async fn wait(self, store: &dyn RunnerSessions) -> Result<Self, CliError> {
         if !self.time.is_zero() {
             let seconds = self.time.as_secs_f64().ceil();
-            note(&format!("checking for {seconds} s that no runner works on the source"));
+            note(&format!(
+                "checking for {seconds} s that no runner works on the source"
+            ));
         }
         let begun = monotonic();
         while begun.elapsed() < self.time {
@@ -75,7 +88,9 @@ impl RunnerWatch {
     /// A runner whose heartbeat has changed since the start.
     async fn live(&self, store: &dyn RunnerSessions) -> Result<Option<String>, CliError> {
         let sessions = store.sessions().await?;
-        let live = sessions.iter().find(|seen| self.beats.get(&seen.session) != Some(&seen.beat));
+        let live = sessions
+            .iter()
+            .find(|seen| self.beats.get(&seen.session) != Some(&seen.beat));
         Ok(live.map(runner_name))
     }
 }

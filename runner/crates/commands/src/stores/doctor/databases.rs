@@ -38,9 +38,13 @@ pub(super) struct DatabaseOut {
 /// Connects to all databases of the settings at once.
 pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding>) {
     let all = &context.layers.operator().databases;
-    let (granted, mut findings) =
-        if all.is_empty() { Default::default() } else { granted(context, manifests(context).await) };
-    let spawn = |(name, settings)| tokio::spawn(check(Arc::clone(settings), granted.get(name).copied()));
+    let (granted, mut findings) = if all.is_empty() {
+        Default::default()
+    } else {
+        granted(context, manifests(context).await)
+    };
+    let spawn =
+        |(name, settings)| tokio::spawn(check(Arc::clone(settings), granted.get(name).copied()));
     let mut databases = Vec::new();
     for checking in all.iter().map(spawn).collect::<Vec<_>>() {
         let (database, found) = checking.await.expect("a check does not panic");
@@ -75,7 +79,9 @@ async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut
 
 /// SQLite gives `-wal` and `-shm` the mode of the database, but the group of the user who opens it first.
 fn check_sharing(settings: &Settings) -> Option<Finding> {
-    let Address::Sqlite(path) = settings.address().ok()? else { return None };
+    let Address::Sqlite(path) = settings.address().ok()? else {
+        return None;
+    };
     let path = path.canonicalize().ok()?;
     let (file, dir) = (path.metadata().ok()?, path.parent()?.metadata().ok()?);
     let group_writes = file.mode() & libc::S_IWGRP != 0;
@@ -83,9 +89,20 @@ fn check_sharing(settings: &Settings) -> Option<Finding> {
     let is_other_user = ![0, file.uid()].contains(&unsafe { libc::geteuid() });
     let is_shared = dir.mode() & libc::S_IWGRP != 0 && (group_writes || is_other_user);
     let is_safe = group_writes && dir.mode() & libc::S_ISGID != 0 && dir.gid() == file.gid();
-    let message = format!("one user's -wal and -shm files can lock other users out of {}", path.display());
+    let message = format!(
+        "one user's -wal and -shm files can lock other users out of {}",
+        path.display()
+    );
     let fix = "give the database's files and their directory one group, with chmod g+w for the files and g+ws for the directory";
-    (is_shared && !is_safe).then(|| finding(CONNECTS, Severity::Warning, &settings.name, message, Some(fix)))
+    (is_shared && !is_safe).then(|| {
+        finding(
+            CONNECTS,
+            Severity::Warning,
+            &settings.name,
+            message,
+            Some(fix),
+        )
+    })
 }
 
 /// `granted` is the most access that a manifest has. Without any, the doctor cannot know whether writes matter, unless
@@ -96,31 +113,50 @@ async fn check_access(
     granted: Option<Access>,
 ) -> (DatabaseOut, Option<Finding>) {
     let name = &settings.name;
-    let mut out = DatabaseOut { database: name.clone(), url: None, tls: None, access: None };
+    let mut out = DatabaseOut {
+        database: name.clone(),
+        url: None,
+        tls: None,
+        access: None,
+    };
     let address = match settings.address() {
         Ok(address) => address,
         Err(why) if matches!(&settings.url, UrlSource::Secret(source) if source.read().is_ok()) => {
             let fix = "correct the URL; a runner does not start with this one";
-            return (out, Some(finding(CONNECTS, Severity::Error, name, why, Some(fix))));
+            return (
+                out,
+                Some(finding(CONNECTS, Severity::Error, name, why, Some(fix))),
+            );
         }
         Err(why) => {
             let fix = "run the doctor with the runner's variables and user; a runner does not start without the URL";
             return (
                 out,
-                Some(finding(CONNECTS, Severity::Warning, name, format!("not checked: {why}"), Some(fix))),
+                Some(finding(
+                    CONNECTS,
+                    Severity::Warning,
+                    name,
+                    format!("not checked: {why}"),
+                    Some(fix),
+                )),
             );
         }
     };
     (out.url, out.tls) = (Some(address.to_string()), address.ssl_mode());
     let trouble = databases.get(settings).check(Access::Write).await.err();
-    out.access = Access::ALL.into_iter().rfind(|access| trouble.as_ref().is_none_or(|t| *access < t.from));
+    out.access = Access::ALL
+        .into_iter()
+        .rfind(|access| trouble.as_ref().is_none_or(|t| *access < t.from));
     let found = trouble.and_then(|trouble| {
         let (severity, message) = match granted {
             _ if trouble.from == Access::Read => (Severity::Error, trouble.message),
             Some(access) if access < trouble.from => return None,
             Some(_) => (Severity::Error, trouble.message),
             None if settings.outbox.is_some() => return None,
-            None => (Severity::Warning, format!("handlers with \"{}\" would wait: {trouble}", trouble.from)),
+            None => (
+                Severity::Warning,
+                format!("handlers with \"{}\" would wait: {trouble}", trouble.from),
+            ),
         };
         Some(finding(CONNECTS, severity, name, message, None))
     });
@@ -131,22 +167,43 @@ async fn check_access(
 /// is unavailable.
 async fn manifests(context: &Context) -> Vec<(String, Vec<u8>)> {
     if DeploySettings::resolve(&context.layers).is_ok_and(|deploy| deploy.is_from_store()) {
-        let Ok(store) = context.store() else { return Vec::new() };
+        let Ok(store) = context.store() else {
+            return Vec::new();
+        };
         return released::manifests(&*store).await.unwrap_or_default();
     }
-    let dir =
-        config::handlers(&context.layers, &context.machine).ok().and_then(|(dir, _)| dir.read_dir().ok());
+    let dir = config::handlers(&context.layers, &context.machine)
+        .ok()
+        .and_then(|(dir, _)| dir.read_dir().ok());
     let read = |path: std::path::PathBuf| {
-        let is_manifest = path.extension().is_some_and(|extension| extension == "toml") && path.is_file();
-        Some((path.display().to_string(), is_manifest.then(|| file::read(&path, MANIFEST_BYTES_MAX))?.ok()?))
+        let is_manifest = path
+            .extension()
+            .is_some_and(|extension| extension == "toml")
+            && path.is_file();
+        Some((
+            path.display().to_string(),
+            is_manifest
+                .then(|| file::read(&path, MANIFEST_BYTES_MAX))?
+                .ok()?,
+        ))
     };
-    dir.into_iter().flatten().flatten().filter_map(|entry| read(entry.path())).collect()
+    dir.into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| read(entry.path()))
+        .collect()
 }
 
 /// The most access to each database that these manifests get, and a finding for each name that the settings lack. Other
 /// files are skipped.
-fn granted(context: &Context, manifests: Vec<(String, Vec<u8>)>) -> (BTreeMap<Name, Access>, Vec<Finding>) {
-    let operator = Operator { stands_in: true, ..setup::operator_without_secrets(context.layers.operator()) };
+fn granted(
+    context: &Context,
+    manifests: Vec<(String, Vec<u8>)>,
+) -> (BTreeMap<Name, Access>, Vec<Finding>) {
+    let operator = Operator {
+        stands_in: true,
+        ..setup::operator_without_secrets(context.layers.operator())
+    };
     let mut unknown = Vec::new();
     let grants_of = |(file, bytes): (String, Vec<u8>)| {
         let manifest = manifest::parse("", &text::decoded(&bytes).ok()?).ok()?;
@@ -155,9 +212,20 @@ fn granted(context: &Context, manifests: Vec<(String, Vec<u8>)>) -> (BTreeMap<Na
             let known = listed(operator.databases.keys());
             let message = format!("{file} names this database, and the settings have only {known}");
             let fix = format!("correct the name, or add [databases.{name}] to hourhand.toml");
-            unknown.push(finding(CONNECTS, Severity::Error, name, message, Some(&fix)));
+            unknown.push(finding(
+                CONNECTS,
+                Severity::Error,
+                name,
+                message,
+                Some(&fix),
+            ));
         }
-        Some(manifest::effective(&Name::new("any").ok()?, None, Some(&manifest), &operator).ok()?.grants.sql)
+        Some(
+            manifest::effective(&Name::new("any").ok()?, None, Some(&manifest), &operator)
+                .ok()?
+                .grants
+                .sql,
+        )
     };
     let mut granted = BTreeMap::new();
     for grant in manifests.into_iter().filter_map(grants_of).flatten() {

@@ -16,8 +16,12 @@ const STATE: &str = CHECKS[1];
 
 /// The warnings. A wrong setting gives none: the runner reports it.
 pub(super) fn look(context: &Context) -> Vec<Finding> {
-    let cache_dir = config::handlers(&context.layers, &context.machine).ok().and_then(|(_, dir)| dir);
-    let state_dir = config::http(&context.layers, &context.machine).ok().map(|(_, dir)| dir);
+    let cache_dir = config::handlers(&context.layers, &context.machine)
+        .ok()
+        .and_then(|(_, dir)| dir);
+    let state_dir = config::http(&context.layers, &context.machine)
+        .ok()
+        .map(|(_, dir)| dir);
     cache_dir
         .and_then(|dir| of_cache(&dir))
         .into_iter()
@@ -27,8 +31,9 @@ pub(super) fn look(context: &Context) -> Vec<Finding> {
 
 fn of_cache(dir: &Path) -> Option<Finding> {
     let error = own_dir::foresee(dir).err()?;
-    let message =
-        format!("a runner compiles all handlers at each start, and keeps no earlier versions: {error}");
+    let message = format!(
+        "a runner compiles all handlers at each start, and keeps no earlier versions: {error}"
+    );
     Some(finding(CACHE, dir, message, "cache_dir"))
 }
 
@@ -38,7 +43,9 @@ fn of_state(dir: &Path) -> Option<Finding> {
             format!("a runner has no token for `hourhand api`, no locks and no spool: {error}")
         }
         // An error of the system only shows that the doctor is not the runner's user.
-        (_, Err(error)) if error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none() => {
+        (_, Err(error))
+            if error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none() =>
+        {
             format!("the token of `hourhand api` in api-token is refused: {error}")
         }
         _ => return None,
@@ -52,5 +59,12 @@ fn finding(check: &'static str, dir: &Path, message: String, setting: &str) -> F
          private_volumes to on"
     );
     let place = dir.display().to_string();
-    Finding { check, severity: Severity::Warning, place, message, fix: Some(fix), repaired: None }
+    Finding {
+        check,
+        severity: Severity::Warning,
+        place,
+        message,
+        fix: Some(fix),
+        repaired: None,
+    }
 }

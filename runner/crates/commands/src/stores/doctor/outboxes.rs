@@ -25,7 +25,13 @@ const GOES_ON: &str = "remove this cause; no row is lost meanwhile";
 pub(super) async fn check(settings: Arc<Settings>) -> Vec<Finding> {
     let table = Table::new(settings);
     let unusable = |error: Error| {
-        vec![finding(USABLE, Severity::Error, &table.settings().name, error.to_string(), Some(GOES_ON))]
+        vec![finding(
+            USABLE,
+            Severity::Error,
+            &table.settings().name,
+            error.to_string(),
+            Some(GOES_ON),
+        )]
     };
     let found = look(&table).await.unwrap_or_else(unusable);
     table.close().await;
@@ -47,12 +53,24 @@ async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
     if let Some(age) = table.oldest().await?.filter(|age| *age >= STUCK_AFTER) {
         let message = format!("its oldest row has waited for {}", span(age));
         let fix = "check that a runner with this `outbox` setting runs, and reaches its store";
-        found.push(finding(WAITING, Severity::Warning, name, message, Some(fix)));
+        found.push(finding(
+            WAITING,
+            Severity::Warning,
+            name,
+            message,
+            Some(fix),
+        ));
     }
     let refused = table.count(State::Refused).await?;
     if refused > 0 {
         let fix = format!("`hourhand outbox list {name}` shows why; then retry or delete them");
-        found.push(finding(REFUSED, Severity::Warning, name, refused_rows(refused), Some(&fix)));
+        found.push(finding(
+            REFUSED,
+            Severity::Warning,
+            name,
+            refused_rows(refused),
+            Some(&fix),
+        ));
     }
     Ok(found)
 }

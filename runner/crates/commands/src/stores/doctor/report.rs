@@ -20,25 +20,48 @@ pub(super) fn print(out: &mut Out, said: &DoctorOut) {
     if let Some(retrying) = said.problems.retrying.text() {
         out.line(&retrying);
     }
-    let count = |severity| findings(said).filter(|finding| finding.severity == severity).count();
-    let problems = said.problems.problems.iter().filter(|problem| problem.state != State::Waiting).count();
-    let counts =
-        [(problems, "problem"), (count(Severity::Warning), "warning")].into_iter().filter(|(n, _)| *n > 0);
-    let counts: Vec<String> =
-        counts.map(|(n, word)| format!("{n} {word}{}", if n == 1 { "" } else { "s" })).collect();
-    let has_lost_data = said.problems.problems.iter().any(|problem| problem.cause == Delay::DataLost);
+    let count = |severity| {
+        findings(said)
+            .filter(|finding| finding.severity == severity)
+            .count()
+    };
+    let problems = said
+        .problems
+        .problems
+        .iter()
+        .filter(|problem| problem.state != State::Waiting)
+        .count();
+    let counts = [(problems, "problem"), (count(Severity::Warning), "warning")]
+        .into_iter()
+        .filter(|(n, _)| *n > 0);
+    let counts: Vec<String> = counts
+        .map(|(n, word)| format!("{n} {word}{}", if n == 1 { "" } else { "s" }))
+        .collect();
+    let has_lost_data = said
+        .problems
+        .problems
+        .iter()
+        .any(|problem| problem.cause == Delay::DataLost);
     match count(Severity::Error) {
         0 if counts.is_empty() => out.line("nothing is wrong"),
         0 if has_lost_data => out.line(&counts.join(", ")),
-        0 if problems > 0 => out.line(&format!("{}; nothing is wrong with the data", counts.join(", "))),
-        0 => out.line(&format!("nothing is wrong with the data; {}", counts.join(", "))),
+        0 if problems > 0 => out.line(&format!(
+            "{}; nothing is wrong with the data",
+            counts.join(", ")
+        )),
+        0 => out.line(&format!(
+            "nothing is wrong with the data; {}",
+            counts.join(", ")
+        )),
         _ => {}
     }
 }
 
 /// The findings that the list of problems doesn't have too.
 fn findings(said: &DoctorOut) -> impl Iterator<Item = &Finding> {
-    said.items.iter().filter(|finding| finding.check != super::unserved::CHECK)
+    said.items
+        .iter()
+        .filter(|finding| finding.check != super::unserved::CHECK)
 }
 
 /// Prints all but the problems and the last line, which need a store that was checked.
@@ -54,11 +77,22 @@ pub(super) fn print_found(out: &mut Out, said: &DoctorOut) {
     }
     if !said.databases.is_empty() {
         let mut table = Table::new(&["database", "url", "tls", "works up to"]);
-        for DatabaseOut { database, url, tls, access } in &said.databases {
+        for DatabaseOut {
+            database,
+            url,
+            tls,
+            access,
+        } in &said.databases
+        {
             let access = access.map_or(if url.is_some() { "nothing" } else { "" }, Access::as_str);
             table.row(
-                [database.as_str(), url.as_deref().unwrap_or_default(), tls.unwrap_or_default(), access]
-                    .map(str::to_owned),
+                [
+                    database.as_str(),
+                    url.as_deref().unwrap_or_default(),
+                    tls.unwrap_or_default(),
+                    access,
+                ]
+                .map(str::to_owned),
             );
         }
         table.print(out, "");
@@ -73,19 +107,42 @@ pub(super) fn print_found(out: &mut Out, said: &DoctorOut) {
 }
 
 fn print_finding(out: &mut Out, finding: &Finding) {
-    let Finding { check, severity, place, message, fix, repaired } = finding;
-    let grade = if *severity == Severity::Warning { "warning: " } else { "" };
-    let done = repaired.as_ref().map(|done| format!(" ({})", plain(done))).unwrap_or_default();
-    out.line(&format!("{grade}{check}: {}: {}{done}", plain(place), plain(message)));
+    let Finding {
+        check,
+        severity,
+        place,
+        message,
+        fix,
+        repaired,
+    } = finding;
+    let grade = if *severity == Severity::Warning {
+        "warning: "
+    } else {
+        ""
+    };
+    let done = repaired
+        .as_ref()
+        .map(|done| format!(" ({})", plain(done)))
+        .unwrap_or_default();
+    out.line(&format!(
+        "{grade}{check}: {}: {}{done}",
+        plain(place),
+        plain(message)
+    ));
     // Skips the fix if it is the common repair hint, which is printed once, or if the message already contains it.
-    if let Some(fix) = fix.as_ref().filter(|fix| *fix != REPAIR && !message.contains(fix.as_str())) {
+    if let Some(fix) = fix
+        .as_ref()
+        .filter(|fix| *fix != REPAIR && !message.contains(fix.as_str()))
+    {
         out.line(&format!("  fix: {}", plain(fix)));
     }
 }
 
 /// Formats a fact as label and value. The unit moves from the name to the value.
 fn shown(name: &str, value: &Value) -> (String, String) {
-    let unit = ["_bytes", "_ms", "_s"].into_iter().find(|unit| name.ends_with(unit));
+    let unit = ["_bytes", "_ms", "_s"]
+        .into_iter()
+        .find(|unit| name.ends_with(unit));
     let text = match (value, unit) {
         (Value::Text(text), _) if text.is_empty() => "none".to_owned(),
         (Value::Text(text), _) => text.clone(),
@@ -101,7 +158,11 @@ fn shown(name: &str, value: &Value) -> (String, String) {
 
 fn smoke_line(smoke: &SmokeOut) -> String {
     let ms = |ms: Option<f64>| ms.map_or_else(|| "?".to_owned(), |ms| format!("{ms:.1}"));
-    let at = smoke.runner.as_ref().map(|runner| format!(" on {}", plain(runner))).unwrap_or_default();
+    let at = smoke
+        .runner
+        .as_ref()
+        .map(|runner| format!(" on {}", plain(runner)))
+        .unwrap_or_default();
     format!(
         "smoke: a job of kind {} {}{at}: {} ms late, ran for {} ms, settled {} ms after its due time; {} ms in all",
         smoke.kind,
@@ -141,12 +202,20 @@ mod tests {
     fn a_finding_is_a_line_whatever_it_holds_and_its_fix_another() {
         let finding = |place: &str, repaired: Option<&str>| {
             let repaired = repaired.map(str::to_owned);
-            Finding::new("lost-job", place.to_owned(), "it is in no index".to_owned(), repaired)
-                .expect("a check")
+            Finding::new(
+                "lost-job",
+                place.to_owned(),
+                "it is in no index".to_owned(),
+                repaired,
+            )
+            .expect("a check")
         };
         let warning = Finding::around("clock", Severity::Warning, "there", "it is late", "wind it");
-        let items =
-            vec![finding("job a\nb of queue q", None), finding("job c", Some("put back")), warning.clone()];
+        let items = vec![
+            finding("job a\nb of queue q", None),
+            finding("job c", Some("put back")),
+            warning.clone(),
+        ];
         assert_eq!(
             said(items, Facts::default()),
             "lost-job: job a\\nb of queue q: it is in no index\nlost-job: job c: it is in no index (put back)\n\
@@ -154,7 +223,10 @@ mod tests {
         );
         assert_eq!(said(Vec::new(), Facts::default()), "nothing is wrong\n");
         let text = said(vec![warning], Facts::default());
-        assert!(text.ends_with("\nnothing is wrong with the data; 1 warning\n"), "{text}");
+        assert!(
+            text.ends_with("\nnothing is wrong with the data; 1 warning\n"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -169,8 +241,15 @@ mod tests {
             ("claim_max_ms", Value::Decimal(0.25)),
         ];
         let text = said(Vec::new(), Facts(facts));
-        let lines: Vec<Vec<&str>> =
-            text.lines().map(|l| l.split("  ").filter(|w| !w.is_empty()).map(str::trim).collect()).collect();
+        let lines: Vec<Vec<&str>> = text
+            .lines()
+            .map(|l| {
+                l.split("  ")
+                    .filter(|w| !w.is_empty())
+                    .map(str::trim)
+                    .collect()
+            })
+            .collect();
         assert_eq!(
             lines[1..8],
             [

@@ -16,8 +16,8 @@ use hourhand_core::job::{Due, JobView, NewJob, State, hidden};
 use hourhand_core::names::Name;
 use hourhand_store::checks::unique_id;
 use hourhand_store::{
-    ChangeJobs, Counted, FindJobs, Finding, JobIds, JobRef, ListQuery, Operate, Retention, Severity, Store,
-    StoreError, Verdict,
+    ChangeJobs, Counted, FindJobs, Finding, JobIds, JobRef, ListQuery, Operate, Retention,
+    Severity, Store, StoreError, Verdict,
 };
 use serde::Serialize;
 
@@ -104,7 +104,10 @@ pub(super) async fn run(
 
 /// A finding if no job of this kind would run now: no live runner serves it, or its queue is paused.
 async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, StoreError> {
-    let (sessions, counts) = (store.sessions().await?, store.counts_of(Counted::One(kind)).await?);
+    let (sessions, counts) = (
+        store.sessions().await?,
+        store.counts_of(Counted::One(kind)).await?,
+    );
     if !is_lane_served(kind, kind, &sessions, counts.now_ms) {
         return Ok(Some(failed(
             kind,
@@ -112,10 +115,17 @@ async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, S
             "start a runner with a handler for it (`hourhand runner list` shows who serves what)",
         )));
     }
-    let paused = counts.queues.iter().any(|queue| queue.queue == *kind && queue.paused);
+    let paused = counts
+        .queues
+        .iter()
+        .any(|queue| queue.queue == *kind && queue.paused);
     Ok(paused.then(|| {
         let fix = format!("hourhand queue resume {kind}");
-        failed(kind, format!("queue {kind} is paused: nothing was enqueued"), &fix)
+        failed(
+            kind,
+            format!("queue {kind} is paused: nothing was enqueued"),
+            &fix,
+        )
     }))
 }
 
@@ -128,7 +138,10 @@ async fn smoke(
 ) -> Result<(Option<SmokeOut>, Vec<Finding>), CliError> {
     // The id is chosen before the enqueue, so that the job can be removed even if the reply is lost.
     let id = unique_id("smoke-")?;
-    let place = JobRef { queue: kind.clone(), id };
+    let place = JobRef {
+        queue: kind.clone(),
+        id,
+    };
     let mut job = NewJob {
         id: Some(place.id.clone()),
         due: Due::In(DUE_IN.as_millis() as u64),
@@ -150,11 +163,15 @@ async fn smoke(
     let seen = monotonic();
     let ms_of = |us: u64| us as f64 / 1_000.0;
     // A lower bound for `settled_ms`. The store read its clock before it replied, so the real due time is earlier than `due`.
-    let ran_ms = view
-        .as_ref()
-        .map_or(0.0, |view| ms_of(view.lateness_us.unwrap_or(0) + duration_us(view).unwrap_or(0)));
+    let ran_ms = view.as_ref().map_or(0.0, |view| {
+        ms_of(view.lateness_us.unwrap_or(0) + duration_us(view).unwrap_or(0))
+    });
     let since = |from: Monotonic| seen.saturating_duration_since(from).as_secs_f64() * 1_000.0;
-    let removed = if view.is_none() { how_it_ended(store, &place).await } else { None };
+    let removed = if view.is_none() {
+        how_it_ended(store, &place).await
+    } else {
+        None
+    };
     let out = SmokeOut {
         kind: kind.clone(),
         id: place.id.to_string(),
@@ -183,12 +200,17 @@ async fn not_enqueued(
     error: StoreError,
     within: Duration,
 ) -> CliError {
-    let nothing_done =
-        matches!(error, StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_));
+    let nothing_done = matches!(
+        error,
+        StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
+    );
     let mut fault = CliError::from(error);
     if !nothing_done && let Some(left) = take_back(store, place, within).await {
-        fault.message =
-            format!("{}\nthe smoke job may be there all the same: {}", fault.message, in_words(&left));
+        fault.message = format!(
+            "{}\nthe smoke job may be there all the same: {}",
+            fault.message,
+            in_words(&left)
+        );
     }
     fault
 }
@@ -201,9 +223,15 @@ fn rounded(ms: f64) -> f64 {
 async fn ended(store: &dyn Operate, place: &JobRef, until: Monotonic) -> Option<JobView> {
     loop {
         // Ignores errors: an unavailable store may come back before the deadline.
-        let views = store.find(Some(&place.queue), &place.id).await.unwrap_or_default();
+        let views = store
+            .find(Some(&place.queue), &place.id)
+            .await
+            .unwrap_or_default();
         let is_gone = views.is_empty() && how_it_ended(store, place).await.is_some();
-        let view = views.into_iter().next().filter(|view| view.state.is_finished());
+        let view = views
+            .into_iter()
+            .next()
+            .filter(|view| view.state.is_finished());
         if view.is_some() || is_gone || monotonic() >= until {
             return view;
         }
@@ -213,17 +241,30 @@ async fn ended(store: &dyn Operate, place: &JobRef, until: Monotonic) -> Option<
 
 /// The final state of a job whose record was removed by retention.
 async fn how_it_ended(store: &dyn JobIds, place: &JobRef) -> Option<State> {
-    Some(removed_job(store, &place.queue, &place.id).await.ok()??.state)
+    Some(
+        removed_job(store, &place.queue, &place.id)
+            .await
+            .ok()??
+            .state,
+    )
 }
 
 /// A finding if the ended job did not complete, or started late.
 fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
     if view.state != State::Completed {
         let why = view.error.as_ref().map_or_else(String::new, |error| {
-            format!(": {} ({})", error.message.lines().next().unwrap_or_default(), error.reason.as_str())
+            format!(
+                ": {} ({})",
+                error.message.lines().next().unwrap_or_default(),
+                error.reason.as_str()
+            )
         });
         let message = format!("the job ended {}{why}", view.state);
-        return Some(failed(kind, message, "a handler that serves smoke jobs has to take the payload null"));
+        return Some(failed(
+            kind,
+            message,
+            "a handler that serves smoke jobs has to take the payload null",
+        ));
     }
     let late_ms = view.lateness_us? as f64 / 1_000.0;
     (late_ms > LATE_MS).then(|| {
@@ -238,8 +279,16 @@ fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
 }
 
 /// The finding for a job that did not end in time, with the likely cause.
-async fn not_in_time(store: &dyn FindJobs, kind: &Name, place: &JobRef, within: Duration) -> Finding {
-    let views = store.find(Some(&place.queue), &place.id).await.unwrap_or_default();
+async fn not_in_time(
+    store: &dyn FindJobs,
+    kind: &Name,
+    place: &JobRef,
+    within: Duration,
+) -> Finding {
+    let views = store
+        .find(Some(&place.queue), &place.id)
+        .await
+        .unwrap_or_default();
     let (state, fix) = match views.first().map(|view| view.state) {
         Some(State::Running) => ("it still ran", "a handler that takes longer needs --within"),
         Some(_) => (
@@ -248,15 +297,32 @@ async fn not_in_time(store: &dyn FindJobs, kind: &Name, place: &JobRef, within: 
         ),
         None => ("the store did not tell of it", "look at the store's log"),
     };
-    failed(kind, format!("the job did not end within {} s: {state}", within.as_secs_f32()), fix)
+    failed(
+        kind,
+        format!(
+            "the job did not end within {} s: {state}",
+            within.as_secs_f32()
+        ),
+        fix,
+    )
 }
 
 fn failed(kind: &Name, message: String, fix: &str) -> Finding {
-    Finding::around("smoke", Severity::Error, format!("kind {kind}"), message, fix)
+    Finding::around(
+        "smoke",
+        Severity::Error,
+        format!("kind {kind}"),
+        message,
+        fix,
+    )
 }
 
 fn interrupted(kind: &Name) -> Finding {
-    failed(kind, "it was interrupted before the job had ended".to_owned(), "run it again")
+    failed(
+        kind,
+        "it was interrupted before the job had ended".to_owned(),
+        "run it again",
+    )
 }
 
 /// Cancels and deletes the job, so that it cannot run later. Returns a finding if that does not succeed in time.
@@ -292,19 +358,38 @@ async fn take_back(store: &dyn ChangeJobs, place: &JobRef, within: Duration) -> 
 
 /// Formats a finding for an error message, when no report is printed.
 fn in_words(finding: &Finding) -> String {
-    let fix = finding.fix.as_ref().map(|fix| format!(": {fix}")).unwrap_or_default();
+    let fix = finding
+        .fix
+        .as_ref()
+        .map(|fix| format!(": {fix}"))
+        .unwrap_or_default();
     format!("{}: {}{fix}", finding.place, finding.message)
 }
 
 /// Deletes old smoke jobs of killed doctors, but not the job of a running doctor. After an error, the next doctor retries.
 async fn forget_left_behind(store: &dyn Operate, kind: &Name) {
-    let query =
-        ListQuery { queue: Some(kind.clone()), kind: Some(kind.clone()), limit: 250, ..ListQuery::default() };
-    let (Ok(page), Ok(counts)) = (store.list(&query).await, store.counts_of(Counted::None).await) else {
+    let query = ListQuery {
+        queue: Some(kind.clone()),
+        kind: Some(kind.clone()),
+        limit: 250,
+        ..ListQuery::default()
+    };
+    let (Ok(page), Ok(counts)) = (
+        store.list(&query).await,
+        store.counts_of(Counted::None).await,
+    ) else {
         return;
     };
-    let old = page.items.into_iter().filter(|view| view.job.enqueued_ms + LEFT_BEHIND_MS < counts.now_ms);
-    let old: Vec<JobRef> = old.map(|view| JobRef { queue: view.job.queue, id: view.job.id }).collect();
+    let old = page
+        .items
+        .into_iter()
+        .filter(|view| view.job.enqueued_ms + LEFT_BEHIND_MS < counts.now_ms);
+    let old: Vec<JobRef> = old
+        .map(|view| JobRef {
+            queue: view.job.queue,
+            id: view.job.id,
+        })
+        .collect();
     if !old.is_empty() {
         let _ = store.delete(&old).await;
     }
@@ -326,26 +411,38 @@ mod tests {
     #[tokio::test]
     async fn a_job_whose_answer_is_lost_is_taken_back_or_told() {
         let (name, within) = (Name::new("k").expect("a name"), Duration::from_secs(60));
-        let place = JobRef { queue: name.clone(), id: JobId::new("smoke-x").expect("an id") };
+        let place = JobRef {
+            queue: name.clone(),
+            id: JobId::new("smoke-x").expect("an id"),
+        };
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("h.db");
         let store = SqliteStore::open(&file, &name, SqliteOptions::default()).expect("a store");
-        let job = NewJob { id: Some(place.id.clone()), ..NewJob::new(name.clone()) };
+        let job = NewJob {
+            id: Some(place.id.clone()),
+            ..NewJob::new(name.clone())
+        };
         store.enqueue(&[job]).await.expect("taken");
         let fault = not_enqueued(&store, &place, lost(), within).await;
         assert_eq!(fault, CliError::from(lost()), "nothing is left to tell of");
         assert_eq!(store.find(None, &place.id).await.expect("an answer"), []);
         // The job does not exist, which counts as removed.
-        assert_eq!(not_enqueued(&store, &place, lost(), within).await, CliError::from(lost()));
+        assert_eq!(
+            not_enqueued(&store, &place, lost(), within).await,
+            CliError::from(lost())
+        );
 
         // A port without a listener.
-        let port =
-            std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port").port();
+        let port = std::net::TcpListener::bind("127.0.0.1:0")
+            .and_then(|l| l.local_addr())
+            .expect("a port")
+            .port();
         let url = format!("redis://127.0.0.1:{port}");
         let away = RedisStore::connect(&url, &name, RedisOptions::default()).expect("a store");
         let fault = not_enqueued(&away, &place, lost(), Duration::from_millis(50)).await;
         assert_eq!(fault.code, ExitCode::Unavailable);
-        let command = "hourhand job cancel smoke-x --queue k && hourhand job delete smoke-x --queue k";
+        let command =
+            "hourhand job cancel smoke-x --queue k && hourhand job delete smoke-x --queue k";
         assert!(
             fault.message.contains("job smoke-x of queue k") && fault.message.ends_with(command),
             "{fault}"

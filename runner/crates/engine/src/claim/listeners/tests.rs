@@ -35,11 +35,16 @@ fn name(text: &str) -> Name {
 /// Starts the listener of a runner that serves the kind `k` from this directory.
 async fn listening(store: &Arc<dyn Store>, handlers: &Path) -> Arc<NextDue> {
     std::fs::write(handlers.join("k.wasm"), MODULE).expect("written");
-    let sandbox =
-        Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).expect("a sandbox");
-    let registry = Registry::start(RegistryConfig::new(handlers.to_owned()), sandbox).expect("a directory");
+    let sandbox = Sandbox::new(SandboxConfig {
+        concurrency: 1,
+        ..SandboxConfig::default()
+    })
+    .expect("a sandbox");
+    let registry =
+        Registry::start(RegistryConfig::new(handlers.to_owned()), sandbox).expect("a directory");
     registry.settled().await;
-    let settings = RunSettings::resolve(&Layers::default(), &Machine::read(), false).expect("the defaults");
+    let settings =
+        RunSettings::resolve(&Layers::default(), &Machine::read(), false).expect("the defaults");
     let next_due = Arc::new(NextDue::new(Arc::new(Served::new(registry, &settings))));
     assert_eq!(next_due.served.kinds(), [name("k")]);
     let status = RunnerStatus::default();
@@ -47,30 +52,54 @@ async fn listening(store: &Arc<dyn Store>, handlers: &Path) -> Arc<NextDue> {
     let heartbeat = Heartbeat::new(
         &settings,
         (link.clone(), store.identity().await.expect("a new store")),
-        Arc::new(Session::new(SessionId("s".into()), Contact::new(settings.lease))),
+        Arc::new(Session::new(
+            SessionId("s".into()),
+            Contact::new(settings.lease),
+        )),
         Arc::new(InFlight::new(1)),
         next_due.clone(),
         Arc::new(Shutdown::new()),
         status.reporter.clone(),
     );
     let monitored = LoopMonitor::default().enter("wakes");
-    tokio::spawn(listen_to_store(link, next_due.clone(), Arc::new(heartbeat), monitored));
+    tokio::spawn(listen_to_store(
+        link,
+        next_due.clone(),
+        Arc::new(heartbeat),
+        monitored,
+    ));
     next_due
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_signal_of_a_new_job_wakes_the_claimer_with_its_due_time() {
     let [data, handlers] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let store = SqliteStore::open(&data.path().join("jobs.db"), &name("test"), SqliteOptions::default());
+    let store = SqliteStore::open(
+        &data.path().join("jobs.db"),
+        &name("test"),
+        SqliteOptions::default(),
+    );
     let store: Arc<dyn Store> = Arc::new(store.expect("a path"));
     let next_due = listening(&store, handlers.path()).await;
-    timeout(PATIENCE, next_due.changed()).await.expect("a subscription begins with `Missed`");
-    assert_eq!(next_due.wanted(), (true, true), "all lanes are to be checked");
+    timeout(PATIENCE, next_due.changed())
+        .await
+        .expect("a subscription begins with `Missed`");
+    assert_eq!(
+        next_due.wanted(),
+        (true, true),
+        "all lanes are to be checked"
+    );
     next_due.read_list(&*store).await.expect("the lanes");
     assert_eq!(next_due.lanes().next_ms(), None);
 
-    let job = NewJob { queue: name("other"), due: Due::In(3_600_000), ..NewJob::new(name("k")) };
+    let job = NewJob {
+        queue: name("other"),
+        due: Due::In(3_600_000),
+        ..NewJob::new(name("k"))
+    };
     let due_ms = store.enqueue(&[job]).await.expect("taken")[0].due_ms;
-    timeout(PATIENCE, next_due.changed()).await.expect("the claimer is woken");
+    timeout(PATIENCE, next_due.changed())
+        .await
+        .expect("the claimer is woken");
     assert_eq!(next_due.lanes().next_ms(), Some(due_ms));
 }

@@ -34,7 +34,11 @@ fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
         source: String::new(),
         payload: Bytes::from(vec![0; payload_bytes]),
     };
-    let lease = Lease { record: 100 - token, session: SessionId(Arc::from("s")), token };
+    let lease = Lease {
+        record: 100 - token,
+        session: SessionId(Arc::from("s")),
+        token,
+    };
     let lane = Lane::from(&job);
     let claimed = ClaimedJob {
         job,
@@ -47,12 +51,19 @@ fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
         receipt: Bytes::new(),
     };
     let clock = ClockTracker::default().observe(1_000_000, monotonic(), monotonic());
-    let state = StateReader { store: unused_store(), io: tokio::runtime::Handle::current() };
+    let state = StateReader {
+        store: unused_store(),
+        io: tokio::runtime::Handle::current(),
+    };
     Arc::new(ActiveJob::new(claimed, clock, 0, 10, state))
 }
 
 fn counts(jobs: &InFlight) -> (usize, usize, usize) {
-    let InFlightCounts { prefetched, running, ending } = jobs.counts();
+    let InFlightCounts {
+        prefetched,
+        running,
+        ending,
+    } = jobs.counts();
     (prefetched, running, ending)
 }
 
@@ -60,7 +71,10 @@ fn settlement(job: &ActiveJob) -> Settlement {
     let kind = job.job.kind.clone();
     Settlement {
         lease: job.lease.clone(),
-        lane: Lane { queue: kind.clone(), kind },
+        lane: Lane {
+            queue: kind.clone(),
+            kind,
+        },
         outcome: Outcome::Completed { result: None },
         run: None,
         retention: Retention::FINISHED,
@@ -84,9 +98,15 @@ async fn a_job_is_in_flight_until_the_store_has_its_outcome() {
     assert_eq!(in_flight.working(), HashSet::from([1, 3]));
     in_flight.settled([2, 4]);
     assert_eq!(in_flight.all().len(), 2);
-    assert_eq!((counts(&in_flight), in_flight.busy(&jobs[0].job.kind)), ((1, 1, 0), 2));
+    assert_eq!(
+        (counts(&in_flight), in_flight.busy(&jobs[0].job.kind)),
+        ((1, 1, 0), 2)
+    );
     in_flight.settled([1, 3]);
-    assert_eq!((in_flight.is_empty(), in_flight.busy(&jobs[0].job.kind)), (true, 0));
+    assert_eq!(
+        (in_flight.is_empty(), in_flight.busy(&jobs[0].job.kind)),
+        (true, 0)
+    );
 }
 
 #[tokio::test]
@@ -97,14 +117,27 @@ async fn a_new_record_reaches_outcomes_and_logs() {
     in_flight.prefetch(&two);
     let mut outcomes = [settlement(&one), settlement(&two)];
     in_flight.update_records(&mut outcomes);
-    assert_eq!(outcomes.each_ref().map(|outcome| outcome.lease.record), [99, 98]);
+    assert_eq!(
+        outcomes.each_ref().map(|outcome| outcome.lease.record),
+        [99, 98]
+    );
     in_flight.renumber(1, 700);
     in_flight.renumber(77, 1);
     assert_eq!(one.log_write().lease.record, 700);
     in_flight.returned(1, 0);
     in_flight.update_records(&mut outcomes);
-    assert_eq!(outcomes.each_ref().map(|outcome| outcome.lease.record), [700, 98]);
-    assert_eq!(in_flight.all().iter().map(|job| job.lease.record).collect::<Vec<_>>(), [98, 700]);
+    assert_eq!(
+        outcomes.each_ref().map(|outcome| outcome.lease.record),
+        [700, 98]
+    );
+    assert_eq!(
+        in_flight
+            .all()
+            .iter()
+            .map(|job| job.lease.record)
+            .collect::<Vec<_>>(),
+        [98, 700]
+    );
 }
 
 #[tokio::test]
@@ -119,10 +152,20 @@ async fn jobs_that_others_have_are_given_up() {
     for token in 1..=4 {
         in_flight.give_up(token);
     }
-    assert_eq!(counts(&in_flight), (0, 1, 1), "a prefetched one leaves, a running one ends by itself");
+    assert_eq!(
+        counts(&in_flight),
+        (0, 1, 1),
+        "a prefetched one leaves, a running one ends by itself"
+    );
     assert!(in_flight.room().suspect);
-    assert_eq!((jobs[1].stop.get(), jobs[2].stop.get()), (Some(Stop::Lost), None));
-    assert!(matches!(in_flight.take_due(1), Due::Gone), "it must not start");
+    assert_eq!(
+        (jobs[1].stop.get(), jobs[2].stop.get()),
+        (Some(Stop::Lost), None)
+    );
+    assert!(
+        matches!(in_flight.take_due(1), Due::Gone),
+        "it must not start"
+    );
 }
 
 #[tokio::test]
@@ -133,7 +176,11 @@ async fn a_prefetched_job_gets_a_slot_when_it_is_due_if_one_is_free() {
     assert!(matches!(in_flight.take_due(1), Due::Start(_)));
     assert!(matches!(in_flight.take_due(2), Due::NoSlot(_)));
     let released = in_flight.take_prefetched(|_| true);
-    assert_eq!(released.iter().map(|job| job.token()).collect::<Vec<_>>(), [3], "the others have left");
+    assert_eq!(
+        released.iter().map(|job| job.token()).collect::<Vec<_>>(),
+        [3],
+        "the others have left"
+    );
     assert_eq!(counts(&in_flight), (0, 1, 2));
 }
 
@@ -161,7 +208,10 @@ async fn outcomes_that_wait_for_the_store_are_bounded_too() {
     }
     assert_eq!(in_flight.room().due, 0);
     in_flight.settled(1..=32);
-    assert_eq!((in_flight.room().due, in_flight.inner.lock().ending_bytes), (1_000, 0));
+    assert_eq!(
+        (in_flight.room().due, in_flight.inner.lock().ending_bytes),
+        (1_000, 0)
+    );
 }
 
 #[tokio::test]
@@ -173,12 +223,24 @@ async fn a_full_runner_waits_for_a_quarter_of_its_slots_but_not_forever() {
     let mut some_free = std::pin::pin!(in_flight.some_free(Duration::from_secs(600)));
     assert_eq!(some_free.as_mut().now_or_never(), None);
     in_flight.returned(1, 0);
-    assert_eq!(some_free.as_mut().now_or_never(), None, "one slot of eight is no quarter");
-    assert_eq!(in_flight.changed.notified().now_or_never(), None, "and wakes no loop");
+    assert_eq!(
+        some_free.as_mut().now_or_never(),
+        None,
+        "one slot of eight is no quarter"
+    );
+    assert_eq!(
+        in_flight.changed.notified().now_or_never(),
+        None,
+        "and wakes no loop"
+    );
     in_flight.returned(2, 0);
     assert_eq!(some_free.as_mut().now_or_never(), Some(()));
     in_flight.returned(3, 0);
-    assert_eq!(in_flight.changed.notified().now_or_never(), Some(()), "from now on each counts again");
+    assert_eq!(
+        in_flight.changed.notified().now_or_never(),
+        Some(()),
+        "from now on each counts again"
+    );
     let full = InFlight::new(8);
     jobs.iter().for_each(|job| _ = full.start(job));
     full.some_free(Duration::from_millis(1)).await;

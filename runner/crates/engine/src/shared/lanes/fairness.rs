@@ -20,12 +20,23 @@ impl Lanes {
     /// Picks up to `size` lanes for a claim, round-robin by kind, so that a kind with a thousand queues can't crowd out a kind
     /// with one. `most` returns how many jobs of a kind may start now, or `None` if there is no limit.
     pub(crate) fn window(&mut self, size: usize, most: impl Fn(&Name) -> Option<u32>) -> Window {
-        let all: Vec<(Name, Option<u32>)> =
-            self.open_kinds().map(|name| (name.clone(), most(name))).collect();
+        let all: Vec<(Name, Option<u32>)> = self
+            .open_kinds()
+            .map(|name| (name.clone(), most(name)))
+            .collect();
         let count = all.len();
-        let late = all.iter().any(|(name, most)| *most == Some(0) && !self.kinds[name].due.is_empty());
-        let mut order: Vec<_> = all.into_iter().filter(|(_, most)| *most != Some(0)).collect();
-        let mut window = Window { lanes: Vec::new(), held_back: order.len() < count, late };
+        let late = all
+            .iter()
+            .any(|(name, most)| *most == Some(0) && !self.kinds[name].due.is_empty());
+        let mut order: Vec<_> = all
+            .into_iter()
+            .filter(|(_, most)| *most != Some(0))
+            .collect();
+        let mut window = Window {
+            lanes: Vec::new(),
+            held_back: order.len() < count,
+            late,
+        };
         if order.is_empty() {
             return window;
         }
@@ -36,12 +47,26 @@ impl Lanes {
         }
         while !order.is_empty() && window.lanes.len() < size {
             order.retain(|(name, most)| {
-                let Some(kind) = self.kinds.get_mut(name).filter(|_| window.lanes.len() < size) else {
+                let Some(kind) = self
+                    .kinds
+                    .get_mut(name)
+                    .filter(|_| window.lanes.len() < size)
+                else {
                     return false;
                 };
-                let Some(queue) = kind.next() else { return false };
-                let Terms { max_attempts, attempts_cap, weight, fleet } = kind.terms;
-                let lane = Lane { queue, kind: name.clone() };
+                let Some(queue) = kind.next() else {
+                    return false;
+                };
+                let Terms {
+                    max_attempts,
+                    attempts_cap,
+                    weight,
+                    fleet,
+                } = kind.terms;
+                let lane = Lane {
+                    queue,
+                    kind: name.clone(),
+                };
                 window.lanes.push(LaneClaim {
                     lane,
                     max_attempts,
@@ -79,13 +104,30 @@ impl Lanes {
             }
         }
         let served = |name: &&Name| self.kinds.get(*name).map(|kind| kind.served);
-        let least = got.keys().filter_map(served).min_by(f64::total_cmp).unwrap_or(0.0);
+        let least = got
+            .keys()
+            .filter_map(served)
+            .min_by(f64::total_cmp)
+            .unwrap_or(0.0);
         // Idle kinds save up no credit. A kind is idle if it has nothing due, or if it delivered nothing although a later lane
         // of the window did.
-        let last = window.iter().rposition(|claim| got.contains_key(&claim.lane.kind)).unwrap_or(0);
-        let asked: BTreeSet<&Name> = window[..last].iter().map(|claim| &claim.lane.kind).collect();
-        let waiting: BTreeSet<&Name> = window[last..].iter().map(|claim| &claim.lane.kind).collect();
-        for (name, kind) in self.kinds.iter_mut().filter(|(name, _)| !got.contains_key(name)) {
+        let last = window
+            .iter()
+            .rposition(|claim| got.contains_key(&claim.lane.kind))
+            .unwrap_or(0);
+        let asked: BTreeSet<&Name> = window[..last]
+            .iter()
+            .map(|claim| &claim.lane.kind)
+            .collect();
+        let waiting: BTreeSet<&Name> = window[last..]
+            .iter()
+            .map(|claim| &claim.lane.kind)
+            .collect();
+        for (name, kind) in self
+            .kinds
+            .iter_mut()
+            .filter(|(name, _)| !got.contains_key(name))
+        {
             if asked.contains(name) || (kind.due.is_empty() && !waiting.contains(name)) {
                 kind.served = kind.served.max(least);
             }
@@ -100,7 +142,10 @@ impl Lanes {
 impl Kind {
     /// The lane whose turn it is, for a claim.
     fn next(&mut self) -> Option<Name> {
-        let mut both = [(&mut self.due, Known::Due), (&mut self.unseen, Known::Unseen)];
+        let mut both = [
+            (&mut self.due, Known::Due),
+            (&mut self.unseen, Known::Unseen),
+        ];
         if self.unseen_next {
             both.reverse();
         }

@@ -9,16 +9,24 @@ fn name(text: &str) -> Name {
 }
 
 fn lane(queue: &str, kind: &str) -> Lane {
-    Lane { queue: name(queue), kind: name(kind) }
+    Lane {
+        queue: name(queue),
+        kind: name(kind),
+    }
 }
 
 /// Kinds with so many queues each and a weight, all lanes unseen.
 fn lanes(kinds: &[(&str, usize, u32)]) -> Lanes {
     let mut lanes = Lanes::default();
     let of = |(kind, queues, _): &(&str, usize, u32)| -> Vec<Lane> {
-        (0..*queues).map(|q| lane(&format!("{kind}-{q}"), kind)).collect()
+        (0..*queues)
+            .map(|q| lane(&format!("{kind}-{q}"), kind))
+            .collect()
     };
-    let weights: BTreeMap<Name, u32> = kinds.iter().map(|(kind, _, weight)| (name(kind), *weight)).collect();
+    let weights: BTreeMap<Name, u32> = kinds
+        .iter()
+        .map(|(kind, _, weight)| (name(kind), *weight))
+        .collect();
     let terms = |kind: &Name| {
         weights.get(kind).map(|weight| Terms {
             max_attempts: 5,
@@ -36,15 +44,25 @@ fn free(_: &Name) -> Option<u32> {
 }
 
 fn kinds_of(window: &[LaneClaim]) -> BTreeSet<&str> {
-    window.iter().map(|claim| claim.lane.kind.as_str()).collect()
+    window
+        .iter()
+        .map(|claim| claim.lane.kind.as_str())
+        .collect()
 }
 
 fn queues_of(window: &Window) -> Vec<&str> {
-    window.lanes.iter().map(|claim| claim.lane.queue.as_str()).collect()
+    window
+        .lanes
+        .iter()
+        .map(|claim| claim.lane.queue.as_str())
+        .collect()
 }
 
 fn head(due_ms: u64) -> LaneHead {
-    LaneHead { due_ms: Some(due_ms), suspect_ms: None }
+    LaneHead {
+        due_ms: Some(due_ms),
+        suspect_ms: None,
+    }
 }
 
 /// Checks all lanes that need it. `head` supplies the store's reply for each.
@@ -65,13 +83,29 @@ fn look(lanes: &mut Lanes, head: impl Fn(&Lane) -> LaneHead) -> usize {
 fn a_lane_is_looked_at_once_and_then_when_something_falls_due_or_is_heard_of() {
     let mut lanes = lanes(&[("k", 1_000, 1)]);
     let later = lane("k-7", "k");
-    assert_eq!(look(&mut lanes, |lane| if *lane == later { head(500) } else { LaneHead::default() }), 1_000);
-    assert_eq!((lanes.next_ms(), lanes.has_due(), lanes.are_empty()), (Some(500), false, false));
+    assert_eq!(
+        look(&mut lanes, |lane| if *lane == later {
+            head(500)
+        } else {
+            LaneHead::default()
+        }),
+        1_000
+    );
+    assert_eq!(
+        (lanes.next_ms(), lanes.has_due(), lanes.are_empty()),
+        (Some(500), false, false)
+    );
     lanes.ripen(499, true);
     assert!(lanes.window(64, free).lanes.is_empty());
     assert!(lanes.signalled(&lane("k-9", "k"), 300));
-    assert!(lanes.signalled(&lane("new", "k"), 600), "a queue that nobody has listed");
-    assert!(!lanes.signalled(&lane("k-9", "other"), 300), "another kind must be learnt");
+    assert!(
+        lanes.signalled(&lane("new", "k"), 600),
+        "a queue that nobody has listed"
+    );
+    assert!(
+        !lanes.signalled(&lane("k-9", "other"), 300),
+        "another kind must be learnt"
+    );
     lanes.ripen(550, true);
     assert!(lanes.has_due());
     let window = lanes.window(64, free);
@@ -95,7 +129,11 @@ fn a_signal_that_comes_while_a_claim_is_on_its_way_counts() {
     lanes.ripen(700, true);
     let window = lanes.window(64, free);
     lanes.not_looked(&window.lanes);
-    assert_eq!(lanes.window(64, free).lanes.len(), 1, "a claim without an answer is made again");
+    assert_eq!(
+        lanes.window(64, free).lanes.len(),
+        1,
+        "a claim without an answer is made again"
+    );
 }
 
 #[test]
@@ -106,7 +144,12 @@ fn more_lanes_than_fit_take_turns() {
     for _ in 0..3 {
         lanes.ripen(1, true);
         let window = lanes.window(64, free);
-        seen.extend(window.lanes.iter().map(|claim| claim.lane.queue.to_string()));
+        seen.extend(
+            window
+                .lanes
+                .iter()
+                .map(|claim| claim.lane.queue.to_string()),
+        );
         lanes.looked(&window.lanes, &[head(1); 64], &[], (1, true));
     }
     assert_eq!(seen.len(), 150, "all of them, although each has more");
@@ -120,7 +163,12 @@ fn a_kind_in_many_queues_leaves_room_for_the_others_in_every_first_window() {
         lanes.ripen(1, true);
         let window = lanes.window(64, free);
         assert_eq!(kinds_of(&window.lanes).len(), 3);
-        seen.extend(window.lanes.iter().map(|claim| claim.lane.queue.to_string()));
+        seen.extend(
+            window
+                .lanes
+                .iter()
+                .map(|claim| claim.lane.queue.to_string()),
+        );
         lanes.looked(&window.lanes, &[head(1); 64], &[], (1, true));
     }
     assert_eq!(seen.len(), 502, "every queue had its turn");
@@ -131,7 +179,11 @@ fn what_a_heartbeat_finds_and_nobody_knows_is_looked_at() {
     let mut lanes = lanes(&[("k", 100, 1)]);
     look(&mut lanes, |_| head(5_000));
     let (first, second, again) = (lanes.watch_next(), lanes.watch_next(), lanes.watch_next());
-    assert_eq!((first.len(), second.len(), again == first), (64, 36, true), "in turns");
+    assert_eq!(
+        (first.len(), second.len(), again == first),
+        (64, 36, true),
+        "in turns"
+    );
     lanes.watched(&first, 5_000);
     assert!(lanes.window(64, free).lanes.is_empty(), "as expected");
     lanes.watched(&second, 4_999);
@@ -142,7 +194,10 @@ fn what_a_heartbeat_finds_and_nobody_knows_is_looked_at() {
 fn suspects_wait_for_the_one_in_the_hand_and_nobody_else_does() {
     let mut lanes = lanes(&[("k", 1, 1)]);
     let window = lanes.window(64, free);
-    let both = LaneHead { due_ms: Some(800), suspect_ms: Some(1) };
+    let both = LaneHead {
+        due_ms: Some(800),
+        suspect_ms: Some(1),
+    };
     lanes.looked(&window.lanes, &[both], &[], (0, false));
     assert_eq!((lanes.has_suspects(), lanes.next_ms()), (true, Some(800)));
     lanes.ripen(10, false);
@@ -159,7 +214,10 @@ fn a_kind_of_which_no_more_may_start_is_held_back_and_the_others_are_not() {
     let mut lanes = lanes(&[("bounded", 2, 1), ("free", 1, 1)]);
     let most = |room: u32| move |kind: &Name| (kind.as_str() == "bounded").then_some(room);
     let window = lanes.window(64, most(0));
-    assert_eq!((kinds_of(&window.lanes), window.held_back), (BTreeSet::from(["free"]), true));
+    assert_eq!(
+        (kinds_of(&window.lanes), window.held_back),
+        (BTreeSet::from(["free"]), true)
+    );
     let window = lanes.window(64, most(3));
     assert_eq!((window.lanes.len(), window.held_back), (2, false));
     assert!(window.lanes.iter().all(|claim| claim.kind_max == Some(3)));
@@ -168,7 +226,13 @@ fn a_kind_of_which_no_more_may_start_is_held_back_and_the_others_are_not() {
 #[test]
 fn lanes_that_are_learnt_again_keep_what_is_known_of_them() {
     let mut lanes = lanes(&[("k", 3, 1), ("gone", 1, 1)]);
-    look(&mut lanes, |lane| if lane.queue.as_str() == "k-1" { head(9) } else { LaneHead::default() });
+    look(&mut lanes, |lane| {
+        if lane.queue.as_str() == "k-1" {
+            head(9)
+        } else {
+            LaneHead::default()
+        }
+    });
     let terms = |kind: &Name| {
         (kind.as_str() == "k").then_some(Terms {
             max_attempts: 5,
@@ -179,16 +243,35 @@ fn lanes_that_are_learnt_again_keep_what_is_known_of_them() {
     };
     let listed = [lane("k-0", "k"), lane("k-9", "k"), lane("gone-0", "gone")];
     lanes.renew(listed.clone().into_iter(), terms, false);
-    assert_eq!(lanes.next_ms(), Some(9), "a lane with a job stays, listed or not");
-    assert_eq!(queues_of(&lanes.window(64, free)), ["k-9"], "the new one is looked at");
+    assert_eq!(
+        lanes.next_ms(),
+        Some(9),
+        "a lane with a job stays, listed or not"
+    );
+    assert_eq!(
+        queues_of(&lanes.window(64, free)),
+        ["k-9"],
+        "the new one is looked at"
+    );
     lanes.renew(listed.into_iter(), terms, true);
     assert_eq!(lanes.next_ms(), None);
-    assert_eq!(queues_of(&lanes.window(64, free)), ["k-0", "k-1"], "all but the one that a claim looks at");
+    assert_eq!(
+        queues_of(&lanes.window(64, free)),
+        ["k-0", "k-1"],
+        "all but the one that a claim looks at"
+    );
 }
 
 fn job_of(lane: &Lane) -> ClaimedJob {
-    let lease = Lease { record: 1, session: SessionId("s".into()), token: 1 };
-    let job = NewJob { queue: lane.queue.clone(), ..NewJob::new(lane.kind.clone()) };
+    let lease = Lease {
+        record: 1,
+        session: SessionId("s".into()),
+        token: 1,
+    };
+    let job = NewJob {
+        queue: lane.queue.clone(),
+        ..NewJob::new(lane.kind.clone())
+    };
     let job = Job {
         id: JobId::new("i").expect("an id"),
         kind: job.kind,
@@ -203,7 +286,16 @@ fn job_of(lane: &Lane) -> ClaimedJob {
         source: String::new(),
     };
     let receipt = bytes::Bytes::new();
-    ClaimedJob { job, lane: lane.clone(), lease, attempt: 1, max_attempts: 5, crashes: 0, due_ms: 1, receipt }
+    ClaimedJob {
+        job,
+        lane: lane.clone(),
+        lease,
+        attempt: 1,
+        max_attempts: 5,
+        crashes: 0,
+        due_ms: 1,
+        receipt,
+    }
 }
 
 #[test]
@@ -211,22 +303,31 @@ fn claims_of_a_single_job_keep_to_the_weights_and_idle_kinds_save_nothing_up() {
     let mut lanes = lanes(&[("idle", 1, 1), ("heavy", 1, 3), ("light", 1, 1)]);
     // Each claim brings one job of the first kind that has any.
     let mut claim = |busy: &[&str]| {
-        busy.iter().for_each(|kind| _ = lanes.signalled(&lane(&format!("{kind}-0"), kind), 1));
+        busy.iter()
+            .for_each(|kind| _ = lanes.signalled(&lane(&format!("{kind}-0"), kind), 1));
         lanes.ripen(1, true);
         let window = lanes.window(64, free).lanes;
-        let first = window.iter().find(|claim| busy.contains(&claim.lane.kind.as_str())).expect("a busy one");
+        let first = window
+            .iter()
+            .find(|claim| busy.contains(&claim.lane.kind.as_str()))
+            .expect("a busy one");
         lanes.served(&window, &[job_of(&first.lane)]);
         lanes.looked(&window, &[LaneHead::default(); 3], &[], (0, true));
         first.lane.kind.to_string()
     };
     let mut rounds = |busy: &[&str], count: usize| {
         let got: Vec<String> = (0..count).map(|_| claim(busy)).collect();
-        busy.iter().map(|kind| got.iter().filter(|got| got == kind).count()).collect::<Vec<_>>()
+        busy.iter()
+            .map(|kind| got.iter().filter(|got| got == kind).count())
+            .collect::<Vec<_>>()
     };
     let shares = rounds(&["heavy", "light"], 400);
     assert!((298..=302).contains(&shares[0]), "{shares:?}");
     let shares = rounds(&["heavy", "light", "idle"], 500);
-    assert!((298..=302).contains(&shares[0]) && (98..=102).contains(&shares[2]), "{shares:?}");
+    assert!(
+        (298..=302).contains(&shares[0]) && (98..=102).contains(&shares[2]),
+        "{shares:?}"
+    );
 }
 
 #[test]
@@ -252,8 +353,15 @@ fn queues_take_turns_when_slots_come_free_one_at_a_time() {
 #[test]
 fn a_signal_about_a_lane_that_nobody_has_looked_at_hides_nothing() {
     let mut lanes = lanes(&[("k", 1, 1)]);
-    assert!(lanes.signalled(&lane("k-0", "k"), 60_000), "of one priority");
-    assert_eq!(queues_of(&lanes.window(64, free)), ["k-0"], "those of others may be due now");
+    assert!(
+        lanes.signalled(&lane("k-0", "k"), 60_000),
+        "of one priority"
+    );
+    assert_eq!(
+        queues_of(&lanes.window(64, free)),
+        ["k-0"],
+        "those of others may be due now"
+    );
 }
 
 #[test]
@@ -263,7 +371,11 @@ fn a_backlog_hides_no_lost_signal() {
     lanes.signalled(&lane("k-0", "k"), 5);
     lanes.ripen(5, true);
     let watched = lanes.watch_next();
-    assert_eq!(watched.len(), 2, "what is known to be due need not be looked at");
+    assert_eq!(
+        watched.len(),
+        2,
+        "what is known to be due need not be looked at"
+    );
     lanes.watched(&watched, 7);
     assert_eq!(lanes.window(64, free).lanes.len(), 3);
 }
@@ -289,12 +401,22 @@ fn who_is_told_that_a_job_is_gone_looks_for_the_next_one() {
     lanes.told(&lane("k-0", "k"), Some(800));
     lanes.told(&lane("k-1", "k"), None);
     lanes.told(&lane("k-2", "k"), Some(1));
-    assert_eq!(lanes.next_ms(), Some(800), "and of a lane that is not known it makes nothing");
-    assert!(lanes.signalled(&lane("k-1", "k"), 600), "a new job after that");
+    assert_eq!(
+        lanes.next_ms(),
+        Some(800),
+        "and of a lane that is not known it makes nothing"
+    );
+    assert!(
+        lanes.signalled(&lane("k-1", "k"), 600),
+        "a new job after that"
+    );
     assert_eq!(lanes.next_ms(), Some(600));
     lanes.ripen(600, true);
     lanes.told(&lane("k-1", "k"), None);
-    assert!(!lanes.has_due() && lanes.window(64, free).lanes.is_empty(), "also when it was about to look");
+    assert!(
+        !lanes.has_due() && lanes.window(64, free).lanes.is_empty(),
+        "also when it was about to look"
+    );
     assert!(lanes.signalled(&lane("k-1", "k"), 700));
     lanes.ripen(700, true);
     let window = lanes.window(64, free);

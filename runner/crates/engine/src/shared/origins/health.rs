@@ -34,12 +34,17 @@ struct Outage {
 impl Health {
     /// Why only probes are sent, if so.
     pub(super) fn trouble(&self) -> Option<&str> {
-        self.outage.as_ref().filter(|it| it.failures >= FAILURES_MIN).map(|it| it.why.as_str())
+        self.outage
+            .as_ref()
+            .filter(|it| it.failures >= FAILURES_MIN)
+            .map(|it| it.why.as_str())
     }
 
     /// When the next probe may be sent, if only probes are.
     pub(super) fn probe_at(&self) -> Option<Monotonic> {
-        self.trouble().and(self.outage.as_ref()).map(|outage| outage.probe_at)
+        self.trouble()
+            .and(self.outage.as_ref())
+            .map(|outage| outage.probe_at)
     }
 
     /// Whether requests get through, and one has since that time.
@@ -59,8 +64,16 @@ impl Health {
     }
 
     pub(super) fn failed(&mut self, why: String, pause_max: Duration, now: Monotonic) {
-        let failures = self.outage.as_ref().map_or(0, |outage| outage.failures).saturating_add(1);
-        self.outage = Some(Outage { failures, why, probe_at: now + (PAUSE_STEP * failures).min(pause_max) });
+        let failures = self
+            .outage
+            .as_ref()
+            .map_or(0, |outage| outage.failures)
+            .saturating_add(1);
+        self.outage = Some(Outage {
+            failures,
+            why,
+            probe_at: now + (PAUSE_STEP * failures).min(pause_max),
+        });
     }
 
     /// Notes that the request of a job was sent, and has failed. Returns how often in a row it has, or `None` if the job

@@ -54,7 +54,11 @@ impl Pace {
     pub(super) fn is_quick(&mut self, took: Duration, open: u32, timeout: Duration) -> bool {
         self.peak = took.max(self.peak * 15 / 16);
         let before = self.usual.unwrap_or(took);
-        let usual = if open <= LEAST { (before * 3 + took) / 4 } else { before };
+        let usual = if open <= LEAST {
+            (before * 3 + took) / 4
+        } else {
+            before
+        };
         // The first requests to a cold application take longer than it usually does.
         let usual = *self.usual.insert(usual.min(self.peak));
         // One more request can double the time, and must still end within the timeout.

@@ -104,7 +104,10 @@ impl Server {
     /// The next time at which a pause ends.
     pub(super) fn opens_at(&self, now: Monotonic) -> Option<Monotonic> {
         let probes = self.health.values().filter_map(Health::probe_at);
-        probes.chain(self.full.map(|(at, _)| at + FULL.0)).filter(|at| *at > now).min()
+        probes
+            .chain(self.full.map(|(at, _)| at + FULL.0))
+            .filter(|at| *at > now)
+            .min()
     }
 
     /// Lowers what each kind may start, sorts the kinds by their turn, and returns the places that they have together.
@@ -118,15 +121,26 @@ impl Server {
     ) -> u32 {
         let taken = self.full.filter(|(at, _)| now < *at + FULL.1);
         let taken = taken.map(|(at, open)| open.max((now >= at + FULL.0).into()));
-        let limit = fixed.unwrap_or(self.limit.get()).min(taken.unwrap_or(u32::MAX));
-        let is_still = |kind: &Kind| kind.open == 0 || kind.used.is_some_and(|at| at + SPARE_AFTER <= now);
+        let limit = fixed
+            .unwrap_or(self.limit.get())
+            .min(taken.unwrap_or(u32::MAX));
+        let is_still =
+            |kind: &Kind| kind.open == 0 || kind.used.is_some_and(|at| at + SPARE_AFTER <= now);
         let are_all_sent = busy <= self.open();
-        let is_spare =
-            fixed.or(taken).is_none() && busy == limit && are_all_sent && self.kinds.values().all(is_still);
-        let (free, mut may_probe) = (limit.saturating_sub(busy) + u32::from(is_spare), are_all_sent);
+        let is_spare = fixed.or(taken).is_none()
+            && busy == limit
+            && are_all_sent
+            && self.kinds.values().all(is_still);
+        let (free, mut may_probe) = (
+            limit.saturating_sub(busy) + u32::from(is_spare),
+            are_all_sent,
+        );
         // The kind with the fewest places comes first, and then the one that has waited longest.
         wants.sort_by_key(|it| {
-            (it.busy * 1_000 / it.weight, self.kinds.get(it.kind).and_then(|kind| kind.used))
+            (
+                it.busy * 1_000 / it.weight,
+                self.kinds.get(it.kind).and_then(|kind| kind.used),
+            )
         });
         for want in wants {
             let kind = self.kinds.entry(want.kind.clone()).or_default();
@@ -143,12 +157,21 @@ impl Server {
         free
     }
 
-    pub(super) fn begin(&mut self, name: &Name, manifest: &str, record: u64, now: Monotonic) -> Request {
+    pub(super) fn begin(
+        &mut self,
+        name: &Name,
+        manifest: &str,
+        record: u64,
+        now: Monotonic,
+    ) -> Request {
         let all = self.open() + 1;
         let kind = self.kinds.entry(name.clone()).or_default();
         (kind.open, kind.used) = (kind.open + 1, Some(now));
         manifest.clone_into(&mut kind.manifest);
-        self.health.entry(manifest.to_owned()).or_default().sent(now);
+        self.health
+            .entry(manifest.to_owned())
+            .or_default()
+            .sent(now);
         Request {
             kind: name.clone(),
             manifest: manifest.to_owned(),
@@ -160,10 +183,23 @@ impl Server {
 
     /// Closes a request. Without an `end`, it shows nothing about the server.
     pub(super) fn end(&mut self, request: &Request, end: Option<End>, now: Monotonic) -> Verdict {
-        let (others, Request { record, sent, open, .. }) = (self.open() - 1, request);
+        let (
+            others,
+            Request {
+                record, sent, open, ..
+            },
+        ) = (self.open() - 1, request);
         let kind = self.kinds.entry(request.kind.clone()).or_default();
         (kind.open, kind.used) = (kind.open - 1, Some(now));
-        let Some(End { delivery, why, timeout, requires_outcome }) = end else { return Verdict::Counts };
+        let Some(End {
+            delivery,
+            why,
+            timeout,
+            requires_outcome,
+        }) = end
+        else {
+            return Verdict::Counts;
+        };
         let health = self.health.entry(request.manifest.clone()).or_default();
         let mut pause_max = PAUSE_MAX;
         let limits = [(&mut self.limit, open.0), (&mut kind.limit, open.1)];
@@ -180,7 +216,9 @@ impl Server {
                 let took = now.saturating_duration_since(*sent);
                 // An error may be quick because no work was done.
                 if why.is_none() && kind.pace.is_quick(took, open.0, timeout) {
-                    limits.into_iter().for_each(|(limit, open)| limit.raise(open));
+                    limits
+                        .into_iter()
+                        .for_each(|(limit, open)| limit.raise(open));
                 } else if why.is_none() || delivery == Delivery::Strained || took > timeout / 2 {
                     limits.into_iter().for_each(|(limit, _)| limit.lower());
                 }
@@ -188,14 +226,17 @@ impl Server {
             }
             Delivery::Unsent => Verdict::Waits,
             Delivery::TurnedAway | Delivery::Dropped | Delivery::TimedOut => {
-                let is_free =
-                    delivery == Delivery::TurnedAway || delivery == Delivery::Dropped && requires_outcome;
+                let is_free = delivery == Delivery::TurnedAway
+                    || delivery == Delivery::Dropped && requires_outcome;
                 match health.blame(*record, now) {
                     None if delivery == Delivery::TurnedAway => return Verdict::NeverLast,
                     Some(count) if is_free => {
                         pause_max = PAUSE_ASIDE_MAX;
                         Verdict::StepsAside(
-                            ASIDE.0.saturating_mul(2u32.saturating_pow(count - 1)).min(ASIDE.1),
+                            ASIDE
+                                .0
+                                .saturating_mul(2u32.saturating_pow(count - 1))
+                                .min(ASIDE.1),
                         )
                     }
                     Some(1) => Verdict::Counts,
@@ -208,7 +249,10 @@ impl Server {
             }
         };
         kind.limit.halve(open.1);
-        let since = now - now.saturating_duration_since(*kind.failing.get_or_insert(now)).min(WORKS_FOR);
+        let since = now
+            - now
+                .saturating_duration_since(*kind.failing.get_or_insert(now))
+                .min(WORKS_FOR);
         if verdict == Verdict::Waits || !health.has_worked_since(since) {
             self.limit.halve(open.0);
             health.failed(why.unwrap_or_default(), pause_max, now);
@@ -219,9 +263,14 @@ impl Server {
     /// Forgets the kinds that have been idle. False if none is left.
     pub(super) fn tidy(&mut self, now: Monotonic) -> bool {
         self.kinds.retain(|_, kind| {
-            kind.open > 0 || kind.used.max(kind.refused).is_some_and(|at| now < at + FORGET_AFTER)
+            kind.open > 0
+                || kind
+                    .used
+                    .max(kind.refused)
+                    .is_some_and(|at| now < at + FORGET_AFTER)
         });
-        self.health.retain(|manifest, _| self.kinds.values().any(|kind| kind.manifest == *manifest));
+        self.health
+            .retain(|manifest, _| self.kinds.values().any(|kind| kind.manifest == *manifest));
         !self.kinds.is_empty()
     }
 }

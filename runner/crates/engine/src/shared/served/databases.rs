@@ -14,18 +14,25 @@ impl Served {
         &'a self,
         handler: &'a Handler,
     ) -> impl Iterator<Item = (Arc<Database>, Access)> + 'a {
-        let database = |grant: &Grant| Some((self.databases.get(grant.settings.as_ref()?), grant.access));
+        let database =
+            |grant: &Grant| Some((self.databases.get(grant.settings.as_ref()?), grant.access));
         handler.grants.sql.iter().filter_map(database)
     }
 
     /// The databases of all served kinds and their candidates, each with the most access that one has.
     pub(crate) fn databases_in_use(&self) -> Vec<(Arc<Database>, Access)> {
         let snapshot = self.registry.snapshot();
-        let handlers =
-            snapshot.handlers.iter().chain(&snapshot.candidates).filter(|(kind, _)| self.wants(kind));
+        let handlers = snapshot
+            .handlers
+            .iter()
+            .chain(&snapshot.candidates)
+            .filter(|(kind, _)| self.wants(kind));
         let mut all: Vec<(Arc<Database>, Access)> = Vec::new();
         for (database, access) in handlers.flat_map(|(_, handler)| self.databases_of(handler)) {
-            match all.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &database)) {
+            match all
+                .iter_mut()
+                .find(|(known, _)| Arc::ptr_eq(known, &database))
+            {
                 Some((_, most)) => *most = access.max(*most),
                 None => all.push((database, access)),
             }
@@ -38,10 +45,19 @@ impl Served {
         let snapshot = self.registry.snapshot();
         let waiting = |(kind, handler): (&Name, &Arc<Handler>)| {
             self.databases_of(handler).find_map(|(database, access)| {
-                Some((kind.clone(), database.name().clone(), database.trouble(access)?))
+                Some((
+                    kind.clone(),
+                    database.name().clone(),
+                    database.trouble(access)?,
+                ))
             })
         };
-        snapshot.handlers.iter().filter(|(kind, _)| self.wants(kind)).filter_map(waiting).collect()
+        snapshot
+            .handlers
+            .iter()
+            .filter(|(kind, _)| self.wants(kind))
+            .filter_map(waiting)
+            .collect()
     }
 
     /// How many more jobs the databases of a handler let start; `None` if it has none.
@@ -52,10 +68,13 @@ impl Served {
                 _ if database.trouble(access).is_some() => return 0,
                 // Such a job has a connection from its start to its end.
                 Access::Write => {
-                    let is_same = |grant: &Grant| grant.access == access && grant.name == *database.name();
+                    let is_same =
+                        |grant: &Grant| grant.access == access && grant.name == *database.name();
                     let snapshot = self.registry.snapshot();
-                    let writers =
-                        snapshot.handlers.iter().filter(|(_, it)| it.grants.sql.iter().any(is_same));
+                    let writers = snapshot
+                        .handlers
+                        .iter()
+                        .filter(|(_, it)| it.grants.sql.iter().any(is_same));
                     writers.map(|(kind, _)| in_flight.busy(kind) as usize).sum()
                 }
                 Access::Read | Access::Autocommit => usage.waiting,
@@ -69,8 +88,14 @@ impl Served {
 /// How many jobs may be claimed for a pool in which `taken` have a place. While transactions are short, the jobs of the next
 /// moment are claimed too, in batches: so no connection waits for a claim, and the store gets fewer calls.
 fn room(usage: Usage, taken: usize, slots: usize) -> usize {
-    let ahead = if usage.pace > usage.max { usage.pace.min(slots / 2) } else { 0 };
-    Some((usage.max + ahead).saturating_sub(taken)).filter(|room| *room >= ahead / 2).unwrap_or(0)
+    let ahead = if usage.pace > usage.max {
+        usage.pace.min(slots / 2)
+    } else {
+        0
+    };
+    Some((usage.max + ahead).saturating_sub(taken))
+        .filter(|room| *room >= ahead / 2)
+        .unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -79,8 +104,21 @@ mod tests {
 
     #[test]
     fn more_jobs_than_connections_are_claimed_only_while_those_come_back_quickly() {
-        let at = |pace, taken| room(Usage { max: 10, pace, ..Usage::default() }, taken, 128);
+        let at = |pace, taken| {
+            room(
+                Usage {
+                    max: 10,
+                    pace,
+                    ..Usage::default()
+                },
+                taken,
+                128,
+            )
+        };
         assert_eq!([at(0, 0), at(10, 9), at(10, 10), at(0, 50)], [10, 1, 0, 0]);
-        assert_eq!([at(40, 10), at(40, 30), at(40, 31), at(500, 0)], [40, 20, 0, 74]);
+        assert_eq!(
+            [at(40, 10), at(40, 30), at(40, 31), at(500, 0)],
+            [40, 20, 0, 74]
+        );
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hourhand_admin::fleet::report::{Progress, Refused, RejectedSchedule, ReleaseReport, Report, Serving};
+use hourhand_admin::fleet::report::{
+    Progress, Refused, RejectedSchedule, ReleaseReport, Report, Serving,
+};
 use hourhand_admin::observe::status::NotReady;
 use hourhand_core::names::{NAME_BYTES_MAX, Name};
 use hourhand_core::outcome::capped;
@@ -54,8 +56,15 @@ struct State {
 impl Reporting {
     pub(super) fn new(is_from_store: bool) -> Self {
         let release = is_from_store.then(ReleaseReport::default);
-        let state = State { release, schedules: Default::default(), said: None };
-        Self { state: Mutex::new(state), release_changed: Notify::new() }
+        let state = State {
+            release,
+            schedules: Default::default(),
+            said: None,
+        };
+        Self {
+            state: Mutex::new(state),
+            release_changed: Notify::new(),
+        }
     }
 }
 
@@ -88,12 +97,21 @@ impl Served {
 
     /// Whether the handlers let the runner start a due job. A stray file beside handlers that serve doesn't count.
     pub(crate) fn ready(&self) -> Result<(), NotReady> {
-        let release = self.reporting.state.lock().release.clone().unwrap_or_default();
+        let release = self
+            .reporting
+            .state
+            .lock()
+            .release
+            .clone()
+            .unwrap_or_default();
         if release.current.is_some() && !release.has_stable {
             return Err(NotReady::NoRelease);
         }
         let said = self.said();
-        let broken = said.broken.first().filter(|_| said.report.versions.is_empty());
+        let broken = said
+            .broken
+            .first()
+            .filter(|_| said.report.versions.is_empty());
         broken.map_or(Ok(()), |module| Err(NotReady::Broken(module.kind.clone())))
     }
 
@@ -108,69 +126,143 @@ impl Served {
         // The snapshot is read last, so it is at least as new as the release and the record that are reported with it.
         let follows = self.canaries.get().version;
         let snapshot = self.registry.snapshot();
-        let known = state.said.take().filter(|said| said.of == (snapshot.generation, follows));
+        let known = state
+            .said
+            .take()
+            .filter(|said| said.of == (snapshot.generation, follows));
         let said = known.unwrap_or_else(|| Arc::new(self.say(&snapshot, &state, follows)));
         Arc::clone(state.said.insert(said))
     }
 
     fn not_granted(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
-        let lacking =
-            snapshot.handlers.iter().filter(|(kind, it)| !it.not_granted.is_empty() && self.wants(kind));
+        let lacking = snapshot
+            .handlers
+            .iter()
+            .filter(|(kind, it)| !it.not_granted.is_empty() && self.wants(kind));
         lacking
             .take(NOTES_MAX)
-            .map(|(kind, it)| (kind.to_string(), capped(it.not_granted.join("; "), NOTE_BYTES_MAX)))
+            .map(|(kind, it)| {
+                (
+                    kind.to_string(),
+                    capped(it.not_granted.join("; "), NOTE_BYTES_MAX),
+                )
+            })
             .collect()
     }
 
     fn say(&self, snapshot: &Snapshot, state: &State, follows: u64) -> Said {
         let (release, schedules) = (state.release.clone(), state.schedules.concat());
-        let mut report = Report { release, schedules, follows, ..Report::default() };
-        for (kind, handler) in snapshot.handlers.iter().filter(|(kind, _)| self.wants(kind)) {
-            let serving = Serving { version: handler.version.full_name(), source: snapshot.sources[kind] };
+        let mut report = Report {
+            release,
+            schedules,
+            follows,
+            ..Report::default()
+        };
+        for (kind, handler) in snapshot
+            .handlers
+            .iter()
+            .filter(|(kind, _)| self.wants(kind))
+        {
+            let serving = Serving {
+                version: handler.version.full_name(),
+                source: snapshot.sources[kind],
+            };
             report.versions.insert(kind.clone(), serving);
         }
         let trials = snapshot.trials.iter().filter(|(kind, _)| self.wants(kind));
         let trials: BTreeMap<_, _> = trials.map(|(_, trial)| (&trial.module, &**trial)).collect();
         report.trials = trials.into_values().cloned().collect();
         if report.release.is_some() {
-            let wanted = |file: &&HandlerStatus| Name::new(&file.kind).is_ok_and(|kind| self.wants(&kind));
-            let notes =
-                BTreeSet::from_iter(snapshot.files.iter().filter(wanted).flat_map(|file| &file.notes));
+            let wanted =
+                |file: &&HandlerStatus| Name::new(&file.kind).is_ok_and(|kind| self.wants(&kind));
+            let notes = BTreeSet::from_iter(
+                snapshot
+                    .files
+                    .iter()
+                    .filter(wanted)
+                    .flat_map(|file| &file.notes),
+            );
             let more = notes.len().saturating_sub(NOTES_MAX);
-            report.notes =
-                notes.into_iter().take(NOTES_MAX).map(|it| capped(it.clone(), NOTE_BYTES_MAX)).collect();
-            report.notes.extend((more > 0).then(|| format!("the log has {more} more")));
+            report.notes = notes
+                .into_iter()
+                .take(NOTES_MAX)
+                .map(|it| capped(it.clone(), NOTE_BYTES_MAX))
+                .collect();
+            report
+                .notes
+                .extend((more > 0).then(|| format!("the log has {more} more")));
         }
-        let with_steps = snapshot.handlers.iter().chain(&snapshot.candidates).filter(|(_, it)| it.steps);
-        report.steps = Some(with_steps.map(|(kind, _)| kind.clone()).filter(|it| self.wants(it)).collect());
+        let with_steps = snapshot
+            .handlers
+            .iter()
+            .chain(&snapshot.candidates)
+            .filter(|(_, it)| it.steps);
+        report.steps = Some(
+            with_steps
+                .map(|(kind, _)| kind.clone())
+                .filter(|it| self.wants(it))
+                .collect(),
+        );
         report.not_granted = self.not_granted(snapshot);
         let mut broken = Vec::new();
         // Beside all stable versions of a release, only candidates and modules outside this runner's `kinds` can be broken.
-        let has_stable = state.release.as_ref().is_some_and(|release| release.has_stable);
-        for file in snapshot.files.iter().filter(|file| !has_stable && file.status == Status::Broken) {
+        let has_stable = state
+            .release
+            .as_ref()
+            .is_some_and(|release| release.has_stable);
+        for file in snapshot
+            .files
+            .iter()
+            .filter(|file| !has_stable && file.status == Status::Broken)
+        {
             let error = capped(file.error.clone().unwrap_or_default(), ERROR_BYTES_MAX);
-            let of_module = snapshot.handlers.iter().filter(|(_, handler)| handler.name == file.kind);
+            let of_module = snapshot
+                .handlers
+                .iter()
+                .filter(|(_, handler)| handler.name == file.kind);
             let mut kinds: Vec<Name> = of_module.map(|(kind, _)| kind.clone()).collect();
-            if kinds.is_empty() && !snapshot.handlers.keys().any(|kind| kind.as_str() == file.kind) {
-                broken.push(BrokenModule { kind: file.kind.clone(), error });
+            if kinds.is_empty()
+                && !snapshot
+                    .handlers
+                    .keys()
+                    .any(|kind| kind.as_str() == file.kind)
+            {
+                broken.push(BrokenModule {
+                    kind: file.kind.clone(),
+                    error,
+                });
                 continue;
             }
             // A pin keeps the directory's files from serving anyway.
             kinds.retain(|kind| {
-                report.versions.get(kind).is_some_and(|serving| serving.source != Source::Pin)
+                report
+                    .versions
+                    .get(kind)
+                    .is_some_and(|serving| serving.source != Source::Pin)
             });
             if !kinds.is_empty() && !file.has_lost_kind && !is_candidate(file) {
-                let file = file.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+                let file = file
+                    .file
+                    .file_name()
+                    .unwrap_or_default()
+                    .to_string_lossy()
+                    .into_owned();
                 report.refused.push(Refused { file, kinds, error });
             }
         }
         broken.truncate(FILES_MAX);
         report.refused.truncate(FILES_MAX);
-        Said { of: (snapshot.generation, follows), broken, report }
+        Said {
+            of: (snapshot.generation, follows),
+            broken,
+            report,
+        }
     }
 }
 
 /// A candidate that doesn't load keeps no version from serving.
 fn is_candidate(file: &HandlerStatus) -> bool {
-    file.file.file_stem().is_some_and(|stem| stable_stem(&stem.to_string_lossy()).is_some())
+    file.file
+        .file_stem()
+        .is_some_and(|stem| stable_stem(&stem.to_string_lossy()).is_some())
 }

@@ -44,10 +44,16 @@ impl Dropped {
             }
         }
         self.complete |= pruned.round;
-        if self.logged.is_some_and(|logged| now.duration_since(logged) < LINE_EVERY) {
+        if self
+            .logged
+            .is_some_and(|logged| now.duration_since(logged) < LINE_EVERY)
+        {
             return None;
         }
-        let (queue, _) = self.unlogged.iter().max_by_key(|(queue, dropped)| (**dropped, *queue))?;
+        let (queue, _) = self
+            .unlogged
+            .iter()
+            .max_by_key(|(queue, dropped)| (**dropped, *queue))?;
         let line = Line {
             dropped: self.unlogged.values().sum(),
             queue: queue.clone(),
@@ -67,23 +73,56 @@ mod tests {
     use super::*;
 
     fn pruned(totals: &[(&str, u64)], round: bool) -> Pruned {
-        let dead_dropped = totals.iter().map(|(queue, n)| (queue.parse().expect("a name"), *n)).collect();
-        Pruned { dead_dropped, round, ..Pruned::default() }
+        let dead_dropped = totals
+            .iter()
+            .map(|(queue, n)| (queue.parse().expect("a name"), *n))
+            .collect();
+        Pruned {
+            dead_dropped,
+            round,
+            ..Pruned::default()
+        }
     }
 
     #[test]
     fn only_what_is_new_is_logged_and_once_a_minute() {
         let (mut dropped, start) = (Dropped::default(), monotonic());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(dropped.take_in(&pruned(&[("a", 7)], false), at(0)), None, "what was before");
-        assert_eq!(dropped.take_in(&pruned(&[("a", 7), ("b", 3)], true), at(1)), None, "b is as old as a");
-        let line = dropped.take_in(&pruned(&[("a", 9), ("b", 3), ("c", 5)], true), at(2)).expect("a line");
-        assert_eq!((line.dropped, line.queue.as_str(), line.queues, line.total), (7, "c", 2, 5));
-        assert_eq!(dropped.take_in(&pruned(&[("a", 10)], true), at(30)), None, "not yet");
+        assert_eq!(
+            dropped.take_in(&pruned(&[("a", 7)], false), at(0)),
+            None,
+            "what was before"
+        );
+        assert_eq!(
+            dropped.take_in(&pruned(&[("a", 7), ("b", 3)], true), at(1)),
+            None,
+            "b is as old as a"
+        );
+        let line = dropped
+            .take_in(&pruned(&[("a", 9), ("b", 3), ("c", 5)], true), at(2))
+            .expect("a line");
+        assert_eq!(
+            (line.dropped, line.queue.as_str(), line.queues, line.total),
+            (7, "c", 2, 5)
+        );
+        assert_eq!(
+            dropped.take_in(&pruned(&[("a", 10)], true), at(30)),
+            None,
+            "not yet"
+        );
         assert_eq!(dropped.take_in(&pruned(&[("a", 11)], true), at(50)), None);
-        let line = dropped.take_in(&pruned(&[("a", 11)], true), at(62)).expect("a line");
-        assert_eq!((line.dropped, line.queue.as_str(), line.queues, line.total), (2, "a", 1, 11));
-        assert_eq!(dropped.take_in(&pruned(&[("a", 11)], true), at(200)), None, "nothing new");
+        let line = dropped
+            .take_in(&pruned(&[("a", 11)], true), at(62))
+            .expect("a line");
+        assert_eq!(
+            (line.dropped, line.queue.as_str(), line.queues, line.total),
+            (2, "a", 1, 11)
+        );
+        assert_eq!(
+            dropped.take_in(&pruned(&[("a", 11)], true), at(200)),
+            None,
+            "nothing new"
+        );
     }
 
     #[test]
@@ -91,6 +130,11 @@ mod tests {
         let (mut dropped, start) = (Dropped::default(), monotonic());
         assert_eq!(dropped.take_in(&pruned(&[("a", 7)], true), start), None);
         assert_eq!(dropped.take_in(&pruned(&[("a", 2)], true), start), None);
-        assert_eq!(dropped.take_in(&pruned(&[("a", 3)], true), start).map(|line| line.dropped), Some(1));
+        assert_eq!(
+            dropped
+                .take_in(&pruned(&[("a", 3)], true), start)
+                .map(|line| line.dropped),
+            Some(1)
+        );
     }
 }

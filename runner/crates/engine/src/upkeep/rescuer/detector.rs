@@ -48,7 +48,14 @@ impl LostSessionDetector {
     /// `lease` is that of the observer's own runner.
     pub(super) fn new(lease: Duration) -> Self {
         let every = beat_every(lease);
-        Self { lease, shortest: lease, every, looked: None, gaps: VecDeque::new(), watched: HashMap::new() }
+        Self {
+            lease,
+            shortest: lease,
+            every,
+            looked: None,
+            gaps: VecDeque::new(),
+            watched: HashMap::new(),
+        }
     }
 
     /// The store did not answer: every watch restarts.
@@ -63,14 +70,22 @@ impl LostSessionDetector {
         if self.gaps.len() > SLOW_LOOKS {
             self.gaps.pop_front();
         }
-        let shortest = self.gaps.iter().min().filter(|_| self.gaps.len() == SLOW_LOOKS);
+        let shortest = self
+            .gaps
+            .iter()
+            .min()
+            .filter(|_| self.gaps.len() == SLOW_LOOKS);
         shortest.copied().unwrap_or_default()
     }
 
     /// How soon to send a heartbeat and look again. The shortest lease of all sessions decides, or a runner
     /// with a long one would never see that a session with a short one is lost.
     pub(super) fn next_look(&mut self, leased: bool) -> Duration {
-        self.every = if leased { beat_every(self.shortest) } else { beat_idle_every(self.lease) };
+        self.every = if leased {
+            beat_every(self.shortest)
+        } else {
+            beat_idle_every(self.lease)
+        };
         self.every
     }
 
@@ -93,16 +108,28 @@ impl LostSessionDetector {
         let mut seen: HashMap<SessionId, (Option<u64>, Duration)> =
             holders.map(|session| (session, (None, unknown))).collect();
         // A session that does not report its lease probably has the same lease as this runner.
-        let least = |seen: &SessionSeen| if seen.lease_ms == 0 { self.lease } else { Duration::ZERO };
+        let least = |seen: &SessionSeen| {
+            if seen.lease_ms == 0 {
+                self.lease
+            } else {
+                Duration::ZERO
+            }
+        };
         let registered = |seen: &SessionSeen| {
-            Some((seen.session.clone(), (Some(seen.beat), seen.lease()?.max(least(seen)))))
+            Some((
+                seen.session.clone(),
+                (Some(seen.beat), seen.lease()?.max(least(seen))),
+            ))
         };
         seen.extend(sessions.iter().filter_map(registered));
         seen.remove(own);
         self.watched.retain(|session, _| seen.contains_key(session));
         let mut lost = Vec::new();
         for (session, (beat, lease)) in seen {
-            let watch = self.watched.entry(session.clone()).or_insert(Watch { beat, since: now });
+            let watch = self
+                .watched
+                .entry(session.clone())
+                .or_insert(Watch { beat, since: now });
             let unbroken = gap.is_some_and(|gap| gap <= 3 * beat_every(lease).max(pace));
             if !unbroken || watch.beat != beat {
                 *watch = Watch { beat, since: now };
@@ -137,7 +164,10 @@ mod tests {
 
     impl Scene {
         fn new(lease_ms: u64) -> Self {
-            Self { detector: LostSessionDetector::new(Duration::from_millis(lease_ms)), start: boot_time() }
+            Self {
+                detector: LostSessionDetector::new(Duration::from_millis(lease_ms)),
+                start: boot_time(),
+            }
         }
 
         fn look(&mut self, at_ms: u64, shown: &[Shown<'_>], holders: &[&str]) -> Vec<SessionId> {
@@ -149,7 +179,8 @@ mod tests {
                 ..session(&[], 0)
             });
             let seen: Vec<SessionSeen> = seen.collect();
-            self.detector.observe(now, &id("me"), &seen, holders.iter().map(|s| id(s)))
+            self.detector
+                .observe(now, &id("me"), &seen, holders.iter().map(|s| id(s)))
         }
 
         /// Checks at the detector's own pace until sessions are lost. Returns the time and the sessions.
@@ -170,10 +201,14 @@ mod tests {
     fn a_session_is_lost_after_the_whole_of_its_own_lease_without_a_beat() {
         for observer_ms in [1_000, 5_000, 60_000, 3_600_000] {
             for lease_ms in [1_000, 5_000, 60_000, 3_600_000] {
-                let (at_ms, lost) = Scene::new(observer_ms).until_lost(&[("a", 7, lease_ms)], &["a"]);
+                let (at_ms, lost) =
+                    Scene::new(observer_ms).until_lost(&[("a", 7, lease_ms)], &["a"]);
                 assert_eq!(lost, [id("a")]);
                 let latest = lease_ms + lease_ms / 6 + 10;
-                assert!((lease_ms..=latest).contains(&at_ms), "{lease_ms} by {observer_ms}: {at_ms}");
+                assert!(
+                    (lease_ms..=latest).contains(&at_ms),
+                    "{lease_ms} by {observer_ms}: {at_ms}"
+                );
             }
         }
     }
@@ -185,7 +220,10 @@ mod tests {
         let (at_ms, _) = Scene::new(600_000).until_lost(&[("of an old version", 7, 0)], &[]);
         assert!(at_ms >= 600_000, "as long as this one's: {at_ms}");
         let (at_ms, lost) = Scene::new(1_000).until_lost(&[], &["unregistered"]);
-        assert!((5_000..6_000).contains(&at_ms) && lost == [id("unregistered")], "{at_ms}");
+        assert!(
+            (5_000..6_000).contains(&at_ms) && lost == [id("unregistered")],
+            "{at_ms}"
+        );
         let mut scene = Scene::new(1_000);
         for at_ms in (0..30_000).step_by(160) {
             let lost = scene.look(at_ms, &[("a", at_ms, 30_000)], &["unregistered"]);
@@ -198,9 +236,16 @@ mod tests {
         let mut scene = Scene::new(LEASE_MS);
         for step in 0..40u64 {
             let beat = if step % 5 == 0 { step } else { step / 5 * 5 };
-            assert_eq!(scene.look(step * 800, &[("a", beat + 1, LEASE_MS)], &["a"]), []);
+            assert_eq!(
+                scene.look(step * 800, &[("a", beat + 1, LEASE_MS)], &["a"]),
+                []
+            );
         }
-        assert_eq!(scene.look(32_800, &[("a", 1, LEASE_MS)], &[]), [], "a store that lost data is no proof");
+        assert_eq!(
+            scene.look(32_800, &[("a", 1, LEASE_MS)], &[]),
+            [],
+            "a store that lost data is no proof"
+        );
     }
 
     #[test]
@@ -227,9 +272,15 @@ mod tests {
     fn over_a_slow_link_a_short_lease_ends_too_and_an_outage_restarts_the_watch() {
         let mut scene = Scene::new(LEASE_MS);
         let a = [("a", 7, 1_000)];
-        let lost_at = (0..20).map(|look| look * 700).find(|at_ms| !scene.look(*at_ms, &a, &["a"]).is_empty());
+        let lost_at = (0..20)
+            .map(|look| look * 700)
+            .find(|at_ms| !scene.look(*at_ms, &a, &["a"]).is_empty());
         assert!(lost_at.is_some_and(|at_ms| at_ms <= 8_000), "{lost_at:?}");
-        assert_eq!(scene.look(20_000, &a, &["a"]), [], "no heartbeat could arrive for long");
+        assert_eq!(
+            scene.look(20_000, &a, &["a"]),
+            [],
+            "no heartbeat could arrive for long"
+        );
     }
 
     #[test]
@@ -237,9 +288,16 @@ mod tests {
         let mut scene = Scene::new(LEASE_MS);
         scene.look(0, &[("a", 7, 1_000)], &[]);
         assert_eq!(scene.detector.next_look(false), Duration::from_secs(1));
-        assert_eq!(scene.detector.next_look(true), beat_every(Duration::from_secs(1)));
+        assert_eq!(
+            scene.detector.next_look(true),
+            beat_every(Duration::from_secs(1))
+        );
         scene.detector.next_look(false);
-        assert_eq!(scene.look(1_000, &[("a", 7, 1_000)], &[]), [id("a")], "and still sees who is gone");
+        assert_eq!(
+            scene.look(1_000, &[("a", 7, 1_000)], &[]),
+            [id("a")],
+            "and still sees who is gone"
+        );
     }
 
     #[test]

@@ -7,12 +7,23 @@ use crate::canary::{Canaries, Ramp, Versions};
 
 const MINUTE: u64 = 60_000;
 const START: u64 = 30_000_000 * MINUTE;
-const USUAL: CanaryCount = CanaryCount::Completed { duration_us: 5_000, memory_bytes: 1 << 20 };
+const USUAL: CanaryCount = CanaryCount::Completed {
+    duration_us: 5_000,
+    memory_bytes: 1 << 20,
+};
 const FAILED: CanaryCount = CanaryCount::Failed;
 
 fn canary(steps: &[u8], dwell_ms: Option<u64>) -> Canary {
     let versions = Versions::of_modules("0".repeat(12), "1".repeat(12));
-    let mut canary = Canary::new(versions, Ramp { steps: steps.to_vec(), dwell_ms }, START, 1);
+    let mut canary = Canary::new(
+        versions,
+        Ramp {
+            steps: steps.to_vec(),
+            dwell_ms,
+        },
+        START,
+        1,
+    );
     canary.kinds = vec![Name::new("mail").unwrap()];
     canary
 }
@@ -20,7 +31,11 @@ fn canary(steps: &[u8], dwell_ms: Option<u64>) -> Canary {
 /// So many runs of each sort, on the stable version and on the candidate.
 fn minutes(canary: &Canary, sides: [&[(u64, CanaryCount)]; 2]) -> Vec<KindMinute> {
     let of = |by_candidate: bool| {
-        let mut counts = KindMinute::new(canary.counts_since(), "mail", &canary.counted_as(by_candidate));
+        let mut counts = KindMinute::new(
+            canary.counts_since(),
+            "mail",
+            &canary.counted_as(by_candidate),
+        );
         for (times, count) in sides[usize::from(by_candidate)] {
             (0..*times).for_each(|_| counts.of_canary(*count));
         }
@@ -32,14 +47,28 @@ fn minutes(canary: &Canary, sides: [&[(u64, CanaryCount)]; 2]) -> Vec<KindMinute
 #[test]
 fn a_ramp_goes_on_after_its_time_with_enough_jobs_and_ends_in_a_promotion() {
     let mut canary = canary(&[10, 100], Some(MINUTE));
-    let even = minutes(&canary, [&[(1_782, USUAL), (18, FAILED)], &[(200, USUAL), (2, FAILED)]]);
+    let even = minutes(
+        &canary,
+        [
+            &[(1_782, USUAL), (18, FAILED)],
+            &[(200, USUAL), (2, FAILED)],
+        ],
+    );
     assert_eq!(canary.judge(&even, START + MINUTE - 1, 3), Judged::Same);
     assert_eq!(canary.judge(&even, START + MINUTE, 3), Judged::Decided);
-    assert_eq!((canary.percent(), canary.counted_as(true)), (100, "c3".to_owned()), "counts begin again");
+    assert_eq!(
+        (canary.percent(), canary.counted_as(true)),
+        (100, "c3".to_owned()),
+        "counts begin again"
+    );
     let alone = minutes(&canary, [&[], &[(200, USUAL)]]);
     assert_eq!(canary.judge(&alone, START + 2 * MINUTE, 4), Judged::Decided);
     assert_eq!((canary.state, canary.percent()), (State::Promoted, 100));
-    let events: Vec<_> = canary.events.iter().map(|event| (event.what, &*event.why)).collect();
+    let events: Vec<_> = canary
+        .events
+        .iter()
+        .map(|event| (event.what, &*event.why))
+        .collect();
     let raised = "no worse at 10 %: 2 of 202 on the candidate, 18 of 1800 on the stable version";
     let promoted = "no worse at 100 %: 0 of 200 on the candidate, 18 of 1800 on the stable version";
     assert_eq!(events, [(What::Raised, raised), (What::Promoted, promoted)]);
@@ -52,10 +81,21 @@ fn too_few_jobs_are_an_answer_and_a_single_failure_is_no_reason() {
     assert_eq!(canary.judge(&few, START + 3 * MINUTE, 2), Judged::Decided);
     let last = canary.events.last().unwrap();
     assert_eq!(last.what, What::Waiting);
-    assert_eq!(last.why, "too few jobs to say: 0 of 1 runs on the candidate have completed, 200 are needed");
-    assert_eq!(canary.judge(&few, START + 4 * MINUTE, 3), Judged::Same, "it is said once");
+    assert_eq!(
+        last.why,
+        "too few jobs to say: 0 of 1 runs on the candidate have completed, 200 are needed"
+    );
+    assert_eq!(
+        canary.judge(&few, START + 4 * MINUTE, 3),
+        Judged::Same,
+        "it is said once"
+    );
     let others = minutes(&canary, [&[(99, USUAL)], &[(200, USUAL)]]);
-    assert_eq!(canary.judge(&others, START + 5 * MINUTE, 3), Judged::Decided, "another reason is said too");
+    assert_eq!(
+        canary.judge(&others, START + 5 * MINUTE, 3),
+        Judged::Decided,
+        "another reason is said too"
+    );
     assert_eq!((canary.state, canary.percent()), (State::Running, 10));
 }
 
@@ -64,15 +104,28 @@ fn failures_snoozes_slow_jobs_and_memory_each_abort() {
     for (count, ground) in [
         (FAILED, "jobs failed"),
         (CanaryCount::Snoozed, "jobs snoozed"),
-        (CanaryCount::Completed { duration_us: 15_000, memory_bytes: 1 }, "jobs took much longer than usual"),
         (
-            CanaryCount::Completed { duration_us: 1, memory_bytes: 64 << 20 },
+            CanaryCount::Completed {
+                duration_us: 15_000,
+                memory_bytes: 1,
+            },
+            "jobs took much longer than usual",
+        ),
+        (
+            CanaryCount::Completed {
+                duration_us: 1,
+                memory_bytes: 64 << 20,
+            },
             "jobs used much more memory than usual",
         ),
     ] {
         let mut canary = canary(&[10], None);
         let minutes = minutes(&canary, [&[(180, USUAL)], &[(20, count)]]);
-        assert_eq!(canary.judge(&minutes, START + 2, 3), Judged::Decided, "{ground}");
+        assert_eq!(
+            canary.judge(&minutes, START + 2, 3),
+            Judged::Decided,
+            "{ground}"
+        );
         assert_eq!((canary.state, canary.percent()), (State::Aborted, 0));
         let why = format!("{ground}: 20 of 20 on the candidate, 0 of 180 on the stable version");
         assert_eq!(canary.events.last().unwrap().why, why);
@@ -85,12 +138,25 @@ fn counts_older_than_the_store_keeps_stay_in_the_record() {
     let mut minutes = minutes(&canary, [&[(1, FAILED)], &[(1, USUAL)]]);
     let first = START / MINUTE;
     minutes[1].minute = first + 40;
-    minutes.push(KindMinute { kind: "other".to_owned(), ..minutes[1].clone() });
+    minutes.push(KindMinute {
+        kind: "other".to_owned(),
+        ..minutes[1].clone()
+    });
     let seen = canary.sides(&minutes);
-    assert_eq!((seen.stable.runs, seen.stable.failed, seen.candidate.runs), (1, 1, 1));
-    assert_eq!(canary.judge(&minutes, START + 40 * MINUTE, 2), Judged::Counted);
+    assert_eq!(
+        (seen.stable.runs, seen.stable.failed, seen.candidate.runs),
+        (1, 1, 1)
+    );
+    assert_eq!(
+        canary.judge(&minutes, START + 40 * MINUTE, 2),
+        Judged::Counted
+    );
     assert_eq!(canary.counts_since(), first + 37);
-    assert_eq!(canary.sides(&minutes), seen, "nothing counts twice, and nothing is lost");
+    assert_eq!(
+        canary.sides(&minutes),
+        seen,
+        "nothing counts twice, and nothing is lost"
+    );
 }
 
 #[test]
@@ -100,9 +166,20 @@ fn counts_of_the_second_release_still_count_and_its_keys_are_still_written() {
         r#"{{"kinds":{{"mail":{{"stable":"0","candidate":"1","state":"running","ramp":{{"steps":[10],"dwell_ms":null}},"step":0,
         "since_ms":1,"count":{{"number":2,"minute":1,"sides":{sides},"usual":[7,2],"before":{sides}}},"events":[]}}}}}}"#
     );
-    let mut canary = Canaries::read(&record).unwrap().kinds.into_values().next().unwrap();
+    let mut canary = Canaries::read(&record)
+        .unwrap()
+        .kinds
+        .into_values()
+        .next()
+        .unwrap();
     assert_eq!(canary.judge(&[], START, 3), Judged::Counted);
     assert_eq!(canary.sides(&[]).against(Ground::Failed), [(4, 18), (0, 2)]);
     let count = serde_json::to_value(&canary.count).unwrap();
-    assert_eq!([&count["sides"]["stable"]["runs"], &count["before"]["candidate"]["failed"]], [0, 0]);
+    assert_eq!(
+        [
+            &count["sides"]["stable"]["runs"],
+            &count["before"]["candidate"]["failed"]
+        ],
+        [0, 0]
+    );
 }

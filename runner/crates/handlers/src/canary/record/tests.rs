@@ -4,10 +4,20 @@ use crate::canary::Ramp;
 #[test]
 fn a_record_reads_back_and_a_foreign_one_is_refused() {
     let mut all = Canaries::default();
-    let canary = Canary::new(Versions::of_modules("1".into(), "2".into()), Ramp::fixed(5), 1_000, 1);
+    let canary = Canary::new(
+        Versions::of_modules("1".into(), "2".into()),
+        Ramp::fixed(5),
+        1_000,
+        1,
+    );
     all.begin(&[Name::new("mail").unwrap()], canary, "test");
     assert_eq!(Canaries::read(&all.record()), Ok(all));
     assert_eq!(Canaries::read(""), Ok(Canaries::default()));
-    let refused = Canaries::read("{\"kinds\":{\"mail\":{}}}").unwrap_err().to_string();
-    assert!(refused.contains("cannot be read by this version"), "{refused}");
+    let refused = Canaries::read("{\"kinds\":{\"mail\":{}}}")
+        .unwrap_err()
+        .to_string();
+    assert!(
+        refused.contains("cannot be read by this version"),
+        "{refused}"
+    );
 }

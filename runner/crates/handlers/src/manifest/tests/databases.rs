@@ -11,7 +11,11 @@ const TWO: &str =
     "[databases.shop]\nurl = { env = 'SHOP_URL' }\n[databases.reports]\nurl = 'sqlite:data/r.db'\n";
 
 fn granted(effective: &Effective) -> String {
-    let grants = effective.grants.sql.iter().map(|grant| format!("{}={}", grant.name, grant.access));
+    let grants = effective
+        .grants
+        .sql
+        .iter()
+        .map(|grant| format!("{}={}", grant.name, grant.access));
     grants.collect::<Vec<_>>().join(" ")
 }
 
@@ -20,10 +24,19 @@ fn databases_have_their_settings_and_defaults() {
     let all = "[databases.all]\nurl = { file = '/run/url' }\nconnections = 3\nreceipts = false\n\
                keep_receipts = '1h'\nidle_timeout = '2s'\ntime_zone = 'server'\n[databases.server]\nurl = 'postgres://shop@db/shop'\n";
     let databases = operator(&format!("{TWO}{all}")).databases;
-    let shop = Settings::new(name("shop"), UrlSource::Secret(SecretSource::Variable("SHOP_URL".into())));
+    let shop = Settings::new(
+        name("shop"),
+        UrlSource::Secret(SecretSource::Variable("SHOP_URL".into())),
+    );
     assert_eq!(*databases[&name("shop")], shop);
-    assert_eq!(databases[&name("reports")].address(), Ok(Address::Sqlite("/etc/h/data/r.db".into())));
-    assert_eq!(databases[&name("server")].address(), Address::parse("postgres://shop@db/shop"));
+    assert_eq!(
+        databases[&name("reports")].address(),
+        Ok(Address::Sqlite("/etc/h/data/r.db".into()))
+    );
+    assert_eq!(
+        databases[&name("server")].address(),
+        Address::parse("postgres://shop@db/shop")
+    );
     let all = Settings {
         name: name("all"),
         url: UrlSource::Secret(SecretSource::File("/run/url".into())),
@@ -45,34 +58,77 @@ fn wrong_databases_are_explained_without_their_password() {
             "url = 'postgres://shop:s3cret@db/shop'",
             "h.toml:2: databases.shop.url: expected a URL without a password",
         ),
-        ("url = 'postgres://shop@db/shop?password=s3cret'", "expected a URL without a password"),
-        ("url = 'oracle://shop:s3cret@db'", "expected a URL that starts with"),
-        ("url = { env = 'mysql://shop:s3cret@db' }", "expected the name of a variable"),
-        ("url = { file = 'mysql://shop:s3cret@db' }", "expected an absolute path"),
+        (
+            "url = 'postgres://shop@db/shop?password=s3cret'",
+            "expected a URL without a password",
+        ),
+        (
+            "url = 'oracle://shop:s3cret@db'",
+            "expected a URL that starts with",
+        ),
+        (
+            "url = { env = 'mysql://shop:s3cret@db' }",
+            "expected the name of a variable",
+        ),
+        (
+            "url = { file = 'mysql://shop:s3cret@db' }",
+            "expected an absolute path",
+        ),
         ("url = { env = 'A', file = '/a' }", "got both"),
         ("url = 7", "or a URL in quotes, got a number"),
-        ("url = 'sqlite:a'\npassword = 's3cret'", "unknown key: expected one of connections, idle_timeout,"),
-        ("url = 'sqlite:a'\nconnections = 0", "expected a whole number from 1 to 4096"),
+        (
+            "url = 'sqlite:a'\npassword = 's3cret'",
+            "unknown key: expected one of connections, idle_timeout,",
+        ),
+        (
+            "url = 'sqlite:a'\nconnections = 0",
+            "expected a whole number from 1 to 4096",
+        ),
         ("url = 'sqlite:a'\nidle_timeout = '0s'", "expected 1s to 1h"),
     ] {
-        let problems = operator_settings(&format!("[databases.shop]\n{keys}")).unwrap_err().0;
-        let [problem] = &problems[..] else { panic!("{keys}: {problems:?}") };
-        assert!(problem.contains(expected) && !problem.contains("s3cret"), "{keys}: {problem}");
+        let problems = operator_settings(&format!("[databases.shop]\n{keys}"))
+            .unwrap_err()
+            .0;
+        let [problem] = &problems[..] else {
+            panic!("{keys}: {problems:?}")
+        };
+        assert!(
+            problem.contains(expected) && !problem.contains("s3cret"),
+            "{keys}: {problem}"
+        );
     }
 }
 
 #[test]
 fn wrong_grants_say_why() {
     for (keys, expected) in [
-        ("sql = ['shop']", "m.toml:2: allow.sql: expected a table such as"),
-        ("sql = { shop = true }", "allow.sql.shop: expected \"read\", \"write\" or \"autocommit\", got true"),
+        (
+            "sql = ['shop']",
+            "m.toml:2: allow.sql: expected a table such as",
+        ),
+        (
+            "sql = { shop = true }",
+            "allow.sql.shop: expected \"read\", \"write\" or \"autocommit\", got true",
+        ),
         ("sql = { shop = 'all' }", "got another text"),
-        ("sql = { 'a b' = 'read' }", "expected the name of a database"),
-        ("sql = { a = 'write', b = 'write' }", "at most one database, got it for a and b"),
-        ("sql = { a = 'write' }\nstate = true", "expected \"write\" or allow.state, got both: a conflict"),
+        (
+            "sql = { 'a b' = 'read' }",
+            "expected the name of a database",
+        ),
+        (
+            "sql = { a = 'write', b = 'write' }",
+            "at most one database, got it for a and b",
+        ),
+        (
+            "sql = { a = 'write' }\nstate = true",
+            "expected \"write\" or allow.state, got both: a conflict",
+        ),
     ] {
         let problems = wrong(&format!("[allow]\n{keys}"));
-        assert!(problems.len() == 1 && problems[0].contains(expected), "{keys}: {problems:?}");
+        assert!(
+            problems.len() == 1 && problems[0].contains(expected),
+            "{keys}: {problems:?}"
+        );
     }
     read("[allow]\nsql = { a = 'autocommit', b = 'read' }\nstate = true");
     read("[allow]\nsql = { a = 'write', b = 'autocommit' }\nstate = false");
@@ -94,30 +150,66 @@ fn a_ceiling_leaves_the_access_or_read_or_nothing() {
         let operator = operator(&format!("{TWO}[ceiling.allow]\n{ceiling}"));
         let effective = of(&format!("allow.sql.shop = '{asked}'"), &operator);
         assert_eq!(granted(&effective), expected, "{asked} under {ceiling}");
-        assert_eq!(effective.notes.len(), usize::from(!expected.ends_with(asked)), "{:?}", effective.notes);
+        assert_eq!(
+            effective.notes.len(),
+            usize::from(!expected.ends_with(asked)),
+            "{:?}",
+            effective.notes
+        );
     }
 }
 
 #[test]
 fn only_a_runner_needs_the_database_and_gets_its_settings() {
-    let (operator, manifest) = (operator(TWO), "allow.sql = { shop = 'write', reports = 'read' }");
+    let (operator, manifest) = (
+        operator(TWO),
+        "allow.sql = { shop = 'write', reports = 'read' }",
+    );
     let runner = of(manifest, &operator);
     assert_eq!(granted(&runner), "reports=read shop=write");
     assert!(
-        runner.grants.sql.iter().all(|grant| grant.settings.as_ref() == operator.databases.get(&grant.name))
+        runner
+            .grants
+            .sql
+            .iter()
+            .all(|grant| grant.settings.as_ref() == operator.databases.get(&grant.name))
     );
 
     let manifest = "allow.sql = { shop = 'write', typo = 'read' }";
-    let problem = effective(&name("k"), None, Some(&read(manifest)), &operator).unwrap_err().to_string();
+    let problem = effective(&name("k"), None, Some(&read(manifest)), &operator)
+        .unwrap_err()
+        .to_string();
     assert!(
-        problem.starts_with("m.toml:1: allow.sql: ") && problem.ends_with("(reports, shop), got typo"),
+        problem.starts_with("m.toml:1: allow.sql: ")
+            && problem.ends_with("(reports, shop), got typo"),
         "{problem}"
     );
-    let replay = of(manifest, &Operator { stands_in: true, ..operator.clone() });
-    let test = of(manifest, &Operator { is_offline: true, ..operator });
-    assert_eq!(test.notes, ["m.toml: allow.sql: a runner needs [databases.typo] in hourhand.toml"]);
+    let replay = of(
+        manifest,
+        &Operator {
+            stands_in: true,
+            ..operator.clone()
+        },
+    );
+    let test = of(
+        manifest,
+        &Operator {
+            is_offline: true,
+            ..operator
+        },
+    );
+    assert_eq!(
+        test.notes,
+        ["m.toml: allow.sql: a runner needs [databases.typo] in hourhand.toml"]
+    );
     for effective in [replay, test] {
         assert_eq!(granted(&effective), "shop=write typo=read");
-        assert!(effective.grants.sql.iter().all(|grant| grant.settings.is_none()));
+        assert!(
+            effective
+                .grants
+                .sql
+                .iter()
+                .all(|grant| grant.settings.is_none())
+        );
     }
 }

@@ -40,8 +40,18 @@ impl Store {
         let name = Name::new("nightly").expect("a name");
         let record = Record::new(schedule, Origin::Added { by: String::new() }, START);
         let change = record.look_after(&name, 0, START, None).expect("known");
-        let stored = StoredSchedule { name, version: 0, wake_ms: None, record: String::new() };
-        let mut store = Self { stored, waiting: BTreeSet::new(), ran: Vec::new(), away: None };
+        let stored = StoredSchedule {
+            name,
+            version: 0,
+            wake_ms: None,
+            record: String::new(),
+        };
+        let mut store = Self {
+            stored,
+            waiting: BTreeSet::new(),
+            ran: Vec::new(),
+            away: None,
+        };
         store.take(change);
         store
     }
@@ -60,7 +70,10 @@ impl Store {
         }
         for job in &change.jobs {
             let slot = Slot::of(job.id.as_ref().expect("an id"), &job.meta).expect("a slot");
-            assert!(self.waiting.insert(slot.slot_ms), "a second job of one slot");
+            assert!(
+                self.waiting.insert(slot.slot_ms),
+                "a second job of one slot"
+            );
             assert!(!self.ran.contains(&slot.slot_ms), "a slot that has run");
         }
         let text = change.becomes.expect("it stays");
@@ -73,7 +86,9 @@ impl Store {
         for looks in [looks_first, !looks_first] {
             if looks {
                 if self.stored.wake_ms.is_some_and(|wake| wake <= now) {
-                    let change = self.record().look_after(&self.stored.name, 1, now, self.away);
+                    let change = self
+                        .record()
+                        .look_after(&self.stored.name, 1, now, self.away);
                     self.take(change.expect("known"));
                 }
                 continue;
@@ -81,7 +96,10 @@ impl Store {
             let record = self.record();
             for slot in self.waiting.clone().range(..=now) {
                 self.waiting.remove(slot);
-                if self.away.is_none_or(|away| record.missed(&self.stored, &[*slot], away).is_empty()) {
+                if self
+                    .away
+                    .is_none_or(|away| record.missed(&self.stored, &[*slot], away).is_empty())
+                {
                     self.ran.push(*slot);
                 }
             }
@@ -99,9 +117,12 @@ impl Store {
 fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
     let is_full = std::env::var_os("HOURHAND_TEST_FULL").is_some();
     // The seconds from slot to slot, and the seconds with runners before and after two weeks without.
-    for (cron, every, alive) in
-        [("* * * * * *", 1, 120), ("@every 5s", 5, 120), ("* * * * *", 60, 180), ("@every 7m", 420, 660)]
-    {
+    for (cron, every, alive) in [
+        ("* * * * * *", 1, 120),
+        ("@every 5s", 5, 120),
+        ("* * * * *", 60, 180),
+        ("@every 7m", 420, 660),
+    ] {
         let alive: u64 = if is_full { 3_600 } else { alive };
         for missed in [Missed::Skip, Missed::Once, Missed::All] {
             for looks_first in [true, false] {
@@ -110,12 +131,16 @@ fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
                 (0..=gone).for_each(|second| store.live(START + second * 1_000 + 20, looks_first));
                 let (from_ms, to_ms) = (START + gone * 1_000 + 20, START + back * 1_000 + 20);
                 store.away = Some(Away { from_ms, to_ms });
-                (back..=end).for_each(|second| store.live(START + second * 1_000 + 20, looks_first));
+                (back..=end)
+                    .for_each(|second| store.live(START + second * 1_000 + 20, looks_first));
 
                 let first = START / 1_000 % every;
                 let is_slot = |second: &u64| (second + first).is_multiple_of(every) && *second > 0;
-                let newest_first: Vec<u64> =
-                    (gone + 1..=back).rev().filter(is_slot).take(missed.most()).collect();
+                let newest_first: Vec<u64> = (gone + 1..=back)
+                    .rev()
+                    .filter(is_slot)
+                    .take(missed.most())
+                    .collect();
                 let expected: Vec<u64> = (1..=gone)
                     .filter(is_slot)
                     .chain(newest_first.into_iter().rev())
@@ -129,19 +154,34 @@ fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
 
 #[test]
 fn a_change_after_a_time_without_runners_loses_nothing_that_is_made_up() {
-    for (missed, expected) in
-        [(Missed::Skip, vec![5]), (Missed::Once, vec![5, 30]), (Missed::All, vec![5, 10, 15, 20, 25, 30])]
-    {
+    for (missed, expected) in [
+        (Missed::Skip, vec![5]),
+        (Missed::Once, vec![5, 30]),
+        (Missed::All, vec![5, 10, 15, 20, 25, 30]),
+    ] {
         for away_is_known in [true, false] {
             let mut store = Store::new(schedule("@every 5s", missed));
             (0..=8).for_each(|second| store.live(START + second * 1_000, true));
             let now = START + 33_000;
-            let away = Away { from_ms: START + 8_000, to_ms: now };
+            let away = Away {
+                from_ms: START + 8_000,
+                to_ms: now,
+            };
             let record = store.record();
-            let other = Schedule { payload: "2".to_owned(), ..record.schedule.clone() };
-            let new = Record { schedule: other, ..record.clone() };
+            let other = Schedule {
+                payload: "2".to_owned(),
+                ..record.schedule.clone()
+            };
+            let new = Record {
+                schedule: other,
+                ..record.clone()
+            };
             let known = away_is_known.then_some(away);
-            store.take(record.change_to(new, &store.stored, now, known).expect("known"));
+            store.take(
+                record
+                    .change_to(new, &store.stored, now, known)
+                    .expect("known"),
+            );
             store.away = Some(away);
             store.live(now, true);
             assert_eq!(store.seconds(), expected, "{missed:?} {away_is_known}");
@@ -161,10 +201,16 @@ fn a_schedule_of_minutes_has_one_job_that_waits() {
 
 #[test]
 fn an_end_and_a_single_time_are_the_last() {
-    let ends = Schedule { until_ms: Some(START + 3_000), ..schedule("* * * * * *", Missed::Once) };
+    let ends = Schedule {
+        until_ms: Some(START + 3_000),
+        ..schedule("* * * * * *", Missed::Once)
+    };
     let mut store = Store::new(ends);
     (0..100).for_each(|second| store.live(START + second * 1_000, true));
-    assert_eq!((store.seconds(), store.stored.wake_ms), (vec![1, 2, 3], None));
+    assert_eq!(
+        (store.seconds(), store.stored.wake_ms),
+        (vec![1, 2, 3], None)
+    );
 
     let mut store = Store::new(schedule("2026-12-31 18:00", Missed::Once));
     let slot = store.waiting.first().copied().expect("a slot");
@@ -178,18 +224,42 @@ fn a_change_moves_what_waits() {
     let mut store = Store::new(schedule("@every 60s", Missed::Once));
     let record = store.record();
     let now = START + 1_000;
-    let new = Record { schedule: schedule("@every 7m", Missed::Once), ..record.clone() };
-    store.take(record.change_to(new, &store.stored, now, None).expect("known"));
+    let new = Record {
+        schedule: schedule("@every 7m", Missed::Once),
+        ..record.clone()
+    };
+    store.take(
+        record
+            .change_to(new, &store.stored, now, None)
+            .expect("known"),
+    );
     assert!(store.waiting.iter().all(|slot| slot % 420_000 == 0) && store.waiting.len() == 1);
     let record = store.record();
-    let paused = Record { paused: true, ..record.clone() };
-    store.take(record.change_to(paused, &store.stored, now, None).expect("known"));
+    let paused = Record {
+        paused: true,
+        ..record.clone()
+    };
+    store.take(
+        record
+            .change_to(paused, &store.stored, now, None)
+            .expect("known"),
+    );
     assert_eq!((store.waiting.len(), store.stored.wake_ms), (0, None));
     let record = store.record();
-    let resumed = Record { paused: false, ..record.clone() };
+    let resumed = Record {
+        paused: false,
+        ..record.clone()
+    };
     let later = now + 86_400_000;
-    store.take(record.change_to(resumed, &store.stored, later, None).expect("known"));
-    assert!(store.waiting.len() == 1 && store.waiting.iter().all(|slot| *slot > later), "nothing is made up");
+    store.take(
+        record
+            .change_to(resumed, &store.stored, later, None)
+            .expect("known"),
+    );
+    assert!(
+        store.waiting.len() == 1 && store.waiting.iter().all(|slot| *slot > later),
+        "nothing is made up"
+    );
     store.take(ScheduleChange {
         becomes: store.record().noted(&store.stored).becomes,
         ..store.record().remove(&store.stored, later)
@@ -204,8 +274,16 @@ fn a_clock_that_is_set_back_runs_no_slot_again_unless_by_more_than_a_day() {
         (0..=355).for_each(|second| store.live(START + second * 1_000, true));
         let now = START + 355_000 - back_s * 1_000;
         let record = store.record();
-        store.take(record.change_to(record.clone(), &store.stored, now, None).expect("known"));
-        let expected = if first_s == 0 { now + 5_000 } else { START + first_s * 1_000 };
+        store.take(
+            record
+                .change_to(record.clone(), &store.stored, now, None)
+                .expect("known"),
+        );
+        let expected = if first_s == 0 {
+            now + 5_000
+        } else {
+            START + first_s * 1_000
+        };
         assert_eq!(store.waiting.first(), Some(&expected), "{back_s} s back");
     }
 }
@@ -213,12 +291,22 @@ fn a_clock_that_is_set_back_runs_no_slot_again_unless_by_more_than_a_day() {
 #[test]
 fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
     for (cron, most) in [("@every 1s", 18), ("@every 1m", 4)] {
-        let mut store = Store::new(Schedule { overlap: Overlap::Skip, ..schedule(cron, Missed::Skip) });
+        let mut store = Store::new(Schedule {
+            overlap: Overlap::Skip,
+            ..schedule(cron, Missed::Skip)
+        });
         let (name, oldest) = (store.stored.name.clone(), store.waiting.first().copied());
         for now in (0..900).map(|second| START + second * 1_000) {
             if store.stored.wake_ms.is_some_and(|wake| wake <= now) {
                 let waits = |slot: &u64| {
-                    (*slot, SlotJob::Waits { enqueued_ms: START, due_ms: *slot, deadline_ms: None })
+                    (
+                        *slot,
+                        SlotJob::Waits {
+                            enqueued_ms: START,
+                            due_ms: *slot,
+                            deadline_ms: None,
+                        },
+                    )
                 };
                 let jobs: Vec<_> = store.waiting.iter().map(waits).collect();
                 let record = store.record().following(&name, &jobs, now);
@@ -226,7 +314,10 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
                 store.waiting.retain(|slot| !surplus.contains(slot));
                 let cancelled: Vec<_> = surplus.iter().map(|slot| (*slot, SlotJob::Gone)).collect();
                 store.take(
-                    record.following(&name, &cancelled, now).look_after(&name, 1, now, None).expect("known"),
+                    record
+                        .following(&name, &cancelled, now)
+                        .look_after(&name, 1, now, None)
+                        .expect("known"),
                 );
             }
             assert!(store.waiting.len() <= most, "{cron}: {:?}", store.waiting);
@@ -237,17 +328,36 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
 
 #[test]
 fn with_jitter_a_slot_is_missed_by_its_due_time() {
-    let jittery = Schedule { jitter_ms: 30_000, ..schedule("@every 2s", Missed::Skip) };
+    let jittery = Schedule {
+        jitter_ms: 30_000,
+        ..schedule("@every 2s", Missed::Skip)
+    };
     let mut store = Store::new(jittery.clone());
-    let away = Away { from_ms: START + 1_000, to_ms: START + 60_000 };
+    let away = Away {
+        from_ms: START + 1_000,
+        to_ms: START + 60_000,
+    };
     let name = store.stored.name.clone();
-    store.take(store.record().look_after(&name, 1, away.to_ms, Some(away)).expect("known"));
-    let missed = store.record().missed(&store.stored, &Vec::from_iter(store.waiting.clone()), away);
+    store.take(
+        store
+            .record()
+            .look_after(&name, 1, away.to_ms, Some(away))
+            .expect("known"),
+    );
+    let missed = store
+        .record()
+        .missed(&store.stored, &Vec::from_iter(store.waiting.clone()), away);
     for slot in (1..=30).map(|step| START + step * 2_000) {
         let runs = store.waiting.contains(&slot) && !missed.contains(&slot);
         assert_eq!(runs, jittery.due_ms(&name, slot) > away.to_ms, "{slot}");
     }
     let due_ms = jittery.due_ms(&name, START);
-    let at_due_time = Away { from_ms: due_ms - 1, to_ms: due_ms };
-    assert_eq!(store.record().missed(&store.stored, &[START], at_due_time), [START]);
+    let at_due_time = Away {
+        from_ms: due_ms - 1,
+        to_ms: due_ms,
+    };
+    assert_eq!(
+        store.record().missed(&store.stored, &[START], at_due_time),
+        [START]
+    );
 }

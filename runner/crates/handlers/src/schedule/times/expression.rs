@@ -23,7 +23,15 @@ const MONTHS: [&str; 12] = [
     "NOVEMBER",
     "DECEMBER",
 ];
-const WEEKDAYS: [&str; 7] = ["MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "SATURDAY", "SUNDAY"];
+const WEEKDAYS: [&str; 7] = [
+    "MONDAY",
+    "TUESDAY",
+    "WEDNESDAY",
+    "THURSDAY",
+    "FRIDAY",
+    "SATURDAY",
+    "SUNDAY",
+];
 
 /// A field of an expression.
 struct Field {
@@ -37,9 +45,27 @@ struct Field {
 }
 
 const FIELDS: [Field; 7] = [
-    Field { name: "second", first: 0, last: 59, names: &[], others: "" },
-    Field { name: "minute", first: 0, last: 59, names: &[], others: "" },
-    Field { name: "hour", first: 0, last: 23, names: &[], others: "" },
+    Field {
+        name: "second",
+        first: 0,
+        last: 59,
+        names: &[],
+        others: "",
+    },
+    Field {
+        name: "minute",
+        first: 0,
+        last: 59,
+        names: &[],
+        others: "",
+    },
+    Field {
+        name: "hour",
+        first: 0,
+        last: 23,
+        names: &[],
+        others: "",
+    },
     Field {
         name: "day of the month",
         first: 1,
@@ -47,7 +73,13 @@ const FIELDS: [Field; 7] = [
         names: &[],
         others: "L, L-3 alone, a W after a day, ",
     },
-    Field { name: "month", first: 1, last: 12, names: &MONTHS, others: "JAN to DEC, " },
+    Field {
+        name: "month",
+        first: 1,
+        last: 12,
+        names: &MONTHS,
+        others: "JAN to DEC, ",
+    },
     Field {
         name: "weekday",
         first: 1,
@@ -55,7 +87,13 @@ const FIELDS: [Field; 7] = [
         names: &WEEKDAYS,
         others: "0 for Sunday, SUN to SAT, # or L after a day, ",
     },
-    Field { name: "year", first: 1970, last: 2199, names: &[], others: "" },
+    Field {
+        name: "year",
+        first: 1970,
+        last: 2199,
+        names: &[],
+        others: "",
+    },
 ];
 pub(super) const DAY: usize = 3;
 pub(super) const MONTH: usize = 4;
@@ -64,7 +102,10 @@ const YEAR: usize = 6;
 
 /// Splits off the zone that an expression names, as `CRON_TZ=ZONE` or `TZ=ZONE` in front, or as its last word.
 pub(super) fn without_zone(text: &str) -> (&str, Option<&str>) {
-    if let Some(rest) = text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ=")) {
+    if let Some(rest) = text
+        .strip_prefix("CRON_TZ=")
+        .or_else(|| text.strip_prefix("TZ="))
+    {
         let (zone, rest) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
         return (rest.trim_start(), Some(zone.trim_matches(['"', '\''])));
     }
@@ -81,7 +122,14 @@ pub(super) fn is_time(text: &str) -> bool {
 
 /// The stored form of an expression without a zone. Durations and single times are not checked here.
 pub(super) fn translate(text: &str) -> Result<String, String> {
-    let inside = |name| Some(text.strip_prefix(name)?.strip_prefix('(')?.strip_suffix(')')?.trim());
+    let inside = |name| {
+        Some(
+            text.strip_prefix(name)?
+                .strip_prefix('(')?
+                .strip_suffix(')')?
+                .trim(),
+        )
+    };
     if let Some(rate) = inside("rate") {
         return interval(rate).ok_or_else(|| {
             format!("expected minutes, hours or days, as in \"rate(5 minutes)\", got {text:?}")
@@ -132,14 +180,22 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
             ));
         }
         (count, false) => {
-            let why = if count == 7 { ". Quartz's 7 fields need ? as the day or the weekday" } else { "" };
+            let why = if count == 7 {
+                ". Quartz's 7 fields need ? as the day or the weekday"
+            } else {
+                ""
+            };
             return Err(format!(
                 "{EXPECTED}: that is 5 fields (minute, hour, day, month, weekday), or 6 with seconds first, got {count}{why}"
             ));
         }
     };
     let mut fields = ["0", "*", "*", "*", "*", "*", "*"].map(str::to_owned);
-    let order = if (first, words.len()) == (0, 6) { " (6 fields begin with the second)" } else { "" };
+    let order = if (first, words.len()) == (0, 6) {
+        " (6 fields begin with the second)"
+    } else {
+        ""
+    };
     for (place, word) in (first..).zip(&words) {
         fields[place] = match word.to_ascii_uppercase() {
             last if place == DAY && last == "$" => "L".to_owned(),
@@ -152,7 +208,9 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
     let is_any = |field: &str| field == "*" || field == "?";
     let has_both = !is_any(&fields[DAY]) && !is_any(&fields[WEEKDAY]);
     if has_both && is_quartz {
-        return Err("expected ? as the day or the weekday, as AWS does, got values for both".to_owned());
+        return Err(
+            "expected ? as the day or the weekday, as AWS does, got values for both".to_owned(),
+        );
     }
     if has_both && fields[DAY].starts_with("L-") && !fields[WEEKDAY].starts_with('+') {
         return Err(format!(
@@ -162,19 +220,30 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
     }
     if fields[YEAR] != "*" {
         if fields[DAY] != "?" {
-            fields[if is_any(&fields[WEEKDAY]) { WEEKDAY } else { DAY }] = "?".to_owned();
+            fields[if is_any(&fields[WEEKDAY]) {
+                WEEKDAY
+            } else {
+                DAY
+            }] = "?".to_owned();
         }
         return Ok(fields.join(" "));
     }
     let stored = &fields[first..YEAR];
-    Ok(if stored == words { text.to_owned() } else { stored.join(" ") })
+    Ok(if stored == words {
+        text.to_owned()
+    } else {
+        stored.join(" ")
+    })
 }
 
 /// The stored form of `5 seconds`, also after `every` or `@every`.
 fn interval(text: &str) -> Option<String> {
     let words: Vec<&str> = text.split_whitespace().take(4).collect();
-    let (["every" | "@every", count, unit] | [count, unit]) = words[..] else { return None };
-    let is_unit = ["second", "minute", "hour", "day"].contains(&unit.strip_suffix('s').unwrap_or(unit));
+    let (["every" | "@every", count, unit] | [count, unit]) = words[..] else {
+        return None;
+    };
+    let is_unit =
+        ["second", "minute", "hour", "day"].contains(&unit.strip_suffix('s').unwrap_or(unit));
     (is_unit && count.parse::<f64>().is_ok()).then(|| format!("@every {count}{}", &unit[..1]))
 }
 
@@ -182,7 +251,11 @@ fn interval(text: &str) -> Option<String> {
 fn is_crontab_line(words: &[&str]) -> bool {
     let is_word = |word: &&str| {
         let word = word.to_ascii_uppercase();
-        let letters = word.split(|c: char| !c.is_ascii_alphabetic()).map(str::len).max().unwrap_or_default();
+        let letters = word
+            .split(|c: char| !c.is_ascii_alphabetic())
+            .map(str::len)
+            .max()
+            .unwrap_or_default();
         let is_path = letters > 0 && word.starts_with(['/', '.', '~', '$']);
         is_path || letters > 3 && !WEEKDAYS.iter().any(|day| word.contains(&day[..3]))
     };
@@ -191,7 +264,13 @@ fn is_crontab_line(words: &[&str]) -> bool {
 
 /// The stored form of one field. `is_quartz` if weekdays count from 1 for Sunday.
 fn field(place: usize, word: &str, is_quartz: bool) -> Result<String, String> {
-    let Field { first, last, names, others, .. } = FIELDS[place];
+    let Field {
+        first,
+        last,
+        names,
+        others,
+        ..
+    } = FIELDS[place];
     let is_valid = |text: &str| {
         let mut alone = ["*"; 7];
         alone[place] = text;
@@ -201,15 +280,26 @@ fn field(place: usize, word: &str, is_quartz: bool) -> Result<String, String> {
     if word == "*" || !renumbers && place != YEAR && is_valid(word) {
         return Ok(word.to_owned());
     }
-    let text = names.iter().fold(word.to_ascii_uppercase(), |text, name| text.replace(name, &name[..3]));
-    let steps_from_a_name =
-        |part: &&str| names.iter().any(|name| part.starts_with(&format!("{}/", &name[..3])));
-    if let Some((from, step)) = text.split(',').find(steps_from_a_name).map(|part| part.split_at(3)) {
+    let text = names.iter().fold(word.to_ascii_uppercase(), |text, name| {
+        text.replace(name, &name[..3])
+    });
+    let steps_from_a_name = |part: &&str| {
+        names
+            .iter()
+            .any(|name| part.starts_with(&format!("{}/", &name[..3])))
+    };
+    if let Some((from, step)) = text
+        .split(',')
+        .find(steps_from_a_name)
+        .map(|part| part.split_at(3))
+    {
         let lists = match place {
             WEEKDAY => to_the_end(from, step),
             _ => listed(place, &format!("{from}-DEC{step}")),
         };
-        return Err(format!("expected a list, because Quartz ignores a step after a name: write {lists}"));
+        return Err(format!(
+            "expected a list, because Quartz ignores a step after a name: write {lists}"
+        ));
     }
     let (both, list) = text.split_at(usize::from(text.starts_with('+')));
     let translated = |text: &str| {
@@ -221,16 +311,25 @@ fn field(place: usize, word: &str, is_quartz: bool) -> Result<String, String> {
         })?;
         let stored = part(place, &named, is_quartz)?;
         // Quartz counts the steps of numbers, but would ignore them after their names.
-        Ok(if text.starts_with(char::is_alphabetic) { stored } else { listed(place, &stored) })
+        Ok(if text.starts_with(char::is_alphabetic) {
+            stored
+        } else {
+            listed(place, &stored)
+        })
     };
     let parts: Result<Vec<String>, String> = list.split(',').map(translated).collect();
     let stored = format!("{both}{}", parts?.join(","));
     if is_valid(&stored) {
         return Ok(stored);
     }
-    let numbers =
-        || text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<usize>().ok());
-    let why = if text.split(|c: char| !c.is_ascii_alphabetic()).any(|word| word == "H") || text.contains('~')
+    let numbers = || {
+        text.split(|c: char| !c.is_ascii_digit())
+            .filter_map(|number| number.parse::<usize>().ok())
+    };
+    let why = if text
+        .split(|c: char| !c.is_ascii_alphabetic())
+        .any(|word| word == "H")
+        || text.contains('~')
     {
         ". For a time by chance, as with Jenkins's H, write a number and set jitter"
     } else if place < DAY && text.starts_with("*/") && numbers().any(|step| step > last) {
@@ -245,11 +344,17 @@ fn field(place: usize, word: &str, is_quartz: bool) -> Result<String, String> {
 
 /// Rewrites a step from a value, and a range that wraps. Other entries of a list stay as they are.
 fn part(place: usize, text: &str, is_quartz: bool) -> Result<String, String> {
-    let Field { first, last, names, .. } = FIELDS[place];
+    let Field {
+        first, last, names, ..
+    } = FIELDS[place];
     let (range, step) = text.split_at(text.find('/').unwrap_or(text.len()));
     let value = |text: &str| {
-        let named = names.iter().position(|name| name[..3] == *text).map(|index| index + 1);
-        let is_known = |value: &usize| (first..=last).contains(value) || (place, *value) == (WEEKDAY, 0);
+        let named = names
+            .iter()
+            .position(|name| name[..3] == *text)
+            .map(|index| index + 1);
+        let is_known =
+            |value: &usize| (first..=last).contains(value) || (place, *value) == (WEEKDAY, 0);
         named.or_else(|| text.parse().ok()).filter(is_known)
     };
     // Names stay names, because their numbers differ between dialects.
@@ -257,8 +362,14 @@ fn part(place: usize, text: &str, is_quartz: bool) -> Result<String, String> {
         Some(name) if range.contains(char::is_alphabetic) => name[..3].to_owned(),
         _ => value.to_string(),
     };
-    let (from, to) = range.split_once('-').map_or((range, None), |(from, to)| (from, Some(to)));
-    let by = step.get(1..).map_or(Some(1), |by| by.parse::<u8>().ok()).filter(|by| *by > 0).map(usize::from);
+    let (from, to) = range
+        .split_once('-')
+        .map_or((range, None), |(from, to)| (from, Some(to)));
+    let by = step
+        .get(1..)
+        .map_or(Some(1), |by| by.parse::<u8>().ok())
+        .filter(|by| *by > 0)
+        .map(usize::from);
     let is_all = matches!(range, "" | "*") && !step.is_empty();
     Ok(match (value(from), to.map(value), by) {
         _ if is_all && place == YEAR => format!("{first}-{last}{step}"),
@@ -280,7 +391,9 @@ fn part(place: usize, text: &str, is_quartz: bool) -> Result<String, String> {
             _ if start == first && place != YEAR => format!("*{step}"),
             _ => format!("{from}-{}{step}", show(last)),
         },
-        (Some(start), Some(Some(end)), Some(by)) if start > end && place != YEAR && from != "SUN" => {
+        (Some(start), Some(Some(end)), Some(by))
+            if start > end && place != YEAR && from != "SUN" =>
+        {
             // A step after a name stays, for the warning that Quartz ignores it.
             let keeps_step = !step.is_empty() && from.starts_with(char::is_alphabetic);
             let span = |from, to| {
@@ -308,18 +421,32 @@ pub(super) fn listed(place: usize, field: &str) -> String {
     let list = |part: &str| {
         let mut alone = ["*"; 6];
         alone[place] = part;
-        let parts = Pattern::parse(&alone.join(" ")).filter(|_| part.contains('/'))?.cron.pattern;
-        let values = if place == WEEKDAY { parts.days_of_week } else { parts.months }.values();
+        let parts = Pattern::parse(&alone.join(" "))
+            .filter(|_| part.contains('/'))?
+            .cron
+            .pattern;
+        let values = if place == WEEKDAY {
+            parts.days_of_week
+        } else {
+            parts.months
+        }
+        .values();
         let name = |value: &u16| &names[(usize::from(*value) + names.len() - 1) % names.len()][..3];
         Some(values.iter().map(name).collect::<Vec<_>>().join(","))
     };
-    field.split(',').map(|part| list(part).unwrap_or_else(|| part.to_owned())).collect::<Vec<_>>().join(",")
+    field
+        .split(',')
+        .map(|part| list(part).unwrap_or_else(|| part.to_owned()))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// What a step from a weekday can mean: up to Sunday, or up to Saturday.
 fn to_the_end(from: &str, step: &str) -> String {
     let from = if from == "7" { "SUN" } else { from };
-    let mut lists = ["SUN", "SAT"].map(|to| listed(WEEKDAY, &format!("{from}-{to}{step}"))).to_vec();
+    let mut lists = ["SUN", "SAT"]
+        .map(|to| listed(WEEKDAY, &format!("{from}-{to}{step}")))
+        .to_vec();
     lists.dedup();
     lists.join(" or ")
 }
@@ -330,13 +457,18 @@ pub(super) fn weekday_names(field: &str, sunday: usize) -> Option<String> {
     let mut rest = field;
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let (before, from_number) = rest.split_at(start);
-        let end = from_number.find(|c: char| !c.is_ascii_digit()).unwrap_or(from_number.len());
+        let end = from_number
+            .find(|c: char| !c.is_ascii_digit())
+            .unwrap_or(from_number.len());
         let (number, after) = from_number.split_at(end);
         named.push_str(before);
         if before.ends_with(['/', '#']) {
             named.push_str(number);
         } else {
-            let number = number.parse::<usize>().ok().filter(|number| (sunday..=7).contains(number))?;
+            let number = number
+                .parse::<usize>()
+                .ok()
+                .filter(|number| (sunday..=7).contains(number))?;
             named.push_str(&WEEKDAYS[(number + 6 - sunday) % 7][..3]);
         }
         rest = after;

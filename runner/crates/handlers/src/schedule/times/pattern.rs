@@ -39,14 +39,23 @@ struct BeforeLast {
 impl BeforeLast {
     fn parse(field: &str) -> Option<Self> {
         let rest = field.strip_prefix("L-")?;
-        let days =
-            rest.strip_suffix('W').unwrap_or(rest).parse().ok().filter(|days| (0..=30).contains(days))?;
-        Some(Self { days, nearest_weekday: rest.ends_with('W') })
+        let days = rest
+            .strip_suffix('W')
+            .unwrap_or(rest)
+            .parse()
+            .ok()
+            .filter(|days| (0..=30).contains(days))?;
+        Some(Self {
+            days,
+            nearest_weekday: rest.ends_with('W'),
+        })
     }
 
     fn matches(self, date: Date) -> bool {
         let last = date.days_in_month();
-        let Ok(named) = Date::new(date.year(), date.month(), last - self.days) else { return false };
+        let Ok(named) = Date::new(date.year(), date.month(), last - self.days) else {
+            return false;
+        };
         // The nearest weekday is never in another month.
         let moved = match (self.nearest_weekday, named.weekday()) {
             (true, Weekday::Saturday) if named.day() == 1 => 2,
@@ -65,7 +74,9 @@ impl Pattern {
         // The parser allocates memory for whatever number it reads.
         let fits = |(place, field): (usize, &&str)| {
             let digits = if place == 6 { 4 } else { 2 };
-            field.split(|c: char| !c.is_ascii_digit()).all(|number| number.len() <= digits)
+            field
+                .split(|c: char| !c.is_ascii_digit())
+                .all(|number| number.len() <= digits)
         };
         fields.iter().enumerate().all(fits).then_some(())?;
         let day = if fields.len() == 5 { 2 } else { 3 };
@@ -73,8 +84,14 @@ impl Pattern {
         if before_last.is_some() {
             fields[day] = "*";
         }
-        let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Optional);
-        let cron = parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(&fields.join(" ")).ok()?;
+        let parser = CronParser::builder()
+            .seconds(Seconds::Optional)
+            .year(Year::Optional);
+        let cron = parser
+            .fixed_time_rule(FixedTimeRule::NoWildcard)
+            .build()
+            .parse(&fields.join(" "))
+            .ok()?;
         Some(Self { cron, before_last })
     }
 
@@ -86,19 +103,28 @@ impl Pattern {
     /// Its next or last time in a zone.
     pub(super) fn find(&self, from: Timestamp, zone: &TimeZone, seek: Seek) -> Option<Timestamp> {
         if !self.is_fixed() {
-            return Some(self.search(from.to_zoned_datetime(zone.clone()), seek)?.timestamp());
+            return Some(
+                self.search(from.to_zoned_datetime(zone.clone()), seek)?
+                    .timestamp(),
+            );
         }
         // The parser's own search in a zone loses a time whose gap ends on the next day.
         let mut clock = zone.to_datetime(from);
         if let AmbiguousOffset::Fold { before, .. } = zone.to_ambiguous_timestamp(clock).offset() {
             // In the second pass of a repeated hour, all times of that hour are over.
-            clock = if seek == Seek::Until { before.to_datetime(from) } else { clock };
+            clock = if seek == Seek::Until {
+                before.to_datetime(from)
+            } else {
+                clock
+            };
         }
         loop {
             clock = self.on_clock(clock, seek)?;
             let time = zone.to_ambiguous_timestamp(clock);
             let at = match time.offset() {
-                AmbiguousOffset::Gap { .. } => zone.following(time.earlier().ok()?).next()?.timestamp(),
+                AmbiguousOffset::Gap { .. } => {
+                    zone.following(time.earlier().ok()?).next()?.timestamp()
+                }
                 _ => time.earlier().ok()?,
             };
             match seek {
@@ -112,7 +138,10 @@ impl Pattern {
 
     /// Its next or last time on a clock that never changes.
     pub(super) fn on_clock(&self, from: DateTime, seek: Seek) -> Option<DateTime> {
-        Some(self.search(TimeZone::UTC.to_zoned_datetime(from).ok()?, seek)?.datetime())
+        Some(
+            self.search(TimeZone::UTC.to_zoned_datetime(from).ok()?, seek)?
+                .datetime(),
+        )
     }
 
     fn search(&self, mut from: ZonedDateTime, seek: Seek) -> Option<ZonedDateTime> {
@@ -124,23 +153,49 @@ impl Pattern {
             if self.before_last.is_none_or(|day| day.matches(found.date())) {
                 return Some(found);
             }
-            let day = if seek == Seek::After { found.date().tomorrow().ok()? } else { found.date() };
+            let day = if seek == Seek::After {
+                found.date().tomorrow().ok()?
+            } else {
+                found.date()
+            };
             let start = day.to_zoned_datetime(found.time_zone().clone()).ok()?;
             let end = start.checked_sub(SignedDuration::from_secs(1)).ok()?;
             // Where clocks went back over midnight, a day ends twice.
-            from = if seek == Seek::After { end.max(found) } else { end };
+            from = if seek == Seek::After {
+                end.max(found)
+            } else {
+                end
+            };
         }
         None
     }
 
     /// In words: `at 02:00, on Monday`.
     pub(super) fn in_words(&self) -> String {
-        let described = self.cron.describe().replace("At every", "Every").replace(", of every", " of every");
+        let described = self
+            .cron
+            .describe()
+            .replace("At every", "Every")
+            .replace(", of every", " of every");
         let mut letters = described.trim_end_matches('.').chars();
-        let words: String =
-            letters.next().map(|first| first.to_ascii_lowercase()).into_iter().chain(letters).collect();
-        let Some(BeforeLast { days, nearest_weekday }) = self.before_last else { return words };
-        let nearest = if nearest_weekday { "on the weekday nearest to " } else { "" };
+        let words: String = letters
+            .next()
+            .map(|first| first.to_ascii_lowercase())
+            .into_iter()
+            .chain(letters)
+            .collect();
+        let Some(BeforeLast {
+            days,
+            nearest_weekday,
+        }) = self.before_last
+        else {
+            return words;
+        };
+        let nearest = if nearest_weekday {
+            "on the weekday nearest to "
+        } else {
+            ""
+        };
         let unit = if days == 1 { "day" } else { "days" };
         format!("{words}, {nearest}{days} {unit} before the last day of the month")
     }

@@ -62,8 +62,10 @@ impl Times {
             if at.as_millisecond() as u64 > until_ms.unwrap_or(u64::MAX).min(now_ms + CHANGES_MS) {
                 return None;
             }
-            let (from, to) =
-                (self.zone.to_offset(at - second).to_datetime(at), change.offset().to_datetime(at));
+            let (from, to) = (
+                self.zone.to_offset(at - second).to_datetime(at),
+                change.offset().to_datetime(at),
+            );
             let found = pattern.on_clock(from.min(to).checked_sub(second).ok()?, Seek::After)?;
             if found >= from.max(to) {
                 continue;
@@ -95,7 +97,11 @@ fn either_day(pattern: &Pattern, fields: &[&str], has_seconds: bool) -> Option<S
     let is_star = |part| matches!(part, "*" | "*/1");
     let unlike = if has_seconds {
         ", unlike in Spring"
-    } else if fields[DAY].split(',').chain(fields[WEEKDAY].split(',')).any(is_star) {
+    } else if fields[DAY]
+        .split(',')
+        .chain(fields[WEEKDAY].split(','))
+        .any(is_star)
+    {
         ", unlike in Kubernetes"
     } else if fields[DAY].starts_with('*') || fields[WEEKDAY].starts_with('*') {
         ", as in Kubernetes and unlike in a crontab"
@@ -111,18 +117,30 @@ fn either_day(pattern: &Pattern, fields: &[&str], has_seconds: bool) -> Option<S
 /// Six fields can be from Spring or from Quartz, which count weekdays differently.
 fn other_weekdays(fields: &[&str]) -> Option<String> {
     let field = fields[WEEKDAY];
-    if let Some(step) = field.split(',').find_map(|part| part.trim_start_matches('+').strip_prefix("*/"))
+    if let Some(step) = field
+        .split(',')
+        .find_map(|part| part.trim_start_matches('+').strip_prefix("*/"))
         && step != "1"
     {
-        let [here, spring] = ["SUN-SAT", "MON-SUN"].map(|days| listed(WEEKDAY, &format!("{days}/{step}")));
+        let [here, spring] =
+            ["SUN-SAT", "MON-SUN"].map(|days| listed(WEEKDAY, &format!("{days}/{step}")));
         return Some(format!(
             "the weekdays */{step} count from Sunday, but from Monday in Spring: write {here} for the first, or {spring} \
              for the second"
         ));
     }
     // Quartz rejects weekdays without `?` as the day, and the weekday 0.
-    let (here, quartz) = (weekday_names(field, 0)?, weekday_names(field, 1).filter(|_| fields[DAY] == "?")?);
-    let is_daily = Pattern::parse(&format!("0 0 * * {field}"))?.cron.pattern.days_of_week.values().len() == 7;
+    let (here, quartz) = (
+        weekday_names(field, 0)?,
+        weekday_names(field, 1).filter(|_| fields[DAY] == "?")?,
+    );
+    let is_daily = Pattern::parse(&format!("0 0 * * {field}"))?
+        .cron
+        .pattern
+        .days_of_week
+        .values()
+        .len()
+        == 7;
     (here != quartz && !is_daily).then(|| {
         let [here, quartz] = [here, quartz].map(|names| listed(WEEKDAY, &names));
         format!(
@@ -135,9 +153,13 @@ fn other_weekdays(fields: &[&str]) -> Option<String> {
 /// Parts of an expression that Quartz accepts, and then ignores.
 fn ignored_by_quartz(fields: &[&str]) -> Vec<String> {
     let mut found = Vec::new();
-    let steps =
-        |part: &str| part.starts_with(char::is_alphabetic) && part.contains('/') && !part.ends_with("/1");
-    for place in [MONTH, WEEKDAY].into_iter().filter(|place| fields[*place].split(',').any(steps)) {
+    let steps = |part: &str| {
+        part.starts_with(char::is_alphabetic) && part.contains('/') && !part.ends_with("/1")
+    };
+    for place in [MONTH, WEEKDAY]
+        .into_iter()
+        .filter(|place| fields[*place].split(',').any(steps))
+    {
         found.push(format!(
             "the step in {} counts here, but Quartz ignores a step after names: write {}, or your range without the step",
             fields[place],
@@ -155,8 +177,11 @@ fn ignored_by_quartz(fields: &[&str]) -> Vec<String> {
 }
 
 fn last_sunday(field: &str) -> Option<String> {
-    let is_late =
-        |day: &&str| day.strip_suffix(['W', 'w']).and_then(|day| day.parse::<u8>().ok()) >= Some(28);
+    let is_late = |day: &&str| {
+        day.strip_suffix(['W', 'w'])
+            .and_then(|day| day.parse::<u8>().ok())
+            >= Some(28)
+    };
     let day = field.split(',').find(is_late)?;
     Some(format!(
         "{day} fires on the Friday before if that day is a Sunday and ends the month, as in Quartz and unlike in Spring. \
@@ -170,17 +195,24 @@ fn uneven(pattern: &Pattern, fields: &[&str]) -> Vec<String> {
     let parts = &pattern.cron.pattern;
     let [seconds, minutes, hours] =
         [&parts.seconds, &parts.minutes, &parts.hours].map(|part| part.values().len());
-    for (inner, outer, what) in
-        [(minutes, hours < 24 && seconds == 1, "minute"), (seconds, minutes < 60, "second")]
-    {
+    for (inner, outer, what) in [
+        (minutes, hours < 24 && seconds == 1, "minute"),
+        (seconds, minutes < 60, "second"),
+    ] {
         if inner == 60 && outer {
             found.push(format!(
                 "it fires in every {what} of these hours or minutes: for once, write 0 for the {what}s"
             ));
         }
     }
-    for (place, all, unit, name) in [(1, 60, 'm', "hour"), (2, 24, 'h', "day"), (0, 60, 's', "minute")] {
-        let step = fields[place].strip_prefix("*/").and_then(|step| step.parse::<u32>().ok());
+    for (place, all, unit, name) in [
+        (1, 60, 'm', "hour"),
+        (2, 24, 'h', "day"),
+        (0, 60, 's', "minute"),
+    ] {
+        let step = fields[place]
+            .strip_prefix("*/")
+            .and_then(|step| step.parse::<u32>().ok());
         if let Some(step) = step.filter(|step| *step > 0 && all % step > 0) {
             found.push(format!(
                 "*/{step} begins anew with each {name}, so the steps are not equal: for equal ones, write @every {step}{unit}"

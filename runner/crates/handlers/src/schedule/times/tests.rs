@@ -16,7 +16,11 @@ fn slots(cron: &str, tz: &str, from: &str, count: usize) -> Vec<String> {
     let mut at = ms(from);
     let next = || {
         at = times.after(at)?;
-        Some(units::rfc3339(at).replace(":00.000Z", "Z").replace(".000Z", "Z"))
+        Some(
+            units::rfc3339(at)
+                .replace(":00.000Z", "Z")
+                .replace(".000Z", "Z"),
+        )
     };
     std::iter::from_fn(next).take(count).collect()
 }
@@ -26,7 +30,12 @@ fn slots_are_those_of_the_table() {
     let new_york = "America/New_York";
     for (cron, tz, from, expected) in [
         // Clocks go forward: a fixed time in the gap counts right after it, and others go on in real time.
-        ("30 2 * * *", new_york, "2026-03-08T06:59:50Z", "2026-03-08T07:00Z 2026-03-09T06:30Z"),
+        (
+            "30 2 * * *",
+            new_york,
+            "2026-03-08T06:59:50Z",
+            "2026-03-08T07:00Z 2026-03-09T06:30Z",
+        ),
         (
             "*/15 * * * *",
             new_york,
@@ -34,21 +43,61 @@ fn slots_are_those_of_the_table() {
             "2026-03-08T06:45Z 2026-03-08T07:00Z 2026-03-08T07:15Z",
         ),
         // Clocks go back: a fixed time that comes twice counts once.
-        ("30 1 * * *", new_york, "2026-11-01T04:00:00Z", "2026-11-01T05:30Z 2026-11-02T06:30Z"),
-        ("0 1,13 * * *", new_york, "2026-11-01T04:00:00Z", "2026-11-01T05:00Z 2026-11-01T18:00Z"),
+        (
+            "30 1 * * *",
+            new_york,
+            "2026-11-01T04:00:00Z",
+            "2026-11-01T05:30Z 2026-11-02T06:30Z",
+        ),
+        (
+            "0 1,13 * * *",
+            new_york,
+            "2026-11-01T04:00:00Z",
+            "2026-11-01T05:00Z 2026-11-01T18:00Z",
+        ),
         (
             "0 * * * *",
             new_york,
             "2026-11-01T04:30:00Z",
             "2026-11-01T05:00Z 2026-11-01T06:00Z 2026-11-01T07:00Z",
         ),
-        ("0 6 * * 1", new_york, "2026-10-30T00:00:00Z", "2026-11-02T11:00Z 2026-11-09T11:00Z"),
-        ("0 6 * * MON", new_york, "2026-11-01T12:00:00Z", "2026-11-02T11:00Z 2026-11-09T11:00Z"),
-        ("59 1 * * *", "UTC", "2026-10-25T00:50:00Z", "2026-10-25T01:59Z"),
-        ("30 1 * * *", "Europe/London", "2026-10-25T00:00:00Z", "2026-10-25T00:30Z 2026-10-26T01:30Z"),
+        (
+            "0 6 * * 1",
+            new_york,
+            "2026-10-30T00:00:00Z",
+            "2026-11-02T11:00Z 2026-11-09T11:00Z",
+        ),
+        (
+            "0 6 * * MON",
+            new_york,
+            "2026-11-01T12:00:00Z",
+            "2026-11-02T11:00Z 2026-11-09T11:00Z",
+        ),
+        (
+            "59 1 * * *",
+            "UTC",
+            "2026-10-25T00:50:00Z",
+            "2026-10-25T01:59Z",
+        ),
+        (
+            "30 1 * * *",
+            "Europe/London",
+            "2026-10-25T00:00:00Z",
+            "2026-10-25T00:30Z 2026-10-26T01:30Z",
+        ),
         // Half an hour, a gap at midnight, and a day that never came.
-        ("15 2 * * *", "Australia/Lord_Howe", "2026-10-03T12:00:00Z", "2026-10-03T15:30Z 2026-10-04T15:15Z"),
-        ("0 0 * * *", "America/Santiago", "2026-09-05T12:00:00Z", "2026-09-06T04:00Z 2026-09-07T03:00Z"),
+        (
+            "15 2 * * *",
+            "Australia/Lord_Howe",
+            "2026-10-03T12:00:00Z",
+            "2026-10-03T15:30Z 2026-10-04T15:15Z",
+        ),
+        (
+            "0 0 * * *",
+            "America/Santiago",
+            "2026-09-05T12:00:00Z",
+            "2026-09-06T04:00Z 2026-09-07T03:00Z",
+        ),
         (
             "0 12 * * *",
             "Pacific/Apia",
@@ -56,31 +105,96 @@ fn slots_are_those_of_the_table() {
             "2011-12-29T22:00Z 2011-12-30T10:00Z 2011-12-30T22:00Z",
         ),
         // Weekdays, and both day fields.
-        ("0 9 * * 1", "UTC", "2026-08-01T00:00:00Z", "2026-08-03T09:00Z"),
-        ("0 9 * * 0", "UTC", "2026-08-01T00:00:00Z", "2026-08-02T09:00Z"),
-        ("0 9 * * 7", "UTC", "2026-08-01T00:00:00Z", "2026-08-02T09:00Z"),
-        ("0 9 * * SUN", "UTC", "2026-08-01T00:00:00Z", "2026-08-02T09:00Z"),
+        (
+            "0 9 * * 1",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-03T09:00Z",
+        ),
+        (
+            "0 9 * * 0",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-02T09:00Z",
+        ),
+        (
+            "0 9 * * 7",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-02T09:00Z",
+        ),
+        (
+            "0 9 * * SUN",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-02T09:00Z",
+        ),
         (
             "0 9 * * 1-5",
             "UTC",
             "2026-08-01T00:00:00Z",
             "2026-08-03T09:00Z 2026-08-04T09:00Z 2026-08-05T09:00Z 2026-08-06T09:00Z 2026-08-07T09:00Z 2026-08-10T09:00Z",
         ),
-        ("@weekly", "UTC", "2026-08-01T00:00:00Z", "2026-08-02T00:00Z 2026-08-09T00:00Z"),
-        ("0 9 1 * 1", "UTC", "2026-08-01T00:00:00Z", "2026-08-01T09:00Z 2026-08-03T09:00Z 2026-08-10T09:00Z"),
-        ("0 9 1 * +1", "UTC", "2026-08-01T00:00:00Z", "2027-02-01T09:00Z"),
+        (
+            "@weekly",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-02T00:00Z 2026-08-09T00:00Z",
+        ),
+        (
+            "0 9 1 * 1",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-01T09:00Z 2026-08-03T09:00Z 2026-08-10T09:00Z",
+        ),
+        (
+            "0 9 1 * +1",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2027-02-01T09:00Z",
+        ),
         (
             "0 0 15-21 3 5",
             "UTC",
             "2027-01-01T00:00:00Z",
             "2027-03-05T00:00Z 2027-03-12T00:00Z 2027-03-15T00:00Z",
         ),
-        ("0 0 L * *", "UTC", "2027-02-01T00:00:00Z", "2027-02-28T00:00Z 2027-03-31T00:00Z"),
-        ("0 0 15W * *", "UTC", "2026-08-01T00:00:00Z", "2026-08-14T00:00Z"),
-        ("0 0 * * 5#2", "UTC", "2026-08-01T00:00:00Z", "2026-08-14T00:00Z 2026-09-11T00:00Z"),
-        ("0 0 * * 5L", "UTC", "2026-08-01T00:00:00Z", "2026-08-28T00:00Z"),
-        ("0 0 29 2 *", "UTC", "2026-08-01T00:00:00Z", "2028-02-29T00:00Z"),
-        ("0 0 31 4,5 *", "UTC", "2026-08-01T00:00:00Z", "2027-05-31T00:00Z"),
+        (
+            "0 0 L * *",
+            "UTC",
+            "2027-02-01T00:00:00Z",
+            "2027-02-28T00:00Z 2027-03-31T00:00Z",
+        ),
+        (
+            "0 0 15W * *",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-14T00:00Z",
+        ),
+        (
+            "0 0 * * 5#2",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-14T00:00Z 2026-09-11T00:00Z",
+        ),
+        (
+            "0 0 * * 5L",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2026-08-28T00:00Z",
+        ),
+        (
+            "0 0 29 2 *",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2028-02-29T00:00Z",
+        ),
+        (
+            "0 0 31 4,5 *",
+            "UTC",
+            "2026-08-01T00:00:00Z",
+            "2027-05-31T00:00Z",
+        ),
         // Others.
         (
             "*/20 0 0 * * *",
@@ -88,15 +202,49 @@ fn slots_are_those_of_the_table() {
             "2026-08-01T00:00:00Z",
             "2026-08-01T00:00:20Z 2026-08-01T00:00:40Z 2026-08-02T00:00Z",
         ),
-        ("@every 30s", new_york, "2026-08-01T00:00:01Z", "2026-08-01T00:00:30Z 2026-08-01T00:01Z"),
-        ("@every 1h30m", "UTC", "1970-01-01T00:00:00Z", "1970-01-01T01:30Z 1970-01-01T03:00Z"),
-        ("@daily", "Asia/Calcutta", "2026-08-01T00:00:00Z", "2026-08-01T18:30Z"),
-        ("@hourly", "EST5EDT", "2026-08-01T00:00:00Z", "2026-08-01T01:00Z"),
-        ("2026-12-31 18:00", new_york, "2026-08-01T00:00:00Z", "2026-12-31T23:00Z"),
-        ("2026-12-31T18:00:07+02:00", new_york, "2026-08-01T00:00:00Z", "2026-12-31T16:00:07Z"),
+        (
+            "@every 30s",
+            new_york,
+            "2026-08-01T00:00:01Z",
+            "2026-08-01T00:00:30Z 2026-08-01T00:01Z",
+        ),
+        (
+            "@every 1h30m",
+            "UTC",
+            "1970-01-01T00:00:00Z",
+            "1970-01-01T01:30Z 1970-01-01T03:00Z",
+        ),
+        (
+            "@daily",
+            "Asia/Calcutta",
+            "2026-08-01T00:00:00Z",
+            "2026-08-01T18:30Z",
+        ),
+        (
+            "@hourly",
+            "EST5EDT",
+            "2026-08-01T00:00:00Z",
+            "2026-08-01T01:00Z",
+        ),
+        (
+            "2026-12-31 18:00",
+            new_york,
+            "2026-08-01T00:00:00Z",
+            "2026-12-31T23:00Z",
+        ),
+        (
+            "2026-12-31T18:00:07+02:00",
+            new_york,
+            "2026-08-01T00:00:00Z",
+            "2026-12-31T16:00:07Z",
+        ),
     ] {
         let expected: Vec<&str> = expected.split(' ').collect();
-        assert_eq!(slots(cron, tz, from, expected.len()), expected, "{cron} {tz}");
+        assert_eq!(
+            slots(cron, tz, from, expected.len()),
+            expected,
+            "{cron} {tz}"
+        );
     }
     assert_eq!(
         slots("2026-12-31 18:00", "UTC", "2026-12-31T18:00:00Z", 1),
@@ -110,7 +258,11 @@ fn what_is_wrong_is_named() {
     let long = ",".repeat(64 << 10);
     for (cron, tz, part) in [
         ("", "UTC", "cron: expected an expression"),
-        ("* * * *", "UTC", "5 fields (minute, hour, day, month, weekday), or 6 with seconds first, got 4"),
+        (
+            "* * * *",
+            "UTC",
+            "5 fields (minute, hour, day, month, weekday), or 6 with seconds first, got 4",
+        ),
         ("* * * * * * *", "UTC", "got 7"),
         ("60 * * * *", "UTC", "cron: minute: expected 0 to 59"),
         ("*/0 * * * *", "UTC", "cron: minute: "),
@@ -138,7 +290,11 @@ fn what_is_wrong_is_named() {
         ),
         ("@daily", "Berlin", "did you mean Europe/Berlin?"),
         ("@daily", "Etc/Unknown", "tz: expected a time zone"),
-        ("2026-12-31 18:00[Asia/Tokyo]", "UTC", "expected a time such as"),
+        (
+            "2026-12-31 18:00[Asia/Tokyo]",
+            "UTC",
+            "expected a time such as",
+        ),
         ("@daily", "", "tz: expected a time zone"),
         ("@daily", "+02:00", "tz: expected a time zone"),
         ("@daily", &long, "tz: expected a time zone"),
@@ -174,8 +330,18 @@ fn the_slot_before_is_the_one_that_came() {
         let zone = zones[random(6) as usize];
         let cron = match random(3) {
             0 => format!("{} {} * * *", random(60), hours[random(6) as usize]),
-            1 => format!("*/{} {} * * {}", 1 + random(59), hours[random(6) as usize], random(7)),
-            _ => format!("{} {} {} * *", random(60), hours[random(6) as usize], 1 + random(28)),
+            1 => format!(
+                "*/{} {} * * {}",
+                1 + random(59),
+                hours[random(6) as usize],
+                random(7)
+            ),
+            _ => format!(
+                "{} {} {} * *",
+                random(60),
+                hours[random(6) as usize],
+                1 + random(28)
+            ),
         };
         let times = times(&cron, zone);
         // Near a clock change in every other case.
@@ -187,7 +353,10 @@ fn the_slot_before_is_the_one_that_came() {
         assert!(slot > from, "{cron} {zone} {from}");
         assert_eq!(times.until(slot), Some(slot), "{cron} {zone} {from}");
         let before = times.until(slot - 1).expect("a slot before");
-        assert!(before <= from && times.after(before) == Some(slot), "{cron} {zone} {from}: {before} {slot}");
+        assert!(
+            before <= from && times.after(before) == Some(slot),
+            "{cron} {zone} {from}: {before} {slot}"
+        );
     }
 }
 
@@ -200,7 +369,12 @@ fn expressions_are_told_in_words_with_what_may_surprise() {
         ("0 9 * * 1-5", "UTC", "at 09:00, on Monday", ""),
         ("*/15 * * * *", "America/New_York", "every 15 minutes", ""),
         ("@every 90s", "UTC", "every 90s", ""),
-        ("0 9 1 * 1", "UTC", "", "fires on days that match either of them"),
+        (
+            "0 9 1 * 1",
+            "UTC",
+            "",
+            "fires on days that match either of them",
+        ),
         ("0 9 1 * +1", "UTC", "", ""),
         ("* 0 * * *", "UTC", "", "in every minute"),
         (
@@ -209,7 +383,12 @@ fn expressions_are_told_in_words_with_what_may_surprise() {
             "at 02:30",
             "there is no 02:30 on 2027-03-28 in Europe/Berlin, because clocks go forward: it fires at 03:00",
         ),
-        ("30 1 * * *", "America/New_York", "", "01:30 comes twice on 2027-11-07"),
+        (
+            "30 1 * * *",
+            "America/New_York",
+            "",
+            "01:30 comes twice on 2027-11-07",
+        ),
         ("0 3 * * *", "Europe/Berlin", "", ""),
         ("*/45 * * * *", "UTC", "", "write @every 45m"),
         ("0 */7 * * *", "UTC", "", "write @every 7h"),
@@ -217,14 +396,25 @@ fn expressions_are_told_in_words_with_what_may_surprise() {
         ("* 0 2 * * *", "UTC", "", "in every second"),
     ] {
         let times = times(cron, tz);
-        assert!(times.in_words().contains(words), "{cron}: {}", times.in_words());
+        assert!(
+            times.in_words().contains(words),
+            "{cron}: {}",
+            times.in_words()
+        );
         let found = times.surprises(now, None).join("\n");
         assert!(
-            if surprise.is_empty() { found.is_empty() } else { found.contains(surprise) },
+            if surprise.is_empty() {
+                found.is_empty()
+            } else {
+                found.contains(surprise)
+            },
             "{cron}: {found}"
         );
     }
-    assert_eq!(times("@daily", "europe/berlin").local(now), "Thu 2026-12-24 13:00:00 +01:00");
+    assert_eq!(
+        times("@daily", "europe/berlin").local(now),
+        "Thu 2026-12-24 13:00:00 +01:00"
+    );
 }
 
 #[test]
@@ -240,8 +430,14 @@ fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
     let (key, message) = Times::parse("@daily", &*"x".repeat(3_000_000)).unwrap_err();
     assert_eq!(
         (key, &*message),
-        ("tz", "expected a time zone such as Europe/Berlin or UTC, got 3000000 bytes")
+        (
+            "tz",
+            "expected a time zone such as Europe/Berlin or UTC, got 3000000 bytes"
+        )
     );
     let refused = Times::accepted(&format!("{}1 * * * *", "1,".repeat(200)), "UTC").unwrap_err();
-    assert!(refused.ends_with("of at most 256 bytes, got 409 bytes"), "{refused}");
+    assert!(
+        refused.ends_with("of at most 256 bytes, got 409 bytes"),
+        "{refused}"
+    );
 }

@@ -45,17 +45,31 @@ impl Keys {
         if key == self.tokens().as_bytes() {
             return KeyName::Global("hash");
         }
-        if let Some(place) = self.schedules().iter().position(|known| key == known.as_bytes()) {
+        if let Some(place) = self
+            .schedules()
+            .iter()
+            .position(|known| key == known.as_bytes())
+        {
             return KeyName::Global(["hash", "zset"][place]);
         }
-        if let Some(place) = self.journals().iter().position(|known| key == known.as_bytes()) {
+        if let Some(place) = self
+            .journals()
+            .iter()
+            .position(|known| key == known.as_bytes())
+        {
             return KeyName::Global(["hash", "zset"][place]);
         }
-        if let Some(place) = self.of_gates().iter().position(|known| key == known.as_bytes()) {
+        if let Some(place) = self
+            .of_gates()
+            .iter()
+            .position(|known| key == known.as_bytes())
+        {
             return KeyName::Global(GATES[place].1);
         }
-        let minute = key.strip_prefix(format!("{}:{MINUTES}:{}:", self.namespace, self.tag).as_bytes());
-        if minute.is_some_and(|minute| !minute.is_empty() && minute.iter().all(u8::is_ascii_digit)) {
+        let minute =
+            key.strip_prefix(format!("{}:{MINUTES}:{}:", self.namespace, self.tag).as_bytes());
+        if minute.is_some_and(|minute| !minute.is_empty() && minute.iter().all(u8::is_ascii_digit))
+        {
             return KeyName::Minute;
         }
         self.rest(key)
@@ -68,7 +82,10 @@ impl Keys {
 /// Parses a lane from its name in `lanes`.
 pub(crate) fn listed_lane(member: &[u8]) -> Option<Lane> {
     let (queue, kind) = std::str::from_utf8(member).ok()?.split_once(':')?;
-    Some(Lane { queue: Name::new(queue).ok()?, kind: Name::new(kind).ok()? })
+    Some(Lane {
+        queue: Name::new(queue).ok()?,
+        kind: Name::new(kind).ok()?,
+    })
 }
 
 /// The lane of a counter in `sizes`; `None` for other counters.
@@ -83,9 +100,13 @@ fn read_rest(rest: &str) -> Option<KeyName> {
     if let Some((_, kind)) = GLOBALS.iter().find(|(known, _)| *known == rest) {
         return Some(KeyName::Global(kind));
     }
-    let place = |letter: &str, letters: &[char]| letters.iter().position(|l| l.to_string() == letter);
+    let place =
+        |letter: &str, letters: &[char]| letters.iter().position(|l| l.to_string() == letter);
     let done = |queue: &str, kind: &str, place: usize| {
-        let lane = Lane { queue: Name::new(queue).ok()?, kind: Name::new(kind).ok()? };
+        let lane = Lane {
+            queue: Name::new(queue).ok()?,
+            kind: Name::new(kind).ok()?,
+        };
         Some(KeyName::Done(lane, DUE_PARTS.len() + place + 1))
     };
     let parts: Vec<&str> = rest.split(':').collect();
@@ -96,11 +117,16 @@ fn read_rest(rest: &str) -> Option<KeyName> {
         ["once", _] => KeyName::Once,
         ["state", bucket] => KeyName::State(Name::new(bucket).ok()?),
         ["due", queue, kind, part] => {
-            let lane = Lane { queue: Name::new(queue).ok()?, kind: Name::new(kind).ok()? };
+            let lane = Lane {
+                queue: Name::new(queue).ok()?,
+                kind: Name::new(kind).ok()?,
+            };
             KeyName::Due(lane, place(part, &DUE_PARTS)? + 1)
         }
         ["done", queue, state] => done(queue, queue, place(state, &DONE_STATES)?)?,
-        ["done", queue, kind, state] if kind != queue => done(queue, kind, place(state, &DONE_STATES)?)?,
+        ["done", queue, kind, state] if kind != queue => {
+            done(queue, kind, place(state, &DONE_STATES)?)?
+        }
         _ => return None,
     })
 }
@@ -112,7 +138,10 @@ mod tests {
     #[test]
     fn a_name_reads_back_as_what_it_is() {
         let name = |text: &str| Name::new(text).expect("a name");
-        let lane = Lane { queue: name("q.1"), kind: name("k-2") };
+        let lane = Lane {
+            queue: name("q.1"),
+            kind: name("k-2"),
+        };
         let keys = Keys::new(&name("a"), false, None);
         for (key, kind) in keys.globals().iter().zip(GLOBALS.into_iter().chain(GATES)) {
             assert_eq!(keys.read(key.as_bytes()), KeyName::Global(kind.1));
@@ -121,11 +150,20 @@ mod tests {
             assert_eq!(keys.read(key.as_bytes()), KeyName::Due(lane.clone(), i + 1));
         }
         for (i, key) in keys.done(&lane).iter().enumerate() {
-            assert_eq!(keys.read(key.as_bytes()), KeyName::Done(lane.clone(), i + 5));
+            assert_eq!(
+                keys.read(key.as_bytes()),
+                KeyName::Done(lane.clone(), i + 5)
+            );
         }
         assert_eq!(keys.read(keys.once("t0").as_bytes()), KeyName::Once);
-        assert_eq!(keys.read(keys.state(&lane.queue).as_bytes()), KeyName::State(lane.queue.clone()));
-        assert_eq!(keys.read(keys.quarantine().as_bytes()), KeyName::Global("hash"));
+        assert_eq!(
+            keys.read(keys.state(&lane.queue).as_bytes()),
+            KeyName::State(lane.queue.clone())
+        );
+        assert_eq!(
+            keys.read(keys.quarantine().as_bytes()),
+            KeyName::Global("hash")
+        );
         assert_eq!(keys.read(keys.tokens().as_bytes()), KeyName::Global("hash"));
         assert_eq!(
             keys.schedules().map(|key| keys.read(key.as_bytes())),
@@ -135,7 +173,10 @@ mod tests {
             keys.journals().map(|key| keys.read(key.as_bytes())),
             ["hash", "zset"].map(KeyName::Global)
         );
-        assert_eq!(keys.read(keys.minute(29_000_000).as_bytes()), KeyName::Minute);
+        assert_eq!(
+            keys.read(keys.minute(29_000_000).as_bytes()),
+            KeyName::Minute
+        );
         assert_eq!(keys.read(&keys.aside(b"a:{0}:odd", 2)), KeyName::Aside);
         for odd in [
             "a:{0}:",

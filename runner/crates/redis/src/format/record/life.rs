@@ -5,7 +5,8 @@ use hourhand_core::effects::ProgressSeen;
 use hourhand_core::job::{JobView, State};
 use hourhand_core::names::Name;
 use hourhand_store::history::{
-    History, LeaseFacts, Owner, ReportedProgress, StoredJob, finished_state, netstring, read_event, view,
+    History, LeaseFacts, Owner, ReportedProgress, StoredJob, finished_state, netstring, read_event,
+    view,
 };
 
 use super::{called, read_record};
@@ -125,8 +126,20 @@ pub(crate) fn read_past(bytes: &[u8]) -> Option<PastText<'_>> {
     let line = bytes.iter().position(|b| *b == b'\n')?;
     let header = std::str::from_utf8(&bytes[..line]).ok()?;
     let parts: Vec<&str> = header.split(' ').collect();
-    let [state, attempt, max, crashes, due, order, _bytes, expire, forget, session, token, events] =
-        parts[..]
+    let [
+        state,
+        attempt,
+        max,
+        crashes,
+        due,
+        order,
+        _bytes,
+        expire,
+        forget,
+        session,
+        token,
+        events,
+    ] = parts[..]
     else {
         return None;
     };
@@ -152,12 +165,17 @@ pub(crate) fn read_past(bytes: &[u8]) -> Option<PastText<'_>> {
 impl PastText<'_> {
     /// The lease that was settled last.
     pub(crate) fn settled(&self) -> Option<Owner> {
-        (self.session != "-").then(|| Owner { session: self.session.to_owned(), token: self.token })
+        (self.session != "-").then(|| Owner {
+            session: self.session.to_owned(),
+            token: self.token,
+        })
     }
 
     fn history(&self) -> History {
         let mut rest = self.history;
-        let events = std::iter::from_fn(|| netstring(&mut rest)).filter_map(read_event).collect();
+        let events = std::iter::from_fn(|| netstring(&mut rest))
+            .filter_map(read_event)
+            .collect();
         History {
             state: self.state,
             attempt: self.attempt,
@@ -189,10 +207,21 @@ pub(crate) fn read_progress(bytes: &[u8]) -> Option<ReportedProgress> {
     let text = String::from_utf8_lossy(bytes);
     let mut parts = text.splitn(6, ' ');
     let mut part = || parts.next();
-    let by = Owner { session: part()?.to_owned(), token: part()?.parse().ok()? };
+    let by = Owner {
+        session: part()?.to_owned(),
+        token: part()?.parse().ok()?,
+    };
     let (attempt, at_us) = (part()?.parse().ok()?, part()?.parse().ok()?);
     let percent = part()?.parse().ok()?;
-    Some(ReportedProgress { by, seen: ProgressSeen { percent, message: part()?.to_owned(), attempt, at_us } })
+    Some(ReportedProgress {
+        by,
+        seen: ProgressSeen {
+            percent,
+            message: part()?.to_owned(),
+            attempt,
+            at_us,
+        },
+    })
 }
 
 /// A job as it is at `now_ms`. `None` when there is no record.
@@ -200,7 +229,10 @@ pub fn read_view(rid: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
     let (job, due_ms) = read_record(rid, raw.record)?;
     let job = called(job, raw.name);
     let lease = read_lease(raw.lease).map(|lease| LeaseFacts {
-        owner: Owner { session: lease.session, token: lease.token },
+        owner: Owner {
+            session: lease.session,
+            token: lease.token,
+        },
         attempt: lease.attempt,
         max_attempts: lease.max_attempts,
         crashes: lease.crashes,
@@ -210,5 +242,15 @@ pub fn read_view(rid: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
     });
     let past = read_past(raw.past).map(|past| past.history());
     let reported = read_progress(raw.progress);
-    Some(view(StoredJob { job, due_ms, past, lease, runner: raw.runner, reported }, now_ms))
+    Some(view(
+        StoredJob {
+            job,
+            due_ms,
+            past,
+            lease,
+            runner: raw.runner,
+            reported,
+        },
+        now_ms,
+    ))
 }

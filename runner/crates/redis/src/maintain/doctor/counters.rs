@@ -41,10 +41,15 @@ impl Doctor<'_> {
     }
 
     /// Checks the lease counters of each queue and of each session.
-    async fn count_leases(&mut self, connection: &mut MultiplexedConnection) -> Result<(), StoreError> {
-        let (running, totals, holders) = (self.key("running"), self.key("totals"), self.key("holders"));
+    async fn count_leases(
+        &mut self,
+        connection: &mut MultiplexedConnection,
+    ) -> Result<(), StoreError> {
+        let (running, totals, holders) =
+            (self.key("running"), self.key("totals"), self.key("holders"));
         for _ in 0..TRIES {
-            self.call(connection, redis::cmd("WATCH").arg(&running)).await?;
+            self.call(connection, redis::cmd("WATCH").arg(&running))
+                .await?;
             let mut there = Counted::default();
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
@@ -56,17 +61,30 @@ impl Doctor<'_> {
                 }
                 cursor = next;
             }
-            let totals_there = fields(self.call(connection, redis::cmd("HGETALL").arg(&totals)).await?)?;
-            let holders_there = fields(self.call(connection, redis::cmd("HGETALL").arg(&holders)).await?)?;
+            let totals_there = fields(
+                self.call(connection, redis::cmd("HGETALL").arg(&totals))
+                    .await?,
+            )?;
+            let holders_there = fields(
+                self.call(connection, redis::cmd("HGETALL").arg(&holders))
+                    .await?,
+            )?;
             let differences = there.compare(&totals_there, &holders_there);
             let mut changes = redis::pipe();
             if self.repair {
-                differences.iter().for_each(|difference| difference.mend(&mut changes, &totals, &holders));
+                differences
+                    .iter()
+                    .for_each(|difference| difference.mend(&mut changes, &totals, &holders));
             }
             if self.commit(connection, changes).await? {
                 for difference in differences {
                     let repaired = self.repair.then(|| format!("set to {}", difference.there));
-                    self.add("counter", difference.place(), difference.message(), repaired)?;
+                    self.add(
+                        "counter",
+                        difference.place(),
+                        difference.message(),
+                        repaired,
+                    )?;
                 }
                 return Ok(());
             }
@@ -78,15 +96,24 @@ impl Doctor<'_> {
 
     /// Checks that counters are numbers, because scripts fail on other values. That is the only check for totals, which
     /// cannot be recounted.
-    async fn look_at_numbers(&mut self, connection: &mut MultiplexedConnection) -> Result<(), StoreError> {
+    async fn look_at_numbers(
+        &mut self,
+        connection: &mut MultiplexedConnection,
+    ) -> Result<(), StoreError> {
         for name in ["totals", "meta", "sizes"] {
-            let all = fields(self.call(connection, redis::cmd("HGETALL").arg(self.key(name))).await?)?;
+            let all = fields(
+                self.call(connection, redis::cmd("HGETALL").arg(self.key(name)))
+                    .await?,
+            )?;
             for (field, value) in all {
                 let fits = match (name, field.rsplit_once(':')) {
                     ("meta", _) => {
-                        !["stale", "id_bytes", "made_bytes"].contains(&field.as_str()) || is_number(&value)
+                        !["stale", "id_bytes", "made_bytes"].contains(&field.as_str())
+                            || is_number(&value)
                     }
-                    ("sizes", Some((_, "age"))) => value == "m" || value == "-1" || is_number(&value),
+                    ("sizes", Some((_, "age"))) => {
+                        value == "m" || value == "-1" || is_number(&value)
+                    }
                     _ => is_number(&value),
                 };
                 if !fits {
@@ -104,9 +131,15 @@ impl Doctor<'_> {
     }
 
     /// Checks the byte counters of each queue's finished jobs.
-    async fn count_finished(&mut self, connection: &mut MultiplexedConnection) -> Result<(), StoreError> {
+    async fn count_finished(
+        &mut self,
+        connection: &mut MultiplexedConnection,
+    ) -> Result<(), StoreError> {
         let key = self.key("sizes");
-        let all = fields(self.call(connection, redis::cmd("HGETALL").arg(&key)).await?)?;
+        let all = fields(
+            self.call(connection, redis::cmd("HGETALL").arg(&key))
+                .await?,
+        )?;
         // A repaired job may have added an index.
         let lanes = Lanes::of(self.lanes.iter().cloned()).with_namesakes();
         let states = ["c", "x", "d"];
@@ -115,26 +148,45 @@ impl Doctor<'_> {
         let indexes = self
             .indexes
             .iter()
-            .filter_map(|index| self.store.keys.rest(index.key.as_bytes()).map(String::from_utf8_lossy))
+            .filter_map(|index| {
+                self.store
+                    .keys
+                    .rest(index.key.as_bytes())
+                    .map(String::from_utf8_lossy)
+            })
             .filter_map(|rest| rest.strip_prefix("done:").map(str::to_owned));
         counters.extend(indexes);
-        let is_counter = |field: &&String| [":c", ":x", ":d"].iter().any(|state| field.ends_with(state));
+        let is_counter = |field: &&String| {
+            [":c", ":x", ":d"]
+                .iter()
+                .any(|state| field.ends_with(state))
+        };
         counters.extend(all.keys().filter(is_counter).cloned());
         for field in counters {
             let index = self.store.keys.done_counted_by(&field);
-            let bytes =
-                |member: &str| member.split(':').nth(1).and_then(|n| n.parse::<u64>().ok()).unwrap_or(0);
-            self.count_index(connection, &index, ("sizes", &field), &bytes).await?;
+            let bytes = |member: &str| {
+                member
+                    .split(':')
+                    .nth(1)
+                    .and_then(|n| n.parse::<u64>().ok())
+                    .unwrap_or(0)
+            };
+            self.count_index(connection, &index, ("sizes", &field), &bytes)
+                .await?;
         }
         Ok(())
     }
 
     /// Checks the byte counters of remembered ids.
-    async fn count_memory(&mut self, connection: &mut MultiplexedConnection) -> Result<(), StoreError> {
+    async fn count_memory(
+        &mut self,
+        connection: &mut MultiplexedConnection,
+    ) -> Result<(), StoreError> {
         let bytes = |member: &str| (2 * member.len() + ID_COST) as u64;
         for (memory, counter) in [("memory", "id_bytes"), ("made", "made_bytes")] {
             let memory = self.key(memory);
-            self.count_index(connection, &memory, ("meta", counter), &bytes).await?;
+            self.count_index(connection, &memory, ("meta", counter), &bytes)
+                .await?;
         }
         Ok(())
     }
@@ -149,9 +201,13 @@ impl Doctor<'_> {
     ) -> Result<(), StoreError> {
         let key = self.key(hash);
         for _ in 0..TRIES {
-            self.call(connection, redis::cmd("WATCH").arg(index)).await?;
+            self.call(connection, redis::cmd("WATCH").arg(index))
+                .await?;
             let there = self.sum_of(connection, index, bytes).await?;
-            let counted = text(self.call(connection, redis::cmd("HGET").arg(&key).arg(field)).await?)?;
+            let counted = text(
+                self.call(connection, redis::cmd("HGET").arg(&key).arg(field))
+                    .await?,
+            )?;
             let is_wrong = value_of(&counted) != Some(there);
             let mut changes = redis::pipe();
             if self.repair && is_wrong {
@@ -177,16 +233,26 @@ impl Doctor<'_> {
         index: &str,
         bytes: &(dyn Fn(&str) -> u64 + Sync),
     ) -> Result<u64, StoreError> {
-        let entries: usize = number(self.call(connection, redis::cmd("ZCARD").arg(index)).await?)?;
+        let entries: usize = number(
+            self.call(connection, redis::cmd("ZCARD").arg(index))
+                .await?,
+        )?;
         let (mut sum, mut from) = (0, 0);
         while from < entries {
             let mut pipe = Pipeline::new();
             for step in 0..TOGETHER {
                 let first = from + step * ENTRIES;
-                pipe.cmd("ZRANGE").arg(index).arg(first).arg(first + ENTRIES - 1);
+                pipe.cmd("ZRANGE")
+                    .arg(index)
+                    .arg(first)
+                    .arg(first + ENTRIES - 1);
             }
             from += TOGETHER * ENTRIES;
-            let replies = self.store.connection.in_time(pipe.query_async::<Vec<Value>>(connection)).await?;
+            let replies = self
+                .store
+                .connection
+                .in_time(pipe.query_async::<Vec<Value>>(connection))
+                .await?;
             for reply in replies {
                 let mut members = Items::of(reply)?;
                 while !members.is_empty() {
@@ -211,9 +277,15 @@ impl Doctor<'_> {
         }
         let mut pipe = redis::pipe();
         pipe.atomic();
-        pipe.cmd("HSET").arg(self.store.keys.quarantine()).arg(format!("{name} {field}")).arg(value);
+        pipe.cmd("HSET")
+            .arg(self.store.keys.quarantine())
+            .arg(format!("{name} {field}"))
+            .arg(value);
         pipe.cmd("HSET").arg(self.key(name)).arg(field).arg(anew);
-        self.store.connection.in_time(pipe.query_async::<Value>(connection)).await?;
+        self.store
+            .connection
+            .in_time(pipe.query_async::<Value>(connection))
+            .await?;
         Ok(Some(format!("quarantined; set to {anew}")))
     }
 
@@ -229,7 +301,10 @@ impl Doctor<'_> {
             self.call(connection, &redis::cmd("MULTI")).await?;
             self.call(connection, &redis::cmd("EXEC")).await?
         } else {
-            self.store.connection.in_time(changes.atomic().query_async::<Value>(connection)).await?
+            self.store
+                .connection
+                .in_time(changes.atomic().query_async::<Value>(connection))
+                .await?
         };
         Ok(done != Value::Nil)
     }
@@ -239,7 +314,10 @@ impl Doctor<'_> {
         connection: &mut MultiplexedConnection,
         cmd: &Cmd,
     ) -> Result<Value, StoreError> {
-        self.store.connection.in_time(cmd.query_async(connection)).await
+        self.store
+            .connection
+            .in_time(cmd.query_async(connection))
+            .await
     }
 
     pub(super) fn key(&self, name: &str) -> String {
@@ -267,16 +345,25 @@ struct Difference {
 impl Counted {
     fn add(&mut self, record: String, lease: &[u8]) {
         if let (Some(lease), true) = (read_lease(lease), self.seen.insert(record)) {
-            *self.by_queue.entry(format!("{}:running", lease.queue)).or_default() += 1;
+            *self
+                .by_queue
+                .entry(format!("{}:running", lease.queue))
+                .or_default() += 1;
             *self.by_session.entry(lease.session).or_default() += 1;
         }
     }
 
     fn compare(&self, totals: &Fields, holders: &Fields) -> Vec<Difference> {
-        let running: BTreeSet<&String> = totals.keys().filter(|field| field.ends_with(":running")).collect();
+        let running: BTreeSet<&String> = totals
+            .keys()
+            .filter(|field| field.ends_with(":running"))
+            .collect();
         let mut differences = Vec::new();
         let mut compare = |hash, field: &String, counted: Option<&String>, there: Option<&u64>| {
-            let (counted, there) = (counted.map_or("", String::as_str), there.copied().unwrap_or(0));
+            let (counted, there) = (
+                counted.map_or("", String::as_str),
+                there.copied().unwrap_or(0),
+            );
             if value_of(counted) != Some(there) {
                 differences.push(Difference {
                     hash,
@@ -286,11 +373,24 @@ impl Counted {
                 });
             }
         };
-        for field in running.into_iter().chain(self.by_queue.keys()).collect::<BTreeSet<_>>() {
+        for field in running
+            .into_iter()
+            .chain(self.by_queue.keys())
+            .collect::<BTreeSet<_>>()
+        {
             compare("totals", field, totals.get(field), self.by_queue.get(field));
         }
-        for session in holders.keys().chain(self.by_session.keys()).collect::<BTreeSet<_>>() {
-            compare("holders", session, holders.get(session), self.by_session.get(session));
+        for session in holders
+            .keys()
+            .chain(self.by_session.keys())
+            .collect::<BTreeSet<_>>()
+        {
+            compare(
+                "holders",
+                session,
+                holders.get(session),
+                self.by_session.get(session),
+            );
         }
         differences
     }
@@ -316,7 +416,11 @@ impl Difference {
 
 /// Parses a counter. One that was never set is 0.
 fn value_of(text: &str) -> Option<u64> {
-    if text.is_empty() { Some(0) } else { text.parse().ok() }
+    if text.is_empty() {
+        Some(0)
+    } else {
+        text.parse().ok()
+    }
 }
 
 fn is_number(text: &str) -> bool {
@@ -326,7 +430,10 @@ fn is_number(text: &str) -> bool {
 fn fields(reply: Value) -> Result<Fields, StoreError> {
     let mut items = match reply {
         Value::Map(pairs) => {
-            return pairs.into_iter().map(|(field, value)| Ok((text(field)?, text(value)?))).collect();
+            return pairs
+                .into_iter()
+                .map(|(field, value)| Ok((text(field)?, text(value)?)))
+                .collect();
         }
         reply => Items::of(reply)?,
     };
@@ -341,5 +448,8 @@ fn fields(reply: Value) -> Result<Fields, StoreError> {
 }
 
 pub(super) fn uncounted(what: &str) {
-    tracing::warn!(what, "it changed all the time and was not counted: look again when less is going on");
+    tracing::warn!(
+        what,
+        "it changed all the time and was not counted: look again when less is going on"
+    );
 }

@@ -32,11 +32,29 @@ impl Doctor<'_> {
     /// Other programs may have millions of keys there, so the scan has a time limit.
     pub(super) async fn look_at_names(&mut self) -> Result<(), StoreError> {
         let until = monotonic() + self.store.names_within;
-        let minutes = self.store.minute_keys().await?.into_iter().map(String::into_bytes).collect();
+        let minutes = self
+            .store
+            .minute_keys()
+            .await?
+            .into_iter()
+            .map(String::into_bytes)
+            .collect();
         let schedules = self.store.keys.schedules().map(String::into_bytes).to_vec();
         let journals = self.store.keys.journals().map(String::into_bytes).to_vec();
-        let gates = self.store.keys.of_gates().iter().map(|key| key.clone().into_bytes()).collect();
-        for beside in [vec![self.store.keys.tokens().into_bytes()], minutes, schedules, journals, gates] {
+        let gates = self
+            .store
+            .keys
+            .of_gates()
+            .iter()
+            .map(|key| key.clone().into_bytes())
+            .collect();
+        for beside in [
+            vec![self.store.keys.tokens().into_bytes()],
+            minutes,
+            schedules,
+            journals,
+            gates,
+        ] {
             match self.look_at_keys(&beside).await {
                 // This user may lack the permission for tokens, schedules, journals, gates and counts of runs, which
                 // jobs without keys don't need.
@@ -51,8 +69,13 @@ impl Doctor<'_> {
                 return self.leave_names(passed).await;
             }
             let mut cmd = redis::cmd("SCAN");
-            cmd.arg(from).arg("MATCH").arg(self.store.keys.pattern()).arg("COUNT").arg(SCAN_COUNT);
-            let (next, mut items) = step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+            cmd.arg(from)
+                .arg("MATCH")
+                .arg(self.store.keys.pattern())
+                .arg("COUNT")
+                .arg(SCAN_COUNT);
+            let (next, mut items) =
+                step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
             let mut keys = Vec::with_capacity(items.len());
             while !items.is_empty() {
                 keys.push(items.bytes()?.to_vec());
@@ -67,17 +90,29 @@ impl Doctor<'_> {
 
     async fn look_at_known_keys(&mut self) -> Result<(), StoreError> {
         let keys = Arc::clone(&self.store.keys);
-        let globals: Vec<Vec<u8>> = keys.of_jobs().iter().map(|key| key.clone().into_bytes()).collect();
+        let globals: Vec<Vec<u8>> = keys
+            .of_jobs()
+            .iter()
+            .map(|key| key.clone().into_bytes())
+            .collect();
         self.look_at_keys(&globals).await?;
-        if self.found.iter().any(|finding| finding.check == "wrong-type" && finding.repaired.is_none()) {
+        if self
+            .found
+            .iter()
+            .any(|finding| finding.check == "wrong-type" && finding.repaired.is_none())
+        {
             return Ok(());
         }
         for (command, name) in [("SSCAN", "lanes"), ("HSCAN", "sizes"), ("ZSCAN", "buckets")] {
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
                 let mut cmd = redis::cmd(command);
-                cmd.arg(keys.global(name)).arg(from).arg("COUNT").arg(SCAN_COUNT);
-                let (next, mut items) = step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+                cmd.arg(keys.global(name))
+                    .arg(from)
+                    .arg("COUNT")
+                    .arg(SCAN_COUNT);
+                let (next, mut items) =
+                    step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
                 let mut follow = Vec::new();
                 while !items.is_empty() {
                     let member = items.bytes()?;
@@ -85,17 +120,27 @@ impl Doctor<'_> {
                         items.value()?;
                     }
                     if name == "buckets" {
-                        let bucket = std::str::from_utf8(&member).ok().and_then(|text| Name::new(text).ok());
+                        let bucket = std::str::from_utf8(&member)
+                            .ok()
+                            .and_then(|text| Name::new(text).ok());
                         follow.extend(bucket.map(|bucket| keys.state(&bucket).into_bytes()));
                     } else if name == "sizes" {
                         // With many lanes, idle ones are not listed.
                         let lane = std::str::from_utf8(&member).ok().and_then(finished_lane);
-                        follow.extend(lane.iter().flat_map(|lane| keys.done(lane)).map(String::into_bytes));
+                        follow.extend(
+                            lane.iter()
+                                .flat_map(|lane| keys.done(lane))
+                                .map(String::into_bytes),
+                        );
                     } else if let Some(lane) = listed_lane(&member) {
                         follow.extend(keys.due(&lane).map(String::into_bytes));
                         let lanes = Lanes::of([lane]).with_namesakes();
                         follow.extend(
-                            lanes.list.iter().flat_map(|lane| keys.done(lane)).map(String::into_bytes),
+                            lanes
+                                .list
+                                .iter()
+                                .flat_map(|lane| keys.done(lane))
+                                .map(String::into_bytes),
                         );
                     }
                 }
@@ -109,7 +154,12 @@ impl Doctor<'_> {
     }
 
     async fn leave_names(&mut self, passed: usize) -> Result<(), StoreError> {
-        let all: usize = number(self.store.connection.command(&redis::cmd("DBSIZE"), Repeat::Once).await?)?;
+        let all: usize = number(
+            self.store
+                .connection
+                .command(&redis::cmd("DBSIZE"), Repeat::Once)
+                .await?,
+        )?;
         self.note(Finding::around(
             "not-looked-at",
             Severity::Warning,
@@ -125,13 +175,19 @@ impl Doctor<'_> {
     }
 
     async fn look_at_keys(&mut self, keys: &[Vec<u8>]) -> Result<(), StoreError> {
-        let keys: Vec<&Vec<u8>> = keys.iter().filter(|key| !self.seen.contains(*key)).collect();
+        let keys: Vec<&Vec<u8>> = keys
+            .iter()
+            .filter(|key| !self.seen.contains(*key))
+            .collect();
         if keys.is_empty() {
             return Ok(());
         }
         let none: [&[u8]; 0] = [];
-        let reply =
-            self.store.connection.script(&self.store.scripts.key_types, &keys, &none, Repeat::Once).await?;
+        let reply = self
+            .store
+            .connection
+            .script(&self.store.scripts.key_types, &keys, &none, Repeat::Once)
+            .await?;
         let mut items = Items::of(reply)?;
         for key in keys {
             let (kind, passes) = (items.text()?, items.number::<u8>()? > 0);
@@ -143,18 +199,29 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    async fn look_at_key(&mut self, key: &[u8], kind: &str, passes: bool) -> Result<(), StoreError> {
+    async fn look_at_key(
+        &mut self,
+        key: &[u8],
+        kind: &str,
+        passes: bool,
+    ) -> Result<(), StoreError> {
         let name = self.store.keys.read(key);
         let (check, message) = match name.expected_type() {
-            Some(wanted) if wanted != kind => ("wrong-type", format!("it is a {kind}: expected a {wanted}")),
+            Some(wanted) if wanted != kind => {
+                ("wrong-type", format!("it is a {kind}: expected a {wanted}"))
+            }
             None if name == KeyName::Unknown => {
                 let place = format!("key {}", String::from_utf8_lossy(key));
-                self.note(Finding::stranger(place, format!("no {kind} of ours has this name")));
+                self.note(Finding::stranger(
+                    place,
+                    format!("no {kind} of ours has this name"),
+                ));
                 return Ok(());
             }
-            _ if name == KeyName::Once && !passes => {
-                ("unknown-name", "the answer to an old call never expires".to_owned())
-            }
+            _ if name == KeyName::Once && !passes => (
+                "unknown-name",
+                "the answer to an old call never expires".to_owned(),
+            ),
             _ => {
                 if let KeyName::State(bucket) = name {
                     self.buckets.insert(bucket);
@@ -164,7 +231,11 @@ impl Doctor<'_> {
                 return Ok(());
             }
         };
-        let repaired = if self.repair { Some(self.move_aside(key, kind, passes).await?) } else { None };
+        let repaired = if self.repair {
+            Some(self.move_aside(key, kind, passes).await?)
+        } else {
+            None
+        };
         // `Some(None)`: the key changed or vanished before the repair, so there is nothing to report.
         if repaired != Some(None) {
             let place = format!("key {}", String::from_utf8_lossy(key));
@@ -174,15 +245,32 @@ impl Doctor<'_> {
     }
 
     /// Moves a key into quarantine, unless it has changed since it was checked. Returns a message with its new name.
-    async fn move_aside(&self, key: &[u8], kind: &str, passes: bool) -> Result<Option<String>, StoreError> {
+    async fn move_aside(
+        &self,
+        key: &[u8],
+        kind: &str,
+        passes: bool,
+    ) -> Result<Option<String>, StoreError> {
         let passes = u8::from(passes).to_string();
         for again in 0..NAMES_MAX {
             let aside = self.store.keys.aside(key, again);
             let keys = [key, &aside];
             let args = [kind, &passes];
             let script = &self.store.scripts.quarantine_key;
-            match text(self.store.connection.script(script, &keys, &args, Repeat::Never).await?)?.as_str() {
-                "moved" => return Ok(Some(format!("moved to {}", String::from_utf8_lossy(&aside)))),
+            match text(
+                self.store
+                    .connection
+                    .script(script, &keys, &args, Repeat::Never)
+                    .await?,
+            )?
+            .as_str()
+            {
+                "moved" => {
+                    return Ok(Some(format!(
+                        "moved to {}",
+                        String::from_utf8_lossy(&aside)
+                    )));
+                }
                 "gone" => return Ok(None),
                 _ => {}
             }
@@ -195,8 +283,12 @@ impl Doctor<'_> {
         let mut cursor = Some("0".to_owned());
         while let Some(from) = cursor {
             let mut cmd = redis::cmd("SSCAN");
-            cmd.arg(self.store.keys.global("lanes")).arg(from).arg("COUNT").arg(SCAN_COUNT);
-            let (next, mut items) = step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+            cmd.arg(self.store.keys.global("lanes"))
+                .arg(from)
+                .arg("COUNT")
+                .arg(SCAN_COUNT);
+            let (next, mut items) =
+                step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
             while !items.is_empty() {
                 let member = items.bytes()?.to_vec();
                 match listed_lane(&member) {
@@ -214,15 +306,28 @@ impl Doctor<'_> {
         let repaired = if self.repair {
             let mut pipe = redis::pipe();
             pipe.atomic();
-            pipe.cmd("HSET").arg(self.store.keys.quarantine()).arg(format!("lanes {shown}")).arg(member);
-            pipe.cmd("SREM").arg(self.store.keys.global("lanes")).arg(member);
+            pipe.cmd("HSET")
+                .arg(self.store.keys.quarantine())
+                .arg(format!("lanes {shown}"))
+                .arg(member);
+            pipe.cmd("SREM")
+                .arg(self.store.keys.global("lanes"))
+                .arg(member);
             let mut connection = self.store.connection.apart().await?;
-            self.store.connection.in_time(pipe.query_async::<Value>(&mut connection)).await?;
+            self.store
+                .connection
+                .in_time(pipe.query_async::<Value>(&mut connection))
+                .await?;
             Some("quarantined".to_owned())
         } else {
             None
         };
-        self.add("bad-lane", format!("lane {shown}"), "expected queue:kind", repaired)
+        self.add(
+            "bad-lane",
+            format!("lane {shown}"),
+            "expected queue:kind",
+            repaired,
+        )
     }
 }
 
@@ -232,5 +337,9 @@ fn index_of(name: KeyName, key: &[u8]) -> Option<Index> {
         KeyName::Due(lane, part) | KeyName::Done(lane, part) => (lane, part),
         _ => return None,
     };
-    Some(Index { key: String::from_utf8(key.to_vec()).ok()?, lane, part })
+    Some(Index {
+        key: String::from_utf8(key.to_vec()).ok()?,
+        lane,
+        part,
+    })
 }

@@ -31,7 +31,10 @@ impl Doctor<'_> {
         }
         let second = self.wrong_times().await?;
         let [all, due] = self.store.keys.schedules();
-        for (name, wanted) in first.into_iter().filter(|(name, wanted)| second.get(name) == Some(wanted)) {
+        for (name, wanted) in first
+            .into_iter()
+            .filter(|(name, wanted)| second.get(name) == Some(wanted))
+        {
             let Wrong::Time(wanted) = wanted else {
                 self.add(
                     "bad-schedule",
@@ -77,7 +80,8 @@ impl Doctor<'_> {
         while let Some(from) = cursor {
             let mut cmd = redis::cmd("HSCAN");
             cmd.arg(&all).arg(from).arg("COUNT").arg(STEP);
-            let (next, mut items) = step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+            let (next, mut items) =
+                step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
             while !items.is_empty() {
                 let (name, text) = (items.text()?, items.text()?);
                 let there = listed.remove(&name).flatten();

@@ -71,7 +71,12 @@ impl Doctor<'_> {
             let (held, listed) = self.told_of(connection, bucket).await?;
             let mut changes = redis::pipe();
             if self.repair {
-                self.mend_bucket(&mut changes, bucket, &there, held == there.holding() && listed);
+                self.mend_bucket(
+                    &mut changes,
+                    bucket,
+                    &there,
+                    held == there.holding() && listed,
+                );
             }
             if self.commit(connection, changes).await? {
                 self.order_max = self.order_max.max(there.version_max);
@@ -115,8 +120,18 @@ impl Doctor<'_> {
         connection: &mut MultiplexedConnection,
         bucket: &str,
     ) -> Result<(String, bool), StoreError> {
-        let held = self.call(connection, redis::cmd("HGET").arg(self.key("holdings")).arg(bucket)).await?;
-        let score = self.call(connection, redis::cmd("ZSCORE").arg(self.key("buckets")).arg(bucket)).await?;
+        let held = self
+            .call(
+                connection,
+                redis::cmd("HGET").arg(self.key("holdings")).arg(bucket),
+            )
+            .await?;
+        let score = self
+            .call(
+                connection,
+                redis::cmd("ZSCORE").arg(self.key("buckets")).arg(bucket),
+            )
+            .await?;
         Ok((text(held)?, !text(score)?.is_empty()))
     }
 
@@ -124,14 +139,22 @@ impl Doctor<'_> {
         for (field, value) in &there.bad {
             let mut aside = format!("state {bucket} ").into_bytes();
             aside.extend_from_slice(field);
-            pipe.cmd("HSET").arg(self.store.keys.quarantine()).arg(aside).arg(value);
-            pipe.cmd("HDEL").arg(self.store.keys.state_named(bucket)).arg(field);
+            pipe.cmd("HSET")
+                .arg(self.store.keys.quarantine())
+                .arg(aside)
+                .arg(value);
+            pipe.cmd("HDEL")
+                .arg(self.store.keys.state_named(bucket))
+                .arg(field);
         }
         if there.sizes.is_empty() {
             pipe.cmd("HDEL").arg(self.key("holdings")).arg(bucket);
             pipe.cmd("ZREM").arg(self.key("buckets")).arg(bucket);
         } else if !told_right {
-            pipe.cmd("HSET").arg(self.key("holdings")).arg(bucket).arg(there.holding());
+            pipe.cmd("HSET")
+                .arg(self.key("holdings"))
+                .arg(bucket)
+                .arg(there.holding());
             pipe.cmd("ZADD").arg(self.key("buckets")).arg(0).arg(bucket);
         }
     }
@@ -144,14 +167,23 @@ impl Doctor<'_> {
         listed: bool,
     ) -> Result<(), StoreError> {
         for (field, _) in &there.bad {
-            let place = format!("entry {:?} of bucket {bucket}", String::from_utf8_lossy(field));
-            self.add("bad-state", place, "it cannot be read", self.repair.then(|| "quarantined".to_owned()))?;
+            let place = format!(
+                "entry {:?} of bucket {bucket}",
+                String::from_utf8_lossy(field)
+            );
+            self.add(
+                "bad-state",
+                place,
+                "it cannot be read",
+                self.repair.then(|| "quarantined".to_owned()),
+            )?;
         }
         let holding = there.holding();
         if held != holding || listed == holding.is_empty() {
             let listed = if listed { "listed" } else { "not listed" };
-            let message =
-                format!("{held:?} (entries, bytes), and {listed}: the correct value is {holding:?}");
+            let message = format!(
+                "{held:?} (entries, bytes), and {listed}: the correct value is {holding:?}"
+            );
             let repaired = self.repair.then(|| format!("set to {holding:?}"));
             self.add("counter", format!("holdings {bucket}"), message, repaired)?;
         }

@@ -30,7 +30,8 @@ impl Doctor<'_> {
             while let Some(from) = cursor {
                 let mut cmd = redis::cmd("ZSCAN");
                 cmd.arg(&index.key).arg(from).arg("COUNT").arg(step);
-                let (next, mut reply) = step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+                let (next, mut reply) =
+                    step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
                 let mut items = Vec::with_capacity(reply.len() / 2);
                 while !reply.is_empty() {
                     let (member, _score) = (reply.bytes()?.to_vec(), reply.value()?);
@@ -52,13 +53,25 @@ impl Doctor<'_> {
         let mut cursor = Some("0".to_owned());
         while let Some(from) = cursor {
             let mut cmd = redis::cmd("HSCAN");
-            cmd.arg(self.store.keys.global("running")).arg(from).arg("COUNT").arg(STEP);
-            let (next, mut reply) = step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+            cmd.arg(self.store.keys.global("running"))
+                .arg(from)
+                .arg("COUNT")
+                .arg(STEP);
+            let (next, mut reply) =
+                step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
             let mut items = Vec::with_capacity(reply.len() / 2);
             while !reply.is_empty() {
                 let (which, seen) = (reply.text()?, reply.bytes()?.to_vec());
-                let lane = read_lease(&seen).map(|lease| Lane { queue: lease.queue, kind: lease.kind });
-                items.push(Item { what: "lease", lane, which, seen });
+                let lane = read_lease(&seen).map(|lease| Lane {
+                    queue: lease.queue,
+                    kind: lease.kind,
+                });
+                items.push(Item {
+                    what: "lease",
+                    lane,
+                    which,
+                    seen,
+                });
             }
             self.examine(&items, STEP).await?;
             cursor = next;
@@ -74,15 +87,27 @@ impl Doctor<'_> {
             let (next, mut reply) = self.store.walk("jobs", &from, step, Walk::Records).await?;
             let mut items = Vec::with_capacity(reply.len() / 3);
             while !reply.is_empty() {
-                let (which, size, seen) = (reply.text()?, reply.number::<u64>()?, reply.bytes()?.to_vec());
+                let (which, size, seen) = (
+                    reply.text()?,
+                    reply.number::<u64>()?,
+                    reply.bytes()?.to_vec(),
+                );
                 self.record_max = self.record_max.max(size);
-                let record = which.parse().ok().filter(|record| rid_text(*record) == which);
+                let record = which
+                    .parse()
+                    .ok()
+                    .filter(|record| rid_text(*record) == which);
                 let job = record.and_then(|record| read_record(record, &seen));
                 if let (Some(_), Some(record)) = (&job, record) {
                     self.order_max = self.order_max.max(record);
                 }
                 let lane = job.and_then(|_| lane_in(&seen));
-                items.push(Item { what: "record", lane, which, seen });
+                items.push(Item {
+                    what: "record",
+                    lane,
+                    which,
+                    seen,
+                });
             }
             self.examine(&items, step).await?;
             cursor = next;
@@ -92,7 +117,12 @@ impl Doctor<'_> {
 
     /// Checks the entries of the hashes `past`, `logs`, `recalls` and `ids`.
     pub(super) async fn look_at_belongings(&mut self) -> Result<(), StoreError> {
-        for (name, step) in [("past", FEW), ("logs", FEW), ("recalls", STEP), ("ids", STEP)] {
+        for (name, step) in [
+            ("past", FEW),
+            ("logs", FEW),
+            ("recalls", STEP),
+            ("ids", STEP),
+        ] {
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
                 let (next, mut reply) = self.store.walk(name, &from, step, Walk::Names).await?;
@@ -103,8 +133,12 @@ impl Doctor<'_> {
                 for some in fields.chunks(STEP) {
                     let mut args = vec![self.mends(), name.into()];
                     args.extend_from_slice(some);
-                    self.ask(&self.store.scripts.check_references, self.store.keys.globals().to_vec(), &args)
-                        .await?;
+                    self.ask(
+                        &self.store.scripts.check_references,
+                        self.store.keys.globals().to_vec(),
+                        &args,
+                    )
+                    .await?;
                 }
                 cursor = next;
             }
@@ -114,15 +148,26 @@ impl Doctor<'_> {
 
     async fn examine(&mut self, items: &[Item], step: usize) -> Result<(), StoreError> {
         for some in items.chunks(step) {
-            let lanes = Lanes::of(some.iter().filter_map(|item| item.lane.clone())).with_namesakes();
+            let lanes =
+                Lanes::of(some.iter().filter_map(|item| item.lane.clone())).with_namesakes();
             let mut args = vec![self.mends()];
             push_lanes(&mut args, &lanes);
             for item in some {
                 let lane = item.lane.as_ref().map_or(0, |lane| lanes.number(lane));
                 let which = item.which.clone().into_bytes();
-                args.extend([item.what.into(), lane.to_string().into(), which, item.seen.clone()]);
+                args.extend([
+                    item.what.into(),
+                    lane.to_string().into(),
+                    which,
+                    item.seen.clone(),
+                ]);
             }
-            self.ask(&self.store.scripts.examine, self.store.lane_keys(&lanes).await, &args).await?;
+            self.ask(
+                &self.store.scripts.examine,
+                self.store.lane_keys(&lanes).await,
+                &args,
+            )
+            .await?;
         }
         Ok(())
     }

@@ -15,8 +15,16 @@ const REWRITES_MIN: u64 = 10;
 const LAG_S: u64 = 10;
 
 /// The findings about the server at `place`. Enqueues wait for `waited_for` replicas.
-pub(super) fn set_up(server: &Server, place: &str, waited_for: u32, has_sentinels: bool) -> Vec<Finding> {
-    let mut found = Found { place, list: Vec::new() };
+pub(super) fn set_up(
+    server: &Server,
+    place: &str,
+    waited_for: u32,
+    has_sentinels: bool,
+) -> Vec<Finding> {
+    let mut found = Found {
+        place,
+        list: Vec::new(),
+    };
     if let Some(rules) = server.denied() {
         found.warning(
             "access",
@@ -40,11 +48,23 @@ struct Found<'a> {
 
 impl Found<'_> {
     fn warning(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
-        self.list.push(Finding::around(check, Severity::Warning, self.place, message, fix));
+        self.list.push(Finding::around(
+            check,
+            Severity::Warning,
+            self.place,
+            message,
+            fix,
+        ));
     }
 
     fn error(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
-        self.list.push(Finding::around(check, Severity::Error, self.place, message, fix));
+        self.list.push(Finding::around(
+            check,
+            Severity::Error,
+            self.place,
+            message,
+            fix,
+        ));
     }
 }
 
@@ -63,28 +83,40 @@ fn roles(server: &Server, found: &mut Found<'_>) {
 }
 
 fn replicas(server: &Server, waited_for: u64, has_sentinels: bool, found: &mut Found<'_>) {
-    let Some(there) = server.number("connected_slaves") else { return };
+    let Some(there) = server.number("connected_slaves") else {
+        return;
+    };
     // A cluster may be meant to have no replicas. The offset is -1 unless the node was promoted.
     let was_replicated = there > 0 || server.number("second_repl_offset").is_some();
-    let fails_over = has_sentinels || (server.number("cluster_enabled") == Some(1) && was_replicated);
+    let fails_over =
+        has_sentinels || (server.number("cluster_enabled") == Some(1) && was_replicated);
     let wanted = server.setting_number("min-replicas-to-write").unwrap_or(0);
     let good = server.number("min_slaves_good_slaves").unwrap_or(wanted);
     if good < wanted {
         found.error(
             "replication",
-            format!("it refuses writes: it needs {wanted} replicas that are up to date, and has {good}"),
-            format!("bring the replicas back; or {}", server.set("min-replicas-to-write", "<fewer>")),
+            format!(
+                "it refuses writes: it needs {wanted} replicas that are up to date, and has {good}"
+            ),
+            format!(
+                "bring the replicas back; or {}",
+                server.set("min-replicas-to-write", "<fewer>")
+            ),
         );
     } else if there < waited_for {
         found.error(
             "replication",
-            format!("enqueues wait for {waited_for} replicas, and it has {there}: none is acknowledged"),
+            format!(
+                "enqueues wait for {waited_for} replicas, and it has {there}: none is acknowledged"
+            ),
             "bring the replicas back, or lower wait_replicas",
         );
     } else if let Some(lag_s) = server.replica_lag_s().filter(|lag| *lag > LAG_S) {
         found.warning(
             "replication",
-            format!("a replica has been silent for {lag_s} s: a failover to it would lose newer jobs"),
+            format!(
+                "a replica has been silent for {lag_s} s: a failover to it would lose newer jobs"
+            ),
             "look at the replica and at the network to it (INFO replication)",
         );
     } else if fails_over && there == waited_for.max(wanted) {
@@ -167,8 +199,14 @@ fn rewriting(server: &Server, found: &mut Found<'_>) {
 fn failures(server: &Server, found: &mut Found<'_>) {
     const LOOK: &str = "look at the server's log and its disk: space, permissions, faults";
     for (field, what) in [
-        ("aof_last_write_status", "it cannot write its append-only file, and refuses new jobs until it can"),
-        ("aof_last_bgrewrite_status", "the last rewrite of its append-only file failed: the file grows"),
+        (
+            "aof_last_write_status",
+            "it cannot write its append-only file, and refuses new jobs until it can",
+        ),
+        (
+            "aof_last_bgrewrite_status",
+            "the last rewrite of its append-only file failed: the file grows",
+        ),
     ] {
         if server.info(field) == Some("err") {
             found.error("disk", format!("{what} ({field}:err)"), LOOK);
@@ -178,10 +216,18 @@ fn failures(server: &Server, found: &mut Found<'_>) {
         const FAILED: &str = "its last snapshot failed (rdb_last_bgsave_status:err)";
         if server.setting("save") == Some("") {
             // Redis refuses writes after a failed snapshot only if it makes snapshots by itself.
-            found.warning("disk", format!("{FAILED}; it makes none by itself (save \"\")"), LOOK);
+            found.warning(
+                "disk",
+                format!("{FAILED}; it makes none by itself (save \"\")"),
+                LOOK,
+            );
         } else {
             let refuses = server.setting("stop-writes-on-bgsave-error") != Some("no");
-            let then = if refuses { ", and it refuses new jobs until one succeeds" } else { "" };
+            let then = if refuses {
+                ", and it refuses new jobs until one succeeds"
+            } else {
+                ""
+            };
             found.error("disk", format!("{FAILED}{then}"), LOOK);
         }
     }
@@ -191,23 +237,33 @@ fn memory(server: &Server, found: &mut Found<'_>) {
     let limited = server.number("maxmemory").is_some_and(|most| most > 0);
     let policy = server.info("maxmemory_policy").unwrap_or("noeviction");
     if policy != "noeviction" {
-        let fix =
-            format!("{}; caches belong into another Redis", server.set("maxmemory-policy", "noeviction"));
+        let fix = format!(
+            "{}; caches belong into another Redis",
+            server.set("maxmemory-policy", "noeviction")
+        );
         let message = format!("it evicts keys when its memory is full (maxmemory-policy {policy})");
         if policy.starts_with("volatile") {
             // These policies evict only keys with a TTL. The keys of jobs have none, but the replies stored for retries do.
             found.warning(
                 "eviction",
-                format!("{message}: jobs stay, but answers that make a repeated enqueue safe can vanish"),
+                format!(
+                    "{message}: jobs stay, but answers that make a repeated enqueue safe can vanish"
+                ),
                 fix,
             );
         } else if limited {
             found.error("eviction", format!("{message}: jobs can vanish"), fix);
         } else {
-            found.warning("eviction", format!("{message}: jobs can vanish; it has no maxmemory yet"), fix);
+            found.warning(
+                "eviction",
+                format!("{message}: jobs can vanish; it has no maxmemory yet"),
+                fix,
+            );
         }
     }
-    let Some((all, free)) = server.headroom().filter(|(all, free)| *free < all / 100 * MEMORY_LEFT_PERCENT)
+    let Some((all, free)) = server
+        .headroom()
+        .filter(|(all, free)| *free < all / 100 * MEMORY_LEFT_PERCENT)
     else {
         return;
     };
@@ -220,9 +276,14 @@ fn memory(server: &Server, found: &mut Found<'_>) {
         );
         return;
     }
-    let fix = format!("{}; or keep finished jobs for a shorter time", server.raise("maxmemory"));
+    let fix = format!(
+        "{}; or keep finished jobs for a shorter time",
+        server.raise("maxmemory")
+    );
     if free == 0 && policy == "noeviction" {
-        let used = format!("it has reached its memory limit (maxmemory {all_mib} MiB): new jobs are refused");
+        let used = format!(
+            "it has reached its memory limit (maxmemory {all_mib} MiB): new jobs are refused"
+        );
         found.error("memory", used, fix);
     } else {
         let left = format!(
@@ -233,12 +294,17 @@ fn memory(server: &Server, found: &mut Found<'_>) {
 }
 
 fn clients(server: &Server, found: &mut Found<'_>) {
-    let (Some(now), Some(most)) = (server.number("connected_clients"), server.clients_max()) else { return };
+    let (Some(now), Some(most)) = (server.number("connected_clients"), server.clients_max()) else {
+        return;
+    };
     if now * 100 > most * CLIENTS_PERCENT {
         found.warning(
             "clients",
             format!("{now} of {most} connections are in use: at the limit, runners can't connect"),
-            format!("{}; or find out which clients have so many (CLIENT LIST)", server.raise("maxclients")),
+            format!(
+                "{}; or find out which clients have so many (CLIENT LIST)",
+                server.raise("maxclients")
+            ),
         );
     }
 }
@@ -263,20 +329,31 @@ mod tests {
             said.push_str(change);
             said.push_str("\r\n");
         }
-        let pairs = SETTINGS.split(',').chain(settings.iter().copied()).filter(|text| !text.is_empty());
+        let pairs = SETTINGS
+            .split(',')
+            .chain(settings.iter().copied())
+            .filter(|text| !text.is_empty());
         let pairs = pairs.map(|text| text.split_once(' ').unwrap_or((text, "")));
-        let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let pairs = pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
         words(&Server::read(Looked::There(said), Looked::There(pairs)))
     }
 
     fn words(server: &Server) -> Vec<(&'static str, &'static str)> {
         let all = set_up(server, "there", 1, false);
-        assert!(all.iter().all(|f| f.fix.as_ref().is_some_and(|fix| !fix.is_empty())), "{all:?}");
+        assert!(
+            all.iter()
+                .all(|f| f.fix.as_ref().is_some_and(|fix| !fix.is_empty())),
+            "{all:?}"
+        );
         let severity = |finding: &Finding| match finding.severity {
             Severity::Error => "error",
             Severity::Warning => "warning",
         };
-        all.iter().map(|finding| (severity(finding), finding.check)).collect()
+        all.iter()
+            .map(|finding| (severity(finding), finding.check))
+            .collect()
     }
 
     #[test]
@@ -292,7 +369,11 @@ mod tests {
             ("aof_enabled:0", "save", ("warning", "persistence")),
             ("aof_enabled:0", "save 60 1", ("warning", "persistence")),
             ("", "appendfsync no", ("warning", "persistence")),
-            ("", "auto-aof-rewrite-percentage 0", ("warning", "aof-rewrite")),
+            (
+                "",
+                "auto-aof-rewrite-percentage 0",
+                ("warning", "aof-rewrite"),
+            ),
             ("aof_rewrites:601", "", ("warning", "aof-rewrite")),
             ("aof_last_write_status:err", "", ("error", "disk")),
             ("aof_last_bgrewrite_status:err", "", ("error", "disk")),
@@ -300,19 +381,51 @@ mod tests {
             ("rdb_last_bgsave_status:err", "save", ("warning", "disk")),
             ("maxmemory_policy:allkeys-lru", "", ("error", "eviction")),
             ("maxmemory_policy:volatile-ttl", "", ("warning", "eviction")),
-            ("maxmemory_policy:allkeys-lfu\r\nmaxmemory:0", "", ("warning", "eviction")),
-            ("", "no-appendfsync-on-rewrite yes", ("warning", "persistence")),
+            (
+                "maxmemory_policy:allkeys-lfu\r\nmaxmemory:0",
+                "",
+                ("warning", "eviction"),
+            ),
+            (
+                "",
+                "no-appendfsync-on-rewrite yes",
+                ("warning", "persistence"),
+            ),
             ("used_memory:95000000", "", ("warning", "memory")),
             ("used_memory:100000001", "", ("error", "memory")),
-            ("maxmemory:0\r\nused_memory_rss:950000000", "", ("warning", "memory")),
-            ("role:slave\r\nmaster_host:h\r\nmaster_port:1", "", ("error", "replica")),
+            (
+                "maxmemory:0\r\nused_memory_rss:950000000",
+                "",
+                ("warning", "memory"),
+            ),
+            (
+                "role:slave\r\nmaster_host:h\r\nmaster_port:1",
+                "",
+                ("error", "replica"),
+            ),
             ("role:slave", "", ("error", "replica")),
-            ("min_slaves_good_slaves:0", "min-replicas-to-write 1", ("error", "replication")),
-            ("slave1:ip=10.0.0.3,port=1,state=online,offset=1,lag=11", "", ("warning", "replication")),
+            (
+                "min_slaves_good_slaves:0",
+                "min-replicas-to-write 1",
+                ("error", "replication"),
+            ),
+            (
+                "slave1:ip=10.0.0.3,port=1,state=online,offset=1,lag=11",
+                "",
+                ("warning", "replication"),
+            ),
             ("connected_slaves:0", "", ("error", "replication")),
             ("connected_clients:9001", "", ("warning", "clients")),
-            ("connected_clients:9999", "maxclients 1", ("warning", "clients")),
-            ("uptime_in_seconds:30\r\naof_rewrites:10", "", ("warning", "aof-rewrite")),
+            (
+                "connected_clients:9999",
+                "maxclients 1",
+                ("warning", "clients"),
+            ),
+            (
+                "uptime_in_seconds:30\r\naof_rewrites:10",
+                "",
+                ("warning", "aof-rewrite"),
+            ),
         ];
         for (info, setting, wanted) in cases {
             assert_eq!(found(&[info], &[setting]), [wanted], "{info:?} {setting:?}");
@@ -325,7 +438,10 @@ mod tests {
             ("aof_rewrites:600", ""),
             ("uptime_in_seconds:30\r\naof_rewrites:9", ""),
             ("used_memory:90000000", ""),
-            ("used_memory:95000000\r\nmem_not_counted_for_evict:10000000", ""),
+            (
+                "used_memory:95000000\r\nmem_not_counted_for_evict:10000000",
+                "",
+            ),
             ("connected_clients:9000", ""),
             ("min_slaves_good_slaves:1", "min-replicas-to-write 1"),
         ] {
@@ -335,17 +451,40 @@ mod tests {
 
     #[test]
     fn what_may_not_be_asked_is_said_once() {
-        assert_eq!(words(&Server::read(Looked::Denied, Looked::Denied)), [("warning", "access")]);
-        assert_eq!(words(&Server::read(Looked::There(INFO.to_owned()), Looked::Unknown)), []);
-        assert_eq!(words(&Server::read(Looked::There(INFO.to_owned()), Looked::Denied)), []);
+        assert_eq!(
+            words(&Server::read(Looked::Denied, Looked::Denied)),
+            [("warning", "access")]
+        );
+        assert_eq!(
+            words(&Server::read(
+                Looked::There(INFO.to_owned()),
+                Looked::Unknown
+            )),
+            []
+        );
+        assert_eq!(
+            words(&Server::read(
+                Looked::There(INFO.to_owned()),
+                Looked::Denied
+            )),
+            []
+        );
     }
 
     #[test]
     fn the_advice_on_persistence_fits_who_runs_the_server() {
         let fixes = |info: &str, settings| {
-            let server = Server::read(Looked::There(format!("{INFO}aof_enabled:0\r\n{info}")), settings);
+            let server = Server::read(
+                Looked::There(format!("{INFO}aof_enabled:0\r\n{info}")),
+                settings,
+            );
             let found = set_up(&server, "there", 0, false);
-            assert!(found.iter().all(|f| f.message.contains("since its last snapshot, or all")), "{found:?}");
+            assert!(
+                found
+                    .iter()
+                    .all(|f| f.message.contains("since its last snapshot, or all")),
+                "{found:?}"
+            );
             found.into_iter().filter_map(|f| f.fix).collect::<String>()
         };
         for hidden in [Looked::Unknown, Looked::There(Vec::new())] {
@@ -354,7 +493,10 @@ mod tests {
                     .ends_with("add a replica with automatic failover")
             );
             assert_eq!(fixes("connected_slaves:1", hidden.clone()), "");
-            assert_eq!(fixes("connected_slaves:0\r\nos:Amazon MemoryDB", hidden), "");
+            assert_eq!(
+                fixes("connected_slaves:0\r\nos:Amazon MemoryDB", hidden),
+                ""
+            );
         }
         assert_eq!(
             fixes("", Looked::Denied),

@@ -57,8 +57,17 @@ const ON_NOTHING: [&str; 4] = ["TIME", "SCAN", "MULTI", "EXEC"];
 /// The commands on the channel of wake-ups.
 const ON_CHANNEL: [&str; 2] = ["PUBLISH", "SUBSCRIBE"];
 /// Commands that only the doctor uses. Runners work without them.
-const OF_THE_DOCTOR: [&str; 9] =
-    ["SCAN", "SSCAN", "ZSCAN", "ZREVRANGE", "WATCH", "MULTI", "EXEC", "TYPE", "RENAMENX"];
+const OF_THE_DOCTOR: [&str; 9] = [
+    "SCAN",
+    "SSCAN",
+    "ZSCAN",
+    "ZREVRANGE",
+    "WATCH",
+    "MULTI",
+    "EXEC",
+    "TYPE",
+    "RENAMENX",
+];
 
 impl RedisStore {
     pub(super) async fn refusals(&self, server: &Server) -> Result<Vec<Finding>, StoreError> {
@@ -78,7 +87,11 @@ impl RedisStore {
         args.extend(ON_CHANNEL);
         let keys = [self.keys.global("seq")];
         let mut refused = Vec::new();
-        match self.connection.script(&self.scripts.check_permissions, &keys, &args, Repeat::Once).await {
+        match self
+            .connection
+            .script(&self.scripts.check_permissions, &keys, &args, Repeat::Once)
+            .await
+        {
             Ok(reply) => {
                 let mut items = Items::of(reply)?;
                 while !items.is_empty() {
@@ -89,8 +102,15 @@ impl RedisStore {
             Err(error) if error.is_caused_by(Cause::Permission) => {
                 if self.look(redis::cmd("GET").arg(keys[0])).await? != Looked::Denied {
                     let message = format!("this user may not run scripts: {}", error.text());
-                    let fix = server.grant(&format!("+eval +evalsha '~{}:*'", self.keys.namespace()));
-                    return Ok(vec![Finding::around("access", Severity::Error, place, message, fix)]);
+                    let fix =
+                        server.grant(&format!("+eval +evalsha '~{}:*'", self.keys.namespace()));
+                    return Ok(vec![Finding::around(
+                        "access",
+                        Severity::Error,
+                        place,
+                        message,
+                        fix,
+                    )]);
                 }
                 refused = ON_KEYS.map(str::to_owned).to_vec();
             }
@@ -103,7 +123,8 @@ impl RedisStore {
         }
         // With no replica to wait for, WAIT returns at once.
         if waits && self.look(redis::cmd("WAIT").arg(0).arg(1)).await? == Looked::Unknown {
-            let message = "it has no command WAIT, which wait_replicas needs: no enqueue is acknowledged";
+            let message =
+                "it has no command WAIT, which wait_replicas needs: no enqueue is acknowledged";
             found.push(Finding::around(
                 "replication",
                 Severity::Error,
@@ -118,18 +139,45 @@ impl RedisStore {
     /// Checks access to the keys of gates, API tokens, schedules, journals and run counts. These keys have other prefixes
     /// than the keys of jobs, and a user's ACL may cover only the jobs.
     async fn refused_beside(&self, server: &Server) -> Result<Vec<Finding>, StoreError> {
-        let tokens = (self.keys.tokens(), "the HTTP API of its runners accepts no token");
-        let schedules = (self.keys.schedules_pattern(), "its runners fire no schedules");
-        let minutes = (self.keys.minutes(), "charts don't show what its runners did");
-        let journals = (self.keys.journals_pattern(), "its runners record no attempts for replays");
-        let gates = (self.keys.gates_pattern(), "jobs can't have keys, and kinds no limits over all runners");
+        let tokens = (
+            self.keys.tokens(),
+            "the HTTP API of its runners accepts no token",
+        );
+        let schedules = (
+            self.keys.schedules_pattern(),
+            "its runners fire no schedules",
+        );
+        let minutes = (
+            self.keys.minutes(),
+            "charts don't show what its runners did",
+        );
+        let journals = (
+            self.keys.journals_pattern(),
+            "its runners record no attempts for replays",
+        );
+        let gates = (
+            self.keys.gates_pattern(),
+            "jobs can't have keys, and kinds no limits over all runners",
+        );
         let answers = [
-            (gates, self.connection.command(&self.keys.gates_question(), Repeat::Once).await.map(drop)),
+            (
+                gates,
+                self.connection
+                    .command(&self.keys.gates_question(), Repeat::Once)
+                    .await
+                    .map(drop),
+            ),
             (tokens, self.tokens().await.map(drop)),
             (schedules, self.schedules_due().await.map(drop)),
             // Any minute will do: the permission is the same for all.
             (minutes, self.runs_since(u64::MAX).await.map(drop)),
-            (journals, self.connection.command(&self.keys.journals_question(), Repeat::Once).await.map(drop)),
+            (
+                journals,
+                self.connection
+                    .command(&self.keys.journals_question(), Repeat::Once)
+                    .await
+                    .map(drop),
+            ),
         ];
         let mut found = Vec::new();
         for ((keys, consequence), answer) in answers {
@@ -152,13 +200,25 @@ impl RedisStore {
 fn judge(refused: &[String], namespace: &str, place: &str, server: &Server) -> Vec<Finding> {
     let is = |command: &str, list: &[&str]| list.contains(&command);
     let mut found = Vec::new();
-    if ON_KEYS.iter().all(|command| refused.iter().any(|known| known == command)) {
+    if ON_KEYS
+        .iter()
+        .all(|command| refused.iter().any(|known| known == command))
+    {
         // The reply doesn't show whether the permission for the keys or for the commands is missing.
-        let message =
-            format!("this user may not use the keys {namespace}:*, or none of the commands on them");
-        let grants = ON_KEYS.map(|command| format!(" +{}", command.to_lowercase())).concat();
+        let message = format!(
+            "this user may not use the keys {namespace}:*, or none of the commands on them"
+        );
+        let grants = ON_KEYS
+            .map(|command| format!(" +{}", command.to_lowercase()))
+            .concat();
         let fix = server.grant(&format!("'~{namespace}:*'{grants}"));
-        return vec![Finding::around("access", Severity::Error, place, message, fix)];
+        return vec![Finding::around(
+            "access",
+            Severity::Error,
+            place,
+            message,
+            fix,
+        )];
     }
     let mut tell = |severity, what: &str, list: Vec<&str>| {
         if !list.is_empty() {
@@ -178,7 +238,13 @@ fn judge(refused: &[String], namespace: &str, place: &str, server: &Server) -> V
             ));
         }
     };
-    let of = |list: &dyn Fn(&str) -> bool| refused.iter().map(String::as_str).filter(|c| list(c)).collect();
+    let of = |list: &dyn Fn(&str) -> bool| {
+        refused
+            .iter()
+            .map(String::as_str)
+            .filter(|c| list(c))
+            .collect()
+    };
     let beside = |c: &str| {
         is(c, &OF_THE_DOCTOR)
             || is(c, &ON_CHANNEL)
@@ -187,10 +253,26 @@ fn judge(refused: &[String], namespace: &str, place: &str, server: &Server) -> V
             || is(c, &OF_REPLAYS)
     };
     tell(Severity::Error, "do what jobs need", of(&|c| !beside(c)));
-    tell(Severity::Error, "wait for replicas, as wait_replicas asks", of(&|c| is(c, &OF_REPLICAS)));
-    tell(Severity::Warning, "give jobs keys, or limit kinds over all runners", of(&|c| is(c, &OF_GATES)));
-    tell(Severity::Warning, "read journals for replays", of(&|c| is(c, &OF_REPLAYS)));
-    tell(Severity::Warning, "do what the doctor needs", of(&|c| is(c, &OF_THE_DOCTOR)));
+    tell(
+        Severity::Error,
+        "wait for replicas, as wait_replicas asks",
+        of(&|c| is(c, &OF_REPLICAS)),
+    );
+    tell(
+        Severity::Warning,
+        "give jobs keys, or limit kinds over all runners",
+        of(&|c| is(c, &OF_GATES)),
+    );
+    tell(
+        Severity::Warning,
+        "read journals for replays",
+        of(&|c| is(c, &OF_REPLAYS)),
+    );
+    tell(
+        Severity::Warning,
+        "do what the doctor needs",
+        of(&|c| is(c, &OF_THE_DOCTOR)),
+    );
     tell(
         Severity::Warning,
         "signal that jobs have come, so they may start up to a second late",
@@ -206,18 +288,36 @@ mod tests {
     #[test]
     fn what_is_refused_is_named_with_the_rule_that_grants_it() {
         let server = Server::read(Looked::Denied, Looked::Denied);
-        let refused: Vec<String> =
-            ["HSET", "EXPIRE", "TIME", "WAIT", "SCAN", "PUBLISH", "ZLEXCOUNT"].map(str::to_owned).to_vec();
+        let refused: Vec<String> = [
+            "HSET",
+            "EXPIRE",
+            "TIME",
+            "WAIT",
+            "SCAN",
+            "PUBLISH",
+            "ZLEXCOUNT",
+        ]
+        .map(str::to_owned)
+        .to_vec();
         let found = judge(&refused, "shop", "there", &server);
-        let said: Vec<_> = found.iter().map(|f| (f.severity, f.fix.as_deref().unwrap_or_default())).collect();
+        let said: Vec<_> = found
+            .iter()
+            .map(|f| (f.severity, f.fix.as_deref().unwrap_or_default()))
+            .collect();
         assert_eq!(
             said,
             [
                 (Severity::Error, "redis-cli ACL SETUSER <user> +hset +time"),
-                (Severity::Error, "redis-cli ACL SETUSER <user> +expire +wait"),
+                (
+                    Severity::Error,
+                    "redis-cli ACL SETUSER <user> +expire +wait"
+                ),
                 (Severity::Warning, "redis-cli ACL SETUSER <user> +zlexcount"),
                 (Severity::Warning, "redis-cli ACL SETUSER <user> +scan"),
-                (Severity::Warning, "redis-cli ACL SETUSER <user> +publish '&shop:*'"),
+                (
+                    Severity::Warning,
+                    "redis-cli ACL SETUSER <user> +publish '&shop:*'"
+                ),
             ]
         );
         let all: Vec<String> = ON_KEYS.map(str::to_owned).to_vec();

@@ -88,7 +88,9 @@ impl Server {
     /// The advice on how to give the user these ACL rules.
     pub(super) fn grant(&self, rules: &str) -> String {
         match self.is_service() {
-            true => format!("add {rules} to the user's access rules in the settings of the service"),
+            true => {
+                format!("add {rules} to the user's access rules in the settings of the service")
+            }
             false => format!("redis-cli ACL SETUSER <user> {rules}"),
         }
     }
@@ -97,7 +99,9 @@ impl Server {
     pub(super) fn set(&self, name: &str, value: &str) -> String {
         match (self.is_service(), self.hides_settings()) {
             (true, _) => format!("set {name} to {value} in the settings of the service"),
-            (_, true) => format!("set {name} to {value} in redis.conf, or in the settings of the service"),
+            (_, true) => {
+                format!("set {name} to {value} in redis.conf, or in the settings of the service")
+            }
             _ => format!("redis-cli CONFIG SET {name} {value}, and the same in redis.conf"),
         }
     }
@@ -113,8 +117,11 @@ impl Server {
     /// Whether a service keeps the data in other ways than in an append-only file: on replicas, or in the transaction log
     /// of MemoryDB.
     pub(super) fn is_kept_by_service(&self) -> bool {
-        let has_replicas = self.number("connected_slaves").is_some_and(|replicas| replicas > 0);
-        self.is_service() && (has_replicas || self.info("os").is_some_and(|os| os.contains("MemoryDB")))
+        let has_replicas = self
+            .number("connected_slaves")
+            .is_some_and(|replicas| replicas > 0);
+        self.is_service()
+            && (has_replicas || self.info("os").is_some_and(|os| os.contains("MemoryDB")))
     }
 
     /// A field of INFO.
@@ -148,7 +155,10 @@ impl Server {
 
     /// Rewrites of the append-only file per hour, since the server's start.
     pub(super) fn rewrites_an_hour(&self) -> Option<f64> {
-        let (rewrites, up_s) = (self.number("aof_rewrites")?, self.number("uptime_in_seconds")?);
+        let (rewrites, up_s) = (
+            self.number("aof_rewrites")?,
+            self.number("uptime_in_seconds")?,
+        );
         Some(rewrites as f64 * 3_600.0 / up_s.max(1) as f64)
     }
 
@@ -162,7 +172,8 @@ impl Server {
                 Some((all, all.saturating_sub(resident)))
             }
             most => {
-                let counted = used.saturating_sub(self.number("mem_not_counted_for_evict").unwrap_or(0));
+                let counted =
+                    used.saturating_sub(self.number("mem_not_counted_for_evict").unwrap_or(0));
                 Some((most, most.saturating_sub(counted)))
             }
         }
@@ -170,12 +181,15 @@ impl Server {
 
     /// How long the slowest replica has been silent, in seconds.
     pub(super) fn replica_lag_s(&self) -> Option<u64> {
-        let replicas =
-            self.info.as_ref()?.iter().filter(|(name, _)| {
-                name.strip_prefix("slave").is_some_and(|rest| rest.parse::<u32>().is_ok())
-            });
+        let replicas = self.info.as_ref()?.iter().filter(|(name, _)| {
+            name.strip_prefix("slave")
+                .is_some_and(|rest| rest.parse::<u32>().is_ok())
+        });
         replicas
-            .filter_map(|(_, said)| said.split(',').find_map(|part| part.strip_prefix("lag=")?.parse().ok()))
+            .filter_map(|(_, said)| {
+                said.split(',')
+                    .find_map(|part| part.strip_prefix("lag=")?.parse().ok())
+            })
             .max()
     }
 
@@ -200,8 +214,14 @@ impl Server {
         if self.info("aof_enabled") == Some("1") {
             facts.add_known("aof_bytes", self.number("aof_current_size"));
             facts.add_known("aof_base_bytes", self.number("aof_base_size"));
-            facts.add_known("aof_rewrite_percentage", self.setting_number("auto-aof-rewrite-percentage"));
-            facts.add_known("aof_rewrite_min_bytes", self.setting_number("auto-aof-rewrite-min-size"));
+            facts.add_known(
+                "aof_rewrite_percentage",
+                self.setting_number("auto-aof-rewrite-percentage"),
+            );
+            facts.add_known(
+                "aof_rewrite_min_bytes",
+                self.setting_number("auto-aof-rewrite-min-size"),
+            );
             facts.add_known("aof_rewrites", self.number("aof_rewrites"));
             facts.add_known("aof_rewrites_an_hour", self.rewrites_an_hour());
         }
@@ -212,12 +232,16 @@ impl Server {
         facts.add_known("role", text("role"));
         facts.add_known("replicas", self.number("connected_slaves"));
         facts.add_known("replica_lag_s", self.replica_lag_s());
-        facts.add_known("min_replicas_to_write", self.setting_number("min-replicas-to-write"));
+        facts.add_known(
+            "min_replicas_to_write",
+            self.setting_number("min-replicas-to-write"),
+        );
         facts.add_known("clients", self.number("connected_clients"));
         facts.add_known("clients_max", self.clients_max());
     }
 
     pub(super) fn clients_max(&self) -> Option<u64> {
-        self.number("maxclients").or_else(|| self.setting_number("maxclients"))
+        self.number("maxclients")
+            .or_else(|| self.setting_number("maxclients"))
     }
 }

@@ -23,16 +23,39 @@ pub(crate) struct CoreFunction {
 impl CoreFunction {
     /// The function with this name in the WIT file, and its core type.
     pub(crate) fn of(engine: &Engine, interface: &str, name: &str) -> Result<(Self, FuncType)> {
-        let WasmSignature { params, results, indirect_params, .. } =
-            world::core_signature(interface, name)
-                .ok_or_else(|| Error::msg(format!("wit/job.wit has no function {name} in {interface}")))?;
-        let function = Self { arguments_in_memory: indirect_params, result: results.first().copied() };
-        Ok((function, FuncType::new(engine, params.into_iter().map(core), results.into_iter().map(core))))
+        let WasmSignature {
+            params,
+            results,
+            indirect_params,
+            ..
+        } = world::core_signature(interface, name).ok_or_else(|| {
+            Error::msg(format!("wit/job.wit has no function {name} in {interface}"))
+        })?;
+        let function = Self {
+            arguments_in_memory: indirect_params,
+            result: results.first().copied(),
+        };
+        Ok((
+            function,
+            FuncType::new(
+                engine,
+                params.into_iter().map(core),
+                results.into_iter().map(core),
+            ),
+        ))
     }
 
-    pub(crate) fn arguments<A: FromGuest>(self, caller: &Caller<'_, GuestState>, core: &[Val]) -> Result<A> {
+    pub(crate) fn arguments<A: FromGuest>(
+        self,
+        caller: &Caller<'_, GuestState>,
+        core: &[Val],
+    ) -> Result<A> {
         let reader = heap(caller)?.reader(caller.as_context());
-        if self.arguments_in_memory { reader.value_at(address(core.first())?) } else { reader.value_in(core) }
+        if self.arguments_in_memory {
+            reader.value_at(address(core.first())?)
+        } else {
+            reader.value_in(core)
+        }
     }
 
     /// Returns results of any size.
@@ -49,7 +72,8 @@ impl CoreFunction {
         let heap = Arc::clone(heap(&caller)?);
         // The allocator runs on a second stack. If it could call the host, each level would take another one.
         caller.data_mut().heap = None;
-        heap.put(&mut caller, address(arguments.last())?, results).await?;
+        heap.put(&mut caller, address(arguments.last())?, results)
+            .await?;
         caller.data_mut().heap = Some(heap);
         Ok(())
     }
@@ -57,10 +81,18 @@ impl CoreFunction {
     /// Returns nothing, or one number.
     pub(crate) fn reply_flat<R: ToGuest>(self, core: &mut [Val], results: &R) -> Result<()> {
         let (Some(ty), [result]) = (self.result, core) else {
-            return if R::LAYOUT.flat == 0 { Ok(()) } else { Err(Error::msg("the results need memory")) };
+            return if R::LAYOUT.flat == 0 {
+                Ok(())
+            } else {
+                Err(Error::msg("the results need memory"))
+            };
         };
         let (block, _) = Writer::blocks(results);
-        let bits = block.bytes.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+        let bits = block
+            .bytes
+            .iter()
+            .rev()
+            .fold(0, |bits, byte| bits << 8 | u64::from(*byte));
         *result = match self::core(ty) {
             ValType::I64 => Val::I64(bits.cast_signed()),
             ValType::F64 => Val::F64(bits),
@@ -80,11 +112,16 @@ fn core(ty: WasmType) -> ValType {
 }
 
 fn address(argument: Option<&Val>) -> Result<u32> {
-    argument.and_then(Val::i32).map(i32::cast_unsigned).ok_or_else(|| Error::msg("an address is missing"))
+    argument
+        .and_then(Val::i32)
+        .map(i32::cast_unsigned)
+        .ok_or_else(|| Error::msg("an address is missing"))
 }
 
 /// The heap of the caller, if it may call the host now.
 fn heap<'a>(caller: &'a Caller<'_, GuestState>) -> Result<&'a Arc<Heap>> {
     let heap = caller.data().heap.as_ref();
-    heap.ok_or_else(|| Error::msg("the module called the host from its allocator, or outside of its handler"))
+    heap.ok_or_else(|| {
+        Error::msg("the module called the host from its allocator, or outside of its handler")
+    })
 }

@@ -11,17 +11,29 @@ use crate::module::world;
 pub(crate) fn assert_order(name: &str, parts: &[&str]) {
     let plain = |name: &str| name.replace(['-', '_'], "").to_lowercase();
     let [job, _] = world::all();
-    let types = job.types.iter().filter(|(_, ty)| ty.name.as_deref().map(plain) == Some(plain(name)));
+    let types = job
+        .types
+        .iter()
+        .filter(|(_, ty)| ty.name.as_deref().map(plain) == Some(plain(name)));
     let mut orders = types.filter_map(|(_, ty)| -> Option<Vec<String>> {
         match &ty.kind {
-            TypeDefKind::Record(record) => Some(record.fields.iter().map(|it| plain(&it.name)).collect()),
-            TypeDefKind::Variant(variant) => Some(variant.cases.iter().map(|it| plain(&it.name)).collect()),
-            TypeDefKind::Enum(cases) => Some(cases.cases.iter().map(|it| plain(&it.name)).collect()),
+            TypeDefKind::Record(record) => {
+                Some(record.fields.iter().map(|it| plain(&it.name)).collect())
+            }
+            TypeDefKind::Variant(variant) => {
+                Some(variant.cases.iter().map(|it| plain(&it.name)).collect())
+            }
+            TypeDefKind::Enum(cases) => {
+                Some(cases.cases.iter().map(|it| plain(&it.name)).collect())
+            }
             _ => None,
         }
     });
     let parts: Vec<String> = parts.iter().copied().map(plain).collect();
-    assert!(orders.any(|order| order == parts), "wit/job.wit has no {name} with {parts:?}, in this order");
+    assert!(
+        orders.any(|order| order == parts),
+        "wit/job.wit has no {name} with {parts:?}, in this order"
+    );
 }
 
 type Cell = Result<Option<f64>, Vec<Option<String>>>;
@@ -46,11 +58,23 @@ fn memory_with(value: &impl ToGuest) -> Vec<u8> {
 fn layouts_are_those_of_the_canonical_abi() {
     fn check<T: ToGuest>(wit: &str) {
         let mut resolve = Resolve::default();
-        resolve.push_str("t.wit", &format!("package a:b; interface i {{ type t = {wit}; }}")).unwrap();
-        let (id, _) = resolve.types.iter().find(|(_, ty)| ty.name.is_some()).unwrap();
+        resolve
+            .push_str(
+                "t.wit",
+                &format!("package a:b; interface i {{ type t = {wit}; }}"),
+            )
+            .unwrap();
+        let (id, _) = resolve
+            .types
+            .iter()
+            .find(|(_, ty)| ty.name.is_some())
+            .unwrap();
         let mut sizes = SizeAlign::default();
         sizes.fill(&resolve);
-        let expected = (sizes.size(&Type::Id(id)).size_wasm32(), sizes.align(&Type::Id(id)).align_wasm32());
+        let expected = (
+            sizes.size(&Type::Id(id)).size_wasm32(),
+            sizes.align(&Type::Id(id)).align_wasm32(),
+        );
         assert_eq!((T::LAYOUT.size, T::LAYOUT.align), expected, "{wit}");
     }
     check::<Cell>("result<option<f64>, list<option<string>>>");
@@ -61,12 +85,33 @@ fn layouts_are_those_of_the_canonical_abi() {
 
 #[test]
 fn nested_lists_and_variants_are_read_as_they_were_written() {
-    let cells = vec![Ok(Some(-0.5)), Err(vec![None, Some("\u{fc}".to_owned())]), Ok(None), Err(Vec::new())];
-    let table: Table = (true, vec![(7, cells, -1), (8, Vec::new(), i64::MAX)], Some(vec![0, 255]));
+    let cells = vec![
+        Ok(Some(-0.5)),
+        Err(vec![None, Some("\u{fc}".to_owned())]),
+        Ok(None),
+        Err(Vec::new()),
+    ];
+    let table: Table = (
+        true,
+        vec![(7, cells, -1), (8, Vec::new(), i64::MAX)],
+        Some(vec![0, 255]),
+    );
     let memory = memory_with(&table);
-    assert_eq!(Reader::new(&memory, 1_000).value_at::<Table>(0).unwrap(), table);
-    assert!(Reader::new(&memory, 100).value_at::<Table>(0).unwrap_err().is::<TooMuchAtOnce>());
-    assert!(Reader::new(&memory[..memory.len() - 1], 1_000).value_at::<Table>(0).is_err());
+    assert_eq!(
+        Reader::new(&memory, 1_000).value_at::<Table>(0).unwrap(),
+        table
+    );
+    assert!(
+        Reader::new(&memory, 100)
+            .value_at::<Table>(0)
+            .unwrap_err()
+            .is::<TooMuchAtOnce>()
+    );
+    assert!(
+        Reader::new(&memory[..memory.len() - 1], 1_000)
+            .value_at::<Table>(0)
+            .is_err()
+    );
 }
 
 #[test]
@@ -75,7 +120,12 @@ fn the_cases_of_a_variant_share_core_arguments() {
         Reader::new(b"text", 100).value_in(arguments).unwrap()
     }
     type Arguments = (Result<f64, String>, u32);
-    let real = [Val::I32(0), Val::I64(1.5_f64.to_bits().cast_signed()), Val::I32(0), Val::I32(9)];
+    let real = [
+        Val::I32(0),
+        Val::I64(1.5_f64.to_bits().cast_signed()),
+        Val::I32(0),
+        Val::I32(9),
+    ];
     assert_eq!(read::<Arguments>(&real), (Ok(1.5), 9));
     let text = [Val::I32(1), Val::I64(1), Val::I32(3), Val::I32(9)];
     assert_eq!(read::<Arguments>(&text), (Err("ext".to_owned()), 9));

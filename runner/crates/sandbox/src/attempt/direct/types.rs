@@ -212,7 +212,10 @@ impl<T: ToGuest> ToGuest for Option<T> {
 
 impl<T: FromGuest> FromGuest for Option<T> {
     fn read(reader: &mut Reader<'_>) -> Result<Self> {
-        reader.variant(Self::LAYOUT, &[|_| Ok(None), |reader| T::read(reader).map(Some)])
+        reader.variant(
+            Self::LAYOUT,
+            &[|_| Ok(None), |reader| T::read(reader).map(Some)],
+        )
     }
 }
 
@@ -229,7 +232,13 @@ impl<T: ToGuest, E: ToGuest> ToGuest for Result<T, E> {
 
 impl<T: FromGuest, E: FromGuest> FromGuest for Result<T, E> {
     fn read(reader: &mut Reader<'_>) -> Result<Self> {
-        reader.variant(Self::LAYOUT, &[|reader| T::read(reader).map(Ok), |reader| E::read(reader).map(Err)])
+        reader.variant(
+            Self::LAYOUT,
+            &[
+                |reader| T::read(reader).map(Ok),
+                |reader| E::read(reader).map(Err),
+            ],
+        )
     }
 }
 

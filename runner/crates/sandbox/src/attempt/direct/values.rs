@@ -26,22 +26,37 @@ pub(crate) struct Layout {
 
 impl Layout {
     /// A text or a list: an address and a length.
-    pub(super) const LIST: Self = Self { size: 8, align: 4, flat: 2 };
+    pub(super) const LIST: Self = Self {
+        size: 8,
+        align: 4,
+        flat: 2,
+    };
 
     pub(super) const fn number(bytes: usize) -> Self {
-        Self { size: bytes, align: bytes, flat: 1 }
+        Self {
+            size: bytes,
+            align: bytes,
+            flat: 1,
+        }
     }
 
     /// The fields, one after the other.
     pub(crate) const fn record(mut fields: &[Self]) -> Self {
-        let mut all = Self { size: 0, align: 1, flat: 0 };
+        let mut all = Self {
+            size: 0,
+            align: 1,
+            flat: 0,
+        };
         while let [field, rest @ ..] = fields {
             all.size = all.size.next_multiple_of(field.align) + field.size;
             all.align = larger(all.align, field.align);
             all.flat += field.flat;
             fields = rest;
         }
-        Self { size: all.size.next_multiple_of(all.align), ..all }
+        Self {
+            size: all.size.next_multiple_of(all.align),
+            ..all
+        }
     }
 
     /// One byte for the case, and room for any of the payloads.
@@ -75,11 +90,15 @@ const fn larger(a: usize, b: usize) -> usize {
 fn place(memory: &[u8], at: u32, align: usize, bytes: usize) -> Result<Range<usize>> {
     let at = at as usize;
     if !at.is_multiple_of(align) {
-        return Err(Error::msg(format!("address {at} is not aligned to {align} bytes")));
+        return Err(Error::msg(format!(
+            "address {at} is not aligned to {align} bytes"
+        )));
     }
     match at.checked_add(bytes) {
         Some(end) if end <= memory.len() => Ok(at..end),
-        _ => Err(Error::msg(format!("{bytes} bytes at address {at} are out of bounds of memory"))),
+        _ => Err(Error::msg(format!(
+            "{bytes} bytes at address {at} are out of bounds of memory"
+        ))),
     }
 }
 
@@ -99,12 +118,20 @@ type ReadCase<T> = fn(&mut Reader<'_>) -> Result<T>;
 
 impl<'a> Reader<'a> {
     pub(super) fn new(memory: &'a [u8], bytes_max: usize) -> Self {
-        Self { memory, flat: None, next: 0, bytes_left: bytes_max }
+        Self {
+            memory,
+            flat: None,
+            next: 0,
+            bytes_left: bytes_max,
+        }
     }
 
     /// Reads a value from core arguments.
     pub(super) fn value_in<T: FromGuest>(self, arguments: &'a [Val]) -> Result<T> {
-        T::read(&mut Self { flat: Some(arguments), ..self })
+        T::read(&mut Self {
+            flat: Some(arguments),
+            ..self
+        })
     }
 
     /// Reads the value at an address.
@@ -140,7 +167,12 @@ impl<'a> Reader<'a> {
     ) -> Result<T> {
         let start = self.align(layout.align);
         let record = fields(self)?;
-        self.next = start + if self.flat.is_some() { layout.flat } else { layout.size };
+        self.next = start
+            + if self.flat.is_some() {
+                layout.flat
+            } else {
+                layout.size
+            };
         Ok(record)
     }
 
@@ -148,7 +180,10 @@ impl<'a> Reader<'a> {
         self.record(layout, |reader| {
             let case = reader.number(1)? as u32;
             let read = cases.get(case as usize).ok_or_else(|| {
-                Error::msg(format!("unexpected discriminant {case}: expected less than {}", cases.len()))
+                Error::msg(format!(
+                    "unexpected discriminant {case}: expected less than {}",
+                    cases.len()
+                ))
             })?;
             reader.align(layout.align);
             read(reader)
@@ -162,7 +197,11 @@ impl<'a> Reader<'a> {
 
     pub(super) fn list<T: FromGuest>(&mut self) -> Result<Vec<T>> {
         let (place, length) = self.elements::<T>()?;
-        let mut elements = Self { flat: None, next: place.start, ..*self };
+        let mut elements = Self {
+            flat: None,
+            next: place.start,
+            ..*self
+        };
         let list = (0..length).map(|_| T::read(&mut elements)).collect();
         self.bytes_left = elements.bytes_left;
         list
@@ -171,7 +210,12 @@ impl<'a> Reader<'a> {
     /// The place and the number of a list's elements. Counts the memory that the host needs for them.
     fn elements<T: FromGuest>(&mut self) -> Result<(Range<usize>, usize)> {
         let (at, length) = (u32::read(self)?, u32::read(self)? as usize);
-        let place = place(self.memory, at, T::LAYOUT.align, length.saturating_mul(T::LAYOUT.size))?;
+        let place = place(
+            self.memory,
+            at,
+            T::LAYOUT.align,
+            length.saturating_mul(T::LAYOUT.size),
+        )?;
         let bytes = length.saturating_mul(size_of::<T>());
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(TooMuchAtOnce)?;
         Ok((place, length))
@@ -215,9 +259,19 @@ pub(crate) struct Writer<'a> {
 impl<'a> Writer<'a> {
     /// The block of the value itself, and those of its lists.
     pub(super) fn blocks<T: ToGuest>(value: &'a T) -> (Block<'a>, Vec<Block<'a>>) {
-        let mut writer = Self { bytes: Vec::with_capacity(T::LAYOUT.size), ..Self::default() };
+        let mut writer = Self {
+            bytes: Vec::with_capacity(T::LAYOUT.size),
+            ..Self::default()
+        };
         value.write(&mut writer);
-        (Block { bytes: writer.bytes.into(), align: T::LAYOUT.align, pointer: (0, 0) }, writer.lists)
+        (
+            Block {
+                bytes: writer.bytes.into(),
+                align: T::LAYOUT.align,
+                pointer: (0, 0),
+            },
+            writer.lists,
+        )
     }
 
     pub(super) fn number(&mut self, bytes: usize, bits: u64) {
@@ -247,7 +301,10 @@ impl<'a> Writer<'a> {
         self.add_block(Cow::default(), T::LAYOUT.align, list.len());
         let number = self.lists.len();
         let outer = std::mem::replace(&mut self.current, number);
-        let outer_bytes = std::mem::replace(&mut self.bytes, Vec::with_capacity(T::LAYOUT.size * list.len()));
+        let outer_bytes = std::mem::replace(
+            &mut self.bytes,
+            Vec::with_capacity(T::LAYOUT.size * list.len()),
+        );
         list.iter().for_each(|element| element.write(self));
         self.lists[number - 1].bytes = std::mem::replace(&mut self.bytes, outer_bytes).into();
         self.current = outer;
@@ -258,7 +315,11 @@ impl<'a> Writer<'a> {
         let pointer = (self.current, self.align(4));
         self.number(4, 0);
         self.number(4, length as u64);
-        self.lists.push(Block { bytes, align, pointer });
+        self.lists.push(Block {
+            bytes,
+            align,
+            pointer,
+        });
     }
 
     /// Adds padding, and returns the next offset.

@@ -41,7 +41,12 @@ impl Listing {
         listing.push(own.dev(), own.ino(), Some(own.file_type()), b"..");
         for entry in fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))? {
             let entry = entry?;
-            listing.push(own.dev(), entry.ino(), entry.file_type().ok(), entry.file_name().as_bytes());
+            listing.push(
+                own.dev(),
+                entry.ino(),
+                entry.file_type().ok(),
+                entry.file_name().as_bytes(),
+            );
         }
         Ok(listing)
     }
@@ -60,7 +65,9 @@ impl Listing {
 
     /// The entries after the first `count`.
     fn after(&self, count: u64) -> &[u8] {
-        let start = usize::try_from(count).ok().and_then(|count| self.starts.get(count));
+        let start = usize::try_from(count)
+            .ok()
+            .and_then(|count| self.starts.get(count));
         start.map_or(&[], |start| &self.bytes[*start..])
     }
 
@@ -88,22 +95,38 @@ pub(super) async fn read(
     let memory = memory_of(&mut caller)?;
     let (bytes, state) = memory.data_and_store_mut(&mut caller);
     if cookie == 0 || !state.listings.contains_key(&fd) {
-        let Some(threads) = state.opened.as_ref().map(|opened| Arc::clone(opened.threads())) else {
+        let Some(threads) = state
+            .opened
+            .as_ref()
+            .map(|opened| Arc::clone(opened.threads()))
+        else {
             return Ok(BAD_DESCRIPTOR);
         };
         let dir = match dir_of(&mut state.wasi, fd).await? {
             Ok(dir) => dir,
             Err(code) => return Ok(code),
         };
-        let Some(Ok(listing)) = threads.call(move || Listing::of(&dir)).await else { return Ok(IO) };
+        let Some(Ok(listing)) = threads.call(move || Listing::of(&dir)).await else {
+            return Ok(IO);
+        };
         state.listings.insert(fd, listing);
         state.usage.count_soon();
     }
-    let rest = state.listings.get(&fd).map(|listing| listing.after(cookie)).unwrap_or_default();
+    let rest = state
+        .listings
+        .get(&fd)
+        .map(|listing| listing.after(cookie))
+        .unwrap_or_default();
     let used = rest.len().min(length as usize);
-    let place = bytes.get_mut(at as usize..).and_then(|from| from.get_mut(..used));
-    place.ok_or(Trap::MemoryOutOfBounds)?.copy_from_slice(&rest[..used]);
-    let place = bytes.get_mut(used_at as usize..).and_then(|from| from.first_chunk_mut());
+    let place = bytes
+        .get_mut(at as usize..)
+        .and_then(|from| from.get_mut(..used));
+    place
+        .ok_or(Trap::MemoryOutOfBounds)?
+        .copy_from_slice(&rest[..used]);
+    let place = bytes
+        .get_mut(used_at as usize..)
+        .and_then(|from| from.first_chunk_mut());
     *place.ok_or(Trap::MemoryOutOfBounds)? = (used as u32).to_le_bytes();
     if used < length as usize {
         // The program has read all entries. If it reads again, the directory is listed again.
@@ -122,20 +145,40 @@ async fn dir_of(to: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<Result<Arc<File
     let mut place = *b".\0\0\0\0\0\0\0";
     let mut memory = GuestMemory::Unshared(&mut place);
     super::allow_copies(to);
-    let code =
-        wasi::path_open(to, &mut memory, fd, 0, 0, 1, MUST_BE_A_DIRECTORY, READ, 0, 0, ANSWER as i32).await?;
+    let code = wasi::path_open(
+        to,
+        &mut memory,
+        fd,
+        0,
+        0,
+        1,
+        MUST_BE_A_DIRECTORY,
+        READ,
+        0,
+        0,
+        ANSWER as i32,
+    )
+    .await?;
     if code != SUCCESS {
         return Ok(Err(code));
     }
     let opened = dirs(to).find(|dir| !known.contains(&Arc::as_ptr(dir).addr()));
-    let number = i32::from_le_bytes([place[ANSWER], place[ANSWER + 1], place[ANSWER + 2], place[ANSWER + 3]]);
+    let number = i32::from_le_bytes([
+        place[ANSWER],
+        place[ANSWER + 1],
+        place[ANSWER + 2],
+        place[ANSWER + 3],
+    ]);
     wasi::fd_close(to, &mut GuestMemory::Unshared(&mut place), number).await?;
     Ok(opened.ok_or(BAD_DESCRIPTOR))
 }
 
 fn dirs(to: &mut WasiP1Ctx) -> impl Iterator<Item = Arc<File>> {
-    to.ctx().table.iter_mut().filter_map(|object| match object.downcast_ref::<Descriptor>()? {
-        Descriptor::Dir(dir) => Some(Arc::clone(&dir.dir)),
-        Descriptor::File(_) => None,
-    })
+    to.ctx()
+        .table
+        .iter_mut()
+        .filter_map(|object| match object.downcast_ref::<Descriptor>()? {
+            Descriptor::Dir(dir) => Some(Arc::clone(&dir.dir)),
+            Descriptor::File(_) => None,
+        })
 }

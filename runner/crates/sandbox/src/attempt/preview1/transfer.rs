@@ -45,7 +45,11 @@ impl Transfer {
         else {
             return self.call(bytes, state, buffers).await;
         };
-        let one = Buffers { list: entry as i32, count: 1, ..buffers };
+        let one = Buffers {
+            list: entry as i32,
+            count: 1,
+            ..buffers
+        };
         let mut done = 0;
         let mut code = SUCCESS;
         while code == SUCCESS && done < length {
@@ -53,7 +57,11 @@ impl Transfer {
             put(bytes, entry, start + done)?;
             put(bytes, entry + 4, piece)?;
             code = self.further(done).call(bytes, state, one).await?;
-            let moved = if code == SUCCESS { get(bytes, buffers.done_at as u32)? } else { 0 };
+            let moved = if code == SUCCESS {
+                get(bytes, buffers.done_at as u32)?
+            } else {
+                0
+            };
             done += moved;
             // A read may be short, so it ends after one piece.
             if moved < piece || matches!(self, Self::Read | Self::ReadAt(_)) {
@@ -80,13 +88,25 @@ impl Transfer {
         }
     }
 
-    async fn call(self, bytes: &mut [u8], state: &mut GuestState, buffers: Buffers) -> wasmtime::Result<i32> {
-        let Buffers { fd, list, count, done_at } = buffers;
+    async fn call(
+        self,
+        bytes: &mut [u8],
+        state: &mut GuestState,
+        buffers: Buffers,
+    ) -> wasmtime::Result<i32> {
+        let Buffers {
+            fd,
+            list,
+            count,
+            done_at,
+        } = buffers;
         let (memory, to) = (&mut GuestMemory::Unshared(bytes), &mut state.wasi);
         super::allow_copies(to);
         match self {
             Self::Read => wasi::fd_read(to, memory, fd, list, count, done_at).await,
-            Self::ReadAt(offset) => wasi::fd_pread(to, memory, fd, list, count, offset as i64, done_at).await,
+            Self::ReadAt(offset) => {
+                wasi::fd_pread(to, memory, fd, list, count, offset as i64, done_at).await
+            }
             Self::Write => wasi::fd_write(to, memory, fd, list, count, done_at).await,
             Self::WriteAt(offset) => {
                 wasi::fd_pwrite(to, memory, fd, list, count, offset as i64, done_at).await
@@ -99,7 +119,9 @@ impl Transfer {
 fn first_buffer(bytes: &[u8], buffers: Buffers) -> wasmtime::Result<Option<(u32, u32, u32)>> {
     // wasmtime-wasi refuses a longer list, and the search must not hold the thread.
     for index in 0..(buffers.count as u32).min(COPY_BYTES_MAX as u32 / 8) {
-        let entry = index.checked_mul(8).and_then(|offset| offset.checked_add(buffers.list as u32));
+        let entry = index
+            .checked_mul(8)
+            .and_then(|offset| offset.checked_add(buffers.list as u32));
         let entry = entry.ok_or(Trap::MemoryOutOfBounds)?;
         let length = get(bytes, entry.checked_add(4).ok_or(Trap::MemoryOutOfBounds)?)?;
         if length > 0 {
@@ -115,7 +137,9 @@ fn get(bytes: &[u8], at: u32) -> wasmtime::Result<u32> {
 }
 
 fn put(bytes: &mut [u8], at: u32, value: u32) -> wasmtime::Result<()> {
-    let place = bytes.get_mut(at as usize..).and_then(|rest| rest.first_chunk_mut());
+    let place = bytes
+        .get_mut(at as usize..)
+        .and_then(|rest| rest.first_chunk_mut());
     *place.ok_or(Trap::MemoryOutOfBounds)? = value.to_le_bytes();
     Ok(())
 }

@@ -31,23 +31,38 @@ pub(super) fn parameters(
     dialect: Dialect,
     job: &GuestJob,
 ) -> Result<Vec<Vec<Value>>, String> {
-    let mut payload = Payload { bytes: &job.payload, objects: BTreeMap::new() };
+    let mut payload = Payload {
+        bytes: &job.payload,
+        objects: BTreeMap::new(),
+    };
     let mut bytes = 0;
     let mut value_of = |source| {
         let value = match source {
             &Source::Fact(fact) => of_job(fact, job)?,
-            Source::Payload(keys) => payload.value(keys).map_err(|got| format!("for :{keys}, {got}"))?,
+            Source::Payload(keys) => payload
+                .value(keys)
+                .map_err(|got| format!("for :{keys}, {got}"))?,
         };
         bytes += value.bytes();
         if bytes > BYTES_MAX {
-            return Err(format!("the values of all :names may have {BYTES_MAX} bytes, and these have more"));
+            return Err(format!(
+                "the values of all :names may have {BYTES_MAX} bytes, and these have more"
+            ));
         }
         Ok(value)
     };
     let mut all = Vec::new();
     for step in steps {
-        let parameters = step.sources.iter().map(&mut value_of).collect::<Result<Vec<_>, _>>()?;
-        Statement { parameters: &parameters, ..step.statement() }.check_lists(dialect)?;
+        let parameters = step
+            .sources
+            .iter()
+            .map(&mut value_of)
+            .collect::<Result<Vec<_>, _>>()?;
+        Statement {
+            parameters: &parameters,
+            ..step.statement()
+        }
+        .check_lists(dialect)?;
         all.push(parameters);
     }
     Ok(all)
@@ -58,16 +73,21 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
         Fact::JobId => return Ok(Value::Text(job.id.clone())),
         Fact::Attempt => return Ok(Value::Integer(job.attempt.into())),
         Fact::Time(Moment::Enqueued, form) => (Some(rfc3339(job.enqueued_ms)), form),
-        Fact::Time(Moment::Scheduled, form) => {
-            (reserved::value(&job.meta, META_SCHEDULED_FOR).map(str::to_owned), form)
-        }
+        Fact::Time(Moment::Scheduled, form) => (
+            reserved::value(&job.meta, META_SCHEDULED_FOR).map(str::to_owned),
+            form,
+        ),
     };
     if form == Form::Rfc3339 {
         return Ok(text.map_or(Value::Null, Value::Text));
     }
     // With NULL, the statement would match no row, and the job would complete.
-    let parsed =
-        text.and_then(|text| Some((text.parse::<Timestamp>().ok()?, Pieces::parse(&text).ok()?.date())));
+    let parsed = text.and_then(|text| {
+        Some((
+            text.parse::<Timestamp>().ok()?,
+            Pieces::parse(&text).ok()?.date(),
+        ))
+    });
     let Some((time, day)) = parsed else {
         return Err(format!(
             "{} needs a job of a schedule: give another job the time with --meta {META_SCHEDULED_FOR}=2026-12-01T09:00:00Z",
@@ -78,7 +98,12 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
         Form::Milliseconds => Value::Time(time.as_millisecond().to_string()),
         Form::Day => Value::Time(day.to_string()),
         // As Django and Rails write it, so that equal times are equal texts in SQLite.
-        _ => Value::Time(time.strftime("%F %T%.6f").to_string().trim_end_matches(".000000").to_owned()),
+        _ => Value::Time(
+            time.strftime("%F %T%.6f")
+                .to_string()
+                .trim_end_matches(".000000")
+                .to_owned(),
+        ),
     })
 }
 
@@ -96,25 +121,47 @@ impl<'a> Payload<'a> {
             Some(b't' | b'f') => Value::Boolean(json == "true"),
             Some(b'{' | b'[') => Value::Json(json.to_owned()),
             Some(b'"') => Value::Text(
-                serde_json::from_str(json).map_err(|_| "expected text, got half of a surrogate pair")?,
+                serde_json::from_str(json)
+                    .map_err(|_| "expected text, got half of a surrogate pair")?,
             ),
-            _ => json.parse().map_or_else(|_| Value::Decimal(json.to_owned()), Value::Integer),
+            _ => json
+                .parse()
+                .map_or_else(|_| Value::Decimal(json.to_owned()), Value::Integer),
         })
     }
 
     /// The text of the value at these keys.
     fn json(&mut self, keys: &'a str) -> Result<&'a str, String> {
         let (outer, key) = keys.rsplit_once('.').unwrap_or(("", keys));
-        let place =
-            || if outer.is_empty() { "the payload".to_owned() } else { format!("the payload's {outer}") };
-        let bytes = if outer.is_empty() { self.bytes } else { self.json(outer)?.as_bytes() };
+        let place = || {
+            if outer.is_empty() {
+                "the payload".to_owned()
+            } else {
+                format!("the payload's {outer}")
+            }
+        };
+        let bytes = if outer.is_empty() {
+            self.bytes
+        } else {
+            self.json(outer)?.as_bytes()
+        };
         let object = match self.objects.entry(outer) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(serde_json::from_slice(bytes).map_err(|_| {
-                format!("expected {} to be a JSON object with the key {key:?}, got {}", place(), what(bytes))
+                format!(
+                    "expected {} to be a JSON object with the key {key:?}, got {}",
+                    place(),
+                    what(bytes)
+                )
             })?),
         };
-        let missing = || format!("expected the key {key:?} in {}, got {}", place(), keys_of(object));
+        let missing = || {
+            format!(
+                "expected the key {key:?} in {}, got {}",
+                place(),
+                keys_of(object)
+            )
+        };
         object.get(key).map(|json| json.get()).ok_or_else(missing)
     }
 }
@@ -134,7 +181,12 @@ fn what(bytes: &[u8]) -> &'static str {
 
 fn keys_of(object: &Object<'_>) -> String {
     let shown = |key: &String| format!("{:?}", capped(key.clone(), KEY_BYTES_SHOWN));
-    let keys = object.keys().take(KEYS_SHOWN).map(shown).collect::<Vec<_>>().join(", ");
+    let keys = object
+        .keys()
+        .take(KEYS_SHOWN)
+        .map(shown)
+        .collect::<Vec<_>>()
+        .join(", ");
     match object.len() {
         0 => "no keys".to_owned(),
         1..=KEYS_SHOWN => format!("only {keys}"),
@@ -147,7 +199,11 @@ mod tests {
     use super::*;
 
     fn bound(text: &str, payload: &str) -> Result<Vec<Value>, String> {
-        let job = GuestJob { id: "j".into(), payload: payload.to_owned().into(), ..GuestJob::default() };
+        let job = GuestJob {
+            id: "j".into(),
+            payload: payload.to_owned().into(),
+            ..GuestJob::default()
+        };
         bound_in(text, &job)
     }
 
@@ -162,7 +218,10 @@ mod tests {
         let text = |text: &str| Value::Text(text.to_owned());
         for (json, expected) in [
             ("-9223372036854775808", Value::Integer(i64::MIN)),
-            ("9223372036854775808", Value::Decimal("9223372036854775808".to_owned())),
+            (
+                "9223372036854775808",
+                Value::Decimal("9223372036854775808".to_owned()),
+            ),
             (
                 "0.10000000000000000000000000000000010",
                 Value::Decimal("0.10000000000000000000000000000000010".to_owned()),
@@ -174,16 +233,29 @@ mod tests {
             ("[1.10, {}]", Value::Json("[1.10, {}]".to_owned())),
         ] {
             let payload = format!(r#" {{"a": {json} , "b": {{"c": {json}}}}}"#);
-            assert_eq!(bound("select :a; select :b.c", &payload), Ok(vec![expected; 2]));
+            assert_eq!(
+                bound("select :a; select :b.c", &payload),
+                Ok(vec![expected; 2])
+            );
         }
-        let facts = bound("select :hourhand.job_id, :hourhand.scheduled_for", "no JSON");
+        let facts = bound(
+            "select :hourhand.job_id, :hourhand.scheduled_for",
+            "no JSON",
+        );
         assert_eq!(facts, Ok(vec![text("j"), Value::Null]));
     }
 
     #[test]
     fn times_are_in_utc_and_the_day_is_the_schedules() {
-        let meta = vec![(META_SCHEDULED_FOR.to_owned(), "2026-01-01T02:00:00+08:00".to_owned())];
-        let job = GuestJob { enqueued_ms: 1_250, meta, ..GuestJob::default() };
+        let meta = vec![(
+            META_SCHEDULED_FOR.to_owned(),
+            "2026-01-01T02:00:00+08:00".to_owned(),
+        )];
+        let job = GuestJob {
+            enqueued_ms: 1_250,
+            meta,
+            ..GuestJob::default()
+        };
         let text = "select :hourhand.scheduled_utc, :hourhand.scheduled_ms, :hourhand.scheduled_day, :hourhand.enqueued_utc";
         let expected = vec![
             Value::Time("2025-12-31 18:00:00".into()),
@@ -193,25 +265,49 @@ mod tests {
         ];
         assert_eq!(bound_in(text, &job), Ok(expected));
         assert!(
-            bound(text, "").unwrap_err().starts_with(":hourhand.scheduled_utc needs a job of a schedule")
+            bound(text, "")
+                .unwrap_err()
+                .starts_with(":hourhand.scheduled_utc needs a job of a schedule")
         );
     }
 
     #[test]
     fn an_unfit_payload_is_described_without_its_values() {
         for (payload, expected) in [
-            ("", "expected the payload to be a JSON object with the key \"a\", got nothing"),
+            (
+                "",
+                "expected the payload to be a JSON object with the key \"a\", got nothing",
+            ),
             ("[\"secret\"]", "got an array"),
             ("{secret", "got invalid JSON"),
-            ("{}", "for :a.b, expected the key \"a\" in the payload, got no keys"),
-            (r#"{"a": "secret"}"#, "the payload's a to be a JSON object with the key \"b\", got a string"),
-            (r#"{"a": {"B": "secret", "c": 1}}"#, "\"b\" in the payload's a, got only \"B\", \"c\""),
-            (r#"{"a": {"b": "secret\ud800"}}"#, "half of a surrogate pair"),
+            (
+                "{}",
+                "for :a.b, expected the key \"a\" in the payload, got no keys",
+            ),
+            (
+                r#"{"a": "secret"}"#,
+                "the payload's a to be a JSON object with the key \"b\", got a string",
+            ),
+            (
+                r#"{"a": {"B": "secret", "c": 1}}"#,
+                "\"b\" in the payload's a, got only \"B\", \"c\"",
+            ),
+            (
+                r#"{"a": {"b": "secret\ud800"}}"#,
+                "half of a surrogate pair",
+            ),
         ] {
             let message = bound("select :a.b", payload).unwrap_err();
-            assert!(message.contains(expected) && !message.contains("secret"), "{message}");
+            assert!(
+                message.contains(expected) && !message.contains("secret"),
+                "{message}"
+            );
         }
         let large = format!(r#"{{"a": "{}"}}"#, "x".repeat(1 << 20));
-        assert!(bound(&"select :a;".repeat(16), &large).unwrap_err().contains("may have 16777216 bytes"));
+        assert!(
+            bound(&"select :a;".repeat(16), &large)
+                .unwrap_err()
+                .contains("may have 16777216 bytes")
+        );
     }
 }

@@ -73,7 +73,8 @@ impl Threads {
         }
         *asked = Some(now);
         let threads = Arc::clone(self);
-        self.handle.spawn_blocking(move || *threads.asked.lock() = None);
+        self.handle
+            .spawn_blocking(move || *threads.asked.lock() = None);
         false
     }
 
@@ -112,7 +113,11 @@ pub(crate) struct Opened {
 
 impl Opened {
     pub(crate) fn new(threads: Arc<Threads>) -> Self {
-        Self { threads, files: HashMap::new(), closing: Vec::new() }
+        Self {
+            threads,
+            files: HashMap::new(),
+            closing: Vec::new(),
+        }
     }
 
     pub(crate) fn threads(&self) -> &Arc<Threads> {
@@ -128,10 +133,15 @@ impl Opened {
                 Some(Descriptor::Dir(dir)) => &dir.dir,
                 None => continue,
             };
-            self.files.entry(Arc::as_ptr(file).addr()).or_insert_with(|| Arc::clone(file));
+            self.files
+                .entry(Arc::as_ptr(file).addr())
+                .or_insert_with(|| Arc::clone(file));
         }
-        let closed: Vec<_> =
-            self.files.extract_if(|_, file| Arc::strong_count(file) == 1).map(|(_, file)| file).collect();
+        let closed: Vec<_> = self
+            .files
+            .extract_if(|_, file| Arc::strong_count(file) == 1)
+            .map(|(_, file)| file)
+            .collect();
         if !closed.is_empty() {
             self.closing.retain(|closing| !closing.is_finished());
             self.closing.push(self.threads.close(closed));

@@ -12,24 +12,56 @@ use ipnet::IpNet;
 const V4: &[(Ipv4Addr, u32, &str)] = &[
     (Ipv4Addr::new(0, 0, 0, 0), 8, "this machine"),
     (Ipv4Addr::new(10, 0, 0, 0), 8, "a private network"),
-    (Ipv4Addr::new(100, 64, 0, 0), 10, "a provider's private network"),
+    (
+        Ipv4Addr::new(100, 64, 0, 0),
+        10,
+        "a provider's private network",
+    ),
     (Ipv4Addr::new(127, 0, 0, 0), 8, "loopback"),
     // IBM Cloud: name servers, package mirrors and storage of its private network.
-    (Ipv4Addr::new(161, 26, 0, 0), 16, "IBM Cloud's private network"),
+    (
+        Ipv4Addr::new(161, 26, 0, 0),
+        16,
+        "IBM Cloud's private network",
+    ),
     // IBM Cloud: private endpoints of its services.
-    (Ipv4Addr::new(166, 8, 0, 0), 14, "IBM Cloud's private network"),
+    (
+        Ipv4Addr::new(166, 8, 0, 0),
+        14,
+        "IBM Cloud's private network",
+    ),
     // Azure: the host of a virtual machine, which serves its configuration, certificates and DNS.
     (Ipv4Addr::new(168, 63, 129, 16), 32, "Azure's platform"),
-    (Ipv4Addr::new(169, 254, 0, 0), 16, "link-local, where clouds serve metadata"),
+    (
+        Ipv4Addr::new(169, 254, 0, 0),
+        16,
+        "link-local, where clouds serve metadata",
+    ),
     (Ipv4Addr::new(172, 16, 0, 0), 12, "a private network"),
     // Tencent Cloud: the name servers of private networks, in all regions.
-    (Ipv4Addr::new(183, 60, 82, 98), 32, "Tencent Cloud's private name server"),
-    (Ipv4Addr::new(183, 60, 83, 19), 32, "Tencent Cloud's private name server"),
-    (Ipv4Addr::new(192, 0, 0, 0), 24, "reserved for protocols, where clouds serve metadata"),
+    (
+        Ipv4Addr::new(183, 60, 82, 98),
+        32,
+        "Tencent Cloud's private name server",
+    ),
+    (
+        Ipv4Addr::new(183, 60, 83, 19),
+        32,
+        "Tencent Cloud's private name server",
+    ),
+    (
+        Ipv4Addr::new(192, 0, 0, 0),
+        24,
+        "reserved for protocols, where clouds serve metadata",
+    ),
     (Ipv4Addr::new(192, 0, 2, 0), 24, "for documentation"),
     (Ipv4Addr::new(192, 88, 99, 0), 24, "a relay to IPv6"),
     (Ipv4Addr::new(192, 168, 0, 0), 16, "a private network"),
-    (Ipv4Addr::new(198, 18, 0, 0), 15, "for benchmarks of networks"),
+    (
+        Ipv4Addr::new(198, 18, 0, 0),
+        15,
+        "for benchmarks of networks",
+    ),
     (Ipv4Addr::new(198, 51, 100, 0), 24, "for documentation"),
     (Ipv4Addr::new(203, 0, 113, 0), 24, "for documentation"),
     (Ipv4Addr::new(224, 0, 0, 0), 4, "multicast"),
@@ -40,13 +72,37 @@ const V4: &[(Ipv4Addr, u32, &str)] = &[
 const V6: &[(Ipv6Addr, u32, &str)] = &[
     (Ipv6Addr::UNSPECIFIED, 128, "this machine"),
     (Ipv6Addr::LOCALHOST, 128, "loopback"),
-    (Ipv6Addr::new(0x64, 0xff9b, 1, 0, 0, 0, 0, 0), 48, "a private translation to IPv4"),
-    (Ipv6Addr::new(0x2001, 0, 0, 0, 0, 0, 0, 0), 23, "reserved for protocols"),
-    (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0), 32, "for documentation"),
-    (Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 0), 20, "for documentation"),
-    (Ipv6Addr::new(0xfc00, 0, 0, 0, 0, 0, 0, 0), 7, "a private network"),
+    (
+        Ipv6Addr::new(0x64, 0xff9b, 1, 0, 0, 0, 0, 0),
+        48,
+        "a private translation to IPv4",
+    ),
+    (
+        Ipv6Addr::new(0x2001, 0, 0, 0, 0, 0, 0, 0),
+        23,
+        "reserved for protocols",
+    ),
+    (
+        Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0),
+        32,
+        "for documentation",
+    ),
+    (
+        Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 0),
+        20,
+        "for documentation",
+    ),
+    (
+        Ipv6Addr::new(0xfc00, 0, 0, 0, 0, 0, 0, 0),
+        7,
+        "a private network",
+    ),
     (Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10, "link-local"),
-    (Ipv6Addr::new(0xfec0, 0, 0, 0, 0, 0, 0, 0), 10, "a private network"),
+    (
+        Ipv6Addr::new(0xfec0, 0, 0, 0, 0, 0, 0, 0),
+        10,
+        "a private network",
+    ),
     (Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8, "multicast"),
 ];
 
@@ -73,7 +129,11 @@ pub(super) fn refused(address: IpAddr, private: &[IpNet]) -> Option<&'static str
     let what = special(address)?;
     let listed = |address: &IpAddr| private.iter().any(|net| allows(net, address));
     let inner = inner(address).map(|(inner, _)| IpAddr::V4(inner));
-    if listed(&address) || inner.as_ref().is_some_and(listed) { None } else { Some(what) }
+    if listed(&address) || inner.as_ref().is_some_and(listed) {
+        None
+    } else {
+        Some(what)
+    }
 }
 
 /// Converts an IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) to IPv4.
@@ -88,7 +148,9 @@ fn special(address: IpAddr) -> Option<&'static str> {
         IpAddr::V6(v6) => v6,
     };
     // First, because `::` and `::1` would count as containing an IPv4 address.
-    if let Some((.., what)) = V6.iter().find(|(net, bits, _)| within(v6.to_bits(), net.to_bits(), *bits, 128))
+    if let Some((.., what)) = V6
+        .iter()
+        .find(|(net, bits, _)| within(v6.to_bits(), net.to_bits(), *bits, 128))
     {
         return Some(what);
     }
@@ -103,9 +165,14 @@ fn special(address: IpAddr) -> Option<&'static str> {
 }
 
 fn special_v4(address: Ipv4Addr) -> Option<&'static str> {
-    let found = V4
-        .iter()
-        .find(|(net, bits, _)| within(u128::from(address.to_bits()), u128::from(net.to_bits()), *bits, 32));
+    let found = V4.iter().find(|(net, bits, _)| {
+        within(
+            u128::from(address.to_bits()),
+            u128::from(net.to_bits()),
+            *bits,
+            32,
+        )
+    });
     found.map(|(.., what)| *what)
 }
 
@@ -258,12 +325,25 @@ mod tests {
     #[test]
     fn the_two_wide_networks_leave_out_metadata_unless_it_is_listed_itself() {
         let wide = ["100.64.0.0/10", "fc00::/7"].map(|net| net.parse().unwrap());
-        for address in ["100.64.0.1", "100.100.100.201", "fd7a:115c:a1e0::1", "fdaa::3"] {
+        for address in [
+            "100.64.0.1",
+            "100.100.100.201",
+            "fd7a:115c:a1e0::1",
+            "fdaa::3",
+        ] {
             assert_eq!(refused(address.parse().unwrap(), &wide), None, "{address}");
         }
-        let further = ["fd00:ec2::254", "fd00:ec2::23", "::ffff:100.100.100.200", "64:ff9b::100.100.100.200"];
+        let further = [
+            "fd00:ec2::254",
+            "fd00:ec2::23",
+            "::ffff:100.100.100.200",
+            "64:ff9b::100.100.100.200",
+        ];
         let listed = METADATA.map(|net| net.parse::<IpNet>().unwrap().addr());
-        for address in listed.into_iter().chain(further.map(|address| address.parse().unwrap())) {
+        for address in listed
+            .into_iter()
+            .chain(further.map(|address| address.parse().unwrap()))
+        {
             assert!(refused(address, &wide).is_some(), "{address}");
             assert_eq!(refused(address, &[address.into()]), None, "{address}");
         }
@@ -271,12 +351,26 @@ mod tests {
 
     #[test]
     fn what_the_operator_lists_is_reached_and_its_neighbours_are_not() {
-        let nets: Vec<IpNet> = ["10.1.2.0/24", "::1/128", "fd00:1::/32"].map(|n| n.parse().unwrap()).to_vec();
+        let nets: Vec<IpNet> = ["10.1.2.0/24", "::1/128", "fd00:1::/32"]
+            .map(|n| n.parse().unwrap())
+            .to_vec();
         let allowed = |address: &str| refused(address.parse().unwrap(), &nets).is_none();
-        for address in ["10.1.2.3", "::ffff:10.1.2.3", "64:ff9b::10.1.2.3", "::1", "fd00:1::5"] {
+        for address in [
+            "10.1.2.3",
+            "::ffff:10.1.2.3",
+            "64:ff9b::10.1.2.3",
+            "::1",
+            "fd00:1::5",
+        ] {
             assert!(allowed(address), "{address}");
         }
-        for address in ["10.1.3.3", "::ffff:10.1.3.3", "127.0.0.1", "fd00:2::5", "169.254.169.254"] {
+        for address in [
+            "10.1.3.3",
+            "::ffff:10.1.3.3",
+            "127.0.0.1",
+            "fd00:2::5",
+            "169.254.169.254",
+        ] {
             assert!(!allowed(address), "{address}");
         }
     }

@@ -56,8 +56,13 @@ pub(super) async fn answer(
     request: Request<Outgoing>,
 ) -> Result<Response<Bytes>, RequestError> {
     if let Err(RequestError { why, .. }) = Route::check_mocked(job, target) {
-        job.log()
-            .line("WARN", &format!("mock: with these settings, a runner denies {}: {why}", target.origin()));
+        job.log().line(
+            "WARN",
+            &format!(
+                "mock: with these settings, a runner denies {}: {why}",
+                target.origin()
+            ),
+        );
     }
     let (mut head, body) = request.into_parts();
     head.uri = absolute(&head.uri, target)?;

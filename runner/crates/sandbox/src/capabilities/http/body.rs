@@ -40,7 +40,11 @@ pub(super) enum Begins {
 
 impl Outgoing {
     pub(super) fn new(body: WasiBody, io: Handle) -> Self {
-        Self { body: Some(body), first: None, io }
+        Self {
+            body: Some(body),
+            first: None,
+            io,
+        }
     }
 
     /// Waits for what the guest does first with its body. Cancel-safe.
@@ -90,7 +94,9 @@ impl Body for Outgoing {
         if let Some(first) = self.first.take() {
             return Poll::Ready(Some(first));
         }
-        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let Some(body) = &mut self.body else {
+            return Poll::Ready(None);
+        };
         let polled = Pin::new(body).poll_frame(cx);
         if let Poll::Ready(None | Some(Err(_))) = polled {
             self.body = None;
@@ -107,7 +113,9 @@ impl Body for Outgoing {
             // The hint of the body covers only the rest.
             return SizeHint::default();
         }
-        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+        self.body
+            .as_ref()
+            .map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
     }
 }
 
@@ -115,17 +123,21 @@ impl Drop for Outgoing {
     fn drop(&mut self) {
         if let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream()) {
             // Ends when the guest has written everything or is gone.
-            self.io.spawn(async move { while let Some(Ok(_)) = body.frame().await {} });
+            self.io
+                .spawn(async move { while let Some(Ok(_)) = body.frame().await {} });
         }
     }
 }
 
 /// Reads the whole body of a request that is answered without the network.
-pub(super) async fn collected(mut body: Outgoing, job: &JobRequests) -> Result<Bytes, RequestError> {
+pub(super) async fn collected(
+    mut body: Outgoing,
+    job: &JobRequests,
+) -> Result<Bytes, RequestError> {
     let mut all = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let frame =
-            frame.map_err(|error| RequestError::new(error, "the guest did not finish its request"))?;
+        let frame = frame
+            .map_err(|error| RequestError::new(error, "the guest did not finish its request"))?;
         if let Some(data) = frame.data_ref() {
             if !job.count_sent(data.len()) {
                 return Err(job.sent_too_much());
@@ -159,7 +171,12 @@ struct Received {
 pub(super) fn in_pieces(turn: Option<Arc<OwnedSemaphorePermit>>) -> (Pieces, WasiBody) {
     let (pieces, receiver) = mpsc::channel(PIECES);
     let awaited = Arc::new(AtomicBool::new(false));
-    let body = Received { pieces: receiver, awaited: Arc::clone(&awaited), ended: false, turn };
+    let body = Received {
+        pieces: receiver,
+        awaited: Arc::clone(&awaited),
+        ended: false,
+        turn,
+    };
     (Pieces { pieces, awaited }, body.boxed_unsync())
 }
 
@@ -176,7 +193,9 @@ impl Body for Received {
         }
         let polled = self.pieces.poll_recv(cx);
         self.awaited.store(polled.is_pending(), Relaxed);
-        let Poll::Ready(piece) = polled else { return Poll::Pending };
+        let Poll::Ready(piece) = polled else {
+            return Poll::Pending;
+        };
         let piece = piece.unwrap_or(Some(Err(Error::HttpResponseIncomplete)));
         self.ended = !matches!(piece, Some(Ok(_)));
         if self.ended {

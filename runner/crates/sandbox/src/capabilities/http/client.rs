@@ -24,7 +24,13 @@ struct Allowed {
 
 impl Client {
     pub(crate) fn new(io: Option<Handle>) -> Self {
-        Self { io, allowed: watch::Sender::new(Allowed { open: true, until: BootTime::NEVER }) }
+        Self {
+            io,
+            allowed: watch::Sender::new(Allowed {
+                open: true,
+                until: BootTime::NEVER,
+            }),
+        }
     }
 
     /// The runtime for requests of `wasi:http`. It is separate from the guests' runtime, where guests would delay them.
@@ -35,8 +41,9 @@ impl Client {
     /// Allows requests until `until`, which may be in the past.
     pub(crate) fn allow_until(&self, until: BootTime) {
         let open = boot_time() < until;
-        self.allowed
-            .send_if_modified(|allowed| std::mem::replace(allowed, Allowed { open, until }).open != open);
+        self.allowed.send_if_modified(|allowed| {
+            std::mem::replace(allowed, Allowed { open, until }).open != open
+        });
     }
 
     /// Stops all requests if the deadline set by `allow_until` has passed.
@@ -55,7 +62,11 @@ impl Client {
     ) -> Result<F::Output, RequestError> {
         let mut stopped = pin!(async {
             // The sender lives as long as `self`, so that there is always a result.
-            let _ = self.allowed.subscribe().wait_for(|allowed| !allowed.open).await;
+            let _ = self
+                .allowed
+                .subscribe()
+                .wait_for(|allowed| !allowed.open)
+                .await;
         });
         poll_fn(|cx| {
             // By the clock, because the machine may just have resumed from suspend.

@@ -54,22 +54,34 @@ impl Concurrent {
             let event = in_time(timeout, pin!(take_step(step, piece, &mut next))).await;
             (event.unwrap_or_else(Event::Failed), next)
         });
-        self.running.push(Open { number, timeout, state });
+        self.running.push(Open {
+            number,
+            timeout,
+            state,
+        });
     }
 
     fn poll(&mut self, admits: impl Fn(u32) -> bool, cx: &mut Context<'_>) -> Poll<(u32, Event)> {
         let mut held = None;
         for place in 0..self.running.len() {
             let request = &mut self.running[place];
-            let Poll::Ready((event, next)) = request.state.as_mut().poll(cx) else { continue };
+            let Poll::Ready((event, next)) = request.state.as_mut().poll(cx) else {
+                continue;
+            };
             if !admits(request.number) {
                 request.state = Box::pin(std::future::ready((event, next)));
                 held = Some(request.number);
                 continue;
             }
-            let Open { number, timeout, .. } = self.running.remove(place);
+            let Open {
+                number, timeout, ..
+            } = self.running.remove(place);
             match next {
-                Some(Step::Sending(state)) => self.writable.push(Open { number, timeout, state }),
+                Some(Step::Sending(state)) => self.writable.push(Open {
+                    number,
+                    timeout,
+                    state,
+                }),
                 Some(receiving) => self.run(number, timeout, receiving, Vec::new()),
                 None => {}
             }
@@ -85,9 +97,10 @@ impl Concurrent {
 
 async fn take_step(step: Step, piece: Vec<u8>, next: &mut Option<Step>) -> Result<Event, Fault> {
     match step {
-        Step::Sending(sending) => {
-            Ok(sending.advance(piece, Encoding::Latin1, next).await?.map_or(Event::Writable, Event::Response))
-        }
+        Step::Sending(sending) => Ok(sending
+            .advance(piece, Encoding::Latin1, next)
+            .await?
+            .map_or(Event::Writable, Event::Response)),
         Step::Receiving(mut body) => {
             let (piece, has_more) = body.piece().await?;
             *next = has_more.then_some(Step::Receiving(body));
@@ -100,18 +113,25 @@ fn open_max(guest: &GuestState) -> u32 {
     guest.capabilities.grants().http.connections_max.max(1)
 }
 
-async fn start(guest: &mut GuestState, (request,): (Request,)) -> wasmtime::Result<Result<u32, Fault>> {
+async fn start(
+    guest: &mut GuestState,
+    (request,): (Request,),
+) -> wasmtime::Result<Result<u32, Fault>> {
     let (max, timeout) = (open_max(guest), timeout_of(&request));
     let http = &mut guest.capabilities.http;
     if http.concurrent.open() >= max as usize {
-        return Ok(Err(Fault::Limit(format!("an attempt may have at most {max} open requests"))));
+        return Ok(Err(Fault::Limit(format!(
+            "an attempt may have at most {max} open requests"
+        ))));
     }
-    Ok(Sending::begin(&mut http.hooks, request, Encoding::Latin1).map(|(sending, first)| {
-        let open = &mut http.concurrent;
-        open.last_number += 1;
-        open.run(open.last_number, timeout, Step::Sending(sending), first);
-        open.last_number
-    }))
+    Ok(
+        Sending::begin(&mut http.hooks, request, Encoding::Latin1).map(|(sending, first)| {
+            let open = &mut http.concurrent;
+            open.last_number += 1;
+            open.run(open.last_number, timeout, Step::Sending(sending), first);
+            open.last_number
+        }),
+    )
 }
 
 async fn write(
@@ -119,11 +139,23 @@ async fn write(
     (number, piece): (u32, Vec<u8>),
 ) -> wasmtime::Result<Result<(), Fault>> {
     let open = &mut guest.capabilities.http.concurrent;
-    let Some(place) = open.writable.iter().position(|request| request.number == number) else {
-        return Ok(Err(Fault::Invalid(format!("request {number} does not wait for its body"))));
+    let Some(place) = open
+        .writable
+        .iter()
+        .position(|request| request.number == number)
+    else {
+        return Ok(Err(Fault::Invalid(format!(
+            "request {number} does not wait for its body"
+        ))));
     };
-    let Open { timeout, state: sending, .. } = open.writable.remove(place);
-    Ok(sending.check(&piece).map(|()| open.run(number, timeout, Step::Sending(sending), piece)))
+    let Open {
+        timeout,
+        state: sending,
+        ..
+    } = open.writable.remove(place);
+    Ok(sending
+        .check(&piece)
+        .map(|()| open.run(number, timeout, Step::Sending(sending), piece)))
 }
 
 async fn wait(
@@ -135,11 +167,17 @@ async fn wait(
         return Ok(None);
     }
     let has_requests = !http.concurrent.running.is_empty();
-    let log = guest.capabilities.outside.recorder().filter(|_| has_requests).map(|it| &it.waits);
+    let log = guest
+        .capabilities
+        .outside
+        .recorder()
+        .filter(|_| has_requests)
+        .map(|it| &it.waits);
     let timeout_ms = timeout_ns.map(|ns| ns.div_ceil(1_000_000));
     let turn = log.map_or(Turn::Any, |log| {
-        log.lock()
-            .next_turn(timeout_ms, |number| http.concurrent.running.iter().any(|it| it.number == number))
+        log.lock().next_turn(timeout_ms, |number| {
+            http.concurrent.running.iter().any(|it| it.number == number)
+        })
     });
     let admits = |number| log.is_none_or(|log| log.lock().admits(turn, number));
     let timeout = async {
@@ -159,7 +197,8 @@ async fn wait(
     });
     let event = with_sockets(http.hooks.io.as_ref(), event).await;
     if let Some(log) = log {
-        log.lock().record(timeout_ms, event.as_ref().map(|(number, _)| *number));
+        log.lock()
+            .record(timeout_ms, event.as_ref().map(|(number, _)| *number));
     }
     Ok(event)
 }

@@ -56,8 +56,13 @@ impl Route {
     /// A denial for an address that the job may not reach. It comes before any wait.
     pub(super) fn of(job: &JobRequests, target: &Target) -> Result<Self, RequestError> {
         let (grant, certificates) = (job.grant(), &job.outside.grants.certificates);
-        let is_named = grant.allow.iter().any(|entry| grant.reaches_private(entry) && target.is(entry));
-        let granted = certificates.iter().find(|granted| granted.to.iter().any(|to| target.is(to)));
+        let is_named = grant
+            .allow
+            .iter()
+            .any(|entry| grant.reaches_private(entry) && target.is(entry));
+        let granted = certificates
+            .iter()
+            .find(|granted| granted.to.iter().any(|to| target.is(to)));
         let route = Self {
             target: target.clone(),
             handler: job.manifest.clone(),
@@ -74,8 +79,12 @@ impl Route {
     /// The denial that a mocked request would get if it were real, as far as that needs no lookup.
     pub(super) fn check_mocked(job: &JobRequests, target: &Target) -> Result<(), RequestError> {
         let route = Self::of(job, target)?;
-        if matches!(&target.host, Host::Name(name) if name.rsplit('.').next() == Some("localhost")) {
-            reachable(&route, &[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()])?;
+        if matches!(&target.host, Host::Name(name) if name.rsplit('.').next() == Some("localhost"))
+        {
+            reachable(
+                &route,
+                &[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+            )?;
         }
         Ok(())
     }
@@ -93,7 +102,9 @@ impl Route {
                 self.target.origin()
             ),
         };
-        Some(RequestError::denied(format!("its address {address} is not public ({what}); {remedy}")))
+        Some(RequestError::denied(format!(
+            "its address {address} is not public ({what}); {remedy}"
+        )))
     }
 }
 
@@ -113,11 +124,21 @@ impl Connector {
     pub(super) fn new(resolver: Option<Arc<dyn Resolver>>, proxy: Option<Proxy>) -> Self {
         let resolver = resolver.unwrap_or_else(|| Arc::new(SystemResolver::new()));
         let (lookups, tls) = Default::default();
-        Self { resolver, lookups, tls, proxy, proxy_resolver: SystemResolver::new() }
+        Self {
+            resolver,
+            lookups,
+            tls,
+            proxy,
+            proxy_resolver: SystemResolver::new(),
+        }
     }
 
     /// Opens a connection. The lookup, the connect and the TLS handshake share `within`.
-    pub(super) async fn open(&self, route: &Route, within: Duration) -> Result<Stream, RequestError> {
+    pub(super) async fn open(
+        &self,
+        route: &Route,
+        within: Duration,
+    ) -> Result<Stream, RequestError> {
         let until = clock::monotonic() + within;
         let opened = async {
             let config = match route.target.scheme {
@@ -130,7 +151,9 @@ impl Connector {
                 None => Stream::Plain(socket),
             })
         };
-        tokio::time::timeout_at(until.into(), opened).await.unwrap_or_else(|_| Err(no_connection(within)))
+        tokio::time::timeout_at(until.into(), opened)
+            .await
+            .unwrap_or_else(|_| Err(no_connection(within)))
     }
 
     /// Connects to a checked address, or through a proxy that resolves the name.
@@ -146,13 +169,19 @@ impl Connector {
             Host::Name(name) => {
                 proxy = proxy.filter(|proxy| !proxy.except.has_name(name));
                 match proxy.filter(|proxy| proxy.resolves) {
-                    None => {
-                        self.resolve(&route.handler, name).await.map_err(|error| unresolved(&error, proxy))?
-                    }
+                    None => self
+                        .resolve(&route.handler, name)
+                        .await
+                        .map_err(|error| unresolved(&error, proxy))?,
                     Some(proxy) => {
                         let seen = self.side_lookup(route, name, within).await?;
-                        if !seen.iter().any(|address| proxy.except.has_address(*address)) {
-                            return self.tunnel(proxy, &format!("{name}:{}", route.target.port), until).await;
+                        if !seen
+                            .iter()
+                            .any(|address| proxy.except.has_address(*address))
+                        {
+                            return self
+                                .tunnel(proxy, &format!("{name}:{}", route.target.port), until)
+                                .await;
                         }
                         seen
                     }
@@ -179,15 +208,25 @@ impl Connector {
         name: &str,
         within: Duration,
     ) -> Result<Vec<IpAddr>, RequestError> {
-        let seen =
-            tokio::time::timeout(SIDE_LOOKUP.min(within / 2), self.resolve(&route.handler, name)).await;
+        let seen = tokio::time::timeout(
+            SIDE_LOOKUP.min(within / 2),
+            self.resolve(&route.handler, name),
+        )
+        .await;
         let seen = seen.ok().and_then(Result::ok).unwrap_or_default();
         let seen: Vec<IpAddr> = seen.into_iter().map(address::plain).collect();
-        seen.iter().find_map(|address| route.refused(*address)).map_or(Ok(seen), Err)
+        seen.iter()
+            .find_map(|address| route.refused(*address))
+            .map_or(Ok(seen), Err)
     }
 
     /// Connects through the proxy. The operator has chosen the proxy's own address, so that needs no grant.
-    async fn tunnel(&self, proxy: &Proxy, to: &str, until: Monotonic) -> Result<TcpStream, RequestError> {
+    async fn tunnel(
+        &self,
+        proxy: &Proxy,
+        to: &str,
+        until: Monotonic,
+    ) -> Result<TcpStream, RequestError> {
         let within = until.saturating_duration_since(clock::monotonic());
         let unreachable = |why: &str| proxy.failed(&format!("is not reachable: {why}"));
         let opened = async {
@@ -199,16 +238,21 @@ impl Connector {
                     .await
                     .map_err(|error| unreachable(&error.to_string()))?,
             };
-            let addresses: Vec<_> = addresses.into_iter().map(|ip| SocketAddr::new(ip, proxy.port)).collect();
+            let addresses: Vec<_> = addresses
+                .into_iter()
+                .map(|ip| SocketAddr::new(ip, proxy.port))
+                .collect();
             let stream = first_that_connects(addresses, |address| direct(address, until, within));
             let mut stream = stream.await.map_err(|error| unreachable(&error.why))?;
             proxy.tunnel(&mut stream, to).await?;
             Ok(stream)
         };
-        tokio::time::timeout_at(until.into(), opened).await.unwrap_or_else(|_| {
-            let why = format!("the proxy {proxy} made no connection to {to} in time");
-            Err(RequestError::new(Error::ConnectionTimeout, &why))
-        })
+        tokio::time::timeout_at(until.into(), opened)
+            .await
+            .unwrap_or_else(|_| {
+                let why = format!("the proxy {proxy} made no connection to {to} in time");
+                Err(RequestError::new(Error::ConnectionTimeout, &why))
+            })
     }
 
     /// Resolves a name.
@@ -216,7 +260,11 @@ impl Connector {
     /// # Errors
     /// Why it has no addresses.
     async fn resolve(&self, handler: &str, name: &str) -> io::Result<Vec<IpAddr>> {
-        let turn = self.lookups_of(handler).acquire_owned().await.map_err(io::Error::other)?;
+        let turn = self
+            .lookups_of(handler)
+            .acquire_owned()
+            .await
+            .map_err(io::Error::other)?;
         let (resolver, name) = (Arc::clone(&self.resolver), name.to_owned());
         // A lookup can't be cancelled. It outlives its request and holds its permit until it ends.
         let looked_up = tokio::spawn(async move {
@@ -244,13 +292,21 @@ async fn first_that_connects<F: Future<Output = Result<TcpStream, RequestError>>
     connect: impl Fn(SocketAddr) -> F,
 ) -> Result<TcpStream, RequestError> {
     let none = || RequestError::new(Error::DestinationNotFound, "the name has no address");
-    happy_eyeballs::first(addresses, HEAD_START, connect).await.map_err(|last| last.unwrap_or_else(none))
+    happy_eyeballs::first(addresses, HEAD_START, connect)
+        .await
+        .map_err(|last| last.unwrap_or_else(none))
 }
 
 /// Connects without a proxy. `within` is the time that a timeout names.
-async fn direct(address: SocketAddr, until: Monotonic, within: Duration) -> Result<TcpStream, RequestError> {
+async fn direct(
+    address: SocketAddr,
+    until: Monotonic,
+    within: Duration,
+) -> Result<TcpStream, RequestError> {
     let connected = tokio::time::timeout_at(until.into(), TcpStream::connect(address)).await;
-    connected.map_err(|_| no_connection(within))?.map_err(|error| RequestError::connect(&error))
+    connected
+        .map_err(|_| no_connection(within))?
+        .map_err(|error| RequestError::connect(&error))
 }
 
 /// The addresses that the route may lead to.
@@ -266,15 +322,26 @@ fn reachable(route: &Route, addresses: &[IpAddr]) -> Result<Vec<SocketAddr>, Req
             denial => refused = refused.or(denial),
         }
     }
-    refused.filter(|_| allowed.is_empty()).map_or(Ok(allowed), Err)
+    refused
+        .filter(|_| allowed.is_empty())
+        .map_or(Ok(allowed), Err)
 }
 
 fn unresolved(error: &io::Error, proxy: Option<&Proxy>) -> RequestError {
-    let code = Error::DnsError { rcode: Some("name not resolved".to_owned()), info_code: None };
-    let remedy = proxy.map_or("", |_| "; if only the proxy can resolve it, set proxy_resolves = \"on\"");
+    let code = Error::DnsError {
+        rcode: Some("name not resolved".to_owned()),
+        info_code: None,
+    };
+    let remedy = proxy.map_or(
+        "",
+        |_| "; if only the proxy can resolve it, set proxy_resolves = \"on\"",
+    );
     RequestError::new(code, &format!("the name does not resolve: {error}{remedy}"))
 }
 
 fn no_connection(within: Duration) -> RequestError {
-    RequestError::new(Error::ConnectionTimeout, &format!("no connection within {} ms", within.as_millis()))
+    RequestError::new(
+        Error::ConnectionTimeout,
+        &format!("no connection within {} ms", within.as_millis()),
+    )
 }

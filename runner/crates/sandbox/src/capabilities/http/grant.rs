@@ -97,15 +97,27 @@ impl HttpRule {
     /// Reads it from `[allow]` or `[ceiling.allow]`.
     pub fn read(allow: &Keys<'_>) -> Self {
         let targets = allow.take("http", |item| {
-            item.list("a list of targets such as [\"https://api.example.com\"]", |entry| {
-                entry.parsed("a target such as \"https://api.example.com\"", Origin::parse)
-            })
+            item.list(
+                "a list of targets such as [\"https://api.example.com\"]",
+                |entry| {
+                    entry.parsed(
+                        "a target such as \"https://api.example.com\"",
+                        Origin::parse,
+                    )
+                },
+            )
         });
-        Self { targets, ..allow.take("http_limits", Self::read_limits).unwrap_or_default() }
+        Self {
+            targets,
+            ..allow
+                .take("http_limits", Self::read_limits)
+                .unwrap_or_default()
+        }
     }
 
     fn read_limits(item: Item<'_>) -> Option<Self> {
-        let keys = item.keys("a table with requests, connections, sent, received, timeout and keep_alive")?;
+        let keys = item
+            .keys("a table with requests, connections, sent, received, timeout and keep_alive")?;
         let limits = Self {
             targets: None,
             requests: keys.take("requests", |item| item.whole_u32(1..=REQUESTS_MAX)),
@@ -135,14 +147,27 @@ impl HttpRule {
     ) -> HttpGrant {
         let (default, allowed) = (HttpGrant::default(), ceiling.targets.as_deref());
         let key = |key| format!("allow.http_limits.{key}");
-        let mut allow =
-            narrowing.entries("http", self.targets(), allowed, asked, Origin::covers, Origin::to_string);
+        let mut allow = narrowing.entries(
+            "http",
+            self.targets(),
+            allowed,
+            asked,
+            Origin::covers,
+            Origin::to_string,
+        );
         let named = named_by_all(self.targets(), [allowed, asked]);
         let is_in = |list: &[Origin], entry: &Origin| list.iter().any(|other| other.covers(entry));
-        let public_only: Vec<Origin> = allow.iter().filter(|entry| !is_in(&named, entry)).cloned().collect();
+        let public_only: Vec<Origin> = allow
+            .iter()
+            .filter(|entry| !is_in(&named, entry))
+            .cloned()
+            .collect();
         // A named target keeps its private networks, even if a wider entry for public hosts has absorbed it.
         for entry in named {
-            if !allow.iter().any(|other| other.covers(&entry) && !public_only.contains(other)) {
+            if !allow
+                .iter()
+                .any(|other| other.covers(&entry) && !public_only.contains(other))
+            {
                 allow.push(entry);
             }
         }
@@ -197,8 +222,12 @@ impl HttpRule {
 /// The targets that all lists allow without the help of `https://*`. Otherwise a module could turn its manifest's
 /// `https://*` into a grant for a private server, by asking for that server.
 fn named_by_all(granted: &[Origin], limits: [Option<&[Origin]>; 2]) -> Vec<Origin> {
-    let named =
-        |list: &[Origin]| list.iter().filter(|entry| !entry.is_any_host()).cloned().collect::<Vec<_>>();
+    let named = |list: &[Origin]| {
+        list.iter()
+            .filter(|entry| !entry.is_any_host())
+            .cloned()
+            .collect::<Vec<_>>()
+    };
     let narrowed = |left: Vec<Origin>, limit| common(&left, &named(limit), Origin::covers);
     limits.into_iter().flatten().fold(named(granted), narrowed)
 }
@@ -210,7 +239,9 @@ pub fn private_networks(item: Item<'_>) -> Option<Vec<IpNet>> {
             let address = || text.parse::<std::net::IpAddr>().ok().map(IpNet::from);
             let network = text.parse::<IpNet>().ok().or_else(address);
             let network = network.ok_or_else(|| {
-                format!("expected a network such as 10.1.0.0/16, 127.0.0.1 or fd00::/8, got {text:?}")
+                format!(
+                    "expected a network such as 10.1.0.0/16, 127.0.0.1 or fd00::/8, got {text:?}"
+                )
             })?;
             if network != network.trunc() {
                 return Err(format!(

@@ -9,8 +9,23 @@ use crate::attempt::guest::GuestState;
 use crate::capabilities::Linkers;
 use crate::limits::host_usage;
 
-record!(wit::Request { method, https, authority, path, headers, body_length, body, timeout_ns, is_redirect });
-record!(wit::Response { status, headers, body, has_more });
+record!(wit::Request {
+    method,
+    https,
+    authority,
+    path,
+    headers,
+    body_length,
+    body,
+    timeout_ns,
+    is_redirect
+});
+record!(wit::Response {
+    status,
+    headers,
+    body,
+    has_more
+});
 variant!(wit::Fault { Denied(why), Invalid(why), Limit(why), TimedOut(why), Connection(why), Response(why) });
 
 pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
@@ -55,7 +70,9 @@ async fn write(guest: &mut GuestState, (piece,): (Vec<u8>,)) -> wasmtime::Result
     let http = &mut guest.capabilities.http;
     let Current { step, timeout } = &mut http.current;
     let Some(Step::Sending(sending)) = step.take() else {
-        return Ok(Err(Fault::Invalid("no request waits for its body".to_owned())));
+        return Ok(Err(Fault::Invalid(
+            "no request waits for its body".to_owned(),
+        )));
     };
     let answer = pin!(sending.advance(piece, Encoding::Utf8, step));
     Ok(with_sockets(http.hooks.io.as_ref(), pin!(in_time(*timeout, answer))).await)
@@ -64,11 +81,17 @@ async fn write(guest: &mut GuestState, (piece,): (Vec<u8>,)) -> wasmtime::Result
 async fn read(guest: &mut GuestState, (): ()) -> wasmtime::Result<Result<(Vec<u8>, bool), Fault>> {
     let http = &mut guest.capabilities.http;
     let Some(Step::Receiving(mut body)) = http.current.step.take() else {
-        return Ok(Err(Fault::Invalid("no response has more to read".to_owned())));
+        return Ok(Err(Fault::Invalid(
+            "no response has more to read".to_owned(),
+        )));
     };
     let piece = {
         let piece = pin!(body.piece());
-        with_sockets(http.hooks.io.as_ref(), pin!(in_time(http.current.timeout, piece))).await
+        with_sockets(
+            http.hooks.io.as_ref(),
+            pin!(in_time(http.current.timeout, piece)),
+        )
+        .await
     };
     http.current.step = matches!(piece, Ok((_, true))).then(|| Step::Receiving(body));
     Ok(piece)

@@ -68,7 +68,9 @@ impl JobRequests {
         deadline: Monotonic,
         log: Arc<JobLog>,
     ) -> Self {
-        let connections = Arc::new(Semaphore::new(outside.grants.http.connections_max.max(1) as usize));
+        let connections = Arc::new(Semaphore::new(
+            outside.grants.http.connections_max.max(1) as usize
+        ));
         Self {
             client,
             outside,
@@ -99,7 +101,10 @@ impl JobRequests {
 
     /// Logs why a request failed. A denial is also recorded, to explain a later failure of the job.
     pub(super) fn note(&self, method: &Method, target: Option<&Target>, fault: &RequestError) {
-        let to = target.map_or_else(|| "a request".to_owned(), |target| target.origin().to_string());
+        let to = target.map_or_else(
+            || "a request".to_owned(),
+            |target| target.origin().to_string(),
+        );
         let line = format!("http: {method} {to}: {}", fault.why);
         self.log.line("WARN", &line);
         if fault.denied {
@@ -108,7 +113,10 @@ impl JobRequests {
     }
 
     pub(super) fn note_cut_body(&self, target: &Target) {
-        let line = format!("http: {} answered 2xx, but has read only a part of the body", target.origin());
+        let line = format!(
+            "http: {} answered 2xx, but has read only a part of the body",
+            target.origin()
+        );
         self.log.line("WARN", &line);
     }
 
@@ -117,7 +125,9 @@ impl JobRequests {
         let within = within.as_millis();
         self.log.line(
             "WARN",
-            &format!("http: the body of a {method} has to begin within {within} ms, and was not sent"),
+            &format!(
+                "http: the body of a {method} has to begin within {within} ms, and was not sent"
+            ),
         );
     }
 
@@ -128,7 +138,10 @@ impl JobRequests {
 
     /// Counts memory until the result is dropped.
     pub(super) fn hold_bytes(self: &Arc<Self>, bytes: usize) -> HeldBytes {
-        let mut held = HeldBytes { job: Arc::clone(self), bytes: 0 };
+        let mut held = HeldBytes {
+            job: Arc::clone(self),
+            bytes: 0,
+        };
         held.add(bytes);
         held
     }
@@ -136,9 +149,13 @@ impl JobRequests {
     /// `connections_min` counts connections that are about to be used.
     pub(super) fn held(&self, connections_min: usize) -> Held {
         let connections_max = self.grant().connections_max.max(1) as usize;
-        let connections =
-            connections_max.saturating_sub(self.connections.available_permits()).max(connections_min);
-        Held { bytes: self.held.load(Relaxed) + connections * CONNECTION_BYTES, connections }
+        let connections = connections_max
+            .saturating_sub(self.connections.available_permits())
+            .max(connections_min);
+        Held {
+            bytes: self.held.load(Relaxed) + connections * CONNECTION_BYTES,
+            connections,
+        }
     }
 
     pub(super) fn count_request(&self) -> Result<(), RequestError> {
@@ -183,14 +200,19 @@ impl JobRequests {
     /// The denial for a target that is not allowed. It names the missing line of the manifest.
     pub(super) fn not_allowed(&self, target: &Target) -> RequestError {
         let allowed = &self.grant().allow;
-        let mut line: Vec<String> =
-            allowed.iter().take(SHOWN_MAX).map(|origin| format!("\"{origin}\"")).collect();
+        let mut line: Vec<String> = allowed
+            .iter()
+            .take(SHOWN_MAX)
+            .map(|origin| format!("\"{origin}\""))
+            .collect();
         if allowed.len() > SHOWN_MAX {
             line.push("...".to_owned());
         }
         line.push(format!("\"{}\"", target.origin()));
         let (file, line) = (&self.manifest, line.join(", "));
-        RequestError::denied(format!("not allowed; to allow it, write into {file}: [allow] http = [{line}]"))
+        RequestError::denied(format!(
+            "not allowed; to allow it, write into {file}: [allow] http = [{line}]"
+        ))
     }
 
     /// Counts bytes of a request body. Returns false once the limit is exceeded.

@@ -30,7 +30,10 @@ impl RecordedRequest {
 
     /// Whether only the first part of its body was sent.
     fn is_in_part(&self) -> bool {
-        let length = self.headers.iter().find(|(name, _)| name == "content-length");
+        let length = self
+            .headers
+            .iter()
+            .find(|(name, _)| name == "content-length");
         let length = length.and_then(|(_, length)| length.parse::<usize>().ok());
         length.is_some_and(|length| self.body.bytes().len() < length)
     }
@@ -41,10 +44,15 @@ impl RecordedRequest {
         }
         // A server may respond or fail before it has read the whole body, so a truncated body matches as a prefix.
         let (was, now) = (self.body.bytes(), other.body.bytes());
-        let in_part =
-            self.is_in_part() && now.starts_with(&was) || other.is_in_part() && was.starts_with(&now);
+        let in_part = self.is_in_part() && now.starts_with(&was)
+            || other.is_in_part() && was.starts_with(&now);
         if was != now && !in_part {
-            return Some(format!("{}: {}, then {}", self.line(), self.body.shown(), other.body.shown()));
+            return Some(format!(
+                "{}: {}, then {}",
+                self.line(),
+                self.body.shown(),
+                other.body.shown()
+            ));
         }
         // Content-Length is skipped, because the bodies were already compared.
         let differs = |(field, in_other): &(&(String, String), &Vec<(String, String)>)| {
@@ -91,13 +99,18 @@ pub(crate) struct HttpLog {
 impl HttpLog {
     /// The log of a replay, which answers requests with these responses.
     pub(crate) fn replay(requests: &[RecordedRequest], responses: Vec<RecordedResponse>) -> Self {
-        Self { known: requests.iter().cloned().zip(responses).map(Some).collect(), ..Self::default() }
+        Self {
+            known: requests.iter().cloned().zip(responses).map(Some).collect(),
+            ..Self::default()
+        }
     }
 
     /// All requests and responses, with their bodies.
     pub(crate) fn complete(&self) -> (Vec<RecordedRequest>, Vec<RecordedResponse>) {
         let (mut asked, mut answers) = (self.asked.clone(), self.answers.clone());
-        for ((asked, answer), (sent, received)) in asked.iter_mut().zip(&mut answers).zip(&self.bodies) {
+        for ((asked, answer), (sent, received)) in
+            asked.iter_mut().zip(&mut answers).zip(&self.bodies)
+        {
             (asked.body, answer.body) = (Blob::of(sent), Blob::of(received));
         }
         (asked, answers)
@@ -145,15 +158,28 @@ impl Exchange {
             return None;
         }
         let (method, headers) = (method.to_string(), texts(headers));
-        http.asked.push(RecordedRequest { method, url, headers, body: Blob::default() });
-        http.answers.push(RecordedResponse { unfinished: true, ..RecordedResponse::default() });
+        http.asked.push(RecordedRequest {
+            method,
+            url,
+            headers,
+            body: Blob::default(),
+        });
+        http.answers.push(RecordedResponse {
+            unfinished: true,
+            ..RecordedResponse::default()
+        });
         http.bodies.push(<(Vec<u8>, Vec<u8>)>::default());
-        Some(Self { recorder: Arc::clone(recorder), place: http.asked.len() - 1 })
+        Some(Self {
+            recorder: Arc::clone(recorder),
+            place: http.asked.len() - 1,
+        })
     }
 
     pub(super) fn sent(&self, bytes: &[u8]) {
         if self.recorder.count(bytes.len()) {
-            self.recorder.http.lock().bodies[self.place].0.extend_from_slice(bytes);
+            self.recorder.http.lock().bodies[self.place]
+                .0
+                .extend_from_slice(bytes);
         }
     }
 
@@ -165,7 +191,9 @@ impl Exchange {
 
     pub(super) fn received(&self, bytes: &[u8]) {
         if self.recorder.count(bytes.len()) {
-            self.recorder.http.lock().bodies[self.place].1.extend_from_slice(bytes);
+            self.recorder.http.lock().bodies[self.place]
+                .1
+                .extend_from_slice(bytes);
         }
     }
 
@@ -198,20 +226,35 @@ impl Exchange {
         let mut http = self.recorder.http.lock();
         let sent = Blob::of(&http.bodies[self.place].0);
         let scrub = self.recorder.scrub();
-        let now = scrub.request(RecordedRequest { body: sent, ..http.asked[self.place].clone() });
+        let now = scrub.request(RecordedRequest {
+            body: sent,
+            ..http.asked[self.place].clone()
+        });
         let is_like = |known: &Option<(RecordedRequest, RecordedResponse)>| {
             // The recorded URL may lack marks: an earlier version wrote it, or the manifest hides more by now.
-            known.as_ref().is_some_and(|(it, _)| it.method == now.method && scrub.marked(&it.url) == now.url)
+            known
+                .as_ref()
+                .is_some_and(|(it, _)| it.method == now.method && scrub.marked(&it.url) == now.url)
         };
         let is_same = |known: &Option<(RecordedRequest, RecordedResponse)>| {
-            is_like(known) && known.as_ref().is_some_and(|(asked, _)| asked.body == now.body)
+            is_like(known)
+                && known
+                    .as_ref()
+                    .is_some_and(|(asked, _)| asked.body == now.body)
         };
-        let place = http.known.iter().position(is_same).or_else(|| http.known.iter().position(is_like));
+        let place = http
+            .known
+            .iter()
+            .position(is_same)
+            .or_else(|| http.known.iter().position(is_like));
         if place != Some(self.place) {
             self.recorder.waits.lock().leave_order();
         }
         let Some((_, answer)) = place.and_then(|place| http.known[place].take()) else {
-            let why = format!("the recorded attempt got no answer to {} {}", now.method, now.url);
+            let why = format!(
+                "the recorded attempt got no answer to {} {}",
+                now.method, now.url
+            );
             self.recorder.note_missing(why.clone());
             return Played::Failure("DestinationNotFound".to_owned(), why);
         };
@@ -229,9 +272,10 @@ impl Exchange {
                 let mut response = Response::new(answer.body.bytes());
                 *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
                 for (name, value) in answer.headers {
-                    if let (Ok(name), Ok(value)) =
-                        (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
-                    {
+                    if let (Ok(name), Ok(value)) = (
+                        HeaderName::try_from(name),
+                        HeaderValue::from_bytes(value.as_bytes()),
+                    ) {
                         response.headers_mut().append(name, value);
                     }
                 }
@@ -243,5 +287,8 @@ impl Exchange {
 
 fn texts(headers: &HeaderMap) -> Vec<(String, String)> {
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-    headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect()
+    headers
+        .iter()
+        .map(|(name, value)| (name.to_string(), text(value)))
+        .collect()
 }

@@ -107,7 +107,10 @@ impl Network {
         let unpacks = head::accept_gzip(&mut head);
         head::frame_body(job, &mut head, &mut body).await;
         let length = length(&head.headers);
-        let asked = Asked::of(&head, length.map_or(!body.is_end_stream(), |bytes| bytes > 0));
+        let asked = Asked::of(
+            &head,
+            length.map_or(!body.is_end_stream(), |bytes| bytes > 0),
+        );
         let upload = Upload::new(body, job, exchange);
 
         let idle = match length {
@@ -116,7 +119,10 @@ impl Network {
             _ => self.pool.take_trusted(&route).await,
         };
         let answer = match idle {
-            Some(connection) => self.send_on_idle(job, connection, &head, &upload, times).await?,
+            Some(connection) => {
+                self.send_on_idle(job, connection, &head, &upload, times)
+                    .await?
+            }
             None => None,
         };
         let (mut response, mut connection) = match answer {
@@ -129,10 +135,13 @@ impl Network {
         }
         connection.had_body = asked.has_body;
         let (idle_max, is_empty) = (asked.idle_max(&response), response.body().is_end_stream());
-        let gzip = (unpacks && !is_empty).then(|| Unpacker::of(response.headers_mut())).flatten();
+        let gzip = (unpacks && !is_empty)
+            .then(|| Unpacker::of(response.headers_mut()))
+            .flatten();
         // Handlers stop writing when they see a response. But a stream in both directions may wait for its head.
         let is_duplex = length.is_none() && response.body().size_hint().exact().is_none();
-        if response.status().is_success() && !is_duplex && !connection.send_rest(job, &upload).await {
+        if response.status().is_success() && !is_duplex && !connection.send_rest(job, &upload).await
+        {
             job.note_cut_body(target);
         }
         let mut response = response.map(|incoming| Download {
@@ -168,8 +177,13 @@ impl Network {
             Ok(response) if response.status() == StatusCode::REQUEST_TIMEOUT => {
                 connection.has_lost_the_request().await
             }
-            Ok(response) => connection.had_body && reuse::refuses_request_line(response, &head.method),
-            Err(RequestError { code: Error::ConnectionTerminated, .. }) => {
+            Ok(response) => {
+                connection.had_body && reuse::refuses_request_line(response, &head.method)
+            }
+            Err(RequestError {
+                code: Error::ConnectionTerminated,
+                ..
+            }) => {
                 self.pool.distrust(&connection.route);
                 head.method.is_safe() || connection.has_lost_the_request().await
             }
@@ -190,13 +204,22 @@ impl Network {
         upload: &Upload,
         times: Times,
     ) -> Result<Answer, RequestError> {
-        let stream = self.connector.open(&route, times.connect.min(job.remaining())).await;
-        let stream = stream.map_err(|error| RequestError { is_unsent: true, ..error })?;
+        let stream = self
+            .connector
+            .open(&route, times.connect.min(job.remaining()))
+            .await;
+        let stream = stream.map_err(|error| RequestError {
+            is_unsent: true,
+            ..error
+        })?;
         self.opened.fetch_add(1, Relaxed);
         self.resumed.fetch_add(stream.is_resumed().into(), Relaxed);
         let connection = Connection::new(route, stream).await;
         let mut connection = connection.map_err(|error| RequestError::exchange(&error))?;
-        Ok((exchange(job, &mut connection, head, upload, times).await?, connection))
+        Ok((
+            exchange(job, &mut connection, head, upload, times).await?,
+            connection,
+        ))
     }
 }
 

@@ -53,7 +53,9 @@ impl Origin {
     /// A message with the expected form, the input, and the fix.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("{EXPECTED}, got {}: {why}", shown(text));
-        let (scheme, rest) = text.split_once("://").ok_or_else(|| wrong("it has no scheme"))?;
+        let (scheme, rest) = text
+            .split_once("://")
+            .ok_or_else(|| wrong("it has no scheme"))?;
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
@@ -64,17 +66,31 @@ impl Origin {
         }
         if let Some(at) = rest.find(['/', '?', '#', '\\']) {
             let short = &rest[..at];
-            return Err(wrong(&format!("no path and no query: write {}://{short}", scheme.as_str())));
+            return Err(wrong(&format!(
+                "no path and no query: write {}://{short}",
+                scheme.as_str()
+            )));
         }
         if let Some(host) = rest.strip_suffix(":*") {
             return match host {
-                ANY_HOST => Ok(Self { scheme, host: host.to_owned(), port: ANY_PORT }),
-                _ => Err(wrong("the port is a number, except in https://*:* and http://*:*")),
+                ANY_HOST => Ok(Self {
+                    scheme,
+                    host: host.to_owned(),
+                    port: ANY_PORT,
+                }),
+                _ => Err(wrong(
+                    "the port is a number, except in https://*:* and http://*:*",
+                )),
             };
         }
-        let (host, port) = split_port(rest).ok_or_else(|| wrong("the port is a number from 1 to 65535"))?;
+        let (host, port) =
+            split_port(rest).ok_or_else(|| wrong("the port is a number from 1 to 65535"))?;
         let host = host_of(host).map_err(|why| wrong(&why))?;
-        Ok(Self { scheme, host, port: port.unwrap_or(scheme.port()) })
+        Ok(Self {
+            scheme,
+            host,
+            port: port.unwrap_or(scheme.port()),
+        })
     }
 
     /// Whether it stands for every public host.
@@ -100,7 +116,9 @@ impl Origin {
         let address = host.parse::<IpAddr>().ok();
         let named = match self.host.strip_prefix('*') {
             Some("") => true,
-            Some(suffix) => address.is_none() && host.len() > suffix.len() && host.ends_with(suffix),
+            Some(suffix) => {
+                address.is_none() && host.len() > suffix.len() && host.ends_with(suffix)
+            }
             // An IPv6 address has several notations.
             None => self.host == host || (address.is_some() && self.host.parse().ok() == address),
         };
@@ -147,10 +165,18 @@ fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
         None if text.starts_with('[') => return Some((text, None)),
         None => 0,
     };
-    let Some(colon) = text[from..].find(':').map(|at| from + at) else { return Some((text, None)) };
+    let Some(colon) = text[from..].find(':').map(|at| from + at) else {
+        return Some((text, None));
+    };
     let digits = &text[colon + 1..];
-    let number = digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse::<u16>().ok()).flatten();
-    number.filter(|port| *port > 0).map(|port| (&text[..colon], Some(port)))
+    let number = digits
+        .bytes()
+        .all(|b| b.is_ascii_digit())
+        .then(|| digits.parse::<u16>().ok())
+        .flatten();
+    number
+        .filter(|port| *port > 0)
+        .map(|port| (&text[..colon], Some(port)))
 }
 
 fn host_of(text: &str) -> Result<String, String> {
@@ -161,7 +187,9 @@ fn host_of(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     if let Some(inner) = text.strip_prefix('[') {
-        let address = inner.strip_suffix(']').and_then(|inner| inner.parse::<Ipv6Addr>().ok());
+        let address = inner
+            .strip_suffix(']')
+            .and_then(|inner| inner.parse::<Ipv6Addr>().ok());
         return address
             .map(|ip| ip.to_string())
             .ok_or_else(|| "what is in brackets is no address".to_owned());
@@ -216,13 +244,20 @@ mod tests {
             ("http://[0:0:0:0:0:0:0:1]", "http://[::1]"),
             ("https://*.example.com", "https://*.example.com"),
             ("http://localhost:443", "http://localhost:443"),
-            ("https://xn--bcher-kva.example", "https://xn--bcher-kva.example"),
+            (
+                "https://xn--bcher-kva.example",
+                "https://xn--bcher-kva.example",
+            ),
             ("http://my_host", "http://my_host"),
             ("https://*:443", "https://*"),
             ("http://*:8080", "http://*:8080"),
             ("https://*:*", "https://*:*"),
         ] {
-            assert_eq!(Origin::parse(text).map(|origin| origin.to_string()), Ok(said.to_owned()), "{text}");
+            assert_eq!(
+                Origin::parse(text).map(|origin| origin.to_string()),
+                Ok(said.to_owned()),
+                "{text}"
+            );
         }
     }
 
@@ -235,7 +270,10 @@ mod tests {
             ("https://api.example.com/v1", "no path"),
             ("https://api.example.com?x=1", "no path and no query"),
             ("https://a\\b", "no path"),
-            ("https://user:hunter2@api.example.com", "no user and password"),
+            (
+                "https://user:hunter2@api.example.com",
+                "no user and password",
+            ),
             ("user:hunter2@api.example.com", "no scheme"),
             ("user:hunter2@https://api.example.com", "http or https"),
             ("https://", "no host"),
@@ -273,8 +311,11 @@ mod tests {
     #[test]
     fn the_narrower_of_two_is_what_they_have_in_common() {
         let read = |text: &str| Origin::parse(text).unwrap();
-        let narrow =
-            |a: &str, b: &str| common(&[read(a)], &[read(b)], Origin::covers).first().map(Origin::to_string);
+        let narrow = |a: &str, b: &str| {
+            common(&[read(a)], &[read(b)], Origin::covers)
+                .first()
+                .map(Origin::to_string)
+        };
         for (a, b, both) in [
             ("https://a.b", "https://a.b", Some("https://a.b")),
             ("https://*.b.c", "https://a.b.c", Some("https://a.b.c")),

@@ -36,13 +36,20 @@ impl OwnClient {
             proxy.resolves = true;
         }
         let (client, network) = (Arc::new(Client::new(None)), Network::new(None, proxy));
-        Self { client, network, body_bytes_max: BODY_BYTES_MAX }
+        Self {
+            client,
+            network,
+            body_bytes_max: BODY_BYTES_MAX,
+        }
     }
 
     /// The same client, which reads so many bytes of a response's body.
     #[must_use]
     pub fn reading(self, body_bytes_max: usize) -> Self {
-        Self { body_bytes_max, ..self }
+        Self {
+            body_bytes_max,
+            ..self
+        }
     }
 
     /// Sends a request with an absolute URI, on the caller's runtime. It follows no redirect. The response has as much of
@@ -61,16 +68,37 @@ impl OwnClient {
             private: vec![IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())],
             ..HttpGrant::default()
         };
-        let access =
-            HostAccess { grants: Arc::new(Grants { http, ..Grants::default() }), ..HostAccess::default() };
-        let (client, outside) = (Arc::clone(&self.client), Outside::new(access, &self.network));
-        let job = JobRequests::new(client, outside, String::new(), deadline, Arc::new(JobLog::new(0)));
+        let access = HostAccess {
+            grants: Arc::new(Grants {
+                http,
+                ..Grants::default()
+            }),
+            ..HostAccess::default()
+        };
+        let (client, outside) = (
+            Arc::clone(&self.client),
+            Outside::new(access, &self.network),
+        );
+        let job = JobRequests::new(
+            client,
+            outside,
+            String::new(),
+            deadline,
+            Arc::new(JobLog::new(0)),
+        );
         let length = request.body().len();
         request.headers_mut().insert(CONTENT_LENGTH, length.into());
         let request = request.map(|body| {
-            Outgoing::new(Full::new(body).map_err(|never| match never {}).boxed_unsync(), Handle::current())
+            Outgoing::new(
+                Full::new(body)
+                    .map_err(|never| match never {})
+                    .boxed_unsync(),
+                Handle::current(),
+            )
         });
-        let sent = tokio::time::timeout_at(deadline.into(), send::send(Arc::new(job), request, None)).await;
+        let sent =
+            tokio::time::timeout_at(deadline.into(), send::send(Arc::new(job), request, None))
+                .await;
         let response = sent.map_err(|_| format!("no response within {} ms", within.as_millis()))?;
         let (head, mut body) = response.map_err(|fault| fault.why)?.into_parts();
         let mut bytes = Vec::new();

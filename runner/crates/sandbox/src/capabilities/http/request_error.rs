@@ -19,16 +19,31 @@ pub(crate) struct RequestError {
 
 impl RequestError {
     pub(super) fn new(code: Error, why: &str) -> Self {
-        Self { code, why: why.to_owned(), denied: false, is_unsent: false }
+        Self {
+            code,
+            why: why.to_owned(),
+            denied: false,
+            is_unsent: false,
+        }
     }
 
     pub(super) fn denied(why: String) -> Self {
-        Self { code: Error::HttpRequestDenied, why, denied: true, is_unsent: false }
+        Self {
+            code: Error::HttpRequestDenied,
+            why,
+            denied: true,
+            is_unsent: false,
+        }
     }
 
     /// The job has reached a limit. WASI has no code for most of them, only a text.
     pub(super) fn limit(why: String) -> Self {
-        Self { code: Error::InternalError(Some(why.clone())), why, denied: false, is_unsent: false }
+        Self {
+            code: Error::InternalError(Some(why.clone())),
+            why,
+            denied: false,
+            is_unsent: false,
+        }
     }
 
     /// The runner has lost contact with its store, so another runner may have reclaimed the job.
@@ -51,13 +66,19 @@ impl RequestError {
 
     /// Rebuilds a failure recorded in a journal.
     pub(super) fn played((code, why): &(String, String)) -> Self {
-        Self { denied: code == "HttpRequestDenied", ..Self::new(code_of(code, why), why) }
+        Self {
+            denied: code == "HttpRequestDenied",
+            ..Self::new(code_of(code, why), why)
+        }
     }
 
     /// The failure as a journal records it: the name of the code, and the message.
     pub(super) fn noted(&self) -> (String, String) {
         let code = format!("{:?}", self.code);
-        let name = code.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
+        let name = code
+            .split(|c: char| !c.is_ascii_alphanumeric())
+            .next()
+            .unwrap_or_default();
         (name.to_owned(), self.why.clone())
     }
 
@@ -66,7 +87,10 @@ impl RequestError {
         let code = if error.is_parse_too_large() {
             Error::HttpResponseHeaderSectionSize(None)
         } else if error.is_parse() && error.to_string().contains("HTTP version") {
-            return Self::new(Error::HttpProtocolError, &format!("{error}: {NEEDS_HTTP_1}"));
+            return Self::new(
+                Error::HttpProtocolError,
+                &format!("{error}: {NEEDS_HTTP_1}"),
+            );
         } else if error.is_parse() {
             Error::HttpProtocolError
         } else {
@@ -77,14 +101,20 @@ impl RequestError {
 
     /// A failure within the response's body.
     pub(super) fn body(error: &hyper::Error) -> Self {
-        Self::new(Error::HttpResponseIncomplete, &format!("the response is incomplete: {}", text(error)))
+        Self::new(
+            Error::HttpResponseIncomplete,
+            &format!("the response is incomplete: {}", text(error)),
+        )
     }
 }
 
 /// Parses the name of an error code. Covers only the codes that our requests fail with.
 fn code_of(name: &str, why: &str) -> Error {
     match name {
-        "DnsError" => Error::DnsError { rcode: Some("name not resolved".to_owned()), info_code: None },
+        "DnsError" => Error::DnsError {
+            rcode: Some("name not resolved".to_owned()),
+            info_code: None,
+        },
         "DestinationNotFound" => Error::DestinationNotFound,
         "DestinationUnavailable" => Error::DestinationUnavailable,
         "DestinationIpUnroutable" => Error::DestinationIpUnroutable,
@@ -95,7 +125,10 @@ fn code_of(name: &str, why: &str) -> Error {
         "ConnectionLimitReached" => Error::ConnectionLimitReached,
         "TlsProtocolError" => Error::TlsProtocolError,
         "TlsCertificateError" => Error::TlsCertificateError,
-        "TlsAlertReceived" => Error::TlsAlertReceived { alert_id: None, alert_message: None },
+        "TlsAlertReceived" => Error::TlsAlertReceived {
+            alert_id: None,
+            alert_message: None,
+        },
         "HttpRequestDenied" => Error::HttpRequestDenied,
         "HttpRequestUriInvalid" => Error::HttpRequestUriInvalid,
         "HttpRequestBodySize" => Error::HttpRequestBodySize(None),

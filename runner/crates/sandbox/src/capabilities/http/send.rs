@@ -27,17 +27,34 @@ pub(super) async fn send(
     request: Request<Outgoing>,
     options: Option<RequestOptions>,
 ) -> Result<Response<ResponseBody>, RequestError> {
-    let mut notes = Notes { job, method: request.method().clone(), target: None, exchange: None, span: None };
-    let Notes { job, target, exchange, span, .. } = &mut notes;
+    let mut notes = Notes {
+        job,
+        method: request.method().clone(),
+        target: None,
+        exchange: None,
+        span: None,
+    };
+    let Notes {
+        job,
+        target,
+        exchange,
+        span,
+        ..
+    } = &mut notes;
     let answer = job
         .client
         .unless_stopped(pin!(answer(job, request, options, target, exchange, span)))
         .await
         .flatten();
     let response = answer.inspect_err(|fault| notes.failed(fault))?;
-    notes.span.iter().for_each(|span| span::responded(span, response.status()));
+    notes
+        .span
+        .iter()
+        .for_each(|span| span::responded(span, response.status()));
     // Only a response from the network is recorded as it arrives.
-    notes.exchange.take_if(|_| matches!(response.body(), Source::Memory(..)));
+    notes
+        .exchange
+        .take_if(|_| matches!(response.body(), Source::Memory(..)));
     Ok(response.map(|source| ResponseBody { source, notes }))
 }
 
@@ -100,23 +117,39 @@ impl ResponseBody {
             }
         };
         let job = &self.notes.job;
-        let frame = job.client.unless_stopped(pin!(download.frame(job))).await.flatten();
+        let frame = job
+            .client
+            .unless_stopped(pin!(download.frame(job)))
+            .await
+            .flatten();
         let frame = frame.inspect_err(|fault| self.notes.failed(fault))?;
         self.notes.span.take_if(|_| frame.is_none());
         if let Some(exchange) = self.notes.exchange.take_if(|_| frame.is_none()) {
             exchange.ended(None);
         }
-        if let (Some(exchange), Some(data)) = (&self.notes.exchange, frame.as_ref().and_then(Frame::data_ref))
-        {
+        if let (Some(exchange), Some(data)) = (
+            &self.notes.exchange,
+            frame.as_ref().and_then(Frame::data_ref),
+        ) {
             exchange.received(data);
         }
         Ok(frame)
     }
 
     /// Waits for `future`, while the connection goes on with the request. Fails if requests are stopped meanwhile.
-    pub(super) async fn meanwhile<F: Future>(&mut self, future: F) -> Result<F::Output, RequestError> {
-        let Source::Network(download) = &mut self.source else { return Ok(future.await) };
-        let waited = self.notes.job.client.unless_stopped(pin!(download.drive(future))).await;
+    pub(super) async fn meanwhile<F: Future>(
+        &mut self,
+        future: F,
+    ) -> Result<F::Output, RequestError> {
+        let Source::Network(download) = &mut self.source else {
+            return Ok(future.await);
+        };
+        let waited = self
+            .notes
+            .job
+            .client
+            .unless_stopped(pin!(download.drive(future)))
+            .await;
         waited.inspect_err(|fault| self.notes.failed(fault))
     }
 
@@ -149,7 +182,18 @@ async fn answer(
             return Err(RequestError::new(Error::HttpRequestUriInvalid, &why));
         }
     };
-    job.outside.call(&mut SendRequest { job, target, options, exchange, span }, request).await
+    job.outside
+        .call(
+            &mut SendRequest {
+                job,
+                target,
+                options,
+                exchange,
+                span,
+            },
+            request,
+        )
+        .await
 }
 
 struct SendRequest<'a> {
@@ -185,8 +229,17 @@ impl Call for SendRequest<'_> {
         Ok(())
     }
 
-    async fn live(&mut self, mut request: Self::Request, live: &Live) -> Result<Self::Answer, RequestError> {
-        let Self { job, target, options, .. } = *self;
+    async fn live(
+        &mut self,
+        mut request: Self::Request,
+        live: &Live,
+    ) -> Result<Self::Answer, RequestError> {
+        let Self {
+            job,
+            target,
+            options,
+            ..
+        } = *self;
         if let Some(trace) = live.services.as_ref().and_then(|services| services.trace()) {
             *self.span = span::begin(trace, job, target, &mut request);
         }
@@ -197,7 +250,10 @@ impl Call for SendRequest<'_> {
             }
             HttpPeer::Network(network) => {
                 let (times, exchange) = (job.times(options)?, self.exchange.clone());
-                Ok(network.send(job, target, request, times, exchange).await?.map(Source::Network))
+                Ok(network
+                    .send(job, target, request, times, exchange)
+                    .await?
+                    .map(Source::Network))
             }
         }
     }
@@ -205,15 +261,23 @@ impl Call for SendRequest<'_> {
     fn record_answer(&mut self, response: &Self::Answer, recorder: &Recorder) {
         match response.body() {
             Source::Network(_) => {
-                self.exchange.iter().for_each(|it| it.responded(response.status(), response.headers()));
+                self.exchange
+                    .iter()
+                    .for_each(|it| it.responded(response.status(), response.headers()));
             }
             Source::Memory(body, _) => recorder.scrub().learn(body),
         }
     }
 
-    async fn replay(&mut self, request: Self::Request, _: &Replay) -> Result<Self::Answer, RequestError> {
-        let exchange =
-            self.exchange.as_ref().ok_or_else(|| RequestError::limit("too many requests".to_owned()))?;
+    async fn replay(
+        &mut self,
+        request: Self::Request,
+        _: &Replay,
+    ) -> Result<Self::Answer, RequestError> {
+        let exchange = self
+            .exchange
+            .as_ref()
+            .ok_or_else(|| RequestError::limit("too many requests".to_owned()))?;
         let (response, end) = Box::pin(answers::play(exchange, self.job, request)).await?;
         Ok(response.map(|body| Source::Memory(body, end)))
     }
@@ -230,7 +294,8 @@ fn check_framing(request: &Request<Outgoing>) -> Result<(), RequestError> {
         return Err(RequestError::new(Error::HttpRequestMethodInvalid, why));
     }
     let headers = request.headers();
-    if headers.get_all(CONTENT_LENGTH).iter().count() > 1 || headers.contains_key(TRANSFER_ENCODING) {
+    if headers.get_all(CONTENT_LENGTH).iter().count() > 1 || headers.contains_key(TRANSFER_ENCODING)
+    {
         let why = "it names its length twice, or in two ways";
         return Err(RequestError::new(Error::HttpProtocolError, why));
     }

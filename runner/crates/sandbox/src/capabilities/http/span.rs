@@ -20,11 +20,22 @@ pub(super) fn begin<T>(
     request: &mut Request<T>,
 ) -> Option<OpenSpan> {
     let span = trace.call(|| {
-        let method = METHODS.into_iter().find(|method| request.method() == *method);
-        let (origin, path) = (target.origin(), job.log().scrub().marked(request.uri().path()));
+        let method = METHODS
+            .into_iter()
+            .find(|method| request.method() == *method);
+        let (origin, path) = (
+            target.origin(),
+            job.log().scrub().marked(request.uri().path()),
+        );
         let attributes = vec![
-            ("http.request.method", Attribute::text(method.unwrap_or("_OTHER"))),
-            ("url.full", Attribute::text(format!("{origin}{}", without_values(&path)))),
+            (
+                "http.request.method",
+                Attribute::text(method.unwrap_or("_OTHER")),
+            ),
+            (
+                "url.full",
+                Attribute::text(format!("{origin}{}", without_values(&path))),
+            ),
             ("server.port", Attribute::Number(origin.port.into())),
             ("server.address", Attribute::text(origin.host)),
         ];
@@ -42,16 +53,29 @@ pub(super) fn begin<T>(
 }
 
 pub(super) fn responded(span: &OpenSpan, status: StatusCode) {
-    let code = ("http.response.status_code", Attribute::Number(status.as_u16().into()));
-    span.answered(Some(code), (status.as_u16() >= 400).then(|| status.as_str().to_owned()));
+    let code = (
+        "http.response.status_code",
+        Attribute::Number(status.as_u16().into()),
+    );
+    span.answered(
+        Some(code),
+        (status.as_u16() >= 400).then(|| status.as_str().to_owned()),
+    );
 }
 
 /// The path with `*` for each part that is no plain word or version. Paths have ids from payloads, and tokens of webhooks.
 fn without_values(path: &str) -> String {
     let is_plain = |part: &str| {
-        let is_version = part.strip_prefix('v').is_some_and(|number| number.parse::<u8>().is_ok());
-        let is_word = part.bytes().all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte));
+        let is_version = part
+            .strip_prefix('v')
+            .is_some_and(|number| number.parse::<u8>().is_ok());
+        let is_word = part
+            .bytes()
+            .all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte));
         part.len() <= WORD_BYTES_MAX && (is_word || is_version)
     };
-    path.split('/').map(|part| if is_plain(part) { part } else { "*" }).collect::<Vec<_>>().join("/")
+    path.split('/')
+        .map(|part| if is_plain(part) { part } else { "*" })
+        .collect::<Vec<_>>()
+        .join("/")
 }

@@ -60,7 +60,10 @@ pub(super) struct Sending {
 }
 
 pub(super) fn timeout_of(request: &wit::Request) -> Timeout {
-    request.timeout_ns.map(Duration::from_nanos).map(|span| (clock::monotonic() + span, span))
+    request
+        .timeout_ns
+        .map(Duration::from_nanos)
+        .map(|span| (clock::monotonic() + span, span))
 }
 
 impl Sending {
@@ -87,7 +90,14 @@ impl Sending {
         let _held = job.hold(&head);
         let request = head.map(|()| Outgoing::new(body, hooks.io()));
         let response = Box::pin(send::send(job, request, None));
-        Ok((Self { response, rest, _held }, first))
+        Ok((
+            Self {
+                response,
+                rest,
+                _held,
+            },
+            first,
+        ))
     }
 
     /// Adds a piece to the body. Returns the response unless the next piece is due, and leaves the next step in `next`.
@@ -102,11 +112,19 @@ impl Sending {
             return Ok(None);
         };
         let (head, body) = response.into_parts();
-        let mut body = Receiving { body, rest: Bytes::new() };
+        let mut body = Receiving {
+            body,
+            rest: Bytes::new(),
+        };
         let (piece, has_more) = body.piece().await?;
         *next = has_more.then(|| Step::Receiving(Box::new(body)));
         let (status, headers) = (head.status.as_u16(), lines(&head.headers, encoding));
-        Ok(Some(wit::Response { status, headers, body: piece, has_more }))
+        Ok(Some(wit::Response {
+            status,
+            headers,
+            body: piece,
+            has_more,
+        }))
     }
 
     /// Checks a piece before the host keeps it.
@@ -116,7 +134,10 @@ impl Sending {
 
     async fn write(&mut self, piece: Vec<u8>) -> Result<Option<Response<ResponseBody>>, Fault> {
         let Some((pieces, left)) = &mut self.rest else {
-            return (&mut self.response).await.map(Some).map_err(|error| fault(&error));
+            return (&mut self.response)
+                .await
+                .map(Some)
+                .map_err(|error| fault(&error));
         };
         check_piece(&piece, *left)?;
         *left -= piece.len() as u64;
@@ -141,7 +162,9 @@ fn check_piece(piece: &[u8], left: u64) -> Result<(), Fault> {
     if bytes as u64 <= max {
         return Ok(());
     }
-    Err(Fault::Invalid(format!("a piece of its body has {bytes} bytes, expected at most {max}")))
+    Err(Fault::Invalid(format!(
+        "a piece of its body has {bytes} bytes, expected at most {max}"
+    )))
 }
 
 impl Receiving {
@@ -149,7 +172,11 @@ impl Receiving {
     pub(super) async fn piece(&mut self) -> Result<(Vec<u8>, bool), Fault> {
         let mut piece = Vec::new();
         loop {
-            piece.extend_from_slice(&self.rest.split_to(self.rest.len().min(PIECE_BYTES - piece.len())));
+            piece.extend_from_slice(
+                &self
+                    .rest
+                    .split_to(self.rest.len().min(PIECE_BYTES - piece.len())),
+            );
             if piece.len() == PIECE_BYTES {
                 return Ok((piece, true));
             }
@@ -166,13 +193,20 @@ pub(super) async fn in_time<T>(
     timeout: Timeout,
     step: Pin<&mut impl Future<Output = Result<T, Fault>>>,
 ) -> Result<T, Fault> {
-    let Some((end, span)) = timeout else { return step.await };
+    let Some((end, span)) = timeout else {
+        return step.await;
+    };
     let late = || Fault::TimedOut(format!("not done within {} ms", span.as_millis()));
-    tokio::time::timeout_at(end.into(), step).await.unwrap_or_else(|_| Err(late()))
+    tokio::time::timeout_at(end.into(), step)
+        .await
+        .unwrap_or_else(|_| Err(late()))
 }
 
 /// `io` replaces a runtime that has no sockets.
-pub(super) async fn with_sockets<F: Future>(io: Option<&Handle>, mut future: Pin<&mut F>) -> F::Output {
+pub(super) async fn with_sockets<F: Future>(
+    io: Option<&Handle>,
+    mut future: Pin<&mut F>,
+) -> F::Output {
     poll_fn(|cx| {
         let _entered = io.map(Handle::enter);
         future.as_mut().poll(cx)
@@ -182,8 +216,14 @@ pub(super) async fn with_sockets<F: Future>(io: Option<&Handle>, mut future: Pin
 
 /// Checks the head of a request by the rules of `wasi:http`.
 fn head(request: &wit::Request, encoding: Encoding) -> Result<Request<()>, Fault> {
-    fn parsed<'a, T: TryFrom<&'a str>>(text: &'a str, bytes_max: usize, what: &str) -> Result<T, Fault> {
-        let parsed = (text.len() <= bytes_max).then(|| T::try_from(text).ok()).flatten();
+    fn parsed<'a, T: TryFrom<&'a str>>(
+        text: &'a str,
+        bytes_max: usize,
+        what: &str,
+    ) -> Result<T, Fault> {
+        let parsed = (text.len() <= bytes_max)
+            .then(|| T::try_from(text).ok())
+            .flatten();
         parsed.ok_or_else(|| Fault::Invalid(format!("{what} cannot be sent")))
     }
     let mut head = Request::new(());
@@ -191,22 +231,42 @@ fn head(request: &wit::Request, encoding: Encoding) -> Result<Request<()>, Fault
     match request.body_length {
         Some(bytes) => drop(head.headers_mut().insert(CONTENT_LENGTH, bytes.into())),
         None if length(head.headers()).is_none_or(|bytes| bytes == 0) => {}
-        None => return Err(Fault::Invalid("there is no body of the Content-Length that it says".to_owned())),
+        None => {
+            return Err(Fault::Invalid(
+                "there is no body of the Content-Length that it says".to_owned(),
+            ));
+        }
     }
     *head.method_mut() = parsed::<Method>(&request.method, METHOD_BYTES_MAX, "its method")?;
     *head.uri_mut() = Uri::builder()
-        .scheme(if request.https { Scheme::HTTPS } else { Scheme::HTTP })
-        .authority(parsed::<Authority>(&request.authority, AUTHORITY_BYTES_MAX, "its host and port")?)
-        .path_and_query(parsed::<PathAndQuery>(&request.path, PATH_BYTES_MAX, "its path and query")?)
+        .scheme(if request.https {
+            Scheme::HTTPS
+        } else {
+            Scheme::HTTP
+        })
+        .authority(parsed::<Authority>(
+            &request.authority,
+            AUTHORITY_BYTES_MAX,
+            "its host and port",
+        )?)
+        .path_and_query(parsed::<PathAndQuery>(
+            &request.path,
+            PATH_BYTES_MAX,
+            "its path and query",
+        )?)
         .build()
         .map_err(|_| Fault::Invalid("the URL is not valid".to_owned()))?;
     Ok(head)
 }
 
 fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap, Fault> {
-    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len() + FIELD_BYTES).sum();
+    let bytes: usize = headers
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + FIELD_BYTES)
+        .sum();
     if bytes > FIELDS_BYTES_MAX {
-        let why = format!("its header fields count {bytes} bytes, expected at most {FIELDS_BYTES_MAX}");
+        let why =
+            format!("its header fields count {bytes} bytes, expected at most {FIELDS_BYTES_MAX}");
         return Err(Fault::Invalid(why));
     }
     // With room for the runner's own.
@@ -217,7 +277,9 @@ fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap,
             return Err(invalid());
         };
         if DEFAULT_FORBIDDEN_HEADERS.contains(&field) {
-            return Err(Fault::Invalid(format!("the header {name} is the runner's to say")));
+            return Err(Fault::Invalid(format!(
+                "the header {name} is the runner's to say"
+            )));
         }
         let is_length = field == CONTENT_LENGTH;
         let is_repeated = fields.append(field, value);
@@ -231,7 +293,10 @@ fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap,
 /// The fields of a response, without those that are about the connection.
 fn lines(headers: &HeaderMap, encoding: Encoding) -> String {
     let mut lines = String::with_capacity(256);
-    for (name, value) in headers.iter().filter(|(name, _)| !DEFAULT_FORBIDDEN_HEADERS.contains(name)) {
+    for (name, value) in headers
+        .iter()
+        .filter(|(name, _)| !DEFAULT_FORBIDDEN_HEADERS.contains(name))
+    {
         lines.extend([name.as_str(), ":", &encoding.text(value.as_bytes()), "\n"]);
     }
     lines
@@ -241,7 +306,8 @@ impl Encoding {
     fn value(self, text: &str) -> Option<HeaderValue> {
         match self {
             Self::Latin1 if !text.is_ascii() => {
-                let bytes: Option<Vec<u8>> = text.chars().map(|letter| letter.try_into().ok()).collect();
+                let bytes: Option<Vec<u8>> =
+                    text.chars().map(|letter| letter.try_into().ok()).collect();
                 bytes?.try_into().ok()
             }
             _ => text.as_bytes().try_into().ok(),
@@ -259,7 +325,10 @@ impl Encoding {
 /// A failure in the words that the guest gets. The job's log has the details.
 fn fault(error: &RequestError) -> Fault {
     let (kind, words): (fn(String) -> Fault, &str) = match &error.code {
-        Error::HttpRequestDenied => (Fault::Denied, "denied: the job's log says what its manifest lacks"),
+        Error::HttpRequestDenied => (
+            Fault::Denied,
+            "denied: the job's log says what its manifest lacks",
+        ),
         Error::InternalError(Some(why)) => (Fault::Limit, why),
         Error::ConnectionLimitReached => (Fault::Limit, "no connection was free in time"),
         Error::HttpRequestBodySize(_) => (Fault::Limit, "too many bytes sent"),
@@ -269,15 +338,21 @@ fn fault(error: &RequestError) -> Fault {
         Error::DnsError { .. } | Error::DestinationNotFound => {
             (Fault::Connection, "the name does not resolve")
         }
-        Error::DestinationUnavailable | Error::DestinationIpUnroutable => (Fault::Connection, "out of reach"),
+        Error::DestinationUnavailable | Error::DestinationIpUnroutable => {
+            (Fault::Connection, "out of reach")
+        }
         Error::ConnectionRefused => (Fault::Connection, "connection refused"),
         Error::ConnectionTerminated => (Fault::Connection, "the connection broke"),
-        Error::TlsCertificateError => {
-            (Fault::Connection, "its certificate is not one to be trusted for this name")
-        }
+        Error::TlsCertificateError => (
+            Fault::Connection,
+            "its certificate is not one to be trusted for this name",
+        ),
         Error::HttpRequestUriInvalid => (Fault::Invalid, "the URL is not valid"),
         Error::HttpRequestMethodInvalid => (Fault::Invalid, "the method is not allowed"),
-        Error::ConfigurationError => (Fault::Invalid, "it cannot be sent as it is: the job's log says why"),
+        Error::ConfigurationError => (
+            Fault::Invalid,
+            "it cannot be sent as it is: the job's log says why",
+        ),
         Error::HttpResponseIncomplete => (Fault::Response, "the response ends in the middle"),
         Error::HttpResponseHeaderSectionSize(_) => {
             (Fault::Response, "the response's header fields are too many")

@@ -66,7 +66,9 @@ impl Target {
             _ => return Err("the scheme is http or https".to_owned()),
         };
         if authority.contains('@') {
-            return Err("a URL has no user name and no password: put credentials into a header".to_owned());
+            return Err(
+                "a URL has no user name and no password: put credentials into a header".to_owned(),
+            );
         }
         let (host, port) = split(authority)?;
         let host = match url::Host::parse(host) {
@@ -79,12 +81,21 @@ impl Target {
             Host::Name(name) => name.clone(),
             Host::Address(address) => address.to_string(),
         };
-        Ok(Self { scheme, host, port: port.unwrap_or(scheme.port()), host_text })
+        Ok(Self {
+            scheme,
+            host,
+            port: port.unwrap_or(scheme.port()),
+            host_text,
+        })
     }
 
     /// The target in the form of the grants.
     pub(super) fn origin(&self) -> Origin {
-        Origin { scheme: self.scheme, host: self.host_text.clone(), port: self.port }
+        Origin {
+            scheme: self.scheme,
+            host: self.host_text.clone(),
+            port: self.port,
+        }
     }
 
     pub(super) fn is_allowed(&self, grant: &HttpGrant) -> bool {
@@ -99,7 +110,11 @@ impl Target {
     /// The value of the Host header.
     pub(super) fn host_header(&self) -> String {
         let host = self.host.to_string();
-        if self.port == self.scheme.port() { host } else { format!("{host}:{}", self.port) }
+        if self.port == self.scheme.port() {
+            host
+        } else {
+            format!("{host}:{}", self.port)
+        }
     }
 }
 
@@ -111,7 +126,10 @@ fn no_port() -> String {
 /// The host (with its brackets) and port of an authority without user information.
 fn split(authority: &str) -> Result<(&str, Option<u16>), String> {
     let end = if authority.starts_with('[') {
-        authority.find(']').map(|at| at + 1).ok_or("its host lacks a ]")?
+        authority
+            .find(']')
+            .map(|at| at + 1)
+            .ok_or("its host lacks a ]")?
     } else {
         authority.find(':').unwrap_or(authority.len())
     };
@@ -132,7 +150,9 @@ fn checked_name(mut name: String) -> Result<String, String> {
     if name.ends_with('.') {
         name.pop();
     }
-    let labels_fit = name.split('.').all(|label| (1..=LABEL_BYTES_MAX).contains(&label.len()));
+    let labels_fit = name
+        .split('.')
+        .all(|label| (1..=LABEL_BYTES_MAX).contains(&label.len()));
     if labels_fit && name.len() <= NAME_BYTES_MAX {
         Ok(name)
     } else {
@@ -149,9 +169,15 @@ mod tests {
     }
 
     fn grant(allow: &[(Scheme, &str, u16)]) -> HttpGrant {
-        let origin =
-            |&(scheme, host, port): &(Scheme, &str, u16)| Origin { scheme, host: host.to_owned(), port };
-        HttpGrant { allow: allow.iter().map(origin).collect(), ..HttpGrant::default() }
+        let origin = |&(scheme, host, port): &(Scheme, &str, u16)| Origin {
+            scheme,
+            host: host.to_owned(),
+            port,
+        };
+        HttpGrant {
+            allow: allow.iter().map(origin).collect(),
+            ..HttpGrant::default()
+        }
     }
 
     fn allowed(grant: &HttpGrant, uri: &str) -> bool {
@@ -228,7 +254,11 @@ mod tests {
             "http://[::ffff:7f00:1]/",
         ] {
             let target = target(uri).unwrap();
-            assert_eq!(target.host, Host::Address("127.0.0.1".parse().unwrap()), "{uri}");
+            assert_eq!(
+                target.host,
+                Host::Address("127.0.0.1".parse().unwrap()),
+                "{uri}"
+            );
             assert!(target.is_allowed(&grant), "{uri}");
             assert_eq!(target.host_header(), "127.0.0.1", "{uri}");
         }
@@ -238,12 +268,18 @@ mod tests {
     #[test]
     fn an_ipv6_address_has_one_text() {
         let grant = grant(&[(Scheme::Http, "2001:db8::1", 8080)]);
-        for uri in ["http://[2001:db8::1]:8080/", "http://[2001:DB8:0:0:0::1]:8080/"] {
+        for uri in [
+            "http://[2001:db8::1]:8080/",
+            "http://[2001:DB8:0:0:0::1]:8080/",
+        ] {
             assert!(allowed(&grant, uri), "{uri}");
             assert_eq!(target(uri).unwrap().host_header(), "[2001:db8::1]:8080");
         }
         let other_text = super::tests::grant(&[(Scheme::Http, "2001:DB8:0::1", 8080)]);
-        assert!(allowed(&other_text, "http://[2001:db8::1]:8080/"), "also where the grant has another");
+        assert!(
+            allowed(&other_text, "http://[2001:db8::1]:8080/"),
+            "also where the grant has another"
+        );
         assert!(target("http://[fe80::1%25eth0]/").is_err(), "no zones");
         assert!(target("http://[::1/").is_err());
         assert!(target("http://[::1]x:80/").is_err());
@@ -251,11 +287,20 @@ mod tests {
 
     #[test]
     fn a_star_stands_for_names_below_and_for_no_address() {
-        let grant = grant(&[(Scheme::Https, "*.example.com", 443), (Scheme::Http, "*.0.0.1", 80)]);
-        assert!(allowed(&grant, "https://a.example.com/") && allowed(&grant, "https://a.b.example.com/"));
-        for uri in
-            ["https://example.com/", "https://.example.com/", "https://evilexample.com/", "http://127.0.0.1/"]
-        {
+        let grant = grant(&[
+            (Scheme::Https, "*.example.com", 443),
+            (Scheme::Http, "*.0.0.1", 80),
+        ]);
+        assert!(
+            allowed(&grant, "https://a.example.com/")
+                && allowed(&grant, "https://a.b.example.com/")
+        );
+        for uri in [
+            "https://example.com/",
+            "https://.example.com/",
+            "https://evilexample.com/",
+            "http://127.0.0.1/",
+        ] {
             assert!(!allowed(&grant, uri), "{uri}");
         }
     }
@@ -265,8 +310,15 @@ mod tests {
         let grant = grant(&[(Scheme::Https, "xn--bcher-kva.example", 443)]);
         assert!(allowed(&grant, "https://xn--bcher-kva.example/"));
         assert!(allowed(&grant, "https://XN--BCHER-KVA.Example/"));
-        for uri in ["https://bucher.example/", "https://bücher.example/", "https://b%C3%BCcher.example/"] {
-            assert!(!allowed(&grant, uri), "{uri}: no URI has other characters in its host");
+        for uri in [
+            "https://bucher.example/",
+            "https://bücher.example/",
+            "https://b%C3%BCcher.example/",
+        ] {
+            assert!(
+                !allowed(&grant, uri),
+                "{uri}: no URI has other characters in its host"
+            );
         }
     }
 
@@ -283,10 +335,16 @@ mod tests {
             "https://user:0/",
         ] {
             let said = said(uri);
-            assert!(!said.contains("hunter2") && !said.contains("2222222"), "{uri}: {said}");
+            assert!(
+                !said.contains("hunter2") && !said.contains("2222222"),
+                "{uri}: {said}"
+            );
         }
         let long = said(&format!("https://{}/", "a".repeat(513)));
-        assert_eq!(long, "its host and port have 513 bytes, expected at most 512");
+        assert_eq!(
+            long,
+            "its host and port have 513 bytes, expected at most 512"
+        );
         assert!(!said(&format!("https://{}/", "a".repeat(512))).contains("expected at most"));
     }
 }

@@ -45,15 +45,24 @@ fn calls_of(
     port: u16,
     change: impl FnOnce(&mut HttpGrant),
 ) -> Arc<JobRequests> {
-    let origin = Origin { scheme: Scheme::Http, host: "127.0.0.1".to_owned(), port };
+    let origin = Origin {
+        scheme: Scheme::Http,
+        host: "127.0.0.1".to_owned(),
+        port,
+    };
     let mut http = HttpGrant {
         allow: vec![origin],
         private: vec!["127.0.0.0/8".parse().unwrap()],
         ..HttpGrant::default()
     };
     change(&mut http);
-    let access =
-        HostAccess { grants: Arc::new(Grants { http, ..Grants::default() }), ..HostAccess::default() };
+    let access = HostAccess {
+        grants: Arc::new(Grants {
+            http,
+            ..Grants::default()
+        }),
+        ..HostAccess::default()
+    };
     let deadline = clock::monotonic() + Duration::from_secs(60);
     let (client, log) = (Arc::new(Client::new(None)), Arc::new(JobLog::new(64 << 10)));
     Arc::new(JobRequests::new(
@@ -69,16 +78,25 @@ fn ask(calls: &Arc<JobRequests>, port: u16, body: WasiBody) -> oneshot::Receiver
     ask_at(calls, "POST", &format!("http://127.0.0.1:{port}/"), body)
 }
 
-fn ask_at(calls: &Arc<JobRequests>, method: &str, url: &str, body: WasiBody) -> oneshot::Receiver<Answer> {
+fn ask_at(
+    calls: &Arc<JobRequests>,
+    method: &str,
+    url: &str,
+    body: WasiBody,
+) -> oneshot::Receiver<Answer> {
     let request = Request::builder().method(method).uri(url);
-    let request = request.body(Outgoing::new(body, Handle::current())).unwrap();
+    let request = request
+        .body(Outgoing::new(body, Handle::current()))
+        .unwrap();
     let (answered, answer) = oneshot::channel();
     tokio::spawn(pass_on(Arc::clone(calls), request, None, answered));
     answer
 }
 
 fn nothing() -> WasiBody {
-    Empty::<Bytes>::new().map_err(|never| match never {}).boxed_unsync()
+    Empty::<Bytes>::new()
+        .map_err(|never| match never {})
+        .boxed_unsync()
 }
 
 /// Reads a request's head, and returns it in lower case.
@@ -98,18 +116,25 @@ async fn a_connection_beyond_the_limit_waits_until_another_is_closed() {
     let (mut one, _) = listener.accept().await.unwrap();
     let second = ask(&calls, port, nothing());
     head(&mut one).await;
-    one.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na").await.unwrap();
+    one.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na")
+        .await
+        .unwrap();
     let first = first.await.unwrap().unwrap();
     // The first response's head has arrived but its body hasn't, so its connection still counts.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
     let waiting = tokio::time::timeout(Duration::from_millis(50), listener.accept());
-    assert!(waiting.await.is_err(), "a second connection beside the first");
+    assert!(
+        waiting.await.is_err(),
+        "a second connection beside the first"
+    );
     drop(first);
     let (mut two, _) = listener.accept().await.unwrap();
     head(&mut two).await;
-    two.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    two.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        .await
+        .unwrap();
     assert_eq!(second.await.unwrap().unwrap().status(), 204);
 }
 
@@ -128,7 +153,10 @@ async fn a_turn_that_never_comes_is_said_when_the_job_s_time_is_up() {
     ));
     let turn = calls.connection().await.ok().expect("free");
     let answer = ask(&calls, port, nothing()).await.unwrap();
-    assert!(matches!(answer, Err(Error::ConnectionLimitReached)), "{answer:?}");
+    assert!(
+        matches!(answer, Err(Error::ConnectionLimitReached)),
+        "{answer:?}"
+    );
     assert!(log.text().contains("1 connections"), "{}", log.text());
     drop((turn, listener));
 }
@@ -160,7 +188,9 @@ async fn a_body_that_nobody_wants_is_taken_all_the_same() {
     let (listener, port) = listener().await;
     // Denied.
     let (mut host, body) = written();
-    let denied = ask(&calls(port, |grant| grant.allow.clear()), port, body).await.unwrap();
+    let denied = ask(&calls(port, |grant| grant.allow.clear()), port, body)
+        .await
+        .unwrap();
     assert!(matches!(denied, Err(Error::HttpRequestDenied)));
     write_all(&mut host, 100).await;
     // Nothing listens on the port.
@@ -178,26 +208,41 @@ async fn an_answer_before_the_end_of_the_request_is_one() {
     let answer = ask(&calls(port, |_| {}), port, body);
     let (mut stream, _) = listener.accept().await.unwrap();
     head(&mut stream).await;
-    stream.write_all(b"HTTP/1.1 413 Too Large\r\nContent-Length: 2\r\n\r\nno").await.unwrap();
+    stream
+        .write_all(b"HTTP/1.1 413 Too Large\r\nContent-Length: 2\r\n\r\nno")
+        .await
+        .unwrap();
     let response = answer.await.unwrap().unwrap();
     assert_eq!(response.status(), 413);
-    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "no");
+    assert_eq!(
+        response.into_body().collect().await.unwrap().to_bytes(),
+        "no"
+    );
     write_all(&mut host, 100).await;
 }
 
 /// The framing headers of a request head.
 fn framing(head: &str) -> Vec<&str> {
-    let frames = |line: &&str| line.starts_with("content-length") || line.starts_with("transfer-encoding");
+    let frames =
+        |line: &&str| line.starts_with("content-length") || line.starts_with("transfer-encoding");
     head.lines().filter(frames).collect()
 }
 
 /// The head of a request with this method and body, as the server gets it; the answer is 204.
 async fn head_of(method: &str, body: WasiBody) -> String {
     let (listener, port) = listener().await;
-    let answer = ask_at(&calls(port, |_| {}), method, &format!("http://127.0.0.1:{port}/"), body);
+    let answer = ask_at(
+        &calls(port, |_| {}),
+        method,
+        &format!("http://127.0.0.1:{port}/"),
+        body,
+    );
     let (mut stream, _) = listener.accept().await.unwrap();
     let head = head(&mut stream).await;
-    stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        .await
+        .unwrap();
     assert_eq!(answer.await.unwrap().unwrap().status(), 204);
     head
 }
@@ -205,7 +250,11 @@ async fn head_of(method: &str, body: WasiBody) -> String {
 #[tokio::test]
 async fn methods_that_mostly_have_a_body_say_when_they_have_none() {
     for method in ["POST", "PUT", "PATCH"] {
-        assert_eq!(framing(&head_of(method, nothing()).await), ["content-length: 0"], "{method}");
+        assert_eq!(
+            framing(&head_of(method, nothing()).await),
+            ["content-length: 0"],
+            "{method}"
+        );
         let (host, body) = written();
         host.finish(None).unwrap();
         assert_eq!(
@@ -215,7 +264,11 @@ async fn methods_that_mostly_have_a_body_say_when_they_have_none() {
         );
     }
     for method in ["GET", "HEAD", "DELETE", "OPTIONS"] {
-        assert_eq!(framing(&head_of(method, nothing()).await), [""; 0], "{method}");
+        assert_eq!(
+            framing(&head_of(method, nothing()).await),
+            [""; 0],
+            "{method}"
+        );
     }
 }
 
@@ -224,17 +277,33 @@ async fn a_body_of_unknown_length_arrives_whatever_the_method() {
     for method in ["GET", "HEAD", "DELETE", "POST"] {
         let (listener, port) = listener().await;
         let (mut host, body) = written();
-        let answer = ask_at(&calls(port, |_| {}), method, &format!("http://127.0.0.1:{port}/"), body);
+        let answer = ask_at(
+            &calls(port, |_| {}),
+            method,
+            &format!("http://127.0.0.1:{port}/"),
+            body,
+        );
         write_all(&mut host, 2).await;
         host.finish(None).unwrap();
         let (mut stream, _) = listener.accept().await.unwrap();
-        assert_eq!(framing(&head(&mut stream).await), ["transfer-encoding: chunked"], "{method}");
+        assert_eq!(
+            framing(&head(&mut stream).await),
+            ["transfer-encoding: chunked"],
+            "{method}"
+        );
         let mut sent = Vec::new();
         while !sent.ends_with(b"\r\n0\r\n\r\n") {
             sent.push(stream.read_u8().await.unwrap());
         }
-        assert_eq!(sent.iter().filter(|byte| **byte == b'x').count(), 2_048, "{method}");
-        stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+        assert_eq!(
+            sent.iter().filter(|byte| **byte == b'x').count(),
+            2_048,
+            "{method}"
+        );
+        stream
+            .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+            .await
+            .unwrap();
         assert_eq!(answer.await.unwrap().unwrap().status(), 204);
     }
 }
@@ -246,7 +315,11 @@ async fn a_get_whose_body_stays_empty_is_an_ordinary_one() {
     assert_eq!(framing(&head_of("GET", body).await), [""; 0]);
     let (host, body) = written();
     host.abort();
-    assert_eq!(framing(&head_of("GET", body).await), [""; 0], "dropped without a word");
+    assert_eq!(
+        framing(&head_of("GET", body).await),
+        [""; 0],
+        "dropped without a word"
+    );
 }
 
 #[tokio::test]
@@ -257,11 +330,18 @@ async fn a_get_is_an_ordinary_one_while_the_guest_keeps_its_body_open_and_a_late
     let answer = ask_at(&calls, "GET", &format!("http://127.0.0.1:{port}/"), body);
     let (mut stream, _) = listener.accept().await.unwrap();
     assert_eq!(framing(&head(&mut stream).await), [""; 0]);
-    stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        .await
+        .unwrap();
     assert_eq!(answer.await.unwrap().unwrap().status(), 204);
     assert_eq!(calls.log().text(), "");
     write_all(&mut host, 1).await;
-    while !calls.log().text().contains("the body of a GET has to begin within 250 ms") {
+    while !calls
+        .log()
+        .text()
+        .contains("the body of a GET has to begin within 250 ms")
+    {
         tokio::task::yield_now().await;
     }
 }
@@ -271,12 +351,20 @@ async fn a_post_whose_body_is_dropped_unfinished_is_never_a_whole_one() {
     let (listener, port) = listener().await;
     let (host, body) = written();
     host.abort();
-    let answer = ask_at(&calls(port, |_| {}), "POST", &format!("http://127.0.0.1:{port}/"), body);
+    let answer = ask_at(
+        &calls(port, |_| {}),
+        "POST",
+        &format!("http://127.0.0.1:{port}/"),
+        body,
+    );
     let (mut stream, _) = listener.accept().await.unwrap();
     let mut sent = Vec::new();
     stream.read_to_end(&mut sent).await.unwrap();
     let sent = String::from_utf8(sent).unwrap();
-    assert!(!sent.contains("content-length") && !sent.ends_with("0\r\n\r\n"), "{sent}");
+    assert!(
+        !sent.contains("content-length") && !sent.ends_with("0\r\n\r\n"),
+        "{sent}"
+    );
     answer.await.unwrap().unwrap_err();
 }
 
@@ -294,17 +382,23 @@ async fn a_guest_that_loses_interest_closes_the_connection() {
 async fn what_is_written_in_two_ways_is_refused() {
     let (listener, port) = listener().await;
     let calls = calls(port, |_| {});
-    for headers in
-        [&[("content-length", "1"), ("content-length", "2")][..], &[("transfer-encoding", "chunked")]]
-    {
+    for headers in [
+        &[("content-length", "1"), ("content-length", "2")][..],
+        &[("transfer-encoding", "chunked")],
+    ] {
         let mut request = Request::builder().uri(format!("http://127.0.0.1:{port}/"));
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let request = request.body(Outgoing::new(nothing(), Handle::current())).unwrap();
+        let request = request
+            .body(Outgoing::new(nothing(), Handle::current()))
+            .unwrap();
         let (answered, answer) = oneshot::channel();
         pass_on(Arc::clone(&calls), request, None, answered).await;
-        assert!(matches!(answer.await.unwrap(), Err(Error::HttpProtocolError)));
+        assert!(matches!(
+            answer.await.unwrap(),
+            Err(Error::HttpProtocolError)
+        ));
     }
     drop(listener);
 }
@@ -314,14 +408,38 @@ fn the_smallest_time_out_counts_and_none_is_nothing() {
     let calls = calls(1, |grant| grant.timeout_ms = 5_000);
     let asked = |ms: Option<u64>| {
         let span = ms.map(Duration::from_millis);
-        let options =
-            RequestOptions { connect_timeout: span, first_byte_timeout: span, between_bytes_timeout: None };
+        let options = RequestOptions {
+            connect_timeout: span,
+            first_byte_timeout: span,
+            between_bytes_timeout: None,
+        };
         calls.times(Some(options)).map_err(|fault| fault.why)
     };
     let five = Duration::from_secs(5);
     let small = Duration::from_secs(1);
-    assert_eq!(asked(Some(1_000)), Ok(Times { connect: small, first_byte: small, between_bytes: five }));
-    assert_eq!(asked(Some(600_000)), Ok(Times { connect: five, first_byte: five, between_bytes: five }));
-    assert_eq!(asked(None), Ok(Times { connect: five, first_byte: five, between_bytes: five }));
+    assert_eq!(
+        asked(Some(1_000)),
+        Ok(Times {
+            connect: small,
+            first_byte: small,
+            between_bytes: five
+        })
+    );
+    assert_eq!(
+        asked(Some(600_000)),
+        Ok(Times {
+            connect: five,
+            first_byte: five,
+            between_bytes: five
+        })
+    );
+    assert_eq!(
+        asked(None),
+        Ok(Times {
+            connect: five,
+            first_byte: five,
+            between_bytes: five
+        })
+    );
     assert!(asked(Some(0)).unwrap_err().contains("timeout of 0"));
 }

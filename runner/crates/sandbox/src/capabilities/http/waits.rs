@@ -26,11 +26,18 @@ pub(crate) struct WaitLog {
 
 impl WaitLog {
     pub(crate) fn replay(known: Vec<RecordedWait>) -> Self {
-        Self { ended: Vec::new(), known: Some(known.into_iter()) }
+        Self {
+            ended: Vec::new(),
+            known: Some(known.into_iter()),
+        }
     }
 
     /// Follows the journal until the first wait that doesn't fit it: another version may wait for other things.
-    pub(super) fn next_turn(&mut self, timeout_ms: Option<u64>, is_running: impl Fn(u32) -> bool) -> Turn {
+    pub(super) fn next_turn(
+        &mut self,
+        timeout_ms: Option<u64>,
+        is_running: impl Fn(u32) -> bool,
+    ) -> Turn {
         match self.known.as_mut().and_then(Iterator::next) {
             Some(RecordedWait(ms, number)) if ms == timeout_ms && number.is_none_or(is_running) => {
                 number.map_or(Turn::Nothing, Turn::Request)
@@ -65,11 +72,18 @@ mod tests {
     #[test]
     fn a_replay_follows_the_stored_order_until_it_waits_differently() {
         let turns = |timeouts: [Option<u64>; 3], running: u32| {
-            let mut log = WaitLog::replay(serde_json::from_str("[[5,null],[null,2],[null,2]]").unwrap());
+            let mut log =
+                WaitLog::replay(serde_json::from_str("[[5,null],[null,2],[null,2]]").unwrap());
             timeouts.map(|ms| log.next_turn(ms, |number| number == running))
         };
-        assert_eq!(turns([Some(5), None, None], 2), [Turn::Nothing, Turn::Request(2), Turn::Request(2)]);
-        assert_eq!(turns([Some(5), None, None], 1), [Turn::Nothing, Turn::Any, Turn::Any]);
+        assert_eq!(
+            turns([Some(5), None, None], 2),
+            [Turn::Nothing, Turn::Request(2), Turn::Request(2)]
+        );
+        assert_eq!(
+            turns([Some(5), None, None], 1),
+            [Turn::Nothing, Turn::Any, Turn::Any]
+        );
         assert_eq!(turns([Some(900), None, None], 2), [Turn::Any; 3]);
     }
 }

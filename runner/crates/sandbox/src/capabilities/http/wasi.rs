@@ -7,8 +7,12 @@ use tokio::sync::oneshot;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, Resource, ResourceType};
 use wasmtime_wasi::p2::DynPollable;
-use wasmtime_wasi_http::p2::bindings::http::types::{self, ErrorCode, HostOutgoingRequest as _, Method};
-use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtxView, WasiHttpHooks, WasiHttpView};
+use wasmtime_wasi_http::p2::bindings::http::types::{
+    self, ErrorCode, HostOutgoingRequest as _, Method,
+};
+use wasmtime_wasi_http::{
+    Error, RequestOptions, WasiBody, WasiHttpCtxView, WasiHttpHooks, WasiHttpView,
+};
 
 use crate::attempt::guest::GuestState;
 use crate::capabilities::Linkers;
@@ -119,12 +123,16 @@ pub(super) async fn pass_on(
 
 /// Replaces some functions of wasmtime-wasi-http, and those by which a guest waits for a body.
 fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
-    linker.instance(STREAMS)?.func_wrap("[method]input-stream.subscribe", |mut store, (stream,)| {
-        Ok((store.data_mut().subscribe(stream)?,))
-    })?;
-    linker.instance(POLL)?.resource("pollable", ResourceType::host::<DynPollable>(), |mut store, rep| {
-        store.data_mut().drop_pollable(rep)
-    })?;
+    linker
+        .instance(STREAMS)?
+        .func_wrap("[method]input-stream.subscribe", |mut store, (stream,)| {
+            Ok((store.data_mut().subscribe(stream)?,))
+        })?;
+    linker.instance(POLL)?.resource(
+        "pollable",
+        ResourceType::host::<DynPollable>(),
+        |mut store, rep| store.data_mut().drop_pollable(rep),
+    )?;
     let mut types = linker.instance(TYPES)?;
     // The library's version downcasts to a type that our bodies don't fail with, so it never finds a code. A guest
     // couldn't distinguish an oversized response from a truncated one.
@@ -133,10 +141,16 @@ fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     // a request needs no grant until it is sent. Schemes have at most 64 bytes in any case.
     types.func_wrap("[method]outgoing-request.set-method", set_method)?;
     let texts: [(_, _, Setter); 2] = [
-        ("set-authority", AUTHORITY_BYTES_MAX, |view, request, text| view.set_authority(request, text)),
-        ("set-path-with-query", PATH_BYTES_MAX, |view, request, text| {
-            view.set_path_with_query(request, text)
-        }),
+        (
+            "set-authority",
+            AUTHORITY_BYTES_MAX,
+            |view, request, text| view.set_authority(request, text),
+        ),
+        (
+            "set-path-with-query",
+            PATH_BYTES_MAX,
+            |view, request, text| view.set_path_with_query(request, text),
+        ),
     ];
     for (name, bytes_max, set) in texts {
         let set = move |mut store: StoreContextMut<'_, GuestState>,
@@ -153,7 +167,8 @@ fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
 
 type Request = Resource<types::OutgoingRequest>;
 /// Sets a string field of a request. Returns whether the value was accepted.
-type Setter = fn(&mut WasiHttpCtxView<'_>, Request, Option<String>) -> wasmtime::Result<Result<(), ()>>;
+type Setter =
+    fn(&mut WasiHttpCtxView<'_>, Request, Option<String>) -> wasmtime::Result<Result<(), ()>>;
 
 fn set_method(
     mut store: StoreContextMut<'_, GuestState>,

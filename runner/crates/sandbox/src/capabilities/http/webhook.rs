@@ -60,10 +60,13 @@ impl WebhookUrl {
     /// # Errors
     /// What is wrong with it. The message doesn't quote the URL, which may contain a token.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("expected a URL such as \"https://shop.example.com/jobs\": {why}");
+        let wrong =
+            |why: &str| format!("expected a URL such as \"https://shop.example.com/jobs\": {why}");
         let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
         if text.len() > PATH_BYTES_MAX || !text.bytes().all(is_plain) {
-            return Err(wrong("it may have 16 KiB; percent-encode spaces, # and characters beyond ASCII"));
+            return Err(wrong(
+                "it may have 16 KiB; percent-encode spaces, # and characters beyond ASCII",
+            ));
         }
         let uri: Uri = text.parse().map_err(|error| wrong(&format!("{error}")))?;
         let origin = Target::of(&uri).map_err(|why| wrong(&why))?.origin();
@@ -75,20 +78,29 @@ impl WebhookUrl {
 
     /// Whether its host is an address that this grant doesn't reach. A name is checked only at each request.
     pub fn is_ruled_out(&self, http: &HttpGrant) -> bool {
-        let private = if http.reaches_private(&self.origin) { &http.private[..] } else { &[] };
-        self.origin.host.parse().is_ok_and(|host| address::refused(host, private).is_some())
+        let private = if http.reaches_private(&self.origin) {
+            &http.private[..]
+        } else {
+            &[]
+        };
+        self.origin
+            .host
+            .parse()
+            .is_ok_and(|host| address::refused(host, private).is_some())
     }
 
     /// The long values of its query as secrets for the scrubber, because they may be tokens. Short ones may be ordinary words.
     pub(crate) fn tokens(&self) -> impl Iterator<Item = SecretGrant> {
         let pairs = self.uri.query().unwrap_or_default().split('&');
         let values = pairs.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
-        values.filter(|value| value.len() >= TOKEN_BYTES_MIN).map(|value| SecretGrant {
-            name: "webhook.url".to_owned(),
-            value: SecretText(value.to_owned()),
-            readable: false,
-            injections: Vec::new(),
-        })
+        values
+            .filter(|value| value.len() >= TOKEN_BYTES_MIN)
+            .map(|value| SecretGrant {
+                name: "webhook.url".to_owned(),
+                value: SecretText(value.to_owned()),
+                readable: false,
+                injections: Vec::new(),
+            })
     }
 }
 
@@ -136,7 +148,10 @@ impl WebhookGrant {
                  `echo whsec_$(openssl rand -base64 32)`"
             )
         };
-        let text = secret.0.strip_prefix("whsec_").ok_or_else(|| wrong("a secret without whsec_"))?;
+        let text = secret
+            .0
+            .strip_prefix("whsec_")
+            .ok_or_else(|| wrong("a secret without whsec_"))?;
         let key = BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('='));
         match key.map_err(|_| wrong("other text after whsec_"))? {
             key if key.len() < KEY_BYTES_MIN => Err(wrong("a shorter key")),
@@ -152,8 +167,16 @@ impl WebhookGrant {
             mac.update(body);
             format!("v1,{}", BASE64_STANDARD.encode(mac.sign()))
         };
-        let all: Vec<String> = self.secrets.iter().flat_map(Self::key).map(signed).collect();
-        Signature { seconds, list: all.join(" ") }
+        let all: Vec<String> = self
+            .secrets
+            .iter()
+            .flat_map(Self::key)
+            .map(signed)
+            .collect();
+        Signature {
+            seconds,
+            list: all.join(" "),
+        }
     }
 }
 
@@ -167,7 +190,10 @@ pub(super) struct Signature {
 impl Signature {
     /// Also adds the deadline of a request that is sent now.
     pub(super) fn add_to(self, headers: &mut HeaderMap, timeout: Duration) {
-        headers.insert("hourhand-deadline", (clock::wall_ms() + timeout.as_millis() as u64).into());
+        headers.insert(
+            "hourhand-deadline",
+            (clock::wall_ms() + timeout.as_millis() as u64).into(),
+        );
         headers.insert("webhook-timestamp", self.seconds.into());
         if let Ok(list) = HeaderValue::try_from(self.list) {
             headers.insert("webhook-signature", list);
@@ -210,11 +236,17 @@ impl Post<'_> {
             .header(CONTENT_LENGTH, self.body.len())
             .header("webhook-id", self.id)
             .extension(self.to.signature(self.id, &self.body));
-        let further = self.to.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let further = self
+            .to
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()));
         for (name, value) in further.chain(self.traceparent.map(|value| ("traceparent", value))) {
             request = request.header(name, value.as_bytes());
         }
-        let body = Full::new(self.body).map_err(|never| match never {}).boxed_unsync();
+        let body = Full::new(self.body)
+            .map_err(|never| match never {})
+            .boxed_unsync();
         let request = request.body(Outgoing::new(body, io))?;
         let options = RequestOptions {
             connect_timeout: Some(CONNECT_WITHIN),
@@ -238,22 +270,32 @@ impl Post<'_> {
                 // The job's timeout has the same reason as that of a module. `http_limits` may have a shorter one.
                 let is_the_jobs = self.timeout <= Duration::from_millis(job.grant().timeout_ms);
                 return match delivery {
-                    Some(Delivery::TimedOut) if is_the_jobs => Err(wasmtime::Trap::Interrupt.into()),
+                    Some(Delivery::TimedOut) if is_the_jobs => {
+                        Err(wasmtime::Trap::Interrupt.into())
+                    }
                     _ => Ok(Err(error.why)),
                 };
             }
         };
         let mut bytes = Vec::new();
-        let read =
-            tokio::time::timeout(job.remaining().min(self.timeout), read(&mut body, &mut bytes, bytes_max))
-                .await;
-        let cut = read.unwrap_or_else(|_| Err("it did not end within the job's timeout".to_owned())).err();
+        let read = tokio::time::timeout(
+            job.remaining().min(self.timeout),
+            read(&mut body, &mut bytes, bytes_max),
+        )
+        .await;
+        let cut = read
+            .unwrap_or_else(|_| Err("it did not end within the job's timeout".to_owned()))
+            .err();
         body.leave();
         Ok(Ok(Response::from_parts(head, Received { bytes, cut })))
     }
 }
 
-async fn read(body: &mut ResponseBody, bytes: &mut Vec<u8>, bytes_max: usize) -> Result<(), String> {
+async fn read(
+    body: &mut ResponseBody,
+    bytes: &mut Vec<u8>,
+    bytes_max: usize,
+) -> Result<(), String> {
     while let Some(frame) = body.frame().await.map_err(|error| error.why)? {
         bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
         if bytes.len() > bytes_max {

@@ -54,7 +54,10 @@ impl EnqueueRule {
     /// Reads it from `[ceiling.allow]`, where an empty list allows no jobs at all.
     pub fn of_ceiling(allow: &Keys<'_>) -> Self {
         let read = |item: Item<'_>| match item.is_empty_list() {
-            true => Some(Self { kinds: Some(Vec::new()), ..Self::default() }),
+            true => Some(Self {
+                kinds: Some(Vec::new()),
+                ..Self::default()
+            }),
             false => Self::read(item),
         };
         allow.take("enqueue", read).unwrap_or_default()
@@ -63,7 +66,10 @@ impl EnqueueRule {
     /// A list of kinds, or a table with kinds, jobs and depth.
     fn read(item: Item<'_>) -> Option<Self> {
         if !item.is_table() {
-            return Some(Self { kinds: kind_patterns(item), ..Self::default() });
+            return Some(Self {
+                kinds: kind_patterns(item),
+                ..Self::default()
+            });
         }
         let keys = item.keys("a table")?;
         let rule = Self {
@@ -74,7 +80,9 @@ impl EnqueueRule {
         let has_kinds = keys.item("kinds").is_some();
         keys.end();
         if !has_kinds {
-            return item.wrong("expected kinds, a list such as [\"order_notify\", \"report_*\"], got none");
+            return item.wrong(
+                "expected kinds, a list such as [\"order_notify\", \"report_*\"], got none",
+            );
         }
         Some(rule)
     }
@@ -86,10 +94,14 @@ impl EnqueueRule {
         asked: Option<&[String]>,
         narrowing: &mut Narrowing<'_>,
     ) -> Option<EnqueueGrant> {
-        let (granted, allowed) = (self.kinds.as_deref().unwrap_or_default(), ceiling.kinds.as_deref());
+        let (granted, allowed) = (
+            self.kinds.as_deref().unwrap_or_default(),
+            ceiling.kinds.as_deref(),
+        );
         let covers = |a: &String, b: &String| kind_covers(a, b);
-        let kinds =
-            narrowing.entries("enqueue", granted, allowed, asked, covers, |kind| format!("enqueuing {kind}"));
+        let kinds = narrowing.entries("enqueue", granted, allowed, asked, covers, |kind| {
+            format!("enqueuing {kind}")
+        });
         if kinds.is_empty() {
             return None;
         }
@@ -97,16 +109,22 @@ impl EnqueueRule {
         Some(EnqueueGrant {
             kinds,
             jobs_max: jobs.min(CHILDREN_MAX as u32),
-            depth_max: narrowing.count("allow.enqueue.depth", self.depth, DEPTH_DEFAULT, ceiling.depth),
+            depth_max: narrowing.count(
+                "allow.enqueue.depth",
+                self.depth,
+                DEPTH_DEFAULT,
+                ceiling.depth,
+            ),
         })
     }
 }
 
 /// Reads a list of kinds, each a name or `prefix*`.
 pub fn kind_patterns(item: Item<'_>) -> Option<Vec<String>> {
-    let kinds = item.list("a list of kinds such as [\"order_notify\", \"report_*\"]", |entry| {
-        entry.parsed("a kind in quotes, or a beginning and a star", kind_pattern)
-    })?;
+    let kinds = item.list(
+        "a list of kinds such as [\"order_notify\", \"report_*\"]",
+        |entry| entry.parsed("a kind in quotes, or a beginning and a star", kind_pattern),
+    )?;
     if kinds.is_empty() {
         return item.wrong("expected one kind or more, got an empty list");
     }

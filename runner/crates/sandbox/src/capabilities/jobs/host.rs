@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use hourhand_core::clock;
-use hourhand_core::effects::{CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MAX, META_DEPTH, META_PARENT};
+use hourhand_core::effects::{
+    CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MAX, META_DEPTH, META_PARENT,
+};
 use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority, reserved};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::capped;
@@ -23,7 +25,17 @@ use crate::grants::Grants;
 /// The maximum length of a job's `source` field, in bytes: see [`NewJob::validate`].
 const SOURCE_BYTES_MAX: usize = 256;
 
-record!(jobs::NewJob { kind, queue, id, priority, due, max_attempts, timeout_ms, meta, payload });
+record!(jobs::NewJob {
+    kind,
+    queue,
+    id,
+    priority,
+    due,
+    max_attempts,
+    timeout_ms,
+    meta,
+    payload
+});
 variant!(jobs::Priority { High, Normal, Low });
 variant!(jobs::Due { In(ms), At(ms) });
 
@@ -31,9 +43,15 @@ pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
     linkers.add("jobs", "enqueue", enqueue)
 }
 
-pub(crate) async fn enqueue(guest: &mut GuestState, (job,): (jobs::NewJob,)) -> Result<String, Refusal> {
+pub(crate) async fn enqueue(
+    guest: &mut GuestState,
+    (job,): (jobs::NewJob,),
+) -> Result<String, Refusal> {
     let manifest = guest.manifest();
-    match (&mut guest.capabilities.jobs, &guest.capabilities.outside.grants.enqueue) {
+    match (
+        &mut guest.capabilities.jobs,
+        &guest.capabilities.outside.grants.enqueue,
+    ) {
         (Some(jobs), Some(grant)) => jobs.add(job, grant, &manifest),
         _ => {
             let kind = Name::new(&job.kind).map_err(|error| Refusal::Invalid(error.to_string()))?;
@@ -63,8 +81,10 @@ pub fn enqueued_again(
 }
 
 pub(crate) fn refusal_text(refusal: Refusal) -> String {
-    let (Refusal::Denied(why) | Refusal::Limit(why) | Refusal::Invalid(why) | Refusal::Unavailable(why)) =
-        refusal;
+    let (Refusal::Denied(why)
+    | Refusal::Limit(why)
+    | Refusal::Invalid(why)
+    | Refusal::Unavailable(why)) = refusal;
     why
 }
 
@@ -123,7 +143,12 @@ impl EnqueuedJobs {
             run_id: job.run_id.clone(),
             place: format!("{}/{}", job.queue, job.id),
             enqueued_by: reserved::value(&job.meta, META_PARENT).map(str::to_owned),
-            reserved: job.meta.iter().filter(|(key, _)| key.starts_with(reserved::PREFIX)).cloned().collect(),
+            reserved: job
+                .meta
+                .iter()
+                .filter(|(key, _)| key.starts_with(reserved::PREFIX))
+                .cloned()
+                .collect(),
             source: capped(format!("job:{}/{}", job.kind, job.id), SOURCE_BYTES_MAX),
             traceparent: job
                 .facts
@@ -132,7 +157,10 @@ impl EnqueuedJobs {
                 .find(|(name, _)| name == "traceparent")
                 .map(|(_, t)| t.clone()),
             // Programs that enqueue jobs may have put any value into this metadata.
-            depth: depths.filter_map(|(_, depth)| depth.parse().ok()).max().unwrap_or(0),
+            depth: depths
+                .filter_map(|(_, depth)| depth.parse().ok())
+                .max()
+                .unwrap_or(0),
             has_steps: job.steps.is_some(),
         };
         Self {
@@ -159,7 +187,10 @@ impl EnqueuedJobs {
         // An event gets its id from its run and its name.
         let has_id = job.id.is_some() || reserved::value(&job.meta, reserved::META_EVENT).is_none();
         let made = || self.made_id().map(|id| id.to_string());
-        let id = job.id.map_or_else(made, Ok).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let id = job
+            .id
+            .map_or_else(made, Ok)
+            .map_err(|error| Refusal::Invalid(error.to_string()))?;
         let queue = job.queue.unwrap_or_else(|| kind.to_string());
         // Check first whether the job is allowed, then whether it is valid.
         let place = format!("{queue}/{id}");
@@ -189,7 +220,9 @@ impl EnqueuedJobs {
             payload: Bytes::from(job.payload),
             max_attempts: job.max_attempts,
             timeout_ms: job.timeout_ms,
-            meta: self.meta_of_child(job.meta, depth).map_err(Refusal::Invalid)?,
+            meta: self
+                .meta_of_child(job.meta, depth)
+                .map_err(Refusal::Invalid)?,
             traceparent: self.parent.traceparent.clone(),
             source: self.parent.source.clone(),
             on_conflict: OnConflict::Keep,
@@ -214,8 +247,10 @@ impl EnqueuedJobs {
         }
         self.lanes.insert(lane);
         self.payload_bytes += child.payload.len();
-        let meta =
-            child.meta.iter().map(|(key, value)| key.len() + value.len() + size_of::<(String, String)>());
+        let meta = child
+            .meta
+            .iter()
+            .map(|(key, value)| key.len() + value.len() + size_of::<(String, String)>());
         self.other_bytes += size_of::<NewJob>() + meta.sum::<usize>();
         self.jobs.push(child);
         Ok(id.to_string())
@@ -227,7 +262,9 @@ impl EnqueuedJobs {
             return false;
         };
         let queue = self.parent.place.split('/').next();
-        self.jobs.iter().any(|job| job.key() == Some(Key::Ordering(key)) && queue == Some(job.queue.as_str()))
+        self.jobs
+            .iter()
+            .any(|job| job.key() == Some(Key::Ordering(key)) && queue == Some(job.queue.as_str()))
     }
 
     /// The host memory that the buffered jobs use, in bytes.
@@ -242,9 +279,18 @@ impl EnqueuedJobs {
     /// The chain depth of a new job with this `queue/id`. A job that reuses the id of the running job or of its parent
     /// replaces that job, so the depth stays the same.
     fn depth_of(&self, place: &str) -> u32 {
-        let Parent { place: own, enqueued_by, depth, .. } = &self.parent;
+        let Parent {
+            place: own,
+            enqueued_by,
+            depth,
+            ..
+        } = &self.parent;
         let goes_on = own == place || enqueued_by.as_deref() == Some(place);
-        if goes_on { *depth } else { depth.saturating_add(1) }
+        if goes_on {
+            *depth
+        } else {
+            depth.saturating_add(1)
+        }
     }
 
     fn check_room(
@@ -292,7 +338,12 @@ impl EnqueuedJobs {
         depth: u32,
     ) -> Result<Vec<(String, String)>, String> {
         let mut meta = given;
-        let own = [META_DEPTH, META_PARENT, reserved::META_RECEIPT, reserved::META_OUTBOX_ROW];
+        let own = [
+            META_DEPTH,
+            META_PARENT,
+            reserved::META_RECEIPT,
+            reserved::META_OUTBOX_ROW,
+        ];
         meta.retain(|(key, _)| !own.contains(&key.as_str()));
         reserved::accept_given(&mut meta, &self.parent.reserved)?;
         meta.push((META_DEPTH.to_owned(), depth.to_string()));
@@ -306,9 +357,9 @@ impl EnqueuedJobs {
 fn not_too_far(due: Due, now_ms: u64) -> Result<(), String> {
     const DAY_MS: u64 = 86_400_000;
     match due {
-        Due::At(ms) if ms > now_ms + DELAY_MS_MAX - DAY_MS => {
-            Err(format!("due time {ms} ms: expected at most 100 years ahead"))
-        }
+        Due::At(ms) if ms > now_ms + DELAY_MS_MAX - DAY_MS => Err(format!(
+            "due time {ms} ms: expected at most 100 years ahead"
+        )),
         _ => Ok(()),
     }
 }
@@ -316,11 +367,20 @@ fn not_too_far(due: Due, now_ms: u64) -> Result<(), String> {
 /// The denial for an ungranted kind. It names the manifest line that would grant the kind.
 fn not_granted(kind: &Name, grant: Option<&EnqueueGrant>, manifest: &str) -> Refusal {
     const SHOWN: usize = 10;
-    let granted = grant.map(|grant| grant.kinds.as_slice()).unwrap_or_default();
-    let mut kinds: Vec<String> = granted.iter().take(SHOWN).map(|kind| format!("{kind:?}")).collect();
+    let granted = grant
+        .map(|grant| grant.kinds.as_slice())
+        .unwrap_or_default();
+    let mut kinds: Vec<String> = granted
+        .iter()
+        .take(SHOWN)
+        .map(|kind| format!("{kind:?}"))
+        .collect();
     if granted.len() > SHOWN {
         kinds.push("...".to_owned());
     }
     kinds.push(format!("{:?}", kind.as_str()));
-    Refusal::Denied(format!("jobs of kind {kind} need {manifest}: [allow] enqueue = [{}]", kinds.join(", ")))
+    Refusal::Denied(format!(
+        "jobs of kind {kind} need {manifest}: [allow] enqueue = [{}]",
+        kinds.join(", ")
+    ))
 }

@@ -17,16 +17,27 @@ fn parent(meta: &[(&str, &str)]) -> GuestJob {
         id: "7".to_owned(),
         kind: "report".to_owned(),
         queue: "nightly".to_owned(),
-        meta: meta.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
+        meta: meta
+            .iter()
+            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+            .collect(),
         facts: vec![("traceparent".to_owned(), "00-1-2-01".to_owned())],
-        run_id: RunId { record: 42, session: Arc::from("s1"), token: 3 },
+        run_id: RunId {
+            record: 42,
+            session: Arc::from("s1"),
+            token: 3,
+        },
         ..GuestJob::default()
     }
 }
 
 fn grant(kinds: &[&str]) -> EnqueueGrant {
     let kinds = kinds.iter().map(|kind| (*kind).to_owned()).collect();
-    EnqueueGrant { kinds, jobs_max: 3, depth_max: 2 }
+    EnqueueGrant {
+        kinds,
+        jobs_max: 3,
+        depth_max: 2,
+    }
 }
 
 fn child(kind: &str) -> jobs::NewJob {
@@ -61,10 +72,19 @@ fn a_child_inherits_where_it_comes_from_and_a_guest_cannot_say_otherwise() {
         ],
         ..child("part")
     };
-    children.add(lying, &grant(&["part"]), "report.toml").unwrap();
+    children
+        .add(lying, &grant(&["part"]), "report.toml")
+        .unwrap();
     let jobs = children.into_jobs();
-    let meta: Vec<_> = jobs[0].meta.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-    assert_eq!(meta, [("a", "b"), (META_DEPTH, "2"), (META_PARENT, "nightly/7")]);
+    let meta: Vec<_> = jobs[0]
+        .meta
+        .iter()
+        .map(|(k, v)| (k.as_str(), v.as_str()))
+        .collect();
+    assert_eq!(
+        meta,
+        [("a", "b"), (META_DEPTH, "2"), (META_PARENT, "nightly/7")]
+    );
     assert_eq!(jobs[0].traceparent.as_deref(), Some("00-1-2-01"));
     assert_eq!(jobs[0].source, "job:report/7");
     assert_eq!((jobs[0].queue.as_str(), jobs[0].due), ("part", Due::In(5)));
@@ -81,7 +101,10 @@ fn made_ids_are_the_same_for_the_same_run_and_others_for_another() {
     };
     let first = ids(3);
     assert_eq!(first, ids(3));
-    assert!(first[0].starts_with("42-") && first[0].ends_with("-0") && first[1].ends_with("-1"), "{first:?}");
+    assert!(
+        first[0].starts_with("42-") && first[0].ends_with("-0") && first[1].ends_with("-1"),
+        "{first:?}"
+    );
     assert!(ids(4).iter().all(|id| !first.contains(id)));
 }
 
@@ -98,25 +121,45 @@ fn what_is_not_granted_names_the_line_and_what_is_too_much_its_bound() {
         text(&denied)
     );
     assert!(matches!(add(child("no name")), Err(Refusal::Invalid(_))));
-    let large = jobs::NewJob { payload: vec![0; (1 << 20) + 1], ..child("part") };
+    let large = jobs::NewJob {
+        payload: vec![0; (1 << 20) + 1],
+        ..child("part")
+    };
     assert!(matches!(add(large), Err(Refusal::Invalid(_))));
-    for due in
-        [jobs::Due::At(clock::wall_ms() + DELAY_MS_MAX), jobs::Due::In(u64::MAX), jobs::Due::At(u64::MAX)]
-    {
-        assert!(matches!(add(jobs::NewJob { due, ..child("part") }), Err(Refusal::Invalid(_))), "{due:?}");
+    for due in [
+        jobs::Due::At(clock::wall_ms() + DELAY_MS_MAX),
+        jobs::Due::In(u64::MAX),
+        jobs::Due::At(u64::MAX),
+    ] {
+        assert!(
+            matches!(
+                add(jobs::NewJob {
+                    due,
+                    ..child("part")
+                }),
+                Err(Refusal::Invalid(_))
+            ),
+            "{due:?}"
+        );
     }
     for _ in 0..3 {
         add(child("mail.now")).unwrap();
     }
     let refusal = add(child("part")).unwrap_err();
     assert!(matches!(refusal, Refusal::Limit(_)) && text(&refusal).contains("at most 3 jobs"));
-    assert_eq!(children.into_jobs().len(), 3, "what was refused is not among them");
+    assert_eq!(
+        children.into_jobs().len(),
+        3,
+        "what was refused is not among them"
+    );
 }
 
 #[test]
 fn a_chain_of_jobs_comes_to_an_end() {
     let mut children = EnqueuedJobs::of(&parent(&[(META_DEPTH, "2")]));
-    let refusal = children.add(child("part"), &grant(&["part"]), "report.toml").unwrap_err();
+    let refusal = children
+        .add(child("part"), &grant(&["part"]), "report.toml")
+        .unwrap_err();
     assert!(matches!(refusal, Refusal::Limit(_)), "{}", text(&refusal));
 }
 
@@ -124,23 +167,47 @@ fn a_chain_of_jobs_comes_to_an_end() {
 fn a_chain_that_goes_on_under_its_ids_has_no_end() {
     let mut children = EnqueuedJobs::of(&parent(&[(META_DEPTH, "2"), (META_PARENT, "part/p")]));
     let mut add = |queue: &str, id: &str| {
-        let job = jobs::NewJob { queue: Some(queue.to_owned()), id: Some(id.to_owned()), ..child("part") };
+        let job = jobs::NewJob {
+            queue: Some(queue.to_owned()),
+            id: Some(id.to_owned()),
+            ..child("part")
+        };
         children.add(job, &grant(&["part"]), "m")
     };
     add("nightly", "7").unwrap();
     add("part", "p").unwrap();
-    assert!(matches!(add("part", "7"), Err(Refusal::Limit(_))), "another queue, another job");
+    assert!(
+        matches!(add("part", "7"), Err(Refusal::Limit(_))),
+        "another queue, another job"
+    );
     let jobs = children.into_jobs();
-    let depth = |job: &NewJob| job.meta.iter().find(|(key, _)| key == META_DEPTH).unwrap().1.clone();
+    let depth = |job: &NewJob| {
+        job.meta
+            .iter()
+            .find(|(key, _)| key == META_DEPTH)
+            .unwrap()
+            .1
+            .clone()
+    };
     assert_eq!(jobs.iter().map(depth).collect::<Vec<_>>(), ["2", "2"]);
 }
 
 #[test]
 fn queues_are_bounded() {
     let mut children = EnqueuedJobs::of(&parent(&[]));
-    let grant = EnqueueGrant { jobs_max: 1_000, ..grant(&["*"]) };
+    let grant = EnqueueGrant {
+        jobs_max: 1_000,
+        ..grant(&["*"])
+    };
     let mut add = |queue: usize| {
-        children.add(jobs::NewJob { queue: Some(format!("q{queue}")), ..child("part") }, &grant, "m")
+        children.add(
+            jobs::NewJob {
+                queue: Some(format!("q{queue}")),
+                ..child("part")
+            },
+            &grant,
+            "m",
+        )
     };
     for queue in 0..CHILDREN_LANES_MAX {
         add(queue).unwrap();
@@ -152,10 +219,19 @@ fn queues_are_bounded() {
 #[test]
 fn payloads_together_are_bounded() {
     let mut children = EnqueuedJobs::of(&parent(&[]));
-    let grant = EnqueueGrant { jobs_max: 100, ..grant(&["*"]) };
-    let large = || jobs::NewJob { payload: vec![0; 1 << 20], ..child("part") };
+    let grant = EnqueueGrant {
+        jobs_max: 100,
+        ..grant(&["*"])
+    };
+    let large = || jobs::NewJob {
+        payload: vec![0; 1 << 20],
+        ..child("part")
+    };
     for _ in 0..4 {
         children.add(large(), &grant, "m").unwrap();
     }
-    assert!(matches!(children.add(large(), &grant, "m"), Err(Refusal::Limit(_))));
+    assert!(matches!(
+        children.add(large(), &grant, "m"),
+        Err(Refusal::Limit(_))
+    ));
 }

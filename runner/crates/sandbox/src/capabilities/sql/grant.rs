@@ -22,7 +22,9 @@ impl SqlRule {
     pub fn of_manifest(allow: &Keys<'_>, state: &StateRule) -> Self {
         let read = |item: Item<'_>| {
             let databases = databases(item)?;
-            let written = databases.iter().filter(|(_, access)| **access == Access::Write);
+            let written = databases
+                .iter()
+                .filter(|(_, access)| **access == Access::Write);
             let written: Vec<&str> = written.map(|(name, _)| name.as_str()).collect();
             if written.len() > 1 {
                 return item.wrong(&format!(
@@ -37,14 +39,20 @@ impl SqlRule {
                      database has committed; keep the state in the database",
                 );
             }
-            Some(Self { databases: Some(databases), origin: item.origin() })
+            Some(Self {
+                databases: Some(databases),
+                origin: item.origin(),
+            })
         };
         allow.take("sql", read).unwrap_or_default()
     }
 
     /// Reads it from `[ceiling.allow]`.
     pub fn of_ceiling(allow: &Keys<'_>) -> Self {
-        Self { databases: allow.take("sql", databases), origin: String::new() }
+        Self {
+            databases: allow.take("sql", databases),
+            origin: String::new(),
+        }
     }
 
     /// What this rule of a manifest grants under the operator's `ceiling`, ordered by name.
@@ -54,8 +62,14 @@ impl SqlRule {
     pub fn grant(&self, ceiling: &Self, narrowing: &mut Narrowing<'_>) -> Vec<(&Name, Access)> {
         let mut granted = Vec::new();
         for (name, &access) in self.databases.iter().flatten() {
-            match ceiling.databases.as_ref().map_or(Some(Access::Write), |most| most.get(name).copied()) {
-                None => narrowing.note(&format!("allow.sql: {name} is not allowed by [ceiling.allow] sql")),
+            match ceiling
+                .databases
+                .as_ref()
+                .map_or(Some(Access::Write), |most| most.get(name).copied())
+            {
+                None => narrowing.note(&format!(
+                    "allow.sql: {name} is not allowed by [ceiling.allow] sql"
+                )),
                 Some(most) if most < access => {
                     narrowing.note(&format!(
                         "allow.sql: \"{access}\" for {name} is not allowed by [ceiling.allow] sql, which leaves \"read\""
@@ -84,7 +98,10 @@ fn databases(item: Item<'_>) -> Option<BTreeMap<Name, Access>> {
     let databases = keys.each(|key, entry| {
         let name = database_name(&entry, key)?;
         let text = entry.text(WHAT)?;
-        match Access::ALL.into_iter().find(|access| access.as_str() == text) {
+        match Access::ALL
+            .into_iter()
+            .find(|access| access.as_str() == text)
+        {
             Some(access) => Some((name, access)),
             None => entry.wrong(&format!("expected {WHAT}, got another text")),
         }

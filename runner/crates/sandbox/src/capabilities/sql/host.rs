@@ -28,8 +28,18 @@ variant!(wit::Value {
     Json(value),
     Texts(value)
 });
-record!(wit::Rows { columns, values, changed, last_id });
-record!(wit::DbError { sqlstate, code, message, constraint_name });
+record!(wit::Rows {
+    columns,
+    values,
+    changed,
+    last_id
+});
+record!(wit::DbError {
+    sqlstate,
+    code,
+    message,
+    constraint_name
+});
 variant!(wit::Error { Refused(refusal), Failed(error) });
 
 /// Why a statement has no rows.
@@ -72,21 +82,45 @@ async fn run_for_guest(
     (database, text, parameters): (String, String, Vec<wit::Value>),
 ) -> wasmtime::Result<Result<wit::Rows, wit::Error>> {
     let parameters: Vec<Value> = parameters.into_iter().map(Value::from).collect();
-    let statement = Statement { parameters: &parameters, ..Statement::of(&text) };
-    Ok(Err(match run(guest, &database, statement, Excess::Refused).await {
-        Ok(Rows { columns, values, changed, last_id, .. }) => {
-            let values = values.into_iter().map(wit::Value::from).collect();
-            return Ok(Ok(wit::Rows { columns, values, changed, last_id }));
-        }
-        Err(StatementError::Ends(trap)) => return Err(trap),
-        Err(StatementError::Denied(why)) => wit::Error::Refused(Refusal::Denied(why)),
-        Err(StatementError::Limit(why)) => wit::Error::Refused(Refusal::Limit(why)),
-        Err(StatementError::Invalid(why)) => wit::Error::Refused(Refusal::Invalid(why)),
-        Err(StatementError::Unavailable(why)) => wit::Error::Refused(Refusal::Unavailable(why)),
-        Err(StatementError::Failed(DbError { sqlstate, code, message, constraint })) => {
-            wit::Error::Failed(wit::DbError { sqlstate, code, message, constraint_name: constraint })
-        }
-    }))
+    let statement = Statement {
+        parameters: &parameters,
+        ..Statement::of(&text)
+    };
+    Ok(Err(
+        match run(guest, &database, statement, Excess::Refused).await {
+            Ok(Rows {
+                columns,
+                values,
+                changed,
+                last_id,
+                ..
+            }) => {
+                let values = values.into_iter().map(wit::Value::from).collect();
+                return Ok(Ok(wit::Rows {
+                    columns,
+                    values,
+                    changed,
+                    last_id,
+                }));
+            }
+            Err(StatementError::Ends(trap)) => return Err(trap),
+            Err(StatementError::Denied(why)) => wit::Error::Refused(Refusal::Denied(why)),
+            Err(StatementError::Limit(why)) => wit::Error::Refused(Refusal::Limit(why)),
+            Err(StatementError::Invalid(why)) => wit::Error::Refused(Refusal::Invalid(why)),
+            Err(StatementError::Unavailable(why)) => wit::Error::Refused(Refusal::Unavailable(why)),
+            Err(StatementError::Failed(DbError {
+                sqlstate,
+                code,
+                message,
+                constraint,
+            })) => wit::Error::Failed(wit::DbError {
+                sqlstate,
+                code,
+                message,
+                constraint_name: constraint,
+            }),
+        },
+    ))
 }
 
 /// The kind of a database, if this run can reach it.
@@ -118,13 +152,26 @@ async fn send(
     excess: Excess,
 ) -> Result<Rows, StatementError> {
     let outside = Arc::clone(&guest.capabilities.outside);
-    let Some(grant) = outside.grants.sql.iter().find(|grant| grant.name.as_str() == database) else {
+    let Some(grant) = outside
+        .grants
+        .sql
+        .iter()
+        .find(|grant| grant.name.as_str() == database)
+    else {
         return Err(StatementError::Denied(denial(database, &guest.manifest())));
     };
     // The host holds the statement for as long as the database takes.
     reserve_answer(guest, log::statement_bytes(statement) as u64).map_err(StatementError::Ends)?;
     let bytes_max = guest.memory.limit_bytes().min(ANSWER_BYTES_MAX as u64) as usize;
-    let mut call = Run { grant, bounds: Bounds { deadline: guest.deadline, bytes_max, excess }, place: None };
+    let mut call = Run {
+        grant,
+        bounds: Bounds {
+            deadline: guest.deadline,
+            bytes_max,
+            excess,
+        },
+        place: None,
+    };
     let rows = outside.call(&mut call, statement).await??;
     reserve_answer(guest, log::rows_bytes(&rows) as u64).map_err(StatementError::Ends)?;
     Ok(rows)
@@ -132,9 +179,17 @@ async fn send(
 
 fn denial(database: &str, manifest: &str) -> String {
     let name = capped(database.to_owned(), NAME_SHOWN_BYTES);
-    let is_bare_key = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
-    let key = if is_bare_key && !name.is_empty() { name.clone() } else { format!("{name:?}") };
-    format!("the database {name:?} needs {manifest}: [allow] sql = {{ {key} = \"read\" }}, or \"write\"")
+    let is_bare_key = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    let key = if is_bare_key && !name.is_empty() {
+        name.clone()
+    } else {
+        format!("{name:?}")
+    };
+    format!(
+        "the database {name:?} needs {manifest}: [allow] sql = {{ {key} = \"read\" }}, or \"write\""
+    )
 }
 
 /// One statement. An error of the database is an answer, so journals have it.
@@ -164,7 +219,11 @@ impl<'a> Call for Run<'a> {
         Ok(())
     }
 
-    async fn live(&mut self, statement: Statement<'a>, live: &Live) -> Result<Answer, StatementError> {
+    async fn live(
+        &mut self,
+        statement: Statement<'a>,
+        live: &Live,
+    ) -> Result<Answer, StatementError> {
         let Some(peer) = &live.sql else {
             let why = format!("the database {} is not available here", self.grant.name);
             return Err(StatementError::Unavailable(why));
@@ -178,7 +237,11 @@ impl<'a> Call for Run<'a> {
         }
     }
 
-    async fn replay(&mut self, _: Statement<'a>, replay: &Replay) -> Result<Answer, StatementError> {
+    async fn replay(
+        &mut self,
+        _: Statement<'a>,
+        replay: &Replay,
+    ) -> Result<Answer, StatementError> {
         match log::replay(&replay.recorder, self.place).map_err(StatementError::Unavailable)? {
             Some(answer) => Ok(answer),
             None => std::future::pending().await,

@@ -38,7 +38,8 @@ impl RecordedStatement {
             });
         }
         let mut places = 0..self.parameters.len().max(other.parameters.len());
-        let place = places.find(|place| self.parameters.get(*place) != other.parameters.get(*place))?;
+        let place =
+            places.find(|place| self.parameters.get(*place) != other.parameters.get(*place))?;
         Some(format!("{}: parameter {} differs", self.line(), place + 1))
     }
 }
@@ -69,9 +70,14 @@ impl RecordedValue {
             Value::Boolean(value) => (Type::Boolean, value.to_string()),
             Value::Integer(number) => (Type::Integer, number.to_string()),
             Value::Real(number) => (Type::Real, format!("{number:?}")),
-            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => (Type::Text, text.clone()),
+            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => {
+                (Type::Text, text.clone())
+            }
             Value::Json(text) => (Type::Json, text.clone()),
-            Value::Texts(texts) => (Type::Texts, serde_json::to_string(texts).unwrap_or_default()),
+            Value::Texts(texts) => (
+                Type::Texts,
+                serde_json::to_string(texts).unwrap_or_default(),
+            ),
         };
         Self(ty, Blob::Text(text))
     }
@@ -88,7 +94,9 @@ impl RecordedValue {
 
     /// Makes a hidden number `number`, and a hidden boolean false. Returns whether it was such a number.
     pub(crate) fn fill_in(&mut self, number: u16) -> bool {
-        let Self(ty, Blob::Text(text)) = self else { return false };
+        let Self(ty, Blob::Text(text)) = self else {
+            return false;
+        };
         match ty {
             Type::Integer | Type::Real if text.contains(HIDDEN) => *text = number.to_string(),
             Type::Boolean if text == HIDDEN => *text = false.to_string(),
@@ -107,7 +115,9 @@ impl RecordedValue {
             Self(Type::Real, Blob::Text(text)) => text.parse().ok().map(Value::Real),
             Self(Type::Text, Blob::Text(text)) => Some(Value::Text(text.clone())),
             Self(Type::Json, Blob::Text(text)) => Some(Value::Json(text.clone())),
-            Self(Type::Texts, Blob::Text(text)) => serde_json::from_str(text).ok().map(Value::Texts),
+            Self(Type::Texts, Blob::Text(text)) => {
+                serde_json::from_str(text).ok().map(Value::Texts)
+            }
         };
         value.unwrap_or(Value::Null)
     }
@@ -142,16 +152,30 @@ pub(crate) enum RecordedAnswer {
 impl RecordedAnswer {
     fn of(answer: &Answer) -> Self {
         match answer.as_ref().map_err(CallError::clone) {
-            Ok(Rows { columns, values, changed, last_id, is_dropped }) => Self::Rows {
+            Ok(Rows {
+                columns,
+                values,
+                changed,
+                last_id,
+                is_dropped,
+            }) => Self::Rows {
                 columns: columns.clone(),
                 values: values.iter().map(RecordedValue::of).collect(),
                 changed: *changed,
                 last_id: *last_id,
                 is_dropped: *is_dropped,
             },
-            Err(CallError::Failed(DbError { sqlstate, code, message, constraint })) => {
-                Self::Failed { sqlstate, code, message, constraint }
-            }
+            Err(CallError::Failed(DbError {
+                sqlstate,
+                code,
+                message,
+                constraint,
+            })) => Self::Failed {
+                sqlstate,
+                code,
+                message,
+                constraint,
+            },
             Err(CallError::Limit(why)) => Self::Limit(why),
             Err(CallError::Invalid(why)) => Self::Invalid(why),
             Err(CallError::Ends) => Self::Ends,
@@ -160,16 +184,30 @@ impl RecordedAnswer {
 
     fn into_answer(self) -> Option<Answer> {
         Some(match self {
-            Self::Rows { columns, values, changed, last_id, is_dropped } => Ok(Rows {
+            Self::Rows {
+                columns,
+                values,
+                changed,
+                last_id,
+                is_dropped,
+            } => Ok(Rows {
                 columns,
                 values: values.iter().map(RecordedValue::value).collect(),
                 changed,
                 last_id,
                 is_dropped,
             }),
-            Self::Failed { sqlstate, code, message, constraint } => {
-                Err(CallError::Failed(DbError { sqlstate, code, message, constraint }))
-            }
+            Self::Failed {
+                sqlstate,
+                code,
+                message,
+                constraint,
+            } => Err(CallError::Failed(DbError {
+                sqlstate,
+                code,
+                message,
+                constraint,
+            })),
             Self::Limit(why) => Err(CallError::Limit(why)),
             Self::Invalid(why) => Err(CallError::Invalid(why)),
             Self::Ends => Err(CallError::Ends),
@@ -190,7 +228,10 @@ pub(crate) struct SqlLog {
 impl SqlLog {
     /// The log of a replay, which answers these statements.
     pub(crate) fn replay(statements: &[RecordedStatement], answers: Vec<RecordedAnswer>) -> Self {
-        Self { known: statements.iter().cloned().zip(answers).collect(), ..Self::default() }
+        Self {
+            known: statements.iter().cloned().zip(answers).collect(),
+            ..Self::default()
+        }
     }
 }
 
@@ -201,7 +242,10 @@ pub(super) fn statement_bytes(statement: Statement<'_>) -> usize {
 
 /// The memory that an answer uses, in bytes.
 pub(super) fn rows_bytes(rows: &Rows) -> usize {
-    let columns = rows.columns.iter().map(|column| size_of_val(column) + column.0.len() + column.1.len());
+    let columns = rows
+        .columns
+        .iter()
+        .map(|column| size_of_val(column) + column.0.len() + column.1.len());
     columns.chain(rows.values.iter().map(Value::bytes)).sum()
 }
 
@@ -215,8 +259,11 @@ pub(super) fn record_statement(
         return None;
     }
     let parameters = statement.parameters.iter().map(RecordedValue::of).collect();
-    let statement =
-        RecordedStatement { database: database.to_owned(), text: statement.text.to_owned(), parameters };
+    let statement = RecordedStatement {
+        database: database.to_owned(),
+        text: statement.text.to_owned(),
+        parameters,
+    };
     recorder.scrub().learn_parameters(&statement);
     let mut log = recorder.sql.lock();
     log.statements.push(statement);
@@ -226,7 +273,11 @@ pub(super) fn record_statement(
 
 /// Records the answer to the statement at this place, if the journal has room for it.
 pub(super) fn record_answer(recorder: &Recorder, place: usize, answer: &Answer) {
-    if recorder.count(answer.as_ref().map_or_else(|error| error.to_string().len(), rows_bytes)) {
+    if recorder.count(
+        answer
+            .as_ref()
+            .map_or_else(|error| error.to_string().len(), rows_bytes),
+    ) {
         let answer = RecordedAnswer::of(answer);
         recorder.scrub().learn_rows(&answer);
         recorder.sql.lock().answers[place] = answer;
@@ -242,10 +293,17 @@ pub(super) fn replay(recorder: &Recorder, place: Option<usize>) -> Result<Option
     let (mut log, scrub) = (recorder.sql.lock(), recorder.scrub());
     let now = scrub.statement(log.statements[place].clone());
     // The recorded text may lack marks, if the manifest hides more by now.
-    let is_like = |it: &RecordedStatement| it.database == now.database && scrub.marked(&it.text) == now.text;
-    let same = log.known.iter().position(|(it, _)| it.parameters == now.parameters && is_like(it));
+    let is_like =
+        |it: &RecordedStatement| it.database == now.database && scrub.marked(&it.text) == now.text;
+    let same = log
+        .known
+        .iter()
+        .position(|(it, _)| it.parameters == now.parameters && is_like(it));
     let Some(found) = same.or_else(|| log.known.iter().position(|(it, _)| is_like(it))) else {
-        let why = format!("the recorded attempt got no answer to the statement {}", now.line());
+        let why = format!(
+            "the recorded attempt got no answer to the statement {}",
+            now.line()
+        );
         recorder.note_missing(why.clone());
         return Err(why);
     };

@@ -46,7 +46,11 @@ impl StateRule {
     pub fn of_manifest(allow: &Keys<'_>) -> Self {
         const WHAT: &str = "true, the name of a bucket, or a table with bucket, entries and bytes";
         let read = |item: Item<'_>| match item.is_text() {
-            true => Some(Self { allowed: Some(true), bucket: Some(bucket(item)?), ..Self::default() }),
+            true => Some(Self {
+                allowed: Some(true),
+                bucket: Some(bucket(item)?),
+                ..Self::default()
+            }),
             false => Self::read(item, WHAT, |keys| keys.take("bucket", bucket)),
         };
         allow.take("state", read).unwrap_or_default()
@@ -55,12 +59,17 @@ impl StateRule {
     /// Reads it from `[ceiling.allow]`.
     pub fn of_ceiling(allow: &Keys<'_>) -> Self {
         const WHAT: &str = "true, false, or a table with entries and bytes";
-        allow.take("state", |item| Self::read(item, WHAT, |_| None)).unwrap_or_default()
+        allow
+            .take("state", |item| Self::read(item, WHAT, |_| None))
+            .unwrap_or_default()
     }
 
     fn read(item: Item<'_>, what: &str, bucket: fn(&Keys<'_>) -> Option<Name>) -> Option<Self> {
         if !item.is_table() {
-            return Some(Self { allowed: Some(item.boolean_or(what)?), ..Self::default() });
+            return Some(Self {
+                allowed: Some(item.boolean_or(what)?),
+                ..Self::default()
+            });
         }
         let keys = item.keys(what)?;
         let rule = Self {
@@ -93,7 +102,10 @@ impl StateRule {
         if asked == Some(false) {
             return None;
         }
-        let bucket = self.bucket.clone().unwrap_or_else(|| narrowing.kind.clone());
+        let bucket = self
+            .bucket
+            .clone()
+            .unwrap_or_else(|| narrowing.kind.clone());
         if is_reserved(&bucket) {
             narrowing.note(&format!(
                 "allow.state: the bucket {bucket} is reserved, like all that begin with `{RESERVED_PREFIX}`: name another one"
@@ -122,5 +134,7 @@ impl StateRule {
 }
 
 fn bucket(item: Item<'_>) -> Option<Name> {
-    item.parsed("the name of a bucket", |text| Name::new(text).map_err(|error| error.to_string()))
+    item.parsed("the name of a bucket", |text| {
+        Name::new(text).map_err(|error| error.to_string())
+    })
 }

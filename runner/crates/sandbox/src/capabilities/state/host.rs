@@ -48,9 +48,15 @@ async fn increment(guest: &mut GuestState, (key, by): (String, i64)) -> Result<i
 /// The attempt's buffer, if its manifest grants state.
 fn granted(guest: &mut GuestState) -> Result<(&mut StateBuffer, &Outside), Refusal> {
     let Some(grant) = &guest.capabilities.outside.grants.state else {
-        return Err(Refusal::Denied(format!("state needs {}: [allow] state = true", guest.manifest())));
+        return Err(Refusal::Denied(format!(
+            "state needs {}: [allow] state = true",
+            guest.manifest()
+        )));
     };
-    let buffer = guest.capabilities.state.get_or_insert_with(|| Box::new(StateBuffer::new(grant.clone())));
+    let buffer = guest
+        .capabilities
+        .state
+        .get_or_insert_with(|| Box::new(StateBuffer::new(grant.clone())));
     Ok((buffer, &guest.capabilities.outside))
 }
 
@@ -82,8 +88,11 @@ impl Entry {
             Some(StateChange::Set(value)) => Some(value.len()),
             Some(StateChange::Delete) => None,
             Some(StateChange::Add(by)) => {
-                let number =
-                    self.found.as_ref().and_then(|found| whole_number(Some(&found.value))).unwrap_or(0);
+                let number = self
+                    .found
+                    .as_ref()
+                    .and_then(|found| whole_number(Some(&found.value)))
+                    .unwrap_or(0);
                 Some(number.saturating_add(*by).to_string().len())
             }
         }
@@ -101,11 +110,21 @@ impl Entry {
 
 impl StateBuffer {
     pub(super) fn new(grant: StateGrant) -> Self {
-        Self { grant, entries: BTreeMap::new(), totals: (0, 0), bytes: 0, reads: 0 }
+        Self {
+            grant,
+            entries: BTreeMap::new(),
+            totals: (0, 0),
+            bytes: 0,
+            reads: 0,
+        }
     }
 
     /// The value of an entry, with the changes of this run.
-    pub(super) async fn get(&mut self, key: &str, outside: &Outside) -> Result<Option<Vec<u8>>, Refusal> {
+    pub(super) async fn get(
+        &mut self,
+        key: &str,
+        outside: &Outside,
+    ) -> Result<Option<Vec<u8>>, Refusal> {
         let entry = self.entry(key, outside).await?;
         match &entry.change {
             Some(StateChange::Set(value)) => return Ok(Some(value.to_vec())),
@@ -123,7 +142,12 @@ impl StateBuffer {
         })
     }
 
-    pub(super) async fn set(&mut self, key: &str, value: Vec<u8>, outside: &Outside) -> Result<(), Refusal> {
+    pub(super) async fn set(
+        &mut self,
+        key: &str,
+        value: Vec<u8>,
+        outside: &Outside,
+    ) -> Result<(), Refusal> {
         if value.len() > STATE_VALUE_BYTES_MAX {
             // The key is not checked yet, and may have megabytes.
             let key = &key[..key.floor_char_boundary(STATE_KEY_BYTES_MAX)];
@@ -142,7 +166,12 @@ impl StateBuffer {
     }
 
     /// Adds to an entry, and returns the sum.
-    pub(super) async fn increment(&mut self, key: &str, by: i64, outside: &Outside) -> Result<i64, Refusal> {
+    pub(super) async fn increment(
+        &mut self,
+        key: &str,
+        by: i64,
+        outside: &Outside,
+    ) -> Result<i64, Refusal> {
         let entry = self.entry(key, outside).await?;
         let set = |number: i64| StateChange::Set(Bytes::from(number.to_string()));
         let (number, change) = match &entry.change {
@@ -150,7 +179,10 @@ impl StateBuffer {
             None => (sum(key, entry.found.as_ref(), by)?, StateChange::Add(by)),
             Some(StateChange::Add(before)) => {
                 let together = before.checked_add(by).ok_or_else(|| too_large(key))?;
-                (sum(key, entry.found.as_ref(), together)?, StateChange::Add(together))
+                (
+                    sum(key, entry.found.as_ref(), together)?,
+                    StateChange::Add(together),
+                )
             }
             Some(StateChange::Delete) => (by, set(by)),
             Some(StateChange::Set(value)) => {
@@ -169,12 +201,24 @@ impl StateBuffer {
 
     /// The read versions to check and the changes to write when the run completes.
     pub(crate) fn into_effects(self) -> StateEffects {
-        let StateGrant { bucket, entries_max, bytes_max } = self.grant;
+        let StateGrant {
+            bucket,
+            entries_max,
+            bytes_max,
+        } = self.grant;
         let (reads, changes) = (Vec::new(), Vec::new());
-        let mut effects = StateEffects { bucket, entries_max, bytes_max, reads, changes };
+        let mut effects = StateEffects {
+            bucket,
+            entries_max,
+            bytes_max,
+            reads,
+            changes,
+        };
         for (key, entry) in self.entries {
             if entry.read {
-                effects.reads.push((key.clone(), entry.found.map_or(0, |found| found.version)));
+                effects
+                    .reads
+                    .push((key.clone(), entry.found.map_or(0, |found| found.version)));
             }
             if let Some(change) = entry.change {
                 effects.changes.push((key, change));
@@ -188,7 +232,11 @@ impl StateBuffer {
         if !self.entries.contains_key(key) {
             self.check_key(key)?;
             let found = self.fetch(key, outside).await?;
-            let entry = Entry { found, read: false, change: None };
+            let entry = Entry {
+                found,
+                read: false,
+                change: None,
+            };
             if self.bytes + entry.kept() > STATE_BYTES_MAX {
                 return Err(too_much());
             }
@@ -219,9 +267,16 @@ impl StateBuffer {
     }
 
     async fn fetch(&mut self, key: &str, outside: &Outside) -> Result<Option<StateValue>, Refusal> {
-        let mut read =
-            ReadEntry { bucket: &self.grant.bucket, key: [key.to_owned()], reads: &mut self.reads };
-        let StateFound { mut values, entries, bytes } = outside.call(&mut read, ()).await?;
+        let mut read = ReadEntry {
+            bucket: &self.grant.bucket,
+            key: [key.to_owned()],
+            reads: &mut self.reads,
+        };
+        let StateFound {
+            mut values,
+            entries,
+            bytes,
+        } = outside.call(&mut read, ()).await?;
         self.totals = (entries, bytes);
         Ok(values.pop().flatten())
     }
@@ -229,9 +284,17 @@ impl StateBuffer {
     /// Keeps a change, unless the buffer or the bucket would exceed its limit.
     fn change(&mut self, key: &str, change: StateChange) -> Result<(), Refusal> {
         let (before, held) = (self.left(), self.bytes);
-        let Some(former) = self.put(key, Some(change)) else { return Ok(()) };
-        let refusal = if self.bytes > STATE_BYTES_MAX { Some(too_much()) } else { self.grown(before) };
-        let Some(refusal) = refusal else { return Ok(()) };
+        let Some(former) = self.put(key, Some(change)) else {
+            return Ok(());
+        };
+        let refusal = if self.bytes > STATE_BYTES_MAX {
+            Some(too_much())
+        } else {
+            self.grown(before)
+        };
+        let Some(refusal) = refusal else {
+            return Ok(());
+        };
         self.put(key, former);
         debug_assert_eq!(self.bytes, held);
         Err(refusal)
@@ -263,7 +326,11 @@ impl StateBuffer {
     /// Entries and bytes of the whole bucket after this run, as far as that is known.
     fn left(&self) -> (u64, u64) {
         let (mut entries, mut bytes) = (self.totals.0 as i64, self.totals.1 as i64);
-        for (key, entry) in self.entries.iter().filter(|(_, entry)| entry.change.is_some()) {
+        for (key, entry) in self
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.change.is_some())
+        {
             let size = |value: Option<usize>| value.map_or(0, |value| (key.len() + value) as i64);
             let found = entry.found.as_ref().map(|found| found.value.len());
             let left = entry.left();
@@ -296,5 +363,7 @@ fn too_large(key: &str) -> Refusal {
 }
 
 fn too_much() -> Refusal {
-    Refusal::Limit(format!("an attempt may read and change at most {STATE_BYTES_MAX} bytes of state"))
+    Refusal::Limit(format!(
+        "an attempt may read and change at most {STATE_BYTES_MAX} bytes of state"
+    ))
 }

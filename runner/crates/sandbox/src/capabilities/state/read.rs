@@ -38,7 +38,9 @@ impl Call for ReadEntry<'_> {
     fn admit(&mut self, (): &()) -> Result<(), Refusal> {
         *self.reads += 1;
         if *self.reads > READS_MAX {
-            return Err(Refusal::Limit(format!("an attempt may ask for state at most {READS_MAX} times")));
+            return Err(Refusal::Limit(format!(
+                "an attempt may ask for state at most {READS_MAX} times"
+            )));
         }
         Ok(())
     }
@@ -50,7 +52,10 @@ impl Call for ReadEntry<'_> {
 
     async fn live(&mut self, (): (), live: &Live) -> Result<StateFound, Refusal> {
         let services = live.services.as_ref().ok_or_else(no_store)?;
-        services.read_state(self.bucket, &self.key).await.map_err(Refusal::Unavailable)
+        services
+            .read_state(self.bucket, &self.key)
+            .await
+            .map_err(Refusal::Unavailable)
     }
 
     fn record_answer(&mut self, found: &StateFound, recorder: &Recorder) {
@@ -67,13 +72,29 @@ impl Call for ReadEntry<'_> {
     }
 
     async fn replay(&mut self, (): (), replay: &Replay) -> Result<StateFound, Refusal> {
-        let Some(RecordedEntry { value, version, entries, bytes, .. }) = take(&replay.recorder, &self.key[0])
+        let Some(RecordedEntry {
+            value,
+            version,
+            entries,
+            bytes,
+            ..
+        }) = take(&replay.recorder, &self.key[0])
         else {
-            let found = replay.read_state(self.bucket, &self.key).await.ok_or_else(no_store)?;
+            let found = replay
+                .read_state(self.bucket, &self.key)
+                .await
+                .ok_or_else(no_store)?;
             return found.map_err(Refusal::Unavailable);
         };
-        let value = value.map(|value| StateValue { value: value.bytes(), version });
-        Ok(StateFound { values: vec![value], entries, bytes })
+        let value = value.map(|value| StateValue {
+            value: value.bytes(),
+            version,
+        });
+        Ok(StateFound {
+            values: vec![value],
+            entries,
+            bytes,
+        })
     }
 }
 
@@ -82,7 +103,11 @@ fn take(recorder: &Recorder, key: &str) -> Option<RecordedEntry> {
     let (mut entries, scrub) = (recorder.state.lock(), recorder.scrub());
     let marked = scrub.marked(key);
     let same = entries.iter().position(|entry| entry.key == key);
-    let place = same.or_else(|| entries.iter().position(|entry| scrub.marked(&entry.key) == marked))?;
+    let place = same.or_else(|| {
+        entries
+            .iter()
+            .position(|entry| scrub.marked(&entry.key) == marked)
+    })?;
     Some(entries.remove(place))
 }
 

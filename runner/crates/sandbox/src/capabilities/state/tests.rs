@@ -6,8 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::effects::{
-    Progress, STATE_BYTES_MAX, STATE_ENTRIES_MAX, STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX, StateChange,
-    StateFound, StateValue,
+    Progress, STATE_BYTES_MAX, STATE_ENTRIES_MAX, STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX,
+    StateChange, StateFound, StateValue,
 };
 use hourhand_core::names::Name;
 use parking_lot::Mutex;
@@ -37,12 +37,19 @@ impl HostServices for Bucket {
         }
         let value = |key: &String| {
             let (value, version) = self.entries.get(key)?.clone();
-            Some(StateValue { value: value.into(), version })
+            Some(StateValue {
+                value: value.into(),
+                version,
+            })
         };
         Ok(StateFound {
             values: keys.iter().map(value).collect(),
             entries: self.entries.len() as u64,
-            bytes: self.entries.iter().map(|(key, (value, _))| (key.len() + value.len()) as u64).sum(),
+            bytes: self
+                .entries
+                .iter()
+                .map(|(key, (value, _))| (key.len() + value.len()) as u64)
+                .sum(),
         })
     }
 
@@ -56,7 +63,13 @@ struct Fixture {
 }
 
 fn outside(bucket: Arc<Bucket>) -> Arc<Outside> {
-    Outside::new(HostAccess { services: Some(bucket), ..HostAccess::default() }, &Network::new(None, None))
+    Outside::new(
+        HostAccess {
+            services: Some(bucket),
+            ..HostAccess::default()
+        },
+        &Network::new(None, None),
+    )
 }
 
 fn fixture(entries: &[(&str, &str)]) -> Fixture {
@@ -64,9 +77,20 @@ fn fixture(entries: &[(&str, &str)]) -> Fixture {
         .iter()
         .enumerate()
         .map(|(n, (key, value))| ((*key).to_owned(), (value.as_bytes().to_vec(), n as u64 + 1)));
-    let bucket = Arc::new(Bucket { entries: entries.collect(), ..Bucket::default() });
-    let grant = StateGrant { bucket: Name::new("b").unwrap(), entries_max: 3, bytes_max: 100 };
-    Fixture { outside: outside(Arc::clone(&bucket)), bucket, seen: StateBuffer::new(grant) }
+    let bucket = Arc::new(Bucket {
+        entries: entries.collect(),
+        ..Bucket::default()
+    });
+    let grant = StateGrant {
+        bucket: Name::new("b").unwrap(),
+        entries_max: 3,
+        bytes_max: 100,
+    };
+    Fixture {
+        outside: outside(Arc::clone(&bucket)),
+        bucket,
+        seen: StateBuffer::new(grant),
+    }
 }
 
 impl Fixture {
@@ -76,7 +100,9 @@ impl Fixture {
     }
 
     async fn set(&mut self, key: &str, value: &str) -> Result<(), Refusal> {
-        self.seen.set(key, value.as_bytes().to_vec(), &self.outside).await
+        self.seen
+            .set(key, value.as_bytes().to_vec(), &self.outside)
+            .await
     }
 
     async fn add(&mut self, key: &str, by: i64) -> Result<i64, Refusal> {
@@ -117,11 +143,23 @@ async fn what_is_read_is_asked_once_and_what_was_changed_is_seen() {
 async fn an_increment_is_blind_until_somebody_looks() {
     let mut fixture = fixture(&[("n", "40"), ("text", "4 0"), ("padded", "007")]);
     fixture.seen.grant.entries_max = 10;
-    assert_eq!((fixture.add("n", 1).await.unwrap(), fixture.add("n", 1).await.unwrap()), (41, 42));
+    assert_eq!(
+        (
+            fixture.add("n", 1).await.unwrap(),
+            fixture.add("n", 1).await.unwrap()
+        ),
+        (41, 42)
+    );
     assert_eq!(fixture.add("new", -1).await.unwrap(), -1);
-    assert!(matches!(fixture.add("text", 1).await, Err(Refusal::Invalid(_))));
+    assert!(matches!(
+        fixture.add("text", 1).await,
+        Err(Refusal::Invalid(_))
+    ));
     assert_eq!(fixture.add("padded", 1).await.unwrap(), 8);
-    assert!(matches!(fixture.add("n", i64::MAX).await, Err(Refusal::Invalid(_))));
+    assert!(matches!(
+        fixture.add("n", i64::MAX).await,
+        Err(Refusal::Invalid(_))
+    ));
     fixture.set("text", "1").await.unwrap();
     assert_eq!(fixture.add("text", 1).await.unwrap(), 2);
     fixture.delete("padded").await.unwrap();
@@ -129,9 +167,16 @@ async fn an_increment_is_blind_until_somebody_looks() {
     assert_eq!(fixture.get("new").await.unwrap().as_deref(), Some("-1"));
     let effects = fixture.seen.into_effects();
     assert_eq!(effects.reads, [("new".to_owned(), 0)]);
-    let wanted =
-        [("n", StateChange::Add(2)), ("new", StateChange::Add(-1)), ("padded", set("5")), ("text", set("2"))];
-    assert_eq!(effects.changes, wanted.map(|(key, change)| (key.to_owned(), change)));
+    let wanted = [
+        ("n", StateChange::Add(2)),
+        ("new", StateChange::Add(-1)),
+        ("padded", set("5")),
+        ("text", set("2")),
+    ];
+    assert_eq!(
+        effects.changes,
+        wanted.map(|(key, change)| (key.to_owned(), change))
+    );
 }
 
 #[tokio::test]
@@ -141,7 +186,11 @@ async fn a_bucket_keeps_its_bounds_and_one_that_is_full_may_shrink() {
     assert!(is_limit(&fixture.set("d", "4").await));
     assert!(is_limit(&fixture.add("d", 1).await));
     assert!(is_limit(&fixture.set("c", &"x".repeat(100)).await));
-    assert_eq!(fixture.get("c").await.unwrap().as_deref(), Some("3"), "what was refused changed nothing");
+    assert_eq!(
+        fixture.get("c").await.unwrap().as_deref(),
+        Some("3"),
+        "what was refused changed nothing"
+    );
     fixture.delete("a").await.unwrap();
     fixture.set("d", "4").await.unwrap();
     assert_eq!(fixture.seen.into_effects().changes.len(), 3);
@@ -151,10 +200,19 @@ async fn a_bucket_keeps_its_bounds_and_one_that_is_full_may_shrink() {
 async fn keys_values_and_their_number_are_bounded() {
     let mut fixture = fixture(&[]);
     for key in ["", "a\nb", &"x".repeat(STATE_KEY_BYTES_MAX + 1)] {
-        assert!(matches!(fixture.get(key).await, Err(Refusal::Invalid(_))), "{key:?}");
+        assert!(
+            matches!(fixture.get(key).await, Err(Refusal::Invalid(_))),
+            "{key:?}"
+        );
     }
-    assert!(is_limit(&fixture.set("a", &"x".repeat(STATE_VALUE_BYTES_MAX + 1)).await));
-    let both = fixture.set(&"k".repeat(1 << 20), &"x".repeat(STATE_VALUE_BYTES_MAX + 1)).await;
+    assert!(is_limit(
+        &fixture
+            .set("a", &"x".repeat(STATE_VALUE_BYTES_MAX + 1))
+            .await
+    ));
+    let both = fixture
+        .set(&"k".repeat(1 << 20), &"x".repeat(STATE_VALUE_BYTES_MAX + 1))
+        .await;
     assert!(matches!(both, Err(Refusal::Limit(text)) if text.len() < 2 * STATE_KEY_BYTES_MAX));
     for n in 0..STATE_ENTRIES_MAX {
         fixture.get(&n.to_string()).await.unwrap();
@@ -166,7 +224,11 @@ async fn keys_values_and_their_number_are_bounded() {
 #[tokio::test]
 async fn what_a_run_has_in_its_hands_is_bounded() {
     let mut fixture = fixture(&[]);
-    fixture.seen.grant = StateGrant { bytes_max: u64::MAX, entries_max: u64::MAX, ..fixture.seen.grant };
+    fixture.seen.grant = StateGrant {
+        bytes_max: u64::MAX,
+        entries_max: u64::MAX,
+        ..fixture.seen.grant
+    };
     let large = "x".repeat(STATE_VALUE_BYTES_MAX);
     let fit = STATE_BYTES_MAX / STATE_VALUE_BYTES_MAX;
     for n in 0..fit {
@@ -180,9 +242,14 @@ async fn what_a_run_has_in_its_hands_is_bounded() {
 #[tokio::test]
 async fn a_store_that_is_away_is_asked_again_and_not_for_ever() {
     let mut fixture = fixture(&[]);
-    fixture.outside = outside(Arc::new(Bucket { away: true, ..Bucket::default() }));
+    fixture.outside = outside(Arc::new(Bucket {
+        away: true,
+        ..Bucket::default()
+    }));
     for _ in 0..READS_MAX {
-        assert!(matches!(fixture.get("a").await, Err(Refusal::Unavailable(text)) if text == "away"));
+        assert!(
+            matches!(fixture.get("a").await, Err(Refusal::Unavailable(text)) if text == "away")
+        );
     }
     assert!(is_limit(&fixture.get("a").await));
     assert!(fixture.seen.into_effects().is_empty());

@@ -9,8 +9,8 @@ use std::convert::Infallible;
 use wasm_encoder::reencode::{self, Reencode, utils};
 use wasm_encoder::{self as encoder, BlockType, Instruction};
 use wasmparser::{
-    self as parser, ElementItems, ElementKind, ExternalKind, FuncType, Operator as Op, Parser, Payload,
-    TypeRef,
+    self as parser, ElementItems, ElementKind, ExternalKind, FuncType, Operator as Op, Parser,
+    Payload, TypeRef,
 };
 
 use super::number;
@@ -43,13 +43,23 @@ pub(super) fn folded(module: &[u8]) -> Option<encoder::Module> {
         usage.read(payload.ok()?, &mut roots)?;
     }
     usage.follow(roots)?;
-    let mut values = usage.types.iter().flat_map(|ty| ty.params().iter().chain(ty.results()));
-    let jumps: usize = usage.dispatchers.iter().map(|(table, _)| usage.tables[table].len()).sum();
+    let mut values = usage
+        .types
+        .iter()
+        .flat_map(|ty| ty.params().iter().chain(ty.results()));
+    let jumps: usize = usage
+        .dispatchers
+        .iter()
+        .map(|(table, _)| usage.tables[table].len())
+        .sum();
     if jumps > JUMPS_MAX || values.any(parser::ValType::is_reference_type) {
         return None;
     }
     let mut out = encoder::Module::new();
-    usage.parse_core_module(&mut out, Parser::new(0), module).ok().map(|()| out)
+    usage
+        .parse_core_module(&mut out, Parser::new(0), module)
+        .ok()
+        .map(|()| out)
 }
 
 impl<'a> Usage<'a> {
@@ -57,7 +67,10 @@ impl<'a> Usage<'a> {
     fn read(&mut self, payload: Payload<'a>, roots: &mut Vec<u32>) -> Option<()> {
         match payload {
             Payload::TypeSection(types) => {
-                self.types = types.into_iter_err_on_gc_types().collect::<Result<_, _>>().ok()?;
+                self.types = types
+                    .into_iter_err_on_gc_types()
+                    .collect::<Result<_, _>>()
+                    .ok()?;
             }
             Payload::ImportSection(imports) => {
                 for import in imports.into_imports() {
@@ -98,12 +111,22 @@ impl<'a> Usage<'a> {
             Payload::StartSection { func, .. } => roots.push(func),
             Payload::ElementSection(segments) => {
                 for segment in segments.into_iter().flatten() {
-                    let ElementKind::Active { table_index, offset_expr } = segment.kind else { return None };
-                    let ElementItems::Functions(functions) = segment.items else { return None };
+                    let ElementKind::Active {
+                        table_index,
+                        offset_expr,
+                    } = segment.kind
+                    else {
+                        return None;
+                    };
+                    let ElementItems::Functions(functions) = segment.items else {
+                        return None;
+                    };
                     let functions = Vec::from_iter(functions.into_iter().map(Result::ok));
                     if let Some(table) = self.tables.get_mut(&table_index.unwrap_or(0)) {
                         let start = number(&offset_expr)?.cast_unsigned() as usize;
-                        table.get_mut(start..start + functions.len())?.copy_from_slice(&functions);
+                        table
+                            .get_mut(start..start + functions.len())?
+                            .copy_from_slice(&functions);
                     }
                     roots.extend(functions.into_iter().flatten());
                 }
@@ -120,22 +143,32 @@ impl<'a> Usage<'a> {
             if function < self.imported_functions || !self.reachable.insert(function) {
                 continue;
             }
-            for operator in
-                self.bodies[(function - self.imported_functions) as usize].get_operators_reader().ok()?
+            for operator in self.bodies[(function - self.imported_functions) as usize]
+                .get_operators_reader()
+                .ok()?
             {
                 match operator.ok()? {
                     Op::Call { function_index } | Op::ReturnCall { function_index } => {
                         open.push(function_index)
                     }
                     Op::GlobalSet { global_index } => _ = self.variables.insert(global_index),
-                    Op::CallIndirect { table_index: table, type_index: ty }
-                        if self.tables.contains_key(&table) && self.dispatcher_of(table, ty).is_none() =>
+                    Op::CallIndirect {
+                        table_index: table,
+                        type_index: ty,
+                    } if self.tables.contains_key(&table)
+                        && self.dispatcher_of(table, ty).is_none() =>
                     {
                         self.dispatchers.push((table, ty));
                     }
-                    Op::TableGet { .. } | Op::TableSet { .. } | Op::TableGrow { .. } => return None,
-                    Op::TableFill { .. } | Op::TableCopy { .. } | Op::TableInit { .. } => return None,
-                    Op::ElemDrop { .. } | Op::RefFunc { .. } | Op::ReturnCallIndirect { .. } => return None,
+                    Op::TableGet { .. } | Op::TableSet { .. } | Op::TableGrow { .. } => {
+                        return None;
+                    }
+                    Op::TableFill { .. } | Op::TableCopy { .. } | Op::TableInit { .. } => {
+                        return None;
+                    }
+                    Op::ElemDrop { .. } | Op::RefFunc { .. } | Op::ReturnCallIndirect { .. } => {
+                        return None;
+                    }
                     _ => {}
                 }
             }
@@ -149,7 +182,10 @@ impl<'a> Usage<'a> {
     }
 
     fn dispatcher_of(&self, table: u32, ty: u32) -> Option<u32> {
-        let place = self.dispatchers.iter().position(|it| it.0 == table && self.is_same_type(it.1, ty))?;
+        let place = self
+            .dispatchers
+            .iter()
+            .position(|it| it.0 == table && self.is_same_type(it.1, ty))?;
         Some((self.functions.len() + place) as u32)
     }
 
@@ -157,22 +193,32 @@ impl<'a> Usage<'a> {
     fn dispatcher(&self, table: u32, ty: u32) -> encoder::Function {
         let (mut callees, mut jumps) = (Vec::new(), Vec::new());
         for element in &self.tables[&table] {
-            let callee = element.filter(|function| self.is_same_type(self.functions[*function as usize], ty));
+            let callee = element
+                .filter(|function| self.is_same_type(self.functions[*function as usize], ty));
             jumps.push(callee.map(|_| callees.len() as u32));
             callees.extend(callee);
         }
-        let (arguments, invalid) = (self.types[ty as usize].params().len() as u32, callees.len() as u32);
+        let (arguments, invalid) = (
+            self.types[ty as usize].params().len() as u32,
+            callees.len() as u32,
+        );
         let mut function = encoder::Function::new([]);
         let mut code = function.instructions();
         for _ in 0..=invalid {
             code.block(BlockType::Empty);
         }
-        code.local_get(arguments).br_table(jumps.iter().map(|jump| jump.unwrap_or(invalid)), invalid);
+        code.local_get(arguments)
+            .br_table(jumps.iter().map(|jump| jump.unwrap_or(invalid)), invalid);
         for callee in callees {
-            (0..arguments).fold(code.end(), |code, local| code.local_get(local)).return_call(callee);
+            (0..arguments)
+                .fold(code.end(), |code, local| code.local_get(local))
+                .return_call(callee);
         }
         // The table is empty now, so this traps.
-        (0..=arguments).fold(code.end(), |code, local| code.local_get(local)).call_indirect(table, ty).end();
+        (0..=arguments)
+            .fold(code.end(), |code, local| code.local_get(local))
+            .call_indirect(table, ty)
+            .end();
         function
     }
 }
@@ -190,7 +236,10 @@ impl Reencode for Usage<'_> {
         utils::parse_type_section(self, out, types)?;
         for (_, ty) in self.dispatchers.clone() {
             let ty = self.func_type(self.types[ty as usize].clone())?;
-            out.ty().function([ty.params(), &[encoder::ValType::I32]].concat(), ty.results().iter().copied());
+            out.ty().function(
+                [ty.params(), &[encoder::ValType::I32]].concat(),
+                ty.results().iter().copied(),
+            );
         }
         Ok(())
     }
@@ -207,12 +256,22 @@ impl Reencode for Usage<'_> {
         Ok(())
     }
 
-    fn parse_global(&mut self, out: &mut encoder::GlobalSection, mut global: parser::Global<'_>) -> Written {
-        global.ty.mutable &= self.variables.contains(&(self.imported_globals + out.len()));
+    fn parse_global(
+        &mut self,
+        out: &mut encoder::GlobalSection,
+        mut global: parser::Global<'_>,
+    ) -> Written {
+        global.ty.mutable &= self
+            .variables
+            .contains(&(self.imported_globals + out.len()));
         utils::parse_global(self, out, global)
     }
 
-    fn parse_element(&mut self, out: &mut encoder::ElementSection, segment: parser::Element<'_>) -> Written {
+    fn parse_element(
+        &mut self,
+        out: &mut encoder::ElementSection,
+        segment: parser::Element<'_>,
+    ) -> Written {
         match segment.kind {
             ElementKind::Active { table_index, .. }
                 if self.tables.contains_key(&table_index.unwrap_or(0)) =>
@@ -243,7 +302,10 @@ impl Reencode for Usage<'_> {
     }
 
     fn instruction<'a>(&mut self, operator: Op<'a>) -> Written<Instruction<'a>> {
-        if let Op::CallIndirect { table_index, type_index } = operator
+        if let Op::CallIndirect {
+            table_index,
+            type_index,
+        } = operator
             && let Some(dispatcher) = self.dispatcher_of(table_index, type_index)
         {
             return Ok(Instruction::Call(dispatcher));

@@ -67,16 +67,22 @@ impl<'a> Graph<'a> {
                         let exports = match instance {
                             wasmparser::Instance::Instantiate { module_index, args } => {
                                 let module = module_index as usize;
-                                graph.instantiate(module, sections(modules.get(module)?)?, &args, place)?
+                                graph.instantiate(
+                                    module,
+                                    sections(modules.get(module)?)?,
+                                    &args,
+                                    place,
+                                )?
                             }
                             wasmparser::Instance::FromExports(exports) => {
-                                let item = |export: &wasmparser::Export<'a>| match space(export.kind)? {
-                                    Some(space) => Some((
-                                        export.name,
-                                        graph.spaces[space as usize][export.index as usize],
-                                    )),
-                                    None => Some((export.name, Item::Memory)),
-                                };
+                                let item =
+                                    |export: &wasmparser::Export<'a>| match space(export.kind)? {
+                                        Some(space) => Some((
+                                            export.name,
+                                            graph.spaces[space as usize][export.index as usize],
+                                        )),
+                                        None => Some((export.name, Item::Memory)),
+                                    };
                                 exports.iter().map(item).collect::<Option<_>>()?
                             }
                         };
@@ -85,16 +91,21 @@ impl<'a> Graph<'a> {
                 }
                 id::ALIASES => {
                     for alias in items(section.data)? {
-                        if let ComponentAlias::CoreInstanceExport { kind, instance_index, name } = alias
+                        if let ComponentAlias::CoreInstanceExport {
+                            kind,
+                            instance_index,
+                            name,
+                        } = alias
                             && let Some(space) = space(kind)?
                         {
-                            graph.spaces[space as usize].push(graph.exports[instance_index as usize][name]);
+                            graph.spaces[space as usize]
+                                .push(graph.exports[instance_index as usize][name]);
                         }
                     }
                 }
-                id::FUNCTIONS => {
-                    items(section.data)?.into_iter().try_for_each(|function| graph.define(function))?
-                }
+                id::FUNCTIONS => items(section.data)?
+                    .into_iter()
+                    .try_for_each(|function| graph.define(function))?,
                 _ => {}
             }
         }
@@ -109,10 +120,17 @@ impl<'a> Graph<'a> {
         args: &[wasmparser::InstantiationArg<'_>],
         place: usize,
     ) -> Option<HashMap<&'a str, Item>> {
-        let initials =
-            variables(&sections).iter().map(|(position, _)| Item::Initial(module, *position)).collect();
-        let mut instance =
-            Instance { sections, initials, imports: Default::default(), place, is_main: false };
+        let initials = variables(&sections)
+            .iter()
+            .map(|(position, _)| Item::Initial(module, *position))
+            .collect();
+        let mut instance = Instance {
+            sections,
+            initials,
+            imports: Default::default(),
+            place,
+            is_main: false,
+        };
         if let Some(imports) = instance.section(id::IMPORTS) {
             for import in reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
                 let import = import.ok()?;
@@ -129,25 +147,42 @@ impl<'a> Graph<'a> {
             }
         }
         // A start function keeps its place in the order, and so must all that follows it.
-        let has_started =
-            self.instances.iter().chain([&instance]).any(|one| one.section(id::START).is_some());
+        let has_started = self
+            .instances
+            .iter()
+            .chain([&instance])
+            .any(|one| one.section(id::START).is_some());
         // So must two instances that fill the same table.
-        let fills_after =
-            |other: &Instance<'_>| instance.filled_tables().any(|a| other.filled_tables().any(|b| a == b));
+        let fills_after = |other: &Instance<'_>| {
+            instance
+                .filled_tables()
+                .any(|a| other.filled_tables().any(|b| a == b))
+        };
         instance.is_main = !has_started
-            && !self.instances.iter().any(|other| !other.is_main && fills_after(other))
-            && instance.imports.iter().flatten().all(|(item, _)| match *item {
-                Item::Memory | Item::Initial(..) => true,
-                Item::Canonical(number) => !self.needs_instance[number],
-                Item::Defined(number, ..) => self.instances[number].is_main,
-            });
+            && !self
+                .instances
+                .iter()
+                .any(|other| !other.is_main && fills_after(other))
+            && instance
+                .imports
+                .iter()
+                .flatten()
+                .all(|(item, _)| match *item {
+                    Item::Memory | Item::Initial(..) => true,
+                    Item::Canonical(number) => !self.needs_instance[number],
+                    Item::Defined(number, ..) => self.instances[number].is_main,
+                });
         let mut exports = HashMap::new();
-        for export in
-            instance.section(id::CORE_EXPORTS).map_or(Some(Vec::new()), items::<wasmparser::Export<'a>>)?
+        for export in instance
+            .section(id::CORE_EXPORTS)
+            .map_or(Some(Vec::new()), items::<wasmparser::Export<'a>>)?
         {
             let item = space(export.kind)?.map_or(Item::Memory, |space| {
                 let imported = instance.imports[space as usize].get(export.index as usize);
-                imported.map_or(Item::Defined(self.instances.len(), space, export.index), |(item, _)| *item)
+                imported.map_or(
+                    Item::Defined(self.instances.len(), space, export.index),
+                    |(item, _)| *item,
+                )
             });
             exports.insert(export.name, item);
         }
@@ -156,12 +191,17 @@ impl<'a> Graph<'a> {
     }
 
     fn define(&mut self, function: CanonicalFunction) -> Option<()> {
-        let (is_core, before) = (!matches!(function, CanonicalFunction::Lift { .. }), self.operands.len());
+        let (is_core, before) = (
+            !matches!(function, CanonicalFunction::Lift { .. }),
+            self.operands.len(),
+        );
         let mut note = Operands(|index| {
-            self.operands.push(self.spaces[Space::Functions as usize][index as usize]);
+            self.operands
+                .push(self.spaces[Space::Functions as usize][index as usize]);
             Some(index)
         });
-        note.parse_component_canonical(&mut Default::default(), function).ok()?;
+        note.parse_component_canonical(&mut Default::default(), function)
+            .ok()?;
         if is_core {
             self.spaces[Space::Functions as usize].push(Item::Canonical(self.needs_instance.len()));
             self.needs_instance.push(self.operands.len() > before);
@@ -173,12 +213,17 @@ impl<'a> Graph<'a> {
 impl<'a> Instance<'a> {
     /// The imported tables that its elements may go into.
     fn filled_tables(&self) -> impl Iterator<Item = Item> {
-        let tables = self.section(id::ELEMENTS).map(|_| &self.imports[Space::Tables as usize]);
+        let tables = self
+            .section(id::ELEMENTS)
+            .map(|_| &self.imports[Space::Tables as usize]);
         tables.into_iter().flatten().map(|(table, _)| *table)
     }
 
     pub(super) fn section(&self, id: u8) -> Option<&'a [u8]> {
-        self.sections.iter().find(|section| section.id == id).map(|section| section.data)
+        self.sections
+            .iter()
+            .find(|section| section.id == id)
+            .map(|section| section.data)
     }
 }
 

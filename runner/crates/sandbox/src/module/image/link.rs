@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wasm_encoder::reencode::{ReencodeComponent, RoundtripReencoder};
 use wasm_encoder::{self as encoder, ExportKind, RawSection};
-use wasmparser::{CanonicalFunction, ComponentAlias, ComponentExternalKind, Validator, WasmFeatures};
+use wasmparser::{
+    CanonicalFunction, ComponentAlias, ComponentExternalKind, Validator, WasmFeatures,
+};
 
 use super::binary::{id, items, sections};
 use super::fold::folded;
@@ -18,17 +20,24 @@ use super::{IMAGE, INITIAL, READ_MEMORY, memory_of};
 
 /// The engine as the compiler gets it. `None` if it is invalid, or uses a feature that is not linked.
 pub(crate) fn linked(engine: &[u8]) -> Option<Vec<u8>> {
-    let types =
-        Validator::new_with_features(WasmFeatures::default() - WasmFeatures::GC).validate_all(engine).ok()?;
+    let types = Validator::new_with_features(WasmFeatures::default() - WasmFeatures::GC)
+        .validate_all(engine)
+        .ok()?;
     let sections = sections(engine)?;
     let graph = Graph::of(&sections)?;
-    let memory = graph.instances.iter().find_map(|instance| memory_of(instance.section(id::MEMORIES)?))?;
+    let memory = graph
+        .instances
+        .iter()
+        .find_map(|instance| memory_of(instance.section(id::MEMORIES)?))?;
     let mut linker = Linker::new(&graph, memory);
     for (place, section) in sections.iter().enumerate() {
         linker.add(place, section)?;
     }
     linker.main()?;
-    linker.export_memory(types.as_ref().component_type_count(), types.as_ref().component_function_count());
+    linker.export_memory(
+        types.as_ref().component_type_count(),
+        types.as_ref().component_function_count(),
+    );
     Some(linker.component.finish())
 }
 
@@ -53,11 +62,20 @@ impl<'a> Linker<'a> {
     /// Begins with the image as core module 0 and core instance 0.
     fn new(graph: &'a Graph<'a>, memory: encoder::MemoryType) -> Self {
         let apart = graph.instances.iter().filter(|instance| !instance.is_main);
-        let imports = apart.flat_map(|instance| instance.imports.iter().flatten()).map(|(item, _)| item);
+        let imports = apart
+            .flat_map(|instance| instance.imports.iter().flatten())
+            .map(|(item, _)| item);
         let mut image = encoder::ModuleType::new();
         image.ty().function([], [encoder::ValType::I32]);
-        image.export("memory", memory.into()).export("read", encoder::EntityType::Function(0));
-        let initials = || graph.instances.iter().flat_map(|instance| &instance.initials);
+        image
+            .export("memory", memory.into())
+            .export("read", encoder::EntityType::Function(0));
+        let initials = || {
+            graph
+                .instances
+                .iter()
+                .flat_map(|instance| &instance.initials)
+        };
         for item in initials() {
             image.export(&name(*item), INITIAL.into());
         }
@@ -67,9 +85,13 @@ impl<'a> Linker<'a> {
         component
             .section(&types)
             .section(
-                encoder::ComponentImportSection::new().import(IMAGE, encoder::ComponentTypeRef::Module(0)),
+                encoder::ComponentImportSection::new()
+                    .import(IMAGE, encoder::ComponentTypeRef::Module(0)),
             )
-            .section(encoder::InstanceSection::new().instantiate(0, Vec::<(&str, encoder::ModuleArg)>::new()))
+            .section(
+                encoder::InstanceSection::new()
+                    .instantiate(0, Vec::<(&str, encoder::ModuleArg)>::new()),
+            )
             .section(&alias(0, ExportKind::Memory, "memory"));
         let mut linker = Self {
             graph,
@@ -84,7 +106,9 @@ impl<'a> Linker<'a> {
             indexes: BTreeMap::from([(Item::Memory, 0)]),
         };
         for item in initials() {
-            linker.component.section(&alias(0, ExportKind::Global, &name(*item)));
+            linker
+                .component
+                .section(&alias(0, ExportKind::Global, &name(*item)));
             linker.note(*item, Space::Globals);
         }
         linker
@@ -114,9 +138,9 @@ impl<'a> Linker<'a> {
                 }
                 self.component.section(&aliases);
             }
-            id::FUNCTIONS => {
-                items(section.data)?.into_iter().try_for_each(|function| self.define(function))?
-            }
+            id::FUNCTIONS => items(section.data)?
+                .into_iter()
+                .try_for_each(|function| self.define(function))?,
             _ => {
                 has_no_core_index(section)?.then_some(())?;
                 self.component.section(section);
@@ -143,7 +167,9 @@ impl<'a> Linker<'a> {
     /// Instantiates the main module, as late as possible: its imports must be defined by then.
     fn main(&mut self) -> Option<()> {
         let instances = &self.graph.instances;
-        let members: Vec<usize> = (0..instances.len()).filter(|number| instances[*number].is_main).collect();
+        let members: Vec<usize> = (0..instances.len())
+            .filter(|number| instances[*number].is_main)
+            .collect();
         match members.first() {
             Some(first) if !self.instances.contains_key(first) => self.instantiate(&members),
             _ => Some(()),
@@ -164,11 +190,18 @@ impl<'a> Linker<'a> {
             given.push((name(item), kind, self.index(item)?));
         }
         let mut instances = encoder::InstanceSection::new();
-        instances
-            .export_items(given)
-            .instantiate(self.modules, [("", encoder::ModuleArg::Instance(self.core_instances))]);
-        self.component.section(&encoder::ModuleSection(&module)).section(&instances);
-        self.instances.extend(members.iter().map(|number| (*number, self.core_instances + 1)));
+        instances.export_items(given).instantiate(
+            self.modules,
+            [("", encoder::ModuleArg::Instance(self.core_instances))],
+        );
+        self.component
+            .section(&encoder::ModuleSection(&module))
+            .section(&instances);
+        self.instances.extend(
+            members
+                .iter()
+                .map(|number| (*number, self.core_instances + 1)),
+        );
         self.modules += 1;
         self.core_instances += 2;
         Some(())
@@ -180,7 +213,11 @@ impl<'a> Linker<'a> {
             && !self.indexes.contains_key(&item)
         {
             self.main()?;
-            self.component.section(&alias(*self.instances.get(&number)?, kind(space), &name(item)));
+            self.component.section(&alias(
+                *self.instances.get(&number)?,
+                kind(space),
+                &name(item),
+            ));
             self.note(item, space);
         }
         self.indexes.get(&item).copied()
@@ -196,7 +233,9 @@ impl<'a> Linker<'a> {
         let mut list = encoder::ComponentTypeSection::new();
         list.defined_type().list(encoder::PrimitiveValType::U8);
         let result = encoder::ComponentValType::Type(types);
-        list.function().params(Vec::<(&str, encoder::ComponentValType)>::new()).result(Some(result));
+        list.function()
+            .params(Vec::<(&str, encoder::ComponentValType)>::new())
+            .result(Some(result));
         let mut lift = encoder::CanonicalFunctionSection::new();
         lift.lift(
             self.core_items[Space::Functions as usize],
@@ -204,7 +243,12 @@ impl<'a> Linker<'a> {
             [encoder::CanonicalOption::Memory(0)],
         );
         let mut export = encoder::ComponentExportSection::new();
-        export.export(READ_MEMORY, encoder::ComponentExportKind::Func, functions, None);
+        export.export(
+            READ_MEMORY,
+            encoder::ComponentExportKind::Func,
+            functions,
+            None,
+        );
         self.component
             .section(&alias(0, ExportKind::Func, "read"))
             .section(&list)
@@ -215,7 +259,11 @@ impl<'a> Linker<'a> {
 
 fn alias(instance: u32, kind: ExportKind, name: &str) -> encoder::ComponentAliasSection {
     let mut section = encoder::ComponentAliasSection::new();
-    section.alias(encoder::Alias::CoreInstanceExport { instance, kind, name });
+    section.alias(encoder::Alias::CoreInstanceExport {
+        instance,
+        kind,
+        name,
+    });
     section
 }
 
@@ -223,17 +271,19 @@ fn alias(instance: u32, kind: ExportKind, name: &str) -> encoder::ComponentAlias
 fn has_no_core_index(section: &RawSection<'_>) -> Option<bool> {
     let is_module = |kind| kind == ComponentExternalKind::Module;
     Some(match section.id {
-        id::TYPES => {
-            !items(section.data)?.iter().any(|ty| matches!(ty, wasmparser::ComponentType::Resource { .. }))
-        }
-        id::EXPORTS => {
-            !items::<wasmparser::ComponentExport<'_>>(section.data)?.iter().any(|e| is_module(e.kind))
-        }
+        id::TYPES => !items(section.data)?
+            .iter()
+            .any(|ty| matches!(ty, wasmparser::ComponentType::Resource { .. })),
+        id::EXPORTS => !items::<wasmparser::ComponentExport<'_>>(section.data)?
+            .iter()
+            .any(|e| is_module(e.kind)),
         id::INSTANCES => !items(section.data)?.iter().any(|instance| match instance {
             wasmparser::ComponentInstance::Instantiate { args, .. } => {
                 args.iter().any(|arg| is_module(arg.kind))
             }
-            wasmparser::ComponentInstance::FromExports(exports) => exports.iter().any(|e| is_module(e.kind)),
+            wasmparser::ComponentInstance::FromExports(exports) => {
+                exports.iter().any(|e| is_module(e.kind))
+            }
         }),
         id::COMPONENT | id::COMPONENT_IMPORTS => true,
         _ => false,

@@ -40,7 +40,10 @@ pub(super) fn merged(
     let (mut imported, mut types) = (vec![Item::Memory], 0);
     out.imports.import("", &name(Item::Memory), memory);
     for instance in members.iter().map(|number| &graph.instances[*number]) {
-        let mut renumbering = Renumbering { first_type: types, ..Renumbering::default() };
+        let mut renumbering = Renumbering {
+            first_type: types,
+            ..Renumbering::default()
+        };
         if let Some(section) = instance.section(id::CORE_TYPES) {
             types += items::<wasmparser::RecGroup>(section)?
                 .iter()
@@ -49,9 +52,11 @@ pub(super) fn merged(
         }
         for space in SPACES {
             for (item, ty) in &instance.imports[space as usize] {
-                if !matches!(item, Item::Defined(number, ..) if members.contains(number)) && add(*item, space)
+                if !matches!(item, Item::Defined(number, ..) if members.contains(number))
+                    && add(*item, space)
                 {
-                    out.imports.import("", &name(*item), renumbering.entity_type(*ty).ok()?);
+                    out.imports
+                        .import("", &name(*item), renumbering.entity_type(*ty).ok()?);
                     imported.push(*item);
                 }
             }
@@ -66,10 +71,17 @@ pub(super) fn merged(
     let mut spaces = Vec::new();
     for number in members {
         let instance = &graph.instances[*number];
-        for (space, id) in SPACES.into_iter().zip([id::CORE_FUNCTIONS, id::TABLES, id::GLOBALS]) {
-            let defined =
-                instance.section(id).map_or(Some(0), |section| BinaryReader::new(section, 0).read().ok())?;
-            let mut all: Vec<Item> = instance.imports[space as usize].iter().map(|(item, _)| *item).collect();
+        for (space, id) in SPACES
+            .into_iter()
+            .zip([id::CORE_FUNCTIONS, id::TABLES, id::GLOBALS])
+        {
+            let defined = instance
+                .section(id)
+                .map_or(Some(0), |section| BinaryReader::new(section, 0).read().ok())?;
+            let mut all: Vec<Item> = instance.imports[space as usize]
+                .iter()
+                .map(|(item, _)| *item)
+                .collect();
             for index in all.len() as u32..all.len() as u32 + defined {
                 all.push(Item::Defined(*number, space, index));
                 add(Item::Defined(*number, space, index), space);
@@ -78,11 +90,15 @@ pub(super) fn merged(
         }
     }
     let mut constants = BTreeMap::new();
-    for ((number, mut renumbering), spaces) in
-        members.iter().zip(renumberings).zip(spaces.chunks(SPACES.len()))
+    for ((number, mut renumbering), spaces) in members
+        .iter()
+        .zip(renumberings)
+        .zip(spaces.chunks(SPACES.len()))
     {
-        renumbering.indexes =
-            spaces.iter().map(|all| all.iter().map(|item| indexes[item]).collect()).collect();
+        renumbering.indexes = spaces
+            .iter()
+            .map(|all| all.iter().map(|item| indexes[item]).collect())
+            .collect();
         (renumbering.first_element, renumbering.constants) = (out.elements.len(), constants);
         out.add(&graph.instances[*number], &mut renumbering, &indexes)?;
         constants = renumbering.constants;
@@ -91,7 +107,8 @@ pub(super) fn merged(
         if let Item::Defined(number, space, _) = item
             && members.contains(number)
         {
-            out.exports.export(&name(*item), kind(*space), indexes[item]);
+            out.exports
+                .export(&name(*item), kind(*space), indexes[item]);
         }
     }
     Some((out.finish(), imported))
@@ -132,28 +149,38 @@ impl Sections {
             let data = section.data;
             match section.id {
                 id::CORE_TYPES => to.parse_type_section(&mut self.types, reader(data)?).ok()?,
-                id::CORE_FUNCTIONS => to.parse_function_section(&mut self.functions, reader(data)?).ok()?,
-                id::TABLES => to.parse_table_section(&mut self.tables, reader(data)?).ok()?,
+                id::CORE_FUNCTIONS => to
+                    .parse_function_section(&mut self.functions, reader(data)?)
+                    .ok()?,
+                id::TABLES => to
+                    .parse_table_section(&mut self.tables, reader(data)?)
+                    .ok()?,
                 id::GLOBALS => {
                     let first = instance.imports[Space::Globals as usize].len() as u32;
                     for (index, global) in (first..).zip(items::<wasmparser::Global<'_>>(data)?) {
                         let mut value = to.constant(&global.init_expr).ok()?;
-                        let is_own =
-                            |item: &&Item| matches!(item, Item::Initial(_, at) if first + at == index);
+                        let is_own = |item: &&Item| matches!(item, Item::Initial(_, at) if first + at == index);
                         if let Some(initial) = instance.initials.iter().find(is_own) {
                             value.clear();
                             Instruction::GlobalGet(indexes[initial]).encode(&mut value);
                         }
-                        self.globals.global(to.global_type(global.ty).ok()?, &ConstExpr::raw(value.clone()));
+                        self.globals.global(
+                            to.global_type(global.ty).ok()?,
+                            &ConstExpr::raw(value.clone()),
+                        );
                         let index = to.global_index(index).ok()?;
                         to.constants.insert(index, value);
                     }
                 }
                 id::START => {
-                    let function_index = to.function_index(BinaryReader::new(data, 0).read().ok()?).ok()?;
+                    let function_index = to
+                        .function_index(BinaryReader::new(data, 0).read().ok()?)
+                        .ok()?;
                     self.start = Some(encoder::StartSection { function_index });
                 }
-                id::ELEMENTS => to.parse_element_section(&mut self.elements, reader(data)?).ok()?,
+                id::ELEMENTS => to
+                    .parse_element_section(&mut self.elements, reader(data)?)
+                    .ok()?,
                 id::CODE => to.parse_code_section(&mut self.code, reader(data)?).ok()?,
                 id::CUSTOM => self.add_names(data, &to.indexes[Space::Functions as usize]),
                 id::IMPORTS | id::MEMORIES | id::CORE_EXPORTS => {}
@@ -165,13 +192,21 @@ impl Sections {
 
     /// An invalid name is left out, as no custom section makes a module invalid.
     fn add_names(&mut self, section: &[u8], indexes: &[u32]) {
-        let Ok(section) = CustomSectionReader::new(BinaryReader::new(section, 0)) else { return };
-        let KnownCustom::Name(parts) = section.as_known() else { return };
+        let Ok(section) = CustomSectionReader::new(BinaryReader::new(section, 0)) else {
+            return;
+        };
+        let KnownCustom::Name(parts) = section.as_known() else {
+            return;
+        };
         for part in parts.map_while(Result::ok) {
-            let Name::Function(names) = part else { continue };
+            let Name::Function(names) = part else {
+                continue;
+            };
             for naming in names.into_iter().map_while(Result::ok) {
                 if let Some(index) = indexes.get(naming.index as usize) {
-                    self.function_names.entry(*index).or_insert_with(|| naming.name.to_owned());
+                    self.function_names
+                        .entry(*index)
+                        .or_insert_with(|| naming.name.to_owned());
                 }
             }
         }
@@ -179,15 +214,24 @@ impl Sections {
 
     fn finish(self) -> encoder::Module {
         let mut module = encoder::Module::new();
-        module.section(&self.types).section(&self.imports).section(&self.functions).section(&self.tables);
+        module
+            .section(&self.types)
+            .section(&self.imports)
+            .section(&self.functions)
+            .section(&self.tables);
         module.section(&self.globals).section(&self.exports);
         if let Some(start) = &self.start {
             module.section(start);
         }
         let (mut functions, mut names) = (encoder::NameMap::new(), encoder::NameSection::new());
-        self.function_names.iter().for_each(|(index, name)| functions.append(*index, name));
+        self.function_names
+            .iter()
+            .for_each(|(index, name)| functions.append(*index, name));
         names.functions(&functions);
-        module.section(&self.elements).section(&self.code).section(&names);
+        module
+            .section(&self.elements)
+            .section(&self.code)
+            .section(&names);
         module
     }
 }

@@ -1,8 +1,8 @@
 //! Where checks go, and that nothing else of a module changes.
 
 use wasm_encoder::{
-    BlockType, CodeSection, CustomSection, Function, FunctionSection, HeapType, Instruction as I, Module,
-    RawSection, RefType, TableSection, TableType, TypeSection, ValType,
+    BlockType, CodeSection, CustomSection, Function, FunctionSection, HeapType, Instruction as I,
+    Module, RawSection, RefType, TableSection, TableType, TypeSection, ValType,
 };
 use wasmparser::Validator;
 
@@ -23,24 +23,44 @@ fn module(padding: usize, code: &[I<'_>]) -> Vec<u8> {
     types.ty().function([], []);
     functions.function(0).function(0);
     let element_type = RefType::FUNCREF;
-    tables.table(TableType { element_type, table64: false, minimum: 1, maximum: None, shared: false });
+    tables.table(TableType {
+        element_type,
+        table64: false,
+        minimum: 1,
+        maximum: None,
+        shared: false,
+    });
     let mut function = Function::new([(1, ValType::I32)]);
     function.raw(vec![0x01; padding]);
     for instruction in code {
         function.instruction(instruction);
     }
-    bodies.function(Function::new([]).instruction(&I::End)).function(function.instruction(&I::End));
+    bodies
+        .function(Function::new([]).instruction(&I::End))
+        .function(function.instruction(&I::End));
     let mut module = Module::new();
-    module.section(&types).section(&functions).section(&tables).section(&bodies);
-    module.section(&CustomSection { name: "last".into(), data: b"kept".into() });
+    module
+        .section(&types)
+        .section(&functions)
+        .section(&tables)
+        .section(&bodies);
+    module.section(&CustomSection {
+        name: "last".into(),
+        data: b"kept".into(),
+    });
     module.finish()
 }
 
 /// A large function with `code`: without its checks, and with them.
 fn without_and_with(code: &[I<'static>]) -> [Vec<u8>; 2] {
     [&[][..], &[I::Loop(BlockType::Empty), I::End]].map(|check| {
-        let code =
-            code.iter().flat_map(|one| if matches!(one, I::Nop) { check } else { std::slice::from_ref(one) });
+        let code = code.iter().flat_map(|one| {
+            if matches!(one, I::Nop) {
+                check
+            } else {
+                std::slice::from_ref(one)
+            }
+        });
         module(UNCHECKED_BYTES_MAX, &code.cloned().collect::<Vec<_>>())
     })
 }
@@ -55,7 +75,10 @@ fn contents(bytes: &[u8]) -> Vec<&[u8]> {
         Payload::CodeSectionEntry(body) => Some(&bytes[body.range()]),
         other => other.as_section().map(|(_, range)| &bytes[range]),
     };
-    Parser::new(0).parse_all(bytes).filter_map(content).collect()
+    Parser::new(0)
+        .parse_all(bytes)
+        .filter_map(content)
+        .collect()
 }
 
 #[test]
@@ -65,21 +88,83 @@ fn each_exit_after_a_call_gets_a_check_and_no_other_branch_does() {
     let table = |target: u32, default| I::BrTable(vec![target].into(), default);
     for code in [
         vec![CALL, HERE],
-        vec![ZERO, I::CallIndirect { type_index: 0, table_index: 0 }, HERE],
+        vec![
+            ZERO,
+            I::CallIndirect {
+                type_index: 0,
+                table_index: 0,
+            },
+            HERE,
+        ],
         vec![typed_null.clone(), I::CallRef(0), HERE],
         vec![ZERO, I::BrIf(0), CALL, ZERO, HERE, I::BrIf(0), HERE],
         vec![BLOCK, ZERO, I::BrIf(0), CALL, I::Br(0), I::End, HERE],
-        vec![CALL, BLOCK, I::Loop(BlockType::Empty), I::Br(1), HERE, I::Br(2), I::End, I::End, HERE],
-        vec![CALL, ZERO, condition, HERE, I::Return, I::Else, HERE, I::Br(1), I::End, HERE],
-        vec![CALL, BLOCK, ZERO, table(0, 0), ZERO, HERE, table(1, 0), ZERO, HERE, table(0, 1), I::End, HERE],
+        vec![
+            CALL,
+            BLOCK,
+            I::Loop(BlockType::Empty),
+            I::Br(1),
+            HERE,
+            I::Br(2),
+            I::End,
+            I::End,
+            HERE,
+        ],
+        vec![
+            CALL,
+            ZERO,
+            condition,
+            HERE,
+            I::Return,
+            I::Else,
+            HERE,
+            I::Br(1),
+            I::End,
+            HERE,
+        ],
+        vec![
+            CALL,
+            BLOCK,
+            ZERO,
+            table(0, 0),
+            ZERO,
+            HERE,
+            table(1, 0),
+            ZERO,
+            HERE,
+            table(0, 1),
+            I::End,
+            HERE,
+        ],
         vec![CALL, null, HERE, I::BrOnNull(0), I::Drop, HERE],
-        vec![CALL, HERE, I::ReturnCall(0), typed_null, HERE, I::ReturnCallRef(0), HERE],
-        vec![CALL, ZERO, HERE, I::ReturnCallIndirect { type_index: 0, table_index: 0 }, HERE],
+        vec![
+            CALL,
+            HERE,
+            I::ReturnCall(0),
+            typed_null,
+            HERE,
+            I::ReturnCallRef(0),
+            HERE,
+        ],
+        vec![
+            CALL,
+            ZERO,
+            HERE,
+            I::ReturnCallIndirect {
+                type_index: 0,
+                table_index: 0,
+            },
+            HERE,
+        ],
         // The bytes of the constant are those of `return`.
         vec![CALL, I::V128Const(0x0f0f_0f0f), I::Drop, HERE],
     ] {
         let [without, with] = without_and_with(&code);
-        assert_eq!(contents(&inserted(&without).unwrap().unwrap()), contents(&with), "{code:?}");
+        assert_eq!(
+            contents(&inserted(&without).unwrap().unwrap()),
+            contents(&with),
+            "{code:?}"
+        );
     }
 }
 
@@ -105,10 +190,17 @@ fn component(sections: &[(u8, &[u8])]) -> Vec<u8> {
 #[test]
 fn modules_in_nested_components_get_their_checks() {
     let [without, with] = without_and_with(&[CALL, HERE]).map(|large| {
-        let inner = component(&[(1, &module(0, &[CALL])), (4, &component(&[(1, &large)])), (1, &large)]);
+        let inner = component(&[
+            (1, &module(0, &[CALL])),
+            (4, &component(&[(1, &large)])),
+            (1, &large),
+        ]);
         component(&[(1, &large), (4, &inner), (0, b"\x04last")])
     });
-    assert_eq!(contents(&inserted(&without).unwrap().unwrap()), contents(&with));
+    assert_eq!(
+        contents(&inserted(&without).unwrap().unwrap()),
+        contents(&with)
+    );
 }
 
 #[test]
@@ -122,9 +214,14 @@ fn an_invalid_module_has_the_error_of_its_own_bytes() {
         large(&[CALL, BLOCK]),
         large(&[CALL])[..100].to_vec(),
         // An exception would leave a function without a check.
-        large(&[I::TryTable(BlockType::Empty, Vec::new().into()), CALL, I::End]),
+        large(&[
+            I::TryTable(BlockType::Empty, Vec::new().into()),
+            CALL,
+            I::End,
+        ]),
     ] {
-        let [ours, original] = [compiled(&invalid, compile), compile(&invalid)].map(Result::unwrap_err);
+        let [ours, original] =
+            [compiled(&invalid, compile), compile(&invalid)].map(Result::unwrap_err);
         assert_eq!(format!("{ours:#}"), format!("{original:#}"));
     }
 }
@@ -140,6 +237,15 @@ fn a_truncated_component_is_not_repaired() {
 #[test]
 fn a_module_that_compiles_only_without_its_checks_is_refused() {
     let bytes = module(UNCHECKED_BYTES_MAX, &[CALL]);
-    let compile = |given: &[u8]| if given == bytes { Ok(Vec::new()) } else { wasmtime::bail!("too large") };
-    assert_eq!(compiled(&bytes, compile).unwrap_err().to_string(), "too large");
+    let compile = |given: &[u8]| {
+        if given == bytes {
+            Ok(Vec::new())
+        } else {
+            wasmtime::bail!("too large")
+        }
+    };
+    assert_eq!(
+        compiled(&bytes, compile).unwrap_err().to_string(),
+        "too large"
+    );
 }

@@ -17,15 +17,26 @@ pub(super) struct Fault {
 }
 
 pub(super) fn refused<T>(token: &Token<'_>, message: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault { at: token.at, message: message.into(), is_cut: false })
+    Err(Fault {
+        at: token.at,
+        message: message.into(),
+        is_cut: false,
+    })
 }
 
 fn cut<T>(token: &Token<'_>, sign: &str) -> Result<T, Fault> {
-    Err(Fault { at: token.at, message: format!("the file ends too early: {sign}"), is_cut: true })
+    Err(Fault {
+        at: token.at,
+        message: format!("the file ends too early: {sign}"),
+        is_cut: true,
+    })
 }
 
 pub(super) fn is_name(token: &Token<'_>) -> bool {
-    token.text.strip_prefix(':').is_some_and(|key| key.starts_with(begins_key))
+    token
+        .text
+        .strip_prefix(':')
+        .is_some_and(|key| key.starts_with(begins_key))
 }
 
 /// Reads the statements of a file.
@@ -38,7 +49,12 @@ pub(super) struct Splitter<'a> {
 
 impl<'a> Splitter<'a> {
     pub(super) fn new(dialect: Dialect, text: &'a str) -> Self {
-        Self { dialect, text, at: 0, delimiter: ";" }
+        Self {
+            dialect,
+            text,
+            at: 0,
+            delimiter: ";",
+        }
     }
 
     /// The text and the tokens of the next statement. A `:name` is one token.
@@ -48,10 +64,15 @@ impl<'a> Splitter<'a> {
             if all.is_empty() && self.takes_line_of_client(&token)? {
                 continue;
             }
-            let end = self.delimiter_in(&token).filter(|_| !nesting.is_open(self.dialect, &all));
+            let end = self
+                .delimiter_in(&token)
+                .filter(|_| !nesting.is_open(self.dialect, &all));
             if end == Some(token.at) {
                 // All at once, because each `$$` of a long row would be the start of one long word.
-                self.at = self.text.len() - self.text[token.at..].trim_start_matches(self.delimiter).len();
+                self.at = self.text.len()
+                    - self.text[token.at..]
+                        .trim_start_matches(self.delimiter)
+                        .len();
                 let Some(first) = all.first() else { continue };
                 return Ok(Some((self.text[first.at..token.at].trim_end(), all)));
             }
@@ -61,7 +82,9 @@ impl<'a> Splitter<'a> {
             nesting.take(&token, &all);
             all.push(token);
         }
-        let (Some(first), Some(last)) = (all.first(), all.last()) else { return Ok(None) };
+        let (Some(first), Some(last)) = (all.first(), all.last()) else {
+            return Ok(None);
+        };
         match last {
             _ if nesting.parentheses > 0 => cut(last, "a ( is not closed"),
             _ if nesting.is_open(self.dialect, &all) => cut(last, "a BEGIN has no END"),
@@ -93,9 +116,14 @@ impl<'a> Splitter<'a> {
 
     /// The offset of a delimiter that begins in the token, as in `END$$`.
     fn delimiter_in(&self, token: &Token<'_>) -> Option<usize> {
-        let is_word = token.text.starts_with(|c| is_in_word(c) || c == '$' || c == '@')
+        let is_word = token
+            .text
+            .starts_with(|c| is_in_word(c) || c == '$' || c == '@')
             && self.dialect == Dialect::Mysql;
-        let mut starts = token.text.char_indices().take(if is_word { usize::MAX } else { 1 });
+        let mut starts = token
+            .text
+            .char_indices()
+            .take(if is_word { usize::MAX } else { 1 });
         starts
             .find(|(at, _)| self.text[token.at + at..].starts_with(self.delimiter))
             .map(|(at, _)| token.at + at)
@@ -104,16 +132,27 @@ impl<'a> Splitter<'a> {
     /// The length of a token that may be in a statement.
     fn length(&self, token: &Token<'_>, last: Option<&Token<'_>>) -> Result<usize, Fault> {
         let (after, is_postgres) = (&self.text[token.end()..], self.dialect == Dialect::Postgres);
-        let placeholder =
-            |got| refused(token, format!("expected a key of the payload, such as :id, got {got}"));
+        let placeholder = |got| {
+            refused(
+                token,
+                format!("expected a key of the payload, such as :id, got {got}"),
+            )
+        };
         match token.text {
             text if token.is_open => {
-                let length = text.strip_prefix('$').and_then(|tag| tag.find('$')).map_or(1, |tag| tag + 2);
+                let length = text
+                    .strip_prefix('$')
+                    .and_then(|tag| tag.find('$'))
+                    .map_or(1, |tag| tag + 2);
                 cut(
                     token,
                     &format!(
                         "a {} is not closed",
-                        if text.starts_with("/*") { "/*" } else { &text[..length] }
+                        if text.starts_with("/*") {
+                            "/*"
+                        } else {
+                            &text[..length]
+                        }
                     ),
                 )
             }
@@ -123,7 +162,8 @@ impl<'a> Splitter<'a> {
             ":" if begins_name(self.text, token)
                 && after.starts_with(['\'', '"'])
                 && last.is_none_or(|it| {
-                    !it.text.ends_with(|c: char| c.is_ascii_digit() || "['\"".contains(c))
+                    !it.text
+                        .ends_with(|c: char| c.is_ascii_digit() || "['\"".contains(c))
                 }) =>
             {
                 refused(
@@ -131,27 +171,43 @@ impl<'a> Splitter<'a> {
                     "write :name without quotes: it is sent as a parameter, and cannot name a table",
                 )
             }
-            "\\" => refused(token, "expected SQL, got a backslash: remove the commands of psql or mysql"),
+            "\\" => refused(
+                token,
+                "expected SQL, got a backslash: remove the commands of psql or mysql",
+            ),
             "#" if !is_postgres || last.is_none() => {
                 refused(token, "# begins a comment only in MySQL: write -- instead")
             }
-            "‘" | "’" => refused(token, "write plain quotation marks (') instead of curly ones"),
+            "‘" | "’" => refused(
+                token,
+                "write plain quotation marks (') instead of curly ones",
+            ),
             // Elsewhere, it is an operator of PostgreSQL.
-            text if text.starts_with('?') && (!is_postgres || last.is_some_and(|it| it.is("= < > ( ,"))) => {
+            text if text.starts_with('?')
+                && (!is_postgres || last.is_some_and(|it| it.is("= < > ( ,"))) =>
+            {
                 placeholder("a placeholder like ?")
             }
-            text if text.strip_prefix('$').is_some_and(|number| number.parse::<u32>().is_ok()) => {
+            text if text
+                .strip_prefix('$')
+                .is_some_and(|number| number.parse::<u32>().is_ok()) =>
+            {
                 placeholder("a placeholder like $1")
             }
             text if !is_postgres && text.strip_prefix('$').is_some_and(|tag| tag.contains('$')) => {
                 refused(token, "only PostgreSQL has dollar quotes")
             }
-            text if self.dialect == Dialect::Sqlite && text.starts_with(['@', '$']) => placeholder(text),
+            text if self.dialect == Dialect::Sqlite && text.starts_with(['@', '$']) => {
+                placeholder(text)
+            }
             text => match (text.chars().next(), text::pasted(text)) {
                 (Some(first), hint)
                     if !hint.is_empty() && text.len() == first.len_utf8() && !is_in_word(first) =>
                 {
-                    refused(token, format!("expected SQL, got U+{:04X}{hint}", u32::from(first)))
+                    refused(
+                        token,
+                        format!("expected SQL, got U+{:04X}{hint}", u32::from(first)),
+                    )
                 }
                 _ => Ok(text.len()),
             },
@@ -172,7 +228,9 @@ impl Nesting {
         match token.text {
             "(" => self.parentheses += 1,
             ")" => self.parentheses = self.parentheses.saturating_sub(1),
-            _ if token.is("atomic") && before.last().is_some_and(|it| it.is("begin")) => self.blocks += 1,
+            _ if token.is("atomic") && before.last().is_some_and(|it| it.is("begin")) => {
+                self.blocks += 1
+            }
             _ if self.blocks > 0 && token.is("case") => self.blocks += 1,
             _ if token.is("end") => self.blocks = self.blocks.saturating_sub(1),
             _ => {}
@@ -184,8 +242,10 @@ impl Nesting {
         match (dialect, all) {
             (Dialect::Postgres, _) => self.parentheses + self.blocks > 0,
             (Dialect::Sqlite, [first, second, third, ..]) if first.is("create") => {
-                let has_ended = matches!(all, [.., semicolon, end] if semicolon.text == ";" && end.is("end"));
-                (second.is("trigger") || second.is("temp temporary") && third.is("trigger")) && !has_ended
+                let has_ended =
+                    matches!(all, [.., semicolon, end] if semicolon.text == ";" && end.is("end"));
+                (second.is("trigger") || second.is("temp temporary") && third.is("trigger"))
+                    && !has_ended
             }
             _ => false,
         }
@@ -198,7 +258,9 @@ pub(super) fn name_in(block: &str) -> Option<&str> {
         let is_slice = block[..token.at].ends_with('[') || !begins_name(block, token);
         token.text == ":" && block[token.end()..].starts_with(begins_key) && !is_slice
     };
-    tokens(Dialect::Postgres, block).find(is_name).map(|colon| &block[colon.at..][..name(&block[colon.at..])])
+    tokens(Dialect::Postgres, block)
+        .find(is_name)
+        .map(|colon| &block[colon.at..][..name(&block[colon.at..])])
 }
 
 /// In `a[1:n]` and `json_object('a':b)`, the colon follows a value.
@@ -217,7 +279,10 @@ fn begins_key(c: char) -> bool {
 /// The length of the name at the start of `text`, with its colon.
 fn name(text: &str) -> usize {
     let mut rest = text[1..].trim_start_matches(is_in_word);
-    while let Some(key) = rest.strip_prefix('.').filter(|key| key.starts_with(begins_key)) {
+    while let Some(key) = rest
+        .strip_prefix('.')
+        .filter(|key| key.starts_with(begins_key))
+    {
         rest = key.trim_start_matches(is_in_word);
     }
     text.len() - rest.len()

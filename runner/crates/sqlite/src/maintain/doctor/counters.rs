@@ -8,17 +8,31 @@ use crate::file::tx::Tx;
 use crate::tables::finish::ID_COST;
 
 impl SqliteStore {
-    pub(super) async fn look_at_counters(&self, repair: bool, all: &mut Findings) -> Result<(), StoreError> {
+    pub(super) async fn look_at_counters(
+        &self,
+        repair: bool,
+        all: &mut Findings,
+    ) -> Result<(), StoreError> {
         // Entries that were found wrong make the number of waiting jobs wrong too.
         let follows = !all.list.is_empty();
         // Check on a snapshot first. The recount blocks other calls, so it runs only if something is wrong.
-        let mut seen = Findings { number_max: all.number_max, ..Findings::default() };
-        self.step(false, &mut seen, move |tx, sight| look(tx, sight, follows).map(|()| None::<()>)).await?;
+        let mut seen = Findings {
+            number_max: all.number_max,
+            ..Findings::default()
+        };
+        self.step(false, &mut seen, move |tx, sight| {
+            look(tx, sight, follows).map(|()| None::<()>)
+        })
+        .await?;
         if !repair || seen.list.is_empty() && !follows {
             all.add(seen.list);
             return Ok(());
         }
-        self.step(true, all, move |tx, sight| look(tx, sight, follows).map(|()| None::<()>)).await.map(drop)
+        self.step(true, all, move |tx, sight| {
+            look(tx, sight, follows).map(|()| None::<()>)
+        })
+        .await
+        .map(drop)
     }
 }
 
@@ -42,7 +56,12 @@ fn waiting(tx: &Tx<'_>, sight: &mut Sight, follows: bool) -> Result<(), StoreErr
     for (lane, jobs, there) in wrong {
         let message = format!("{jobs} waiting jobs: there are {there}");
         if !follows {
-            sight.found("counter", format!("jobs of lane {lane}"), message, "counted again")?;
+            sight.found(
+                "counter",
+                format!("jobs of lane {lane}"),
+                message,
+                "counted again",
+            )?;
         }
         if sight.repair {
             tx.exec("UPDATE lanes SET jobs = ?2 WHERE lane = ?1", (lane, there))?;
@@ -67,8 +86,14 @@ fn kept(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
         },
     )?;
     for (lane, state, [jobs, bytes, jobs_there, bytes_there]) in wrong {
-        let message = format!("{jobs} jobs of {bytes} bytes: there are {jobs_there} of {bytes_there}");
-        sight.found("counter", format!("kept of lane {lane}, state {state}"), message, "counted again")?;
+        let message =
+            format!("{jobs} jobs of {bytes} bytes: there are {jobs_there} of {bytes_there}");
+        sight.found(
+            "counter",
+            format!("kept of lane {lane}, state {state}"),
+            message,
+            "counted again",
+        )?;
         if sight.repair {
             tx.exec(
                 "INSERT OR REPLACE INTO kept_by_lane (lane, state, jobs, bytes) VALUES (?1, ?2, ?3, ?4)",
@@ -101,9 +126,17 @@ fn buckets(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
             _ => "nothing".to_owned(),
         };
         let message = format!("{told}: there are {entries} of {bytes}");
-        sight.found("counter", format!("bucket {bucket}"), message, "counted again")?;
+        sight.found(
+            "counter",
+            format!("bucket {bucket}"),
+            message,
+            "counted again",
+        )?;
         if sight.repair {
-            tx.exec("DELETE FROM buckets WHERE ns = ?1 AND bucket = ?2", (tx.ns, &bucket))?;
+            tx.exec(
+                "DELETE FROM buckets WHERE ns = ?1 AND bucket = ?2",
+                (tx.ns, &bucket),
+            )?;
             if entries > 0 {
                 tx.exec(
                     "INSERT INTO buckets (ns, bucket, entries, bytes) VALUES (?1, ?2, ?3, ?4)",
@@ -118,8 +151,11 @@ fn buckets(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
 /// The size of the remembered ids.
 fn remembered(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     let count = |sql: &str| tx.row(sql, (tx.ns, ID_COST), |row| row.get::<_, i64>(0));
-    let counted =
-        tx.row("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns], |row| row.get::<_, i64>(0))?;
+    let counted = tx.row(
+        "SELECT id_bytes FROM namespaces WHERE ns = ?1",
+        [tx.ns],
+        |row| row.get::<_, i64>(0),
+    )?;
     let there = count(
         "SELECT ifnull(sum(2 * length(CAST(id AS BLOB)) + ?2), 0) FROM ids WHERE ns = ?1 AND record IS NULL",
     )?;
@@ -129,7 +165,10 @@ fn remembered(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
         let message = format!("{counted}: the correct value is {there}");
         sight.found("counter", "namespace id_bytes", message, "counted again")?;
         if sight.repair {
-            tx.exec("UPDATE namespaces SET id_bytes = ?2 WHERE ns = ?1", (tx.ns, there))?;
+            tx.exec(
+                "UPDATE namespaces SET id_bytes = ?2 WHERE ns = ?1",
+                (tx.ns, there),
+            )?;
         }
     }
     Ok(())
@@ -144,14 +183,22 @@ fn totals(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
         |row| row.get::<_, String>(0),
     )?;
     for queue in wrong {
-        sight.found("counter", format!("totals of {queue}"), "some is below 0", "set to 0")?;
+        sight.found(
+            "counter",
+            format!("totals of {queue}"),
+            "some is below 0",
+            "set to 0",
+        )?;
         if sight.repair {
             tx.exec(
                 "UPDATE queues SET enqueued = max(enqueued, 0), completed = max(completed, 0), failed = max(failed, 0), \
                  dropped = max(dropped, 0) WHERE ns = ?1",
                 [tx.ns],
             )?;
-            tx.exec("UPDATE namespaces SET stale = max(stale, 0) WHERE ns = ?1", [tx.ns])?;
+            tx.exec(
+                "UPDATE namespaces SET stale = max(stale, 0) WHERE ns = ?1",
+                [tx.ns],
+            )?;
         }
     }
     Ok(())
@@ -174,13 +221,22 @@ fn sequence(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
 /// Checks that there are as many waiting, leased and finished jobs as records. Runs only if no other error was found.
 pub(super) fn take_census(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     let of_ns = "IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns = ?1)";
-    let records = tx.number(&format!("SELECT count(*) FROM jobs WHERE lane {of_ns}"), [tx.ns])?;
-    let places = tx.number(&format!("SELECT count(*) FROM waiting WHERE lane {of_ns}"), [tx.ns])?
-        + tx.number("SELECT count(*) FROM leases WHERE ns = ?1", [tx.ns])?
-        + tx.number(&format!("SELECT count(*) FROM past WHERE lane {of_ns}"), [tx.ns])?;
+    let records = tx.number(
+        &format!("SELECT count(*) FROM jobs WHERE lane {of_ns}"),
+        [tx.ns],
+    )?;
+    let places = tx.number(
+        &format!("SELECT count(*) FROM waiting WHERE lane {of_ns}"),
+        [tx.ns],
+    )? + tx.number("SELECT count(*) FROM leases WHERE ns = ?1", [tx.ns])?
+        + tx.number(
+            &format!("SELECT count(*) FROM past WHERE lane {of_ns}"),
+            [tx.ns],
+        )?;
     if records != places {
-        let message =
-            format!("{records} jobs have {places} places in lanes, leases and lists of finished jobs");
+        let message = format!(
+            "{records} jobs have {places} places in lanes, leases and lists of finished jobs"
+        );
         sight.found("count", "jobs", message, "")?;
     }
     Ok(())

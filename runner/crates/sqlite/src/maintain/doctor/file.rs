@@ -37,7 +37,12 @@ pub(super) fn look(
     match examine(path, options.call_timeout, repair, &mut found) {
         Ok(sound) => Ok((found, sound)),
         Err(error) if is_damage(&error) => {
-            found.extend(finding("integrity", path, format!("{error}: {DAMAGED_FILE}"), None));
+            found.extend(finding(
+                "integrity",
+                path,
+                format!("{error}: {DAMAGED_FILE}"),
+                None,
+            ));
             Ok((found, false))
         }
         Err(error) => Err(store_error(&error, path)),
@@ -45,7 +50,10 @@ pub(super) fn look(
 }
 
 fn is_damage(error: &rusqlite::Error) -> bool {
-    matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
+    matches!(
+        error.sqlite_error_code(),
+        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
+    )
 }
 
 fn finding(check: &str, path: &Path, message: String, repaired: Option<String>) -> Option<Finding> {
@@ -74,7 +82,10 @@ fn examine(
             "not-looked-at",
             Severity::Warning,
             format!("file {}", path.display()),
-            format!("SQLite could not check the whole file within {} s", LOOK_MAX.as_secs()),
+            format!(
+                "SQLite could not check the whole file within {} s",
+                LOOK_MAX.as_secs()
+            ),
             "let `PRAGMA integrity_check` look at a copy of it (docs/operate/backup.md)",
         ));
         vec!["ok".to_owned()]
@@ -93,7 +104,11 @@ fn examine(
             shown(version),
             shown(SQLITE_MIN)
         );
-        let repaired = if repair { write_anew(&connection)? } else { None };
+        let repaired = if repair {
+            write_anew(&connection)?
+        } else {
+            None
+        };
         found.extend(finding("old-sqlite", path, message, repaired));
     }
     look_at_tables(&mut connection, repair, found)
@@ -118,7 +133,9 @@ fn within<T>(
         worked
     });
     match worked {
-        Err(error) if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) => Ok(None),
+        Err(error) if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) => {
+            Ok(None)
+        }
         worked => worked.map(Some),
     }
 }
@@ -160,7 +177,12 @@ fn write_anew(connection: &Connection) -> rusqlite::Result<Option<String>> {
 }
 
 fn shown(version: u32) -> String {
-    format!("{}.{}.{}", version / 1_000_000, version / 1_000 % 1_000, version % 1_000)
+    format!(
+        "{}.{}.{}",
+        version / 1_000_000,
+        version / 1_000 % 1_000,
+        version % 1_000
+    )
 }
 
 /// The SQL of a schema's objects, by type and name. Names are in lower case, because SQLite ignores case.
@@ -198,32 +220,51 @@ fn look_at_tables(
     let mut sound = true;
     let mut note = |kind: &str, name: &str, message: &str, done: Option<String>| {
         sound &= done.is_some();
-        found.extend(Finding::new("wrong-type", format!("{kind} {name}"), message.to_owned(), done));
+        found.extend(Finding::new(
+            "wrong-type",
+            format!("{kind} {name}"),
+            message.to_owned(),
+            done,
+        ));
     };
     // A trigger does not block the name of a table.
     let is_taken = |objects: &Objects, name: &str| {
-        objects.keys().any(|(kind, taken)| taken == name && kind != "trigger")
+        objects
+            .keys()
+            .any(|(kind, taken)| taken == name && kind != "trigger")
     };
     // Tables come before indexes, both in quarantine and when they are created: an index needs its table.
     for ((kind, name), sql) in there.iter().rev() {
         let bears_our_name = kind != "trigger" && is_taken(&wanted, name);
         if bears_our_name && wanted.get(&(kind.clone(), name.clone())) != Some(sql) {
-            let done = if repair { Some(aside(&transaction, (kind, name), sql, &wanted)?) } else { None };
+            let done = if repair {
+                Some(aside(&transaction, (kind, name), sql, &wanted)?)
+            } else {
+                None
+            };
             note(kind, name, "it differs from this version's", done);
         }
     }
     let left = objects(&transaction)?;
     // A trigger needs its table too.
     let is_trigger = |object: &&(String, String)| object.0 == "trigger";
-    let ordered =
-        wanted.keys().rev().filter(|object| !is_trigger(object)).chain(wanted.keys().filter(is_trigger));
+    let ordered = wanted
+        .keys()
+        .rev()
+        .filter(|object| !is_trigger(object))
+        .chain(wanted.keys().filter(is_trigger));
     for object in ordered.filter(|object| !left.contains_key(*object)) {
         let ((kind, name), sql) = (object, &wanted[object]);
         if repair {
             transaction.execute_batch(sql)?;
         }
         if !is_taken(&there, name) {
-            note(kind, name, "it is missing", repair.then(|| "created again".to_owned()));
+            note(
+                kind,
+                name,
+                "it is missing",
+                repair.then(|| "created again".to_owned()),
+            );
         }
     }
     if repair {
@@ -253,20 +294,34 @@ fn aside(
         .query_map([name], |row| row.get(0))?
         .collect::<rusqlite::Result<_>>()?;
     // Drop our indexes, because the new table needs their names. Indexes of other programs stay with the old table.
-    for index in indexes.into_iter().filter(|index| ours.contains_key(&("index".to_owned(), index.clone()))) {
+    for index in indexes
+        .into_iter()
+        .filter(|index| ours.contains_key(&("index".to_owned(), index.clone())))
+    {
         connection.execute_batch(&format!("DROP INDEX \"{index}\""))?;
     }
     // Keep the rename from rewriting the SQL of other programs' objects that refer to this table.
     connection.pragma_update(None, "legacy_alter_table", true)?;
     let mut again = 0;
     loop {
-        let new = format!("{ASIDE}{name}{}", if again > 0 { format!("_{again}") } else { String::new() });
-        let taken: bool =
-            connection
-                .query_row("SELECT count(*) FROM sqlite_schema WHERE name = ?1", [&new], |row| row.get(0))?;
+        let new = format!(
+            "{ASIDE}{name}{}",
+            if again > 0 {
+                format!("_{again}")
+            } else {
+                String::new()
+            }
+        );
+        let taken: bool = connection.query_row(
+            "SELECT count(*) FROM sqlite_schema WHERE name = ?1",
+            [&new],
+            |row| row.get(0),
+        )?;
         if !taken {
-            connection
-                .execute_batch(&format!("ALTER TABLE {quoted} RENAME TO \"{}\"", new.replace('"', "\"\"")))?;
+            connection.execute_batch(&format!(
+                "ALTER TABLE {quoted} RENAME TO \"{}\"",
+                new.replace('"', "\"\"")
+            ))?;
             return Ok(format!("moved to {new}"));
         }
         again += 1;
@@ -280,12 +335,17 @@ mod tests {
     #[test]
     fn a_look_that_takes_too_long_is_stopped() {
         let connection = Connection::open_in_memory().expect("a database");
-        let endless =
-            "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT count(*) FROM n";
+        let endless = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT count(*) FROM n";
         let look = |sql: &'static str| {
             move |connection: &Connection| connection.query_row(sql, [], |row| row.get::<_, u64>(0))
         };
-        assert_eq!(within(Duration::from_millis(20), &connection, look(endless)), Ok(None));
-        assert_eq!(within(Duration::from_secs(60), &connection, look("SELECT 7")), Ok(Some(7)));
+        assert_eq!(
+            within(Duration::from_millis(20), &connection, look(endless)),
+            Ok(None)
+        );
+        assert_eq!(
+            within(Duration::from_secs(60), &connection, look("SELECT 7")),
+            Ok(Some(7))
+        );
     }
 }

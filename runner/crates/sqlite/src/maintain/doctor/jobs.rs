@@ -25,7 +25,8 @@ pub(super) fn look_at_lanes(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreE
         },
     )?;
     for (lane, kind, queue, ns) in lanes {
-        let names = Name::new(&kind).is_ok() && queue.as_ref().is_some_and(|queue| Name::new(queue).is_ok());
+        let names = Name::new(&kind).is_ok()
+            && queue.as_ref().is_some_and(|queue| Name::new(queue).is_ok());
         if !names || ns.is_none() {
             let message = format!("it is of queue {queue:?} and kind {kind:?}");
             sight.found("bad-lane", format!("lane {lane}"), message, "quarantined")?;
@@ -39,7 +40,9 @@ pub(super) fn look_at_lanes(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreE
 
 /// Loads a job; `None` if it is damaged.
 fn load(tx: &Tx<'_>, record: i64) -> Result<Option<JobRow>, StoreError> {
-    let Ok(record) = u64::try_from(record) else { return Ok(None) };
+    let Ok(record) = u64::try_from(record) else {
+        return Ok(None);
+    };
     match JobRow::load(tx, record) {
         // A column has a value that no version writes.
         Err(StoreError::Refused(_)) => Ok(None),
@@ -49,9 +52,16 @@ fn load(tx: &Tx<'_>, record: i64) -> Result<Option<JobRow>, StoreError> {
 
 /// A job's name for people.
 fn label(tx: &Tx<'_>, job: &JobRow) -> Result<String, StoreError> {
-    let queue: Option<String> =
-        tx.row("SELECT name FROM queues WHERE queue = ?1", [job.queue], |row| row.get(0))?;
-    Ok(format!("job {} of queue {}", job.id, queue.unwrap_or_default()))
+    let queue: Option<String> = tx.row(
+        "SELECT name FROM queues WHERE queue = ?1",
+        [job.queue],
+        |row| row.get(0),
+    )?;
+    Ok(format!(
+        "job {} of queue {}",
+        job.id,
+        queue.unwrap_or_default()
+    ))
 }
 
 /// The position of a walk over the entries: lane, part, due time, place.
@@ -67,7 +77,12 @@ struct Entry {
 
 impl Entry {
     fn is(&self, job: &Waiting) -> bool {
-        let at = (job.lane, i64::from(job.part), job.due_ms as i64, job.place as i64);
+        let at = (
+            job.lane,
+            i64::from(job.part),
+            job.due_ms as i64,
+            job.place as i64,
+        );
         self.at == at
             && self.record == job.record as i64
             && (self.attempt, self.crashes) == (i64::from(job.attempt), i64::from(job.crashes))
@@ -79,7 +94,11 @@ pub(super) fn look_at_entries(
     sight: &mut Sight,
     from: AtEntry,
 ) -> Result<Option<AtEntry>, StoreError> {
-    let (lane, part, due_ms, place) = if from == AtEntry::default() { (i64::MIN, 0, 0, 0) } else { from };
+    let (lane, part, due_ms, place) = if from == AtEntry::default() {
+        (i64::MIN, 0, 0, 0)
+    } else {
+        from
+    };
     let entries = tx.rows(
         "SELECT lane, part, due_ms, place, record, attempt, crashes FROM waiting \
          WHERE (lane, part, due_ms, place) > (?1, ?2, ?3, ?4) ORDER BY lane, part, due_ms, place LIMIT ?5",
@@ -96,15 +115,19 @@ pub(super) fn look_at_entries(
 }
 
 fn look_at_entry(tx: &Tx<'_>, sight: &mut Sight, entry: &Entry) -> Result<(), StoreError> {
-    let ns =
-        tx.row("SELECT ns FROM lanes JOIN queues USING (queue) WHERE lane = ?1", [entry.at.0], |row| {
-            row.get::<_, i64>(0)
-        })?;
+    let ns = tx.row(
+        "SELECT ns FROM lanes JOIN queues USING (queue) WHERE lane = ?1",
+        [entry.at.0],
+        |row| row.get::<_, i64>(0),
+    )?;
     if ns.is_some_and(|ns| ns != tx.ns) {
         return Ok(());
     }
     let (lane, part, due_ms, place) = entry.at;
-    let shown = format!("entry of record {} in lane {lane}, part {part}, {due_ms}, {place}", entry.record);
+    let shown = format!(
+        "entry of record {} in lane {lane}, part {part}, {due_ms}, {place}",
+        entry.record
+    );
     let Some(job) = load(tx, entry.record)? else {
         sight.found(
             "orphan-entry",
@@ -186,14 +209,18 @@ pub(super) fn look_at_leases(
         |row| Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?)),
     )?;
     for (record, lane) in &leases {
-        let lane_of_job =
-            tx.row("SELECT lane FROM jobs WHERE record = ?1", [*record], |row| row.get::<_, i64>(0))?;
+        let lane_of_job = tx.row(
+            "SELECT lane FROM jobs WHERE record = ?1",
+            [*record],
+            |row| row.get::<_, i64>(0),
+        )?;
         let (check, message) = match (lane_of_job, load(tx, *record)?) {
             (None, _) => ("orphan-lease", "its job has no record".to_owned()),
             (_, None) => ("bad-lease", "it, or its job, cannot be read".to_owned()),
-            (Some(of_job), Some(job)) if of_job != *lane => {
-                ("bad-lease", format!("it is of another queue or kind than {}", label(tx, &job)?))
-            }
+            (Some(of_job), Some(job)) if of_job != *lane => (
+                "bad-lease",
+                format!("it is of another queue or kind than {}", label(tx, &job)?),
+            ),
             _ => continue,
         };
         sight.found(check, format!("lease of {record}"), message, "quarantined")?;
@@ -230,7 +257,12 @@ pub(super) fn look_at_records(
         match job {
             Some(job) => look_at_job(tx, sight, &job)?,
             None => {
-                sight.found("bad-record", format!("record {record}"), "it cannot be read", "quarantined")?;
+                sight.found(
+                    "bad-record",
+                    format!("record {record}"),
+                    "it cannot be read",
+                    "quarantined",
+                )?;
                 if sight.repair {
                     set_aside(tx, "jobs", "record = ?1", [*record])?;
                     set_aside(tx, "past", "record = ?1", [*record])?;
@@ -245,11 +277,19 @@ fn look_at_job(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<(), Store
     if job.past.as_ref().is_some_and(|past| !is_sound(past)) && job.lease.is_none() {
         return job_aside(tx, sight, job, "bad-past", "its history cannot be read");
     }
-    if job.given && !may_have_lost_id(job) && !may_free_id_early(tx, job)? && look_at_id(tx, sight, job)? {
+    if job.given
+        && !may_have_lost_id(job)
+        && !may_free_id_early(tx, job)?
+        && look_at_id(tx, sight, job)?
+    {
         return Ok(());
     }
     if job.lease.is_some() {
-        return match job.past.as_ref().filter(|past| past.state != "w" || past.end.is_some()) {
+        return match job
+            .past
+            .as_ref()
+            .filter(|past| past.state != "w" || past.end.is_some())
+        {
             Some(past) => not_finished(tx, sight, job, past, "a runner has it"),
             None => Ok(()),
         };
@@ -261,7 +301,12 @@ fn look_at_job(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<(), Store
             not_finished(tx, sight, job, past, "it waits")?;
         }
         if !is_there(tx, &waiting)? {
-            sight.found("lost-job", label(tx, job)?, "it waits, but is in no lane", "put into its place")?;
+            sight.found(
+                "lost-job",
+                label(tx, job)?,
+                "it waits, but is in no lane",
+                "put into its place",
+            )?;
             if sight.repair {
                 put_back(tx, sight, &waiting)?;
             }
@@ -269,7 +314,10 @@ fn look_at_job(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<(), Store
         return Ok(());
     };
     if past.end.as_ref().is_none_or(|end| end.lane != job.lane) {
-        let message = format!("it has ended ({}), but is not listed as finished", past.state);
+        let message = format!(
+            "it has ended ({}), but is not listed as finished",
+            past.state
+        );
         sight.found("lost-job", label(tx, job)?, message, "put into its place")?;
         if sight.repair {
             let known = past.end.clone();
@@ -280,8 +328,15 @@ fn look_at_job(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<(), Store
                 expire_ms: None,
                 forget_ms: tx.now_ms,
             };
-            let end = Some(End { lane: job.lane, ..known.unwrap_or(fresh) });
-            PastRow { end, ..past.clone() }.save(tx, job.record)?;
+            let end = Some(End {
+                lane: job.lane,
+                ..known.unwrap_or(fresh)
+            });
+            PastRow {
+                end,
+                ..past.clone()
+            }
+            .save(tx, job.record)?;
         }
     }
     Ok(())
@@ -302,7 +357,12 @@ fn not_finished(
         "taken off the list",
     )?;
     if sight.repair {
-        PastRow { state: "w".to_owned(), end: None, ..past.clone() }.save(tx, job.record)?;
+        PastRow {
+            state: "w".to_owned(),
+            end: None,
+            ..past.clone()
+        }
+        .save(tx, job.record)?;
     }
     Ok(())
 }
@@ -317,7 +377,9 @@ fn is_sound(past: &PastRow) -> bool {
         }
         events += 1;
     }
-    rest.is_empty() && events == past.events && (past.state == "w" || finished_state(&past.state).is_some())
+    rest.is_empty()
+        && events == past.events
+        && (past.state == "w" || finished_state(&past.state).is_some())
 }
 
 /// Quarantines a job of unknown state. It will not run.
@@ -328,9 +390,19 @@ fn job_aside(
     check: &str,
     message: &str,
 ) -> Result<(), StoreError> {
-    sight.found(check, format!("{}, record {}", label(tx, job)?, job.record), message, "quarantined")?;
+    sight.found(
+        check,
+        format!("{}, record {}", label(tx, job)?, job.record),
+        message,
+        "quarantined",
+    )?;
     if sight.repair {
-        set_aside(tx, "waiting", "lane = ?1 AND record = ?2", (job.lane, job.record))?;
+        set_aside(
+            tx,
+            "waiting",
+            "lane = ?1 AND record = ?2",
+            (job.lane, job.record),
+        )?;
         set_aside(tx, "jobs", "record = ?1", [job.record])?;
         set_aside(tx, "past", "record = ?1", [job.record])?;
     }
@@ -365,7 +437,12 @@ fn look_at_id(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<bool, Stor
         Some((Some(_), true)) if job.lease.is_some() => {
             let message = "another job has the same id, and a runner has this one";
             let repair = std::mem::replace(&mut sight.repair, false);
-            sight.found("double-id", format!("{}, record {}", label(tx, job)?, job.record), message, "")?;
+            sight.found(
+                "double-id",
+                format!("{}, record {}", label(tx, job)?, job.record),
+                message,
+                "",
+            )?;
             sight.repair = repair;
             Ok(true)
         }
@@ -374,7 +451,12 @@ fn look_at_id(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<bool, Stor
             Ok(true)
         }
         _ => {
-            sight.found("lost-id", label(tx, job)?, "its id does not lead to it", "its id leads to it")?;
+            sight.found(
+                "lost-id",
+                label(tx, job)?,
+                "its id does not lead to it",
+                "its id leads to it",
+            )?;
             if sight.repair {
                 tx.exec(
                     "INSERT OR REPLACE INTO ids (queue, id, record, ns) VALUES (?1, ?2, ?3, ?4)",

@@ -25,7 +25,12 @@ pub(super) fn look_at_rows(
     )?;
     for (record, _) in rows.iter().filter(|(_, orphan)| *orphan) {
         let place = format!("{table} of {record}");
-        sight.found(&format!("orphan-{table}"), place, "its job has no record", "quarantined")?;
+        sight.found(
+            &format!("orphan-{table}"),
+            place,
+            "its job has no record",
+            "quarantined",
+        )?;
         if sight.repair {
             set_aside(tx, table, "record = ?1", [*record])?;
         }
@@ -53,10 +58,17 @@ pub(super) fn look_at_logs(
             "quarantined",
         )?;
         if sight.repair {
-            set_aside(tx, "logs", "record = ?1 AND attempt = ?2", (*record, *attempt))?;
+            set_aside(
+                tx,
+                "logs",
+                "record = ?1 AND attempt = ?2",
+                (*record, *attempt),
+            )?;
         }
     }
-    Ok(logs.last().map(|(record, attempt, _)| Some((*record, *attempt))))
+    Ok(logs
+        .last()
+        .map(|(record, attempt, _)| Some((*record, *attempt))))
 }
 
 /// Checks entries of handler state. Also tracks their versions, which come from the same sequence as record ids.
@@ -78,12 +90,19 @@ pub(super) fn look_at_state(
                 let place = format!("entry {key:?} of bucket {bucket}");
                 sight.found("bad-state", place, "it cannot be read", "quarantined")?;
                 if sight.repair {
-                    set_aside(tx, "state", "ns = ?1 AND bucket = ?2 AND key = ?3", (tx.ns, bucket, key))?;
+                    set_aside(
+                        tx,
+                        "state",
+                        "ns = ?1 AND bucket = ?2 AND key = ?3",
+                        (tx.ns, bucket, key),
+                    )?;
                 }
             }
         }
     }
-    Ok(entries.last().map(|(bucket, key, _)| Some((bucket.clone(), key.clone()))))
+    Ok(entries
+        .last()
+        .map(|(bucket, key, _)| Some((bucket.clone(), key.clone()))))
 }
 
 /// An id. It may be damaged.
@@ -122,7 +141,10 @@ pub(super) fn look_at_ids(
             })
         },
     )?;
-    for row in rows.iter().filter(|row| row.ns.0.is_none_or(|ns| ns == tx.ns)) {
+    for row in rows
+        .iter()
+        .filter(|row| row.ns.0.is_none_or(|ns| ns == tx.ns))
+    {
         look_at_id(tx, sight, row)?;
     }
     Ok(rows.last().map(|row| Some((row.queue, row.id.clone()))))
@@ -130,7 +152,8 @@ pub(super) fn look_at_ids(
 
 fn look_at_id(tx: &Tx<'_>, sight: &mut Sight, row: &IdRow) -> Result<(), StoreError> {
     let place = format!("id {} of queue {}", row.id, row.queue);
-    let remembered = row.state.as_deref().and_then(finished_state).is_some() && row.forget_ms.is_some();
+    let remembered =
+        row.state.as_deref().and_then(finished_state).is_some() && row.forget_ms.is_some();
     let message = match row.record {
         _ if row.ns.0 != Some(row.ns.1) => Some("it belongs to no queue of its namespace"),
         Some(_) if !row.leads => Some("it leads to no job of its queue and name"),
@@ -140,11 +163,19 @@ fn look_at_id(tx: &Tx<'_>, sight: &mut Sight, row: &IdRow) -> Result<(), StoreEr
     if let Some(message) = message {
         sight.found("wrong-id", place, message, "quarantined")?;
         if sight.repair {
-            set_aside(tx, "ids", "queue = ?1 AND id = ?2", (row.queue, row.id.clone()))?;
+            set_aside(
+                tx,
+                "ids",
+                "queue = ?1 AND id = ?2",
+                (row.queue, row.id.clone()),
+            )?;
         }
         return Ok(());
     }
-    let looks_made = row.id.parse().is_ok_and(|id| generated_record(&id).is_some());
+    let looks_made = row
+        .id
+        .parse()
+        .is_ok_and(|id| generated_record(&id).is_some());
     if looks_made && tx.number("SELECT lookalikes FROM namespaces WHERE ns = ?1", [tx.ns])? == 0 {
         sight.found(
             "unlisted-id",
@@ -153,7 +184,10 @@ fn look_at_id(tx: &Tx<'_>, sight: &mut Sight, row: &IdRow) -> Result<(), StoreEr
             "new ids will differ from it",
         )?;
         if sight.repair {
-            tx.exec("UPDATE namespaces SET lookalikes = 1 WHERE ns = ?1", [tx.ns])?;
+            tx.exec(
+                "UPDATE namespaces SET lookalikes = 1 WHERE ns = ?1",
+                [tx.ns],
+            )?;
         }
     }
     Ok(())

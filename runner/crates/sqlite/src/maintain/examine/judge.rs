@@ -32,7 +32,10 @@ impl FileSeen {
         facts.add("log_bytes", self.log_bytes);
         facts.add_known("disk_free_bytes", self.free_bytes);
         facts.add_known("disk_bytes", self.disk_bytes);
-        facts.add_known("file_system", self.file_system.as_ref().map(|(name, _)| name.as_str()));
+        facts.add_known(
+            "file_system",
+            self.file_system.as_ref().map(|(name, _)| name.as_str()),
+        );
         facts.add_known("file_mode", self.mode.map(|mode| format!("{mode:04o}")));
     }
 }
@@ -41,13 +44,21 @@ impl FileSeen {
 pub(super) fn set_up(seen: &FileSeen) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut note = |check, severity, message: String, fix: &str| {
-        found.push(Finding::around(check, severity, seen.place.as_str(), message, fix));
+        found.push(Finding::around(
+            check,
+            severity,
+            seen.place.as_str(),
+            message,
+            fix,
+        ));
     };
     match &seen.file_system {
         Some((name, Trust::Shared)) => note(
             "file-system",
             Severity::Error,
-            format!("it is on {name}, where SQLite's locks do not work: two programs can damage the file"),
+            format!(
+                "it is on {name}, where SQLite's locks do not work: two programs can damage the file"
+            ),
             "move it to a local disk, or share a Redis (`hourhand store copy`)",
         ),
         Some((name, Trust::Unknown)) => note(
@@ -81,7 +92,11 @@ pub(super) fn set_up(seen: &FileSeen) -> Vec<Finding> {
             note(
                 "disk",
                 Severity::Warning,
-                format!("its disk is nearly full: {} MiB free of {}", mib(free), mib(all)),
+                format!(
+                    "its disk is nearly full: {} MiB free of {}",
+                    mib(free),
+                    mib(all)
+                ),
                 "free some space, or move the file to a larger disk",
             );
         }
@@ -90,7 +105,10 @@ pub(super) fn set_up(seen: &FileSeen) -> Vec<Finding> {
         note(
             "log-size",
             Severity::Warning,
-            format!("its log has {} MiB: a program reads the file without pause", seen.log_bytes >> 20),
+            format!(
+                "its log has {} MiB: a program reads the file without pause",
+                seen.log_bytes >> 20
+            ),
             "find the program that keeps the file open (`fuser -v FILE`), and end it",
         );
     }
@@ -98,7 +116,9 @@ pub(super) fn set_up(seen: &FileSeen) -> Vec<Finding> {
         note(
             "file-mode",
             Severity::Warning,
-            format!("every user of this machine can open it (mode {mode:04o}) and read the payloads"),
+            format!(
+                "every user of this machine can open it (mode {mode:04o}) and read the payloads"
+            ),
             "chmod o= FILE",
         );
     }
@@ -123,36 +143,88 @@ mod tests {
     }
 
     fn words(seen: &FileSeen) -> Vec<(Severity, &'static str)> {
-        set_up(seen).into_iter().map(|finding| (finding.severity, finding.check)).collect()
+        set_up(seen)
+            .into_iter()
+            .map(|finding| (finding.severity, finding.check))
+            .collect()
     }
 
     #[test]
     fn each_fault_is_found_by_its_word() {
         let on = |name: &str, trust| Some((name.to_owned(), trust));
-        let unknown =
-            FileSeen { free_bytes: None, disk_bytes: None, file_system: None, mode: None, ..sound() };
+        let unknown = FileSeen {
+            free_bytes: None,
+            disk_bytes: None,
+            file_system: None,
+            mode: None,
+            ..sound()
+        };
         for (seen, wanted) in [
             (sound(), None),
             (unknown, None),
-            (FileSeen { free_bytes: Some(9 << 30), disk_bytes: Some(4 << 40), ..sound() }, None),
             (
-                FileSeen { file_system: on("nfs", Trust::Shared), ..sound() },
+                FileSeen {
+                    free_bytes: Some(9 << 30),
+                    disk_bytes: Some(4 << 40),
+                    ..sound()
+                },
+                None,
+            ),
+            (
+                FileSeen {
+                    file_system: on("nfs", Trust::Shared),
+                    ..sound()
+                },
                 Some((Severity::Error, "file-system")),
             ),
             (
-                FileSeen { file_system: on("fuse", Trust::Unknown), ..sound() },
+                FileSeen {
+                    file_system: on("fuse", Trust::Unknown),
+                    ..sound()
+                },
                 Some((Severity::Warning, "file-system")),
             ),
             (
-                FileSeen { file_system: on("tmpfs", Trust::Memory), ..sound() },
+                FileSeen {
+                    file_system: on("tmpfs", Trust::Memory),
+                    ..sound()
+                },
                 Some((Severity::Warning, "persistence")),
             ),
-            (FileSeen { free_bytes: Some(19 << 20), ..sound() }, Some((Severity::Error, "disk"))),
-            (FileSeen { free_bytes: Some(7 << 30), ..sound() }, Some((Severity::Warning, "disk"))),
-            (FileSeen { log_bytes: 129 << 20, ..sound() }, Some((Severity::Warning, "log-size"))),
-            (FileSeen { mode: Some(0o644), ..sound() }, Some((Severity::Warning, "file-mode"))),
+            (
+                FileSeen {
+                    free_bytes: Some(19 << 20),
+                    ..sound()
+                },
+                Some((Severity::Error, "disk")),
+            ),
+            (
+                FileSeen {
+                    free_bytes: Some(7 << 30),
+                    ..sound()
+                },
+                Some((Severity::Warning, "disk")),
+            ),
+            (
+                FileSeen {
+                    log_bytes: 129 << 20,
+                    ..sound()
+                },
+                Some((Severity::Warning, "log-size")),
+            ),
+            (
+                FileSeen {
+                    mode: Some(0o644),
+                    ..sound()
+                },
+                Some((Severity::Warning, "file-mode")),
+            ),
         ] {
-            assert_eq!(words(&seen), wanted.into_iter().collect::<Vec<_>>(), "{seen:?}");
+            assert_eq!(
+                words(&seen),
+                wanted.into_iter().collect::<Vec<_>>(),
+                "{seen:?}"
+            );
         }
     }
 }

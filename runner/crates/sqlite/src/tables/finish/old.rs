@@ -35,7 +35,10 @@ impl Old {
         let end = past.end.as_ref()?;
         Some(Self {
             record: job.record,
-            lane: LaneNumbers { lane: end.lane, queue: job.queue },
+            lane: LaneNumbers {
+                lane: end.lane,
+                queue: job.queue,
+            },
             given_id: job.given.then(|| job.id.clone()),
             state: past.state.clone(),
             bytes: end.bytes,
@@ -74,7 +77,10 @@ const OLD_COLUMNS: &str = "SELECT record, lane, lanes.queue, state, bytes, due_m
 fn read_old(row: &rusqlite::Row<'_>) -> rusqlite::Result<Old> {
     Ok(Old {
         record: row.get(0)?,
-        lane: LaneNumbers { lane: row.get(1)?, queue: row.get(2)? },
+        lane: LaneNumbers {
+            lane: row.get(1)?,
+            queue: row.get(2)?,
+        },
         state: row.get(3)?,
         bytes: row.get(4)?,
         due_ms: row.get(5)?,
@@ -98,14 +104,21 @@ pub(super) fn oldest(
     const NEWEST: &str = "ORDER BY ended_ms DESC, record DESC LIMIT ?3";
     let first = |order: &str, limit: u64| {
         let of_lane = "FROM past JOIN lanes USING (lane) WHERE lane = ?1 AND state = ?2";
-        tx.rows(&format!("{OLD_COLUMNS} {of_lane} {order}"), (lane, letter, limit), read_old)
+        tx.rows(
+            &format!("{OLD_COLUMNS} {of_lane} {order}"),
+            (lane, letter, limit),
+            read_old,
+        )
     };
     if !may_hold_keys(lane, letter) {
         return first(OLDEST, most);
     }
     let newest = first(NEWEST, kept.saturating_sub(SPARED_MAX).min(SPARED_MAX))?;
     let mut found = Vec::new();
-    for old in first(OLDEST, SPARED_MAX)?.into_iter().chain(newest.into_iter().rev()) {
+    for old in first(OLDEST, SPARED_MAX)?
+        .into_iter()
+        .chain(newest.into_iter().rev())
+    {
         if (found.len() as u64) < most && !old.is_spared(tx)? {
             found.push(old);
         }
@@ -122,8 +135,11 @@ pub(crate) fn expired(
 ) -> Result<(Vec<Old>, bool), StoreError> {
     let of_lanes = "FROM lanes CROSS JOIN queues USING (queue) CROSS JOIN past USING (lane) \
                     WHERE lane > ?1 AND lane <= ?2 AND ns = ?3 AND expire_ms <= ?4 LIMIT ?5";
-    let all =
-        tx.rows(&format!("{OLD_COLUMNS} {of_lanes}"), (after, last, tx.ns, tx.now_ms, limit), read_old)?;
+    let all = tx.rows(
+        &format!("{OLD_COLUMNS} {of_lanes}"),
+        (after, last, tx.ns, tx.now_ms, limit),
+        read_old,
+    )?;
     let (mut found, is_full) = (Vec::with_capacity(all.len()), all.len() as u64 >= limit);
     for old in all {
         if !old.is_spared(tx)? {

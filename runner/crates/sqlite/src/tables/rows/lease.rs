@@ -77,7 +77,15 @@ impl LeaseRow {
 
     /// Converts the lease for a reclaim. `runner` is the name of the lost runner.
     pub(crate) fn lost<'a>(&self, runner: &'a str) -> LostLease<'a> {
-        let Self { attempt, max_attempts, crashes, due_ms, place, for_key, .. } = *self;
+        let Self {
+            attempt,
+            max_attempts,
+            crashes,
+            due_ms,
+            place,
+            for_key,
+            ..
+        } = *self;
         LostLease {
             attempt,
             max_attempts,

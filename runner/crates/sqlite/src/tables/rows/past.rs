@@ -115,9 +115,17 @@ impl PastRow {
 
     /// Writes a job's first row in `past`. A plain insert is cheaper: SQLite copies pages for a statement that replaces rows.
     pub(crate) fn insert(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-        let (session, token) = self.settled.as_ref().map(|(session, token)| (session, token)).unzip();
+        let (session, token) = self
+            .settled
+            .as_ref()
+            .map(|(session, token)| (session, token))
+            .unzip();
         let end = self.end.as_ref();
-        let of_runs = if self.started { RAN } else { u8::from(self.ran) * (RAN | NO_START) };
+        let of_runs = if self.started {
+            RAN
+        } else {
+            u8::from(self.ran) * (RAN | NO_START)
+        };
         let marks = of_runs + u8::from(self.requeued) * REQUEUED;
         tx.exec(
             "INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, lane, \
@@ -147,7 +155,10 @@ impl PastRow {
         let Some(end) = end else { return Ok(()) };
         if end.lane < 0 {
             tx.note_gates();
-            tx.exec("INSERT INTO ended_jobs VALUES (?1, ?2, ?3)", (record, &self.state, end.lane))?;
+            tx.exec(
+                "INSERT INTO ended_jobs VALUES (?1, ?2, ?3)",
+                (record, &self.state, end.lane),
+            )?;
         }
         tx.end_member(record, &self.state)
     }
@@ -170,9 +181,18 @@ impl PastRow {
     /// history may have dropped a later one.
     pub(crate) fn last_completion(&self) -> (u64, bool) {
         let mut rest = &self.history[..];
-        let (mut last_us, mut may_be_dropped) = (0, self.events as usize >= HISTORY_FIRST + HISTORY_LAST);
-        for (index, event) in std::iter::from_fn(|| netstring(&mut rest)).map(read_event).enumerate() {
-            if let Some(Event::Run { outcome, started_us, duration_us, .. }) = event
+        let (mut last_us, mut may_be_dropped) =
+            (0, self.events as usize >= HISTORY_FIRST + HISTORY_LAST);
+        for (index, event) in std::iter::from_fn(|| netstring(&mut rest))
+            .map(read_event)
+            .enumerate()
+        {
+            if let Some(Event::Run {
+                outcome,
+                started_us,
+                duration_us,
+                ..
+            }) = event
                 && outcome == "completed"
             {
                 last_us = started_us.saturating_add(duration_us).max(last_us);
@@ -194,9 +214,18 @@ impl PastRow {
     }
 
     /// Adds an event other than a run.
-    pub(crate) fn note(&mut self, tx: &Tx<'_>, word: &str, runner: &str, reason: &str, message: &str) {
+    pub(crate) fn note(
+        &mut self,
+        tx: &Tx<'_>,
+        word: &str,
+        runner: &str,
+        reason: &str,
+        message: &str,
+    ) {
         self.mark(word);
         let (attempt, now_us) = (self.attempt, tx.now_us);
-        self.add(&format!("E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"));
+        self.add(&format!(
+            "E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"
+        ));
     }
 }

@@ -34,10 +34,17 @@ pub(super) fn fair(
             gate.limits.kind.rate.is_some() || lane.lane < 0 && gate.limits.key.rate.is_some()
         };
         let waits = after > i64::MIN && kind.gate.as_ref().is_some_and(has_rate);
-        !waits && kind.room > 0 && lane.heads[usize::from(part) - 1].is_some_and(|head| head as i64 <= to)
+        !waits
+            && kind.room > 0
+            && lane.heads[usize::from(part) - 1].is_some_and(|head| head as i64 <= to)
     };
     let may_have: Vec<bool> = open.iter().map(may_have).collect();
-    let parts = |of: usize| [Some(of), open[of].with_keys].into_iter().flatten().filter(|of| may_have[*of]);
+    let parts = |of: usize| {
+        [Some(of), open[of].with_keys]
+            .into_iter()
+            .flatten()
+            .filter(|of| may_have[*of])
+    };
     // The kinds in the order of the request, each with such lanes.
     let mut busy: Vec<Busy> = Vec::new();
     for (of, lane) in open.iter().enumerate() {
@@ -46,30 +53,43 @@ pub(super) fn fair(
         }
         match busy.iter_mut().find(|busy| busy.kind == lane.kind) {
             Some(busy) => busy.lanes.push(of),
-            None => busy.push(Busy { kind: lane.kind, weight: kinds[lane.kind].weight, lanes: vec![of] }),
+            None => busy.push(Busy {
+                kind: lane.kind,
+                weight: kinds[lane.kind].weight,
+                lanes: vec![of],
+            }),
         }
     }
     let mut read: HashMap<usize, Reading> = HashMap::new();
     let mut sharing = busy.clone();
     let got = share_out(&mut sharing, want, |busy| busy.weight, &mut |busy, ask| {
         let room = &mut kinds[busy.kind].room;
-        let taken = share_out(&mut busy.lanes, ask.min(*room), |_| 1, &mut |of: &mut usize, ask| {
-            let reading = read.entry(*of).or_default();
-            let mut found = Vec::new();
-            for of in parts(*of) {
-                found.extend(reading.next(tx, (of, open[of].lane), part, (after, to), ask)?);
-            }
-            found.sort_by_key(|entry| (entry.at_ms, entry.place));
-            found.truncate(ask);
-            let got = found.len();
-            reading.taken.extend(found);
-            Ok(got)
-        })?;
+        let taken = share_out(
+            &mut busy.lanes,
+            ask.min(*room),
+            |_| 1,
+            &mut |of: &mut usize, ask| {
+                let reading = read.entry(*of).or_default();
+                let mut found = Vec::new();
+                for of in parts(*of) {
+                    found.extend(reading.next(tx, (of, open[of].lane), part, (after, to), ask)?);
+                }
+                found.sort_by_key(|entry| (entry.at_ms, entry.place));
+                found.truncate(ask);
+                let got = found.len();
+                reading.taken.extend(found);
+                Ok(got)
+            },
+        )?;
         *room -= taken;
         Ok(taken)
     })?;
     let turns = busy.into_iter().map(|busy| {
-        let lanes = busy.lanes.iter().filter_map(|of| read.remove(of)).map(|reading| (1, reading.taken));
+        let lanes = busy
+            .lanes
+            .iter()
+            .filter_map(|of| read.remove(of))
+            .map(|reading| (1, reading.taken));
         (busy.weight, in_turns(lanes.collect()))
     });
     entries.extend(in_turns(turns.collect()));
@@ -106,19 +126,23 @@ impl Reading {
              JOIN waiting AS w ON w.lane = o.lane AND w.part = o.part AND w.due_ms = o.due_ms AND w.place = o.place \
              WHERE o.lane = ?1 AND o.part = ?2 AND (at_ms, o.place) > (?3, ?4) AND at_ms <= ?5 \
              ORDER BY at_ms, o.place LIMIT ?6";
-        tx.rows(if lane < 0 { of_keys } else { of_lane }, (lane, part, due, place, to, ask), |row| {
-            Ok(Entry {
-                of,
-                part,
-                due_ms: row.get(0)?,
-                place: row.get(1)?,
-                anchor: row.get(2)?,
-                record: row.get::<_, i64>(3)? as u64,
-                attempt: row.get(4)?,
-                crashes: row.get(5)?,
-                at_ms: row.get(6)?,
-                gate: row.get(7)?,
-            })
-        })
+        tx.rows(
+            if lane < 0 { of_keys } else { of_lane },
+            (lane, part, due, place, to, ask),
+            |row| {
+                Ok(Entry {
+                    of,
+                    part,
+                    due_ms: row.get(0)?,
+                    place: row.get(1)?,
+                    anchor: row.get(2)?,
+                    record: row.get::<_, i64>(3)? as u64,
+                    attempt: row.get(4)?,
+                    crashes: row.get(5)?,
+                    at_ms: row.get(6)?,
+                    gate: row.get(7)?,
+                })
+            },
+        )
     }
 }

@@ -1,7 +1,9 @@
 //! An enqueue that replaces or reschedules the waiting job with its id.
 
 use hourhand_core::job::hidden::META_FOLLOWS;
-use hourhand_core::job::reserved::{META_AFTER_BATCH, META_BATCH, META_DEADLINE, META_EXPIRES, set, value};
+use hourhand_core::job::reserved::{
+    META_AFTER_BATCH, META_BATCH, META_DEADLINE, META_EXPIRES, set, value,
+};
 use hourhand_core::job::{Job, NewJob, OnConflict};
 use hourhand_store::{Disposition, Enqueued, Lane, StoreError};
 
@@ -20,14 +22,18 @@ impl Batch<'_> {
         due_ms: u64,
     ) -> Result<Option<Enqueued>, StoreError> {
         let latest_ms = job.put_off_ms().filter(|_| !old.has_started(self.tx));
-        let mut due_ms = latest_ms.map_or(due_ms, |ms| due_ms.min(old.job.enqueued_ms.saturating_add(ms)));
+        let mut due_ms = latest_ms.map_or(due_ms, |ms| {
+            due_ms.min(old.job.enqueued_ms.saturating_add(ms))
+        });
         if due_ms <= self.tx.now_ms {
             // A due job that stays due keeps its place.
             due_ms = due_ms.min(old.row.due_ms());
         }
         match job.on_conflict {
             OnConflict::Keep | OnConflict::Reject => Ok(None),
-            OnConflict::Replace => self.replace(job, old, due_ms, latest_ms.is_some()).map(Some),
+            OnConflict::Replace => self
+                .replace(job, old, due_ms, latest_ms.is_some())
+                .map(Some),
             // A debounce does not change the pause before a retry.
             OnConflict::Reschedule if job.put_off_ms().is_some() && old.has_started(self.tx) => {
                 self.reschedule(job, old, old.row.due_ms())
@@ -44,11 +50,17 @@ impl Batch<'_> {
         due_ms: u64,
         is_bounded: bool,
     ) -> Result<Enqueued, StoreError> {
-        let (tx, record, lane) = (self.tx, old.row.record, self.tx.lane(&Lane::from(job))?.lane);
+        let (tx, record, lane) = (
+            self.tx,
+            old.row.record,
+            self.tx.lane(&Lane::from(job))?.lane,
+        );
         let asked = accepted(job, &old.job.id, tx.now_ms);
         let mut new = asked.clone();
-        if let Some(batch) =
-            old.job.batch().filter(|batch| job.batch().is_none() && !comes_after(&new, batch))
+        if let Some(batch) = old
+            .job
+            .batch()
+            .filter(|batch| job.batch().is_none() && !comes_after(&new, batch))
             && tx.number("SELECT 1 FROM members WHERE record = ?1", [record])? > 0
         {
             set(&mut new.meta, META_BATCH, batch.to_owned());
@@ -63,7 +75,10 @@ impl Batch<'_> {
             set(&mut new.meta, META_FOLLOWS, earlier.to_owned());
         }
         let holds_key = job.key() == old.job.key()
-            && tx.number("SELECT 1 FROM lines WHERE record = ?1 AND later = 0", [record])? > 0;
+            && tx.number(
+                "SELECT 1 FROM lines WHERE record = ?1 AND later = 0",
+                [record],
+            )? > 0;
         let entry = old.row.waiting();
         entry.delete(tx)?;
         batches::moving(tx, record, || {
@@ -84,7 +99,18 @@ impl Batch<'_> {
             drop_logs(tx, record)?;
         }
         let (part, anchor) = (part_of(job.priority, 0), tx.anchor_of(job.due));
-        self.heads.put(tx, &Waiting { lane, part, due_ms, attempt: 0, crashes: 0, anchor, ..entry })?;
+        self.heads.put(
+            tx,
+            &Waiting {
+                lane,
+                part,
+                due_ms,
+                attempt: 0,
+                crashes: 0,
+                anchor,
+                ..entry
+            },
+        )?;
         Ok(self.answer(new.id, Disposition::Replaced, due_ms))
     }
 
@@ -106,9 +132,12 @@ impl Batch<'_> {
             return Ok(None);
         }
         if new.meta != old.job.meta {
-            let meta =
-                serde_json::to_string(&new.meta).map_err(|error| StoreError::Invalid(error.to_string()))?;
-            tx.exec("UPDATE jobs SET meta = ?2 WHERE record = ?1", (record, meta))?;
+            let meta = serde_json::to_string(&new.meta)
+                .map_err(|error| StoreError::Invalid(error.to_string()))?;
+            tx.exec(
+                "UPDATE jobs SET meta = ?2 WHERE record = ?1",
+                (record, meta),
+            )?;
         }
         if let Some(batch) = job.batch() {
             batches::moving(tx, record, || batches::join(tx, record, batch))?;
@@ -116,16 +145,30 @@ impl Batch<'_> {
         let entry = old.row.waiting();
         entry.delete(tx)?;
         if self.made.contains(&record) {
-            tx.exec("UPDATE jobs SET due_ms = ?2 WHERE record = ?1", (record, due_ms))?;
+            tx.exec(
+                "UPDATE jobs SET due_ms = ?2 WHERE record = ?1",
+                (record, due_ms),
+            )?;
         } else {
-            let mut past = old.row.past.clone().unwrap_or_else(|| PastRow::fresh(0, 0, due_ms, record));
+            let mut past = old
+                .row
+                .past
+                .clone()
+                .unwrap_or_else(|| PastRow::fresh(0, 0, due_ms, record));
             past.due_ms = due_ms;
             if self.told.insert(record) {
                 past.note(tx, "rescheduled", "", "", "");
             }
             past.save(tx, record)?;
         }
-        self.heads.put(tx, &Waiting { due_ms, anchor: tx.anchor_of(job.due), ..entry })?;
+        self.heads.put(
+            tx,
+            &Waiting {
+                due_ms,
+                anchor: tx.anchor_of(job.due),
+                ..entry
+            },
+        )?;
         Ok(Some(self.answer(new.id, Disposition::Rescheduled, due_ms)))
     }
 }
@@ -137,7 +180,11 @@ fn comes_after(job: &Job, batch: &str) -> bool {
 /// Makes a job that was enqueued earlier expire when `asked` would.
 fn expire_like(job: &mut Job, asked: &Job) {
     if let Some(ms) = job.expires_ms().and(asked.expires_ms()) {
-        set(&mut job.meta, META_EXPIRES, ms.saturating_sub(job.enqueued_ms).to_string());
+        set(
+            &mut job.meta,
+            META_EXPIRES,
+            ms.saturating_sub(job.enqueued_ms).to_string(),
+        );
     }
     if let Some(ms) = asked.deadline_ms() {
         set(&mut job.meta, META_DEADLINE, format!("@{ms}"));

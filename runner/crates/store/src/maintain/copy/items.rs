@@ -96,7 +96,13 @@ impl ExportedJob {
     }
 
     /// A job without a history.
-    pub fn untouched(record: u64, job: Job, has_id: bool, due_ms: u64, logs: Vec<AttemptLog>) -> Self {
+    pub fn untouched(
+        record: u64,
+        job: Job,
+        has_id: bool,
+        due_ms: u64,
+        logs: Vec<AttemptLog>,
+    ) -> Self {
         Self {
             record,
             place: record,
@@ -172,7 +178,12 @@ pub struct ExportedQueue {
 impl From<QueueCounts> for Exported {
     fn from(counts: QueueCounts) -> Self {
         let totals = counts.totals();
-        Self::Queue(ExportedQueue { queue: counts.queue, kinds: counts.kinds, paused: counts.paused, totals })
+        Self::Queue(ExportedQueue {
+            queue: counts.queue,
+            kinds: counts.kinds,
+            paused: counts.paused,
+            totals,
+        })
     }
 }
 
@@ -192,7 +203,13 @@ pub enum Put {
     /// Makes a queue and its kinds known, and adds to its totals. It does not pause.
     Queue(ExportedQueue),
     /// Sets or deletes an entry of state that has the version `over`; 0 if there is none.
-    State { bucket: Name, key: String, value: Option<Bytes>, version: u64, over: u64 },
+    State {
+        bucket: Name,
+        key: String,
+        value: Option<Bytes>,
+        version: u64,
+        over: u64,
+    },
     /// Sets the stage of a batch, and its numbers of completed, dead and cancelled jobs. One that has jobs can't end.
     Batch(String, BatchState, [u64; 3]),
 }
@@ -202,7 +219,9 @@ impl Put {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Job { job, .. } => job.bytes(),
-            Self::State { key, value, .. } => 500 + key.len() + value.as_ref().map_or(0, Bytes::len),
+            Self::State { key, value, .. } => {
+                500 + key.len() + value.as_ref().map_or(0, Bytes::len)
+            }
             Self::Queue(queue) => 500 + 1_000 * queue.kinds.len(),
             Self::Id(_) | Self::Batch(..) => 500,
         }
@@ -244,7 +263,9 @@ impl ExportedJob {
 
     /// The size of its history, result and logs, which retention counts.
     pub fn past_bytes(&self) -> usize {
-        self.history.len() + self.result.len() + self.logs.iter().map(|log| log.text.len()).sum::<usize>()
+        self.history.len()
+            + self.result.len()
+            + self.logs.iter().map(|log| log.text.len()).sum::<usize>()
     }
 
     /// Whether nothing has happened to it since it was enqueued.
@@ -260,14 +281,24 @@ impl ExportedJob {
     /// Reclaims the job as if its runner were lost. `id_memory` applies if this ends the job.
     pub fn take_back(&mut self, lease: &LostLease<'_>, id_memory: IdMemory, now_us: u64) {
         self.taken_back = true;
-        (self.max_attempts, self.due_ms, self.place) = (lease.max_attempts, lease.due_ms, lease.place);
-        let Fate { attempt, crashes, events, end } = lease.fate(now_us / 1_000);
+        (self.max_attempts, self.due_ms, self.place) =
+            (lease.max_attempts, lease.due_ms, lease.place);
+        let Fate {
+            attempt,
+            crashes,
+            events,
+            end,
+        } = lease.fate(now_us / 1_000);
         (self.attempt, self.crashes) = (attempt.unwrap_or(self.attempt), crashes);
         for (word, runner, reason, message) in events {
             self.note(now_us, word, runner, reason, &message);
         }
         if let Some(state) = end {
-            let retention = if state == State::Dead { Retention::DEAD } else { Retention::FINISHED };
+            let retention = if state == State::Dead {
+                Retention::DEAD
+            } else {
+                Retention::FINISHED
+            };
             self.finish(state, retention, id_memory, now_us);
         }
     }
@@ -275,8 +306,15 @@ impl ExportedJob {
     /// The job's name in the source.
     pub fn reference(&self) -> JobRef {
         let id = &self.job.id;
-        let id = if self.has_id { id.clone() } else { lasting_name(id, self.record) };
-        JobRef { queue: self.job.queue.clone(), id }
+        let id = if self.has_id {
+            id.clone()
+        } else {
+            lasting_name(id, self.record)
+        };
+        JobRef {
+            queue: self.job.queue.clone(),
+            id,
+        }
     }
 
     /// Makes the job a dead letter, because it may have run since the backup was made.
@@ -292,14 +330,19 @@ impl ExportedJob {
         self.finish(
             State::Cancelled,
             Retention::FINISHED,
-            IdMemory { age_ms: 0, ..IdMemory::default() },
+            IdMemory {
+                age_ms: 0,
+                ..IdMemory::default()
+            },
             now_us,
         );
     }
 
     /// The last event of its history, as a netstring; empty without any.
     pub fn last_event(&self) -> Vec<u8> {
-        self.own_events().last().map_or(Vec::new(), |event| as_netstring(event))
+        self.own_events()
+            .last()
+            .map_or(Vec::new(), |event| as_netstring(event))
     }
 
     /// The events that are stored in the source, without those that the copy has added.
@@ -311,8 +354,9 @@ impl ExportedJob {
 
     fn note(&mut self, now_us: u64, word: &str, runner: &str, reason: &str, message: &str) {
         let attempt = self.attempt;
-        let event =
-            format!("E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}");
+        let event = format!(
+            "E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"
+        );
         self.noted += 1;
         let mut history = self.history.to_vec();
         add_event(&mut history, &mut self.events, &event);

@@ -29,11 +29,22 @@ pub struct Ledger<'a> {
 }
 
 impl<'a> Ledger<'a> {
-    pub(super) async fn open(store: &'a dyn CopyNotes, line: &str) -> Result<Option<Self>, StoreError> {
+    pub(super) async fn open(
+        store: &'a dyn CopyNotes,
+        line: &str,
+    ) -> Result<Option<Self>, StoreError> {
         let head = store.copy_note(line, HEAD).await?.unwrap_or_default();
-        let Some((generation, tag)) = head.split_once(' ') else { return Ok(None) };
+        let Some((generation, tag)) = head.split_once(' ') else {
+            return Ok(None);
+        };
         let generation = generation.parse::<u32>().map_or(0, u64::from);
-        Ok(Some(Self { store, line: line.to_owned(), generation, tag: tag.to_owned(), pages: 0 }))
+        Ok(Some(Self {
+            store,
+            line: line.to_owned(),
+            generation,
+            tag: tag.to_owned(),
+            pages: 0,
+        }))
     }
 
     /// Replaces the line's ledger, and removes those of the oldest lines.
@@ -44,9 +55,17 @@ impl<'a> Ledger<'a> {
         entries: &[(u64, u64)],
     ) -> Result<Self, StoreError> {
         let mut old = Vec::from_iter(Self::open(store, line).await?);
-        let mut ledger = Self { store, line: line.to_owned(), generation, tag: random_text(8)?, pages: 0 };
+        let mut ledger = Self {
+            store,
+            line: line.to_owned(),
+            generation,
+            tag: random_text(8)?,
+            pages: 0,
+        };
         ledger.add(entries).await?;
-        store.set_copy_note(line, HEAD, Some(&format!("{generation} {}", ledger.tag))).await?;
+        store
+            .set_copy_note(line, HEAD, Some(&format!("{generation} {}", ledger.tag)))
+            .await?;
         for oldest in note_first(store, HEAD, line, '\n').await? {
             old.extend(Self::open(store, &oldest).await?);
             store.set_copy_note(&oldest, HEAD, None).await?;
@@ -70,17 +89,24 @@ impl<'a> Ledger<'a> {
     pub async fn add(&mut self, entries: &[(u64, u64)]) -> Result<(), StoreError> {
         for entries in entries.chunks(PAGE) {
             let bytes = Vec::from_iter(
-                entries.iter().flat_map(|(key, value)| [*key, *value]).flat_map(u64::to_be_bytes),
+                entries
+                    .iter()
+                    .flat_map(|(key, value)| [*key, *value])
+                    .flat_map(u64::to_be_bytes),
             );
             let page = self.next_page();
-            self.store.set_copy_note(&self.line, &page, Some(&BASE64_STANDARD.encode(bytes))).await?;
+            self.store
+                .set_copy_note(&self.line, &page, Some(&BASE64_STANDARD.encode(bytes)))
+                .await?;
         }
         Ok(())
     }
 
     pub(super) async fn entries(mut self) -> Result<HashMap<u64, u64>, StoreError> {
         let damaged = |_| {
-            StoreError::Refused("the record of the last copy is damaged: copy into an empty store".to_owned())
+            StoreError::Refused(
+                "the record of the last copy is damaged: copy into an empty store".to_owned(),
+            )
         };
         let mut entries = HashMap::new();
         while let page = self.next_page()
@@ -89,7 +115,9 @@ impl<'a> Ledger<'a> {
             let bytes = BASE64_STANDARD.decode(text).map_err(damaged)?;
             let (pairs, _) = bytes.as_chunks::<8>().0.as_chunks::<2>();
             entries.extend(
-                pairs.iter().map(|[key, value]| (u64::from_be_bytes(*key), u64::from_be_bytes(*value))),
+                pairs
+                    .iter()
+                    .map(|[key, value]| (u64::from_be_bytes(*key), u64::from_be_bytes(*value))),
             );
         }
         Ok(entries)

@@ -29,12 +29,19 @@ pub struct Line {
 }
 
 impl Line {
-    pub(crate) async fn read(to: &(impl CopyNotes + ?Sized), name: String) -> Result<Self, StoreError> {
-        Ok(Self { stretches: Stretches::read(&to.copy_note(&name, "").await?.unwrap_or_default()), name })
+    pub(crate) async fn read(
+        to: &(impl CopyNotes + ?Sized),
+        name: String,
+    ) -> Result<Self, StoreError> {
+        Ok(Self {
+            stretches: Stretches::read(&to.copy_note(&name, "").await?.unwrap_or_default()),
+            name,
+        })
     }
 
     pub(crate) async fn save(&self, to: &(impl CopyNotes + ?Sized)) -> Result<(), StoreError> {
-        to.set_copy_note(&self.name, "", Some(&self.stretches.text())).await
+        to.set_copy_note(&self.name, "", Some(&self.stretches.text()))
+            .await
     }
 
     /// The first of these marks that belongs to a line, and that line.
@@ -56,11 +63,17 @@ impl Line {
     }
 
     /// Reserves numbers of the target for the source's numbers up to `last`.
-    pub async fn reach(&mut self, to: &(impl ImportJobs + ?Sized), last: u64) -> Result<(), StoreError> {
+    pub async fn reach(
+        &mut self,
+        to: &(impl ImportJobs + ?Sized),
+        last: u64,
+    ) -> Result<(), StoreError> {
         let reached = self.stretches.stretches.last().map_or(0, |(upto, _)| *upto);
         if last > reached {
             let sequence = to.reserve_numbers(last - reached).await?;
-            self.stretches.stretches.push((last, sequence.saturating_sub(last)));
+            self.stretches
+                .stretches
+                .push((last, sequence.saturating_sub(last)));
             self.save(to).await?;
         }
         Ok(())
@@ -68,7 +81,9 @@ impl Line {
 
     /// Maps a record number of the target to the source's, if an earlier complete copy imported that job.
     pub fn record_in_source(&self, record: u64) -> Option<u64> {
-        self.stretches.number_in_source(record).filter(|number| *number <= self.stretches.complete)
+        self.stretches
+            .number_in_source(record)
+            .filter(|number| *number <= self.stretches.complete)
     }
 
     /// Maps a record number of the source to the target's, if an earlier complete copy imported that job.
@@ -89,7 +104,11 @@ pub fn marks_of(text: &str) -> Vec<String> {
 
 /// The marks by which a target may know a source. Before the first copy, its name stands for one.
 pub(super) fn marks_before(Origin { name, marks, .. }: Origin) -> Vec<String> {
-    if marks.is_empty() { name.into_iter().collect() } else { marks }
+    if marks.is_empty() {
+        name.into_iter().collect()
+    } else {
+        marks
+    }
 }
 
 /// Puts an entry at the start of a list in a note of the store itself. Returns the entries for which there is no room.
@@ -100,10 +119,18 @@ pub(crate) async fn note_first(
     separator: char,
 ) -> Result<Vec<String>, StoreError> {
     let before = store.copy_note("", what).await?.unwrap_or_default();
-    let others = before.split(separator).filter(|other| !other.is_empty() && *other != entry);
-    let mut all: Vec<String> = [entry].into_iter().chain(others).map(str::to_owned).collect();
+    let others = before
+        .split(separator)
+        .filter(|other| !other.is_empty() && *other != entry);
+    let mut all: Vec<String> = [entry]
+        .into_iter()
+        .chain(others)
+        .map(str::to_owned)
+        .collect();
     let oldest = all.split_off(all.len().min(KEPT));
-    store.set_copy_note("", what, Some(&all.join(&separator.to_string()))).await?;
+    store
+        .set_copy_note("", what, Some(&all.join(&separator.to_string())))
+        .await?;
     Ok(oldest)
 }
 
@@ -118,14 +145,18 @@ pub struct Stretches {
 impl Stretches {
     pub fn read(text: &str) -> Self {
         // No sequence comes near 2^60. Larger numbers are damage, and their sums would overflow.
-        let mut numbers =
-            text.split(' ').map_while(|number| number.parse().ok().filter(|n: &u64| *n < 1 << 60));
+        let mut numbers = text
+            .split(' ')
+            .map_while(|number| number.parse().ok().filter(|n: &u64| *n < 1 << 60));
         let complete = numbers.next().unwrap_or(0);
         let mut stretches = Vec::new();
         while let (Some(upto), Some(by)) = (numbers.next(), numbers.next()) {
             stretches.push((upto, by));
         }
-        Self { complete, stretches }
+        Self {
+            complete,
+            stretches,
+        }
     }
 
     pub fn text(&self) -> String {
@@ -168,12 +199,34 @@ mod tests {
     #[test]
     fn numbers_keep_their_order_and_never_meet() {
         let stretches = Stretches::read("100 100 40 150 100");
-        assert_eq!([1, 100, 101, 150].map(|number| stretches.place(number)), [41, 140, 201, 250]);
+        assert_eq!(
+            [1, 100, 101, 150].map(|number| stretches.place(number)),
+            [41, 140, 201, 250]
+        );
         assert_eq!(Stretches::read(&stretches.text()), stretches);
         assert_eq!(Stretches::read(""), Stretches::default());
-        let in_source = [40, 41, 140, 141, 200, 201, 250, 251].map(|place| stretches.number_in_source(place));
-        assert_eq!(in_source, [None, Some(1), Some(100), None, None, Some(101), Some(150), None]);
-        let line = Line { name: "l".to_owned(), stretches };
-        assert_eq!((line.record_in_source(140), line.record_in_source(201)), (Some(100), None));
+        let in_source =
+            [40, 41, 140, 141, 200, 201, 250, 251].map(|place| stretches.number_in_source(place));
+        assert_eq!(
+            in_source,
+            [
+                None,
+                Some(1),
+                Some(100),
+                None,
+                None,
+                Some(101),
+                Some(150),
+                None
+            ]
+        );
+        let line = Line {
+            name: "l".to_owned(),
+            stretches,
+        };
+        assert_eq!(
+            (line.record_in_source(140), line.record_in_source(201)),
+            (Some(100), None)
+        );
     }
 }

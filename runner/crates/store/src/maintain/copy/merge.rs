@@ -21,7 +21,10 @@ pub struct Version {
 impl Version {
     /// Whether it is the other version, or was that once.
     fn follows(&self, other: &Self) -> bool {
-        other.history.last().is_some_and(|last| self.history.contains(last))
+        other
+            .history
+            .last()
+            .is_some_and(|last| self.history.contains(last))
     }
 }
 
@@ -38,9 +41,16 @@ pub enum Merged {
 
 /// Decides about one thing. `last` is what the source of the last copy had decided, in either direction; `None` if that is unknown.
 pub fn merge(source: Option<&Version>, target: Option<&Version>, last: Option<u64>) -> Merged {
-    let none = Version { is_over: true, ..Version::default() };
+    let none = Version {
+        is_over: true,
+        ..Version::default()
+    };
     let (source, target) = (source.unwrap_or(&none), target.unwrap_or(&none));
-    let further = if source.progress > target.progress { Merged::Take } else { Merged::Keep };
+    let further = if source.progress > target.progress {
+        Merged::Take
+    } else {
+        Merged::Keep
+    };
     let differ = source.decided != target.decided;
     match (source.follows(target), target.follows(source)) {
         _ if differ && last == Some(source.decided) => Merged::Keep,
@@ -62,7 +72,10 @@ pub fn digest(parts: &[&[u8]]) -> u64 {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
-    hash.finalize()[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte)).max(1)
+    hash.finalize()[..8]
+        .iter()
+        .fold(0, |number, byte| number << 8 | u64::from(*byte))
+        .max(1)
 }
 
 #[cfg(test)]
@@ -71,7 +84,10 @@ mod tests {
     use super::*;
 
     fn version(decided: u64) -> Option<Version> {
-        (decided != ABSENT).then(|| Version { decided, ..Version::default() })
+        (decided != ABSENT).then(|| Version {
+            decided,
+            ..Version::default()
+        })
     }
 
     #[test]
@@ -98,12 +114,23 @@ mod tests {
     #[test]
     fn history_and_progress_decide_what_is_no_conflict() {
         let job = |decided, progress, is_over, history: &[u64]| {
-            Some(Version { decided, progress, is_over, history: history.to_vec() })
+            Some(Version {
+                decided,
+                progress,
+                is_over,
+                history: history.to_vec(),
+            })
         };
-        let (fresh, failed, failed_there) =
-            (job(1, 0, false, &[7]), job(1, 5, false, &[7, 8]), job(1, 6, false, &[7, 9]));
-        let (ended, ended_there, edited) =
-            (job(2, 8, true, &[7, 4]), job(3, 9, true, &[7, 5]), job(4, 9, false, &[6, 3]));
+        let (fresh, failed, failed_there) = (
+            job(1, 0, false, &[7]),
+            job(1, 5, false, &[7, 8]),
+            job(1, 6, false, &[7, 9]),
+        );
+        let (ended, ended_there, edited) = (
+            job(2, 8, true, &[7, 4]),
+            job(3, 9, true, &[7, 5]),
+            job(4, 9, false, &[6, 3]),
+        );
         for (source, target, last, expected) in [
             (&ended, &fresh, None, Take),
             (&fresh, &ended, None, Keep),
@@ -115,7 +142,11 @@ mod tests {
             (&None, &ended, Some(1), Keep),
             (&edited, &ended, Some(1), Conflict),
         ] {
-            assert_eq!(merge(source.as_ref(), target.as_ref(), last), expected, "{source:?} {target:?}");
+            assert_eq!(
+                merge(source.as_ref(), target.as_ref(), last),
+                expected,
+                "{source:?} {target:?}"
+            );
         }
     }
 

@@ -8,7 +8,8 @@ use hourhand_core::names::Name;
 use super::plan::{Plan, Step, Terms};
 use super::survey::{Survey, Thing};
 use super::{
-    Exported, ExportedState, IMPORT_BYTES_MAX, Imported, Line, Past, Put, RememberedId, Source, Transfer,
+    Exported, ExportedState, IMPORT_BYTES_MAX, Imported, Line, Past, Put, RememberedId, Source,
+    Transfer,
 };
 use crate::checks::{lasting_name, too_many};
 use crate::{ApiTokens, BATCH_MAX, BatchState, Counted, JobRef, Store, StoreError};
@@ -24,14 +25,19 @@ pub async fn import(
         return Err(too_many(items.len()));
     } else if items.len() > 1 && bytes > IMPORT_BYTES_MAX {
         let expected = format!("expected at most {IMPORT_BYTES_MAX}, or a single item");
-        return Err(StoreError::Invalid(format!("batch of {bytes} bytes: {expected}")));
+        return Err(StoreError::Invalid(format!(
+            "batch of {bytes} bytes: {expected}"
+        )));
     }
     let (mut page, mut keys) = (Survey::default(), Vec::new());
     for item in items {
         keys.push(page.add_item(item, 0));
-        if let (Exported::Job(job), Some(Thing::Job(seen))) =
-            (item, page.things.get_mut(&keys[keys.len() - 1]).map(|seen| &mut seen.thing))
-        {
+        if let (Exported::Job(job), Some(Thing::Job(seen))) = (
+            item,
+            page.things
+                .get_mut(&keys[keys.len() - 1])
+                .map(|seen| &mut seen.thing),
+        ) {
             seen.whole = Some(job.clone());
         }
     }
@@ -52,11 +58,19 @@ pub async fn import(
     };
     let mut plan = Plan::new(page, target, &past, terms);
     // The caller makes dead letters of doubtful jobs.
-    plan.steps.values_mut().for_each(|step| step.takes &= !step.is_gone() && !step.is_doubtful);
-    let batches =
-        items.iter().zip(&keys).filter(|(_, key)| plan.steps.get(key).is_some_and(|step| step.takes));
+    plan.steps
+        .values_mut()
+        .for_each(|step| step.takes &= !step.is_gone() && !step.is_doubtful);
+    let batches = items
+        .iter()
+        .zip(&keys)
+        .filter(|(_, key)| plan.steps.get(key).is_some_and(|step| step.takes));
     let batches: Vec<Put> = batches.filter_map(|(item, _)| batch_of(item)).collect();
-    let transfer = Transfer { parts: &[], lines: &[line], to };
+    let transfer = Transfer {
+        parts: &[],
+        lines: &[line],
+        to,
+    };
     transfer.put(batches).await?;
     transfer.write(&mut plan, &mut None, &mut |_| {}).await?;
 
@@ -69,11 +83,22 @@ pub async fn import(
                     .iter()
                     .zip(past.totals(&queue.queue))
                     .map(|(now, then)| then.max(*now).to_string());
-                let note = Vec::from_iter(totals).join(" ") + if queue.paused { " paused" } else { "" };
-                to.set_copy_note(&source.name, queue.queue.as_str(), Some(&note)).await?;
-                if past.knows(key) { Imported::There } else { Imported::Copied }
+                let note =
+                    Vec::from_iter(totals).join(" ") + if queue.paused { " paused" } else { "" };
+                to.set_copy_note(&source.name, queue.queue.as_str(), Some(&note))
+                    .await?;
+                if past.knows(key) {
+                    Imported::There
+                } else {
+                    Imported::Copied
+                }
             }
-            (_, Some(Step { is_doubtful: true, .. })) => Imported::Doubtful,
+            (
+                _,
+                Some(Step {
+                    is_doubtful: true, ..
+                }),
+            ) => Imported::Doubtful,
             (_, step) => step.map_or(Imported::There, |step| step.answer()),
         });
     }
@@ -81,29 +106,51 @@ pub async fn import(
 }
 
 /// What the target has under the name of an item.
-async fn namesakes(to: &dyn Store, item: &Exported, line: &Line) -> Result<Vec<Exported>, StoreError> {
+async fn namesakes(
+    to: &dyn Store,
+    item: &Exported,
+    line: &Line,
+) -> Result<Vec<Exported>, StoreError> {
     let (queue, ids) = match item {
         Exported::Job(job) => {
             let lasting = [line.stretches.place(job.record), job.record]
                 .map(|record| lasting_name(&job.job.id, record));
-            (&job.job.queue, [&[job.job.id.clone()][..], &lasting].concat())
+            (
+                &job.job.queue,
+                [&[job.job.id.clone()][..], &lasting].concat(),
+            )
         }
         Exported::Id(id) => (&id.queue, vec![id.id.clone()]),
         Exported::Queue(queue) => {
             let counts = to.counts_of(Counted::One(&queue.queue)).await?;
             return Ok(counts.queues.into_iter().map(Exported::from).collect());
         }
-        Exported::State(ExportedState { bucket, entry: StateEntry { key, .. } }) => {
-            let found = to.read_state(bucket, std::slice::from_ref(key)).await?.values.into_iter().flatten();
+        Exported::State(ExportedState {
+            bucket,
+            entry: StateEntry { key, .. },
+        }) => {
+            let found = to
+                .read_state(bucket, std::slice::from_ref(key))
+                .await?
+                .values
+                .into_iter()
+                .flatten();
             let state = |found| ExportedState {
                 bucket: bucket.clone(),
-                entry: StateEntry { key: key.clone(), found },
+                entry: StateEntry {
+                    key: key.clone(),
+                    found,
+                },
             };
             return Ok(found.map(state).map(Exported::State).collect());
         }
     };
-    let kept =
-        to.kept_ids(Some(queue), &ids[0]).await?.into_iter().filter(|kept| !kept.has_record).map(|kept| {
+    let kept = to
+        .kept_ids(Some(queue), &ids[0])
+        .await?
+        .into_iter()
+        .filter(|kept| !kept.has_record)
+        .map(|kept| {
             let (queue, id) = (kept.queue, ids[0].clone());
             Exported::Id(RememberedId {
                 queue,
@@ -113,14 +160,22 @@ async fn namesakes(to: &dyn Store, item: &Exported, line: &Line) -> Result<Vec<E
                 forget_ms: kept.until_ms,
             })
         });
-    let names = Vec::from_iter(ids.iter().map(|id| JobRef { queue: queue.clone(), id: id.clone() }));
+    let names = Vec::from_iter(ids.iter().map(|id| JobRef {
+        queue: queue.clone(),
+        id: id.clone(),
+    }));
     let jobs = to.export_jobs(&names).await?.into_iter().flatten();
-    Ok(jobs.map(|job| Exported::Job(Box::new(job))).chain(kept).collect())
+    Ok(jobs
+        .map(|job| Exported::Job(Box::new(job)))
+        .chain(kept)
+        .collect())
 }
 
 /// The numbers of a batch travel in the payload of its last job.
 fn batch_of(item: &Exported) -> Option<Put> {
-    let Exported::Job(job) = item else { return None };
+    let Exported::Job(job) = item else {
+        return None;
+    };
     let (Some(Key::AfterBatch(batch)), None, false) = (job.job.key(), job.end, job.is_freed) else {
         return None;
     };
@@ -146,7 +201,12 @@ pub async fn tokens(
         source.backup || line.has_brought() || source.back.as_ref().is_some_and(Line::has_brought);
     let there = to.tokens().await?;
     let (mut copied, mut left_out) = (0, Vec::new());
-    for token in from.tokens().await?.into_iter().filter(|token| !there.contains(token)) {
+    for token in from
+        .tokens()
+        .await?
+        .into_iter()
+        .filter(|token| !there.contains(token))
+    {
         if !was_copied && to.add_token(&token).await? {
             copied += 1;
         } else {

@@ -37,7 +37,11 @@ pub struct Past {
 
 impl Past {
     pub(super) fn of_line(line: Line, back: Option<Line>) -> Self {
-        Self { lines: vec![Some(line)], back, ..Self::default() }
+        Self {
+            lines: vec![Some(line)],
+            back,
+            ..Self::default()
+        }
     }
 
     /// Reads it from the parts of the source and from the target. Changes nothing.
@@ -46,15 +50,25 @@ impl Past {
         to: &dyn Maintain,
         source: &Survey,
     ) -> Result<Self, StoreError> {
-        let (source_origin, target_origin) = (parts[0].export_source().await?, to.export_source().await?);
-        let mut past = Self { name: source_origin.name, ..Self::default() };
+        let (source_origin, target_origin) =
+            (parts[0].export_source().await?, to.export_source().await?);
+        let mut past = Self {
+            name: source_origin.name,
+            ..Self::default()
+        };
         for part in parts {
-            past.lines.push(to.import_line(&marks_before(part.export_source().await?)).await?);
+            past.lines.push(
+                to.import_line(&marks_before(part.export_source().await?))
+                    .await?,
+            );
         }
         let target_name = target_origin.name.clone();
         past.back = parts[0].import_line(&marks_before(target_origin)).await?;
         let mut ledgers = Vec::new();
-        let ways = [(to, &past.lines[0], &past.name, true), (parts[0], &past.back, &target_name, false)];
+        let ways = [
+            (to, &past.lines[0], &past.name, true),
+            (parts[0], &past.back, &target_name, false),
+        ];
         for (store, line, other, is_source) in ways {
             let (line, twin) = match (line, other) {
                 (Some(line), _) => (Some(line.name.clone()), None),
@@ -62,10 +76,15 @@ impl Past {
                 (None, None) => continue,
             };
             let Some(line) = line else { continue };
-            ledgers.extend(Ledger::open(store, &line).await?.map(|ledger| (ledger, twin)));
+            ledgers.extend(
+                Ledger::open(store, &line)
+                    .await?
+                    .map(|ledger| (ledger, twin)),
+            );
         }
-        if let Some((newest, twin)) =
-            ledgers.into_iter().max_by_key(|(ledger, twin)| (ledger.generation, twin.is_none()))
+        if let Some((newest, twin)) = ledgers
+            .into_iter()
+            .max_by_key(|(ledger, twin)| (ledger.generation, twin.is_none()))
         {
             (past.generation, past.twin_of_source) = (newest.generation, twin);
             past.ledger = newest.entries().await?;
@@ -87,12 +106,23 @@ impl Past {
         source: &Survey,
     ) -> Result<(), StoreError> {
         for queue in source.queues.keys() {
-            let Some(note) = store.copy_note(line, queue.as_str()).await? else { continue };
-            for (i, total) in note.split(' ').map_while(|word| word.parse::<u64>().ok()).enumerate() {
+            let Some(note) = store.copy_note(line, queue.as_str()).await? else {
+                continue;
+            };
+            for (i, total) in note
+                .split(' ')
+                .map_while(|word| word.parse::<u64>().ok())
+                .enumerate()
+            {
                 *self.ledger.entry(total_key(queue, i)).or_default() += total;
             }
-            let paused = if note.ends_with(" paused") { digest(&[]) } else { ABSENT };
-            self.ledger.insert(key_of(&Thing::Pause(queue.clone())), paused);
+            let paused = if note.ends_with(" paused") {
+                digest(&[])
+            } else {
+                ABSENT
+            };
+            self.ledger
+                .insert(key_of(&Thing::Pause(queue.clone())), paused);
         }
         Ok(())
     }
@@ -108,9 +138,17 @@ impl Past {
 
     /// The target's record of a job of the source, if a copy in either direction has brought it.
     pub(super) fn record_in_target(&self, job: &JobSeen) -> Option<u64> {
-        let came =
-            self.back.as_ref().and_then(|back| back.record_in_source(job.record)).filter(|_| job.part == 0);
-        came.or_else(|| self.lines.get(job.part)?.as_ref()?.record_in_target(job.record))
+        let came = self
+            .back
+            .as_ref()
+            .and_then(|back| back.record_in_source(job.record))
+            .filter(|_| job.part == 0);
+        came.or_else(|| {
+            self.lines
+                .get(job.part)?
+                .as_ref()?
+                .record_in_target(job.record)
+        })
     }
 
     /// What was decided of a thing; `None` if that is unknown.
@@ -119,8 +157,16 @@ impl Past {
         let last = self.ledger.get(&key).copied().unwrap_or(ABSENT);
         if let Some(is_source) = self.twin_of_source {
             // What the other store has from the twin may be older or newer than what this one has.
-            let other = if is_source { &step.target } else { &step.source };
-            return Some(last).filter(|_| other.as_ref().is_none_or(|seen| seen.version.decided != last));
+            let other = if is_source {
+                &step.target
+            } else {
+                &step.source
+            };
+            return Some(last).filter(|_| {
+                other
+                    .as_ref()
+                    .is_none_or(|seen| seen.version.decided != last)
+            });
         }
         let mut lines = self.lines.iter().chain([&self.back]).flatten();
         if self.generation > 0 || self.knows(key) || !lines.any(Line::has_brought) {
@@ -133,13 +179,21 @@ impl Past {
         };
         let back = self.back.as_ref();
         let came = step.target.as_ref().filter(|seen| {
-            let came = |n| self.lines.iter().flatten().any(|line| line.record_in_source(n).is_some());
-            number(seen)
-                .is_some_and(|(_, n)| came(n) || back.is_some_and(|back| back.record_in_target(n).is_some()))
+            let came = |n| {
+                self.lines
+                    .iter()
+                    .flatten()
+                    .any(|line| line.record_in_source(n).is_some())
+            };
+            number(seen).is_some_and(|(_, n)| {
+                came(n) || back.is_some_and(|back| back.record_in_target(n).is_some())
+            })
         });
         let went = step.source.as_ref().filter(|seen| {
             let went = |part: usize, n| {
-                self.lines[part].as_ref().is_some_and(|line| line.record_in_target(n).is_some())
+                self.lines[part]
+                    .as_ref()
+                    .is_some_and(|line| line.record_in_target(n).is_some())
             };
             number(seen).is_some_and(|(part, n)| {
                 went(part, n) || back.is_some_and(|back| back.record_in_source(n).is_some())
@@ -163,18 +217,30 @@ impl Past {
         to: &'a dyn CopyNotes,
         line: &str,
     ) -> Result<Ledger<'a>, StoreError> {
-        let mut entries = if has_read_all { HashMap::new() } else { self.ledger.clone() };
+        let mut entries = if has_read_all {
+            HashMap::new()
+        } else {
+            self.ledger.clone()
+        };
         for step in plan.steps.values() {
             let is_settled = !step.takes && (step.is_conflict || step.left_out.is_none());
             entries.insert(
                 step.key,
-                if is_settled { step.entry().1 } else { self.decided(step).unwrap_or(UNKNOWN) },
+                if is_settled {
+                    step.entry().1
+                } else {
+                    self.decided(step).unwrap_or(UNKNOWN)
+                },
             );
         }
         for queue in plan.queues.keys() {
             entries.extend(total_entries(queue, self.totals(queue)));
         }
-        let entries = Vec::from_iter(entries.into_iter().filter(|(_, decided)| *decided != ABSENT));
+        let entries = Vec::from_iter(
+            entries
+                .into_iter()
+                .filter(|(_, decided)| *decided != ABSENT),
+        );
         let ledger = Ledger::begin(to, line, self.generation + 1, &entries).await?;
         if let Some(name) = &self.name {
             to.set_copy_note(name, TWIN, Some(line)).await?;

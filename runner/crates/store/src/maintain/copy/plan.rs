@@ -14,7 +14,8 @@ use crate::JobRef;
 const COMPLETED: usize = 1;
 
 /// The conflict that no preference decides.
-const UNDER_RUNNERS: &str = "it could end before all its jobs have arrived: stop the runners of the target";
+const UNDER_RUNNERS: &str =
+    "it could end before all its jobs have arrived: stop the runners of the target";
 
 /// What a plan depends on, beside the two stores.
 #[derive(Debug, Clone, Copy, Default)]
@@ -77,7 +78,12 @@ pub struct Step {
 
 impl Step {
     pub fn thing(&self) -> &Thing {
-        &self.source.as_ref().or(self.target.as_ref()).expect("a step has a thing").thing
+        &self
+            .source
+            .as_ref()
+            .or(self.target.as_ref())
+            .expect("a step has a thing")
+            .thing
     }
 
     pub fn source_job(&self) -> Option<&JobSeen> {
@@ -90,11 +96,20 @@ impl Step {
 
     /// Its entry in the ledger, once it is settled.
     pub fn entry(&self) -> (u64, u64) {
-        (self.key, self.source.as_ref().map_or(ABSENT, |seen| seen.version.decided))
+        (
+            self.key,
+            self.source
+                .as_ref()
+                .map_or(ABSENT, |seen| seen.version.decided),
+        )
     }
 
     pub(super) fn differs(&self) -> bool {
-        self.entry().1 != self.target.as_ref().map_or(ABSENT, |seen| seen.version.decided)
+        self.entry().1
+            != self
+                .target
+                .as_ref()
+                .map_or(ABSENT, |seen| seen.version.decided)
     }
 
     /// The result for a thing that the source has.
@@ -129,7 +144,12 @@ impl Step {
 
 impl Plan {
     pub fn new(source: Survey, target: Survey, past: &Past, terms: Terms) -> Self {
-        let mut plan = Self { steps: HashMap::new(), queues: BTreeMap::new(), spared: Vec::new(), terms };
+        let mut plan = Self {
+            steps: HashMap::new(),
+            queues: BTreeMap::new(),
+            spared: Vec::new(),
+            terms,
+        };
         for (name, queue) in source.queues {
             let before = if terms.backup && target.queues.contains_key(&name) {
                 queue.totals
@@ -140,18 +160,33 @@ impl Plan {
             plan.queues.insert(name, (queue, more));
         }
         let steps = &mut plan.steps;
-        source.things.into_iter().for_each(|(key, seen)| steps.entry(key).or_default().source = Some(seen));
-        target.things.into_iter().for_each(|(key, seen)| steps.entry(key).or_default().target = Some(seen));
+        source
+            .things
+            .into_iter()
+            .for_each(|(key, seen)| steps.entry(key).or_default().source = Some(seen));
+        target
+            .things
+            .into_iter()
+            .for_each(|(key, seen)| steps.entry(key).or_default().target = Some(seen));
         // What can't be read is not gone.
-        steps.retain(|_, step| step.source.is_some() || !source.unread.contains(&step.thing().name().0));
+        steps.retain(|_, step| {
+            step.source.is_some() || !source.unread.contains(&step.thing().name().0)
+        });
         // No command removes all releases, so a source without any has lost them or never had them.
-        steps.retain(|_, step| step.source.is_some() || !matches!(step.thing(), Thing::Record(RELEASE, ..)));
+        steps.retain(|_, step| {
+            step.source.is_some() || !matches!(step.thing(), Thing::Record(RELEASE, ..))
+        });
         mark_replacements(steps, past);
         for (key, step) in steps {
             step.key = *key;
-            let has_run = |queue| plan.queues.get(queue).is_some_and(|(_, more)| more[COMPLETED] > 0);
-            let is_idle =
-                step.target_job().is_some_and(|job| job.schedule.is_none() && !has_run(&job.name.queue));
+            let has_run = |queue| {
+                plan.queues
+                    .get(queue)
+                    .is_some_and(|(_, more)| more[COMPLETED] > 0)
+            };
+            let is_idle = step
+                .target_job()
+                .is_some_and(|job| job.schedule.is_none() && !has_run(&job.name.queue));
             step.may_be_purged = terms.in_use && step.source.is_none() && is_idle;
             if !target.unread.is_empty() && target.unread.contains(&step.thing().name().0) {
                 step.leave_out("the target's can't be read: `hourhand doctor` shows why");
@@ -163,11 +198,15 @@ impl Plan {
         }
         plan.slots_follow_schedules();
         plan.ids_stay_unique(|queue| {
-            let completed = target.queues.get(queue).map_or(0, |queue| queue.totals[COMPLETED]);
+            let completed = target
+                .queues
+                .get(queue)
+                .map_or(0, |queue| queue.totals[COMPLETED]);
             completed.saturating_sub(past.totals(queue)[COMPLETED])
         });
         for step in plan.steps.values_mut() {
-            plan.spared.extend(last_word(step, source.has_quarantine, terms));
+            plan.spared
+                .extend(last_word(step, source.has_quarantine, terms));
         }
         plan.runs_follow_jobs();
         plan
@@ -175,7 +214,9 @@ impl Plan {
 
     /// Whether the copy must not begin. `prefers` tells whether an operator has chosen the store that wins conflicts.
     pub fn is_refused(&self, prefers: bool) -> bool {
-        self.steps.values().any(|step| step.is_conflict && (!prefers || step.left_out == Some(UNDER_RUNNERS)))
+        self.steps
+            .values()
+            .any(|step| step.is_conflict && (!prefers || step.left_out == Some(UNDER_RUNNERS)))
     }
 
     /// Where two schedules differ, the target gets the next jobs of the one that wins. And a slot that has ended in one
@@ -188,27 +229,43 @@ impl Plan {
                 Thing::Record(SCHEDULE, name, _) if step.differs() => {
                     winners.insert(name.clone(), (step.takes, !sides[usize::from(!step.takes)]));
                 }
-                Thing::Id(id) if id.id.as_str().contains('@') => drop(remembered.insert(name_of(id), sides)),
+                Thing::Id(id) if id.id.as_str().contains('@') => {
+                    drop(remembered.insert(name_of(id), sides))
+                }
                 _ => {}
             }
         }
         for step in self.steps.values_mut().filter(|step| step.differs()) {
             let jobs = [step.source_job(), step.target_job()];
             // Nothing has happened to this one yet.
-            let Some(side) = jobs.iter().position(|job| job.is_some_and(|job| job.last_event.is_empty()))
+            let Some(side) = jobs
+                .iter()
+                .position(|job| job.is_some_and(|job| job.last_event.is_empty()))
             else {
                 continue;
             };
-            let (Some(job @ JobSeen { schedule: Some(schedule), .. }), other) = (jobs[side], jobs[1 - side])
+            let (
+                Some(
+                    job @ JobSeen {
+                        schedule: Some(schedule),
+                        ..
+                    },
+                ),
+                other,
+            ) = (jobs[side], jobs[1 - side])
             else {
                 continue;
             };
             let has_ended = match other {
                 Some(other) => other.end.is_some() && step.is_conflict,
-                None => remembered.get(&job.name).is_some_and(|sides| sides[1 - side]),
+                None => remembered
+                    .get(&job.name)
+                    .is_some_and(|sides| sides[1 - side]),
             };
             let follows = |is_removed: bool| {
-                other.map_or(is_removed || job.due_ms > self.terms.now_ms, |job| job.last_event.is_empty())
+                other.map_or(is_removed || job.due_ms > self.terms.now_ms, |job| {
+                    job.last_event.is_empty()
+                })
             };
             match winners.get(schedule) {
                 _ if has_ended => step.settle(side == 1),
@@ -226,11 +283,16 @@ impl Plan {
             Thing::Id(id) => Some(name_of(id)),
             _ => None,
         };
-        let owners: HashMap<JobRef, u64> =
-            self.steps.values().filter_map(|step| Some((name(&step.target)?, step.key))).collect();
+        let owners: HashMap<JobRef, u64> = self
+            .steps
+            .values()
+            .filter_map(|step| Some((name(&step.target)?, step.key)))
+            .collect();
         // A waiting job of the source that has left the target without a trace. Unless it can have run there, it was deleted.
         let vanished = |step: &Step| {
-            let job = step.source_job().filter(|job| job.end.is_none() && job.schedule.is_none())?;
+            let job = step
+                .source_job()
+                .filter(|job| job.end.is_none() && job.schedule.is_none())?;
             let is_missing = (step.answer(), step.left_out) == (Imported::Before, None);
             (is_missing && !owners.contains_key(&job.name))
                 .then(|| (job.name.queue.clone(), job.due_ms <= self.terms.now_ms))
@@ -238,11 +300,17 @@ impl Plan {
         // For each queue, the completions that would explain all jobs which still wait in the source.
         let (mut coming, mut due) = (Vec::new(), HashMap::<Name, u64>::new());
         for step in self.steps.values() {
-            let Some(job) = step.source_job().filter(|job| job.end.is_none()) else { continue };
-            let there = step.target.as_ref().or_else(|| self.steps[owners.get(&job.name)?].target.as_ref());
+            let Some(job) = step.source_job().filter(|job| job.end.is_none()) else {
+                continue;
+            };
+            let there = step
+                .target
+                .as_ref()
+                .or_else(|| self.steps[owners.get(&job.name)?].target.as_ref());
             let counts = match there.map(|seen| &seen.thing) {
                 Some(Thing::Job(job)) => {
-                    step.target.is_some() && job.end.is_some_and(|end| end.state == State::Completed)
+                    step.target.is_some()
+                        && job.end.is_some_and(|end| end.state == State::Completed)
                 }
                 Some(Thing::Id(id)) => step.was_there && id.state == State::Completed,
                 _ => vanished(step).is_some_and(|(_, is_due)| is_due),
@@ -256,14 +324,23 @@ impl Plan {
                     step.settle(true);
                 }
             }
-            coming
-                .extend(name(&step.source).filter(|_| step.takes).map(|name| (owners.get(&name), step.key)));
+            coming.extend(
+                name(&step.source)
+                    .filter(|_| step.takes)
+                    .map(|name| (owners.get(&name), step.key)),
+            );
         }
         for (owner, key) in coming {
-            match owner.filter(|owner| **owner != key).map(|owner| self.steps.get_disjoint_mut([&key, owner]))
+            match owner
+                .filter(|owner| **owner != key)
+                .map(|owner| self.steps.get_disjoint_mut([&key, owner]))
             {
                 Some([Some(step), Some(owner)]) => contest(step, owner, self.terms),
-                _ => drop(self.steps.entry(key).and_modify(|step| step.id_from = Some(0))),
+                _ => drop(
+                    self.steps
+                        .entry(key)
+                        .and_modify(|step| step.id_from = Some(0)),
+                ),
             }
         }
     }
@@ -271,13 +348,24 @@ impl Plan {
 
 /// A job that replaces another keeps its record, but has another key. So does a job that a reschedule puts into a batch.
 fn mark_replacements(steps: &mut HashMap<u64, Step>, past: &Past) {
-    let age = |seen: &Seen| (seen.job().map(|job| job.enqueued_ms), seen.version.history.len());
-    let unpaired = steps.values_mut().filter(|step| step.source.is_none() || step.target.is_none());
+    let age = |seen: &Seen| {
+        (
+            seen.job().map(|job| job.enqueued_ms),
+            seen.version.history.len(),
+        )
+    };
+    let unpaired = steps
+        .values_mut()
+        .filter(|step| step.source.is_none() || step.target.is_none());
     let (in_source, in_target): (Vec<_>, Vec<_>) = unpaired.partition(|step| step.source.is_some());
-    let mut by_record: HashMap<_, _> =
-        in_target.into_iter().filter_map(|step| Some((step.target_job()?.record, step))).collect();
+    let mut by_record: HashMap<_, _> = in_target
+        .into_iter()
+        .filter_map(|step| Some((step.target_job()?.record, step)))
+        .collect();
     for step in in_source {
-        if let Some(other) = step.source_job().and_then(|job| by_record.remove(&past.record_in_target(job)?))
+        if let Some(other) = step
+            .source_job()
+            .and_then(|job| by_record.remove(&past.record_in_target(job)?))
         {
             step.is_replacement = step.source.as_ref().map(age) >= other.target.as_ref().map(age);
             other.is_replacement = !step.is_replacement;
@@ -290,14 +378,18 @@ fn decide(step: &mut Step, last: Option<u64>, terms: Terms) {
     step.was_there = last != Some(ABSENT);
     let [source, target] = [&step.source, &step.target].map(|seen| Some(&seen.as_ref()?.version));
     let is_schedule = matches!(step.thing(), Thing::Record(SCHEDULE, ..));
-    let removed = [source, target].map(|version| is_schedule && version.is_some_and(|it| it.is_over));
+    let removed =
+        [source, target].map(|version| is_schedule && version.is_some_and(|it| it.is_over));
     match (merge(source, target, last), last) {
         // Users don't see the record of a removed schedule, so it gives way to a new schedule of its name.
         (Merged::Conflict, Some(ABSENT)) if removed.contains(&true) => step.takes = removed[1],
-        (Merged::Conflict, None) => {
-            step.conflict("the stores differ, and the last copy doesn't show which has changed", terms)
+        (Merged::Conflict, None) => step.conflict(
+            "the stores differ, and the last copy doesn't show which has changed",
+            terms,
+        ),
+        (Merged::Conflict, Some(ABSENT)) => {
+            step.conflict("the stores have different versions of it", terms)
         }
-        (Merged::Conflict, Some(ABSENT)) => step.conflict("the stores have different versions of it", terms),
         (Merged::Conflict, _) => step.conflict("both stores have changed it", terms),
         (merged, _) => step.takes = merged == Merged::Take,
     }
@@ -312,14 +404,18 @@ fn last_word(step: &mut Step, has_quarantine: bool, terms: Terms) -> Option<Stri
         }
         // An id lapses by itself, and the target's own retention removes finished jobs.
         (Thing::Id(_), _) => step.takes &= !is_removed,
-        (Thing::Job(job), _) if is_removed && job.end.is_some_and(|end| end.state != State::Dead) => {
+        (Thing::Job(job), _)
+            if is_removed && job.end.is_some_and(|end| end.state != State::Dead) =>
+        {
             step.settle(false)
         }
         (Thing::Record(TOKEN | SCHEDULE, ..), None) if terms.backup => {
             step.leave_out("it was removed since the backup was made")
         }
         _ if terms.is_ahead && step.source.is_some() && step.differs() => {
-            step.leave_out("the source is a clone of the target, and a copy from a clone only adds jobs");
+            step.leave_out(
+                "the source is a clone of the target, and a copy from a clone only adds jobs",
+            );
         }
         _ if is_removed && step.may_be_purged => {
             step.settle(false);
@@ -328,10 +424,16 @@ fn last_word(step: &mut Step, has_quarantine: bool, terms: Terms) -> Option<Stri
         (Thing::Job(job), _)
             if is_removed && has_quarantine && job.end.is_none() && job.schedule.is_none() =>
         {
-            step.conflict("the source no longer has it, or has it in quarantine", terms);
+            step.conflict(
+                "the source no longer has it, or has it in quarantine",
+                terms,
+            );
         }
         (Thing::Batch(new), Some(Thing::Batch(old)))
-            if terms.in_use && (step.takes || step.is_conflict) && old.open > 0 && step.differs() =>
+            if terms.in_use
+                && (step.takes || step.is_conflict)
+                && old.open > 0
+                && step.differs() =>
         {
             match new.open + new.completed + new.dead {
                 0 => step.settle(false),
@@ -344,15 +446,21 @@ fn last_word(step: &mut Step, has_quarantine: bool, terms: Terms) -> Option<Stri
 }
 
 fn name_of(id: &RememberedId) -> JobRef {
-    JobRef { queue: id.queue.clone(), id: id.id.clone() }
+    JobRef {
+        queue: id.queue.clone(),
+        id: id.id.clone(),
+    }
 }
 
 /// Decides about a job or a remembered id of the source, whose id has another `owner` in the target.
 fn contest(step: &mut Step, owner: &mut Step, terms: Terms) {
     let (waits, since_ms, record, end) = match owner.target.as_ref().map(|seen| &seen.thing) {
-        Some(Thing::Job(job)) => {
-            (job.end.is_none(), job.enqueued_ms, job.record, job.end.map(|end| (end.state, end.forget_ms)))
-        }
+        Some(Thing::Job(job)) => (
+            job.end.is_none(),
+            job.enqueued_ms,
+            job.record,
+            job.end.map(|end| (end.state, end.forget_ms)),
+        ),
         Some(Thing::Id(id)) => (false, id.due_ms, 0, Some((id.state, id.forget_ms))),
         _ => return,
     };
@@ -385,14 +493,21 @@ fn contest(step: &mut Step, owner: &mut Step, terms: Terms) {
         return;
     } else if !is_free && owner_state != Some(State::Cancelled) {
         step.conflict(
-            if waits { "another job waits with its id" } else { "a later job has used its id" },
+            if waits {
+                "another job waits with its id"
+            } else {
+                "a later job has used its id"
+            },
             terms,
         );
         owner.takes = waits && step.takes;
     }
     step.id_from = Some(record);
     // The target's job is deleted, not cancelled: it was replaced.
-    step.replaces =
-        step.takes && (has_replaced || step.is_conflict) && waits && owner.takes && owner.source.is_none();
+    step.replaces = step.takes
+        && (has_replaced || step.is_conflict)
+        && waits
+        && owner.takes
+        && owner.source.is_none();
     owner.replaces = step.replaces;
 }

@@ -12,7 +12,9 @@ impl Step {
     pub(super) fn run(&self) -> Option<&str> {
         match self.thing() {
             Thing::Job(job) => Some(&job.run.0),
-            Thing::State(it) if it.bucket.as_str() == BUCKET => it.entry.key.split(['/', '@']).next(),
+            Thing::State(it) if it.bucket.as_str() == BUCKET => {
+                it.entry.key.split(['/', '@']).next()
+            }
             _ => None,
         }
     }
@@ -24,15 +26,21 @@ impl Plan {
         // Of each run whose job the target gets: whether that has completed.
         let mut runs: HashMap<String, Option<bool>> = HashMap::new();
         for step in self.steps.values() {
-            let Thing::Job(job) = step.thing() else { continue };
+            let Thing::Job(job) = step.thing() else {
+                continue;
+            };
             let comes = runs.entry(job.run.0.clone()).or_default();
             if step.takes && step.source.is_some() {
                 *comes = Some(job.end.is_some_and(|end| end.state == State::Completed));
             }
         }
         for step in self.steps.values_mut() {
-            let Thing::State(state) = step.thing() else { continue };
-            let Some(comes) = step.run().and_then(|run| runs.get(run)) else { continue };
+            let Thing::State(state) = step.thing() else {
+                continue;
+            };
+            let Some(comes) = step.run().and_then(|run| runs.get(run)) else {
+                continue;
+            };
             if !state.entry.key.contains('@') || step.source.is_some() == comes.is_some() {
                 step.settle(comes.is_some() && step.differs());
             }

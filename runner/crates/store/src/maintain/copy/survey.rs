@@ -98,7 +98,12 @@ pub struct JobSeen {
 
 impl Survey {
     /// Adds all that a store, or one shard, exports. `now_ms` is the time by which remembered ids have lapsed.
-    pub async fn read(&mut self, store: &dyn Maintain, part: usize, now_ms: u64) -> Result<(), StoreError> {
+    pub async fn read(
+        &mut self,
+        store: &dyn Maintain,
+        part: usize,
+        now_ms: u64,
+    ) -> Result<(), StoreError> {
         let mut cursor = None;
         loop {
             let page = store.export(cursor).await?;
@@ -110,14 +115,19 @@ impl Survey {
                     _ => _ = self.add_item(item, part),
                 }
             }
-            let Some(next) = page.cursor else { return Ok(()) };
+            let Some(next) = page.cursor else {
+                return Ok(());
+            };
             cursor = Some(next);
         }
     }
 
     /// Adds the batches. A Redis user who may not use gates has none.
     pub async fn read_batches(&mut self, store: &dyn Batches) -> Result<(), StoreError> {
-        let mut query = BatchQuery { limit: BATCH_MAX, ..BatchQuery::default() };
+        let mut query = BatchQuery {
+            limit: BATCH_MAX,
+            ..BatchQuery::default()
+        };
         loop {
             let page = match store.batches(&query).await {
                 Err(StoreError::Refused(_)) => {
@@ -126,8 +136,12 @@ impl Survey {
                 }
                 page => page?,
             };
-            page.items.into_iter().for_each(|batch| self.add_batch(batch));
-            let Some(next) = page.cursor else { return Ok(()) };
+            page.items
+                .into_iter()
+                .for_each(|batch| self.add_batch(batch));
+            let Some(next) = page.cursor else {
+                return Ok(());
+            };
             query.cursor = Some(next);
         }
     }
@@ -139,8 +153,12 @@ impl Survey {
             [0, 0, 0] => ABSENT,
             numbers => digest(&[format!("{numbers:?} {is_over}").as_bytes()]),
         };
-        let version =
-            Version { decided, progress: batch.changed_ms.unwrap_or(0), is_over, history: Vec::new() };
+        let version = Version {
+            decided,
+            progress: batch.changed_ms.unwrap_or(0),
+            is_over,
+            history: Vec::new(),
+        };
         self.add(Thing::Batch(Box::new(batch)), version);
     }
 
@@ -153,7 +171,10 @@ impl Survey {
 
     /// Adds an item, and returns its key.
     pub(super) fn add_item(&mut self, item: &Exported, part: usize) -> u64 {
-        let version = |parts: &[&[u8]]| Version { decided: digest(parts), ..Version::default() };
+        let version = |parts: &[&[u8]]| Version {
+            decided: digest(parts),
+            ..Version::default()
+        };
         self.last_number = self.last_number.max(match item {
             Exported::Job(job) => job.record.max(job.place),
             Exported::State(state) => state.entry.found.version,
@@ -163,18 +184,34 @@ impl Survey {
             Exported::Job(job) => self.add_job(job, part),
             Exported::Id(id) => {
                 let version = version(&[&id.forget_ms.to_be_bytes()]);
-                self.add(Thing::Id(id.clone()), Version { progress: id.forget_ms, is_over: true, ..version })
+                self.add(
+                    Thing::Id(id.clone()),
+                    Version {
+                        progress: id.forget_ms,
+                        is_over: true,
+                        ..version
+                    },
+                )
             }
-            Exported::State(state) => {
-                self.add(Thing::State(state.clone()), version(&[&state.entry.found.value]))
-            }
+            Exported::State(state) => self.add(
+                Thing::State(state.clone()),
+                version(&[&state.entry.found.value]),
+            ),
             Exported::Queue(queue) => {
-                let none = || ExportedQueue { kinds: Vec::new(), totals: [0; 4], ..queue.clone() };
+                let none = || ExportedQueue {
+                    kinds: Vec::new(),
+                    totals: [0; 4],
+                    ..queue.clone()
+                };
                 let sum = self.queues.entry(queue.queue.clone()).or_insert_with(none);
                 sum.kinds.extend_from_slice(&queue.kinds);
                 sum.totals = std::array::from_fn(|i| sum.totals[i] + queue.totals[i]);
                 let pause = Thing::Pause(queue.queue.clone());
-                if queue.paused { self.add(pause, version(&[])) } else { key_of(&pause) }
+                if queue.paused {
+                    self.add(pause, version(&[]))
+                } else {
+                    key_of(&pause)
+                }
             }
         }
     }
@@ -184,7 +221,9 @@ impl Survey {
         let number = |seen: &Seen| seen.job().map(|job| (job.has_id, job.part, job.record));
         // Two jobs of one millisecond or one slot may have had the same id. The newer one keeps the key.
         while let Some(other) = self.things.get_mut(&key) {
-            if number(other).map(|(_, part, record)| (part, record)) == Some((part, exported.record)) {
+            if number(other).map(|(_, part, record)| (part, record))
+                == Some((part, exported.record))
+            {
                 return key;
             } else if number(other) < number(&seen) {
                 std::mem::swap(other, &mut seen);
@@ -214,38 +253,72 @@ pub(super) fn key_of(thing: &Thing) -> u64 {
 /// The schedule of which a job is a slot. Its id is `name@time`.
 fn schedule_of(id: &JobId, meta: &[(String, String)]) -> Option<Name> {
     let name = reserved::value(meta, META_SCHEDULE)?;
-    id.as_str().strip_prefix(name)?.starts_with('@').then(|| Name::new(name).ok())?
+    id.as_str()
+        .strip_prefix(name)?
+        .starts_with('@')
+        .then(|| Name::new(name).ok())?
 }
 
 /// A job with its key. An id is not enough for a key: a later job may have it too.
 pub(super) fn job_seen(exported: &ExportedJob, part: usize) -> (u64, Seen) {
-    let ExportedJob { job, has_id, record, place, due_ms, end, taken_back, .. } = exported;
+    let ExportedJob {
+        job,
+        has_id,
+        record,
+        place,
+        due_ms,
+        end,
+        taken_back,
+        ..
+    } = exported;
     let schedule = schedule_of(&job.id, &job.meta);
     // Two stores may each have enqueued the job of one slot.
     let times = [job.enqueued_ms, exported.first_due_ms.max(job.enqueued_ms)];
-    let [enqueued, first_due] = if schedule.is_some() { [0; 2] } else { times }.map(u64::to_be_bytes);
-    let names = [job.queue.as_str(), job.kind.as_str(), job.id.as_str(), job.batch().unwrap_or_default()];
+    let [enqueued, first_due] =
+        if schedule.is_some() { [0; 2] } else { times }.map(u64::to_be_bytes);
+    let names = [
+        job.queue.as_str(),
+        job.kind.as_str(),
+        job.id.as_str(),
+        job.batch().unwrap_or_default(),
+    ];
     let key = digest(&[&names.map(str::as_bytes)[..], &[&enqueued]].concat());
 
     // A debounce replaces a job without an event or a new time of enqueue. Stores write the payload of a batch's last job.
     let is_last = matches!(job.key(), Some(Key::AfterBatch(_)));
-    let start =
-        digest(&[if is_last { &[] } else { &job.payload }, &first_due, job.priority.as_str().as_bytes()]);
+    let start = digest(&[
+        if is_last { &[] } else { &job.payload },
+        &first_due,
+        job.priority.as_str().as_bytes(),
+    ]);
     let events = exported.own_events();
     let (mut by_hand, mut requeued, mut latest_us): (&[u8], &[u8], u64) = (&[], &[], 0);
     let (mut is_removed, mut attempts) = (false, exported.attempt);
     for text in &events {
         match read_event(text) {
-            Some(Event::Run { started_us, attempt, is_step, .. }) => {
+            Some(Event::Run {
+                started_us,
+                attempt,
+                is_step,
+                ..
+            }) => {
                 by_hand = if is_step { text } else { by_hand };
                 (latest_us, attempts) = (started_us, attempts.max(attempt))
             }
-            Some(Event::Other { at_us, event, message, .. }) => {
+            Some(Event::Other {
+                at_us,
+                event,
+                message,
+                ..
+            }) => {
                 is_removed = message.as_deref() == Some(BY_COPY);
                 latest_us = at_us;
                 requeued = if event == "requeued" { text } else { requeued };
-                by_hand =
-                    if ["rescheduled", "edited", "requeued"].contains(&&*event) { text } else { by_hand };
+                by_hand = if ["rescheduled", "edited", "requeued"].contains(&&*event) {
+                    text
+                } else {
+                    by_hand
+                };
             }
             None => {}
         }
@@ -258,10 +331,20 @@ pub(super) fn job_seen(exported: &ExportedJob, part: usize) -> (u64, Seen) {
             | u64::from(exported.is_freed)
             | u64::from(state == letter_of(State::Completed)) << 63,
         is_over: end.is_some(),
-        history: [start].into_iter().chain(events.iter().map(|event| digest(&[event]))).collect(),
+        history: [start]
+            .into_iter()
+            .chain(events.iter().map(|event| digest(&[event])))
+            .collect(),
     };
     // A job that a copy has cancelled is as gone as it is in the other store. That was no decision of this one.
-    let version = if is_removed { Version { is_over: true, ..Version::default() } } else { version };
+    let version = if is_removed {
+        Version {
+            is_over: true,
+            ..Version::default()
+        }
+    } else {
+        version
+    };
     let seen = JobSeen {
         name: exported.reference(),
         has_id: *has_id,
@@ -280,5 +363,11 @@ pub(super) fn job_seen(exported: &ExportedJob, part: usize) -> (u64, Seen) {
         last_event: exported.last_event(),
         whole: None,
     };
-    (key, Seen { thing: Thing::Job(Box::new(seen)), version })
+    (
+        key,
+        Seen {
+            thing: Thing::Job(Box::new(seen)),
+            version,
+        },
+    )
 }

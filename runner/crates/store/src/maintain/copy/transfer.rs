@@ -67,7 +67,11 @@ fn order(step: &Step) -> Option<(Stage, u64, u64)> {
         (Thing::Job(job), _) => job.stage,
     };
     let job = step.source_job();
-    Some((stage, job.map_or(0, |job| job.due_ms), job.map_or(0, |job| job.place)))
+    Some((
+        stage,
+        job.map_or(0, |job| job.due_ms),
+        job.map_or(0, |job| job.place),
+    ))
 }
 
 /// The two stores of a copy.
@@ -96,15 +100,23 @@ impl Transfer<'_> {
         self.put(queues(false)).await?;
         let records = self.records(plan).await?;
         let taken = plan.steps.values_mut().filter(|step| step.takes);
-        let mut steps: Vec<_> = taken.filter_map(|step| Some((order(step)?, step))).collect();
-        steps.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| one.run().cmp(&other.run())));
+        let mut steps: Vec<_> = taken
+            .filter_map(|step| Some((order(step)?, step)))
+            .collect();
+        steps.sort_unstable_by(|(a, one), (b, other)| {
+            a.cmp(b).then_with(|| one.run().cmp(&other.run()))
+        });
         let (mut written, mut changed_runs) = (0, HashSet::new());
         for stage in steps.chunk_by_mut(|(a, _), (b, _)| a.0 == b.0) {
             for some in stage.chunks_mut(STEP) {
-                let (stage, mut some) =
-                    (some[0].0.0, Vec::from_iter(some.iter_mut().map(|(_, step)| &mut **step)));
-                some.extract_if(.., |step| step.run().is_some_and(|run| changed_runs.contains(run)))
-                    .for_each(|step| step.leave_out(CHANGED));
+                let (stage, mut some) = (
+                    some[0].0.0,
+                    Vec::from_iter(some.iter_mut().map(|(_, step)| &mut **step)),
+                );
+                some.extract_if(.., |step| {
+                    step.run().is_some_and(|run| changed_runs.contains(run))
+                })
+                .for_each(|step| step.leave_out(CHANGED));
                 let done = match stage {
                     Stage::Removals => self.remove(&some, plan.terms).await?,
                     _ => self.bring(&mut some, &records, plan.terms).await?,
@@ -118,8 +130,11 @@ impl Transfer<'_> {
                     }
                 }
                 if let Some(ledger) = ledger {
-                    let entries =
-                        Vec::from_iter(some.iter().filter(|step| step.is_done).map(|step| step.entry()));
+                    let entries = Vec::from_iter(
+                        some.iter()
+                            .filter(|step| step.is_done)
+                            .map(|step| step.entry()),
+                    );
                     ledger.add(&entries).await?;
                 }
                 written += some.len();
@@ -128,7 +143,9 @@ impl Transfer<'_> {
         }
         self.put(queues(true)).await?;
         let totals = Vec::from_iter(
-            plan.queues.iter().flat_map(|(name, (queue, _))| total_entries(name, queue.totals)),
+            plan.queues
+                .iter()
+                .flat_map(|(name, (queue, _))| total_entries(name, queue.totals)),
         );
         let Some(ledger) = ledger else { return Ok(()) };
         ledger.add(&totals).await
@@ -138,7 +155,9 @@ impl Transfer<'_> {
     async fn remove(&self, steps: &[&mut Step], terms: Terms) -> Result<Vec<bool>, StoreError> {
         let (mut cancelled, mut deleted) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
         for (at, step) in steps.iter().enumerate() {
-            let Some(job) = step.target_job() else { continue };
+            let Some(job) = step.target_job() else {
+                continue;
+            };
             let stays = job.end.is_none() && job.schedule.is_none() && !step.replaces;
             if stays { &mut cancelled } else { &mut deleted }.extend([(at, job.name.clone())]);
         }
@@ -146,32 +165,49 @@ impl Transfer<'_> {
         for (at, verdict) in deleted.0.into_iter().zip(self.to.delete(&deleted.1).await?) {
             done[at] = matches!(verdict, Verdict::Done | Verdict::NotFound);
         }
-        for (at, job) in cancelled.0.into_iter().zip(self.to.export_jobs(&cancelled.1).await?) {
-            let Some((mut job, seen)) =
-                job.zip(steps[at].target_job()).filter(|(job, seen)| job.record == seen.record)
+        for (at, job) in cancelled
+            .0
+            .into_iter()
+            .zip(self.to.export_jobs(&cancelled.1).await?)
+        {
+            let Some((mut job, seen)) = job
+                .zip(steps[at].target_job())
+                .filter(|(job, seen)| job.record == seen.record)
             else {
                 continue;
             };
             job.cancel(terms.now_ms * 1_000);
             puts.extend([(
                 at,
-                Put::Job { job: Box::new(job), over: Some(seen.last_event.clone()), id_from: 0 },
+                Put::Job {
+                    job: Box::new(job),
+                    over: Some(seen.last_event.clone()),
+                    id_from: 0,
+                },
             )]);
         }
-        puts.0.into_iter().zip(self.put(puts.1).await?).for_each(|(at, is_done)| done[at] = is_done);
+        puts.0
+            .into_iter()
+            .zip(self.put(puts.1).await?)
+            .for_each(|(at, is_done)| done[at] = is_done);
         Ok(done)
     }
 
     /// A job that has replaced another has the same record in the source. It needs a new one if that other job stays in the target.
     async fn records(&self, plan: &Plan) -> Result<Records, StoreError> {
         let stays = plan.steps.values().filter(|step| !step.replaces);
-        let used: HashSet<u64> = stays.filter_map(|step| Some(step.target_job()?.record)).collect();
+        let used: HashSet<u64> = stays
+            .filter_map(|step| Some(step.target_job()?.record))
+            .collect();
         let mut records = Records::new();
         for step in plan.steps.values() {
-            let Some(job) = step.source_job() else { continue };
+            let Some(job) = step.source_job() else {
+                continue;
+            };
             if let Some(old) = step.target_job() {
                 records.insert((job.part, job.record), old.record);
-            } else if step.takes && used.contains(&self.lines[job.part].stretches.place(job.record)) {
+            } else if step.takes && used.contains(&self.lines[job.part].stretches.place(job.record))
+            {
                 records.insert((job.part, job.record), self.to.reserve_numbers(1).await?);
             }
         }
@@ -206,9 +242,16 @@ impl Transfer<'_> {
                     batch.state,
                     [batch.completed, batch.dead, batch.cancelled],
                 ),
-                (Thing::Batch(batch), _) => Put::Batch(batch.name.clone(), BatchState::Open, [0; 3]),
+                (Thing::Batch(batch), _) => {
+                    Put::Batch(batch.name.clone(), BatchState::Open, [0; 3])
+                }
                 (Thing::Pause(queue), _) => {
-                    if is_there { self.to.pause(queue) } else { self.to.resume(queue) }.await?;
+                    if is_there {
+                        self.to.pause(queue)
+                    } else {
+                        self.to.resume(queue)
+                    }
+                    .await?;
                     continue;
                 }
                 _ => {
@@ -218,7 +261,10 @@ impl Transfer<'_> {
             });
             places.push(at);
         }
-        places.into_iter().zip(self.put(puts).await?).for_each(|(at, is_done)| done[at] = is_done);
+        places
+            .into_iter()
+            .zip(self.put(puts).await?)
+            .for_each(|(at, is_done)| done[at] = is_done);
         for step in steps {
             if let (Thing::Batch(batch), None) = (step.thing(), &step.source) {
                 self.to.delete_batch(&batch.name).await?;
@@ -228,13 +274,28 @@ impl Transfer<'_> {
     }
 
     /// The whole job of each step, unless it has changed since the survey.
-    async fn read_again(&self, steps: &[&mut Step]) -> Result<Vec<Option<ExportedJob>>, StoreError> {
-        let mut jobs = Vec::from_iter(steps.iter().map(|step| step.source_job()?.whole.as_deref().cloned()));
+    async fn read_again(
+        &self,
+        steps: &[&mut Step],
+    ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
+        let mut jobs = Vec::from_iter(
+            steps
+                .iter()
+                .map(|step| step.source_job()?.whole.as_deref().cloned()),
+        );
         for part in 0..self.parts.len() {
-            let own = steps.iter().enumerate().filter_map(|(at, step)| Some((at, step.source_job()?)));
-            let (places, names): (Vec<_>, Vec<_>) =
-                own.filter(|(_, job)| job.part == part).map(|(at, job)| (at, job.name.clone())).unzip();
-            for (at, job) in places.into_iter().zip(self.parts[part].export_jobs(&names).await?) {
+            let own = steps
+                .iter()
+                .enumerate()
+                .filter_map(|(at, step)| Some((at, step.source_job()?)));
+            let (places, names): (Vec<_>, Vec<_>) = own
+                .filter(|(_, job)| job.part == part)
+                .map(|(at, job)| (at, job.name.clone()))
+                .unzip();
+            for (at, job) in places
+                .into_iter()
+                .zip(self.parts[part].export_jobs(&names).await?)
+            {
                 let planned = steps[at].source.as_ref().map(|seen| seen.version.decided);
                 jobs[at] = job.filter(|job| Some(job_seen(job, part).1.version.decided) == planned);
             }
@@ -243,16 +304,33 @@ impl Transfer<'_> {
     }
 
     /// A job with the target's numbers.
-    fn placed(&self, mut job: ExportedJob, step: &mut Step, records: &Records, terms: Terms) -> Put {
+    fn placed(
+        &self,
+        mut job: ExportedJob,
+        step: &mut Step,
+        records: &Records,
+        terms: Terms,
+    ) -> Put {
         let part = step.source_job().map_or(0, |job| job.part);
         let numbers = &self.lines[part].stretches;
         let over = step.target_job().map(|old| old.last_event.clone());
         let placed_by = step.source_job().map(|job| job.placed_by);
-        let stays = step.target_job().filter(|old| Some(old.placed_by) == placed_by);
+        let stays = step
+            .target_job()
+            .filter(|old| Some(old.placed_by) == placed_by);
         job.place = stays.map_or(numbers.place(job.place), |old| old.place);
-        let in_target = |record| records.get(&(part, record)).copied().unwrap_or(numbers.place(record));
+        let in_target = |record| {
+            records
+                .get(&(part, record))
+                .copied()
+                .unwrap_or(numbers.place(record))
+        };
         job.record = in_target(job.record);
-        let earlier = Vec::from_iter(job.job.follows().map(|record| in_target(record).to_string()));
+        let earlier = Vec::from_iter(
+            job.job
+                .follows()
+                .map(|record| in_target(record).to_string()),
+        );
         if !earlier.is_empty() {
             reserved::set(&mut job.job.meta, META_FOLLOWS, earlier.join(" "));
         }
@@ -263,7 +341,11 @@ impl Transfer<'_> {
         // A key has gone on since the backup.
         job.holds_key &= !terms.backup;
         step.written = Some(job.reference());
-        Put::Job { job: Box::new(job), over, id_from: step.id_from.unwrap_or(0) }
+        Put::Job {
+            job: Box::new(job),
+            over,
+            id_from: step.id_from.unwrap_or(0),
+        }
     }
 
     pub(super) async fn put(&self, items: Vec<Put>) -> Result<Vec<bool>, StoreError> {
@@ -285,13 +367,23 @@ impl Transfer<'_> {
     pub async fn write_journals(&self, plan: &Plan) -> Result<u64, StoreError> {
         let mut written = 0;
         for step in plan.steps.values() {
-            let Some(job) = step.source_job() else { continue };
-            let is_same =
-                step.target.as_ref().zip(step.source.as_ref()).is_some_and(|(a, b)| a.version == b.version);
+            let Some(job) = step.source_job() else {
+                continue;
+            };
+            let is_same = step
+                .target
+                .as_ref()
+                .zip(step.source.as_ref())
+                .is_some_and(|(a, b)| a.version == b.version);
             let kept = step.target_job().filter(|_| is_same).map(|job| &job.name);
-            let Some(name) = step.written.as_ref().filter(|_| step.is_done).or(kept) else { continue };
+            let Some(name) = step.written.as_ref().filter(|_| step.is_done).or(kept) else {
+                continue;
+            };
             for attempt in 1..=job.attempts {
-                if let Some(journal) = self.parts[job.part].journal(&job.name, Some(attempt)).await? {
+                if let Some(journal) = self.parts[job.part]
+                    .journal(&job.name, Some(attempt))
+                    .await?
+                {
                     written += u64::from(self.to.copy_journal(name, &journal).await?);
                 }
             }

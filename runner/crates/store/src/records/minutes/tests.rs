@@ -11,22 +11,40 @@ fn buckets(counts: &[(usize, u64)]) -> [u64; BUCKETS] {
 
 #[test]
 fn steps_and_events_are_read_summed_and_written() {
-    let mut counts = Minute::read(7, "\nmail - 0:1 43:4 44:2\n").into_kinds().remove(0);
+    let mut counts = Minute::read(7, "\nmail - 0:1 43:4 44:2\n")
+        .into_kinds()
+        .remove(0);
     counts.add(&counts.clone());
-    assert_eq!((counts.steps_and_events(), counts.succeeded()), ([8, 4], 14));
+    assert_eq!(
+        (counts.steps_and_events(), counts.succeeded()),
+        ([8, 4], 14)
+    );
     assert_eq!(lines([&counts].into_iter()), "mail - 0:2 43:8 44:4\n");
 }
 
 #[test]
 fn a_quantile_is_at_most_the_limit_of_its_bucket() {
     let hundred = buckets(&[(0, 50), (1, 49), (9, 1)]);
-    for (quantile, limit) in
-        [(0.0, 1_000), (0.5, 1_000), (0.51, 2_500), (0.99, 2_500), (0.991, 1_000_000), (1.0, 1_000_000)]
-    {
+    for (quantile, limit) in [
+        (0.0, 1_000),
+        (0.5, 1_000),
+        (0.51, 2_500),
+        (0.99, 2_500),
+        (0.991, 1_000_000),
+        (1.0, 1_000_000),
+    ] {
         assert_eq!(quantile_us(&hundred, quantile), Some(limit), "{quantile}");
     }
-    assert_eq!(quantile_us(&buckets(&[(3, 1)]), 0.5), Some(10_000), "a single one");
-    assert_eq!(quantile_us(&buckets(&[(17, 1)]), 0.5), Some(u64::MAX), "longer than all limits");
+    assert_eq!(
+        quantile_us(&buckets(&[(3, 1)]), 0.5),
+        Some(10_000),
+        "a single one"
+    );
+    assert_eq!(
+        quantile_us(&buckets(&[(17, 1)]), 0.5),
+        Some(u64::MAX),
+        "longer than all limits"
+    );
     assert_eq!(quantile_us(&buckets(&[]), 0.99), None);
 }
 
@@ -47,17 +65,32 @@ fn runs_and_failures_are_told_from_other_outcomes() {
 fn a_minute_reads_back_and_skips_what_is_foreign() {
     let session = SessionId("s1".into());
     let mut minute = Minute::default();
-    let mail = KindMinute { outcomes: [3, 0, 0, 0, 0, 0, 1], ..KindMinute::new(7, "mail", "0123456789ab") };
-    let held = KindMinute { run: buckets(&[(17, u64::MAX)]), ..KindMinute::new(7, OTHERS, "") };
+    let mail = KindMinute {
+        outcomes: [3, 0, 0, 0, 0, 0, 1],
+        ..KindMinute::new(7, "mail", "0123456789ab")
+    };
+    let held = KindMinute {
+        run: buckets(&[(17, u64::MAX)]),
+        ..KindMinute::new(7, OTHERS, "")
+    };
     assert!(minute.add((&session, 1), [&mail, &held].into_iter()));
     assert_eq!(
         minute.text(),
-        format!("s1 1\nmail 0123456789ab 0:3 6:1\n(other) - 42:{}\n", u64::MAX),
+        format!(
+            "s1 1\nmail 0123456789ab 0:3 6:1\n(other) - 42:{}\n",
+            u64::MAX
+        ),
         "lua/records/count_runs.lua knows this form"
     );
     assert_eq!(Minute::read(7, &minute.text()), minute);
     assert!(!minute.add((&session, 1), [&mail].into_iter()), "a repeat");
     assert_eq!(Minute::read(7, "foreign"), Minute::default());
     let odd = Minute::read(7, "s\nmail\nmail - 0:x 99:1 1 2:5\n").into_kinds();
-    assert_eq!(odd, [KindMinute { outcomes: [0, 0, 5, 0, 0, 0, 0], ..KindMinute::new(7, "mail", "") }]);
+    assert_eq!(
+        odd,
+        [KindMinute {
+            outcomes: [0, 0, 5, 0, 0, 0, 0],
+            ..KindMinute::new(7, "mail", "")
+        }]
+    );
 }

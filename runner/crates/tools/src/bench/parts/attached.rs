@@ -3,7 +3,9 @@
 use hourhand_admin::operate::exit::CliError;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::job::Due;
-use hourhand_store::{ClaimRequest, ClaimedJob, JournalWrite, Lane, LaneClaim, LogWrite, SessionId};
+use hourhand_store::{
+    ClaimRequest, ClaimedJob, JournalWrite, Lane, LaneClaim, LogWrite, SessionId,
+};
 
 use crate::bench::Bench;
 use crate::bench::figures::Figures;
@@ -44,7 +46,13 @@ pub(super) async fn bytes(bench: &Bench) -> Result<Figures, CliError> {
         }
         let request = ClaimRequest {
             session: SessionId("plan".into()),
-            lanes: vec![LaneClaim::new(Lane { queue: kind.clone(), kind: kind.clone() }, 1)],
+            lanes: vec![LaneClaim::new(
+                Lane {
+                    queue: kind.clone(),
+                    kind: kind.clone(),
+                },
+                1,
+            )],
             due_max: STEP,
             ahead_max: 0,
             look_ahead_ms: 0,
@@ -54,7 +62,9 @@ pub(super) async fn bytes(bench: &Bench) -> Result<Figures, CliError> {
         };
         claimed.extend(world.store.claim(&request).await?.jobs);
     }
-    claimed.chunks_mut(STEP).for_each(|some| some.sort_by_key(scattered));
+    claimed
+        .chunks_mut(STEP)
+        .for_each(|some| some.sort_by_key(scattered));
     world.rest().await?;
     let bare = world.used_bytes().await?;
     for some in claimed.chunks(STEP).filter(|_| log > 0) {
@@ -64,7 +74,10 @@ pub(super) async fn bytes(bench: &Bench) -> Result<Figures, CliError> {
             text: "x".repeat(around(log, job)),
             progress: None,
         };
-        world.store.write_logs(&some.iter().map(write).collect::<Vec<_>>()).await?;
+        world
+            .store
+            .write_logs(&some.iter().map(write).collect::<Vec<_>>())
+            .await?;
     }
     let with_logs = world.used_bytes().await?;
     for some in claimed.chunks(STEP).filter(|_| journal > 0) {
@@ -73,7 +86,10 @@ pub(super) async fn bytes(bench: &Bench) -> Result<Figures, CliError> {
             attempt: 1,
             journal: vec![b'x'; around(journal, job).min(JOURNAL_BYTES_MAX)].into(),
         };
-        world.store.write_journals(&some.iter().map(write).collect::<Vec<_>>()).await?;
+        world
+            .store
+            .write_journals(&some.iter().map(write).collect::<Vec<_>>())
+            .await?;
     }
     let with_both = world.used_bytes().await?;
     bench.site.end(world).await?;

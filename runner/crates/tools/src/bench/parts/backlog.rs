@@ -11,7 +11,9 @@ use crate::bench::site::World;
 
 pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     let (jobs, backlog) = (bench.plan.jobs, bench.plan.backlog);
-    bench.site.check_room(jobs + backlog, bench.plan.payload_bytes())?;
+    bench
+        .site
+        .check_room(jobs + backlog, bench.plan.payload_bytes())?;
     let (empty, full) = (bench.site.world()?, bench.site.world()?);
     bench.say("backlog", 0, "schedules the backlog");
     let scheduled = bench.load().bulk(&*full.store, backlog, |_| FAR).await?;
@@ -42,6 +44,9 @@ async fn one(bench: &Bench, round: u32, world: &World, which: &str) -> Result<f6
     bench.say("backlog", round, which);
     let load = bench.load();
     world.store.pause(load.kind).await?;
-    load.bulk(&*world.store, bench.plan.jobs, |_| Due::NOW).await?;
-    Ok(drain(bench, world, bench.plan.jobs, None).await?.per_second())
+    load.bulk(&*world.store, bench.plan.jobs, |_| Due::NOW)
+        .await?;
+    Ok(drain(bench, world, bench.plan.jobs, None)
+        .await?
+        .per_second())
 }

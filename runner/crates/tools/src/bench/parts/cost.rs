@@ -32,7 +32,10 @@ const SETTLED: Duration = Duration::from_secs(1);
 const KEEP_ALL: &[u8] =
     b"[retention]\ncompleted_age = \"none\"\ncompleted_count = \"none\"\ncompleted_bytes = \"none\"\n";
 const KEEP_IDS: &[u8] = b"[retention]\ncompleted_age = \"0\"\n";
-const ALL_IDS: IdMemory = IdMemory { age_ms: 86_400_000, bytes: u64::MAX };
+const ALL_IDS: IdMemory = IdMemory {
+    age_ms: 86_400_000,
+    bytes: u64::MAX,
+};
 
 pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     let mut rounds = Vec::new();
@@ -64,8 +67,15 @@ async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, CliError> 
     // The server may still be freeing memory of the previous measurement.
     world.rest().await?;
     let before = world.used_bytes().await?;
-    let handler = Measured { manifest: manifest.map(<[u8]>::to_vec), ..Measured::built_in(NO_OP.to_vec())? };
-    let load = Load { kind: &handler.kind, named: true, ..bench.load() };
+    let handler = Measured {
+        manifest: manifest.map(<[u8]>::to_vec),
+        ..Measured::built_in(NO_OP.to_vec())?
+    };
+    let load = Load {
+        kind: &handler.kind,
+        named: true,
+        ..bench.load()
+    };
     let due = if manifest.is_some() { Due::NOW } else { FAR };
     load.bulk(&*world.store, jobs, |_| due).await?;
     if manifest.is_some() {
@@ -94,7 +104,10 @@ async fn paced(bench: &Bench) -> Result<Figures, CliError> {
     let runner = ChildRunner::start(bench, &world, handler, bench.site.concurrency()).await?;
     tokio::time::sleep(SETTLED).await;
     let before = (runner.cpu_ms()?, world.cpu_ms().await?);
-    let load = Load { named: true, ..bench.load() };
+    let load = Load {
+        named: true,
+        ..bench.load()
+    };
     let taken = load.paced(&*world.store, pace, PACED_SECONDS).await?;
     completed(&*world.store, &handler.kind, taken.jobs, None).await?;
     let after = (runner.cpu_ms()?, world.cpu_ms().await?);

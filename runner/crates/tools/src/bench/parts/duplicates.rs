@@ -35,12 +35,22 @@ async fn one(bench: &Bench, handler: &Measured, round: u32) -> Result<Figures, C
     bench.site.check_room(jobs, bench.plan.payload_bytes())?;
     let world = bench.site.world()?;
     let tally = Arc::new(Tally::default());
-    let first = bench.site.runner(&world, handler, Some(tally.clone())).await?;
-    let second = bench.site.runner(&world, handler, Some(tally.clone())).await?;
+    let first = bench
+        .site
+        .runner(&world, handler, Some(tally.clone()))
+        .await?;
+    let second = bench
+        .site
+        .runner(&world, handler, Some(tally.clone()))
+        .await?;
     let mut dice = Dice::new(bench.plan.seed.wrapping_add(u64::from(round)));
     let delays: Vec<Due> = (0..jobs).map(|_| Due::In(dice.below(SPREAD_MS))).collect();
-    let load = Load { kind: &handler.kind, ..bench.load() };
-    load.bulk(&*world.store, jobs, |number| delays[number]).await?;
+    let load = Load {
+        kind: &handler.kind,
+        ..bench.load()
+    };
+    load.bulk(&*world.store, jobs, |number| delays[number])
+        .await?;
     completed(&*world.store, &handler.kind, jobs, None).await?;
     tokio::time::sleep(AFTERWARDS).await;
     first.end().await?;
@@ -50,7 +60,10 @@ async fn one(bench: &Bench, handler: &Measured, round: u32) -> Result<Figures, C
 }
 
 fn judge(runs: &[Run], jobs: usize) -> Figures {
-    let complete = || runs.iter().filter_map(|run| Some((run.record, run.result.as_deref()?)));
+    let complete = || {
+        runs.iter()
+            .filter_map(|run| Some((run.record, run.result.as_deref()?)))
+    };
     let ended: HashSet<u64> = complete().map(|(record, _)| record).collect();
     let nonces: HashSet<&[u8]> = complete().map(|(_, nonce)| nonce).collect();
     let count = complete().count();
@@ -77,14 +90,27 @@ mod tests {
             lateness_us: 0,
             result: nonce.map(bytes::Bytes::from),
         };
-        let counts =
-            |runs: &[Run], jobs| judge(runs, jobs).iter().map(|(_, n)| *n as u64).collect::<Vec<_>>();
+        let counts = |runs: &[Run], jobs| {
+            judge(runs, jobs)
+                .iter()
+                .map(|(_, n)| *n as u64)
+                .collect::<Vec<_>>()
+        };
         let (one, two) = (run(1, Some("a")), run(2, Some("b")));
         assert_eq!(counts(&[one.clone(), two.clone()], 2), [2, 2, 0, 0, 0]);
         // A run without a result, such as a released one, is not a duplicate.
-        assert_eq!(counts(&[run(2, None), one.clone(), two.clone()], 2), [2, 3, 0, 0, 0]);
-        assert_eq!(counts(&[one.clone(), two.clone(), run(2, Some("c"))], 2), [2, 3, 1, 0, 0]);
-        assert_eq!(counts(&[one.clone(), two, run(3, Some("a"))], 3), [3, 3, 0, 1, 0]);
+        assert_eq!(
+            counts(&[run(2, None), one.clone(), two.clone()], 2),
+            [2, 3, 0, 0, 0]
+        );
+        assert_eq!(
+            counts(&[one.clone(), two.clone(), run(2, Some("c"))], 2),
+            [2, 3, 1, 0, 0]
+        );
+        assert_eq!(
+            counts(&[one.clone(), two, run(3, Some("a"))], 3),
+            [3, 3, 0, 1, 0]
+        );
         assert_eq!(counts(&[one], 2), [2, 1, 0, 0, 1]);
     }
 }

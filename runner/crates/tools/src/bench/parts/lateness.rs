@@ -75,11 +75,17 @@ async fn try_spread(
 ) -> Result<Option<Vec<f64>>, CliError> {
     let (store, load) = (&*world.store, bench.load());
     let tally = Arc::new(Tally::default());
-    let runner = bench.site.runner(world, &bench.plan.handler, Some(tally.clone())).await?;
+    let runner = bench
+        .site
+        .runner(world, &bench.plan.handler, Some(tally.clone()))
+        .await?;
     // The first due time, by the store's clock.
     let first_ms = store.counts_of(Counted::None).await?.now_ms as f64 + lead_ms;
     let began = monotonic();
-    load.bulk(store, jobs, |number| Due::At((first_ms + number as f64 * apart_ms) as u64)).await?;
+    load.bulk(store, jobs, |number| {
+        Due::At((first_ms + number as f64 * apart_ms) as u64)
+    })
+    .await?;
     if began.elapsed().as_secs_f64() * 1_000.0 > lead_ms - LEAD_MS / 2.0 {
         runner.end().await?;
         return Ok(None);
@@ -97,7 +103,9 @@ async fn try_spread(
     let counts = counts(store, load.kind).await?;
     runner.end().await?;
     if counts.failed_total > 0 || tally.runs().iter().any(|run| run.result.is_none()) {
-        return Err(CliError::failed("a job failed: only handlers that complete are measured"));
+        return Err(CliError::failed(
+            "a job failed: only handlers that complete are measured",
+        ));
     }
     Ok(Some(tally.lateness_ms()))
 }

@@ -46,7 +46,10 @@ async fn scheduled(bench: &Bench) -> Result<Figures, CliError> {
     let after = world.used_bytes().await?;
     bench.site.end(world).await?;
     Ok(vec![
-        ("scheduled_job_bytes", after.saturating_sub(before) as f64 / jobs as f64),
+        (
+            "scheduled_job_bytes",
+            after.saturating_sub(before) as f64 / jobs as f64,
+        ),
         ("scheduled_jobs", jobs as f64),
     ])
 }
@@ -62,7 +65,10 @@ async fn worked(bench: &Bench) -> Result<Figures, CliError> {
     let after = runner.resident_bytes()?;
     runner.kill()?;
     bench.site.end(world).await?;
-    Ok(vec![("runner_idle_bytes", idle as f64), ("runner_after_bytes", after as f64)])
+    Ok(vec![
+        ("runner_idle_bytes", idle as f64),
+        ("runner_after_bytes", after as f64),
+    ])
 }
 
 /// Resident memory of a runner while it runs up to `SLOTS` jobs at once.
@@ -70,8 +76,12 @@ pub(crate) async fn crowded(bench: &Bench) -> Result<Figures, CliError> {
     let world = bench.site.world()?;
     let handler = Measured::built_in(modules::nap())?;
     let runner = ChildRunner::start(bench, &world, &handler, SLOTS).await?;
-    let load = Load { kind: &handler.kind, ..bench.load() };
-    load.bulk(&*world.store, SLOTS as usize, |_| Due::NOW).await?;
+    let load = Load {
+        kind: &handler.kind,
+        ..bench.load()
+    };
+    load.bulk(&*world.store, SLOTS as usize, |_| Due::NOW)
+        .await?;
     let until = monotonic() + Duration::from_millis(4 * modules::NAP_MS);
     let (mut most, mut bytes) = (0, 0);
     // Samples memory only while the number of running jobs is at its peak so far.
@@ -90,5 +100,8 @@ pub(crate) async fn crowded(bench: &Bench) -> Result<Figures, CliError> {
     bytes = bytes.max(runner.resident_bytes()?);
     runner.kill()?;
     bench.site.end(world).await?;
-    Ok(vec![("runner_crowded_bytes", bytes as f64), ("crowd_jobs", most as f64)])
+    Ok(vec![
+        ("runner_crowded_bytes", bytes as f64),
+        ("crowd_jobs", most as f64),
+    ])
 }

@@ -44,8 +44,12 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
     let folder = settings.handlers.clone();
     let mut second = OwnRunner::start("the measurement", settings, None, Some(tally.clone()))?;
     let registry = second.ready().await?;
-    let load = Load { kind: &handler.kind, ..bench.load() };
-    load.bulk(&*world.store, jobs as usize, |_| Due::NOW).await?;
+    let load = Load {
+        kind: &handler.kind,
+        ..bench.load()
+    };
+    load.bulk(&*world.store, jobs as usize, |_| Due::NOW)
+        .await?;
     let queue = &handler.kind;
     until("not all jobs run", PATIENCE, async || {
         Ok(counts(&*world.store, queue).await?.running == u64::from(jobs))
@@ -73,7 +77,9 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
     second.end().await?;
     bench.site.end(world).await?;
     let ms = |at: Option<&hourhand_core::clock::Monotonic>| {
-        at.map_or(f64::NAN, |at| at.saturating_duration_since(killed).as_secs_f64() * 1_000.0)
+        at.map_or(f64::NAN, |at| {
+            at.saturating_duration_since(killed).as_secs_f64() * 1_000.0
+        })
     };
     Ok(vec![
         ("first_again_ms", ms(begun.iter().min())),

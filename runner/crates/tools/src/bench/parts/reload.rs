@@ -20,7 +20,11 @@ const DROPS: u32 = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
-    let large = if bench.plan.handler.built_in { Some(Measured::built_in(modules::large())?) } else { None };
+    let large = if bench.plan.handler.built_in {
+        Some(Measured::built_in(modules::large())?)
+    } else {
+        None
+    };
     let handler = large.as_ref().unwrap_or(&bench.plan.handler);
     let world = bench.site.world()?;
     let tally = Arc::new(Tally::default());
@@ -29,7 +33,10 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     let mut runner = OwnRunner::start("the measurement", settings, None, Some(tally.clone()))?;
     let registry = runner.ready().await?;
     let (store, kind) = (&*world.store, &handler.kind);
-    let load = Load { kind, ..bench.load() };
+    let load = Load {
+        kind,
+        ..bench.load()
+    };
     let mut figures = Vec::new();
     for drop in 0..bench.plan.rounds * DROPS {
         bench.say("reload", drop / DROPS, "a new file");
@@ -37,7 +44,10 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
         // A different hash each time, so that no cache has the module.
         let module = modules::marked(&handler.module, &format!("{} {drop}", bench.plan.seed));
         let bytes = module.len();
-        let new = Measured { module, ..handler.clone() };
+        let new = Measured {
+            module,
+            ..handler.clone()
+        };
         let began = monotonic();
         crate::bench::site::place(&new, &folder)?;
         let jobs = u64::from(drop) + 1;
@@ -47,15 +57,21 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
         .await?;
         let took = began.elapsed();
         if tally.runs().iter().any(|run| run.result.is_none()) {
-            return Err(CliError::failed("a job failed: only handlers that complete are measured"));
+            return Err(CliError::failed(
+                "a job failed: only handlers that complete are measured",
+            ));
         }
-        figures
-            .push(vec![("drop_to_first_job_ms", took.as_secs_f64() * 1_000.0), ("file_bytes", bytes as f64)]);
+        figures.push(vec![
+            ("drop_to_first_job_ms", took.as_secs_f64() * 1_000.0),
+            ("file_bytes", bytes as f64),
+        ]);
         std::fs::remove_file(folder.join(format!("{}.wasm", handler.stem)))
             .map_err(|error| CliError::failed(format!("cannot delete a handler: {error}")))?;
-        until("a handler that is gone still serves", PATIENCE, async || {
-            Ok(!registry.snapshot().handlers.contains_key(kind))
-        })
+        until(
+            "a handler that is gone still serves",
+            PATIENCE,
+            async || Ok(!registry.snapshot().handlers.contains_key(kind)),
+        )
         .await?;
         if (drop + 1) % DROPS == 0 {
             bench.round_over();

@@ -44,7 +44,10 @@ async fn one(bench: &Bench, round: u32) -> Result<Figures, CliError> {
     let within = match bench.plan.seconds {
         Some(seconds) => {
             say("what this machine can do");
-            Some((seconds, (rate(bench).await? * f64::from(seconds) * MORE) as usize))
+            Some((
+                seconds,
+                (rate(bench).await? * f64::from(seconds) * MORE) as usize,
+            ))
         }
         None => None,
     };
@@ -56,8 +59,14 @@ async fn one(bench: &Bench, round: u32) -> Result<Figures, CliError> {
     world.store.pause(load.kind).await?;
     say("enqueues");
     let single = load.single(&*world.store, jobs / 10, ONE_BY_ONE).await?;
-    let pipelined = load.pipelined(&*world.store, jobs * 3 / 10, ONE_BY_ONE).await?;
-    let bulk = load.bulk(&*world.store, jobs - single.jobs - pipelined.jobs, |_| Due::NOW).await?;
+    let pipelined = load
+        .pipelined(&*world.store, jobs * 3 / 10, ONE_BY_ONE)
+        .await?;
+    let bulk = load
+        .bulk(&*world.store, jobs - single.jobs - pipelined.jobs, |_| {
+            Due::NOW
+        })
+        .await?;
     if all > jobs {
         load.bulk(&*world.store, all - jobs, |_| Due::NOW).await?;
     }
@@ -67,7 +76,10 @@ async fn one(bench: &Bench, round: u32) -> Result<Figures, CliError> {
     if let Some((seconds, _)) = within
         && drained.seconds < f64::from(seconds) * 0.99
     {
-        note(&format!("warning: all {all} jobs had run after {:.1} s", drained.seconds));
+        note(&format!(
+            "warning: all {all} jobs had run after {:.1} s",
+            drained.seconds
+        ));
     }
     bench.rate.set(Some(drained.per_second()));
     Ok(vec![
@@ -85,10 +97,15 @@ pub(crate) async fn rate(bench: &Bench) -> Result<f64, CliError> {
     if let Some(rate) = bench.rate.get() {
         return Ok(rate);
     }
-    bench.site.check_room(bench.plan.jobs, bench.plan.payload_bytes())?;
+    bench
+        .site
+        .check_room(bench.plan.jobs, bench.plan.payload_bytes())?;
     let world = bench.site.world()?;
     world.store.pause(bench.load().kind).await?;
-    bench.load().bulk(&*world.store, bench.plan.jobs, |_| Due::NOW).await?;
+    bench
+        .load()
+        .bulk(&*world.store, bench.plan.jobs, |_| Due::NOW)
+        .await?;
     let drained = drain(bench, &world, bench.plan.jobs, None).await?;
     bench.site.end(world).await?;
     bench.rate.set(Some(drained.per_second()));
@@ -105,17 +122,26 @@ pub(crate) async fn drain(
 ) -> Result<Drained, CliError> {
     let queue = &bench.plan.handler.kind;
     let counter = Arc::new(Counter::default());
-    let runner = bench.site.runner(world, &bench.plan.handler, Some(counter.clone())).await?;
+    let runner = bench
+        .site
+        .runner(world, &bench.plan.handler, Some(counter.clone()))
+        .await?;
     world.rest().await?;
     let before = counts(&*world.store, queue).await?.completed_total as usize;
     let began = monotonic();
     world.store.resume(queue).await?;
     let until = seconds.map(|seconds| began + Duration::from_secs(seconds.into()));
-    let done = counter.settled(&*world.store, queue, before, jobs, until).await? - before;
+    let done = counter
+        .settled(&*world.store, queue, before, jobs, until)
+        .await?
+        - before;
     let seconds = began.elapsed().as_secs_f64();
     if until.is_some() {
         world.store.pause(queue).await?;
     }
     runner.end().await?;
-    Ok(Drained { jobs: done, seconds })
+    Ok(Drained {
+        jobs: done,
+        seconds,
+    })
 }

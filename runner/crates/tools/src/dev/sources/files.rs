@@ -65,7 +65,12 @@ pub(super) struct Changes {
 impl Files {
     /// Starts with no known files: the first scan reports all files as changed.
     pub(super) fn new(root: PathBuf) -> Self {
-        Self { root, seen: BTreeMap::new(), folders: BTreeSet::new(), entered: BTreeSet::new() }
+        Self {
+            root,
+            seen: BTreeMap::new(),
+            folders: BTreeSet::new(),
+            entered: BTreeSet::new(),
+        }
     }
 
     pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
@@ -84,20 +89,31 @@ impl Files {
         self.entered.clear();
         let root = self.root.clone();
         self.walk(&root, &before);
-        let mut changes = Changes { other: Vec::new(), rewritten: BTreeSet::new() };
+        let mut changes = Changes {
+            other: Vec::new(),
+            rewritten: BTreeSet::new(),
+        };
         for (path, seen) in &self.seen {
             match before.get(path) {
                 Some(was) if was == seen => {}
-                Some(was) if was.contents == seen.contents => drop(changes.rewritten.insert(path.clone())),
+                Some(was) if was.contents == seen.contents => {
+                    drop(changes.rewritten.insert(path.clone()))
+                }
                 _ => changes.other.push(path.clone()),
             }
         }
-        changes.other.extend(before.into_keys().filter(|path| !self.seen.contains_key(path)));
+        changes.other.extend(
+            before
+                .into_keys()
+                .filter(|path| !self.seen.contains_key(path)),
+        );
         changes
     }
 
     fn walk(&mut self, dir: &Path, before: &BTreeMap<PathBuf, Seen>) {
-        let (Ok(entries), Ok(metadata)) = (fs::read_dir(dir), fs::metadata(dir)) else { return };
+        let (Ok(entries), Ok(metadata)) = (fs::read_dir(dir), fs::metadata(dir)) else {
+            return;
+        };
         if !self.entered.insert((metadata.dev(), metadata.ino())) {
             return;
         }
@@ -108,7 +124,9 @@ impl Files {
             }
             let (path, name) = (entry.path(), entry.file_name());
             let name = name.to_string_lossy();
-            let Ok(metadata) = fs::metadata(&path) else { continue };
+            let Ok(metadata) = fs::metadata(&path) else {
+                continue;
+            };
             if metadata.is_dir() {
                 if !is_ignored_folder(&path, &name, dir == self.root) {
                     self.walk(&path, before);
@@ -133,7 +151,9 @@ fn is_ignored_folder(path: &Path, name: &str, in_root: bool) -> bool {
 }
 
 fn is_ignored_file(name: &str) -> bool {
-    let is_vims = name.rsplit_once(".sw").is_some_and(|(_, rest)| rest.len() == 1);
+    let is_vims = name
+        .rsplit_once(".sw")
+        .is_some_and(|(_, rest)| rest.len() == 1);
     NO_SOURCES.iter().any(|end| name.ends_with(end))
         || name.starts_with(".#")
         || name.starts_with('#')
@@ -146,19 +166,29 @@ fn is_own_output(metadata: &Metadata) -> bool {
     let is_it = |output: &dyn AsFd| {
         let file = output.as_fd().try_clone_to_owned().map(File::from);
         let of_output = file.and_then(|file| file.metadata());
-        of_output.is_ok_and(|output| (output.dev(), output.ino()) == (metadata.dev(), metadata.ino()))
+        of_output
+            .is_ok_and(|output| (output.dev(), output.ino()) == (metadata.dev(), metadata.ino()))
     };
     is_it(&io::stdout()) || is_it(&io::stderr())
 }
 
 fn see(path: &Path, metadata: &Metadata, before: Option<&Seen>) -> Option<Seen> {
     let m = metadata;
-    let seen = (m.len(), m.ino(), m.mtime(), m.mtime_nsec(), m.ctime(), m.ctime_nsec());
+    let seen = (
+        m.len(),
+        m.ino(),
+        m.mtime(),
+        m.mtime_nsec(),
+        m.ctime(),
+        m.ctime_nsec(),
+    );
     if let Some(before) = before.filter(|before| before.metadata == seen) {
         return Some(before.clone());
     }
     // A part of such a file can be valid. Closing it brings the next scan.
-    let is_text = path.extension().is_some_and(|extension| extension == "sql" || extension == "toml");
+    let is_text = path
+        .extension()
+        .is_some_and(|extension| extension == "sql" || extension == "toml");
     if is_text && hourhand_handlers::is_open_for_writing(path) {
         return before.cloned();
     }
@@ -167,5 +197,8 @@ fn see(path: &Path, metadata: &Metadata, before: Option<&Seen>) -> Option<Seen> 
     } else {
         Sha256::digest(format!("{seen:?}")).into()
     };
-    Some(Seen { metadata: seen, contents })
+    Some(Seen {
+        metadata: seen,
+        contents,
+    })
 }

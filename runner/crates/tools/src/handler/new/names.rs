@@ -109,14 +109,25 @@ impl Names {
     pub(super) fn of(kind: &Name) -> Result<Self, String> {
         let kind = kind.as_str();
         if kind.ends_with(".next") || kind == "schedules" {
-            return Err(format!("the name {kind:?} is reserved in a handlers directory: choose another"));
+            return Err(format!(
+                "the name {kind:?} is reserved in a handlers directory: choose another"
+            ));
         }
         let mut identifier: String = kind
             .chars()
-            .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '_' })
+            .map(|c| {
+                if c.is_ascii_alphanumeric() {
+                    c.to_ascii_lowercase()
+                } else {
+                    '_'
+                }
+            })
             .collect();
         let bad_start = identifier.starts_with(|c: char| c.is_ascii_digit());
-        if bad_start || TAKEN.contains(&identifier.as_str()) || identifier.bytes().all(|b| b == b'_') {
+        if bad_start
+            || TAKEN.contains(&identifier.as_str())
+            || identifier.bytes().all(|b| b == b'_')
+        {
             identifier.insert_str(0, "on_");
         }
         if identifier.len() > IDENTIFIER_BYTES_MAX {
@@ -125,7 +136,10 @@ impl Names {
                 identifier.len()
             ));
         }
-        Ok(Self { kind: kind.to_owned(), identifier })
+        Ok(Self {
+            kind: kind.to_owned(),
+            identifier,
+        })
     }
 
     /// Whether the identifier is the kind.
@@ -150,14 +164,20 @@ mod tests {
             ("_", "on__"),
         ] {
             let names = Names::of(&Name::new(kind).expect("a name")).expect("names");
-            assert_eq!((names.identifier.as_str(), names.are_one()), (identifier, kind == identifier));
+            assert_eq!(
+                (names.identifier.as_str(), names.are_one()),
+                (identifier, kind == identifier)
+            );
         }
     }
 
     #[test]
     fn what_no_handlers_folder_takes_is_refused() {
         for kind in ["schedules", "a.next", &"x".repeat(101)] {
-            assert!(Names::of(&Name::new(kind).expect("a name")).is_err(), "{kind}");
+            assert!(
+                Names::of(&Name::new(kind).expect("a name")).is_err(),
+                "{kind}"
+            );
         }
     }
 

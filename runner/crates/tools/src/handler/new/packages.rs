@@ -21,7 +21,10 @@ pub(crate) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
         Lang::Rust | Lang::Plain | Lang::Sql | Lang::Webhook => &[],
     };
     let license = (!files.is_empty()).then_some(&LICENSE);
-    files.iter().chain(license).map(|&(path, text)| (format!("{DIRECTORY}/{path}"), text.to_owned()))
+    files
+        .iter()
+        .chain(license)
+        .map(|&(path, text)| (format!("{DIRECTORY}/{path}"), text.to_owned()))
 }
 
 #[cfg(test)]
@@ -38,7 +41,9 @@ mod tests {
             (PYTHON, "python", &["pyproject.toml", "hourhand"]),
         ];
         for (listed, language, parts) in packages {
-            let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../sdk").join(language);
+            let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("../../../sdk")
+                .join(language);
             let mut pending: Vec<PathBuf> = parts.iter().map(|part| root.join(part)).collect();
             let mut found = BTreeSet::new();
             while let Some(path) = pending.pop() {
@@ -49,8 +54,12 @@ mod tests {
                     pending.extend(entries.map(|entry| entry.expect("an entry").path()));
                 }
             }
-            let listed: BTreeSet<PathBuf> = listed.iter().map(|(path, _)| root.join(path)).collect();
-            assert_eq!(listed, found, "after adding a file that nothing imports, touch build.rs");
+            let listed: BTreeSet<PathBuf> =
+                listed.iter().map(|(path, _)| root.join(path)).collect();
+            assert_eq!(
+                listed, found,
+                "after adding a file that nothing imports, touch build.rs"
+            );
         }
     }
 }

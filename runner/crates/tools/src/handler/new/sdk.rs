@@ -12,8 +12,14 @@ const DIRECTORY: &str = "hourhand-sdk";
 const LINTS: &str = "[lints]\nworkspace = true\n\n";
 
 const MANIFESTS: [(&str, &str); 2] = [
-    ("Cargo.toml", include_str!("../../../templates/sdk/Cargo.toml.txt")),
-    ("macros/Cargo.toml", include_str!("../../../templates/sdk/macros/Cargo.toml.txt")),
+    (
+        "Cargo.toml",
+        include_str!("../../../templates/sdk/Cargo.toml.txt"),
+    ),
+    (
+        "macros/Cargo.toml",
+        include_str!("../../../templates/sdk/macros/Cargo.toml.txt"),
+    ),
 ];
 
 /// The sources of the SDK's crates, by their paths in `sdk/`. `build.rs` lists them.
@@ -34,13 +40,22 @@ impl Sdk {
         // Removes `[lints]`, which refers to Hourhand's workspace.
         let manifests = MANIFESTS.map(|(path, text)| (path, text.replace(LINTS, "")));
         // Removes the doctests, which include documentation pages that aren't copied.
-        let without_examples =
-            |text: &str| text.split("\n#[cfg(doctest)]").next().unwrap_or_default().to_owned();
-        let sources = SOURCES.iter().chain([&LICENSE]).map(|&(path, text)| (path, without_examples(text)));
+        let without_examples = |text: &str| {
+            text.split("\n#[cfg(doctest)]")
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        let sources = SOURCES
+            .iter()
+            .chain([&LICENSE])
+            .map(|&(path, text)| (path, without_examples(text)));
         let files = manifests.into_iter().chain(sources);
         Self {
             dependency: format!("{{ path = \"{DIRECTORY}\" }}"),
-            files: files.map(|(path, text)| (format!("{DIRECTORY}/{path}"), text)).collect(),
+            files: files
+                .map(|(path, text)| (format!("{DIRECTORY}/{path}"), text))
+                .collect(),
         }
     }
 
@@ -58,13 +73,17 @@ impl Sdk {
         let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
         // A JSON string is also a TOML string.
         let path = serde_json::Value::from(dir.display().to_string());
-        Ok(Self { dependency: format!("{{ path = {path} }}"), files: Vec::new() })
+        Ok(Self {
+            dependency: format!("{{ path = {path} }}"),
+            files: Vec::new(),
+        })
     }
 }
 
 fn is_sdk(dir: &Path) -> bool {
     let text = std::fs::read_to_string(dir.join("Cargo.toml")).unwrap_or_default();
-    text.lines().any(|line| line.split_whitespace().collect::<String>() == "name=\"hourhand-sdk\"")
+    text.lines()
+        .any(|line| line.split_whitespace().collect::<String>() == "name=\"hourhand-sdk\"")
 }
 
 #[cfg(test)]
@@ -74,7 +93,10 @@ mod tests {
     use super::*;
 
     fn source() -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../sdk").canonicalize().expect("the SDK")
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../../../sdk")
+            .canonicalize()
+            .expect("the SDK")
     }
 
     #[test]
@@ -83,7 +105,10 @@ mod tests {
         let error = Sdk::at(dir.path()).expect_err("no SDK");
         assert!(error.message.contains("--sdk"), "{error}");
         let found = Sdk::at(&source()).expect("the SDK");
-        assert_eq!(found.dependency, format!("{{ path = \"{}\" }}", source().display()));
+        assert_eq!(
+            found.dependency,
+            format!("{{ path = \"{}\" }}", source().display())
+        );
     }
 
     #[test]
@@ -93,21 +118,41 @@ mod tests {
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).expect("a folder") {
                 let path = entry.expect("an entry").path();
-                if path.is_dir() { folders.push(path) } else { sources.push(path) }
+                if path.is_dir() {
+                    folders.push(path)
+                } else {
+                    sources.push(path)
+                }
             }
         }
-        sources.extend([source().join("Cargo.toml"), source().join("macros/Cargo.toml")]);
-        let relative = |path: &PathBuf| path.strip_prefix(source()).expect("below").display().to_string();
+        sources.extend([
+            source().join("Cargo.toml"),
+            source().join("macros/Cargo.toml"),
+        ]);
+        let relative = |path: &PathBuf| {
+            path.strip_prefix(source())
+                .expect("below")
+                .display()
+                .to_string()
+        };
         let mut expected: Vec<String> = sources.iter().map(relative).collect();
         expected.push("LICENSE".to_owned());
         expected.sort();
         let files = Sdk::copied().files;
-        let mut copied: Vec<String> =
-            files.iter().map(|(path, _)| path.trim_start_matches("hourhand-sdk/").to_owned()).collect();
+        let mut copied: Vec<String> = files
+            .iter()
+            .map(|(path, _)| path.trim_start_matches("hourhand-sdk/").to_owned())
+            .collect();
         copied.sort();
         assert_eq!(copied, expected);
-        assert!(files.iter().all(|(_, text)| !text.contains("docs/")), "the copy needs files outside of it");
-        for (path, text) in files.iter().filter(|(path, _)| path.ends_with("Cargo.toml")) {
+        assert!(
+            files.iter().all(|(_, text)| !text.contains("docs/")),
+            "the copy needs files outside of it"
+        );
+        for (path, text) in files
+            .iter()
+            .filter(|(path, _)| path.ends_with("Cargo.toml"))
+        {
             assert!(!text.contains("workspace"), "{path}: {text}");
             assert!(
                 text.contains(&format!("\nversion = \"{}\"", env!("CARGO_PKG_VERSION"))),

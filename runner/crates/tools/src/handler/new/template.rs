@@ -63,7 +63,10 @@ const RUST: [File; 7] = [
     ("README.md", template!("rust/README.md")),
     ("fixtures/hello.toml", template!("common/hello.toml")),
     ("fixtures/no_name.toml", template!("common/no_name.toml")),
-    ("fixtures/wrong_payload.toml", template!("rust/wrong_payload.toml")),
+    (
+        "fixtures/wrong_payload.toml",
+        template!("rust/wrong_payload.toml"),
+    ),
 ];
 
 const PLAIN: [File; 6] = [
@@ -132,7 +135,10 @@ pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
         Lang::Webhook => template!("webhook/manifest.toml"),
         _ => template!("common/manifest.toml"),
     };
-    let common = [(".gitignore", template!("common/gitignore")), (&manifest, settings)];
+    let common = [
+        (".gitignore", template!("common/gitignore")),
+        (&manifest, settings),
+    ];
     let all = files.concat().into_iter().chain(common);
     all.map(|(path, text)| (filled(path, lang, values), filled(text, lang, values)))
         .chain(vendored(lang))
@@ -141,10 +147,18 @@ pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
 
 fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
     let names = values.names;
-    let kind_setting = if names.are_one() { String::new() } else { format!("kind = \"{}\", ", names.kind) };
+    let kind_setting = if names.are_one() {
+        String::new()
+    } else {
+        format!("kind = \"{}\", ", names.kind)
+    };
     // A module that uses the SDK declares its kind. Any other module serves the kind in its file name.
     let by_file = lang == Lang::Plain && !names.are_one();
-    let kinds_line = if by_file { format!("kinds = [\"{}\"]\n", names.kind) } else { String::new() };
+    let kinds_line = if by_file {
+        format!("kinds = [\"{}\"]\n", names.kind)
+    } else {
+        String::new()
+    };
     text.replace("{{kinds_line}}\n", &kinds_line)
         .replace(EXAMPLE_MODULE, "{{kind}}.wasm")
         .replace("{{ending}}", if lang == Lang::Ts { "ts" } else { "js" })
@@ -165,11 +179,29 @@ mod tests {
     fn a_project_builds_its_own_handler() {
         let names = Names::of(&Name::new("order.close").expect("a name")).expect("names");
         for (lang, file, command) in [
-            (Lang::Ts, "package.json", "\"hourhand-build handler.ts order.close.wasm\""),
-            (Lang::Js, "package.json", "\"hourhand-build handler.js order.close.wasm\""),
-            (Lang::Python, "build.sh", "hourhand.build handlers order.close.wasm "),
+            (
+                Lang::Ts,
+                "package.json",
+                "\"hourhand-build handler.ts order.close.wasm\"",
+            ),
+            (
+                Lang::Js,
+                "package.json",
+                "\"hourhand-build handler.js order.close.wasm\"",
+            ),
+            (
+                Lang::Python,
+                "build.sh",
+                "hourhand.build handlers order.close.wasm ",
+            ),
         ] {
-            let files = files(lang, &Values { names: &names, sdk: None });
+            let files = files(
+                lang,
+                &Values {
+                    names: &names,
+                    sdk: None,
+                },
+            );
             let text = &files.iter().find(|(path, _)| path == file).expect(file).1;
             assert!(text.contains(command), "{text}");
         }
@@ -179,13 +211,24 @@ mod tests {
     fn nothing_is_left_to_fill_in_and_every_toml_is_one() {
         for kind in ["greet", "order.close"] {
             let names = Names::of(&Name::new(kind).expect("a name")).expect("names");
-            let values = Values { names: &names, sdk: Some("\"0.1\"") };
+            let values = Values {
+                names: &names,
+                sdk: Some("\"0.1\""),
+            };
             for lang in Lang::value_variants() {
-                let own = files(*lang, &values).into_iter().filter(|(path, _)| !path.starts_with("vendor/"));
+                let own = files(*lang, &values)
+                    .into_iter()
+                    .filter(|(path, _)| !path.starts_with("vendor/"));
                 for (path, text) in own {
                     // Types in JSDoc have double braces too.
-                    let mut lines = text.lines().chain([path.as_str()]).filter(|line| !line.contains("* @"));
-                    assert!(!lines.any(|line| line.contains("{{")), "{lang:?} {path}: {text}");
+                    let mut lines = text
+                        .lines()
+                        .chain([path.as_str()])
+                        .filter(|line| !line.contains("* @"));
+                    assert!(
+                        !lines.any(|line| line.contains("{{")),
+                        "{lang:?} {path}: {text}"
+                    );
                     assert!(text.ends_with('\n'), "{lang:?} {path}");
                     if path.ends_with(".toml") {
                         let parsed: Result<toml::Table, _> = toml::from_str(&text);

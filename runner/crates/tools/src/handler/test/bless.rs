@@ -16,17 +16,29 @@ use super::compare::{differences, lists};
 /// When the text cannot be changed safely.
 pub(super) fn blessed(case: &Case, trial: &Trial) -> Result<String, String> {
     let text = with_expect(&case.text, &expect_table(case, trial));
-    let by_hand = "the case cannot be changed safely: move [expect] to its end, or change it by hand";
+    let by_hand =
+        "the case cannot be changed safely: move [expect] to its end, or change it by hand";
     let again = Case::parse(&case.file, text.clone()).map_err(|_| by_hand.to_owned())?;
-    let same_job = format!("{:?}", again.job) == format!("{:?}", case.job) && again.kind == case.kind;
-    let passes = again.expect.is_some_and(|expect| differences(&expect, trial).is_empty());
-    if same_job && passes { Ok(text) } else { Err(by_hand.to_owned()) }
+    let same_job =
+        format!("{:?}", again.job) == format!("{:?}", case.job) && again.kind == case.kind;
+    let passes = again
+        .expect
+        .is_some_and(|expect| differences(&expect, trial).is_empty());
+    if same_job && passes {
+        Ok(text)
+    } else {
+        Err(by_hand.to_owned())
+    }
 }
 
 /// `text` with the table `[expect]` and its subtables replaced, or added at the end.
 fn with_expect(text: &str, table: &str) -> String {
     let header = |line: &str| {
-        let name = line.trim().strip_prefix('[')?.trim_start_matches('[').trim();
+        let name = line
+            .trim()
+            .strip_prefix('[')?
+            .trim_start_matches('[')
+            .trim();
         Some(name == "expect]" || name.starts_with("expect.") || name.starts_with("expect]"))
     };
     let (mut kept, mut inside, mut written) = (String::new(), false, false);
@@ -81,23 +93,49 @@ fn expect_table(case: &Case, trial: &Trial) -> String {
             let value = child_value(child);
             let payload = content::value_of(&child.payload);
             match inline(&payload) {
-                Some(payload) => format!("{{ kind = {}, payload = {payload} }}", string(child.kind.as_str())),
+                Some(payload) => format!(
+                    "{{ kind = {}, payload = {payload} }}",
+                    string(child.kind.as_str())
+                ),
                 None => string(value["kind"].as_str().unwrap_or_default()),
             }
         });
-        say("enqueued", format!("[{}]", children.collect::<Vec<_>>().join(", ")));
+        say(
+            "enqueued",
+            format!("[{}]", children.collect::<Vec<_>>().join(", ")),
+        );
     }
     if before.requests.is_some() || !trial.requests.is_empty() {
-        let requests: Vec<String> = trial.requests.iter().map(|request| string(request)).collect();
+        let requests: Vec<String> = trial
+            .requests
+            .iter()
+            .map(|request| string(request))
+            .collect();
         say("requests", format!("[{}]", requests.join(", ")));
     }
-    for (key, _, got) in lists(&before, trial).iter().filter(|(_, was, got)| was.is_some() || !got.is_empty())
+    for (key, _, got) in lists(&before, trial)
+        .iter()
+        .filter(|(_, was, got)| was.is_some() || !got.is_empty())
     {
-        let lines: String = got.iter().map(|text| format!("\n    {},", string(text))).collect();
-        say(key, if lines.is_empty() { "[]".to_owned() } else { format!("[{lines}\n]") });
+        let lines: String = got
+            .iter()
+            .map(|text| format!("\n    {},", string(text)))
+            .collect();
+        say(
+            key,
+            if lines.is_empty() {
+                "[]".to_owned()
+            } else {
+                format!("[{lines}\n]")
+            },
+        );
     }
-    let logs: Vec<String> =
-        before.logs.iter().filter(|part| trial.log.contains(*part)).map(|part| string(part)).collect();
+    let logs: Vec<String> = before
+        .logs
+        .iter()
+        .filter(|part| trial.log.contains(*part))
+        .map(|part| string(part))
+        .collect();
     if !logs.is_empty() {
         say("logs", format!("[{}]", logs.join(", ")));
     }
@@ -119,7 +157,10 @@ fn result_line(result: &[u8]) -> (&'static str, String) {
         Ok(text) => ("result_text", string(text)),
         Err(_) => {
             let encoded = content::value_of(result);
-            ("result_base64", string(encoded["$base64"].as_str().unwrap_or_default()))
+            (
+                "result_base64",
+                string(encoded["$base64"].as_str().unwrap_or_default()),
+            )
         }
     }
 }
@@ -132,7 +173,11 @@ fn inline(value: &Value) -> Option<String> {
         Value::Number(number) if number.is_i64() => number.to_string(),
         Value::Number(number) if number.is_f64() => {
             let text = number.to_string();
-            if text.contains(['.', 'e']) { text } else { format!("{text}.0") }
+            if text.contains(['.', 'e']) {
+                text
+            } else {
+                format!("{text}.0")
+            }
         }
         Value::Number(_) => return None,
         Value::String(text) => string(text),
@@ -142,8 +187,9 @@ fn inline(value: &Value) -> Option<String> {
         }
         Value::Object(object) if object.is_empty() => "{}".to_owned(),
         Value::Object(object) => {
-            let entry =
-                |(key, value): (&String, &Value)| Some(format!("{} = {}", key_of(key), inline(value)?));
+            let entry = |(key, value): (&String, &Value)| {
+                Some(format!("{} = {}", key_of(key), inline(value)?))
+            };
             let entries: Option<Vec<String>> = object.iter().map(entry).collect();
             format!("{{ {} }}", entries?.join(", "))
         }
@@ -151,7 +197,10 @@ fn inline(value: &Value) -> Option<String> {
 }
 
 fn key_of(key: &str) -> String {
-    let bare = !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-');
+    let bare = !key.is_empty()
+        && key
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-');
     if bare { key.to_owned() } else { string(key) }
 }
 
@@ -193,7 +242,8 @@ mod tests {
             json!(i64::MIN),
         ] {
             let text = format!("value = {}", inline(&value).expect("TOML"));
-            let read: Value = toml::from_str(&text).unwrap_or_else(|error| panic!("{text}: {error}"));
+            let read: Value =
+                toml::from_str(&text).unwrap_or_else(|error| panic!("{text}: {error}"));
             assert_eq!(read["value"], value, "{text}");
         }
         assert_eq!(inline(&json!({"a": [null]})), None);
@@ -205,12 +255,18 @@ mod tests {
         let new = "[expect]\noutcome = \"dead\"\n";
         for (before, after) in [
             ("", "[expect]\noutcome = \"dead\"\n"),
-            ("payload = 1", "payload = 1\n\n[expect]\noutcome = \"dead\"\n"),
+            (
+                "payload = 1",
+                "payload = 1\n\n[expect]\noutcome = \"dead\"\n",
+            ),
             (
                 "# c\npayload = 1\n[expect]\na = 1\n[expect.state]\nb = 1\n",
                 "# c\npayload = 1\n[expect]\noutcome = \"dead\"\n",
             ),
-            ("[expect]\na = 1\n[state]\nb = 1\n", "[expect]\noutcome = \"dead\"\n[state]\nb = 1\n"),
+            (
+                "[expect]\na = 1\n[state]\nb = 1\n",
+                "[expect]\noutcome = \"dead\"\n[state]\nb = 1\n",
+            ),
         ] {
             assert_eq!(with_expect(before, new), after, "{before:?}");
         }

@@ -105,7 +105,9 @@ impl Case {
     /// When the file cannot be read or is wrong.
     pub(super) fn read(file: &Path) -> Result<Self, String> {
         let wrong = |message: String| format!("{}: {}", file.display(), message.trim_end());
-        content::read_text(file).and_then(|text| Self::parse(file, text)).map_err(wrong)
+        content::read_text(file)
+            .and_then(|text| Self::parse(file, text))
+            .map_err(wrong)
     }
 
     /// Parses the text of a case.
@@ -120,11 +122,19 @@ impl Case {
         if let Some(expect) = &mut said.expect {
             expect.check()?;
         }
-        let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        let name = file
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         let timeout_ms = said.timeout.as_deref().map(units::duration_ms).transpose();
         let due_ms = said.due.as_deref().map(units::instant_ms).transpose();
         let job = TrialJob {
-            id: said.id.clone().map_or_else(|| JobId::new("test-1"), Ok).map_err(|e| e.to_string())?,
+            id: said
+                .id
+                .clone()
+                .map_or_else(|| JobId::new("test-1"), Ok)
+                .map_err(|e| e.to_string())?,
             queue: said.queue.clone(),
             attempt: said.attempt.unwrap_or(1),
             max_attempts: said.max_attempts,
@@ -135,9 +145,19 @@ impl Case {
             state: state::entries(&said.state)?,
             http: Some(said.answers(file.parent().unwrap_or(Path::new("")))?),
             sql: Some(sql_answers::read(&said.sql)?),
-            given: Given { events: said.events.unwrap_or_default(), calls: said.calls.unwrap_or_default() },
+            given: Given {
+                events: said.events.unwrap_or_default(),
+                calls: said.calls.unwrap_or_default(),
+            },
         };
-        Ok(Self { name, file: file.to_owned(), text, kind: said.kind, job, expect: said.expect })
+        Ok(Self {
+            name,
+            file: file.to_owned(),
+            text,
+            kind: said.kind,
+            job,
+            expect: said.expect,
+        })
     }
 }
 
@@ -156,23 +176,30 @@ impl CaseFile {
             None => Ok(Vec::new()),
             Some(Value::String(file)) => http_answers::read(&folder.join(file)),
             Some(Value::Array(tables)) => {
-                let read =
-                    |table: &Value| AnswerTable::deserialize(table).map_err(|error| format!("http: {error}"));
+                let read = |table: &Value| {
+                    AnswerTable::deserialize(table).map_err(|error| format!("http: {error}"))
+                };
                 let said = tables.iter().map(read).collect::<Result<Vec<_>, _>>()?;
                 Answers::new(&said).map(|_| said)
             }
-            Some(other) => Err(format!("http: expected a file's name, or tables [[http]], got {other}")),
+            Some(other) => Err(format!(
+                "http: expected a file's name, or tables [[http]], got {other}"
+            )),
         }
     }
 
     fn payload(&self, folder: &Path) -> Result<Bytes, String> {
         let payloads: Vec<Result<Bytes, String>> = [
-            self.payload.as_ref().map(|value| Ok(Bytes::from(value.to_string()))),
+            self.payload
+                .as_ref()
+                .map(|value| Ok(Bytes::from(value.to_string()))),
             self.payload_text.clone().map(|text| Ok(Bytes::from(text))),
             self.payload_base64
                 .as_ref()
                 .map(|text| content::from_base64(text).map_err(|e| format!("payload_base64: {e}"))),
-            self.payload_file.as_ref().map(|file| read_payload(&folder.join(file))),
+            self.payload_file
+                .as_ref()
+                .map(|file| read_payload(&folder.join(file))),
         ]
         .into_iter()
         .flatten()
@@ -188,23 +215,33 @@ impl CaseFile {
 
 fn read_payload(file: &Path) -> Result<Bytes, String> {
     let read = hourhand_util::file::read(file, PAYLOAD_BYTES_MAX as u64);
-    read.map(Bytes::from).map_err(|error| format!("payload_file: {}: {error}", file.display()))
+    read.map(Bytes::from)
+        .map_err(|error| format!("payload_file: {}: {error}", file.display()))
 }
 
 impl Expect {
     /// Rejects values that no run can produce, as they are mistakes in the case. Normalises the spelling of outcome and reason.
     fn check(&mut self) -> Result<(), String> {
         let Some(outcome) = &mut self.outcome else {
-            return Err(format!("expect: outcome is missing: expected one of {}", OUTCOMES.join(", ")));
+            return Err(format!(
+                "expect: outcome is missing: expected one of {}",
+                OUTCOMES.join(", ")
+            ));
         };
         let known = words::named(&OUTCOMES, |word| word, outcome);
         *outcome = known.map(str::to_owned).ok_or_else(|| {
-            format!("expect.outcome: expected one of {}, got {outcome:?}", OUTCOMES.join(", "))
+            format!(
+                "expect.outcome: expected one of {}, got {outcome:?}",
+                OUTCOMES.join(", ")
+            )
         })?;
         if let Some(reason) = &mut self.reason {
             let known = Reason::from_str(reason).map_err(|_| {
                 let all: Vec<&str> = Reason::ALL.iter().map(|reason| reason.as_str()).collect();
-                format!("expect.reason: expected one of {}, got {reason:?}", all.join(", "))
+                format!(
+                    "expect.reason: expected one of {}, got {reason:?}",
+                    all.join(", ")
+                )
             })?;
             known.as_str().clone_into(reason);
         }
@@ -217,15 +254,22 @@ impl Expect {
         if let Some(state) = &self.state {
             state::entries(state).map_err(|error| format!("expect.state: {error}"))?;
         }
-        let results = [self.result.is_some(), self.result_text.is_some(), self.result_base64.is_some()];
+        let results = [
+            self.result.is_some(),
+            self.result_text.is_some(),
+            self.result_base64.is_some(),
+        ];
         if results.iter().filter(|given| **given).count() > 1 {
             return Err(
-                "expect: expected one of result, result_text and result_base64, got several".to_owned()
+                "expect: expected one of result, result_text and result_base64, got several"
+                    .to_owned(),
             );
         }
         for job in self.enqueued.iter().flatten() {
             if !job.is_string() && !job.is_object() {
-                return Err(format!("expect.enqueued: expected kinds or tables, got {job}"));
+                return Err(format!(
+                    "expect.enqueued: expected kinds or tables, got {job}"
+                ));
             }
         }
         Ok(())
@@ -247,18 +291,38 @@ mod tests {
              [expect]\noutcome = \"retry\"\nreason = \"error\"\ndelay = \"15s\"\n",
         )
         .expect("a case");
-        assert_eq!((case.name.as_str(), &case.job.payload[..]), ("hello", &b"{\"name\":\"Ada\"}"[..]));
+        assert_eq!(
+            (case.name.as_str(), &case.job.payload[..]),
+            ("hello", &b"{\"name\":\"Ada\"}"[..])
+        );
         assert_eq!((case.job.attempt, case.job.timeout_ms), (2, Some(1_000)));
         assert_eq!(case.job.meta, [("a".to_owned(), "b".to_owned())]);
         assert_eq!(&case.job.state["visits"][..], b"3");
         let expect = case.expect.expect("expectations");
-        assert_eq!((expect.outcome.as_deref(), expect.reason.as_deref()), (Some("retry"), Some("error")));
-        assert_eq!(&parsed("payload_text = ' x'").expect("a case").job.payload[..], b" x");
-        assert_eq!(&parsed("payload_base64 = '/w=='").expect("a case").job.payload[..], b"\xff");
+        assert_eq!(
+            (expect.outcome.as_deref(), expect.reason.as_deref()),
+            (Some("retry"), Some("error"))
+        );
+        assert_eq!(
+            &parsed("payload_text = ' x'").expect("a case").job.payload[..],
+            b" x"
+        );
+        assert_eq!(
+            &parsed("payload_base64 = '/w=='")
+                .expect("a case")
+                .job
+                .payload[..],
+            b"\xff"
+        );
         assert!(parsed("").expect("a case").job.payload.is_empty());
-        let typed =
-            parsed("[expect]\noutcome = 'Retry'\nreason = ' ERROR'").expect("a case").expect.expect("both");
-        assert_eq!((typed.outcome.as_deref(), typed.reason.as_deref()), (Some("retry"), Some("error")));
+        let typed = parsed("[expect]\noutcome = 'Retry'\nreason = ' ERROR'")
+            .expect("a case")
+            .expect
+            .expect("both");
+        assert_eq!(
+            (typed.outcome.as_deref(), typed.reason.as_deref()),
+            (Some("retry"), Some("error"))
+        );
     }
 
     #[test]
@@ -274,16 +338,34 @@ mod tests {
             ("kind = 'a b'", "invalid name"),
             ("http = 'none'", "fixtures/none"),
             ("http = 1", "http: expected a file's name"),
-            ("[[http]]\nrequest = { uri = '/' }", "http: unknown field `uri`"),
-            ("[[sql]]\nchanged = 1", "sql answer 1: missing field `statement`"),
-            ("[[sql]]\nstatement = 'a'", "expected either error, or some of"),
+            (
+                "[[http]]\nrequest = { uri = '/' }",
+                "http: unknown field `uri`",
+            ),
+            (
+                "[[sql]]\nchanged = 1",
+                "sql answer 1: missing field `statement`",
+            ),
+            (
+                "[[sql]]\nstatement = 'a'",
+                "expected either error, or some of",
+            ),
             (
                 "[[sql]]\nstatement = 'a'\nchanged = 1\nerror = { sqlstate = '23505', message = '' }",
                 "either error",
             ),
-            ("[[sql]]\nstatement = 'a'\nerror = { sqlstate = '1', message = '' }", "five characters"),
-            ("[[sql]]\nstatement = 'a'\nerror = { sqlstate = '40P01', message = '' }", "the runner reruns"),
-            ("[[sql]]\nstatement = 'a'\ncolumns = ['a']\nrows = [[1, 2]]", "each of the 1 columns, got 2"),
+            (
+                "[[sql]]\nstatement = 'a'\nerror = { sqlstate = '1', message = '' }",
+                "five characters",
+            ),
+            (
+                "[[sql]]\nstatement = 'a'\nerror = { sqlstate = '40P01', message = '' }",
+                "the runner reruns",
+            ),
+            (
+                "[[sql]]\nstatement = 'a'\ncolumns = ['a']\nrows = [[1, 2]]",
+                "each of the 1 columns, got 2",
+            ),
             (
                 "[[sql]]\nstatement = 'a'\nchanged = 0\nparameters = [{ '$null' = 1 }]",
                 "parameters: expected a value",
@@ -293,11 +375,26 @@ mod tests {
                 "expected texts in $array",
             ),
             ("[expect]", "outcome is missing"),
-            ("[expect]\noutcome = 'done'", "expected one of completed, retry"),
-            ("[expect]\noutcome = 'dead'\nreason = 'bad'", "expected one of error, permanent"),
-            ("[expect]\noutcome = 'dead'\nnotes = 'bad'", "unknown field `notes`"),
-            ("[expect]\noutcome = 'completed'\nresult = 1\nresult_text = ''", "got several"),
-            ("[expect]\noutcome = 'completed'\nenqueued = [1]", "expected kinds or tables"),
+            (
+                "[expect]\noutcome = 'done'",
+                "expected one of completed, retry",
+            ),
+            (
+                "[expect]\noutcome = 'dead'\nreason = 'bad'",
+                "expected one of error, permanent",
+            ),
+            (
+                "[expect]\noutcome = 'dead'\nnotes = 'bad'",
+                "unknown field `notes`",
+            ),
+            (
+                "[expect]\noutcome = 'completed'\nresult = 1\nresult_text = ''",
+                "got several",
+            ),
+            (
+                "[expect]\noutcome = 'completed'\nenqueued = [1]",
+                "expected kinds or tables",
+            ),
         ] {
             let message = parsed(text).expect_err(text);
             assert!(message.contains(part), "{text}: {message}");

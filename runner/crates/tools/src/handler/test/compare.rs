@@ -25,19 +25,44 @@ pub(super) struct Difference {
 /// All results that are not as expected.
 pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
     let mut found = Vec::new();
-    let mut differ = |what, expected: String, got: String| found.push(Difference { what, expected, got });
+    let mut differ = |what, expected: String, got: String| {
+        found.push(Difference {
+            what,
+            expected,
+            got,
+        })
+    };
     // A fixture may have a secret or a hidden value where the trial has its mark.
     let marked = |text: &String| trial.scrub.marked(text);
     let outcome = trial.outcome.as_str();
-    if let Some(expected) = expect.outcome.as_deref().filter(|expected| *expected != outcome) {
-        differ("outcome", expected.to_owned(), outcome_words(&trial.outcome));
+    if let Some(expected) = expect
+        .outcome
+        .as_deref()
+        .filter(|expected| *expected != outcome)
+    {
+        differ(
+            "outcome",
+            expected.to_owned(),
+            outcome_words(&trial.outcome),
+        );
     }
     let (reason, message, delay_ms) = outcome_parts(&trial.outcome);
-    if let Some(expected) = expect.reason.as_deref().filter(|expected| Some(*expected) != reason) {
-        differ("reason", expected.to_owned(), reason.unwrap_or("none").to_owned());
+    if let Some(expected) = expect
+        .reason
+        .as_deref()
+        .filter(|expected| Some(*expected) != reason)
+    {
+        differ(
+            "reason",
+            expected.to_owned(),
+            reason.unwrap_or("none").to_owned(),
+        );
     }
-    if let Some(expected) =
-        expect.message.as_ref().map(marked).filter(|part| !message.is_some_and(|m| m.contains(part)))
+    if let Some(expected) = expect
+        .message
+        .as_ref()
+        .map(marked)
+        .filter(|part| !message.is_some_and(|m| m.contains(part)))
     {
         differ(
             "message",
@@ -48,36 +73,72 @@ pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
     if let Some(expected) = &expect.delay
         && units::duration_ms(expected).ok() != delay_ms
     {
-        differ("delay", expected.clone(), delay_ms.map_or("none".to_owned(), span));
+        differ(
+            "delay",
+            expected.clone(),
+            delay_ms.map_or("none".to_owned(), span),
+        );
     }
     let result = trial.result.as_deref();
     if let Some((what, expected)) = other_result(expect, result) {
         differ(what, expected, result.map_or("none".to_owned(), shown));
     }
-    let requests = expect.requests.as_ref().map(|requests| requests.iter().map(marked).collect::<Vec<_>>());
+    let requests = expect
+        .requests
+        .as_ref()
+        .map(|requests| requests.iter().map(marked).collect::<Vec<_>>());
     if let Some(expected) = requests.filter(|expected| *expected != trial.requests) {
-        differ("requests", format!("{expected:?}"), format!("{:?}", trial.requests));
+        differ(
+            "requests",
+            format!("{expected:?}"),
+            format!("{:?}", trial.requests),
+        );
     }
     for (what, expected, got) in lists(expect, trial) {
         let Some(expected) = expected else { continue };
-        let expected: Vec<_> = expected.iter().map(|text| one_line(&marked(text))).collect();
-        if expected.len() != got.len() || !expected.iter().zip(&got).all(|(one, got)| fits(one, got)) {
+        let expected: Vec<_> = expected
+            .iter()
+            .map(|text| one_line(&marked(text)))
+            .collect();
+        if expected.len() != got.len()
+            || !expected.iter().zip(&got).all(|(one, got)| fits(one, got))
+        {
             differ(what, format!("{expected:?}"), format!("{got:?}"));
         }
     }
-    for line in expect.logs.iter().map(marked).filter(|part| !trial.log.contains(part)) {
-        differ("logs", format!("contains {line:?}"), format!("{:?}", trial.log));
+    for line in expect
+        .logs
+        .iter()
+        .map(marked)
+        .filter(|part| !trial.log.contains(part))
+    {
+        differ(
+            "logs",
+            format!("contains {line:?}"),
+            format!("{:?}", trial.log),
+        );
     }
     if let Some(expected) = &expect.enqueued {
-        let got: Vec<Value> =
-            trial.children.iter().map(|child| comparable(child_value(child), child.due)).collect();
-        let same = expected.len() == got.len() && expected.iter().zip(&got).all(|(e, g)| is_such(e, g));
+        let got: Vec<Value> = trial
+            .children
+            .iter()
+            .map(|child| comparable(child_value(child), child.due))
+            .collect();
+        let same =
+            expected.len() == got.len() && expected.iter().zip(&got).all(|(e, g)| is_such(e, g));
         if !same {
-            differ("enqueued", Value::from(expected.clone()).to_string(), Value::from(got).to_string());
+            differ(
+                "enqueued",
+                Value::from(expected.clone()).to_string(),
+                Value::from(got).to_string(),
+            );
         }
     }
     if let Some(expected) = &expect.state {
-        let (expected, got) = (Value::from(expected.clone()), Value::from(state::values(&trial.state_after)));
+        let (expected, got) = (
+            Value::from(expected.clone()),
+            Value::from(state::values(&trial.state_after)),
+        );
         if !content::same(&expected, &got) {
             differ("state", expected.to_string(), got.to_string());
         }
@@ -89,8 +150,19 @@ type Lines = Vec<String>;
 
 /// The keys whose values are lists of lines, each with the expected and the actual lines.
 pub(super) fn lists(expect: &Expect, trial: &Trial) -> [(&'static str, Option<Lines>, Lines); 2] {
-    let steps = ("steps", expect.steps.clone(), trial.steps.iter().map(|step| one_line(&step.0)).collect());
-    [steps, ("statements", expect.statements.clone(), trial.statements.clone())]
+    let steps = (
+        "steps",
+        expect.steps.clone(),
+        trial.steps.iter().map(|step| one_line(&step.0)).collect(),
+    );
+    [
+        steps,
+        (
+            "statements",
+            expect.statements.clone(),
+            trial.statements.clone(),
+        ),
+    ]
 }
 
 fn shown(bytes: &[u8]) -> String {
@@ -105,7 +177,9 @@ fn other_result(expect: &Expect, got: Option<&[u8]>) -> Option<(&'static str, St
     let json = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
     if let Some(expected) = &expect.result {
         // A handler that returns nothing has no result.
-        let same = got.and_then(json).is_some_and(|got| content::same(expected, &got));
+        let same = got
+            .and_then(json)
+            .is_some_and(|got| content::same(expected, &got));
         return (!same).then(|| ("result", expected.to_string()));
     }
     if let Some(expected) = &expect.result_text {
@@ -140,7 +214,11 @@ fn is_such(expected: &Value, got: &Value) -> bool {
         Value::String(kind) => got["kind"] == kind.as_str(),
         Value::Object(expected) => expected.iter().all(|(key, value)| {
             let got = &got[key.as_str()];
-            let span_of = |value: &Value| value.as_str().and_then(|text| units::duration_ms(text).ok());
+            let span_of = |value: &Value| {
+                value
+                    .as_str()
+                    .and_then(|text| units::duration_ms(text).ok())
+            };
             content::same(value, got)
                 || (key == "delay" && span_of(value).is_some() && span_of(value) == span_of(got))
         }),
@@ -157,20 +235,33 @@ mod tests {
     #[test]
     fn results_are_compared_as_values_or_as_text() {
         let expect = |key: &str, value: Value| -> Expect {
-            serde_json::from_value(json!({ "outcome": "completed", key: value })).expect("expectations")
+            serde_json::from_value(json!({ "outcome": "completed", key: value }))
+                .expect("expectations")
         };
-        let same =
-            |key: &str, value: Value, got: Option<&[u8]>| other_result(&expect(key, value), got).is_none();
-        assert!(same("result", json!({"a": 1, "b": 2}), Some(b"{ \"b\": 2, \"a\": 1.0 }")));
+        let same = |key: &str, value: Value, got: Option<&[u8]>| {
+            other_result(&expect(key, value), got).is_none()
+        };
+        assert!(same(
+            "result",
+            json!({"a": 1, "b": 2}),
+            Some(b"{ \"b\": 2, \"a\": 1.0 }")
+        ));
         assert!(!same("result", json!("x"), Some(b"x")), "it is no JSON");
         assert!(!same("result", json!(1), None));
         assert!(same("result_text", json!("x"), Some(b"x")));
-        assert!(same("result_text", json!("{\"a\":1}"), Some(b"{ \"a\": 1 }")));
+        assert!(same(
+            "result_text",
+            json!("{\"a\":1}"),
+            Some(b"{ \"a\": 1 }")
+        ));
         assert!(!same("result_text", json!("1"), Some(b"2")));
         assert!(same("result_text", json!(""), None));
         assert!(same("result_base64", json!("/w=="), Some(b"\xff")));
         assert!(!same("result_base64", json!("/w=="), Some(b"\xfe")));
-        assert!(same("logs", json!([]), Some(b"anything")), "what is not said is not looked at");
+        assert!(
+            same("logs", json!([]), Some(b"anything")),
+            "what is not said is not looked at"
+        );
     }
 
     #[test]
@@ -178,7 +269,9 @@ mod tests {
         let child = hourhand_core::job::NewJob {
             due: Due::In(300_000),
             payload: bytes::Bytes::from_static(b"{\"order\":7}"),
-            ..hourhand_core::job::NewJob::new(hourhand_core::names::Name::new("notify").expect("a name"))
+            ..hourhand_core::job::NewJob::new(
+                hourhand_core::names::Name::new("notify").expect("a name"),
+            )
         };
         let got = comparable(child_value(&child), child.due);
         for expected in [
@@ -189,9 +282,12 @@ mod tests {
         ] {
             assert!(is_such(&expected, &got), "{expected} {got}");
         }
-        for expected in
-            [json!("other"), json!({"payload": {"order": 8}}), json!({"delay": "6m"}), json!({"x": 1})]
-        {
+        for expected in [
+            json!("other"),
+            json!({"payload": {"order": 8}}),
+            json!({"delay": "6m"}),
+            json!({"x": 1}),
+        ] {
             assert!(!is_such(&expected, &got), "{expected} {got}");
         }
     }

@@ -16,14 +16,20 @@ pub struct OriginCheck {
 impl OriginCheck {
     pub(crate) fn new(host: &str, others: &BTreeSet<String>) -> Self {
         let own = ["localhost".to_owned(), host.to_lowercase()];
-        Self { names: own.into_iter().chain(others.iter().cloned()).collect() }
+        Self {
+            names: own.into_iter().chain(others.iter().cloned()).collect(),
+        }
     }
 
     /// # Errors
     /// When the request is addressed to a name that is not ours, or comes from another site.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         self.check_host(headers)?;
-        if is_same_site(headers) && is_same_origin(headers) { Ok(()) } else { Err(foreign()) }
+        if is_same_site(headers) && is_same_origin(headers) {
+            Ok(())
+        } else {
+            Err(foreign())
+        }
     }
 
     /// The same for a form of an own page. Browsers send no origin with those, because the pages ask them not to. So the
@@ -31,7 +37,11 @@ impl OriginCheck {
     pub(crate) fn check_form(&self, headers: &HeaderMap) -> Result<(), Problem> {
         self.check_host(headers)?;
         let has_none = text(headers, ORIGIN.as_str()) == Some("null");
-        if is_same_site(headers) && (has_none || is_same_origin(headers)) { Ok(()) } else { Err(foreign()) }
+        if is_same_site(headers) && (has_none || is_same_origin(headers)) {
+            Ok(())
+        } else {
+            Err(foreign())
+        }
     }
 
     /// # Errors
@@ -54,11 +64,24 @@ impl OriginCheck {
 /// Whether a proxy reports that the browser came by HTTPS. The first entry of a header is that of the first proxy.
 /// A client that forges it only makes its own cookie stricter.
 pub(crate) fn is_forwarded_https(headers: &HeaderMap) -> bool {
-    let first = |name| text(headers, name).and_then(|list| list.split(',').next()).unwrap_or_default();
-    let pairs = first("forwarded").split(';').filter_map(|pair| pair.trim().split_once('='));
-    let standard = pairs.filter(|(name, _)| name.eq_ignore_ascii_case("proto")).map(|(_, value)| value);
+    let first = |name| {
+        text(headers, name)
+            .and_then(|list| list.split(',').next())
+            .unwrap_or_default()
+    };
+    let pairs = first("forwarded")
+        .split(';')
+        .filter_map(|pair| pair.trim().split_once('='));
+    let standard = pairs
+        .filter(|(name, _)| name.eq_ignore_ascii_case("proto"))
+        .map(|(_, value)| value);
     let mut protocols = standard.chain([first("x-forwarded-proto")]);
-    protocols.any(|protocol| protocol.trim().trim_matches('"').eq_ignore_ascii_case("https"))
+    protocols.any(|protocol| {
+        protocol
+            .trim()
+            .trim_matches('"')
+            .eq_ignore_ascii_case("https")
+    })
 }
 
 fn foreign() -> Problem {
@@ -72,7 +95,9 @@ fn is_same_site(headers: &HeaderMap) -> bool {
 fn is_same_origin(headers: &HeaderMap) -> bool {
     let host = text(headers, HOST.as_str()).unwrap_or_default();
     match text(headers, ORIGIN.as_str()) {
-        Some(origin) => origin.split_once("://").is_some_and(|(_, from)| from.eq_ignore_ascii_case(host)),
+        Some(origin) => origin
+            .split_once("://")
+            .is_some_and(|(_, from)| from.eq_ignore_ascii_case(host)),
         None => !headers.contains_key(ORIGIN),
     }
 }
@@ -83,7 +108,9 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 fn without_port(host: &str) -> &str {
     match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => name,
+        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => {
+            name
+        }
         _ => host,
     }
 }
@@ -104,12 +131,22 @@ mod tests {
             }
             check.check(&map).map_err(|problem| problem.status.as_u16())
         };
-        for host in
-            ["127.0.0.1:7676", "localhost", "[::1]:7676", "10.0.0.7", "web-1:7676", "Jobs.example.com:443"]
-        {
+        for host in [
+            "127.0.0.1:7676",
+            "localhost",
+            "[::1]:7676",
+            "10.0.0.7",
+            "web-1:7676",
+            "Jobs.example.com:443",
+        ] {
             assert_eq!(status(&[("host", host)]), Ok(()), "{host}");
         }
-        for host in ["evil.example", "evil.example:7676", "127.0.0.1.evil.example", ""] {
+        for host in [
+            "evil.example",
+            "evil.example:7676",
+            "127.0.0.1.evil.example",
+            "",
+        ] {
             assert_eq!(status(&[("host", host)]), Err(421), "{host}");
         }
         let from = |name, value| status(&[("host", "127.0.0.1:7676"), (name, value)]);
@@ -117,9 +154,18 @@ mod tests {
         assert_eq!(from("origin", "http://127.0.0.1:3000"), Err(403));
         assert_eq!(from("origin", "https://evil.example"), Err(403));
         assert_eq!(from("origin", "null"), Err(403));
-        assert_eq!((from("sec-fetch-site", "none"), from("sec-fetch-site", "same-origin")), (Ok(()), Ok(())));
         assert_eq!(
-            (from("sec-fetch-site", "cross-site"), from("sec-fetch-site", "same-site")),
+            (
+                from("sec-fetch-site", "none"),
+                from("sec-fetch-site", "same-origin")
+            ),
+            (Ok(()), Ok(()))
+        );
+        assert_eq!(
+            (
+                from("sec-fetch-site", "cross-site"),
+                from("sec-fetch-site", "same-site")
+            ),
             (Err(403), Err(403))
         );
     }

@@ -77,7 +77,10 @@ pub fn mark_of(store: &dyn Store) -> String {
 
 impl Default for Links {
     fn default() -> Self {
-        Self { own: format!("{:08x}", getrandom::u32().unwrap_or_default()), waiting: Mutex::default() }
+        Self {
+            own: format!("{:08x}", getrandom::u32().unwrap_or_default()),
+            waiting: Mutex::default(),
+        }
     }
 }
 
@@ -86,17 +89,33 @@ impl Links {
         let (code, now) = (format!("{}-{}", self.own, secret()?), monotonic());
         let mut links = self.waiting.lock();
         links.retain(|_, link| link.until > now);
-        let own = || links.iter().filter(|(_, link)| link.caller.is_same(&caller));
+        let own = || {
+            links
+                .iter()
+                .filter(|(_, link)| link.caller.is_same(&caller))
+        };
         if own().count() >= LINKS_MAX {
-            let oldest = own().min_by_key(|(_, link)| link.until).map(|(code, _)| code.clone());
+            let oldest = own()
+                .min_by_key(|(_, link)| link.until)
+                .map(|(code, _)| code.clone());
             oldest.and_then(|code| links.remove(&code));
         }
-        links.insert(code.clone(), Link { until: now + LINK_FOR, caller, cookie });
+        links.insert(
+            code.clone(),
+            Link {
+                until: now + LINK_FOR,
+                caller,
+                cookie,
+            },
+        );
         Ok(code)
     }
 
     fn take(&self, code: &str) -> Option<Link> {
-        self.waiting.lock().remove(code).filter(|link| link.until > monotonic())
+        self.waiting
+            .lock()
+            .remove(code)
+            .filter(|link| link.until > monotonic())
     }
 }
 
@@ -113,7 +132,14 @@ pub(crate) async fn link(call: Call) -> Result<Answer, Problem> {
         code.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?
     };
     let (path, store) = (path_of(&code), mark_of(&*opened.store));
-    Answer::json(StatusCode::OK, &LinkOut { path, valid_seconds: LINK_FOR.as_secs(), store })
+    Answer::json(
+        StatusCode::OK,
+        &LinkOut {
+            path,
+            valid_seconds: LINK_FOR.as_secs(),
+            store,
+        },
+    )
 }
 
 fn path_of(code: &str) -> String {
@@ -145,27 +171,41 @@ impl Api {
     /// Whether this link waits in another process. Only that one can tell if it was used.
     pub(crate) fn is_foreign_link(&self, code: &str) -> bool {
         !code.starts_with(stored::PREFIX)
-            && code.split_once('-').is_some_and(|(maker, _)| maker != self.links.own)
+            && code
+                .split_once('-')
+                .is_some_and(|(maker, _)| maker != self.links.own)
     }
 
     /// Counts a try to sign in against the rate limit of this name.
     fn admit_try(&self, name: &str) -> Result<(), Problem> {
-        let too_many = || Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many tries: wait a second");
+        let too_many = || {
+            Problem::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too many tries: wait a second",
+            )
+        };
         self.rate.admits(name).then_some(()).ok_or_else(too_many)
     }
 
     /// The value of the cookie for a token that was typed.
     pub(crate) async fn exchange_token(&self, headers: &HeaderMap) -> Result<String, Problem> {
         let opened = self.store()?;
-        let caller = self.tokens.caller(headers, Some(opened.store.clone())).await;
+        let caller = self
+            .tokens
+            .caller(headers, Some(opened.store.clone()))
+            .await;
         self.admit_try(caller.as_ref().map_or("", |caller| &caller.name))?;
         let caller = caller?;
         if !caller.may(Role::Read) {
-            return Err(Problem::forbidden("this token may not look at jobs: it needs the role read"));
+            return Err(Problem::forbidden(
+                "this token may not look at jobs: it needs the role read",
+            ));
         }
         let cookie = cookie_of_token(&caller, headers).or_else(|| self.cookie_of_machine(&caller));
         cookie.ok_or_else(|| {
-            Problem::unavailable("no browser can sign in: this process can't read its file api-token")
+            Problem::unavailable(
+                "no browser can sign in: this process can't read its file api-token",
+            )
         })
     }
 
@@ -187,14 +227,23 @@ impl Api {
             let (name, until_s) = rest.rsplit_once(':')?;
             (until_s.parse::<u64>().ok()? > wall_ms() / 1_000).then_some((name, mark))
         });
-        let (name, mark) = fields.ok_or_else(|| refused("the sign-in of this browser has ended"))?;
-        let is_of_machine = self.sign(text).is_some_and(|expected| is_same(signature, &expected));
+        let (name, mark) =
+            fields.ok_or_else(|| refused("the sign-in of this browser has ended"))?;
+        let is_of_machine = self
+            .sign(text)
+            .is_some_and(|expected| is_same(signature, &expected));
         if name == LOCAL && !is_of_machine {
             return Err(refused(ENDED));
         }
-        let caller = self.tokens.marked(name, mark.to_owned(), Some(opened.store.clone())).await?;
+        let caller = self
+            .tokens
+            .marked(name, mark.to_owned(), Some(opened.store.clone()))
+            .await?;
         if !is_of_machine
-            && !caller.public_key.as_ref().is_some_and(|it| key::has_signed(it, text, signature))
+            && !caller
+                .public_key
+                .as_ref()
+                .is_some_and(|it| key::has_signed(it, text, signature))
         {
             return Err(refused(ENDED));
         }
@@ -208,16 +257,29 @@ impl Api {
         // Another store may be served at this address later.
         let store = mark_of(&*self.store().ok()?.store);
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.tokens.own_secret()?.as_bytes());
-        Some(hex::encode(hmac::sign(&key, format!("cookie:{store}:{text}").as_bytes()).as_ref()))
+        Some(hex::encode(
+            hmac::sign(&key, format!("cookie:{store}:{text}").as_bytes()).as_ref(),
+        ))
     }
 }
 
 impl Api {
     /// Whether the token of this caller is still valid. While the store is unavailable, it is.
     pub(crate) async fn still_counts(&self, caller: &Caller) -> bool {
-        let Ok(opened) = self.store() else { return true };
-        let known = self.tokens.marked(&caller.name, caller.mark.clone(), Some(opened.store.clone())).await;
-        known.err().is_none_or(|problem| problem.status != StatusCode::UNAUTHORIZED)
+        let Ok(opened) = self.store() else {
+            return true;
+        };
+        let known = self
+            .tokens
+            .marked(
+                &caller.name,
+                caller.mark.clone(),
+                Some(opened.store.clone()),
+            )
+            .await;
+        known
+            .err()
+            .is_none_or(|problem| problem.status != StatusCode::UNAUTHORIZED)
     }
 }
 
@@ -227,7 +289,11 @@ impl SignedIn {
     pub(crate) fn check_form(&self, key: Option<&str>) -> Result<(), Problem> {
         let is_own = key.is_some_and(|key| is_same(key, &self.form_key));
         let old = "this page is too old, or comes from another site: load it again";
-        if is_own { Ok(()) } else { Err(Problem::forbidden(old)) }
+        if is_own {
+            Ok(())
+        } else {
+            Err(Problem::forbidden(old))
+        }
     }
 }
 
@@ -240,13 +306,18 @@ fn cookie_of(caller: &Caller, sign: impl Fn(&str) -> Option<String>) -> Option<S
 
 /// A cookie for all runners, if the token in these headers has a key.
 fn cookie_of_token(caller: &Caller, headers: &HeaderMap) -> Option<String> {
-    let (_, secret) = bearer(headers).ok().filter(|_| caller.public_key.is_some())?;
+    let (_, secret) = bearer(headers)
+        .ok()
+        .filter(|_| caller.public_key.is_some())?;
     cookie_of(caller, |text| key::sign(secret, text))
 }
 
 /// The name of the cookie. Browsers send the cookies of one port to all ports of a machine.
 pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let host = headers
+        .get(HOST)
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
     match host.rsplit_once(':').map(|(_, port)| port) {
         Some(port) if !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()) => {
             format!("hourhand_{port}")
@@ -257,7 +328,14 @@ pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
 
 fn cookie(headers: &HeaderMap) -> Option<&str> {
     let name = cookie_name(headers);
-    let all = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = all.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(given, _)| *given == name).map(|(_, value)| value)
+    let all = headers
+        .get_all(COOKIE)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    let mut pairs = all
+        .flat_map(|value| value.split(';'))
+        .filter_map(|pair| pair.trim().split_once('='));
+    pairs
+        .find(|(given, _)| *given == name)
+        .map(|(_, value)| value)
 }

@@ -65,7 +65,10 @@ impl Stored {
         let token = self.tokens.iter().find(|token| token.name.as_str() == name);
         let record = token.and_then(StoredRecord::read);
         // The same work for names that do not exist.
-        let is_same = is_same(given, record.as_ref().map_or("", |record| record.sha256.as_str()));
+        let is_same = is_same(
+            given,
+            record.as_ref().map_or("", |record| record.sha256.as_str()),
+        );
         Some(Caller::of(&token?.name, record.filter(|_| is_same)?))
     }
 
@@ -79,7 +82,12 @@ impl Stored {
 impl Tokens {
     pub(crate) fn new(file: LocalToken) -> Self {
         let reading = tokio::sync::Mutex::default();
-        Self { file, local: Mutex::default(), stored: Mutex::default(), reading }
+        Self {
+            file,
+            local: Mutex::default(),
+            stored: Mutex::default(),
+            reading,
+        }
     }
 
     /// Keeps reading the tokens without a request, so that the list is recent when the store fails or is slow.
@@ -103,7 +111,8 @@ impl Tokens {
         store: Option<Arc<dyn ApiTokens>>,
     ) -> Result<Caller, Problem> {
         let (name, secret) = bearer(headers)?;
-        self.marked(name, hex::encode(Sha256::digest(secret)), store).await
+        self.marked(name, hex::encode(Sha256::digest(secret)), store)
+            .await
     }
 
     /// The caller with this name and this hash of a secret.
@@ -116,12 +125,19 @@ impl Tokens {
         given: String,
         store: Option<Arc<dyn ApiTokens>>,
     ) -> Result<Caller, Problem> {
-        let unknown = || refused("this token is not valid: it was revoked, or belongs to another store");
+        let unknown =
+            || refused("this token is not valid: it was revoked, or belongs to another store");
         if name == LOCAL {
-            return if self.is_local(&given) { Ok(Caller::local(given)) } else { Err(unknown()) };
+            return if self.is_local(&given) {
+                Ok(Caller::local(given))
+            } else {
+                Err(unknown())
+            };
         }
         let Some(store) = store else {
-            return Err(Problem::unavailable("the runner starts, and cannot read its tokens yet"));
+            return Err(Problem::unavailable(
+                "the runner starts, and cannot read its tokens yet",
+            ));
         };
         self.stored(name, &given, store).await?.ok_or_else(unknown)
     }
@@ -129,17 +145,25 @@ impl Tokens {
     /// The caller with the token in the file, if there is one.
     pub(crate) fn local(&self) -> Option<Caller> {
         let text = self.file.read().ok()?.0;
-        Some(Caller::local(hex::encode(Sha256::digest(text.rsplit_once('_')?.1))))
+        Some(Caller::local(hex::encode(Sha256::digest(
+            text.rsplit_once('_')?.1,
+        ))))
     }
 
     /// The token in the file, as it was within the last second.
     pub(crate) fn own_secret(&self) -> Option<String> {
         let mut local = self.local.lock();
         let now = monotonic();
-        if local.as_ref().is_none_or(|(at, _)| now.saturating_duration_since(*at) >= READ_EVERY) {
+        if local
+            .as_ref()
+            .is_none_or(|(at, _)| now.saturating_duration_since(*at) >= READ_EVERY)
+        {
             *local = Some((now, self.file.read().unwrap_or_default().0));
         }
-        local.as_ref().map(|(_, text)| text.clone()).filter(|text| !text.is_empty())
+        local
+            .as_ref()
+            .map(|(_, text)| text.clone())
+            .filter(|text| !text.is_empty())
     }
 
     fn is_local(&self, given: &str) -> bool {
@@ -149,7 +173,9 @@ impl Tokens {
         };
         let mut local = self.local.lock();
         let now = monotonic();
-        let known = local.as_ref().filter(|(at, _)| now.saturating_duration_since(*at) < READ_EVERY);
+        let known = local
+            .as_ref()
+            .filter(|(at, _)| now.saturating_duration_since(*at) < READ_EVERY);
         if !known.is_some_and(|(_, text)| matches(text)) {
             // Another runner may have made the file again.
             *local = Some((now, self.file.read().unwrap_or_default().0));
@@ -206,7 +232,13 @@ impl Tokens {
         let read = store.tokens().await;
         let mut stored = self.stored.lock();
         match read {
-            Ok(tokens) => *stored = Stored { tokens, at: Some(monotonic()), failed: None },
+            Ok(tokens) => {
+                *stored = Stored {
+                    tokens,
+                    at: Some(monotonic()),
+                    failed: None,
+                }
+            }
             Err(error) => stored.failed = Some((monotonic(), error)),
         }
     }
@@ -214,15 +246,20 @@ impl Tokens {
 
 /// The name and the secret of the token of a request.
 pub(super) fn bearer(headers: &HeaderMap) -> Result<(&str, &str), Problem> {
-    let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let given = headers
+        .get(AUTHORIZATION)
+        .and_then(|value| value.to_str().ok());
     let Some(given) = given else {
         return Err(refused(
             "expected a token, as in `Authorization: Bearer hh_…`: `hourhand token add` makes one",
         ));
     };
-    let text = given.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let text = given
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let parts = text.and_then(|(_, text)| text.trim().strip_prefix(START)?.rsplit_once('_'));
-    parts.ok_or_else(|| refused("expected `Authorization: Bearer` and a token that begins with hh_"))
+    parts
+        .ok_or_else(|| refused("expected `Authorization: Bearer` and a token that begins with hh_"))
 }
 
 fn refused(detail: &str) -> Problem {

@@ -21,7 +21,10 @@ pub(crate) enum NewJobs {
 pub(crate) enum EnqueueAnswer<'a> {
     Enqueued(EnqueuedOut<'a>),
     Job(Box<JobOut<'a>>),
-    Several { items: Vec<EnqueuedOut<'a>>, cursor: () },
+    Several {
+        items: Vec<EnqueuedOut<'a>>,
+        cursor: (),
+    },
 }
 
 /// With `wait`, the job. Without `wait`, or if the store is unavailable, the outcome of the enqueue.

@@ -23,7 +23,9 @@ pub(crate) fn page_of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema 
         item => format!("{item}s"),
     };
     let page = List::<T>::json_schema(generator);
-    generator.definitions_mut().insert(name.clone(), page.into());
+    generator
+        .definitions_mut()
+        .insert(name.clone(), page.into());
     reference(&name)
 }
 
@@ -41,7 +43,10 @@ impl Schemas {
     pub(super) fn new() -> Self {
         let mut settings = SchemaSettings::draft2020_12();
         settings.definitions_path = "/components/schemas".into();
-        let answers = settings.clone().for_serialize().with_transform(RecursiveTransform(loosen));
+        let answers = settings
+            .clone()
+            .for_serialize()
+            .with_transform(RecursiveTransform(loosen));
         Self {
             requests: settings.with_transform(simplify).into(),
             answers: answers.with_transform(simplify).into(),
@@ -66,7 +71,9 @@ impl Schemas {
 
 /// Answers may get new keys, and promise no bounds that come only from the types of their numbers.
 fn loosen(schema: &mut Schema) {
-    let Some(schema) = schema.as_object_mut() else { return };
+    let Some(schema) = schema.as_object_mut() else {
+        return;
+    };
     schema.retain(|word, rule| match word.as_str() {
         "minimum" | "maximum" | "default" => false,
         "additionalProperties" => *rule != false,
@@ -76,24 +83,37 @@ fn loosen(schema: &mut Schema) {
 
 fn simplify(schema: &mut Schema) {
     transform_subschemas(&mut simplify, schema);
-    let Some(schema) = schema.as_object_mut() else { return };
+    let Some(schema) = schema.as_object_mut() else {
+        return;
+    };
     // Formats such as `uint32` are Rust's own.
-    schema.retain(|word, rule| if word == "format" { *rule == "date-time" } else { !rule.is_null() });
+    schema.retain(|word, rule| {
+        if word == "format" {
+            *rule == "date-time"
+        } else {
+            !rule.is_null()
+        }
+    });
     if let Some(Value::String(text)) = schema.get_mut("description")
         && !text.contains("\n\n")
     {
         *text = text.replace('\n', " ");
     }
     // An object has `allOf` if several enums are flattened into it.
-    if let Some(Value::Array(variants)) = schema.remove("oneOf").or_else(|| schema.remove("allOf")) {
+    if let Some(Value::Array(variants)) = schema.remove("oneOf").or_else(|| schema.remove("allOf"))
+    {
         join_variants(schema, &variants);
     }
     if let Some(Value::Array(choices)) = schema.remove("anyOf") {
         let text_or_null = ["string", "null"];
         let plain = match &choices[..] {
             [.., last] if last["type"] != "null" => json!({"oneOf": choices}),
-            [one, _] if *one == reference("Time") => json!({"type": text_or_null, "format": "date-time"}),
-            [one, _] if one["enum"].is_array() => json!({"type": text_or_null, "enum": one["enum"]}),
+            [one, _] if *one == reference("Time") => {
+                json!({"type": text_or_null, "format": "date-time"})
+            }
+            [one, _] if one["enum"].is_array() => {
+                json!({"type": text_or_null, "enum": one["enum"]})
+            }
             _ => json!({"anyOf": choices}),
         };
         merge(schema, &plain);
@@ -117,7 +137,11 @@ fn join_variants(schema: &mut Object, variants: &[Value]) {
         }
         if let Some(Value::Array(mut keys)) = variant.remove("required") {
             keys.retain(|key| {
-                variants.iter().all(|other| other["required"].as_array().is_some_and(|own| own.contains(key)))
+                variants.iter().all(|other| {
+                    other["required"]
+                        .as_array()
+                        .is_some_and(|own| own.contains(key))
+                })
             });
             variant.extend((!keys.is_empty()).then(|| ("required".to_owned(), keys.into())));
         }
@@ -131,7 +155,9 @@ fn merge(schema: &mut Object, other: &Value) {
         match (schema.get_mut(word), rule) {
             (None, _) => drop(schema.insert(word.clone(), rule.clone())),
             (Some(Value::Object(own)), _) => merge(own, rule),
-            (Some(Value::Array(own)), Value::Array(more)) if word == "enum" => own.extend_from_slice(more),
+            (Some(Value::Array(own)), Value::Array(more)) if word == "enum" => {
+                own.extend_from_slice(more)
+            }
             _ => {}
         }
     }

@@ -13,26 +13,40 @@ use crate::api::call::{Answer, Call};
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     let (caller, opened) = (call.caller()?, call.store()?);
     let batches = Reach::new(&*opened.store, caller.batches().as_ref());
-    let Page { mut items, cursor } = batches.page(call.limit()?, call.query.parsed("cursor")?).await?;
+    let Page { mut items, cursor } = batches
+        .page(call.limit()?, call.query.parsed("cursor")?)
+        .await?;
     sort(&mut items);
     items.iter_mut().for_each(|batch| hide(batch, caller));
-    Answer::json(StatusCode::OK, &List { items: items.iter().map(BatchOut::from).collect(), cursor })
+    Answer::json(
+        StatusCode::OK,
+        &List {
+            items: items.iter().map(BatchOut::from).collect(),
+            cursor,
+        },
+    )
 }
 
 pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
     let (caller, opened, name) = (call.caller()?, call.store()?, call.named::<String>()?);
-    let mut batch = Reach::new(&*opened.store, caller.batches().as_ref()).find(&name).await?;
+    let mut batch = Reach::new(&*opened.store, caller.batches().as_ref())
+        .find(&name)
+        .await?;
     hide(&mut batch, caller);
     Answer::json(StatusCode::OK, &BatchOut::from(&batch))
 }
 
 pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
     let (caller, opened, name) = (call.caller()?, call.store()?, call.named::<String>()?);
-    Reach::new(&*opened.store, caller.batches().as_ref()).delete(&name).await?;
+    Reach::new(&*opened.store, caller.batches().as_ref())
+        .delete(&name)
+        .await?;
     Answer::json(StatusCode::OK, &DeletedOut::new(&name))
 }
 
 /// Removes the last jobs in queues that the caller may not see. Handlers and operators can put them there.
 pub(crate) fn hide(batch: &mut BatchSeen, caller: &Caller) {
-    batch.last_jobs.retain(|job| caller.check_queue(&job.queue).is_ok());
+    batch
+        .last_jobs
+        .retain(|job| caller.check_queue(&job.queue).is_ok());
 }

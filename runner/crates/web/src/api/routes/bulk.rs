@@ -47,7 +47,9 @@ pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
     let action = action.map_err(|error| Problem::wrong(format!("action: {error}")))?;
     let filter = Filter::read(given, &*opened.store).await?;
     if filter.query.states.is_empty() {
-        return Err(Problem::wrong("expected state or retrying=true: nothing selects the jobs"));
+        return Err(Problem::wrong(
+            "expected state or retrying=true: nothing selects the jobs",
+        ));
     }
     let wait_until = result::until(&call)?.unwrap_or(call.began + WAIT);
     let until = given.text("until").map(instant_ms).transpose();
@@ -57,7 +59,9 @@ pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
     if until_ms > now_ms {
         // A retry would never end, and a repeated request would change later jobs.
         let (now, until) = (rfc3339(now_ms), rfc3339(until_ms));
-        return Err(Problem::wrong(format!("until: expected {now} or earlier, got {until}")));
+        return Err(Problem::wrong(format!(
+            "until: expected {now} or earlier, got {until}"
+        )));
     }
     let order = Order::new(&call.api, &caller, action, filter, given, until_ms)?;
     let bulk = call.api.bulks.start(&call.api, caller, order)?;
@@ -72,14 +76,34 @@ pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
     let (ended, counts, until) = (bulk.ended(), bulk.counts(), rfc3339(until_ms));
     let (status, state) = match ended {
         None => (StatusCode::ACCEPTED, "running"),
-        Some(Ok(())) => (StatusCode::OK, if bulk.was_stopped() { "stopped" } else { "done" }),
+        Some(Ok(())) => (
+            StatusCode::OK,
+            if bulk.was_stopped() {
+                "stopped"
+            } else {
+                "done"
+            },
+        ),
         Some(Err(error)) => {
             let (done, what) = (counts.done, bulk.change.done());
-            let detail = format!("{}: {done} {what} so far. Repeat it with until={until}", error.detail);
+            let detail = format!(
+                "{}: {done} {what} so far. Repeat it with until={until}",
+                error.detail
+            );
             return Err(Problem::new(error.status, detail));
         }
     };
     let (done, asked, skipped) = (counts.done, counts.asked, counts.skipped());
     let warning = warning_text(counts.superseded, counts.expired);
-    Answer::json(status, &BulkOut { state, done, asked, skipped, until, warning })
+    Answer::json(
+        status,
+        &BulkOut {
+            state,
+            done,
+            asked,
+            skipped,
+            until,
+            warning,
+        },
+    )
 }

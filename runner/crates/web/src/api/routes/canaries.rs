@@ -37,7 +37,13 @@ pub(crate) struct Decided {
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     let items = canaries::all(&*call.store()?.store).await?;
     // `json!` sorts the keys, which is the released order of this answer.
-    Answer::json(StatusCode::OK, &json!(List { items, cursor: None }))
+    Answer::json(
+        StatusCode::OK,
+        &json!(List {
+            items,
+            cursor: None
+        }),
+    )
 }
 
 pub(crate) async fn promote(call: Call) -> Result<Answer, Problem> {
@@ -54,7 +60,14 @@ pub(crate) async fn restart(call: Call) -> Result<Answer, Problem> {
 
 async fn answer(call: Call, decision: Decision) -> Result<Answer, Problem> {
     let (kind, Seen { mark }) = (call.named::<Name>()?, body(&call)?);
-    let notes = decide(&*call.store()?.store, call.caller()?, &kind, &decision, &mark).await?;
+    let notes = decide(
+        &*call.store()?.store,
+        call.caller()?,
+        &kind,
+        &decision,
+        &mark,
+    )
+    .await?;
     Answer::json(StatusCode::OK, &Decided { kind, notes })
 }
 
@@ -80,8 +93,11 @@ pub(crate) async fn decide(
     if !may_decide(caller, decision, mark) {
         caller.check_role(Role::Deploy)?;
     }
-    let decided = canaries::decide(store, kind, decision, (&caller.source(), false), Some(mark)).await?;
-    let Some(decided) = decided else { return Ok(Vec::new()) };
+    let decided =
+        canaries::decide(store, kind, decision, (&caller.source(), false), Some(mark)).await?;
+    let Some(decided) = decided else {
+        return Ok(Vec::new());
+    };
     tracing::info!(token = %caller.name, %kind, ?decision, "a canary was changed over HTTP");
     Ok(canaries::followed(store, &decided).await?)
 }

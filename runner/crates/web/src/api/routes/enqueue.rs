@@ -34,7 +34,11 @@ pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
     }
     let is_unsafe = jobs.iter().any(frees_its_id);
     let answer = answer(&mut call, jobs, is_list, until).await?;
-    Ok(if is_unsafe { idempotency::warned(&call.headers, answer) } else { answer })
+    Ok(if is_unsafe {
+        idempotency::warned(&call.headers, answer)
+    } else {
+        answer
+    })
 }
 
 async fn answer(
@@ -43,10 +47,23 @@ async fn answer(
     is_list: bool,
     until: Option<Monotonic>,
 ) -> Result<Answer, Problem> {
-    let (jobs, answers) = store(&call.api, call.caller()?, &call.headers, jobs, until.is_some()).await?;
+    let (jobs, answers) = store(
+        &call.api,
+        call.caller()?,
+        &call.headers,
+        jobs,
+        until.is_some(),
+    )
+    .await?;
     if is_list {
         let items: Vec<EnqueuedOut<'_>> = answers.iter().map(EnqueuedOut::from).collect();
-        return Answer::json(StatusCode::OK, &List { items, cursor: None });
+        return Answer::json(
+            StatusCode::OK,
+            &List {
+                items,
+                cursor: None,
+            },
+        );
     }
     let (Some(answer), Some(job)) = (answers.first(), jobs.first()) else {
         return Err(Problem::new(
@@ -58,13 +75,17 @@ async fn answer(
         Accepted::Spooled(_) => StatusCode::ACCEPTED,
         Accepted::Stored(stored) => match stored.disposition {
             Disposition::Conflict => {
-                return Err(taken(&*call.store()?.store, call.caller()?, job, stored).await.into());
+                return Err(taken(&*call.store()?.store, call.caller()?, job, stored)
+                    .await
+                    .into());
             }
             Disposition::Created => StatusCode::CREATED,
             _ => StatusCode::OK,
         },
     };
-    let Some(until) = until else { return Answer::json(status, &EnqueuedOut::from(answer)) };
+    let Some(until) = until else {
+        return Answer::json(status, &EnqueuedOut::from(answer));
+    };
     if let Accepted::Stored(stored) = answer {
         let job = Followed::enqueued(job, stored);
         let is_repeat = job.is_repeat;
@@ -90,7 +111,10 @@ pub(crate) async fn taken(
     let (queue, id) = (&job.queue, &answer.id);
     if caller.kinds.is_some() {
         let found = store.find(Some(queue), id).await.unwrap_or_default();
-        if !found.iter().any(|view| caller.reaches(queue, &view.job.kind)) {
+        if !found
+            .iter()
+            .any(|view| caller.reaches(queue, &view.job.kind))
+        {
             return CliError::conflict(format!(
                 "the id {id} is taken in queue {queue}: nothing was enqueued. Choose another id"
             ));
@@ -109,15 +133,24 @@ pub(crate) async fn store(
 ) -> Result<(Vec<NewJob>, Vec<Accepted>), Problem> {
     let keyed = Keyed::give_ids(headers, caller, &mut jobs)?;
     let scope = caller.batches();
-    let trace = headers.get(TraceContext::NAME).and_then(|value| TraceContext::parse(value.to_str().ok()?));
+    let trace = headers
+        .get(TraceContext::NAME)
+        .and_then(|value| TraceContext::parse(value.to_str().ok()?));
     for job in &mut jobs {
         if let Some(trace) = trace
-            && job.traceparent.as_deref().and_then(TraceContext::parse).is_none()
+            && job
+                .traceparent
+                .as_deref()
+                .and_then(TraceContext::parse)
+                .is_none()
         {
             job.traceparent = Some(trace.to_string());
         }
         caller.check(&job.queue, &job.kind)?;
-        scope.as_ref().map_or(Ok(()), |scope| scope.add_to(job)).map_err(Problem::wrong)?;
+        scope
+            .as_ref()
+            .map_or(Ok(()), |scope| scope.add_to(job))
+            .map_err(Problem::wrong)?;
         if let Some(keyed) = &keyed {
             keyed.mark(job);
         }
@@ -135,7 +168,9 @@ pub(crate) async fn store(
         (Err(error), _) => return Err(unsure_of_all(error, "the jobs", &jobs).into()),
     };
     if let Some(keyed) = keyed {
-        keyed.confirm(&api.keys, &*opened.store, &jobs, &mut answers).await?;
+        keyed
+            .confirm(&api.keys, &*opened.store, &jobs, &mut answers)
+            .await?;
     }
     Ok((jobs, answers))
 }
@@ -147,12 +182,20 @@ fn read(body: &[u8], source: &str) -> Result<(Vec<NewJob>, bool), Problem> {
     if body.trim_ascii_start().first() != Some(&b'[') {
         return Ok((vec![parse(body).map_err(Problem::wrong)?], false));
     }
-    let broken =
-        |error| Problem::wrong(format!("expected a job, or an array of jobs: {error}{}", cause(body)));
+    let broken = |error| {
+        Problem::wrong(format!(
+            "expected a job, or an array of jobs: {error}{}",
+            cause(body)
+        ))
+    };
     // Counting takes no memory. A list of millions of tiny items would take eight times that of the body.
-    let got = serde_json::from_slice::<Vec<IgnoredAny>>(body).map_err(broken)?.len();
+    let got = serde_json::from_slice::<Vec<IgnoredAny>>(body)
+        .map_err(broken)?
+        .len();
     if got == 0 {
-        return Err(Problem::wrong("expected at least one job, got an empty array"));
+        return Err(Problem::wrong(
+            "expected at least one job, got an empty array",
+        ));
     }
     if got > BATCH_MAX {
         return Err(Problem::wrong(format!(

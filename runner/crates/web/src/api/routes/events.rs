@@ -9,8 +9,18 @@ use crate::api::Problem;
 use crate::api::call::{Answer, Call};
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    let items = events::list(&*call.store()?.store).await?.into_iter().map(EventOut::from).collect();
-    Answer::json(StatusCode::OK, &List { items, cursor: None })
+    let items = events::list(&*call.store()?.store)
+        .await?
+        .into_iter()
+        .map(EventOut::from)
+        .collect();
+    Answer::json(
+        StatusCode::OK,
+        &List {
+            items,
+            cursor: None,
+        },
+    )
 }
 
 pub(crate) async fn acknowledge(call: Call) -> Result<Answer, Problem> {
@@ -19,7 +29,8 @@ pub(crate) async fn acknowledge(call: Call) -> Result<Answer, Problem> {
         let bound = "events are about all queues: use a token that is bound to no queues";
         return Err(Problem::new(StatusCode::FORBIDDEN, bound));
     }
-    let event = events::acknowledge(&*opened.store, &call.named::<String>()?, &caller.operator()).await?;
+    let event =
+        events::acknowledge(&*opened.store, &call.named::<String>()?, &caller.operator()).await?;
     opened.view.forget().await;
     Answer::json(StatusCode::OK, &EventOut::from(event))
 }

@@ -20,9 +20,10 @@ impl Filter {
     /// When a parameter is wrong, or the store fails.
     pub(crate) async fn read(given: &Query, store: &dyn CountJobs) -> Result<Self, Problem> {
         let words = given.parsed::<String>("state")?.unwrap_or_default();
-        let states = ListQuery::default().in_states(words.split(',').filter(|word| !word.is_empty()));
-        let since =
-            Since::read(given.text("since")).map_err(|error| Problem::wrong(format!("since: {error}")))?;
+        let states =
+            ListQuery::default().in_states(words.split(',').filter(|word| !word.is_empty()));
+        let since = Since::read(given.text("since"))
+            .map_err(|error| Problem::wrong(format!("since: {error}")))?;
         let mut query = ListQuery {
             queue: given.parsed("queue")?,
             kind: given.parsed("kind")?,
@@ -31,13 +32,25 @@ impl Filter {
             cursor: given.parsed("cursor")?,
             ..states.map_err(|error| Problem::wrong(format!("state: {error}")))?
         };
-        let (group, retrying) = (given.parsed("group")?, given.parsed("retrying")?.unwrap_or_default());
+        let (group, retrying) = (
+            given.parsed("group")?,
+            given.parsed("retrying")?.unwrap_or_default(),
+        );
         if retrying && query.states.is_empty() {
             query.states = WAITING.to_vec();
         }
         let (runner, failed_on) = (given.parsed("runner")?, given.parsed("failed_on")?);
-        let wanted = Wanted { group, retrying, runner, failed_on, ..Wanted::default() };
-        Ok(Self { query, wanted: wanted.with_text(given.text("q")) })
+        let wanted = Wanted {
+            group,
+            retrying,
+            runner,
+            failed_on,
+            ..Wanted::default()
+        };
+        Ok(Self {
+            query,
+            wanted: wanted.with_text(given.text("q")),
+        })
     }
 
     /// The filter in words, such as "scheduled jobs, kind mail". `given` has the parameters that it was read from.
@@ -49,7 +62,9 @@ impl Filter {
         };
         let states: Vec<&str> = self.query.states.iter().flat_map(words).collect();
         let mut text = match states.split_last() {
-            Some((last, others)) if !others.is_empty() => format!("{} and {last} jobs", others.join(", ")),
+            Some((last, others)) if !others.is_empty() => {
+                format!("{} and {last} jobs", others.join(", "))
+            }
             _ => format!("{} jobs", states.concat()),
         };
         if self.wanted.retrying {

@@ -25,9 +25,23 @@ pub(crate) struct HealthOut<'a> {
 }
 
 async fn answer(call: &Call, problem: Option<&str>) -> Result<Answer, Problem> {
-    let status = if problem.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    let reason = if problem.is_some() && call.has_token().await { problem } else { None };
-    Answer::json(status, &HealthOut { ok: problem.is_none(), reason })
+    let status = if problem.is_some() {
+        StatusCode::SERVICE_UNAVAILABLE
+    } else {
+        StatusCode::OK
+    };
+    let reason = if problem.is_some() && call.has_token().await {
+        problem
+    } else {
+        None
+    };
+    Answer::json(
+        status,
+        &HealthOut {
+            ok: problem.is_none(),
+            reason,
+        },
+    )
 }
 
 /// Answers once a thread of the runner has taken a task.

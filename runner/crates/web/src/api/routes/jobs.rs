@@ -34,7 +34,10 @@ async fn answer_with(call: &Call, store: &dyn Store, mut view: JobView) -> Resul
     hide(&mut view, caller);
     let (mut waits, _) = what_waits(store, &view).await?;
     hide_runners(&mut waits, caller);
-    Answer::json(StatusCode::OK, &shown(&view, caller).waiting_for(&waits).with_steps(&steps))
+    Answer::json(
+        StatusCode::OK,
+        &shown(&view, caller).waiting_for(&waits).with_steps(&steps),
+    )
 }
 
 pub(crate) async fn logs(call: Call) -> Result<Answer, Problem> {
@@ -44,9 +47,24 @@ pub(crate) async fn logs(call: Call) -> Result<Answer, Problem> {
     let opened = call.store()?;
     let view = found(&call, &*opened.store).await?;
     let steps = steps_for(&*opened.store, &view, call.caller()?).await?;
-    let logs = opened.store.logs(&JobRef { queue: view.job.queue, id: view.job.id }).await?;
-    let items: Vec<LogOut<'_>> = logs.iter().map(|log| LogOut::new(log, &log.text, &steps)).collect();
-    Answer::json(StatusCode::OK, &List { items, cursor: None })
+    let logs = opened
+        .store
+        .logs(&JobRef {
+            queue: view.job.queue,
+            id: view.job.id,
+        })
+        .await?;
+    let items: Vec<LogOut<'_>> = logs
+        .iter()
+        .map(|log| LogOut::new(log, &log.text, &steps))
+        .collect();
+    Answer::json(
+        StatusCode::OK,
+        &List {
+            items,
+            cursor: None,
+        },
+    )
 }
 
 pub(crate) async fn cancel(call: Call) -> Result<Answer, Problem> {
@@ -56,7 +74,10 @@ pub(crate) async fn cancel(call: Call) -> Result<Answer, Problem> {
 
 pub(crate) async fn retry(call: Call) -> Result<Answer, Problem> {
     let headers = call.headers.clone();
-    Ok(idempotency::warned(&headers, apply(call, Change::Requeue).await?))
+    Ok(idempotency::warned(
+        &headers,
+        apply(call, Change::Requeue).await?,
+    ))
 }
 
 pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
@@ -79,12 +100,20 @@ pub(crate) async fn change_as<'a>(
     id: &'a JobId,
     queue: Option<&Name>,
 ) -> Result<act::Answer<'a>, Problem> {
-    let (mut answers, ended) =
-        act::act(store, change, &caller.source(), std::slice::from_ref(id), queue).await;
+    let (mut answers, ended) = act::act(
+        store,
+        change,
+        &caller.source(),
+        std::slice::from_ref(id),
+        queue,
+    )
+    .await;
     let answer = answers.pop();
     if let Err(error) = ended {
         // It may have been done: the answer says so.
-        return Err(answer.map_or(error.clone(), |answer| error.and(&answer.message)).into());
+        return Err(answer
+            .map_or(error.clone(), |answer| error.and(&answer.message))
+            .into());
     }
     let answer = answer.ok_or_else(|| Problem::unavailable("the store returned no answer"))?;
     if answer.code != ExitCode::Done {
@@ -99,29 +128,43 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
     let now_ms = clock::wall_ms();
     let wrong = |name: &str, error: String| Problem::wrong(format!("{name}: {error}"));
     let due = match (call.query.text("delay"), call.query.text("at")) {
-        (Some(text), None) => Due::In(units::delay_ms(text, now_ms).map_err(|e| wrong("delay", e))?),
-        (None, Some(text)) => Due::At(units::due_instant_ms(text, now_ms).map_err(|e| wrong("at", e))?),
-        _ => return Err(Problem::wrong("expected either delay or at in the URL, as in ?delay=1h")),
+        (Some(text), None) => {
+            Due::In(units::delay_ms(text, now_ms).map_err(|e| wrong("delay", e))?)
+        }
+        (None, Some(text)) => {
+            Due::At(units::due_instant_ms(text, now_ms).map_err(|e| wrong("at", e))?)
+        }
+        _ => {
+            return Err(Problem::wrong(
+                "expected either delay or at in the URL, as in ?delay=1h",
+            ));
+        }
     };
     let opened = call.store()?;
     let rescheduled = async {
         let (queue, id) = place_to_change(&call).await?;
         let place = find::locate(&*opened.store, queue.as_ref(), &id).await?;
-        Ok((act::reschedule(&*opened.store, &place, due, &call.caller()?.source()).await?, id))
+        Ok((
+            act::reschedule(&*opened.store, &place, due, &call.caller()?.source()).await?,
+            id,
+        ))
     };
     let (view, id) = or_ended(&call, rescheduled.await).await?;
     match view {
         Some(view) => answer_with(&call, &*opened.store, view).await,
         None => {
-            let ended =
-                Problem::new(StatusCode::NOT_FOUND, format!("{id} was rescheduled, and has ended since"));
+            let ended = Problem::new(
+                StatusCode::NOT_FOUND,
+                format!("{id} was rescheduled, and has ended since"),
+            );
             Err(ended.because("rescheduled", None))
         }
     }
 }
 
 pub(crate) async fn edit(call: Call) -> Result<Answer, Problem> {
-    let (edit, deadline) = job_in::parse_edit(&call.body, clock::wall_ms()).map_err(Problem::wrong)?;
+    let (edit, deadline) =
+        job_in::parse_edit(&call.body, clock::wall_ms()).map_err(Problem::wrong)?;
     let retry = edit.requeue;
     let opened = call.store()?;
     let (queue, id) = place_to_change(&call).await?;
@@ -130,7 +173,11 @@ pub(crate) async fn edit(call: Call) -> Result<Answer, Problem> {
         StatusCode::OK,
         &edit_as(call.caller()?, &*opened.store, &place, edit, deadline).await?,
     )?;
-    Ok(if retry { idempotency::warned(&call.headers, answer) } else { answer })
+    Ok(if retry {
+        idempotency::warned(&call.headers, answer)
+    } else {
+        answer
+    })
 }
 
 /// Edits a job that is within the caller's bounds.
@@ -162,7 +209,9 @@ pub(super) fn job_id(call: &Call) -> Result<JobId, Problem> {
     match call.query.parsed("job")? {
         None => call.named(),
         Some(id) if call.name.as_deref() == Some("-") => Ok(id),
-        Some(_) => Err(Problem::wrong("job: expected - in the path beside it, got another id")),
+        Some(_) => Err(Problem::wrong(
+            "job: expected - in the path beside it, got another id",
+        )),
     }
 }
 
@@ -174,7 +223,9 @@ async fn or_ended<T>(call: &Call, result: Result<T, Problem>) -> Result<T, Probl
     };
     let (caller, queue) = (call.caller()?, call.query.parsed::<Name>("queue")?);
     let removed = removed_jobs(&*call.store()?.store, queue.as_ref(), &job_id(call)?).await?;
-    let own = removed.iter().find(|kept| caller.check_queue(&kept.queue).is_ok());
+    let own = removed
+        .iter()
+        .find(|kept| caller.check_queue(&kept.queue).is_ok());
     Err(none.because("not_found", own.map(|kept| kept.state.as_str())))
 }
 
@@ -183,10 +234,20 @@ async fn place_to_change(call: &Call) -> Result<(Option<Name>, JobId), Problem> 
     let (opened, caller) = (call.store()?, call.caller()?);
     let (ids, queue) = ([job_id(call)?], call.query.parsed::<Name>("queue")?);
     let is_own = |job: &SpoolEntry| {
-        let names = job.queue.parse::<Name>().ok().zip(job.kind.parse::<Name>().ok());
+        let names = job
+            .queue
+            .parse::<Name>()
+            .ok()
+            .zip(job.kind.parse::<Name>().ok());
         names.is_some_and(|(queue, kind)| caller.check(&queue, &kind).is_ok())
     };
-    let sent = check_sent(&*opened.store, opened.client.spool(), (&ids, queue.as_ref()), is_own).await?;
+    let sent = check_sent(
+        &*opened.store,
+        opened.client.spool(),
+        (&ids, queue.as_ref()),
+        is_own,
+    )
+    .await?;
     sent.map_err(Problem::unavailable)?;
     place(call, &*opened.store).await
 }
@@ -195,8 +256,12 @@ async fn place_to_change(call: &Call) -> Result<(Option<Name>, JobId), Problem> 
 async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId), Problem> {
     let (caller, id) = (call.caller()?, job_id(call)?);
     let queue: Option<Name> = call.query.parsed("queue")?;
-    let Some(queues) = &caller.queues else { return Ok((queue, id)) };
-    queue.as_ref().map_or(Ok(()), |queue| caller.check_queue(queue))?;
+    let Some(queues) = &caller.queues else {
+        return Ok((queue, id));
+    };
+    queue
+        .as_ref()
+        .map_or(Ok(()), |queue| caller.check_queue(queue))?;
     let only = queue.or_else(|| queues.first().filter(|_| queues.len() == 1).cloned());
     let found = store.find(only.as_ref(), &id).await?;
     if let Some(queue) = only {
@@ -204,7 +269,9 @@ async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId
         found.iter().try_for_each(|view| check_job(view, caller))?;
         return Ok((Some(queue), id));
     }
-    let own = found.into_iter().filter(|view| check_job(view, caller).is_ok());
+    let own = found
+        .into_iter()
+        .filter(|view| check_job(view, caller).is_ok());
     let own: Vec<Name> = own.map(|view| view.job.queue).collect();
     match &own[..] {
         [queue] => Ok((Some(queue.clone()), id)),

@@ -43,7 +43,10 @@ pub(crate) async fn found(
     wanted: &Wanted,
 ) -> Result<FoundJobs, Problem> {
     check_filter(caller, &query, wanted)?;
-    let wanted = &Wanted { without_payloads: !caller.payloads, ..wanted.clone() };
+    let wanted = &Wanted {
+        without_payloads: !caller.payloads,
+        ..wanted.clone()
+    };
     let opened = api.store()?;
     let _turn = api.pages.acquire().await;
     let shown = |view: &mut JobView| {
@@ -53,7 +56,9 @@ pub(crate) async fn found(
     match (&caller.queues, &query.queue) {
         (Some(queues), None) => {
             let found = search_each(&*opened.store, queues, query, wanted, shown).await?;
-            found.ok_or_else(|| Problem::wrong("invalid cursor: expected the one of the previous page"))
+            found.ok_or_else(|| {
+                Problem::wrong("invalid cursor: expected the one of the previous page")
+            })
         }
         _ => Ok(search(&*opened.store, query, wanted, shown).await?),
     }
@@ -61,50 +66,85 @@ pub(crate) async fn found(
 
 /// # Errors
 /// When the filter names a queue or a kind outside the caller's bounds, or an error that it may not read.
-pub(crate) fn check_filter(caller: &Caller, query: &ListQuery, wanted: &Wanted) -> Result<(), Problem> {
+pub(crate) fn check_filter(
+    caller: &Caller,
+    query: &ListQuery,
+    wanted: &Wanted,
+) -> Result<(), Problem> {
     if !caller.payloads && (query.error.is_some() || wanted.group.is_some()) {
         return Err(Problem::forbidden(
             "texts of errors may quote payloads, and this token may not read those",
         ));
     }
     if caller.queues.is_some() && wanted.names_a_runner() {
-        return Err(Problem::forbidden("a token that is bound to queues may not filter by runner"));
+        return Err(Problem::forbidden(
+            "a token that is bound to queues may not filter by runner",
+        ));
     }
-    query.queue.as_ref().map_or(Ok(()), |queue| caller.check_queue(queue))?;
-    query.kind.as_ref().map_or(Ok(()), |kind| caller.check_kind(kind))
+    query
+        .queue
+        .as_ref()
+        .map_or(Ok(()), |queue| caller.check_queue(queue))?;
+    query
+        .kind
+        .as_ref()
+        .map_or(Ok(()), |kind| caller.check_kind(kind))
 }
 
 /// # Errors
 /// When the job is outside the caller's bounds. The answer is the same as if it did not exist.
 pub(crate) fn check_job(view: &JobView, caller: &Caller) -> Result<(), Problem> {
-    let Job { id, queue, kind, .. } = &view.job;
-    if caller.reaches(queue, kind) { Ok(()) } else { Err(no_job(id, queue).into()) }
+    let Job {
+        id, queue, kind, ..
+    } = &view.job;
+    if caller.reaches(queue, kind) {
+        Ok(())
+    } else {
+        Err(no_job(id, queue).into())
+    }
 }
 
 /// Removes the names of runners and of queues that the caller may not see, and texts of handlers if it may not read payloads.
 pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
     if let Some(queues) = &caller.queues {
         let is_own = |place: &str| {
-            place.split_once('/').is_some_and(|(queue, _)| queues.iter().any(|own| own.as_str() == queue))
+            place
+                .split_once('/')
+                .is_some_and(|(queue, _)| queues.iter().any(|own| own.as_str() == queue))
         };
-        view.job.meta.retain(|(key, value)| key != META_PARENT || is_own(value));
+        view.job
+            .meta
+            .retain(|(key, value)| key != META_PARENT || is_own(value));
         // A job that enqueued this one, maybe in another queue.
         if view.job.source.starts_with("job:") {
             view.job.source = "job".to_owned();
         }
         // The store's part may name jobs of other queues that were not enqueued.
-        let completed = view.history.iter_mut().filter(|event| event.event == "completed");
+        let completed = view
+            .history
+            .iter_mut()
+            .filter(|event| event.event == "completed");
         for event in completed {
-            let own: Vec<&str> =
-                [view.job.unkept_result(event), hidden::warnings_note(event)].into_iter().flatten().collect();
+            let own: Vec<&str> = [view.job.unkept_result(event), hidden::warnings_note(event)]
+                .into_iter()
+                .flatten()
+                .collect();
             event.message = (!own.is_empty()).then(|| own.join("; "));
         }
         // Why a database was unavailable: that names its server and its user.
-        let released = view.history.iter_mut().filter(|event| event.event == "released");
-        let of_databases =
-            released.filter_map(|event| event.message.as_mut()).filter(|text| text.starts_with("database "));
+        let released = view
+            .history
+            .iter_mut()
+            .filter(|event| event.event == "released");
+        let of_databases = released
+            .filter_map(|event| event.message.as_mut())
+            .filter(|text| text.starts_with("database "));
         of_databases.for_each(|text| text.truncate(text.find(':').unwrap_or(text.len())));
-        let runners = view.history.iter_mut().map(|event| &mut event.runner).chain([&mut view.runner]);
+        let runners = view
+            .history
+            .iter_mut()
+            .map(|event| &mut event.runner)
+            .chain([&mut view.runner]);
         runners.flatten().for_each(|name| A_RUNNER.clone_into(name));
         if let (Some(blocked), Some(Key::AfterBatch(_))) = (&mut view.blocked, view.job.key()) {
             // The jobs of a batch can be in any queue.
@@ -116,8 +156,16 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
     }
     // After its name, the note of a step may have a caught error, and jobs of other queues.
     if !caller.payloads || caller.queues.is_some() {
-        for event in view.history.iter_mut().filter(|event| event_word(event) == "step") {
-            event.message = event.message.as_deref().and_then(Step::named_in).map(|step| step.to_string());
+        for event in view
+            .history
+            .iter_mut()
+            .filter(|event| event_word(event) == "step")
+        {
+            event.message = event
+                .message
+                .as_deref()
+                .and_then(Step::named_in)
+                .map(|step| step.to_string());
         }
     }
     if !caller.payloads {
@@ -128,7 +176,11 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
         if let Some(progress) = &mut view.progress {
             progress.message = String::new();
         }
-        for event in view.history.iter_mut().filter(|event| event.reason.is_some()) {
+        for event in view
+            .history
+            .iter_mut()
+            .filter(|event| event.reason.is_some())
+        {
             event.message = None;
         }
     }
@@ -142,7 +194,8 @@ pub(crate) async fn steps_for(
 ) -> Result<Vec<StepOut>, Problem> {
     let mut steps = steps_of(store, view).await?;
     for step in &mut steps {
-        step.children.retain(|(queue, _)| caller.check_queue(queue).is_ok());
+        step.children
+            .retain(|(queue, _)| caller.check_queue(queue).is_ok());
         if !caller.payloads {
             (step.value, step.error) = (None, None);
         }
@@ -153,7 +206,9 @@ pub(crate) async fn steps_for(
 /// What a job waits for, without names of modules and runners for a caller that is bound to queues.
 pub(crate) fn hide_runners(waits: &mut [WaitOut], caller: &Caller) {
     if caller.queues.is_some() {
-        let of_runners = waits.iter_mut().filter(|wait| wait.reason.is_about_runners());
+        let of_runners = waits
+            .iter_mut()
+            .filter(|wait| wait.reason.is_about_runners());
         of_runners.for_each(|wait| wait.message = "the runners: ask who runs them".to_owned());
     }
 }
@@ -161,5 +216,9 @@ pub(crate) fn hide_runners(waits: &mut [WaitOut], caller: &Caller) {
 /// The JSON of a job, as far as the caller may see it.
 pub(crate) fn shown<'a>(view: &'a JobView, caller: &Caller) -> JobOut<'a> {
     let out = JobOut::from(view);
-    if caller.payloads { out } else { out.without_payload() }
+    if caller.payloads {
+        out
+    } else {
+        out.without_payload()
+    }
 }

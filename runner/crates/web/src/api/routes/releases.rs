@@ -11,12 +11,16 @@ use crate::api::Problem;
 use crate::api::call::{Answer, Call};
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    Answer::json(StatusCode::OK, &releases::list::all(&*call.store()?.store).await?)
+    Answer::json(
+        StatusCode::OK,
+        &releases::list::all(&*call.store()?.store).await?,
+    )
 }
 
 pub(crate) async fn begin(call: Call) -> Result<Answer, Problem> {
     let (request, caller, opened) = (body::<Begin>(&call)?, call.caller()?, call.store()?);
-    let begun = releases::begin(&*opened.store, &request, &caller.source(), &call.api.deploy).await?;
+    let begun =
+        releases::begin(&*opened.store, &request, &caller.source(), &call.api.deploy).await?;
     if matches!(begun, Begun::Taken(_)) {
         tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
     }
@@ -24,16 +28,24 @@ pub(crate) async fn begin(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn put(call: Call) -> Result<Answer, Problem> {
-    let Part { hash, offset, data_base64 } = body(&call)?;
+    let Part {
+        hash,
+        offset,
+        data_base64,
+    } = body(&call)?;
     let part = BASE64.decode(data_base64);
-    let part = part.map_err(|error| Problem::wrong(format!("data_base64: expected base64: {error}")))?;
+    let part =
+        part.map_err(|error| Problem::wrong(format!("data_base64: expected base64: {error}")))?;
     releases::put(&*call.store()?.store, id(&call)?, &hash, offset, &part).await?;
     Answer::json(StatusCode::OK, &PartWritten { bytes: part.len() })
 }
 
 pub(crate) async fn advance(call: Call) -> Result<Answer, Problem> {
     let terms: Advance = body(&call)?;
-    Answer::json(StatusCode::OK, &releases::advance(&*call.store()?.store, id(&call)?, &terms).await?)
+    Answer::json(
+        StatusCode::OK,
+        &releases::advance(&*call.store()?.store, id(&call)?, &terms).await?,
+    )
 }
 
 pub(crate) async fn give_up(call: Call) -> Result<Answer, Problem> {
@@ -42,10 +54,14 @@ pub(crate) async fn give_up(call: Call) -> Result<Answer, Problem> {
 }
 
 fn id(call: &Call) -> Result<u64, Problem> {
-    call.named().map_err(|_| Problem::wrong("expected the id of the deploy in the path, a whole number"))
+    call.named()
+        .map_err(|_| Problem::wrong("expected the id of the deploy in the path, a whole number"))
 }
 
 pub(super) fn body<T: DeserializeOwned>(call: &Call) -> Result<T, Problem> {
-    serde_json::from_slice(&call.body)
-        .map_err(|error| Problem::wrong(format!("expected a body as /openapi.json describes it: {error}")))
+    serde_json::from_slice(&call.body).map_err(|error| {
+        Problem::wrong(format!(
+            "expected a body as /openapi.json describes it: {error}"
+        ))
+    })
 }

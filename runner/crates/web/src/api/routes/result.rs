@@ -32,7 +32,9 @@ pub(crate) async fn show(mut call: Call) -> Result<Answer, Problem> {
     let view = match found(&call, &*opened.store).await {
         Err(none) if none.status == StatusCode::NOT_FOUND => {
             let (queue, id) = (call.query.parsed("queue")?, job_id(&call)?);
-            return Err(removed(&call, &*opened.store, queue.as_ref(), &id).await?.unwrap_or(none));
+            return Err(removed(&call, &*opened.store, queue.as_ref(), &id)
+                .await?
+                .unwrap_or(none));
         }
         view => view?,
     };
@@ -53,16 +55,28 @@ pub(super) fn until(call: &Call) -> Result<Option<Monotonic>, Problem> {
 
 /// Answers with the job at its end, or at `until`. The answer comes earlier if the API stops, too many requests wait, or
 /// the client has closed its side.
-pub(super) async fn wait(call: &mut Call, mut job: Followed, until: Monotonic) -> Result<Answer, Problem> {
+pub(super) async fn wait(
+    call: &mut Call,
+    mut job: Followed,
+    until: Monotonic,
+) -> Result<Answer, Problem> {
     let (mut may_wait, opened) = (call.begin_waiting(), call.store()?);
-    let (mut ended, mut stopping) =
-        (call.api.status.ends.watch(&job.place.id), call.api.stopping.subscribe());
+    let (mut ended, mut stopping) = (
+        call.api.status.ends.watch(&job.place.id),
+        call.api.stopping.subscribe(),
+    );
     loop {
         let Some(view) = job.read(&*opened.store).await? else {
             let (queue, id) = (&job.place.queue, &job.place.id);
-            let gone =
-                || Problem::new(StatusCode::GONE, format!("{id} was deleted, or has ended without a record"));
-            return Err(removed(call, &*opened.store, Some(queue), id).await?.unwrap_or_else(gone));
+            let gone = || {
+                Problem::new(
+                    StatusCode::GONE,
+                    format!("{id} was deleted, or has ended without a record"),
+                )
+            };
+            return Err(removed(call, &*opened.store, Some(queue), id)
+                .await?
+                .unwrap_or_else(gone));
         };
         check_job(&view, call.caller()?)?;
         let is_over = view.state.is_finished() || monotonic() >= until;
@@ -86,7 +100,9 @@ pub(super) async fn wait(call: &mut Call, mut job: Followed, until: Monotonic) -
 
 /// An answer before the end of the wait. The header keeps the client from asking again at once.
 pub(super) fn early(mut answer: Answer) -> Answer {
-    answer.headers.push((RETRY_AFTER, HeaderValue::from_static("1")));
+    answer
+        .headers
+        .push((RETRY_AFTER, HeaderValue::from_static("1")));
     answer
 }
 
@@ -94,11 +110,26 @@ pub(super) fn early(mut answer: Answer) -> Answer {
 async fn answer(call: &Call, mut view: JobView) -> Result<Answer, Problem> {
     let (caller, has_ended) = (call.caller()?, view.state.is_finished());
     hide(&mut view, &Caller::with_payloads(caller.clone()));
-    let mut waits = if has_ended { Vec::new() } else { what_waits(&*call.store()?.store, &view).await?.0 };
+    let mut waits = if has_ended {
+        Vec::new()
+    } else {
+        what_waits(&*call.store()?.store, &view).await?.0
+    };
     hide_runners(&mut waits, caller);
     let out = JobOut::from(&view).waiting_for(&waits);
-    let status = if has_ended { StatusCode::OK } else { StatusCode::ACCEPTED };
-    Answer::json(status, &if caller.payloads { out } else { out.with_result_only() })
+    let status = if has_ended {
+        StatusCode::OK
+    } else {
+        StatusCode::ACCEPTED
+    };
+    Answer::json(
+        status,
+        &if caller.payloads {
+            out
+        } else {
+            out.with_result_only()
+        },
+    )
 }
 
 /// The error for a job in the caller's queues that has ended, and whose record was removed.
@@ -109,8 +140,11 @@ async fn removed(
     id: &JobId,
 ) -> Result<Option<Problem>, Problem> {
     let (caller, removed) = (call.caller()?, removed_jobs(store, queue, id).await?);
-    let own = removed.iter().find(|kept| caller.check_queue(&kept.queue).is_ok());
+    let own = removed
+        .iter()
+        .find(|kept| caller.check_queue(&kept.queue).is_ok());
     Ok(own.map(|kept| {
-        Problem::new(StatusCode::GONE, removed_text(id, kept)).because("not_found", Some(kept.state.as_str()))
+        Problem::new(StatusCode::GONE, removed_text(id, kept))
+            .because("not_found", Some(kept.state.as_str()))
     }))
 }

@@ -15,17 +15,29 @@ pub(crate) async fn handlers(call: Call) -> Result<Answer, Problem> {
         return Err(Problem::new(StatusCode::NOT_FOUND, none));
     }
     let handlers = call.api.status.handlers();
-    let snapshot =
-        handlers.ok_or_else(|| Problem::unavailable("the runner starts, and has no handlers yet"))?;
+    let snapshot = handlers
+        .ok_or_else(|| Problem::unavailable("the runner starts, and has no handlers yet"))?;
     let items: Vec<HandlerOut<'_>> = snapshot.files.iter().map(HandlerOut::from).collect();
-    Answer::json(StatusCode::OK, &List { items, cursor: None })
+    Answer::json(
+        StatusCode::OK,
+        &List {
+            items,
+            cursor: None,
+        },
+    )
 }
 
 pub(crate) async fn runners(call: Call) -> Result<Answer, Problem> {
     let seen = call.store()?.view.look().await?;
-    Answer::json(StatusCode::OK, &stats_out::runners(&seen.sessions, &seen.reports, seen.counts.now_ms))
+    Answer::json(
+        StatusCode::OK,
+        &stats_out::runners(&seen.sessions, &seen.reports, seen.counts.now_ms),
+    )
 }
 
 pub(crate) async fn metrics(call: Call) -> Result<Answer, Problem> {
-    Ok(Answer::text(CONTENT_TYPE, call.store()?.metrics.text().await))
+    Ok(Answer::text(
+        CONTENT_TYPE,
+        call.store()?.metrics.text().await,
+    ))
 }

@@ -78,7 +78,12 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
             }
         }
     };
-    Ok(Frame { title: "Batches", place: "/batches", ..Frame::default() }.around(&visit, &content))
+    Ok(Frame {
+        title: "Batches",
+        place: "/batches",
+        ..Frame::default()
+    }
+    .around(&visit, &content))
 }
 
 fn row(batch: &BatchSeen, now_ms: u64) -> Markup {
@@ -110,7 +115,9 @@ fn members(batch: &BatchSeen) -> u64 {
 
 /// The share of members that have ended. It is 100 only if none is open.
 fn percent(batch: &BatchSeen) -> u64 {
-    ((members(batch) - batch.open) * 100).checked_div(members(batch)).unwrap_or(100)
+    ((members(batch) - batch.open) * 100)
+        .checked_div(members(batch))
+        .unwrap_or(100)
 }
 
 fn bar(batch: &BatchSeen) -> Markup {
@@ -137,14 +144,22 @@ fn last_jobs(batch: &BatchSeen, most: usize) -> Markup {
 
 pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
     let (opened, caller) = (visit.store()?, visit.caller());
-    let name =
-        visit.query.text("name").ok_or_else(|| Problem::wrong("name: expected that of a batch, got none"))?;
+    let name = visit
+        .query
+        .text("name")
+        .ok_or_else(|| Problem::wrong("name: expected that of a batch, got none"))?;
     let now_ms = opened.view.look().await?.counts.now_ms;
     // The jobs of a forgotten batch link here too, and may still be found.
-    let mut batch = Reach::new(&*opened.store, caller.batches().as_ref()).look(name).await?;
-    let has_last_job = batch.as_ref().is_some_and(|batch| !batch.last_jobs.is_empty());
+    let mut batch = Reach::new(&*opened.store, caller.batches().as_ref())
+        .look(name)
+        .await?;
+    let has_last_job = batch
+        .as_ref()
+        .is_some_and(|batch| !batch.last_jobs.is_empty());
     batch.iter_mut().for_each(|batch| hide(batch, caller));
-    let reloads = batch.as_ref().is_some_and(|batch| batch.open > 0 || batch.state == BatchState::Open);
+    let reloads = batch
+        .as_ref()
+        .is_some_and(|batch| batch.open > 0 || batch.state == BatchState::Open);
     let chosen = visit.query.text("jobs").unwrap_or(match &batch {
         Some(batch) if batch.open > 0 => "open",
         Some(batch) if batch.dead > 0 => "dead",
@@ -190,7 +205,13 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
         }
     };
     let title = format!("Batch {name}");
-    Ok(Frame { title: &title, place: "/batches", reloads, ..Frame::default() }.around(&visit, &content))
+    Ok(Frame {
+        title: &title,
+        place: "/batches",
+        reloads,
+        ..Frame::default()
+    }
+    .around(&visit, &content))
 }
 
 fn progress(batch: &BatchSeen, has_last_job: bool) -> Markup {
@@ -219,13 +240,34 @@ fn progress(batch: &BatchSeen, has_last_job: bool) -> Markup {
 }
 
 /// The members and last jobs of batches with this name, as far as a search finds them.
-async fn jobs_of(visit: &Visit, name: &str, tab: &str, is_live: bool) -> Result<FoundJobs, Problem> {
-    let wrong = || Problem::wrong(format!("jobs: expected open, completed, dead or cancelled, got {tab:?}"));
-    let (.., states) = TABS.into_iter().find(|(known, ..)| *known == tab).ok_or_else(wrong)?;
-    let query = ListQuery { limit: PAGE, cursor: visit.query.parsed("cursor")?, ..ListQuery::default() };
+async fn jobs_of(
+    visit: &Visit,
+    name: &str,
+    tab: &str,
+    is_live: bool,
+) -> Result<FoundJobs, Problem> {
+    let wrong = || {
+        Problem::wrong(format!(
+            "jobs: expected open, completed, dead or cancelled, got {tab:?}"
+        ))
+    };
+    let (.., states) = TABS
+        .into_iter()
+        .find(|(known, ..)| *known == tab)
+        .ok_or_else(wrong)?;
+    let query = ListQuery {
+        limit: PAGE,
+        cursor: visit.query.parsed("cursor")?,
+        ..ListQuery::default()
+    };
     let query = query.in_states(states.split(',')).map_err(Problem::wrong)?;
     let within = if is_live { LIVE_SEARCH_FOR } else { SEARCH_FOR };
     let batch = Reach::new(&*visit.store()?.store, visit.caller().batches().as_ref()).stored(name);
-    let wanted = Wanted { batch: Some(batch), keeps_payloads: false, within, ..Wanted::default() };
+    let wanted = Wanted {
+        batch: Some(batch),
+        keeps_payloads: false,
+        within,
+        ..Wanted::default()
+    };
     found(&visit.dashboard.api, visit.caller(), query, &wanted).await
 }

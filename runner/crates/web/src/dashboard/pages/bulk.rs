@@ -15,18 +15,31 @@ use crate::dashboard::parts::text::{from_now, jobs, link, number};
 use crate::dashboard::visit::{Visit, lead_to};
 
 /// Starts an order, and leads to its progress on the page with this path and query.
-pub(super) fn start(visit: &Visit, order: Order, path: &str, query: &Query) -> Result<Answer, Problem> {
+pub(super) fn start(
+    visit: &Visit,
+    order: Order,
+    path: &str,
+    query: &Query,
+) -> Result<Answer, Problem> {
     let api = &visit.dashboard.api;
-    let confirmed = visit.field("count").and_then(|count| count.parse().ok()).unwrap_or_default();
-    let bulk = api.bulks.start(api, visit.caller().clone(), Order { confirmed, ..order })?;
+    let confirmed = visit
+        .field("count")
+        .and_then(|count| count.parse().ok())
+        .unwrap_or_default();
+    let bulk = api
+        .bulks
+        .start(api, visit.caller().clone(), Order { confirmed, ..order })?;
     Ok(lead_to(&address(&bulk, path, query)))
 }
 
 /// Stops the one that the form names.
 pub(super) fn stop(visit: &Visit, path: &str, query: &Query) -> Result<Answer, Problem> {
     let Some(bulk) = named(visit, visit.field("bulk")) else {
-        let elsewhere = "this change runs on a runner that this page can’t reach, or has ended: try again";
-        return visit.at_another_runner().ok_or_else(|| Problem::new(StatusCode::CONFLICT, elsewhere));
+        let elsewhere =
+            "this change runs on a runner that this page can’t reach, or has ended: try again";
+        return visit
+            .at_another_runner()
+            .ok_or_else(|| Problem::new(StatusCode::CONFLICT, elsewhere));
     };
     bulk.stop();
     Ok(lead_to(&address(&bulk, path, query)))
@@ -38,12 +51,21 @@ pub(super) fn elsewhere(visit: &Visit) -> Option<Answer> {
 }
 
 fn is_missing(visit: &Visit) -> bool {
-    visit.query.text("bulk").is_some_and(|id| named(visit, Some(id)).is_none())
+    visit
+        .query
+        .text("bulk")
+        .is_some_and(|id| named(visit, Some(id)).is_none())
 }
 
 fn named(visit: &Visit, id: Option<&str>) -> Option<Arc<Bulk>> {
     let id: u64 = id?.parse().ok()?;
-    visit.dashboard.api.bulks.seen_by(visit.caller()).into_iter().find(|bulk| bulk.id == id)
+    visit
+        .dashboard
+        .api
+        .bulks
+        .seen_by(visit.caller())
+        .into_iter()
+        .find(|bulk| bulk.id == id)
 }
 
 fn address(bulk: &Bulk, path: &str, query: &Query) -> String {
@@ -70,7 +92,11 @@ fn one(visit: &Visit, bulk: &Bulk, action: &str) -> Markup {
         Some(Ok(())) => "done".to_owned(),
     };
     let is_done = matches!(ended, Some(Ok(()))) && !bulk.was_stopped();
-    let left = if is_done { bulk.confirmed.saturating_sub(counts.done + counts.asked) } else { 0 };
+    let left = if is_done {
+        bulk.confirmed.saturating_sub(counts.done + counts.asked)
+    } else {
+        0
+    };
     html! {
         section.bulk id=(format!("bulk-{}", bulk.id)) {
             div.head {

@@ -45,10 +45,34 @@ struct Range {
     ticks: usize,
 }
 
-const HOUR: Range = Range { name: "1h", words: "Last hour", minutes: 60, bar: (1, "minute"), ticks: 6 };
-const CLOSE: Range = Range { name: "6h", words: "6 hours", minutes: 360, bar: (10, "10 minutes"), ticks: 6 };
-const DAY: Range = Range { name: "24h", words: "24 hours", minutes: 1_440, bar: (30, "half hour"), ticks: 6 };
-const WEEK: Range = Range { name: "7d", words: "7 days", minutes: 10_080, bar: (120, "2 hours"), ticks: 7 };
+const HOUR: Range = Range {
+    name: "1h",
+    words: "Last hour",
+    minutes: 60,
+    bar: (1, "minute"),
+    ticks: 6,
+};
+const CLOSE: Range = Range {
+    name: "6h",
+    words: "6 hours",
+    minutes: 360,
+    bar: (10, "10 minutes"),
+    ticks: 6,
+};
+const DAY: Range = Range {
+    name: "24h",
+    words: "24 hours",
+    minutes: 1_440,
+    bar: (30, "half hour"),
+    ticks: 6,
+};
+const WEEK: Range = Range {
+    name: "7d",
+    words: "7 days",
+    minutes: 10_080,
+    bar: (120, "2 hours"),
+    ticks: 7,
+};
 const RANGES: [&Range; 4] = [&HOUR, &CLOSE, &DAY, &WEEK];
 
 /// The last reading of the history, for all viewers. Its lock also lets one page at a time sum it.
@@ -71,57 +95,119 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let (verdict, seen) = opened.verdicts.read().await?;
     let hour = opened.view.last_hour().await?;
     let asked = Asked::new(&visit, hour.minute)?;
-    let mut only = visit.query.parsed::<Name>("kind")?.map(|kind| BTreeSet::from([kind.to_string()]));
+    let mut only = visit
+        .query
+        .parsed::<Name>("kind")?
+        .map(|kind| BTreeSet::from([kind.to_string()]));
     if let Some(queue) = visit.query.parsed::<Name>("queue")? {
         let queues = opened.store.counts_of(Counted::One(&queue)).await?.queues;
-        let kinds = queues.iter().flat_map(|queue| &queue.kinds).map(Name::to_string);
-        only = Some(kinds.filter(|kind| only.as_ref().is_none_or(|only| only.contains(kind))).collect());
+        let kinds = queues
+            .iter()
+            .flat_map(|queue| &queue.kinds)
+            .map(Name::to_string);
+        only = Some(
+            kinds
+                .filter(|kind| only.as_ref().is_none_or(|only| only.contains(kind)))
+                .collect(),
+        );
     }
     let mut reading = Arc::clone(&visit.dashboard.history.0).lock_owned().await;
     if asked.range.name != HOUR.name && reading.0.is_none_or(|until| until <= monotonic()) {
-        *reading = (Some(monotonic() + READ_EVERY), RunHistory::read(&*opened.store).await?);
+        *reading = (
+            Some(monotonic() + READ_EVERY),
+            RunHistory::read(&*opened.store).await?,
+        );
     }
     let window = asked.window;
     // A full week takes long enough to delay other requests of this thread.
-    let summing = tokio::task::spawn_blocking(move || Sums::new(window, &hour, &reading.1, only.as_ref()));
-    let sums = summing.await.map_err(|_| Problem::unavailable("cannot sum the counts of runs"))?;
-    Ok(Frame { title: "Charts", place: "/charts", ..Frame::default() }
-        .around(&visit, &asked.page(sums, &seen, &Marks::new(&verdict.events, window.from..window.until))))
+    let summing =
+        tokio::task::spawn_blocking(move || Sums::new(window, &hour, &reading.1, only.as_ref()));
+    let sums = summing
+        .await
+        .map_err(|_| Problem::unavailable("cannot sum the counts of runs"))?;
+    Ok(Frame {
+        title: "Charts",
+        place: "/charts",
+        ..Frame::default()
+    }
+    .around(
+        &visit,
+        &asked.page(
+            sums,
+            &seen,
+            &Marks::new(&verdict.events, window.from..window.until),
+        ),
+    ))
 }
 
 impl<'a> Asked<'a> {
     fn new(visit: &'a Visit, now: u64) -> Result<Self, Problem> {
         let name = visit.query.text("range").unwrap_or(DAY.name);
         let range = RANGES.into_iter().find(|range| range.name == name);
-        let range = range
-            .ok_or_else(|| Problem::wrong(format!("range: expected 1h, 6h, 24h or 7d, got {name:?}")))?;
+        let range = range.ok_or_else(|| {
+            Problem::wrong(format!("range: expected 1h, 6h, 24h or 7d, got {name:?}"))
+        })?;
         let until = match visit.query.text("until") {
             None => u64::MAX,
             Some(_) if range.name == HOUR.name => {
-                return Err(Problem::wrong("until: only the last hour has counts by minute: use range=6h"));
+                return Err(Problem::wrong(
+                    "until: only the last hour has counts by minute: use range=6h",
+                ));
             }
-            Some(text) => {
-                instant_ms(text).map_err(|error| Problem::wrong(format!("until: {error}")))?.div_ceil(60_000)
-            }
+            Some(text) => instant_ms(text)
+                .map_err(|error| Problem::wrong(format!("until: {error}")))?
+                .div_ceil(60_000),
         };
-        let until = until.min(now + 1).max(range.minutes).next_multiple_of(range.bar.0);
-        let window = Window { from: until - range.minutes, until, bar: range.bar.0 };
+        let until = until
+            .min(now + 1)
+            .max(range.minutes)
+            .next_multiple_of(range.bar.0);
+        let window = Window {
+            from: until - range.minutes,
+            until,
+            bar: range.bar.0,
+        };
         let text = |name| visit.query.text(name).unwrap_or_default();
-        Ok(Self { kind: text("kind"), queue: text("queue"), range, window, now })
+        Ok(Self {
+            kind: text("kind"),
+            queue: text("queue"),
+            range,
+            window,
+            now,
+        })
     }
 
     /// The end of a window in an address. It is empty for a window that ends now, and so moves on with the time.
     fn until(&self, minute: u64) -> String {
-        if minute > self.now { String::new() } else { rfc3339(minute * 60_000).replace(".000", "") }
+        if minute > self.now {
+            String::new()
+        } else {
+            rfc3339(minute * 60_000).replace(".000", "")
+        }
     }
 
     fn link(&self, kind: &str, range: &Range, until: u64) -> String {
         let until = self.until(until);
-        link("/charts", &[("kind", kind), ("queue", self.queue), ("range", range.name), ("until", &until)])
+        link(
+            "/charts",
+            &[
+                ("kind", kind),
+                ("queue", self.queue),
+                ("range", range.name),
+                ("until", &until),
+            ],
+        )
     }
 
     fn page(&self, mut sums: Sums, seen: &Seen, marks: &Marks<'_>) -> Markup {
-        let (Window { from, until, bar: bar_minutes }, range) = (self.window, self.range);
+        let (
+            Window {
+                from,
+                until,
+                bar: bar_minutes,
+            },
+            range,
+        ) = (self.window, self.range);
         let has_closer = bar_minutes > CLOSE.bar.0;
         for bar in sums.bars.iter_mut().filter(|_| has_closer) {
             let middle = bar.counts.minute + bar_minutes / 2;
@@ -179,7 +265,12 @@ impl<'a> Asked<'a> {
                 }
             }
         };
-        let queues = seen.counts.queues.iter().take(QUEUES_MAX).map(|counts| counts.queue.to_string());
+        let queues = seen
+            .counts
+            .queues
+            .iter()
+            .take(QUEUES_MAX)
+            .map(|counts| counts.queue.to_string());
         html! {
             form.filters action=(link("/charts", &[])) {
                 (choice("kind", "Kind", self.kind, kinds.clone()))
@@ -192,9 +283,16 @@ impl<'a> Asked<'a> {
     }
 
     fn about_queue(&self, sums: &Sums, seen: &Seen) -> Markup {
-        let others = seen.counts.queues.iter().filter(|counts| counts.queue.as_str() != self.queue);
-        let sharing =
-            others.filter(|it| it.kinds.iter().any(|kind| sums.by_kind.contains_key(kind.as_str())));
+        let others = seen
+            .counts
+            .queues
+            .iter()
+            .filter(|counts| counts.queue.as_str() != self.queue);
+        let sharing = others.filter(|it| {
+            it.kinds
+                .iter()
+                .any(|kind| sums.by_kind.contains_key(kind.as_str()))
+        });
         let names: Vec<&str> = sharing.map(|counts| counts.queue.as_str()).collect();
         html! {
             p #about-queue {
@@ -209,7 +307,12 @@ impl<'a> Asked<'a> {
     }
 
     fn table(&self, sums: &Sums) -> Markup {
-        const TIMES: [&str; 4] = ["Median duration", "p99 duration", "Median start delay", "p99 start delay"];
+        const TIMES: [&str; 4] = [
+            "Median duration",
+            "p99 duration",
+            "Median start delay",
+            "p99 start delay",
+        ];
         let mut rows: Vec<_> = sums.by_kind.iter().collect();
         rows.sort_by_key(|(kind, counts)| (*kind == OTHERS, Reverse(counts.runs())));
         html! {

@@ -62,7 +62,10 @@ struct Groups {
 pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
     if !visit.caller().payloads {
         // Texts of errors may quote payloads.
-        return Ok(lead_to(&link("/jobs", &visit.query.with(&[("state", "dead"), ("bulk", "")]).pairs())));
+        return Ok(lead_to(&link(
+            "/jobs",
+            &visit.query.with(&[("state", "dead"), ("bulk", "")]).pairs(),
+        )));
     }
     if let Some(elsewhere) = bulk::elsewhere(&visit) {
         return Ok(elsewhere);
@@ -75,11 +78,20 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
     let opened = visit.store()?;
     let seen = opened.view.look().await?;
     visit.badges.dead = dead_letters(&seen.counts, visit.caller());
-    let (names, now_ms) = (Names::new(visit.caller(), &seen.counts, &visit.query), seen.counts.now_ms);
-    let groups = if names.can_list() { look(&visit, &opened).await? } else { Groups::default() };
+    let (names, now_ms) = (
+        Names::new(visit.caller(), &seen.counts, &visit.query),
+        seen.counts.now_ms,
+    );
+    let groups = if names.can_list() {
+        look(&visit, &opened).await?
+    } else {
+        Groups::default()
+    };
     let mut sorted: Vec<_> = groups.groups.iter().collect();
     sorted.sort_by(|((a_kind, a_error), (a, _)), ((b_kind, b_error), (b, _))| {
-        b.count.cmp(&a.count).then_with(|| (a_kind, a_error).cmp(&(b_kind, b_error)))
+        b.count
+            .cmp(&a.count)
+            .then_with(|| (a_kind, a_error).cmp(&(b_kind, b_error)))
     });
     let more = sorted.len().saturating_sub(GROUPS_SHOWN);
     let filter = visit.query.text("queue").or(visit.query.text("kind"));
@@ -123,7 +135,12 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
             }
         }
     };
-    let frame = Frame { title: "Dead letters", place: "/dead", reloads: is_under_way, ..Frame::default() };
+    let frame = Frame {
+        title: "Dead letters",
+        place: "/dead",
+        reloads: is_under_way,
+        ..Frame::default()
+    };
     Ok(frame.around(&visit, &content))
 }
 
@@ -136,10 +153,17 @@ fn here(visit: &Visit) -> String {
 async fn look(visit: &Visit, opened: &OpenedStore) -> Result<Groups, Problem> {
     let filter = query(visit, |name| visit.query.text(name))?;
     let _turn = visit.dashboard.api.pages.acquire().await;
-    let mut groups = Groups { until_ms: cutoff_ms(&*opened.store).await?, ..Groups::default() };
+    let mut groups = Groups {
+        until_ms: cutoff_ms(&*opened.store).await?,
+        ..Groups::default()
+    };
     let began = monotonic();
     for queue in visit.caller().queues_for(filter.queue.as_ref()) {
-        let mut query = ListQuery { queue, limit: STEP, ..filter.clone() };
+        let mut query = ListQuery {
+            queue,
+            limit: STEP,
+            ..filter.clone()
+        };
         loop {
             let page = opened.store.list(&query).await?;
             let held = related::held_by(&*opened.store, &page.items).await;
@@ -174,12 +198,25 @@ impl Groups {
     fn add(&mut self, view: &JobView, held: Option<&KeySeen>) {
         let (key, at_ms) = ((view.job.kind.clone(), error_group(view)), ended_ms(view));
         let example = || {
-            let message = view.error.as_ref().map_or(OTHER.to_owned(), |error| headline(&error.message));
-            let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
-            Example { job, message: message.chars().take(ERROR_SHOWN).collect(), held: Vec::new() }
+            let message = view
+                .error
+                .as_ref()
+                .map_or(OTHER.to_owned(), |error| headline(&error.message));
+            let job = JobRef {
+                queue: view.job.queue.clone(),
+                id: view.job.id.clone(),
+            };
+            Example {
+                job,
+                message: message.chars().take(ERROR_SHOWN).collect(),
+                held: Vec::new(),
+            }
         };
         if self.groups.len() < GROUPS_MAX || self.groups.contains_key(&key) {
-            let (group, example) = self.groups.entry(key).or_insert_with(|| (Group::from(at_ms), example()));
+            let (group, example) = self
+                .groups
+                .entry(key)
+                .or_insert_with(|| (Group::from(at_ms), example()));
             group.add(at_ms);
             example.held.extend(held.cloned());
         }
@@ -187,14 +224,29 @@ impl Groups {
 }
 
 /// The dead letters that the parameters or the fields of a form select.
-fn query<'a>(visit: &Visit, text: impl Fn(&'static str) -> Option<&'a str>) -> Result<ListQuery, Problem> {
+fn query<'a>(
+    visit: &Visit,
+    text: impl Fn(&'static str) -> Option<&'a str>,
+) -> Result<ListQuery, Problem> {
     let name = |name: &'static str| {
-        let given = text(name).filter(|text| !text.is_empty()).map(str::parse::<Name>);
-        given.transpose().map_err(|error| Problem::wrong(format!("{name}: {error}")))
+        let given = text(name)
+            .filter(|text| !text.is_empty())
+            .map(str::parse::<Name>);
+        given
+            .transpose()
+            .map_err(|error| Problem::wrong(format!("{name}: {error}")))
     };
     let (queue, kind) = (name("queue")?, name("kind")?);
-    queue.as_ref().map_or(Ok(()), |queue| visit.caller().check_queue(queue))?;
-    Ok(ListQuery { queue, kind, states: vec![State::Dead], limit: STEP, ..ListQuery::default() })
+    queue
+        .as_ref()
+        .map_or(Ok(()), |queue| visit.caller().check_queue(queue))?;
+    Ok(ListQuery {
+        queue,
+        kind,
+        states: vec![State::Dead],
+        limit: STEP,
+        ..ListQuery::default()
+    })
 }
 
 fn row(
@@ -212,10 +264,21 @@ fn row(
         (_, true) => format!("all {count}"),
         (_, false) => "all".to_owned(),
     };
-    let listed =
-        link("/jobs", &[("state", "dead"), ("kind", kind.as_str()), ("queue", queue), ("group", error)]);
+    let listed = link(
+        "/jobs",
+        &[
+            ("state", "dead"),
+            ("kind", kind.as_str()),
+            ("queue", queue),
+            ("group", error),
+        ],
+    );
     let (reason, pattern) = error.split_once(": ").unwrap_or(("", error));
-    let holds = if example.held.len() == 1 { "A dead letter holds " } else { "Dead letters hold " };
+    let holds = if example.held.len() == 1 {
+        "A dead letter holds "
+    } else {
+        "Dead letters hold "
+    };
     html! {
         tr id=(format!("group-{kind}-{error}")) {
             td.n.big { a href=(listed) { (count) } }
@@ -265,22 +328,46 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     };
     let query = query(&visit, |name| visit.field(name))?;
     let group = visit.field("group").filter(|group| !group.is_empty());
-    let group = group.ok_or_else(|| Problem::wrong("expected the error of the dead letters"))?.to_owned();
+    let group = group
+        .ok_or_else(|| Problem::wrong("expected the error of the dead letters"))?
+        .to_owned();
     let kind = query.kind.as_ref().map_or("all kinds", Name::as_str);
-    let queue = query.queue.as_ref().map(|queue| format!(" in {queue}")).unwrap_or_default();
-    let error = group.split_once(": ").map_or(group.clone(), |(reason, message)| failure(reason, message));
+    let queue = query
+        .queue
+        .as_ref()
+        .map(|queue| format!(" in {queue}"))
+        .unwrap_or_default();
+    let error = group
+        .split_once(": ")
+        .map_or(group.clone(), |(reason, message)| failure(reason, message));
     let which = action.of(&format!("dead letters of {kind}{queue} with “{error}”"));
     let time = |name| visit.field(name).and_then(|text| text.parse::<u64>().ok());
     let (Some(until_ms), Some(last_ms)) = (time("until"), time("last")) else {
-        return Err(Problem::new(StatusCode::CONFLICT, "this page is too old: load it again"));
+        return Err(Problem::new(
+            StatusCode::CONFLICT,
+            "this page is too old: load it again",
+        ));
     };
     // The store checks `until_ms` as it changes a job. `last_ms` also spares a job that the page missed although the store
     // has an earlier time for it: its write was under way, or the clock of its shard is behind.
     let was_there = Box::new(move |view: &JobView| ended_ms(view) <= last_ms);
-    let filter = Filter { query, wanted: Wanted { group: Some(group), ..Wanted::default() } };
+    let filter = Filter {
+        query,
+        wanted: Wanted {
+            group: Some(group),
+            ..Wanted::default()
+        },
+    };
     bulk::start(
         &visit,
-        Order { change: to(until_ms), which, filter, until_ms, confirmed: 0, was_there },
+        Order {
+            change: to(until_ms),
+            which,
+            filter,
+            until_ms,
+            confirmed: 0,
+            was_there,
+        },
         "/dead",
         &visit.query,
     )

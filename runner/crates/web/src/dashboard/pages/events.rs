@@ -43,14 +43,21 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             }
         }
     };
-    Ok(Frame { title: "Events", place: "/events", ..Frame::default() }.around(&visit, &content))
+    Ok(Frame {
+        title: "Events",
+        place: "/events",
+        ..Frame::default()
+    }
+    .around(&visit, &content))
 }
 
 /// Acknowledges an event.
 pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     visit.check_unbound()?;
     let opened = visit.store()?;
-    let id = visit.field("event").ok_or_else(|| Problem::wrong("expected the id of an event"))?;
+    let id = visit
+        .field("event")
+        .ok_or_else(|| Problem::wrong("expected the id of an event"))?;
     let event = events::acknowledge(&*opened.store, id, &visit.caller().operator()).await?;
     opened.view.forget().await;
     Ok(lead_to(&link("/events", &[("sort", event.sort.as_str())])))
@@ -62,7 +69,10 @@ fn words(sort: Sort) -> String {
 
 fn alerts(verdict: &Verdict, seen: &Seen) -> Markup {
     let now_ms = seen.counts.now_ms;
-    let trouble = verdict.problems.iter().find(|problem| problem.is_trouble(Trouble::AlertWebhook));
+    let trouble = verdict
+        .problems
+        .iter()
+        .find(|problem| problem.is_trouble(Trouble::AlertWebhook));
     let open = open_alerts(verdict);
     html! {
         section #alerts {

@@ -54,8 +54,12 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let (idle, served) = (idle(&live, &canaries), by_release(&live));
     // Without a readable list, the rest of the page is still of use.
     let listing = list::all(store).await.ok();
-    let releases = listing.as_ref().map_or(&[][..], |listing| &listing.releases);
-    let notes: Vec<&HandlerStatus> = files(own.as_deref()).filter(|file| !file.notes.is_empty()).collect();
+    let releases = listing
+        .as_ref()
+        .map_or(&[][..], |listing| &listing.releases);
+    let notes: Vec<&HandlerStatus> = files(own.as_deref())
+        .filter(|file| !file.notes.is_empty())
+        .collect();
     let content = html! {
         h1 { "Handlers" }
         @if let Some(canary) = canaries.iter().find(|canary| visit.query.text("decided") == Some(canary.kind.as_str())) {
@@ -104,14 +108,20 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             }
         }
     };
-    Ok(Frame { title: "Handlers", place: "/handlers", ..Frame::default() }.around(&visit, &content))
+    Ok(Frame {
+        title: "Handlers",
+        place: "/handlers",
+        ..Frame::default()
+    }
+    .around(&visit, &content))
 }
 
 fn not_loaded(seen: &Seen, live: &[LiveRunner], own: Option<&Snapshot>) -> Markup {
     let broken = broken_modules(seen);
     let serves = |runner: &str, kind: &str| {
-        live.iter()
-            .any(|it| it.info.name == runner && it.info.kinds.iter().any(|served| served.as_str() == kind))
+        live.iter().any(|it| {
+            it.info.name == runner && it.info.kinds.iter().any(|served| served.as_str() == kind)
+        })
     };
     html! {
         @if !broken.is_empty() {
@@ -178,9 +188,15 @@ fn serving(
 
 /// The candidates of live runners that no canary is about, by module.
 fn idle(live: &[LiveRunner], canaries: &[CanaryOut]) -> BTreeSet<(String, String)> {
-    let trials = live.iter().flat_map(|runner| &runner.report).flat_map(|report| &report.trials);
+    let trials = live
+        .iter()
+        .flat_map(|runner| &runner.report)
+        .flat_map(|report| &report.trials);
     let is_idle = |trial: &&Trial| !canaries.iter().any(|canary| canary.is_about(trial));
-    trials.filter(is_idle).map(|trial| (trial.module.clone(), trial.versions.candidate_name())).collect()
+    trials
+        .filter(is_idle)
+        .map(|trial| (trial.module.clone(), trial.versions.candidate_name()))
+        .collect()
 }
 
 fn files(own: Option<&Snapshot>) -> impl Iterator<Item = &HandlerStatus> {
@@ -189,14 +205,21 @@ fn files(own: Option<&Snapshot>) -> impl Iterator<Item = &HandlerStatus> {
 
 /// The whole error of a module of this runner: heartbeats have its first line.
 fn full_error<'a>(own: Option<&'a Snapshot>, kind: &str) -> Option<&'a String> {
-    files(own).find(|file| file.kind == kind && file.error.is_some())?.error.as_ref()
+    files(own)
+        .find(|file| file.kind == kind && file.error.is_some())?
+        .error
+        .as_ref()
 }
 
 /// What ran of each kind, by version.
 fn runs(hour: &LastHour) -> BTreeMap<&str, Runs<'_>> {
     let mut runs: BTreeMap<&str, Runs<'_>> = BTreeMap::new();
     for counts in hour.counts.iter().filter(|counts| counts.runs() > 0) {
-        let (all, failed) = runs.entry(&counts.kind).or_default().entry(&counts.handler).or_default();
+        let (all, failed) = runs
+            .entry(&counts.kind)
+            .or_default()
+            .entry(&counts.handler)
+            .or_default();
         *all += KindMinute::runs(counts);
         *failed += counts.failed();
     }
@@ -207,7 +230,10 @@ fn runs(hour: &LastHour) -> BTreeMap<&str, Runs<'_>> {
 fn by_release(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
     let mut releases: BTreeMap<u64, Vec<&String>> = BTreeMap::new();
     for LiveRunner { info, report, .. } in live {
-        if let Some(number) = report.as_ref().and_then(|report| report.release.as_ref()?.serves) {
+        if let Some(number) = report
+            .as_ref()
+            .and_then(|report| report.release.as_ref()?.serves)
+        {
             releases.entry(number).or_default().push(&info.name);
         }
     }
@@ -215,7 +241,11 @@ fn by_release(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
 }
 
 fn some_or_all(runners: &[&String], live: usize) -> String {
-    if live > 1 && runners.len() == live { format!("all {live} runners") } else { some(runners) }
+    if live > 1 && runners.len() == live {
+        format!("all {live} runners")
+    } else {
+        some(runners)
+    }
 }
 
 fn row(
@@ -230,7 +260,9 @@ fn row(
     runners.sort();
     let own = file.and_then(|file| Some((file.version.as_ref()?.full_name(), file.since_ms)));
     let is_pinned = |version: &str| {
-        let mut all = live.iter().filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
+        let mut all = live
+            .iter()
+            .filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
         all.any(|serving| serving.version == version && serving.source == Source::Pin)
     };
     html! {

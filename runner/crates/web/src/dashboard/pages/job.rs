@@ -56,12 +56,19 @@ async fn page(visit: &Visit, said: Option<&str>, wrong: Option<Wrong>) -> Result
     hide(&mut view, visit.caller());
     let (mut waits, now_ms) = what_waits(&*opened.store, &view).await?;
     hide_runners(&mut waits, visit.caller());
-    let logs = if visit.caller().payloads { opened.store.marked_logs(&place).await? } else { Vec::new() };
+    let logs = if visit.caller().payloads {
+        opened.store.marked_logs(&place).await?
+    } else {
+        Vec::new()
+    };
     let is_over = view.state.is_finished();
     let seen = opened.view.look().await?;
     let is_lost = view.state == State::Running
         && !seen.sessions.iter().any(|session| {
-            let own = session.info.as_ref().is_some_and(|info| Some(&info.name) == runner.as_ref());
+            let own = session
+                .info
+                .as_ref()
+                .is_some_and(|info| Some(&info.name) == runner.as_ref());
             own && is_live(session, seen.counts.now_ms)
         });
     let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
@@ -117,15 +124,25 @@ async fn page(visit: &Visit, said: Option<&str>, wrong: Option<Wrong>) -> Result
     };
     let title = format!("{} {}", view.job.kind, place.id);
     let reloads = !is_over && !fields.is_wrong();
-    Ok(fields
-        .answer(Frame { title: &title, place: "/jobs", reloads, ..Frame::default() }.around(visit, &content)))
+    Ok(fields.answer(
+        Frame {
+            title: &title,
+            place: "/jobs",
+            reloads,
+            ..Frame::default()
+        }
+        .around(visit, &content),
+    ))
 }
 
 /// What follows the state of a job.
 fn standing(view: &JobView, now_ms: u64) -> Markup {
     if let Some(ended_us) = finished_us(view) {
-        let attempts =
-            if view.attempt == 1 { "1 attempt".to_owned() } else { format!("{} attempts", view.attempt) };
+        let attempts = if view.attempt == 1 {
+            "1 attempt".to_owned()
+        } else {
+            format!("{} attempts", view.attempt)
+        };
         return html! {
             @if view.state == State::Completed {
                 @if let Some(us) = ran_for(view) { "in " (duration_us(us)) ", " }
@@ -154,7 +171,8 @@ fn buttons(visit: &Visit, place: &JobRef, view: &JobView) -> Markup {
     };
     let waits = matches!(view.state, State::Scheduled | State::Ready);
     // The payload of a batch's last job is the numbers of the batch.
-    let is_fixed = view.state == State::Running || matches!(view.job.key(), Some(Key::AfterBatch(_)));
+    let is_fixed =
+        view.state == State::Running || matches!(view.job.key(), Some(Key::AfterBatch(_)));
     let payload = plain_text(&view.job.payload).filter(|text| !is_fixed && can_be_edited(text));
     html! {
         form.row method="post" action=(job_link("/job", place)) {
@@ -266,8 +284,9 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     hide(&mut shown, visit.caller());
     if !visit.has_seen(&Mark::of_job(&shown)) {
         let (id, state) = (&place.id, view.state_word());
-        let detail =
-            format!("{id} has changed since this page was loaded, and is {state} now: nothing was done");
+        let detail = format!(
+            "{id} has changed since this page was loaded, and is {state} now: nothing was done"
+        );
         return Err(Problem::new(http::StatusCode::CONFLICT, detail));
     }
     let change = match visit.field("action").unwrap_or_default() {
@@ -279,7 +298,8 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
             if view.state != State::Ready {
                 reschedule(&visit, &place, Due::NOW).await?;
             }
-            let but = advice(&steps_of(&*opened.store, &view).await?).map(|text| format!(", but {text}"));
+            let but =
+                advice(&steps_of(&*opened.store, &view).await?).map(|text| format!(", but {text}"));
             let said = format!("The job is due now{}.", but.unwrap_or_default());
             return page(&visit, Some(&said), None).await;
         }
@@ -293,16 +313,28 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
             return Ok(lead_to(&job_link("/job", &place)));
         }
         action @ ("save" | "edit") => {
-            let text =
-                visit.field("payload").ok_or_else(|| Problem::wrong("expected a payload, got none"))?;
+            let text = visit
+                .field("payload")
+                .ok_or_else(|| Problem::wrong("expected a payload, got none"))?;
             let payload = Some(typed(text, &view.job.payload).into());
-            let edit = Amendment { payload, meta: Vec::new(), requeue: action == "edit" };
+            let edit = Amendment {
+                payload,
+                meta: Vec::new(),
+                requeue: action == "edit",
+            };
             edit_as(visit.caller(), &*opened.store, &place, edit, None).await?;
             return Ok(lead_to(&job_link("/job", &place)));
         }
         other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
     };
-    let answer = change_as(visit.caller(), &*opened.store, change, &place.id, Some(&place.queue)).await?;
+    let answer = change_as(
+        visit.caller(),
+        &*opened.store,
+        change,
+        &place.id,
+        Some(&place.queue),
+    )
+    .await?;
     if change == Change::Delete {
         return Ok(note(&visit, "The job is deleted", &answer.message));
     }
@@ -317,15 +349,22 @@ async fn reschedule(visit: &Visit, place: &JobRef, due: Due) -> Result<(), Probl
 
 /// Whether a text is not too long, and a browser returns it as it is: all line ends are LF, or all are CR LF.
 fn can_be_edited(text: &str) -> bool {
-    let (cr, lf, both) =
-        (text.matches('\r').count(), text.matches('\n').count(), text.matches("\r\n").count());
+    let (cr, lf, both) = (
+        text.matches('\r').count(),
+        text.matches('\n').count(),
+        text.matches("\r\n").count(),
+    );
     text.len() <= EDITED_MAX && cr == both && (cr == 0 || lf == both)
 }
 
 /// The payload that was typed. Browsers send each line end as CR LF: that is undone if the stored payload has none.
 fn typed(text: &str, stored: &[u8]) -> String {
     let had = stored.windows(2).any(|pair| pair == b"\r\n");
-    if had { text.to_owned() } else { text.replace("\r\n", "\n") }
+    if had {
+        text.to_owned()
+    } else {
+        text.replace("\r\n", "\n")
+    }
 }
 
 pub(crate) async fn payload(visit: Visit) -> Result<Answer, Problem> {
@@ -337,14 +376,20 @@ pub(crate) async fn result(visit: Visit) -> Result<Answer, Problem> {
 }
 
 /// The bytes as a download, or as a picture if they are one.
-async fn bytes(visit: &Visit, what: &str, of: impl Fn(&JobView) -> Option<Bytes>) -> Result<Answer, Problem> {
+async fn bytes(
+    visit: &Visit,
+    what: &str,
+    of: impl Fn(&JobView) -> Option<Bytes>,
+) -> Result<Answer, Problem> {
     if !visit.caller().payloads {
-        return Err(Problem::forbidden("this token may not see payloads, results and logs"));
+        return Err(Problem::forbidden(
+            "this token may not see payloads, results and logs",
+        ));
     }
     let (_, mut view) = look(visit, &*visit.store()?).await?;
     hide(&mut view, visit.caller());
-    let bytes =
-        of(&view).ok_or_else(|| Problem::new(http::StatusCode::NOT_FOUND, "the job has no result"))?;
+    let bytes = of(&view)
+        .ok_or_else(|| Problem::new(http::StatusCode::NOT_FOUND, "the job has no result"))?;
     let picture = content::picture(&bytes).filter(|_| visit.query.text("view") == Some("picture"));
     let mut answer = Answer::text(picture.unwrap_or("application/octet-stream"), String::new());
     answer.body = bytes.to_vec();
@@ -352,7 +397,9 @@ async fn bytes(visit: &Visit, what: &str, of: impl Fn(&JobView) -> Option<Bytes>
         // A name of our own: ids hold any text.
         let name = format!("attachment; filename=\"{}-{what}.bin\"", view.job.kind);
         let header: HeaderName = CONTENT_DISPOSITION;
-        answer.headers.extend(HeaderValue::from_str(&name).ok().map(|name| (header, name)));
+        answer
+            .headers
+            .extend(HeaderValue::from_str(&name).ok().map(|name| (header, name)));
     }
     Ok(answer)
 }
@@ -366,6 +413,9 @@ mod tests {
         assert_eq!(typed("a\r\nb", b"a\nb\n"), "a\nb");
         assert_eq!(typed("a\r\nb", b"a\r\n"), "a\r\nb");
         let texts = ["", "a\nb\n", "a\r\nb\r\n", "a\r\nb\n", "a\rb", "a\rb\r\n"];
-        assert_eq!(texts.map(can_be_edited), [true, true, true, false, false, false]);
+        assert_eq!(
+            texts.map(can_be_edited),
+            [true, true, true, false, false, false]
+        );
     }
 }

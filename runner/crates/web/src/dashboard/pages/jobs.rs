@@ -39,16 +39,29 @@ pub(crate) const QUERY: &[&str] = &[
     "all",
     "bulk",
 ];
-pub(crate) const RETRIES: &[&str] =
-    &["kind", "queue", "since", "error", "runner", "failed_on", "q", "cursor", "all", "bulk"];
+pub(crate) const RETRIES: &[&str] = &[
+    "kind",
+    "queue",
+    "since",
+    "error",
+    "runner",
+    "failed_on",
+    "q",
+    "cursor",
+    "all",
+    "bulk",
+];
 
 /// Jobs on a page.
 const PAGE: usize = 100;
 pub(super) const FINISHED: &str = "completed,cancelled,dead";
 /// The sections of the first page of all jobs, with their states and sizes. They are read in the order in which a job moves,
 /// so that none is missed.
-const OF_ALL: &[(&str, &str, usize)] =
-    &[("Waiting", "scheduled,ready,blocked", 40), ("Running", "running", 20), ("Finished", FINISHED, 40)];
+const OF_ALL: &[(&str, &str, usize)] = &[
+    ("Waiting", "scheduled,ready,blocked", 40),
+    ("Running", "running", 20),
+    ("Finished", FINISHED, 40),
+];
 
 /// The word for the state of a job.
 pub(crate) fn state_of(view: &JobView) -> Markup {
@@ -60,7 +73,11 @@ pub(crate) fn state_of(view: &JobView) -> Markup {
 
 /// The word for a state, as pages show it.
 pub(crate) fn state(state: State) -> Markup {
-    let word = if state == State::Dead { "dead letter" } else { state.as_str() };
+    let word = if state == State::Dead {
+        "dead letter"
+    } else {
+        state.as_str()
+    };
     html! { span.state.(state.as_str()) { (word) } }
 }
 
@@ -135,7 +152,10 @@ impl List {
     }
 
     async fn show(self) -> Result<Answer, Problem> {
-        match (self.visit.query.parsed("all")?, bulk::elsewhere(&self.visit)) {
+        match (
+            self.visit.query.parsed("all")?,
+            bulk::elsewhere(&self.visit),
+        ) {
             (Some(action), _) => all::ask(&self, action).await,
             (None, Some(elsewhere)) => Ok(elsewhere),
             (None, None) => self.page("").await,
@@ -143,12 +163,17 @@ impl List {
     }
 
     async fn act(self) -> Result<Answer, Problem> {
-        let action = match (self.visit.query.parsed("all")?, self.visit.field("action").unwrap_or("none")) {
+        let action = match (
+            self.visit.query.parsed("all")?,
+            self.visit.field("action").unwrap_or("none"),
+        ) {
             (Some(action), _) => return all::start(&self, action).await,
             // The first button of the form: Enter in a check box presses it.
             (None, "none") => return self.page("").await,
             (None, "stop") => return bulk::stop(&self.visit, self.path, &self.given),
-            (None, action) => action.parse().map_err(|error| Problem::wrong(format!("action: {error}")))?,
+            (None, action) => action
+                .parse()
+                .map_err(|error| Problem::wrong(format!("action: {error}")))?,
         };
         let said = selected::change(&self.visit, action).await?;
         self.visit.store()?.view.forget().await;
@@ -159,17 +184,34 @@ impl List {
         let (visit, opened) = (&self.visit, self.visit.store()?);
         let seen = opened.view.look().await?;
         let names = names::Names::new(visit.caller(), &seen.counts, &self.given);
-        let filter = if names.can_list() { Some(self.filter(&[]).await?) } else { None };
-        let sections = if filter.is_some() { self.sections().await? } else { Vec::new() };
+        let filter = if names.can_list() {
+            Some(self.filter(&[]).await?)
+        } else {
+            None
+        };
+        let sections = if filter.is_some() {
+            self.sections().await?
+        } else {
+            Vec::new()
+        };
         let now_ms = opened.store.counts_of(Counted::None).await?.now_ms;
-        let is_empty =
-            sections.iter().all(|section| section.found.items.is_empty() && section.found.cursor.is_none());
+        let is_empty = sections
+            .iter()
+            .all(|section| section.found.items.is_empty() && section.found.cursor.is_none());
         let mut bulks = visit.dashboard.api.bulks.seen_by(visit.caller());
-        bulks.retain(|bulk| bulk.ended().is_none() || visit.query.text("bulk") == Some(&bulk.id.to_string()));
+        bulks.retain(|bulk| {
+            bulk.ended().is_none() || visit.query.text("bulk") == Some(&bulk.id.to_string())
+        });
         // A search for a text or a runner reads every job: it is repeated only for a change that is under way.
-        let is_search = ["q", "runner", "failed_on"].iter().any(|name| !self.value(name).is_empty());
+        let is_search = ["q", "runner", "failed_on"]
+            .iter()
+            .any(|name| !self.value(name).is_empty());
         let reloads = !is_search || bulks.iter().any(|bulk| bulk.ended().is_none());
-        let title = if self.is_of_retries() { "Retries" } else { "Jobs" };
+        let title = if self.is_of_retries() {
+            "Retries"
+        } else {
+            "Jobs"
+        };
         let here = self.link(&[("cursor", visit.query.text("cursor").unwrap_or_default())]);
         let content = html! {
             div.head.of-list {
@@ -201,7 +243,13 @@ impl List {
                 }
             }
         };
-        Ok(Frame { title, place: self.path, reloads, ..Frame::default() }.around(visit, &content))
+        Ok(Frame {
+            title,
+            place: self.path,
+            reloads,
+            ..Frame::default()
+        }
+        .around(visit, &content))
     }
 
     fn none(&self) -> Markup {
@@ -224,12 +272,20 @@ impl List {
         let (visit, text) = (&self.visit, self.value("q"));
         let cursor = visit.query.text("cursor").unwrap_or_default();
         let is_first = cursor.is_empty() && !self.is_of_retries();
-        let with_id = if is_first { self.with_id(text).await? } else { Vec::new() };
+        let with_id = if is_first {
+            self.with_id(text).await?
+        } else {
+            Vec::new()
+        };
         let parts = match (is_first && self.value("state").is_empty(), text.is_empty()) {
             (true, true) => OF_ALL,
             // Both ends of the list: a search may stop before the finished jobs.
             (true, false) => &[
-                ("Waiting or running", "scheduled,ready,blocked,running", PAGE),
+                (
+                    "Waiting or running",
+                    "scheduled,ready,blocked,running",
+                    PAGE,
+                ),
                 ("Finished", FINISHED, PAGE),
             ],
             (false, _) if with_id.is_empty() => &[("", "", PAGE)][..],
@@ -238,12 +294,26 @@ impl List {
         let mut sections = Vec::new();
         for &(title, states, limit) in parts {
             let changed = [("cursor", cursor), ("state", states)];
-            let Filter { query, wanted } =
-                self.filter(&changed[..if states.is_empty() { 1 } else { 2 }]).await?;
-            let wanted = Wanted { keeps_payloads: false, within: SEARCH_FOR / parts.len() as u32, ..wanted };
-            let found =
-                found(&visit.dashboard.api, visit.caller(), ListQuery { limit, ..query }, &wanted).await?;
-            sections.push(Section { title, states, found });
+            let Filter { query, wanted } = self
+                .filter(&changed[..if states.is_empty() { 1 } else { 2 }])
+                .await?;
+            let wanted = Wanted {
+                keeps_payloads: false,
+                within: SEARCH_FOR / parts.len() as u32,
+                ..wanted
+            };
+            let found = found(
+                &visit.dashboard.api,
+                visit.caller(),
+                ListQuery { limit, ..query },
+                &wanted,
+            )
+            .await?;
+            sections.push(Section {
+                title,
+                states,
+                found,
+            });
         }
         if parts == OF_ALL {
             // What runs and just ran comes first.
@@ -255,16 +325,31 @@ impl List {
             } else {
                 "With this id"
             };
-            let found = FoundJobs { items: with_id.into_iter().take(PAGE).collect(), ..FoundJobs::default() };
-            sections.insert(0, Section { title, states: "", found });
+            let found = FoundJobs {
+                items: with_id.into_iter().take(PAGE).collect(),
+                ..FoundJobs::default()
+            };
+            sections.insert(
+                0,
+                Section {
+                    title,
+                    states: "",
+                    found,
+                },
+            );
         }
         // A job that moves during the reads is found twice.
         let mut shown = HashSet::new();
         for section in &mut sections {
-            section.found.items.retain(|view| shown.insert((view.job.queue.clone(), view.job.id.clone())));
+            section
+                .found
+                .items
+                .retain(|view| shown.insert((view.job.queue.clone(), view.job.id.clone())));
         }
         if parts == OF_ALL {
-            sections.retain(|section| !section.found.items.is_empty() || section.found.cursor.is_some());
+            sections.retain(|section| {
+                !section.found.items.is_empty() || section.found.cursor.is_some()
+            });
         }
         Ok(sections)
     }
@@ -272,7 +357,9 @@ impl List {
     /// The jobs that have exactly this id: they are found however many others there are.
     async fn with_id(&self, text: &str) -> Result<Vec<JobView>, Problem> {
         let (queue, caller): (Option<Name>, _) = (self.given.parsed("queue")?, self.visit.caller());
-        let Ok(id) = JobId::new(text) else { return Ok(Vec::new()) };
+        let Ok(id) = JobId::new(text) else {
+            return Ok(Vec::new());
+        };
         let mut items = self.visit.store()?.store.find(queue.as_ref(), &id).await?;
         items.retain(|view| caller.reaches(&view.job.queue, &view.job.kind));
         items.iter_mut().for_each(|view| hide(view, caller));
@@ -286,7 +373,11 @@ impl List {
             return found.items.is_empty().then(|| html! { p.dim { "None." } });
         };
         let changed = [("cursor", cursor.as_str()), ("state", section.states)];
-        let next = self.link(if section.states.is_empty() { &changed[..1] } else { &changed });
+        let next = self.link(if section.states.is_empty() {
+            &changed[..1]
+        } else {
+            &changed
+        });
         Some(html! {
             p.row {
                 @if found.is_cut_short {

@@ -35,7 +35,11 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
     let (given, key) = (trimmed(&visit.query), key_of(&visit)?);
     let seen = opened.view.look().await?;
     let names = Names::new(visit.caller(), &seen.counts, &given);
-    let queue = given.text("queue").filter(|_| names.can_list()).map(|text| visit.queue(text)).transpose()?;
+    let queue = given
+        .text("queue")
+        .filter(|_| names.can_list())
+        .map(|text| visit.queue(text))
+        .transpose()?;
     let _turn = visit.dashboard.api.pages.acquire().await;
     let found = match key {
         _ if !names.can_list() => html! { p.dim { "No queue has this name." } },
@@ -53,14 +57,21 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
         (names.offers("/keys"))
         (found)
     };
-    Ok(Frame { title: "Keys", place: "/keys", ..Frame::default() }.around(&visit, &content))
+    Ok(Frame {
+        title: "Keys",
+        place: "/keys",
+        ..Frame::default()
+    }
+    .around(&visit, &content))
 }
 
 fn key_of(visit: &Visit) -> Result<Option<&str>, Problem> {
     match visit.query.text("key") {
-        Some(key) if key.len() > KEY_BYTES_MAX || key.contains(char::is_control) => Err(Problem::wrong(
-            format!("key: expected 1 to {KEY_BYTES_MAX} bytes without control characters"),
-        )),
+        Some(key) if key.len() > KEY_BYTES_MAX || key.contains(char::is_control) => {
+            Err(Problem::wrong(format!(
+                "key: expected 1 to {KEY_BYTES_MAX} bytes without control characters"
+            )))
+        }
         key => Ok(key),
     }
 }
@@ -68,7 +79,10 @@ fn key_of(visit: &Visit) -> Result<Option<&str>, Problem> {
 /// All tokens of a queue share its ordering keys. A limit key belongs to a kind.
 fn may_see(caller: &Caller, name: &KeyRef) -> bool {
     caller.check_queue(&name.queue).is_ok()
-        && name.kind.as_ref().is_none_or(|kind| caller.check_kind(kind).is_ok())
+        && name
+            .kind
+            .as_ref()
+            .is_none_or(|kind| caller.check_kind(kind).is_ok())
 }
 
 /// The keys of both sorts with this name.
@@ -79,12 +93,24 @@ async fn with_name(
     queue: Option<&Name>,
     key: &str,
 ) -> Result<Markup, Problem> {
-    let queues = counts.queues.iter().filter(|counts| queue.is_none_or(|queue| *queue == counts.queue));
+    let queues = counts
+        .queues
+        .iter()
+        .filter(|counts| queue.is_none_or(|queue| *queue == counts.queue));
     let names = queues.flat_map(|counts| {
-        let kinds = [None].into_iter().chain(counts.kinds.iter().cloned().map(Some));
-        kinds.map(|kind| KeyRef { queue: counts.queue.clone(), kind, key: key.to_owned() })
+        let kinds = [None]
+            .into_iter()
+            .chain(counts.kinds.iter().cloned().map(Some));
+        kinds.map(|kind| KeyRef {
+            queue: counts.queue.clone(),
+            kind,
+            key: key.to_owned(),
+        })
     });
-    let names: Vec<KeyRef> = names.filter(|name| may_see(caller, name)).take(PLACES_MAX).collect();
+    let names: Vec<KeyRef> = names
+        .filter(|name| may_see(caller, name))
+        .take(PLACES_MAX)
+        .collect();
     let keys = by_backlog(opened.store.keys(&names).await?);
     Ok(html! {
         @if keys.is_empty() { (unused(queue, key)) } @else { (table(caller, &keys, counts.now_ms)) }
@@ -103,17 +129,29 @@ async fn waiting(
         (Some(own), None) => own.iter().map(Some).collect(),
         _ => vec![queue],
     };
-    let (mut held, mut others, mut more_held, mut skipped_below) = (Vec::new(), Vec::new(), false, 1);
+    let (mut held, mut others, mut more_held, mut skipped_below) =
+        (Vec::new(), Vec::new(), false, 1);
     for queue in queues.iter().copied().take(QUEUES_MAX) {
         let found = opened.store.held_keys_of(queue).await?;
         // The held keys may have the longest backlogs too.
-        let longest = opened.store.longest_keys(queue, SHOWN + 1 + found.keys.len()).await?;
+        let longest = opened
+            .store
+            .longest_keys(queue, SHOWN + 1 + found.keys.len())
+            .await?;
         let is_other = |key: &KeySeen| found.keys.iter().all(|held| held.name != key.name);
         // The name of a key is data of its jobs.
         let is_own = |key: &KeySeen| caller.reaches(&key.name.queue, &key.first.kind);
-        others.extend(longest.keys.into_iter().filter(|key| is_other(key) && is_own(key)));
+        others.extend(
+            longest
+                .keys
+                .into_iter()
+                .filter(|key| is_other(key) && is_own(key)),
+        );
         held.extend(found.keys.into_iter().filter(is_own));
-        (more_held, skipped_below) = (more_held || found.is_part, skipped_below.max(longest.skipped_below));
+        (more_held, skipped_below) = (
+            more_held || found.is_part,
+            skipped_below.max(longest.skipped_below),
+        );
     }
     let (mut held, others) = (by_backlog(held), by_backlog(others));
     more_held |= held.len() > HELD_KEYS_MAX;
@@ -188,7 +226,8 @@ fn table(caller: &Caller, keys: &[KeySeen], now_ms: u64) -> Markup {
 
 /// For how long the oldest due job has been due.
 fn oldest(key: &KeySeen, now_ms: u64) -> Option<String> {
-    key.oldest_due_ms.map(|due_ms| span(Duration::from_millis(now_ms.saturating_sub(due_ms))))
+    key.oldest_due_ms
+        .map(|due_ms| span(Duration::from_millis(now_ms.saturating_sub(due_ms))))
 }
 
 fn waits_for(wait: KeyWait) -> &'static str {
@@ -209,7 +248,9 @@ fn advice(wait: KeyWait) -> &'static str {
         KeyWait::DeadLetter => {
             "is a dead letter, and holds the key. No other job of the key runs until you retry it, edit and retry it, or delete it."
         }
-        KeyWait::Running => "is running. The next job starts when it has ended. If it hangs, cancel it.",
+        KeyWait::Running => {
+            "is running. The next job starts when it has ended. If it hangs, cancel it."
+        }
         KeyWait::Limit => {
             "is running, and the key has reached its limit. To run more jobs at once, raise “concurrency” in [fleet.key] of the manifest."
         }
@@ -220,7 +261,9 @@ fn advice(wait: KeyWait) -> &'static str {
             "goes first, and waits for its next attempt. To go on sooner, run it now or cancel it."
         }
         KeyWait::DueTime => "goes first, and is not due yet.",
-        KeyWait::Runner => "goes first, and the key lets it start. If it doesn’t start, its page shows why.",
+        KeyWait::Runner => {
+            "goes first, and the key lets it start. If it doesn’t start, its page shows why."
+        }
     }
 }
 
@@ -249,8 +292,14 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
     let (opened, caller) = (visit.store()?, visit.caller());
     let queue = visit.queue(visit.query.text("queue").unwrap_or_default())?;
     let key = key_of(&visit)?.ok_or_else(|| Problem::wrong("key: expected its name, got none"))?;
-    let name = KeyRef { queue, kind: visit.query.parsed("kind")?, key: key.to_owned() };
-    name.kind.as_ref().map_or(Ok(()), |kind| caller.check_kind(kind))?;
+    let name = KeyRef {
+        queue,
+        kind: visit.query.parsed("kind")?,
+        key: key.to_owned(),
+    };
+    name.kind
+        .as_ref()
+        .map_or(Ok(()), |kind| caller.check_kind(kind))?;
     let now_ms = opened.view.look().await?.counts.now_ms;
     let _turn = visit.dashboard.api.pages.acquire().await;
     let seen = opened.store.keys(std::slice::from_ref(&name)).await?.pop();
@@ -259,7 +308,11 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
     views.truncate(SHOWN);
     views.retain(|view| caller.reaches(&view.job.queue, &view.job.kind));
     views.iter_mut().for_each(|view| hide(view, caller));
-    let sort = if name.kind.is_some() { "Limit key" } else { "Ordering key" };
+    let sort = if name.kind.is_some() {
+        "Limit key"
+    } else {
+        "Ordering key"
+    };
     let content = html! {
         div.job {
             div {
@@ -291,5 +344,10 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
         }
     };
     let title = format!("{sort} {key}");
-    Ok(Frame { title: &title, place: "/keys", ..Frame::default() }.around(&visit, &content))
+    Ok(Frame {
+        title: &title,
+        place: "/keys",
+        ..Frame::default()
+    }
+    .around(&visit, &content))
 }

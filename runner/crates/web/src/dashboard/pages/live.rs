@@ -48,13 +48,22 @@ pub(crate) async fn stream(
         let many = "too many pages are live: this one stays as it is until it is loaded again";
         return guarded(Problem::unavailable(many).response());
     };
-    let viewer = Viewer { dashboard, headers: head.headers, signed_in, is_first: true, _place: place };
+    let viewer = Viewer {
+        dashboard,
+        headers: head.headers,
+        signed_in,
+        is_first: true,
+        _place: place,
+    };
     // The thread of the connections polls the body, and must not render pages.
     let requests = Handle::current();
-    let messages =
-        stream::unfold(viewer, move |viewer| requests.spawn(next(viewer)).map(|next| next.ok().flatten()));
+    let messages = stream::unfold(viewer, move |viewer| {
+        requests.spawn(next(viewer)).map(|next| next.ok().flatten())
+    });
     let mut response = Response::new(Body::from_stream(messages));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     guarded(response)
 }
 
@@ -88,12 +97,17 @@ async fn message(viewer: &mut Viewer) -> Option<String> {
         }
     }
     let outlook = viewer.dashboard.outlooks.of(&verdict);
-    Some(event(&parts(&verdict, outlook.as_deref(), &viewer.signed_in).into_string()))
+    Some(event(
+        &parts(&verdict, outlook.as_deref(), &viewer.signed_in).into_string(),
+    ))
 }
 
 /// HTML as one event. A line end would end its field.
 fn event(html: &str) -> String {
-    format!("data: {}\n\n", html.replace('\r', "&#13;").replace('\n', "\ndata: "))
+    format!(
+        "data: {}\n\n",
+        html.replace('\r', "&#13;").replace('\n', "\ndata: ")
+    )
 }
 
 #[cfg(test)]
@@ -102,6 +116,9 @@ mod tests {
 
     #[test]
     fn text_cannot_end_an_event() {
-        assert_eq!(event("<p>a\n\nevent: x\r</p>"), "data: <p>a\ndata: \ndata: event: x&#13;</p>\n\n");
+        assert_eq!(
+            event("<p>a\n\nevent: x\r</p>"),
+            "data: <p>a\ndata: \ndata: event: x&#13;</p>\n\n"
+        );
     }
 }

@@ -51,12 +51,21 @@ async fn page(visit: &Visit, wrong: Option<Wrong>, warning: &str) -> Result<Answ
             p.whole { button.main name="despite" value=(warning) { "Enqueue" @if !warning.is_empty() { " anyway" } } }
         }
     };
-    Ok(fields.answer(Frame { title: "New job", place: "/jobs", ..Frame::default() }.around(visit, &content)))
+    Ok(fields.answer(
+        Frame {
+            title: "New job",
+            place: "/jobs",
+            ..Frame::default()
+        }
+        .around(visit, &content),
+    ))
 }
 
 pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     if let Ok(job) = read(&visit) {
-        let warning = obstacles(&visit, &job.kind, &job.queue).await.join(", and ");
+        let warning = obstacles(&visit, &job.kind, &job.queue)
+            .await
+            .join(", and ");
         if !warning.is_empty() && visit.field("despite") != Some(&warning) {
             return page(&visit, None, &warning).await;
         }
@@ -72,24 +81,36 @@ async fn enqueue(visit: &Visit) -> Result<Answer, Wrong> {
     let (jobs, mut answers) =
         enqueue::store(&visit.dashboard.api, caller, &key(visit), vec![job], false).await?;
     let (Some(job), Some(Accepted::Stored(stored))) = (jobs.first(), answers.pop()) else {
-        let text =
-            "The store doesn’t answer. The runner has kept the job, and enqueues it when the store is back.";
+        let text = "The store doesn’t answer. The runner has kept the job, and enqueues it when the store is back.";
         return Ok(note(visit, "The job waits in the spool", text));
     };
     if stored.disposition == Disposition::Conflict {
-        return Err(Wrong::of("id", enqueue::taken(&*visit.store()?.store, caller, job, &stored).await));
+        return Err(Wrong::of(
+            "id",
+            enqueue::taken(&*visit.store()?.store, caller, job, &stored).await,
+        ));
     }
-    Ok(lead_to(&job_link("/job", &JobRef { queue: job.queue.clone(), id: stored.id })))
+    Ok(lead_to(&job_link(
+        "/job",
+        &JobRef {
+            queue: job.queue.clone(),
+            id: stored.id,
+        },
+    )))
 }
 
 fn read(visit: &Visit) -> Result<NewJob, Wrong> {
     let kind = parsed(visit, "kind")?
         .ok_or_else(|| Wrong::input("kind", "expected the kind of the job, got none"))?;
-    let mut job = NewJob { source: visit.caller().source(), ..NewJob::new(kind) };
+    let mut job = NewJob {
+        source: visit.caller().source(),
+        ..NewJob::new(kind)
+    };
     job.queue = parsed(visit, "queue")?.unwrap_or(job.queue);
     fields::check_bounds(visit, &job.queue, &job.kind)?;
     job.payload = fields::payload(visit).into();
-    job.validate().map_err(|error| Wrong::input("payload", error))?;
+    job.validate()
+        .map_err(|error| Wrong::input("payload", error))?;
     job.due = fields::due(visit)?.unwrap_or(Due::NOW);
     job.id = parsed(visit, "id")?;
     job.priority = parsed(visit, "priority")?.unwrap_or_default();
@@ -100,12 +121,15 @@ fn read(visit: &Visit) -> Result<NewJob, Wrong> {
 }
 
 fn parsed<T: FromStr<Err: Display>>(visit: &Visit, name: &'static str) -> Result<Option<T>, Wrong> {
-    typed(visit, name).map(|text| text.parse().map_err(|error| Wrong::input(name, error))).transpose()
+    typed(visit, name)
+        .map(|text| text.parse().map_err(|error| Wrong::input(name, error)))
+        .transpose()
 }
 
 /// The idempotency key. A form that is sent twice makes one job, unless it was changed in between.
 fn key(visit: &Visit) -> HeaderMap {
-    let sent = ["once", "kind", "queue", "payload", "due", "id", "priority"].map(|name| visit.field(name));
+    let sent =
+        ["once", "kind", "queue", "payload", "due", "id", "priority"].map(|name| visit.field(name));
     let key = HeaderValue::from_str(&hex::encode(Sha256::digest(format!("{sent:?}"))));
     HeaderMap::from_iter(key.map(|key| (http::HeaderName::from_static("idempotency-key"), key)))
 }

@@ -54,7 +54,12 @@ async fn page(visit: &Visit, wrong: Option<Wrong>, preview: Option<Markup>) -> A
         }
     };
     fields.answer(
-        Frame { title: "New schedule", place: "/schedules", ..Frame::default() }.around(visit, &content),
+        Frame {
+            title: "New schedule",
+            place: "/schedules",
+            ..Frame::default()
+        }
+        .around(visit, &content),
     )
 }
 
@@ -68,17 +73,38 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
 async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
     let (name, schedule) = read(visit)?;
     let (opened, now_ms) = (visit.store()?, clock::wall_ms());
-    let times = schedule.times().map_err(|error| Wrong::input("cron", error))?;
-    let at_fault =
-        if schedule.until_ms.is_some() && times.after(now_ms).is_some() { "until" } else { "cron" };
-    schedule.first_ms(&times, now_ms).map_err(|error| Wrong::input(at_fault, error))?;
+    let times = schedule
+        .times()
+        .map_err(|error| Wrong::input("cron", error))?;
+    let at_fault = if schedule.until_ms.is_some() && times.after(now_ms).is_some() {
+        "until"
+    } else {
+        "cron"
+    };
+    schedule
+        .first_ms(&times, now_ms)
+        .map_err(|error| Wrong::input(at_fault, error))?;
     let (mark, wants_it) = (mark(&name, &schedule), visit.field("action") == Some("add"));
     if wants_it && visit.has_seen(&mark) {
         // A form that is sent twice finds its own schedule.
-        let is_it =
-            |known: &Record| known.schedule == schedule && matches!(known.origin, Origin::Added { .. });
-        let guard = |known: &Record| if is_it(known) { Ok(()) } else { Err(taken(&name)) };
-        let added = schedules::add(&*opened.store, &name, &schedule, &visit.caller().source(), &guard).await;
+        let is_it = |known: &Record| {
+            known.schedule == schedule && matches!(known.origin, Origin::Added { .. })
+        };
+        let guard = |known: &Record| {
+            if is_it(known) {
+                Ok(())
+            } else {
+                Err(taken(&name))
+            }
+        };
+        let added = schedules::add(
+            &*opened.store,
+            &name,
+            &schedule,
+            &visit.caller().source(),
+            &guard,
+        )
+        .await;
         let result = match added {
             Err(error) if error.code == ExitCode::Conflict => return Err(Wrong::of("name", error)),
             added => added?.result,
@@ -86,8 +112,14 @@ async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
         tracing::info!(token = %visit.caller().name, schedule = %name, result, "a schedule was changed over HTTP");
         return Ok(lead_to(&link("/schedule", &[("name", name.as_str())])));
     }
-    let stored = opened.store.schedules_named(std::slice::from_ref(&name)).await?;
-    if stored.iter().any(|stored| !Record::read(stored).is_ok_and(|record| record.is_removed())) {
+    let stored = opened
+        .store
+        .schedules_named(std::slice::from_ref(&name))
+        .await?;
+    if stored
+        .iter()
+        .any(|stored| !Record::read(stored).is_ok_and(|record| record.is_removed()))
+    {
         return Err(Wrong::of("name", taken(&name)));
     }
     let warnings = warnings(visit, &schedule, now_ms).await;
@@ -106,11 +138,14 @@ async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
 }
 
 fn read(visit: &Visit) -> Result<(Name, Schedule), Wrong> {
-    let name =
-        Name::new(typed(visit, "name").unwrap_or_default()).map_err(|error| Wrong::input("name", error))?;
-    let mut wanted = Wanted::of(Wanted::KEYS.map(|key| (key, typed(visit, key).map(str::to_owned))));
+    let name = Name::new(typed(visit, "name").unwrap_or_default())
+        .map_err(|error| Wrong::input("name", error))?;
+    let mut wanted =
+        Wanted::of(Wanted::KEYS.map(|key| (key, typed(visit, key).map(str::to_owned))));
     wanted.parts.insert("payload", fields::payload(visit));
-    let schedule = wanted.read(&name).map_err(|wrong| Wrong::input(wrong.key, wrong.message))?;
+    let schedule = wanted
+        .read(&name)
+        .map_err(|wrong| Wrong::input(wrong.key, wrong.message))?;
     fields::check_bounds(visit, &schedule.queue, &schedule.kind)?;
     Ok((name, of_caller(visit.caller(), schedule)?))
 }

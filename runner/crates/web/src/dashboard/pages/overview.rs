@@ -40,12 +40,23 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let verdict = visit.store()?.verdicts.look().await;
     let problems = Problems::new(&verdict, visit.caller());
     let outlook = visit.dashboard.outlooks.of(&verdict);
-    let is_new = outlook.as_ref().is_some_and(|outlook| outlook.seen.counts.queues.is_empty());
+    let is_new = outlook
+        .as_ref()
+        .is_some_and(|outlook| outlook.seen.counts.queues.is_empty());
     if is_new && verdict.problems.is_empty() && visit.caller().queues.is_none() {
-        let frame = Frame { title: "No jobs yet", place: "/", reloads: true, ..Frame::default() };
+        let frame = Frame {
+            title: "No jobs yet",
+            place: "/",
+            reloads: true,
+            ..Frame::default()
+        };
         return Ok(frame.around(&visit, &first_steps(&visit.dashboard.store_flags)));
     }
-    let view = outlook.as_deref().map(|outlook| View { outlook, problems: &problems, viewer: &visit.viewer });
+    let view = outlook.as_deref().map(|outlook| View {
+        outlook,
+        problems: &problems,
+        viewer: &visit.viewer,
+    });
     let content = html! {
         p.as-of {
             span { span #live-word { "As of" } " " (as_of(&verdict)) }
@@ -55,8 +66,13 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         (last_hour(&verdict, visit.caller()))
         div.beside { (tables(view.as_ref())) }
     };
-    let mut answer = Frame { title: &problems.title(), place: "/", is_live: true, ..Frame::default() }
-        .around(&visit, &content);
+    let mut answer = Frame {
+        title: &problems.title(),
+        place: "/",
+        is_live: true,
+        ..Frame::default()
+    }
+    .around(&visit, &content);
     if outlook.is_none() {
         answer.status = StatusCode::SERVICE_UNAVAILABLE;
     }
@@ -66,7 +82,11 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
 /// Everything that changes, for pages that are open.
 pub(crate) fn parts(verdict: &Verdict, outlook: Option<&Outlook>, viewer: &SignedIn) -> Markup {
     let (caller, problems) = (&viewer.caller, Problems::new(verdict, &viewer.caller));
-    let view = outlook.map(|outlook| View { outlook, problems: &problems, viewer });
+    let view = outlook.map(|outlook| View {
+        outlook,
+        problems: &problems,
+        viewer,
+    });
     let badges = Badges::new(verdict, caller);
     html! {
         (title(&problems.title()))
@@ -85,12 +105,23 @@ fn as_of(verdict: &Verdict) -> Markup {
 
 /// Without the store, the charts and the tables are empty: old numbers would mislead, and so would zeros.
 fn last_hour(verdict: &Verdict, caller: &Caller) -> Markup {
-    let at_limits =
-        verdict.shown().iter().filter(|one| [Delay::Rate, Delay::FleetLimit].contains(&one.cause));
-    let waiting: Vec<&str> = at_limits.flat_map(|problem| &problem.kinds).map(Name::as_str).collect();
-    let is_known = verdict.problems.first().is_none_or(|problem| problem.state != State::Unknown);
+    let at_limits = verdict
+        .shown()
+        .iter()
+        .filter(|one| [Delay::Rate, Delay::FleetLimit].contains(&one.cause));
+    let waiting: Vec<&str> = at_limits
+        .flat_map(|problem| &problem.kinds)
+        .map(Name::as_str)
+        .collect();
+    let is_known = verdict
+        .problems
+        .first()
+        .is_none_or(|problem| problem.state != State::Unknown);
     let until = verdict.hour.minute + 1;
-    let marks = Marks::new(&verdict.events, until.saturating_sub(charts::MINUTES)..until);
+    let marks = Marks::new(
+        &verdict.events,
+        until.saturating_sub(charts::MINUTES)..until,
+    );
     html! {
         @if caller.queues.is_none() {
             section.charts #charts aria-label="The last 60 minutes" { @if is_known { (charts::all(&verdict.hour, &waiting, &marks)) } }
@@ -109,7 +140,10 @@ fn tables(view: Option<&View<'_>>) -> Markup {
 
 /// Pauses or resumes a queue.
 pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
-    let (opened, queue) = (visit.store()?, visit.queue(visit.field("queue").unwrap_or_default())?);
+    let (opened, queue) = (
+        visit.store()?,
+        visit.queue(visit.field("queue").unwrap_or_default())?,
+    );
     let pauses = match visit.field("action") {
         Some("pause") => true,
         Some("resume") => false,
@@ -152,7 +186,11 @@ impl View<'_> {
 
     fn queues(&self) -> Markup {
         let counts = &self.outlook.seen.counts;
-        let own = |place: &&usize| self.caller().check_queue(&counts.queues[**place].queue).is_ok();
+        let own = |place: &&usize| {
+            self.caller()
+                .check_queue(&counts.queues[**place].queue)
+                .is_ok()
+        };
         let mut places: Vec<usize> = self.outlook.order.iter().filter(own).copied().collect();
         let more = places.len().saturating_sub(QUEUES_MAX);
         places.truncate(QUEUES_MAX);
@@ -191,22 +229,32 @@ impl View<'_> {
         let retrying = self.problems.retries.of_queue(queue);
         let (class, state) = match problem.map(|problem| (problem.state, problem)) {
             _ if counts.paused => ("late", "paused".to_owned()),
-            Some((State::Late, problem)) => {
-                ("late", format!("late by {}", span(problem.age.unwrap_or_default())))
-            }
+            Some((State::Late, problem)) => (
+                "late",
+                format!("late by {}", span(problem.age.unwrap_or_default())),
+            ),
             Some((state, problem)) => (problems::class(problem), state.as_str().to_owned()),
             None if retrying.jobs > 0 => ("late", "retrying".to_owned()),
             None => ("dim", "on time".to_owned()),
         };
         let due = counts.oldest_due_ms.map(|due_ms| {
-            let what = if due_ms > self.now_ms() { "next" } else { "oldest" };
+            let what = if due_ms > self.now_ms() {
+                "next"
+            } else {
+                "oldest"
+            };
             format!("{what} {}", from_now(due_ms, self.now_ms()))
         });
-        let per_minute = |label, total: fn(&QueueCounts) -> u64| match self.outlook.per_minute(place, total) {
-            Some(per_minute) => count(label, per_minute),
-            None => html! { td.n.zero { "–" } },
+        let per_minute =
+            |label, total: fn(&QueueCounts) -> u64| match self.outlook.per_minute(place, total) {
+                Some(per_minute) => count(label, per_minute),
+                None => html! { td.n.zero { "–" } },
+            };
+        let (action, label) = if counts.paused {
+            ("resume", "Resume")
+        } else {
+            ("pause", "Pause")
         };
-        let (action, label) = if counts.paused { ("resume", "Resume") } else { ("pause", "Pause") };
         html! {
             tr id=(format!("queue-{queue}")) {
                 th scope="row" { a.name href=(link("/jobs", &[("queue", name)])) { (queue) } }
@@ -244,11 +292,18 @@ impl View<'_> {
     fn runners(&self) -> Markup {
         let (seen, now_ms) = (&self.outlook.seen, self.now_ms());
         let takes = |session: &&SessionSeen| {
-            let (Some(own), Some(info)) = (&self.caller().queues, &session.info) else { return true };
+            let (Some(own), Some(info)) = (&self.caller().queues, &session.info) else {
+                return true;
+            };
             info.queues.is_empty() || info.queues.iter().any(|queue| own.contains(queue))
         };
         let mut sessions: Vec<&SessionSeen> = seen.sessions.iter().filter(takes).collect();
-        sessions.sort_by_key(|session| (session.info.as_ref().map(|info| &info.name), &session.session));
+        sessions.sort_by_key(|session| {
+            (
+                session.info.as_ref().map(|info| &info.name),
+                &session.session,
+            )
+        });
         let more = sessions.len().saturating_sub(RUNNERS_MAX);
         let is_bound = self.caller().queues.is_some();
         html! {
@@ -283,7 +338,10 @@ fn count(label: &str, count: u64) -> Markup {
 /// The colour and the words for the last heartbeat of a runner.
 pub(super) fn heartbeat(seen: &SessionSeen, now_ms: u64) -> (&'static str, String) {
     let beat = from_now(seen.beat_ms.min(now_ms), now_ms);
-    match (is_live(seen, now_ms), seen.info.as_ref().is_some_and(|info| info.stopping)) {
+    match (
+        is_live(seen, now_ms),
+        seen.info.as_ref().is_some_and(|info| info.stopping),
+    ) {
         (false, _) => ("late", format!("lost, {beat}")),
         (true, true) => ("late", format!("stopping, {beat}")),
         (true, false) => ("dim", beat),
@@ -295,9 +353,16 @@ pub(super) fn failed_runs(runs: Runs) -> Markup {
 }
 
 fn runner(seen: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool) -> Markup {
-    let Some(info) = &seen.info else { return html! {} };
+    let Some(info) = &seen.info else {
+        return html! {};
+    };
     let (class, beat) = heartbeat(seen, now_ms);
-    let kinds: Vec<&str> = info.kinds.iter().take(KINDS_SHOWN).map(Name::as_str).collect();
+    let kinds: Vec<&str> = info
+        .kinds
+        .iter()
+        .take(KINDS_SHOWN)
+        .map(Name::as_str)
+        .collect();
     let more = info.kinds.len().saturating_sub(KINDS_SHOWN);
     // Names of runners are for those who may see all queues.
     let name = if is_bound { A_RUNNER } else { &info.name };
@@ -323,7 +388,10 @@ fn runner(seen: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool) ->
 /// What to do with an empty store. The commands use the same one.
 fn first_steps(store_flags: &str) -> Markup {
     let steps = [
-        ("Create a handler, the code that runs a job:", "hourhand handler new hello".to_owned()),
+        (
+            "Create a handler, the code that runs a job:",
+            "hourhand handler new hello".to_owned(),
+        ),
         (
             "Build it, and run it again after every change. Leave this running:",
             format!("hourhand dev hello {store_flags}"),

@@ -25,15 +25,27 @@ const SHOWN: usize = 20;
 
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     visit.check_unbound()?;
-    let name = visit.query.text("name").ok_or_else(|| Problem::wrong("name: expected that of a runner"))?;
+    let name = visit
+        .query
+        .text("name")
+        .ok_or_else(|| Problem::wrong("name: expected that of a runner"))?;
     let seen = visit.store()?.view.look().await?;
-    let has_name = |session: &&SessionSeen| session.info.as_ref().is_some_and(|info| info.name == name);
+    let has_name =
+        |session: &&SessionSeen| session.info.as_ref().is_some_and(|info| info.name == name);
     let sessions: Vec<_> = seen.sessions.iter().filter(has_name).collect();
     let now_ms = seen.counts.now_ms;
     let lists = [
         ("Running", "/jobs", [("runner", name), ("state", "running")]),
-        ("Failed here, and retrying", "/retries", [("failed_on", name), ("state", "")]),
-        ("Failed here, and finished", "/jobs", [("failed_on", name), ("state", FINISHED)]),
+        (
+            "Failed here, and retrying",
+            "/retries",
+            [("failed_on", name), ("state", "")],
+        ),
+        (
+            "Failed here, and finished",
+            "/jobs",
+            [("failed_on", name), ("state", FINISHED)],
+        ),
     ];
     let content = html! {
         div.head {
@@ -46,11 +58,17 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             section { h2 { (title) } (first_jobs(&visit, path, &filter, now_ms).await?) }
         }
     };
-    Ok(Frame { title: &format!("Runner {name}"), ..Frame::default() }.around(&visit, &content))
+    Ok(Frame {
+        title: &format!("Runner {name}"),
+        ..Frame::default()
+    }
+    .around(&visit, &content))
 }
 
 fn facts(session: &SessionSeen, seen: &Seen) -> Markup {
-    let Some(info) = &session.info else { return html! {} };
+    let Some(info) = &session.info else {
+        return html! {};
+    };
     let report = Report::read(session, &seen.reports).unwrap_or_default();
     let (class, beat) = heartbeat(session, seen.counts.now_ms);
     let listed = |names: &[Name]| Vec::from_iter(names.iter().map(Name::as_str)).join(", ");
@@ -90,7 +108,10 @@ async fn first_jobs(
 ) -> Result<Markup, Problem> {
     let retrying = if path == "/retries" { "true" } else { "" };
     let given = visit.query.with(filter).with(&[("retrying", retrying)]);
-    let Filter { mut query, mut wanted } = Filter::read(&given, &*visit.store()?.store).await?;
+    let Filter {
+        mut query,
+        mut wanted,
+    } = Filter::read(&given, &*visit.store()?.store).await?;
     query.limit = SHOWN;
     wanted.keeps_payloads = false;
     let found = found(&visit.dashboard.api, visit.caller(), query, &wanted).await?;

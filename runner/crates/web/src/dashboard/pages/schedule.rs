@@ -29,11 +29,28 @@ use crate::dashboard::visit::Visit;
 const RUNS: usize = 10;
 
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    let Some(name) = visit.query.parsed::<Name>("name")? else { return schedules::show(visit).await };
-    let listed = within(visit.caller(), Listed::named(&*visit.store()?.store, &name).await?);
-    let frame = Frame { title: name.as_str(), place: "/schedules", ..Frame::default() };
-    if listed.schedules.is_empty() && listed.broken.iter().any(|broken| broken.name == name.as_str()) {
-        return Ok(frame.around(&visit, &html! { h1 { (name) } (broken_list(&listed.broken)) }));
+    let Some(name) = visit.query.parsed::<Name>("name")? else {
+        return schedules::show(visit).await;
+    };
+    let listed = within(
+        visit.caller(),
+        Listed::named(&*visit.store()?.store, &name).await?,
+    );
+    let frame = Frame {
+        title: name.as_str(),
+        place: "/schedules",
+        ..Frame::default()
+    };
+    if listed.schedules.is_empty()
+        && listed
+            .broken
+            .iter()
+            .any(|broken| broken.name == name.as_str())
+    {
+        return Ok(frame.around(
+            &visit,
+            &html! { h1 { (name) } (broken_list(&listed.broken)) },
+        ));
     }
     let (record, now_ms) = (listed.record(&name)?, listed.now_ms);
     let (schedule, times) = (&record.schedule, record.schedule.times().ok());
@@ -88,12 +105,20 @@ pub(super) async fn obstacles(visit: &Visit, kind: &Name, queue: &Name) -> Vec<S
     if let Ok(opened) = visit.store()
         && let Ok(seen) = opened.view.look().await
     {
-        if seen.counts.queues.iter().any(|counts| counts.queue == *queue && counts.paused) {
+        if seen
+            .counts
+            .queues
+            .iter()
+            .any(|counts| counts.queue == *queue && counts.paused)
+        {
             warnings.push(format!("queue {queue} is paused, so its jobs wait"));
         }
-        if visit.caller().queues.is_none() && !is_lane_served(kind, queue, &seen.sessions, seen.counts.now_ms)
+        if visit.caller().queues.is_none()
+            && !is_lane_served(kind, queue, &seen.sessions, seen.counts.now_ms)
         {
-            warnings.push(format!("no live runner serves kind {kind} in queue {queue}"));
+            warnings.push(format!(
+                "no live runner serves kind {kind} in queue {queue}"
+            ));
         }
     }
     warnings
@@ -136,23 +161,50 @@ async fn runs(
     times: &Times,
     now_ms: u64,
 ) -> Result<Markup, Problem> {
-    let (opened, Schedule { queue, kind, until_ms, .. }) = (visit.store()?, &record.schedule);
+    let (
+        opened,
+        Schedule {
+            queue,
+            kind,
+            until_ms,
+            ..
+        },
+    ) = (visit.store()?, &record.schedule);
     // The store has no job for a time that passed during a pause, or after the end.
-    let end_ms = now_ms.min(record.settled_ms).min(until_ms.unwrap_or(u64::MAX));
-    let past = std::iter::successors(times.until(end_ms), |slot| times.until(slot.checked_sub(1)?));
-    let known = record.last.as_ref().map(|last| last.slot_ms).into_iter().chain(record.unfinished_ms());
+    let end_ms = now_ms
+        .min(record.settled_ms)
+        .min(until_ms.unwrap_or(u64::MAX));
+    let past = std::iter::successors(times.until(end_ms), |slot| {
+        times.until(slot.checked_sub(1)?)
+    });
+    let known = record
+        .last
+        .as_ref()
+        .map(|last| last.slot_ms)
+        .into_iter()
+        .chain(record.unfinished_ms());
     let slots: BTreeSet<u64> = past.take(RUNS).chain(known).collect();
-    let ids: Vec<_> = slots.into_iter().rev().filter_map(|slot| Some((slot, slot_id(name, slot)?))).collect();
+    let ids: Vec<_> = slots
+        .into_iter()
+        .rev()
+        .filter_map(|slot| Some((slot, slot_id(name, slot)?)))
+        .collect();
     let found = try_join_all(ids.iter().map(|(_, id)| opened.store.find(Some(queue), id))).await?;
     let mut rows = Vec::new();
     for ((slot, _), mut views) in ids.iter().zip(found) {
-        let Some(mut view) = views.pop().filter(|view| check_job(view, visit.caller()).is_ok()) else {
+        let Some(mut view) = views
+            .pop()
+            .filter(|view| check_job(view, visit.caller()).is_ok())
+        else {
             continue;
         };
         hide(&mut view, visit.caller());
         rows.push(run(visit, &times.local(*slot), &view));
     }
-    let all = link("/jobs", &[("queue", queue.as_str()), ("kind", kind.as_str())]);
+    let all = link(
+        "/jobs",
+        &[("queue", queue.as_str()), ("kind", kind.as_str())],
+    );
     Ok(html! {
         section #runs {
             h2 { "Last runs" }
@@ -171,7 +223,10 @@ async fn runs(
 }
 
 fn run(visit: &Visit, time: &str, view: &JobView) -> Markup {
-    let place = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
+    let place = JobRef {
+        queue: view.job.queue.clone(),
+        id: view.job.id.clone(),
+    };
     html! {
         tr {
             td.when { a href=(job_link("/job", &place)) { (time) } }

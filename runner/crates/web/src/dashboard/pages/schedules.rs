@@ -28,12 +28,18 @@ const BROKEN_SHOWN: usize = 20;
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let wanted = visit.query.text("name").unwrap_or_default().to_lowercase();
     let listed = within(visit.caller(), Listed::all(&*visit.store()?.store).await?);
-    let Listed { schedules: all, broken, now_ms } = listed;
+    let Listed {
+        schedules: all,
+        broken,
+        now_ms,
+    } = listed;
     let found: Vec<&(Name, Record)> = all
         .iter()
         .filter(|(name, record)| {
             let texts = [name.as_str(), record.schedule.kind.as_str()];
-            texts.iter().any(|text| text.to_lowercase().contains(&wanted))
+            texts
+                .iter()
+                .any(|text| text.to_lowercase().contains(&wanted))
         })
         .collect();
     let shown = found.iter().take(SHOWN).copied().cloned().collect();
@@ -68,7 +74,12 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             @if found.len() > SHOWN { p.dim { "And " (number((found.len() - SHOWN) as u64)) " more: filter them." } }
         }
     };
-    Ok(Frame { title: "Schedules", place: "/schedules", ..Frame::default() }.around(&visit, &content))
+    Ok(Frame {
+        title: "Schedules",
+        place: "/schedules",
+        ..Frame::default()
+    }
+    .around(&visit, &content))
 }
 
 /// The broken schedules, each with its error.
@@ -117,13 +128,22 @@ pub(super) fn source(record: &Record) -> &str {
 pub(super) fn in_words(times: &Times) -> String {
     let words = times.in_words();
     let is_clock = |word: &str| word == "and" || word.contains(':');
-    let is_daily = words.strip_prefix("at ").is_some_and(|clocks| clocks.split(' ').all(is_clock));
-    if is_daily { format!("every day {words}") } else { words }
+    let is_daily = words
+        .strip_prefix("at ")
+        .is_some_and(|clocks| clocks.split(' ').all(is_clock));
+    if is_daily {
+        format!("every day {words}")
+    } else {
+        words
+    }
 }
 
 /// A time in the zone of a schedule, if that is known.
 fn local(times: Option<&Times>, at_ms: u64) -> Markup {
-    times.map_or_else(|| full_time(at_ms), |times| html! { span.whole-words { (times.local(at_ms)) } })
+    times.map_or_else(
+        || full_time(at_ms),
+        |times| html! { span.whole-words { (times.local(at_ms)) } },
+    )
 }
 
 /// When a schedule fires next.
@@ -139,9 +159,13 @@ pub(super) fn next(record: &Record, times: Option<&Times>, now_ms: u64) -> Marku
 
 /// How the last job of a schedule ended, and how many times are left out since the last one started.
 pub(super) fn last(name: &Name, record: &Record, times: Option<&Times>, now_ms: u64) -> Markup {
-    let left_out = times.and_then(|times| left_out_words(record.count_left_out(name, times, now_ms)));
+    let left_out =
+        times.and_then(|times| left_out_words(record.count_left_out(name, times, now_ms)));
     let job = |slot_ms, word: &str| {
-        let job = slot_id(name, slot_ms).map(|id| JobRef { queue: record.schedule.queue.clone(), id });
+        let job = slot_id(name, slot_ms).map(|id| JobRef {
+            queue: record.schedule.queue.clone(),
+            id,
+        });
         html! { a.whole-words.bad[word == "dead"] href=[job.map(|job| job_link("/job", &job))] { (word) } }
     };
     html! {
@@ -208,8 +232,12 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     let action = visit.field("action").unwrap_or_default();
     match action {
         "trigger" => {
-            let enqueued = schedules::trigger(store, &name, false, &visit.caller().source(), &guard).await?;
-            let job = JobRef { queue: record.schedule.queue, id: enqueued.id };
+            let enqueued =
+                schedules::trigger(store, &name, false, &visit.caller().source(), &guard).await?;
+            let job = JobRef {
+                queue: record.schedule.queue,
+                id: enqueued.id,
+            };
             return Ok(lead_to(&job_link("/job", &job)));
         }
         "pause" | "resume" => schedules::pause(store, &name, action == "pause", &guard).await?,
@@ -222,7 +250,8 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     tracing::info!(token = %visit.caller().name, schedule = %name, action, "a schedule was changed over HTTP");
     // Only the buttons of a schedule's own page have a name in their address.
     let own_page = visit.query.text("name").filter(|_| action != "remove");
-    Ok(lead_to(
-        &own_page.map_or_else(|| "/schedules".to_owned(), |name| link("/schedule", &[("name", name)])),
-    ))
+    Ok(lead_to(&own_page.map_or_else(
+        || "/schedules".to_owned(),
+        |name| link("/schedule", &[("name", name)]),
+    )))
 }

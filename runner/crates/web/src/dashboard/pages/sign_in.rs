@@ -27,7 +27,10 @@ const TO_BYTES_MAX: usize = 2_000;
 const FORM_BYTES_MAX: usize = 4 << 10;
 
 /// `GET /sign-in`: takes the code of a link, or shows the form for a token.
-pub(crate) async fn show(State(dashboard): State<Arc<Dashboard>>, request: Parts) -> Response<Body> {
+pub(crate) async fn show(
+    State(dashboard): State<Arc<Dashboard>>,
+    request: Parts,
+) -> Response<Body> {
     let headers = &request.headers;
     if let Err(problem) = dashboard.api.origin.check_host(headers) {
         return guarded(frame::message(PATH, None, &problem));
@@ -42,7 +45,13 @@ pub(crate) async fn show(State(dashboard): State<Arc<Dashboard>>, request: Parts
         Ok(Some(cookie)) => return guarded(signed_in(&dashboard, headers, &cookie, &to)),
         Ok(None) => {}
         Err(problem) => {
-            return guarded(frame::signed_out(headers, PATH, &to, problem.status, Some(&problem.detail)));
+            return guarded(frame::signed_out(
+                headers,
+                PATH,
+                &to,
+                problem.status,
+                Some(&problem.detail),
+            ));
         }
     }
     let why = match (api.is_foreign_link(&code), at_another_runner(uri)) {
@@ -50,9 +59,17 @@ pub(crate) async fn show(State(dashboard): State<Arc<Dashboard>>, request: Parts
         (true, None) => {
             "The runner that made this link has restarted, or was not reached: open the link again, or make a new one."
         }
-        (true, Some(again)) => return guarded(again.response(api, None).unwrap_or_else(|it| it.response())),
+        (true, Some(again)) => {
+            return guarded(again.response(api, None).unwrap_or_else(|it| it.response()));
+        }
     };
-    guarded(frame::signed_out(headers, PATH, &to, StatusCode::GONE, Some(why)))
+    guarded(frame::signed_out(
+        headers,
+        PATH,
+        &to,
+        StatusCode::GONE,
+        Some(why),
+    ))
 }
 
 /// The page that was asked for before the sign-in; empty for the overview.
@@ -63,7 +80,11 @@ fn wanted(uri: &Uri) -> String {
 /// A path with its query, if that is a page of this dashboard; empty otherwise.
 fn own_page(to: &str) -> &str {
     let is_plain = to.len() <= TO_BYTES_MAX && to.bytes().all(|byte| byte.is_ascii_graphic());
-    if is_plain && to != "/" && to.split('?').next().is_some_and(is_page) { to } else { "" }
+    if is_plain && to != "/" && to.split('?').next().is_some_and(is_page) {
+        to
+    } else {
+        ""
+    }
 }
 
 /// `POST /sign-in`: takes a token.
@@ -77,31 +98,50 @@ pub(crate) async fn with_token(
     let to = wanted(&parts.uri);
     guarded(match exchanged {
         Ok(cookie) => signed_in(&dashboard, &parts.headers, &cookie, &to),
-        Err(problem) => frame::signed_out(&parts.headers, PATH, &to, problem.status, Some(&problem.detail)),
+        Err(problem) => frame::signed_out(
+            &parts.headers,
+            PATH,
+            &to,
+            problem.status,
+            Some(&problem.detail),
+        ),
     })
 }
 
-async fn exchange(dashboard: &Dashboard, headers: &HeaderMap, body: &mut Body) -> Result<String, Problem> {
+async fn exchange(
+    dashboard: &Dashboard,
+    headers: &HeaderMap,
+    body: &mut Body,
+) -> Result<String, Problem> {
     let api = &dashboard.api;
     api.origin.check_form(headers)?;
     // The caller is unknown yet, so this uses no room of the API's requests.
     let bytes = collect(headers, body, FORM_BYTES_MAX, |_| Ok(())).await;
     let bytes = bytes.map_err(|_| Problem::wrong("expected a form with a token"))?;
-    let token = form_urlencoded::parse(&bytes).find(|(name, _)| name == "token").map(|(_, token)| token);
+    let token = form_urlencoded::parse(&bytes)
+        .find(|(name, _)| name == "token")
+        .map(|(_, token)| token);
     let bearer = format!("Bearer {}", token.unwrap_or_default().trim());
-    let bearer = HeaderValue::from_str(&bearer).map_err(|_| Problem::wrong("expected a token, as hh_…"))?;
-    api.exchange_token(&HeaderMap::from_iter([(AUTHORIZATION, bearer)])).await
+    let bearer =
+        HeaderValue::from_str(&bearer).map_err(|_| Problem::wrong("expected a token, as hh_…"))?;
+    api.exchange_token(&HeaderMap::from_iter([(AUTHORIZATION, bearer)]))
+        .await
 }
 
 /// `POST /sign-out`.
-pub(crate) async fn out(State(dashboard): State<Arc<Dashboard>>, request: Request<Body>) -> Response<Body> {
+pub(crate) async fn out(
+    State(dashboard): State<Arc<Dashboard>>,
+    request: Request<Body>,
+) -> Response<Body> {
     let headers = request.headers();
     if let Err(problem) = dashboard.api.origin.check_form(headers) {
         return guarded(frame::message(PATH, None, &problem));
     }
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;
-    response.headers_mut().insert(LOCATION, HeaderValue::from_static("./sign-in"));
+    response
+        .headers_mut()
+        .insert(LOCATION, HeaderValue::from_static("./sign-in"));
     set_cookie(&mut response, &dashboard, headers, "", 0);
     guarded(response)
 }
@@ -110,7 +150,13 @@ pub(crate) async fn out(State(dashboard): State<Arc<Dashboard>>, request: Reques
 /// the browser would not send the cookie with that.
 fn signed_in(dashboard: &Dashboard, headers: &HeaderMap, cookie: &str, to: &str) -> Response<Body> {
     let mut response = lead_on(PATH, to);
-    set_cookie(&mut response, dashboard, headers, cookie, SIGNED_IN_FOR.as_secs());
+    set_cookie(
+        &mut response,
+        dashboard,
+        headers,
+        cookie,
+        SIGNED_IN_FOR.as_secs(),
+    );
     response
 }
 
@@ -121,24 +167,41 @@ fn set_cookie(
     value: &str,
     seconds: u64,
 ) {
-    let secure = if dashboard.api.has_tls || is_forwarded_https(headers) { "; Secure" } else { "" };
+    let secure = if dashboard.api.has_tls || is_forwarded_https(headers) {
+        "; Secure"
+    } else {
+        ""
+    };
     let name = cookie_name(headers);
     // Without `Path`, the browser takes the directory of /sign-in as it sees it, so each prefix has a cookie of its own.
     let cookie = format!("{name}={value}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
-    response.headers_mut().extend(HeaderValue::from_str(&cookie).ok().map(|cookie| (SET_COOKIE, cookie)));
+    response.headers_mut().extend(
+        HeaderValue::from_str(&cookie)
+            .ok()
+            .map(|cookie| (SET_COOKIE, cookie)),
+    );
 }
 
 /// The answer to a browser that is not signed in. After a link in a page of another site the browser has not sent its cookie:
 /// it does when the page leads to itself.
 pub(crate) fn instead(headers: &HeaderMap, uri: &Uri, problem: &Problem) -> Response<Body> {
-    let (path, whole) = (uri.path(), uri.path_and_query().map_or("/", |whole| whole.as_str()));
+    let (path, whole) = (
+        uri.path(),
+        uri.path_and_query().map_or("/", |whole| whole.as_str()),
+    );
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     if text("sec-fetch-site") == Some("cross-site") && text("sec-fetch-mode") == Some("navigate") {
         return lead_on(path, whole);
     }
     let has_cookie = text("cookie").is_some_and(|all| all.contains(&cookie_name(headers)));
     let why = has_cookie.then_some(problem.detail.as_str());
-    frame::signed_out(headers, path, own_page(whole), StatusCode::UNAUTHORIZED, why)
+    frame::signed_out(
+        headers,
+        path,
+        own_page(whole),
+        StatusCode::UNAUTHORIZED,
+        why,
+    )
 }
 
 /// A page at the path `from` that leads to the page `to`.
@@ -158,6 +221,9 @@ fn lead_on(from: &str, to: &str) -> Response<Body> {
         }
     };
     let mut response = Response::new(Body::from(moved_to(from, &page)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("text/html; charset=utf-8"),
+    );
     response
 }

@@ -54,10 +54,14 @@ pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
     for event in &view.history {
         match event_word(event) {
             "started" => started = Some(event),
-            "requeued" => attempts.iter_mut().for_each(|attempt| attempt.is_current = false),
+            "requeued" => attempts
+                .iter_mut()
+                .for_each(|attempt| attempt.is_current = false),
             "enqueued" | "edited" | "rescheduled" | "restored" | "cancelling" => {}
             outcome => {
-                let start = started.take().filter(|start| start.attempt == event.attempt);
+                let start = started
+                    .take()
+                    .filter(|start| start.attempt == event.attempt);
                 // Of a job that ended without running there is no attempt.
                 if start.is_none() && outcome != "reclaimed" {
                     continue;
@@ -101,7 +105,9 @@ pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Mark
     let mut rows = Vec::new();
     for (place, attempt) in attempts.iter().enumerate().rev() {
         let is_last = place + 1 == attempts.len();
-        let own = logs.iter().find(|log| log.life == life && log.attempt == attempt.number);
+        let own = logs
+            .iter()
+            .find(|log| log.life == life && log.attempt == attempt.number);
         let own = own.filter(|_| attempt.is_current);
         shown.extend(own.map(|log| log.attempt));
         let key = attempt.ended_us.or(attempt.started_us).unwrap_or_default();
@@ -111,14 +117,17 @@ pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Mark
                 (log(own, attempt.number, is_last, sees_logs))
             }
         });
-        let before = place.checked_sub(1).map_or(0, |before| attempts[before].number);
+        let before = place
+            .checked_sub(1)
+            .map_or(0, |before| attempts[before].number);
         if attempt.is_current && before + 1 < attempt.number {
             let (first, last) = (before + 1, attempt.number - 1);
             rows.push(html! { li { p.dim { "Attempts " (first) " to " (last) " are not in the history any more." } } });
         }
     }
-    let others =
-        logs.iter().filter(|log| !(log.text.is_empty() || log.life == life && shown.contains(&log.attempt)));
+    let others = logs
+        .iter()
+        .filter(|log| !(log.text.is_empty() || log.life == life && shown.contains(&log.attempt)));
     html! {
         section #attempts {
             h2 { "Attempts" }
@@ -136,7 +145,10 @@ pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Mark
 
 fn one(attempt: &Attempt<'_>, late_us: Option<u64>) -> Markup {
     let (class, word) = attempt.shown();
-    let ran = attempt.ended_us.zip(attempt.started_us).map(|(end, start)| end.saturating_sub(start));
+    let ran = attempt
+        .ended_us
+        .zip(attempt.started_us)
+        .map(|(end, start)| end.saturating_sub(start));
     let facts = [
         late_us.map(|us| format!("started {} late", duration_us(us))),
         ran.map(|us| format!("ran {}", duration_us(us))),
@@ -199,7 +211,15 @@ mod tests {
 
     fn event(at_us: u64, event: &str, attempt: u32) -> HistoryEvent {
         let (runner, handler, reason, message) = (None, None, None, None);
-        HistoryEvent { at_us, event: event.to_owned(), attempt, runner, handler, reason, message }
+        HistoryEvent {
+            at_us,
+            event: event.to_owned(),
+            attempt,
+            runner,
+            handler,
+            reason,
+            message,
+        }
     }
 
     #[test]
@@ -213,14 +233,31 @@ mod tests {
             event(6, "reclaimed", 2),
             event(6, "dead", 2),
         ];
-        let view = JobView { state: State::Dead, history, ..sample() };
-        let attempts: Vec<_> = of(&view).iter().map(|a| (a.number, a.started_us, a.is_current)).collect();
-        assert_eq!(attempts, [(1, Some(2), false), (1, None, true), (2, None, true)]);
+        let view = JobView {
+            state: State::Dead,
+            history,
+            ..sample()
+        };
+        let attempts: Vec<_> = of(&view)
+            .iter()
+            .map(|a| (a.number, a.started_us, a.is_current))
+            .collect();
+        assert_eq!(
+            attempts,
+            [(1, Some(2), false), (1, None, true), (2, None, true)]
+        );
     }
 
     #[test]
     fn a_cancelled_job_that_never_ran_has_no_attempt() {
         let history = vec![event(1, "enqueued", 0), event(2, "cancelled", 0)];
-        assert!(of(&JobView { state: State::Cancelled, history, ..sample() }).is_empty());
+        assert!(
+            of(&JobView {
+                state: State::Cancelled,
+                history,
+                ..sample()
+            })
+            .is_empty()
+        );
     }
 }

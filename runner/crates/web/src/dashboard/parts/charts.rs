@@ -18,7 +18,12 @@ const TOP_MIN: u64 = 10;
 /// A duration at the bottom of a chart with lines, in microseconds.
 const BOTTOM_US: f64 = 100.0;
 /// Marks of durations.
-const MARKS: [(&str, f64); 4] = [("1 ms", 1e3), ("100 ms", 1e5), ("10 s", 1e7), ("15 min", 9e8)];
+const MARKS: [(&str, f64); 4] = [
+    ("1 ms", 1e3),
+    ("100 ms", 1e5),
+    ("10 s", 1e7),
+    ("15 min", 9e8),
+];
 /// The times that captions are about.
 const LAST: &str = "Last full minute: ";
 const TOTAL: &str = "Whole range: ";
@@ -58,15 +63,25 @@ const DURATION: Histogram = |counts| &counts.run;
 
 /// The charts of the overview. The start delay leaves out the kinds that wait on purpose: they would hide all others.
 pub(crate) fn all(hour: &LastHour, waiting: &[&str], marks: &Marks<'_>) -> Markup {
-    let (plot, others) = (Plot::of_hour(hour, &[], marks), Plot::of_hour(hour, waiting, marks));
+    let (plot, others) = (
+        Plot::of_hour(hour, &[], marks),
+        Plot::of_hour(hour, waiting, marks),
+    );
     // The current minute has only begun: it comes second.
     let last_full = plot.bars.len() - 2;
     let last = &plot.bars[last_full].counts;
-    let mut ran = others.bars[last_full..].iter().chain(others.bars.iter().rev()).map(|bar| &bar.counts);
+    let mut ran = others.bars[last_full..]
+        .iter()
+        .chain(others.bars.iter().rev())
+        .map(|bar| &bar.counts);
     let delay = ran
         .find(|counts| quantile_us(DELAY(counts), 0.5).is_some())
         .unwrap_or(&others.bars[last_full].counts);
-    let of_delay = if waiting.is_empty() { "Start delay" } else { "Start delay, without kinds at a limit" };
+    let of_delay = if waiting.is_empty() {
+        "Start delay"
+    } else {
+        "Start delay, without kinds at a limit"
+    };
     let failures = html! { (LAST) b { (number(last.failed())) } };
     html! {
         (plot.bars("chart-jobs", "Attempts per minute", &ended(LAST, last), &[COMPLETED, STEPS, EVENTS, FAILED]))
@@ -79,7 +94,12 @@ pub(crate) fn all(hour: &LastHour, waiting: &[&str], marks: &Marks<'_>) -> Marku
 pub(crate) fn of_range(bars: Vec<Bar>, ticks: usize, per: &str, marks: &Marks<'_>) -> Markup {
     let mut sum = KindMinute::default();
     bars.iter().for_each(|bar| sum.add(&bar.counts));
-    let plot = Plot { bars, ticks, decades: 7.5, events: marks.drawn() };
+    let plot = Plot {
+        bars,
+        ticks,
+        decades: 7.5,
+        events: marks.drawn(),
+    };
     let failures = html! { (TOTAL) b { (number(sum.failed())) } };
     html! {
         (plot.bars("chart-jobs", &format!("Attempts per {per}"), &ended(TOTAL, &sum), &[COMPLETED, STEPS, EVENTS, FAILED]))
@@ -113,23 +133,41 @@ pub(crate) fn within(us: Option<u64>) -> String {
 impl Plot {
     fn of_hour(hour: &LastHour, without: &[&str], marks: &Marks<'_>) -> Self {
         let mut bars: Vec<Bar> = (0..MINUTES).map(|_| Bar::default()).collect();
-        for counts in hour.counts.iter().filter(|counts| !without.contains(&counts.kind.as_str())) {
+        for counts in hour
+            .counts
+            .iter()
+            .filter(|counts| !without.contains(&counts.kind.as_str()))
+        {
             let place = (counts.minute + MINUTES - 1).checked_sub(hour.minute);
             if let Some(bar) = place.and_then(|place| bars.get_mut(place as usize)) {
                 bar.counts.add(counts);
             }
         }
-        Self { bars, ticks: 0, decades: 6.0, events: marks.drawn() }
+        Self {
+            bars,
+            ticks: 0,
+            decades: 6.0,
+            events: marks.drawn(),
+        }
     }
 
     fn bars(&self, id: &str, title: &str, caption: &Markup, layers: &[Layer]) -> Markup {
-        let sum = |bar: &Bar| layers.iter().map(|(.., count)| count(&bar.counts)).sum::<u64>();
+        let sum = |bar: &Bar| {
+            layers
+                .iter()
+                .map(|(.., count)| count(&bar.counts))
+                .sum::<u64>()
+        };
         let most = self.bars.iter().map(sum).max().unwrap_or_default();
         let top = top_of(most.max(TOP_MIN));
         let spoken = match self.bars.iter().position(|bar| sum(bar) == most) {
             Some(busiest) if most > 0 => {
                 let total = number(self.bars.iter().map(sum).sum());
-                format!("{total} in all, most with {} {}", number(most), self.when(busiest))
+                format!(
+                    "{total} in all, most with {} {}",
+                    number(most),
+                    self.when(busiest)
+                )
             }
             _ => "none".to_owned(),
         };
@@ -146,7 +184,8 @@ impl Plot {
             }
         };
         let tip = |counts: &KindMinute| {
-            let layers = named(layers, counts).map(|(word, count)| format!("{} {word}", number(count)));
+            let layers =
+                named(layers, counts).map(|(word, count)| format!("{} {word}", number(count)));
             layers.collect::<Vec<_>>().join(", ")
         };
         let marks = [(number(top), 0.0), (String::new(), 50.0)];
@@ -154,15 +193,42 @@ impl Plot {
     }
 
     /// The caption has the quantiles of `summary`. Its 99th percentile gets a colour above `late_us`.
-    fn lines(&self, id: &str, title: &str, of: Histogram, summary: &KindMinute, late_us: u64) -> Markup {
-        let quantiles = |counts: &KindMinute| [0.5, 0.99].map(|share| quantile_us(of(counts), share));
+    fn lines(
+        &self,
+        id: &str,
+        title: &str,
+        of: Histogram,
+        summary: &KindMinute,
+        late_us: u64,
+    ) -> Markup {
+        let quantiles =
+            |counts: &KindMinute| [0.5, 0.99].map(|share| quantile_us(of(counts), share));
         let [half, most] = quantiles(summary);
-        let spoken = match self.bars.iter().filter_map(|bar| quantiles(&bar.counts)[1]).max() {
+        let spoken = match self
+            .bars
+            .iter()
+            .filter_map(|bar| quantiles(&bar.counts)[1])
+            .max()
+        {
             None => "no job ran".to_owned(),
-            worst => format!("99 % within {}, and within {} at the worst time", within(most), within(worst)),
+            worst => format!(
+                "99 % within {}, and within {} at the worst time",
+                within(most),
+                within(worst)
+            ),
         };
-        let class = if most.is_some_and(|us| us > late_us) { "late" } else { "" };
-        let word = |us| if us == Some(u64::MAX) { "after " } else { "within " };
+        let class = if most.is_some_and(|us| us > late_us) {
+            "late"
+        } else {
+            ""
+        };
+        let word = |us| {
+            if us == Some(u64::MAX) {
+                "after "
+            } else {
+                "within "
+            }
+        };
         let caption = html! {
             @if most.is_some() {
                 span.p50 { "half " (word(half)) b { (within(half)) } "," } " "
@@ -180,7 +246,10 @@ impl Plot {
             [half, most] => format!("half within {}, 99 % within {}", within(half), within(most)),
         };
         let marks = MARKS.map(|(mark, us)| (mark.to_owned(), self.depth(us)));
-        let marks: Vec<_> = marks.into_iter().filter(|(_, depth)| *depth > 0.0).collect();
+        let marks: Vec<_> = marks
+            .into_iter()
+            .filter(|(_, depth)| *depth > 0.0)
+            .collect();
         self.figure((id, title), &caption, &spoken, &marks, &drawn, tip)
     }
 
@@ -209,7 +278,11 @@ impl Plot {
                 }
             }
         };
-        let (role, time) = if self.ticks == 0 { ("img", " in the last 60 minutes") } else { ("group", "") };
+        let (role, time) = if self.ticks == 0 {
+            ("img", " in the last 60 minutes")
+        } else {
+            ("group", "")
+        };
         html! {
             figure.chart id=(id) {
                 figcaption { h2 { (title) } p { (caption) } }
@@ -267,7 +340,11 @@ impl Plot {
             let x = place * WIDTH + WIDTH / 2;
             let y = value(&bar.counts).map(|us| format!("{:.1}", self.depth(us as f64)));
             if let Some(y) = &y {
-                path += &if before { format!("L{x} {y}") } else { format!("M{} {y}H{x}", x - WIDTH / 2) };
+                path += &if before {
+                    format!("L{x} {y}")
+                } else {
+                    format!("M{} {y}H{x}", x - WIDTH / 2)
+                };
             } else if before {
                 path += &format!("H{}", place * WIDTH);
             }
@@ -320,10 +397,19 @@ mod tests {
         let mut counts = KindMinute::new(1_000, "mail", "0123456789ab");
         counts.outcomes[0] = 7;
         counts.start_delay[1] = 7;
-        let older = KindMinute { minute: 941, ..counts.clone() };
-        let hour = LastHour { minute: 1_000, counts: vec![older, counts] };
+        let older = KindMinute {
+            minute: 941,
+            ..counts.clone()
+        };
+        let hour = LastHour {
+            minute: 1_000,
+            counts: vec![older, counts],
+        };
         let plot = Plot::of_hour(&hour, &[], &Marks::new(&[], 0..1));
-        assert_eq!([0, 1, 59].map(|place| plot.bars[place].counts.outcomes[0]), [7, 0, 7]);
+        assert_eq!(
+            [0, 1, 59].map(|place| plot.bars[place].counts.outcomes[0]),
+            [7, 0, 7]
+        );
         let path = plot.path(|counts| quantile_us(DELAY(counts), 0.99));
         assert_eq!(path, "M0 76.7H5H10M590 76.7H595H600");
         let page = all(&hour, &[], &Marks::new(&[], 0..1)).0;

@@ -23,7 +23,21 @@ pub(crate) fn picture(bytes: &[u8]) -> Option<&'static str> {
         [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..] => Some("image/png"),
         [0xff, 0xd8, 0xff, ..] => Some("image/jpeg"),
         [b'G', b'I', b'F', b'8', b'7' | b'9', b'a', ..] => Some("image/gif"),
-        [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => Some("image/webp"),
+        [
+            b'R',
+            b'I',
+            b'F',
+            b'F',
+            _,
+            _,
+            _,
+            _,
+            b'W',
+            b'E',
+            b'B',
+            b'P',
+            ..,
+        ] => Some("image/webp"),
         _ => None,
     }
 }
@@ -31,7 +45,9 @@ pub(crate) fn picture(bytes: &[u8]) -> Option<&'static str> {
 /// The text, if these bytes are one that a page can show as it is.
 pub(crate) fn plain_text(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
-    text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\r' | '\t')).then_some(text)
+    text.chars()
+        .all(|c| !c.is_control() || matches!(c, '\n' | '\r' | '\t'))
+        .then_some(text)
 }
 
 spelled! {
@@ -47,7 +63,11 @@ spelled! {
 
 /// Shows the payload or the result of a job.
 pub(crate) fn show(visit: &Visit, job: &JobRef, what: &str, bytes: &[u8]) -> Markup {
-    let title = if what == "payload" { "Payload" } else { "Result" };
+    let title = if what == "payload" {
+        "Payload"
+    } else {
+        "Result"
+    };
     let path = job_link(&format!("/job/{what}"), job);
     let page = job_link("/job", job);
     let copied = plain_text(bytes).filter(|text| text.len() <= COPIED_MAX);
@@ -76,15 +96,25 @@ pub(crate) fn show(visit: &Visit, job: &JobRef, what: &str, bytes: &[u8]) -> Mar
 fn forms(bytes: &[u8], what: &str, page: &str, path: &str, chosen: Option<&str>) -> Markup {
     let text = plain_text(bytes);
     let shown = text.map(cut);
-    let tree = shown.filter(|shown| shown.len() == bytes.len()).and_then(json_tree::show);
+    let tree = shown
+        .filter(|shown| shown.len() == bytes.len())
+        .and_then(json_tree::show);
     let fits = [
         (Form::Picture, picture(bytes).is_some()),
         (Form::Json, tree.is_some()),
         (Form::Text, text.is_some()),
         (Form::Hex, true),
     ];
-    let fitting: Vec<Form> = fits.into_iter().filter(|(_, fits)| *fits).map(|(form, _)| form).collect();
-    let form = fitting.iter().copied().find(|form| Some(form.as_str()) == chosen).unwrap_or(fitting[0]);
+    let fitting: Vec<Form> = fits
+        .into_iter()
+        .filter(|(_, fits)| *fits)
+        .map(|(form, _)| form)
+        .collect();
+    let form = fitting
+        .iter()
+        .copied()
+        .find(|form| Some(form.as_str()) == chosen)
+        .unwrap_or(fitting[0]);
     let label = format!("The {what} as {form}");
     html! {
         nav.tabs aria-label=(format!("Show the {what} as")) {
@@ -132,9 +162,18 @@ fn cut(text: &str) -> &str {
 
 fn hex_dump(bytes: &[u8]) -> String {
     let mut dump = String::new();
-    for (line, part) in bytes[..bytes.len().min(HEX_SHOWN)].chunks(HEX_LINE).enumerate() {
+    for (line, part) in bytes[..bytes.len().min(HEX_SHOWN)]
+        .chunks(HEX_LINE)
+        .enumerate()
+    {
         let digits: String = part.iter().map(|byte| format!("{byte:02x} ")).collect();
-        let letter = |byte: &u8| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' };
+        let letter = |byte: &u8| {
+            if (0x20..0x7f).contains(byte) {
+                char::from(*byte)
+            } else {
+                '.'
+            }
+        };
         let letters: String = part.iter().map(letter).collect();
         dump += &format!("{:08x}  {digits:<48} {letters}\n", line * HEX_LINE);
     }
@@ -151,24 +190,44 @@ mod tests {
         assert_eq!(picture(b"GIF89a"), Some("image/gif"));
         assert_eq!(picture(b"RIFF1234WEBPVP8 "), Some("image/webp"));
         assert_eq!(picture(&[0xff, 0xd8, 0xff, 0xe0]), Some("image/jpeg"));
-        for other in
-            [&b"<svg xmlns='http://www.w3.org/2000/svg'/>"[..], b"%PDF-1.7", b"RIFF1234WAVE", b"BM", b""]
-        {
+        for other in [
+            &b"<svg xmlns='http://www.w3.org/2000/svg'/>"[..],
+            b"%PDF-1.7",
+            b"RIFF1234WAVE",
+            b"BM",
+            b"",
+        ] {
             assert_eq!(picture(other), None);
         }
     }
 
     #[test]
     fn hostile_text_stays_text() {
-        for text in ["<script>alert(1)</script>", r#"{"<i>":"</pre><img src=x onerror=alert(1)>"}"#] {
-            let page = forms(text.as_bytes(), "payload", "/job?id=1", "/job/payload?id=1", None).0;
-            assert!(!page.contains("<script") && !page.contains("<img") && !page.contains("<i>"), "{page}");
+        for text in [
+            "<script>alert(1)</script>",
+            r#"{"<i>":"</pre><img src=x onerror=alert(1)>"}"#,
+        ] {
+            let page = forms(
+                text.as_bytes(),
+                "payload",
+                "/job?id=1",
+                "/job/payload?id=1",
+                None,
+            )
+            .0;
+            assert!(
+                !page.contains("<script") && !page.contains("<img") && !page.contains("<i>"),
+                "{page}"
+            );
         }
     }
 
     #[test]
     fn a_long_text_is_cut_between_characters() {
         assert_eq!(cut(&"é".repeat(TEXT_SHOWN)).len(), TEXT_SHOWN);
-        assert_eq!(cut(&format!("a{}", "é".repeat(TEXT_SHOWN))).len(), TEXT_SHOWN - 1);
+        assert_eq!(
+            cut(&format!("a{}", "é".repeat(TEXT_SHOWN))).len(),
+            TEXT_SHOWN - 1
+        );
     }
 }

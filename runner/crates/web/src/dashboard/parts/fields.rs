@@ -26,7 +26,10 @@ pub(crate) struct Wrong {
 
 impl Wrong {
     pub(crate) fn of(field: &'static str, problem: impl Into<Problem>) -> Self {
-        Self { field: Some(field), problem: problem.into() }
+        Self {
+            field: Some(field),
+            problem: problem.into(),
+        }
     }
 
     pub(crate) fn input(field: &'static str, error: impl ToString) -> Self {
@@ -36,7 +39,10 @@ impl Wrong {
 
 impl<T: Into<Problem>> From<T> for Wrong {
     fn from(problem: T) -> Self {
-        Self { field: None, problem: problem.into() }
+        Self {
+            field: None,
+            problem: problem.into(),
+        }
     }
 }
 
@@ -49,12 +55,24 @@ pub(crate) struct Fields<'a> {
 impl<'a> Fields<'a> {
     pub(crate) fn new(visit: &'a Visit, wrong: Option<Wrong>) -> Self {
         let is_bound = visit.caller().queues.is_some();
-        Self { visit, wrong: wrong.map(|wrong| Wrong { problem: wrong.problem.told(is_bound), ..wrong }) }
+        Self {
+            visit,
+            wrong: wrong.map(|wrong| Wrong {
+                problem: wrong.problem.told(is_bound),
+                ..wrong
+            }),
+        }
     }
 
     /// The page, with the status of the error.
     pub(crate) fn answer(&self, page: Answer) -> Answer {
-        Answer { status: self.wrong.as_ref().map_or(page.status, |wrong| wrong.problem.status), ..page }
+        Answer {
+            status: self
+                .wrong
+                .as_ref()
+                .map_or(page.status, |wrong| wrong.problem.status),
+            ..page
+        }
     }
 
     pub(crate) fn is_wrong(&self) -> bool {
@@ -81,7 +99,13 @@ impl<'a> Fields<'a> {
     }
 
     /// A choice. The first option is the default.
-    pub(crate) fn select(&self, name: &'static str, label: &str, options: &[&str], hint: &str) -> Markup {
+    pub(crate) fn select(
+        &self,
+        name: &'static str,
+        label: &str,
+        options: &[&str],
+        hint: &str,
+    ) -> Markup {
         let select = html! {
             select id=(name) name=(name) aria-describedby=(format!("{name}-hint")) {
                 @for option in options { option selected[self.value(name) == *option] { (option) } }
@@ -98,11 +122,16 @@ impl<'a> Fields<'a> {
         {
             if caller.queues.is_none() {
                 kinds.extend(
-                    serving(&seen.sessions, seen.counts.now_ms).flat_map(|info| &info.kinds).cloned(),
+                    serving(&seen.sessions, seen.counts.now_ms)
+                        .flat_map(|info| &info.kinds)
+                        .cloned(),
                 );
             } else {
-                let own =
-                    seen.counts.queues.iter().filter(|counts| caller.check_queue(&counts.queue).is_ok());
+                let own = seen
+                    .counts
+                    .queues
+                    .iter()
+                    .filter(|counts| caller.check_queue(&counts.queue).is_ok());
                 kinds.extend(own.flat_map(|counts| &counts.kinds).cloned());
             }
         }
@@ -149,36 +178,60 @@ impl<'a> Fields<'a> {
     }
 
     fn value(&self, name: &'static str) -> &str {
-        self.visit.field(name).or_else(|| self.visit.query.text(name)).unwrap_or_default()
+        self.visit
+            .field(name)
+            .or_else(|| self.visit.query.text(name))
+            .unwrap_or_default()
     }
 
     fn error_of(&self, field: Option<&str>) -> Option<&str> {
-        self.wrong.as_ref().filter(|wrong| wrong.field == field).map(|wrong| wrong.problem.detail.as_str())
+        self.wrong
+            .as_ref()
+            .filter(|wrong| wrong.field == field)
+            .map(|wrong| wrong.problem.detail.as_str())
     }
 }
 
 /// What was typed into a field, without spaces around it; `None` if it is empty.
 pub(crate) fn typed<'a>(visit: &'a Visit, name: &'static str) -> Option<&'a str> {
-    visit.field(name).map(str::trim).filter(|text| !text.is_empty())
+    visit
+        .field(name)
+        .map(str::trim)
+        .filter(|text| !text.is_empty())
 }
 
 /// Browsers send each line end as CR LF.
 pub(crate) fn payload(visit: &Visit) -> String {
-    visit.field("payload").unwrap_or_default().replace("\r\n", "\n")
+    visit
+        .field("payload")
+        .unwrap_or_default()
+        .replace("\r\n", "\n")
 }
 
 /// A delay, or a time with its offset. A page shows times in the browser's zone or in UTC, so a time without one is wrong.
 pub(crate) fn due(visit: &Visit) -> Result<Option<Due>, Wrong> {
-    let (Some(text), now_ms) = (typed(visit, "due"), clock::wall_ms()) else { return Ok(None) };
+    let (Some(text), now_ms) = (typed(visit, "due"), clock::wall_ms()) else {
+        return Ok(None);
+    };
     // The error has the format of the hint.
     let as_hinted = |error: String| {
-        error.replacen("2026-12-01T09:00:00Z", "2026-12-01 09:00 UTC", 1).replace("Z for UTC", "UTC")
+        error
+            .replacen("2026-12-01T09:00:00Z", "2026-12-01 09:00 UTC", 1)
+            .replace("Z for UTC", "UTC")
     };
-    when(text, now_ms).map(Some).map_err(|error| Wrong::input("due", as_hinted(error)))
+    when(text, now_ms)
+        .map(Some)
+        .map_err(|error| Wrong::input("due", as_hinted(error)))
 }
 
 /// Checks the fields `queue` and `kind` against the viewer's bounds.
 pub(crate) fn check_bounds(visit: &Visit, queue: &Name, kind: &Name) -> Result<(), Wrong> {
-    visit.caller().check_kind(kind).map_err(|problem| Wrong::of("kind", problem))?;
-    visit.caller().check_queue(queue).map_err(|problem| Wrong::of("queue", problem))
+    visit
+        .caller()
+        .check_kind(kind)
+        .map_err(|problem| Wrong::of("kind", problem))?;
+    visit
+        .caller()
+        .check_queue(queue)
+        .map_err(|problem| Wrong::of("queue", problem))
 }

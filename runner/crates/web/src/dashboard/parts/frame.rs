@@ -83,8 +83,16 @@ fn page(frame: &Frame<'_>, around: &Around<'_>, content: &Markup) -> Markup {
 }
 
 fn navigation(frame: &Frame<'_>, around: &Around<'_>, caller: &Caller) -> Markup {
-    let role = if caller.may(Role::Admin) { "admin" } else { "read" };
-    let role = if caller.may(Role::Deploy) { format!("{role}, deploy") } else { role.to_owned() };
+    let role = if caller.may(Role::Admin) {
+        "admin"
+    } else {
+        "read"
+    };
+    let role = if caller.may(Role::Deploy) {
+        format!("{role}, deploy")
+    } else {
+        role.to_owned()
+    };
     let place = |path: &str, content: Markup| {
         html! { a href=(link(path, &[])) aria-current=[(frame.place == path).then_some("page")] { (content) } }
     };
@@ -136,8 +144,13 @@ pub(crate) struct Badges {
 
 impl Badges {
     pub(crate) fn new(verdict: &Verdict, caller: &Caller) -> Self {
-        let dead = verdict.seen.as_ref().map_or(0, |seen| dead_letters(&seen.counts, caller));
-        let retrying = verdict.retries.count(|queue| caller.check_queue(queue).is_ok());
+        let dead = verdict
+            .seen
+            .as_ref()
+            .map_or(0, |seen| dead_letters(&seen.counts, caller));
+        let retrying = verdict
+            .retries
+            .count(|queue| caller.check_queue(queue).is_ok());
         Self { retrying, dead }
     }
 
@@ -152,13 +165,20 @@ impl Badges {
 
 /// The number of dead letters in the viewer's queues.
 pub(crate) fn dead_letters(counts: &Counts, caller: &Caller) -> u64 {
-    let own = counts.queues.iter().filter(|counts| caller.check_queue(&counts.queue).is_ok());
+    let own = counts
+        .queues
+        .iter()
+        .filter(|counts| caller.check_queue(&counts.queue).is_ok());
     own.map(|counts| counts.dead).sum()
 }
 
 /// A page that says something about what was done.
 pub(crate) fn note(visit: &Visit, title: &str, text: &str) -> Answer {
-    Frame { title, ..Frame::default() }.around(visit, &plain(title, text))
+    Frame {
+        title,
+        ..Frame::default()
+    }
+    .around(visit, &plain(title, text))
 }
 
 fn plain(title: &str, text: &str) -> Markup {
@@ -180,7 +200,13 @@ pub(crate) fn message(path: &str, caller: Option<&Caller>, problem: &Problem) ->
         status if status.is_server_error() => "The store or the runner doesn’t answer",
         _ => "This request is wrong",
     };
-    alone(path, problem.status, title, caller, &plain(title, &problem.detail))
+    alone(
+        path,
+        problem.status,
+        title,
+        caller,
+        &plain(title, &problem.detail),
+    )
 }
 
 /// The page for a browser that is not signed in, at this path. After the sign-in, it goes on to the page `to`.
@@ -192,8 +218,9 @@ pub(crate) fn signed_out(
     why: Option<&str>,
 ) -> Response<Body> {
     // The link of the command leads past a proxy.
-    let is_proxied =
-        ["forwarded", "x-forwarded-for", "x-forwarded-proto"].iter().any(|name| headers.contains_key(*name));
+    let is_proxied = ["forwarded", "x-forwarded-for", "x-forwarded-proto"]
+        .iter()
+        .any(|name| headers.contains_key(*name));
     let content = html! {
         section.plain {
             h1 { "Sign in" }
@@ -227,10 +254,24 @@ fn alone(
     caller: Option<&Caller>,
     content: &Markup,
 ) -> Response<Body> {
-    let around = Around { caller, badges: Badges::default(), search: "", store: None };
-    let page = page(&Frame { title, ..Frame::default() }, &around, content);
+    let around = Around {
+        caller,
+        badges: Badges::default(),
+        search: "",
+        store: None,
+    };
+    let page = page(
+        &Frame {
+            title,
+            ..Frame::default()
+        },
+        &around,
+        content,
+    );
     let mut response = Response::new(Body::from(moved_to(path, &page)));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(HTML));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(HTML));
     response
 }

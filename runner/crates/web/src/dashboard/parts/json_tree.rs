@@ -65,9 +65,14 @@ fn rows(entries: &Entries<'_>, depth: usize, left: &mut usize) -> Option<Markup>
         Some(())
     };
     match entries {
-        Entries::Object(entries) => entries.iter().try_for_each(|(key, value)| add(key, value))?,
+        Entries::Object(entries) => entries
+            .iter()
+            .try_for_each(|(key, value)| add(key, value))?,
         Entries::Array(entries) => {
-            entries.iter().enumerate().try_for_each(|(place, value)| add(&place.to_string(), value))?;
+            entries
+                .iter()
+                .enumerate()
+                .try_for_each(|(place, value)| add(&place.to_string(), value))?;
         }
     }
     Some(html! { @for row in &rows { (row) } })
@@ -75,7 +80,11 @@ fn rows(entries: &Entries<'_>, depth: usize, left: &mut usize) -> Option<Markup>
 
 fn row(key: &str, value: &RawValue, depth: usize, left: &mut usize) -> Option<Markup> {
     let text = value.get();
-    let inner = if depth > 0 { serde_json::from_str::<Entries<'_>>(text).ok() } else { None };
+    let inner = if depth > 0 {
+        serde_json::from_str::<Entries<'_>>(text).ok()
+    } else {
+        None
+    };
     let (count, what) = match &inner {
         Some(Entries::Object(entries)) => (entries.len(), "keys"),
         Some(Entries::Array(entries)) => (entries.len(), "items"),
@@ -112,7 +121,13 @@ mod tests {
 
     #[test]
     fn what_is_no_tree_or_too_large_is_left_to_the_text() {
-        for text in ["1", "\"a\"", "{", "[1] [2]", &format!("[{}1]", "1,".repeat(ENTRIES_MAX))] {
+        for text in [
+            "1",
+            "\"a\"",
+            "{",
+            "[1] [2]",
+            &format!("[{}1]", "1,".repeat(ENTRIES_MAX)),
+        ] {
             assert!(show(text).is_none());
         }
         let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));

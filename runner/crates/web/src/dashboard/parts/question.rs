@@ -23,6 +23,10 @@ mod tests {
     fn no_heading_takes_the_id_of_another_dialog() {
         let dialog = |id| question(id, "Remove?", html! {}, html! {}, "Keep").into_string();
         let page = dialog("remove-nightly") + &dialog("remove-nightly-title");
-        assert_eq!(page.matches(r#" id="remove-nightly-title""#).count(), 1, "{page}");
+        assert_eq!(
+            page.matches(r#" id="remove-nightly-title""#).count(),
+            1,
+            "{page}"
+        );
     }
 }

@@ -17,15 +17,24 @@ use super::text::{counted, jobs, link};
 
 /// The address of a key's page. Only a limit key has a kind.
 pub(crate) fn key_link(queue: &Name, kind: Option<&Name>, key: &str) -> String {
-    link("/key", &[("queue", queue.as_str()), ("kind", kind.map_or("", Name::as_str)), ("key", key)])
+    link(
+        "/key",
+        &[
+            ("queue", queue.as_str()),
+            ("kind", kind.map_or("", Name::as_str)),
+            ("key", key),
+        ],
+    )
 }
 
 /// The ordering keys that these dead letters hold.
 pub(crate) async fn held_by(store: &dyn Operate, views: &[JobView]) -> Vec<KeySeen> {
     let name = |view: &JobView| match (view.state, view.job.key()?) {
-        (State::Dead, Key::Ordering(key)) => {
-            Some(KeyRef { queue: view.job.queue.clone(), kind: None, key: key.to_owned() })
-        }
+        (State::Dead, Key::Ordering(key)) => Some(KeyRef {
+            queue: view.job.queue.clone(),
+            kind: None,
+            key: key.to_owned(),
+        }),
         _ => None,
     };
     let names = Vec::from_iter(BTreeSet::from_iter(views.iter().filter_map(name)));
@@ -39,7 +48,9 @@ pub(crate) async fn held_by(store: &dyn Operate, views: &[JobView]) -> Vec<KeySe
 }
 
 pub(crate) fn holds(view: &JobView, key: &KeySeen) -> bool {
-    key.first.state == State::Dead && key.first.id == view.job.id && key.name.queue == view.job.queue
+    key.first.state == State::Dead
+        && key.first.id == view.job.id
+        && key.name.queue == view.job.queue
 }
 
 /// What follows the word "holds": the first of these keys, and how many jobs wait for all of them.
@@ -74,18 +85,28 @@ pub(crate) fn meta_link(job: &Job, name: &str, value: &str) -> String {
 /// What a job waits for, with links to the key or batch, and to the job that it names.
 pub(crate) fn linked_wait(view: &JobView, wait: &WaitOut) -> Markup {
     let (job, text) = (&view.job, wait.message.as_str());
-    let Some(key) = job.key().filter(|_| wait.reason == Delay::Key) else { return html! { (text) } };
+    let Some(key) = job.key().filter(|_| wait.reason == Delay::Key) else {
+        return html! { (text) };
+    };
     let name = key.as_str();
     let of_key = match key {
         Key::Ordering(_) => ("key ", name, key_link(&job.queue, None, name)),
         Key::Limit(_) => ("key ", name, key_link(&job.queue, Some(&job.kind), name)),
         Key::AfterBatch(_) => ("batch ", name, link("/batch", &[("name", name)])),
     };
-    let by = view.blocked.as_ref().and_then(|blocked| blocked.by.as_ref()).map(JobId::as_str);
+    let by = view
+        .blocked
+        .as_ref()
+        .and_then(|blocked| blocked.by.as_ref())
+        .map(JobId::as_str);
     let of_job = by.map(|id| match key {
         // The members of a batch can be in any queue.
         Key::AfterBatch(_) => ("such as ", id, link("/jobs", &[("q", id)])),
-        _ => (": ", id, link("/job", &[("queue", job.queue.as_str()), ("id", id)])),
+        _ => (
+            ": ",
+            id,
+            link("/job", &[("queue", job.queue.as_str()), ("id", id)]),
+        ),
     });
     let mut links: Vec<_> = [Some(of_key), of_job].into_iter().flatten().collect();
     if matches!(key, Key::Limit(_)) {
@@ -96,7 +117,9 @@ pub(crate) fn linked_wait(view: &JobView, wait: &WaitOut) -> Markup {
 
 /// A text with links in the given order. Each is the words before it, its own words, and its address.
 fn with_links(text: &str, links: &[(&str, &str, String)]) -> Markup {
-    let Some(((lead, words, address), others)) = links.split_first() else { return html! { (text) } };
+    let Some(((lead, words, address), others)) = links.split_first() else {
+        return html! { (text) };
+    };
     let Some((before, after)) = text.split_once(&format!("{lead}{words}")) else {
         return with_links(text, others);
     };

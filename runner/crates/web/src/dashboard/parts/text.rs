@@ -23,8 +23,7 @@ const END_KEPT: usize = 8;
 const ERROR_SHOWN: usize = 200;
 
 /// Why a list may lack finished jobs.
-pub(crate) const RETENTION: &str =
-    "Old finished jobs are deleted. The settings completed_age, completed_count and dead_age decide when.";
+pub(crate) const RETENTION: &str = "Old finished jobs are deleted. The settings completed_age, completed_count and dead_age decide when.";
 
 /// A number with thin spaces between thousands.
 pub(crate) fn number(number: u64) -> String {
@@ -41,7 +40,11 @@ pub(crate) fn number(number: u64) -> String {
 
 /// A number with its noun, such as "1 run" or "2 runs".
 pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
+    format!(
+        "{} {noun}{}",
+        number(count),
+        if count == 1 { "" } else { "s" }
+    )
 }
 
 /// A number of jobs, with the word for them.
@@ -56,7 +59,10 @@ pub(crate) fn retries(retrying: Retrying) -> String {
 
 /// An id or a key as a link on one line. A long one is cut before its end, where similar ones differ.
 pub(crate) fn cut_link(address: &str, name: &str) -> Markup {
-    let end = name.char_indices().nth_back(END_KEPT - 1).filter(|(at, _)| *at > END_KEPT);
+    let end = name
+        .char_indices()
+        .nth_back(END_KEPT - 1)
+        .filter(|(at, _)| *at > END_KEPT);
     html! {
         a.cut href=(address) title=(name) {
             @match end {
@@ -80,15 +86,28 @@ pub(crate) fn failure(reason: impl Display, message: &str) -> String {
 pub(crate) fn last_error(view: &JobView, caller: &Caller) -> Option<String> {
     let error = view.error.as_ref()?;
     if !caller.payloads {
-        return Some(format!("{} (the text is hidden from this token)", error.reason));
+        return Some(format!(
+            "{} (the text is hidden from this token)",
+            error.reason
+        ));
     }
-    Some(failure(error.reason, &cause_first(headline(&error.message))).chars().take(ERROR_SHOWN).collect())
+    Some(
+        failure(error.reason, &cause_first(headline(&error.message)))
+            .chars()
+            .take(ERROR_SHOWN)
+            .collect(),
+    )
 }
 
 /// Moves a leading request with its URL to the end, because lists cut their lines.
 fn cause_first(line: String) -> String {
     match line.split_once(": ") {
-        Some((request, cause)) if request.rsplit(' ').next().is_some_and(|word| word.contains("://")) => {
+        Some((request, cause))
+            if request
+                .rsplit(' ')
+                .next()
+                .is_some_and(|word| word.contains("://")) =>
+        {
             format!("{cause} ({request})")
         }
         _ => line,
@@ -161,10 +180,20 @@ fn date_and_clock(at: &str) -> String {
 /// The address of a path with these parameters, as any page leads to it. It is relative, so a proxy may put any prefix
 /// before the pages. Ids are never a part of the path: browsers change `..` there.
 pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
-    let path = if path.starts_with('/') { format!(".{path}") } else { path.to_owned() };
+    let path = if path.starts_with('/') {
+        format!(".{path}")
+    } else {
+        path.to_owned()
+    };
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
-    if query.is_empty() { path } else { format!("{path}?{query}") }
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(given)
+        .finish();
+    if query.is_empty() {
+        path
+    } else {
+        format!("{path}?{query}")
+    }
 }
 
 /// The name of a runner as a link to its page, unless the name is hidden.
@@ -174,7 +203,10 @@ pub(crate) fn runner_link(name: &str) -> Markup {
 
 /// The path of a page about a job.
 pub(crate) fn job_link(path: &str, job: &JobRef) -> String {
-    link(path, &[("queue", job.queue.as_str()), ("id", job.id.as_str())])
+    link(
+        path,
+        &[("queue", job.queue.as_str()), ("id", job.id.as_str())],
+    )
 }
 
 #[cfg(test)]
@@ -193,8 +225,22 @@ mod tests {
 
     #[test]
     fn durations_have_one_unit() {
-        let texts = [161, 9_999, 10_000, 999_999, 3_240_000, 41_000_000, 240_000_000].map(duration_us);
-        assert_eq!(texts, ["0.16 ms", "10.00 ms", "10 ms", "999 ms", "3.2 s", "41 s", "4 min"]);
+        let texts = [
+            161,
+            9_999,
+            10_000,
+            999_999,
+            3_240_000,
+            41_000_000,
+            240_000_000,
+        ]
+        .map(duration_us);
+        assert_eq!(
+            texts,
+            [
+                "0.16 ms", "10.00 ms", "10 ms", "999 ms", "3.2 s", "41 s", "4 min"
+            ]
+        );
         assert_eq!(
             (from_now(5_000, 1_000), from_now(0, 600_000)),
             ("in 4 s".to_owned(), "10 min ago".to_owned())
@@ -204,16 +250,33 @@ mod tests {
     #[test]
     fn a_time_has_its_date_when_the_day_matters() {
         let now_ms = 1_796_115_600_000;
-        assert!(time(now_ms - 1_000, now_ms).0.ends_with(">08:59:59 UTC</time>"));
-        assert!(time(now_ms - 86_400_000, now_ms).0.ends_with(">2026-11-30 09:00:00 UTC</time>"));
-        assert!(exact_time(now_ms * 1_000 + 7_900).0.ends_with(">09:00:00.007 UTC</time>"));
+        assert!(
+            time(now_ms - 1_000, now_ms)
+                .0
+                .ends_with(">08:59:59 UTC</time>")
+        );
+        assert!(
+            time(now_ms - 86_400_000, now_ms)
+                .0
+                .ends_with(">2026-11-30 09:00:00 UTC</time>")
+        );
+        assert!(
+            exact_time(now_ms * 1_000 + 7_900)
+                .0
+                .ends_with(">09:00:00.007 UTC</time>")
+        );
     }
 
     #[test]
     fn any_id_fits_into_a_link() {
-        let job =
-            JobRef { queue: Name::new("q").expect("a name"), id: JobId::new("../a b&c=ü").expect("an id") };
-        assert_eq!(job_link("/job", &job), "./job?queue=q&id=..%2Fa+b%26c%3D%C3%BC");
+        let job = JobRef {
+            queue: Name::new("q").expect("a name"),
+            id: JobId::new("../a b&c=ü").expect("an id"),
+        };
+        assert_eq!(
+            job_link("/job", &job),
+            "./job?queue=q&id=..%2Fa+b%26c%3D%C3%BC"
+        );
         assert_eq!(link("/jobs", &[("q", "")]), "./jobs");
     }
 }

@@ -29,24 +29,49 @@ struct Bar {
 pub(crate) fn show(view: &JobView, now_ms: u64) -> Markup {
     let bars = bars(view, now_ms * 1_000);
     let enqueued_us = view.job.enqueued_ms * 1_000;
-    let Some(first) = bars.first() else { return html! {} };
-    let last = view.ended_us.filter(|_| view.state.is_finished()).unwrap_or(now_ms * 1_000);
+    let Some(first) = bars.first() else {
+        return html! {};
+    };
+    let last = view
+        .ended_us
+        .filter(|_| view.state.is_finished())
+        .unwrap_or(now_ms * 1_000);
     // Of several attempts, only the last one's start delay is known.
-    let (label, late_us) =
-        if bars.len() == 1 { ("due", view.lateness_us.unwrap_or(0)) } else { ("started", 0) };
+    let (label, late_us) = if bars.len() == 1 {
+        ("due", view.lateness_us.unwrap_or(0))
+    } else {
+        ("started", 0)
+    };
     let due_us = first.from_us.saturating_sub(late_us).max(enqueued_us);
     let waited_us = due_us - enqueued_us;
     let has_waited = waited_us >= WAITED_MIN_US;
     let begin = if has_waited { WAIT } else { 0.0 };
-    let end_us = bars.iter().map(|bar| bar.to_us).max().unwrap_or(last).max(last).max(due_us + 1);
+    let end_us = bars
+        .iter()
+        .map(|bar| bar.to_us)
+        .max()
+        .unwrap_or(last)
+        .max(last)
+        .max(due_us + 1);
     let scale = (100.0 - begin) / (end_us - due_us) as f64;
     let x = |at_us: u64| begin + at_us.saturating_sub(due_us) as f64 * scale;
     let percent = |x: f64| format!("{x:.1}%");
-    let marks = marks(end_us - due_us).into_iter().map(|us| (x(due_us + us), format!("+{}", round(us))));
-    let marks: Vec<(f64, String)> =
-        marks.filter(|(x, _)| *x > begin + LABELS_APART && *x < 100.0 - LABELS_APART).collect();
-    let ends = if view.state.is_finished() { "ended" } else { "now" };
-    let beginning = if has_waited { "enqueued".to_owned() } else { format!("enqueued, {label}") };
+    let marks = marks(end_us - due_us)
+        .into_iter()
+        .map(|us| (x(due_us + us), format!("+{}", round(us))));
+    let marks: Vec<(f64, String)> = marks
+        .filter(|(x, _)| *x > begin + LABELS_APART && *x < 100.0 - LABELS_APART)
+        .collect();
+    let ends = if view.state.is_finished() {
+        "ended"
+    } else {
+        "now"
+    };
+    let beginning = if has_waited {
+        "enqueued".to_owned()
+    } else {
+        format!("enqueued, {label}")
+    };
     html! {
         section #life {
             h2 { "Timeline" }
@@ -82,7 +107,9 @@ pub(crate) fn show(view: &JobView, now_ms: u64) -> Markup {
 
 /// The attempts since the job was last retried by hand. Of one whose runner was lost, only the end is known.
 fn bars(view: &JobView, now_us: u64) -> Vec<Bar> {
-    let current = attempts::of(view).into_iter().filter(|attempt| attempt.is_current);
+    let current = attempts::of(view)
+        .into_iter()
+        .filter(|attempt| attempt.is_current);
     let bar = |attempt: Attempt<'_>| {
         let to_us = attempt.ended_us.unwrap_or(now_us);
         let from_us = attempt.started_us.unwrap_or(to_us).min(to_us);
@@ -96,7 +123,13 @@ fn bars(view: &JobView, now_us: u64) -> Vec<Bar> {
             Some(_) => format!("{word} after {}", duration_us(to_us - from_us)),
             None => "lost with its runner".to_owned(),
         };
-        Bar { attempt: attempt.number, from_us, to_us, class, text }
+        Bar {
+            attempt: attempt.number,
+            from_us,
+            to_us,
+            class,
+            text,
+        }
     };
     current.map(bar).collect()
 }
@@ -105,7 +138,11 @@ fn bars(view: &JobView, now_us: u64) -> Vec<Bar> {
 fn numbers(bars: &[Bar], x: impl Fn(u64) -> f64) -> Vec<(&Bar, f64)> {
     let mut numbers: Vec<(&Bar, f64)> = Vec::new();
     for bar in bars {
-        let at = if x(bar.from_us) > 98.0 { 100.0 } else { x(bar.from_us) };
+        let at = if x(bar.from_us) > 98.0 {
+            100.0
+        } else {
+            x(bar.from_us)
+        };
         if numbers.last().is_none_or(|(_, last)| at - last > 2.5) {
             numbers.push((bar, at));
         }
@@ -137,8 +174,14 @@ fn spoken(waited_us: u64, bars: &[Bar]) -> String {
     } else {
         format!("due after {}", duration_us(waited_us))
     };
-    let attempts = bars.iter().take(10).map(|bar| format!("attempt {} {}", bar.attempt, bar.text));
-    format!("Enqueued, {waited}; {}", attempts.collect::<Vec<_>>().join("; "))
+    let attempts = bars
+        .iter()
+        .take(10)
+        .map(|bar| format!("attempt {} {}", bar.attempt, bar.text));
+    format!(
+        "Enqueued, {waited}; {}",
+        attempts.collect::<Vec<_>>().join("; ")
+    )
 }
 
 #[cfg(test)]
@@ -149,7 +192,10 @@ mod tests {
     fn marks_are_round_and_few() {
         for all_us in [1, 9, 1_147, 52_000_000, 3_600_000_000, 86_400_000_000 * 365] {
             let marks = marks(all_us);
-            assert!(marks.len() <= 4 && marks.iter().all(|mark| *mark <= all_us), "{all_us}: {marks:?}");
+            assert!(
+                marks.len() <= 4 && marks.iter().all(|mark| *mark <= all_us),
+                "{all_us}: {marks:?}"
+            );
         }
         assert_eq!(marks(52_000_000), [20_000_000, 40_000_000]);
     }

@@ -6,8 +6,13 @@ use serde_json::{Value, json};
 use crate::observe::alerts::message::{Message, Status};
 
 /// Characters that begin mentions, tags and entities. Most chat programs have no escape for them, so they get look-alikes.
-const MARKUP: [(&str, &str); 5] =
-    [("<", "\u{2039}"), (">", "\u{203a}"), ("@", "\u{ff20}"), ("&", "\u{ff06}"), ("](", "] (")];
+const MARKUP: [(&str, &str); 5] = [
+    ("<", "\u{2039}"),
+    (">", "\u{203a}"),
+    ("@", "\u{ff20}"),
+    ("&", "\u{ff06}"),
+    ("](", "] ("),
+];
 /// The addresses that chat programs turn into links. Those of stores and databases stay as they are.
 const LINKS: [&str; 3] = ["http://", "https://", "ftp://"];
 
@@ -18,21 +23,35 @@ fn lines(message: &Message) -> Vec<String> {
         Status::Firing | Status::Info => "Hourhand",
         Status::Resolved => "Hourhand, over",
     };
-    let next_step = message.next_step.as_ref().filter(|_| message.status == Status::Firing);
+    let next_step = message
+        .next_step
+        .as_ref()
+        .filter(|_| message.status == Status::Firing);
     let mut lines = vec![format!("{begin}: {}", inert(&message.text, 1_200))];
     lines.extend(next_step.map(|step| format!("Next step: {}", inert(step, 500))));
-    lines.push(format!("Reported by {}", inert(&message.context.runner, 200)));
+    lines.push(format!(
+        "Reported by {}",
+        inert(&message.context.runner, 200)
+    ));
     lines
 }
 
 /// One line of at most `bytes_max` bytes, without a mention or a link.
 pub(super) fn inert(text: &str, bytes_max: usize) -> String {
     let unlinked = |part: &str| {
-        let is_link = LINKS.iter().any(|link| part.to_ascii_lowercase().ends_with(link));
-        part.replace("://", if is_link { "[:]//" } else { "://" }).replace(char::is_control, " ")
+        let is_link = LINKS
+            .iter()
+            .any(|link| part.to_ascii_lowercase().ends_with(link));
+        part.replace("://", if is_link { "[:]//" } else { "://" })
+            .replace(char::is_control, " ")
     };
     let line: String = text.split_inclusive("://").map(unlinked).collect();
-    capped(MARKUP.iter().fold(line, |line, (markup, plain)| line.replace(markup, plain)), bytes_max)
+    capped(
+        MARKUP
+            .iter()
+            .fold(line, |line, (markup, plain)| line.replace(markup, plain)),
+        bytes_max,
+    )
 }
 
 pub(super) fn text(message: &Message) -> String {
@@ -42,7 +61,8 @@ pub(super) fn text(message: &Message) -> String {
 /// Slack shows the block, and has `text` for notifications.
 pub(super) fn slack(message: &Message) -> Value {
     let text = text(message);
-    let block = json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}});
+    let block =
+        json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}});
     json!({"text": text, "blocks": [block]})
 }
 
@@ -55,8 +75,7 @@ pub(super) fn teams(message: &Message) -> Value {
         Status::Info => "default",
     };
     let block = |(place, line): (usize, String)| {
-        let run =
-            json!({"type": "TextRun", "text": line, "color": if place == 0 { color } else { "default" }});
+        let run = json!({"type": "TextRun", "text": line, "color": if place == 0 { color } else { "default" }});
         json!({"type": "RichTextBlock", "inlines": [run]})
     };
     let card = json!({
@@ -76,15 +95,28 @@ mod tests {
 
     #[test]
     fn only_links_are_defused() {
-        assert_eq!(inert("HTTPS://a, redis://b, http://c", 100), "HTTPS[:]//a, redis://b, http[:]//c");
+        assert_eq!(
+            inert("HTTPS://a, redis://b, http://c", 100),
+            "HTTPS[:]//a, redis://b, http[:]//c"
+        );
     }
 
     #[test]
     fn the_longest_message_fits_every_receiver() {
         let long = "<\n".repeat(5_000);
-        let context = Context { runner: long.clone(), ..Context::default() };
+        let context = Context {
+            runner: long.clone(),
+            ..Context::default()
+        };
         let message = Message::new(Subject::Overdue, String::new(), long.clone(), &context);
-        let text = text(&Message { urgent: true, next_step: Some(long), ..message });
-        assert!(text.len() < 2_000 && text.lines().count() == 3 && !text.contains('<'), "{text}");
+        let text = text(&Message {
+            urgent: true,
+            next_step: Some(long),
+            ..message
+        });
+        assert!(
+            text.len() < 2_000 && text.lines().count() == 3 && !text.contains('<'),
+            "{text}"
+        );
     }
 }

@@ -20,7 +20,9 @@ fn severity(message: &Message) -> &'static str {
 
 /// The keys of Hourhand's own format that have a value, without the text.
 fn details(message: &Message) -> Map<String, Value> {
-    let Ok(Value::Object(mut details)) = serde_json::to_value(message) else { return Map::new() };
+    let Ok(Value::Object(mut details)) = serde_json::to_value(message) else {
+        return Map::new();
+    };
     details.retain(|key, value| key != "text" && !value.is_null() && value != "");
     details
 }
@@ -28,7 +30,11 @@ fn details(message: &Message) -> Map<String, Value> {
 /// An event of PagerDuty's Events API v2.
 pub(super) fn pagerduty(message: &Message, routing_key: &str) -> Value {
     let key = format!("{}/{}", message.key, severity(message));
-    let key = if key.len() > 255 { sha256_of(key.as_bytes()) } else { key };
+    let key = if key.len() > 255 {
+        sha256_of(key.as_bytes())
+    } else {
+        key
+    };
     if message.status == Status::Resolved {
         return json!({"routing_key": routing_key, "dedup_key": key, "event_action": "resolve"});
     }
@@ -51,12 +57,23 @@ pub(super) fn alertmanager(message: &Message, now_ms: u64) -> Value {
     // Other labels make another alert, so all that can change is an annotation.
     let labels = json!({"alertname": name, "key": message.key, "severity": severity(message)});
     let as_text = |(key, value): (String, Value)| {
-        (key, value.as_str().map_or_else(|| value.to_string(), str::to_owned).into())
+        (
+            key,
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+                .into(),
+        )
     };
     let mut annotations: Map<String, Value> = details(message).into_iter().map(as_text).collect();
     annotations.insert("summary".to_owned(), message.text.clone().into());
     // Most templates show this one.
-    annotations.extend(annotations.get("next_step").cloned().map(|step| ("description".to_owned(), step)));
+    annotations.extend(
+        annotations
+            .get("next_step")
+            .cloned()
+            .map(|step| ("description".to_owned(), step)),
+    );
     let mut alert = json!({"labels": labels, "annotations": annotations});
     match message.status {
         Status::Firing => {}

@@ -6,7 +6,8 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 
 use super::{
-    DatabaseSample, MetricsPage, OutboxReport, Page, ProblemSample, Recorded, Sample, Slots, StoreSample,
+    DatabaseSample, MetricsPage, OutboxReport, Page, ProblemSample, Recorded, Sample, Slots,
+    StoreSample,
 };
 use crate::fleet::differences::What;
 use crate::observe::verdict::State;
@@ -25,7 +26,12 @@ impl MetricsPage {
         recorded.canary_shares.push((name(), 0.0));
         let mut problems = ProblemSample::default();
         for state in State::ALL {
-            let labels = (state, placeholder, placeholder.to_owned(), placeholder.to_owned());
+            let labels = (
+                state,
+                placeholder,
+                placeholder.to_owned(),
+                placeholder.to_owned(),
+            );
             problems.series.insert(labels, (0, Some(Duration::ZERO)));
         }
         let store = StoreSample {
@@ -35,16 +41,33 @@ impl MetricsPage {
             differences: What::ALL.map(|what| (what, 0)),
             quarantined: 0,
         };
-        let outbox = OutboxReport { is_readable: true, waited_ms: 0, refused: Some(0), obstacle: None };
+        let outbox = OutboxReport {
+            is_readable: true,
+            waited_ms: 0,
+            refused: Some(0),
+            obstacle: None,
+        };
         let page = Page {
             recorded,
-            slots: Some(Slots { all: 0, running: 0, prefetched: 0 }),
+            slots: Some(Slots {
+                all: 0,
+                running: 0,
+                prefetched: 0,
+            }),
             connections: Some(Default::default()),
-            databases: vec![DatabaseSample { name: name(), is_up: true, usage: Default::default() }],
+            databases: vec![DatabaseSample {
+                name: name(),
+                is_up: true,
+                usage: Default::default(),
+            }],
             outboxes: vec![(name(), outbox, Default::default())],
             spans: Some([0, 0]),
             since_claim: Duration::ZERO,
-            sample: Arc::new(Sample { problems, is_up: true, store: Some(store) }),
+            sample: Arc::new(Sample {
+                problems,
+                is_up: true,
+                store: Some(store),
+            }),
         };
         page.text()
     }

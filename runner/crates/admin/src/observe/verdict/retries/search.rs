@@ -59,11 +59,15 @@ impl RetrySearch {
         }
         // Each page reads the list of all lanes.
         let sure = if counts.left_out { 1 } else { PLACES_SURE };
-        let (mut retries, deadline, mut is_costly) = (Retries::default(), began + SEARCH_FOR, false);
+        let (mut retries, deadline, mut is_costly) =
+            (Retries::default(), began + SEARCH_FOR, false);
         for (index, place) in places.iter().enumerate() {
             let has_time = index < sure || monotonic() < deadline;
-            let (found, is_complete) =
-                if has_time { place.search(store, deadline).await? } else { (Vec::new(), false) };
+            let (found, is_complete) = if has_time {
+                place.search(store, deadline).await?
+            } else {
+                (Vec::new(), false)
+            };
             if !is_complete && (!place.is_calm || !found.is_empty()) {
                 retries.partial.insert(place.queue.clone());
             }
@@ -72,18 +76,33 @@ impl RetrySearch {
         }
         let took = monotonic().saturating_duration_since(began);
         // One slow search of small queues is no reason for a long pause.
-        let pause = if is_costly { PAUSE.1 } else { (took.min(self.took) * PAUSE.0).min(PAUSE.1) };
-        *self = Self { last: Arc::new(retries), places, took, began: Some(began), pause };
+        let pause = if is_costly {
+            PAUSE.1
+        } else {
+            (took.min(self.took) * PAUSE.0).min(PAUSE.1)
+        };
+        *self = Self {
+            last: Arc::new(retries),
+            places,
+            took,
+            began: Some(began),
+            pause,
+        };
         Ok(Arc::clone(&self.last))
     }
 
     fn places_of(&self, counts: &Counts, hour: &LastHour) -> Vec<Place> {
         let failed_since = |minute: u64| -> BTreeSet<&str> {
-            let failed = hour.counts.iter().filter(|runs| runs.minute >= minute && runs.failed() > 0);
+            let failed = hour
+                .counts
+                .iter()
+                .filter(|runs| runs.minute >= minute && runs.failed() > 0);
             failed.map(|runs| runs.kind.as_str()).collect()
         };
-        let (mut suspects, recent) =
-            (failed_since(0), failed_since(hour.minute.saturating_sub(LONG_MS / 60_000)));
+        let (mut suspects, recent) = (
+            failed_since(0),
+            failed_since(hour.minute.saturating_sub(LONG_MS / 60_000)),
+        );
         suspects.extend(self.last.found.iter().map(|retry| retry.kind.as_str()));
         let is_calm = |kind: &Name| !recent.contains(kind.as_str());
         let mut places = Vec::new();
@@ -96,9 +115,14 @@ impl RetrySearch {
             };
             match of.scheduled + of.ready + of.blocked {
                 0 => {}
-                1..=SMALL_MAX if !counts.left_out => places.push(place(None, of.kinds.iter().all(is_calm))),
+                1..=SMALL_MAX if !counts.left_out => {
+                    places.push(place(None, of.kinds.iter().all(is_calm)))
+                }
                 _ => {
-                    let kinds = of.kinds.iter().filter(|kind| suspects.contains(kind.as_str()));
+                    let kinds = of
+                        .kinds
+                        .iter()
+                        .filter(|kind| suspects.contains(kind.as_str()));
                     places.extend(kinds.map(|kind| place(Some(kind.clone()), is_calm(kind))));
                 }
             }
@@ -115,14 +139,24 @@ impl Place {
         store: &dyn FindJobs,
         deadline: Monotonic,
     ) -> Result<(Vec<Retry>, bool), StoreError> {
-        let limit = if self.kind.is_some() { SMALL_PAGE } else { FOUND_MAX };
+        let limit = if self.kind.is_some() {
+            SMALL_PAGE
+        } else {
+            FOUND_MAX
+        };
         let mut query = ListQuery {
             queue: Some(self.queue.clone()),
             kind: self.kind.clone(),
             limit,
             ..ListQuery::default()
         };
-        let (wanted, mut found) = (Wanted { retrying: true, ..Wanted::default() }, Vec::new());
+        let (wanted, mut found) = (
+            Wanted {
+                retrying: true,
+                ..Wanted::default()
+            },
+            Vec::new(),
+        );
         loop {
             let page = wanted.list(store, &query, |_| true).await?;
             // Pages grow among retries, where the store skips few jobs.
@@ -153,17 +187,33 @@ mod tests {
             (1_000_000, Some(1), vec![(Some(name("k")), false)]),
         ] {
             let kinds = vec![name("healthy"), name("k")];
-            let queues =
-                vec![QueueCounts { kinds, scheduled, failed_total: 1, ..QueueCounts::none(name("q")) }];
+            let queues = vec![QueueCounts {
+                kinds,
+                scheduled,
+                failed_total: 1,
+                ..QueueCounts::none(name("q"))
+            }];
             let failure = ago.map(|ago| {
                 let mut runs = KindMinute::new(100 - ago, "k", "");
                 runs.outcomes[1] = 1;
                 runs
             });
-            let hour = LastHour { minute: 100, counts: Vec::from_iter(failure) };
-            let places =
-                RetrySearch::default().places_of(&Counts { queues, left_out: false, ..counts() }, &hour);
-            assert_eq!(Vec::from_iter(places.into_iter().map(|it| (it.kind, it.is_calm))), expected);
+            let hour = LastHour {
+                minute: 100,
+                counts: Vec::from_iter(failure),
+            };
+            let places = RetrySearch::default().places_of(
+                &Counts {
+                    queues,
+                    left_out: false,
+                    ..counts()
+                },
+                &hour,
+            );
+            assert_eq!(
+                Vec::from_iter(places.into_iter().map(|it| (it.kind, it.is_calm))),
+                expected
+            );
         }
     }
 }

@@ -31,12 +31,18 @@ impl SmokeRunner {
         let failed = |error: std::io::Error| {
             CliError::failed(format!("cannot make a runner for the smoke job: {error}"))
         };
-        let folder = tempfile::Builder::new().prefix("hourhand-smoke-").tempdir().map_err(failed)?;
+        let folder = tempfile::Builder::new()
+            .prefix("hourhand-smoke-")
+            .tempdir()
+            .map_err(failed)?;
         let settings = settings(context, kind, folder.path())?;
         fs::create_dir(&settings.handlers).map_err(failed)?;
         fs::write(settings.handlers.join(format!("{kind}.wasm")), NO_OP).map_err(failed)?;
         let runner = OwnRunner::start("the smoke job", settings, Some(kind), None)?;
-        Ok(Self { runner, _folder: folder })
+        Ok(Self {
+            runner,
+            _folder: folder,
+        })
     }
 
     /// Waits until it serves its kind.
@@ -80,13 +86,25 @@ mod tests {
 
     #[test]
     fn the_operators_spool_is_not_drained() {
-        let variables = [("HOURHAND_SPOOL", "on"), ("HOURHAND_SPOOL_DIR", "/srv/spool")];
+        let variables = [
+            ("HOURHAND_SPOOL", "on"),
+            ("HOURHAND_SPOOL_DIR", "/srv/spool"),
+        ];
         let variables = variables.map(|(key, value)| (OsString::from(key), OsString::from(value)));
         let layers = Layers::new(BTreeMap::new(), variables).expect("valid");
-        let context = Context { layers, out: Out::stdout(false), machine: Machine::read() };
+        let context = Context {
+            layers,
+            out: Out::stdout(false),
+            machine: Machine::read(),
+        };
         let run = RunSettings::resolve(&context.layers, &context.machine, false).expect("valid");
         assert!(run.spool.drained, "`run` drains it");
-        let own = settings(&context, &Name::new("k").expect("a name"), Path::new("/own")).expect("valid");
+        let own = settings(
+            &context,
+            &Name::new("k").expect("a name"),
+            Path::new("/own"),
+        )
+        .expect("valid");
         assert!(!own.spool.drained);
         assert!(own.state_dir.starts_with("/own") && own.handlers.starts_with("/own"));
     }

@@ -47,13 +47,18 @@ impl Proxy {
     /// # Errors
     /// What is wrong with it. The message has no part of the text, which may hold a password.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong =
-            |got: &str| format!("expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, got {got}");
+        let wrong = |got: &str| {
+            format!("expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, got {got}")
+        };
         const ESCAPE: &str = "in a password, write # / ? as %23 %2F %3F";
-        if !text.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http://")) {
+        if !text
+            .get(..7)
+            .is_some_and(|scheme| scheme.eq_ignore_ascii_case("http://"))
+        {
             return Err(wrong("a text that doesn't begin with http://"));
         }
-        let url = Url::parse(text).map_err(|error| wrong(&format!("another text ({error}); {ESCAPE}")))?;
+        let url = Url::parse(text)
+            .map_err(|error| wrong(&format!("another text ({error}); {ESCAPE}")))?;
         if url.path() != "/" || url.query().is_some() || url.fragment().is_some() {
             return Err(wrong(&format!("a URL with a path or a query; {ESCAPE}")));
         }
@@ -62,16 +67,32 @@ impl Proxy {
             url::Host::Ipv4(address) => Host::Address(address.into()),
             url::Host::Ipv6(address) => Host::Address(address.into()),
         };
-        let port = url.port_or_known_default().filter(|port| *port > 0).ok_or_else(|| wrong("port 0"))?;
+        let port = url
+            .port_or_known_default()
+            .filter(|port| *port > 0)
+            .ok_or_else(|| wrong("port 0"))?;
         let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
         let authorization = (login != ":").then(|| {
-            SecretText(format!("Basic {}", STANDARD.encode(Vec::from_iter(percent_decode_str(&login)))))
+            SecretText(format!(
+                "Basic {}",
+                STANDARD.encode(Vec::from_iter(percent_decode_str(&login)))
+            ))
         });
-        Ok(Self { host, port, authorization, except: NoProxy::default(), resolves: false })
+        Ok(Self {
+            host,
+            port,
+            authorization,
+            except: NoProxy::default(),
+            resolves: false,
+        })
     }
 
     /// Asks the proxy on `stream` for a tunnel to this host and port.
-    pub(super) async fn tunnel(&self, stream: &mut TcpStream, to: &str) -> Result<(), RequestError> {
+    pub(super) async fn tunnel(
+        &self,
+        stream: &mut TcpStream,
+        to: &str,
+    ) -> Result<(), RequestError> {
         let mut request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n");
         if let Some(SecretText(authorization)) = &self.authorization {
             request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
@@ -85,7 +106,9 @@ impl Proxy {
             200..=299 => return Ok(()),
             // Some proxies answer 401.
             status @ (401 | 407) if self.authorization.is_some() => {
-                format!("rejects the user and password ({status}): correct them in the setting proxy")
+                format!(
+                    "rejects the user and password ({status}): correct them in the setting proxy"
+                )
             }
             407 => "requires a login (407): add USER:PASSWORD@ to the setting proxy".to_owned(),
             403 if !self.resolves => format!(
@@ -99,7 +122,10 @@ impl Proxy {
 
     /// A failure that names the proxy.
     pub(super) fn failed(&self, why: &str) -> RequestError {
-        RequestError::new(Error::DestinationUnavailable, &format!("the proxy {self} {why}"))
+        RequestError::new(
+            Error::DestinationUnavailable,
+            &format!("the proxy {self} {why}"),
+        )
     }
 }
 
@@ -116,12 +142,22 @@ impl NoProxy {
     /// The first entry that is none of these.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut all = Self::default();
-        for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
-            if let Ok(network) = entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from)) {
+        for entry in text
+            .split(',')
+            .map(str::trim)
+            .filter(|entry| !entry.is_empty())
+        {
+            if let Ok(network) = entry
+                .parse()
+                .or_else(|_| entry.parse::<IpAddr>().map(IpNet::from))
+            {
                 all.networks.push(network);
                 continue;
             }
-            let name = entry.strip_prefix("*.").or_else(|| entry.strip_prefix('.')).unwrap_or(entry);
+            let name = entry
+                .strip_prefix("*.")
+                .or_else(|| entry.strip_prefix('.'))
+                .unwrap_or(entry);
             match Origin::parse(&format!("http://{name}")) {
                 Ok(origin) if !name.contains([':', '*']) => all.names.push(origin.host),
                 _ => {
@@ -136,37 +172,55 @@ impl NoProxy {
 
     pub(super) fn has_name(&self, name: &str) -> bool {
         let above = |listed: &String| name.strip_suffix(listed.as_str());
-        self.names.iter().filter_map(above).any(|rest| rest.is_empty() || rest.ends_with('.'))
+        self.names
+            .iter()
+            .filter_map(above)
+            .any(|rest| rest.is_empty() || rest.ends_with('.'))
     }
 
     /// Loopback is always among them: through the proxy it would lead to the proxy's machine, which no grant means.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
-        address.is_loopback() || self.networks.iter().any(|network| network.contains(&address))
+        address.is_loopback()
+            || self
+                .networks
+                .iter()
+                .any(|network| network.contains(&address))
     }
 }
 
 /// Reads the head of the proxy's answer, and returns its status.
 async fn read_status(stream: &mut TcpStream) -> Result<u16, String> {
-    const NO_HTTP: &str = "doesn't answer like an HTTP proxy: check host and port in the setting proxy";
+    const NO_HTTP: &str =
+        "doesn't answer like an HTTP proxy: check host and port in the setting proxy";
     let mut head = Vec::new();
     let mut piece = [0; 1024];
     loop {
-        let read = stream.read(&mut piece).await.map_err(|error| format!("failed: {error}"))?;
+        let read = stream
+            .read(&mut piece)
+            .await
+            .map_err(|error| format!("failed: {error}"))?;
         if read == 0 {
             return Err("closed the connection without an answer".to_owned());
         }
         head.extend_from_slice(&piece[..read]);
         // The status is whole once 12 bytes are there, as in "HTTP/1.1 200".
         if let Some(line) = head.get(..12) {
-            let digits = line.strip_prefix(b"HTTP/1.").and_then(|rest| str::from_utf8(&rest[2..]).ok());
-            let status = digits.and_then(|digits| digits.parse().ok()).ok_or(NO_HTTP)?;
+            let digits = line
+                .strip_prefix(b"HTTP/1.")
+                .and_then(|rest| str::from_utf8(&rest[2..]).ok());
+            let status = digits
+                .and_then(|digits| digits.parse().ok())
+                .ok_or(NO_HTTP)?;
             // The server behind a tunnel sends nothing first, so the head is all that has come.
-            if !(200..300).contains(&status) || head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n") {
+            if !(200..300).contains(&status) || head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n")
+            {
                 return Ok(status);
             }
         }
         if head.len() > HEAD_BYTES_MAX {
-            return Err(format!("sent an answer whose head has more than {HEAD_BYTES_MAX} bytes"));
+            return Err(format!(
+                "sent an answer whose head has more than {HEAD_BYTES_MAX} bytes"
+            ));
         }
     }
 }
@@ -178,12 +232,28 @@ mod tests {
     #[test]
     fn no_proxy_has_names_with_those_below_them_and_networks() {
         let except = NoProxy::parse("A.test, .b.test,*.c.test,192.0.2.0/25,2001:db8::1").unwrap();
-        assert!(["a.test", "x.y.a.test", "b.test", "x.c.test"].iter().all(|name| except.has_name(name)));
-        assert!(!["xa.test", "test", "a.test.org"].iter().any(|name| except.has_name(name)));
+        assert!(
+            ["a.test", "x.y.a.test", "b.test", "x.c.test"]
+                .iter()
+                .all(|name| except.has_name(name))
+        );
+        assert!(
+            !["xa.test", "test", "a.test.org"]
+                .iter()
+                .any(|name| except.has_name(name))
+        );
         let has = |address: &&str| except.has_address(address.parse().unwrap());
-        assert!(["192.0.2.127", "2001:db8::1", "127.0.0.1", "::1"].iter().all(has));
+        assert!(
+            ["192.0.2.127", "2001:db8::1", "127.0.0.1", "::1"]
+                .iter()
+                .all(has)
+        );
         assert!(!["192.0.2.128", "2001:db8::2"].iter().any(has));
-        assert!(["*", "a.test:80", "192.0.2.0/33", "a b"].iter().all(|text| NoProxy::parse(text).is_err()));
+        assert!(
+            ["*", "a.test:80", "192.0.2.0/33", "a b"]
+                .iter()
+                .all(|text| NoProxy::parse(text).is_err())
+        );
     }
 
     #[test]
@@ -195,7 +265,13 @@ mod tests {
 
     #[test]
     fn a_login_is_decoded_and_keeps_a_stray_percent_sign() {
-        let sent = Proxy::parse("http://me:a%2fb%+1%zz%@[::1]").unwrap().authorization.unwrap();
-        assert_eq!(sent.0, format!("Basic {}", STANDARD.encode("me:a/b%+1%zz%")));
+        let sent = Proxy::parse("http://me:a%2fb%+1%zz%@[::1]")
+            .unwrap()
+            .authorization
+            .unwrap();
+        assert_eq!(
+            sent.0,
+            format!("Basic {}", STANDARD.encode("me:a/b%+1%zz%"))
+        );
     }
 }

@@ -30,18 +30,25 @@ pub(super) struct SystemResolver {
 
 impl SystemResolver {
     pub(super) fn new() -> Self {
-        Self { lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+        Self {
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+        }
     }
 }
 
 #[async_trait]
 impl Resolver for SystemResolver {
     async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
-        let lookup = Arc::clone(&self.lookups).acquire_owned().await.map_err(io::Error::other)?;
+        let lookup = Arc::clone(&self.lookups)
+            .acquire_owned()
+            .await
+            .map_err(io::Error::other)?;
         let host = host.to_owned();
         let found = tokio::task::spawn_blocking(move || {
             let _lookup = lookup;
-            (host.as_str(), 0).to_socket_addrs().map(|found| found.map(|address| address.ip()).collect())
+            (host.as_str(), 0)
+                .to_socket_addrs()
+                .map(|found| found.map(|address| address.ip()).collect())
         });
         found.await.map_err(io::Error::other)?
     }

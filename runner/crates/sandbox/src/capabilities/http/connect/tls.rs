@@ -46,7 +46,9 @@ impl Configs {
         let base = hourhand_core::tls::config().await;
         let base = base.map_err(|why| RequestError::new(HttpError::TlsCertificateError, &why))?;
         let mut all = self.0.lock();
-        let is_its = |entry: &Entry| entry.handler == route.handler && entry.certificate == route.certificate;
+        let is_its = |entry: &Entry| {
+            entry.handler == route.handler && entry.certificate == route.certificate
+        };
         let known = all.iter().position(is_its).and_then(|at| all.remove(at));
         // Sessions end when the trusted authorities change.
         let entry = known.filter(|entry| Arc::ptr_eq(&entry.base, &base));
@@ -67,7 +69,12 @@ impl Entry {
             config.client_auth_cert_resolver = certificate.resolver();
         }
         let (handler, certificate) = (route.handler.clone(), route.certificate.clone());
-        Self { handler, certificate, base, config: Arc::new(config) }
+        Self {
+            handler,
+            certificate,
+            base,
+            config: Arc::new(config),
+        }
     }
 }
 
@@ -80,17 +87,27 @@ pub(super) async fn handshake(
     let name = match &target.host {
         Host::Address(address) => ServerName::from(*address),
         Host::Name(name) => ServerName::try_from(name.clone()).map_err(|_| {
-            RequestError::new(HttpError::HttpRequestUriInvalid, "no certificate can be valid for this name")
+            RequestError::new(
+                HttpError::HttpRequestUriInvalid,
+                "no certificate can be valid for this name",
+            )
         })?,
     };
     // In a task, because the job's own stack would keep each page that the cryptography touches. Dropping the set aborts it.
     let mut task = JoinSet::new();
-    task.spawn(async move { Box::pin(TlsConnector::from(config).connect(name, stream)).await.map(Box::new) });
+    task.spawn(async move {
+        Box::pin(TlsConnector::from(config).connect(name, stream))
+            .await
+            .map(Box::new)
+    });
     let joined = task.join_next().await.and_then(Result::ok);
-    joined.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into())).map_err(|error| {
-        let ended = || RequestError::new(HttpError::ConnectionTerminated, &format!("TLS: {error}"));
-        explained(&error).unwrap_or_else(ended)
-    })
+    joined
+        .unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
+        .map_err(|error| {
+            let ended =
+                || RequestError::new(HttpError::ConnectionTerminated, &format!("TLS: {error}"));
+            explained(&error).unwrap_or_else(ended)
+        })
 }
 
 /// The failure with its remedy, if TLS has caused `error`. With TLS 1.3, a server rejects the client only after the
@@ -102,12 +119,19 @@ pub(in crate::capabilities::http) fn explained(
     let tls: &Error =
         causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())?;
     let (code, remedy) = match tls {
-        Error::InvalidCertificate(why) => {
-            (HttpError::TlsCertificateError, Some(hourhand_core::tls::remedy(why)))
-        }
+        Error::InvalidCertificate(why) => (
+            HttpError::TlsCertificateError,
+            Some(hourhand_core::tls::remedy(why)),
+        ),
         Error::AlertReceived(alert) => {
             let (alert_id, alert_message) = (Some(u8::from(*alert)), Some(format!("{alert:?}")));
-            (HttpError::TlsAlertReceived { alert_id, alert_message }, remedy(*alert))
+            (
+                HttpError::TlsAlertReceived {
+                    alert_id,
+                    alert_message,
+                },
+                remedy(*alert),
+            )
         }
         Error::InvalidMessage(_) => (
             HttpError::TlsProtocolError,
@@ -115,7 +139,9 @@ pub(in crate::capabilities::http) fn explained(
         ),
         _ => (HttpError::TlsProtocolError, None),
     };
-    let remedy = remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
+    let remedy = remedy
+        .map(|remedy| format!(": {remedy}"))
+        .unwrap_or_default();
     Some(RequestError::new(code, &format!("TLS: {tls}{remedy}")))
 }
 

@@ -74,7 +74,10 @@ impl Connection {
     }
 
     /// Sends a request, and waits for the head of its response.
-    pub(super) async fn send(&mut self, request: Request<Upload>) -> hyper::Result<Response<Incoming>> {
+    pub(super) async fn send(
+        &mut self,
+        request: Request<Upload>,
+    ) -> hyper::Result<Response<Incoming>> {
         self.written_before = self.stream.written();
         request.body().begin(super::length(request.headers()));
         let response = self.sender.send_request(request);
@@ -84,7 +87,9 @@ impl Connection {
     /// Sends what an early response has left of the request. False if the server closes, or the upload stalls.
     pub(super) async fn send_rest(&mut self, job: &JobRequests, upload: &Upload) -> bool {
         while self.has_unsent(upload)
-            && self.send_more(upload, UPLOAD_PAUSE_MAX.min(job.remaining() / 2)).await
+            && self
+                .send_more(upload, UPLOAD_PAUSE_MAX.min(job.remaining() / 2))
+                .await
         {}
         !self.has_unsent(upload)
     }
@@ -98,8 +103,13 @@ impl Connection {
         let before = self.stream.written();
         let sent = poll_fn(|cx| {
             self.poll(cx);
-            let goes_on = self.has_unsent(upload) && self.driver.is_some() && !self.stream.is_over();
-            if goes_on && self.stream.written() == before { Poll::Pending } else { Poll::Ready(()) }
+            let goes_on =
+                self.has_unsent(upload) && self.driver.is_some() && !self.stream.is_over();
+            if goes_on && self.stream.written() == before {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
         });
         tokio::time::timeout(within, sent).await.is_ok() && self.stream.written() > before
     }
@@ -120,14 +130,17 @@ impl Connection {
 
     fn poll(&mut self, cx: &mut Context<'_>) {
         // The request or its body reports a failure.
-        self.driver.take_if(|driver| Pin::new(driver).poll(cx).is_ready());
+        self.driver
+            .take_if(|driver| Pin::new(driver).poll(cx).is_ready());
     }
 
     /// Whether the server had closed the connection before any of the request arrived, which then had no effect. Its
     /// close proves that only together with the reset that the request causes, a round trip later.
     pub(super) async fn has_lost_the_request(&self) -> bool {
         let until = clock::monotonic() + RESET_WITHIN;
-        while self.stream.fate_after(self.written_before) == Fate::OnTheWay && clock::monotonic() < until {
+        while self.stream.fate_after(self.written_before) == Fate::OnTheWay
+            && clock::monotonic() < until
+        {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         self.stream.fate_after(self.written_before) == Fate::Lost
@@ -145,7 +158,11 @@ impl Connection {
         let until = self.idle_since + CLOSES_WITHIN;
         let closed = poll_fn(|cx| {
             self.poll(cx);
-            if self.driver.is_none() { Poll::Ready(()) } else { Poll::Pending }
+            if self.driver.is_none() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         });
         tokio::time::timeout_at(until.into(), closed).await.is_err() && self.is_usable()
     }

@@ -34,11 +34,17 @@ pub(crate) struct Download {
 
 impl Download {
     /// The next chunk or the trailers, unpacked and counted; `None` at the end.
-    pub(crate) async fn frame(&mut self, job: &JobRequests) -> Result<Option<Frame<Bytes>>, RequestError> {
+    pub(crate) async fn frame(
+        &mut self,
+        job: &JobRequests,
+    ) -> Result<Option<Frame<Bytes>>, RequestError> {
         let (frame, bytes) = match self.gzip.take() {
             None => {
                 let frame = self.received(job).await?;
-                let bytes = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
+                let bytes = frame
+                    .as_ref()
+                    .and_then(Frame::data_ref)
+                    .map_or(0, Bytes::len);
                 (frame, bytes)
             }
             Some(gzip) => self.unpacked(job, gzip).await?,
@@ -85,11 +91,15 @@ impl Download {
     }
 
     async fn received(&mut self, job: &JobRequests) -> Result<Option<Frame<Bytes>>, RequestError> {
-        let Some(connection) = &mut self.connection else { return Ok(None) };
+        let Some(connection) = &mut self.connection else {
+            return Ok(None);
+        };
         let frame = connection.drive(self.incoming.frame());
         let waited = tokio::time::timeout(self.between.min(job.remaining()), frame).await;
         let frame = waited.map_err(|_| silent(self.between))?;
-        let frame = frame.transpose().map_err(|error| RequestError::body(&error))?;
+        let frame = frame
+            .transpose()
+            .map_err(|error| RequestError::body(&error))?;
         // Before the guest gets the last chunk, because the job may end at once.
         if frame.is_none() || self.incoming.is_end_stream() {
             self.release();
@@ -117,6 +127,9 @@ impl Download {
 
 /// The error for a server that has stopped sending.
 fn silent(within: Duration) -> RequestError {
-    let why = format!("the server has sent nothing more for {} ms", within.as_millis());
+    let why = format!(
+        "the server has sent nothing more for {} ms",
+        within.as_millis()
+    );
     RequestError::new(Error::ConnectionReadTimeout, &why)
 }

@@ -23,16 +23,26 @@ pub(super) struct Unpacker {
 impl Unpacker {
     /// The unpacker for a body in gzip. It removes the headers that describe the packed body.
     pub(super) fn of(headers: &mut HeaderMap) -> Option<Box<Self>> {
-        let mut encodings = headers.get_all(CONTENT_ENCODING).iter().map(|value| value.as_bytes());
-        let is_gzip =
-            |name: &[u8]| name.eq_ignore_ascii_case(b"gzip") || name.eq_ignore_ascii_case(b"x-gzip");
+        let mut encodings = headers
+            .get_all(CONTENT_ENCODING)
+            .iter()
+            .map(|value| value.as_bytes());
+        let is_gzip = |name: &[u8]| {
+            name.eq_ignore_ascii_case(b"gzip") || name.eq_ignore_ascii_case(b"x-gzip")
+        };
         if !encodings.next().is_some_and(is_gzip) || encodings.next().is_some() {
             return None;
         }
         headers.remove(CONTENT_ENCODING);
         headers.remove(CONTENT_LENGTH);
         let (decoder, input) = (GzDecoder::new(Vec::new()), Bytes::new());
-        Some(Box::new(Self { decoder, is_over: false, input, packed_bytes: 0, unpacked_bytes: 0 }))
+        Some(Box::new(Self {
+            decoder,
+            is_over: false,
+            input,
+            packed_bytes: 0,
+            unpacked_bytes: 0,
+        }))
     }
 
     /// Adds packed bytes, after [`Self::next`] has used up the earlier ones.

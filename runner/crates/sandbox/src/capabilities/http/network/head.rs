@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{
-    ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, RANGE, TRANSFER_ENCODING,
-    UPGRADE, USER_AGENT,
+    ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, RANGE,
+    TRANSFER_ENCODING, UPGRADE, USER_AGENT,
 };
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -23,7 +23,11 @@ const BODY_BEGINS: Duration = Duration::from_millis(250);
 const AGENT: &str = concat!("hourhand/", env!("CARGO_PKG_VERSION"));
 
 /// Leaves only the path in the URI, and adds the runner's headers and secrets.
-pub(super) fn prepare(job: &JobRequests, target: &Target, head: &mut Parts) -> Result<(), RequestError> {
+pub(super) fn prepare(
+    job: &JobRequests,
+    target: &Target,
+    head: &mut Parts,
+) -> Result<(), RequestError> {
     let path = head.uri.path();
     let path = if path.starts_with('/') { path } else { "/" };
     let path = match head.uri.query() {
@@ -37,9 +41,12 @@ pub(super) fn prepare(job: &JobRequests, target: &Target, head: &mut Parts) -> R
         .map_err(|_| RequestError::new(Error::HttpRequestUriInvalid, "its host is not valid"))?;
     head.headers.insert(HOST, host);
     head.headers.remove(UPGRADE);
-    head.headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
+    head.headers
+        .entry(USER_AGENT)
+        .or_insert(HeaderValue::from_static(AGENT));
     if job.grant().keep_alive_ms == 0 {
-        head.headers.insert(CONNECTION, HeaderValue::from_static("close"));
+        head.headers
+            .insert(CONNECTION, HeaderValue::from_static("close"));
     }
     inject(job, target, &mut head.headers)
 }
@@ -51,7 +58,8 @@ pub(super) fn accept_gzip(head: &mut Parts) -> bool {
         || head.headers.contains_key(ACCEPT_ENCODING)
         || head.headers.contains_key(RANGE);
     if !is_left_alone {
-        head.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        head.headers
+            .insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     }
     !is_left_alone
 }
@@ -59,7 +67,13 @@ pub(super) fn accept_gzip(head: &mut Parts) -> bool {
 /// The length in `Content-Length`.
 pub(crate) fn length(headers: &HeaderMap) -> Option<u64> {
     // Rust's parser would accept a plus.
-    headers.get(CONTENT_LENGTH)?.to_str().ok().filter(|text| !text.starts_with('+'))?.parse().ok()
+    headers
+        .get(CONTENT_LENGTH)?
+        .to_str()
+        .ok()
+        .filter(|text| !text.starts_with('+'))?
+        .parse()
+        .ok()
 }
 
 /// Adds the framing headers (Content-Length, Transfer-Encoding) that hyper omits. hyper writes no length for an empty
@@ -82,10 +96,12 @@ pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &
     let begun = tokio::time::timeout(BODY_BEGINS, body.begins()).await;
     match (begun, has_mostly_one) {
         (Ok(Begins::Ended), true) => {
-            head.headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+            head.headers
+                .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
         (Ok(Begins::Written), false) => {
-            head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            head.headers
+                .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         // The guest is most likely waiting for the response and will never write. Nor will a guest that has dropped its body.
         (Err(_) | Ok(Begins::Dropped), false) => {
@@ -99,10 +115,15 @@ pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &
 /// Adds the secrets for this target. They replace headers that the guest has set.
 fn inject(job: &JobRequests, target: &Target, headers: &mut HeaderMap) -> Result<(), RequestError> {
     for secret in &job.outside.grants.secrets {
-        for injection in secret.injections.iter().filter(|injection| target.is(&injection.to)) {
+        for injection in secret
+            .injections
+            .iter()
+            .filter(|injection| target.is(&injection.to))
+        {
             let value = injection.format.replace("{}", &secret.value.0);
             let header = HeaderName::try_from(injection.header.as_str()).ok();
-            let (Some(header), Ok(mut value)) = (header, HeaderValue::from_bytes(value.as_bytes())) else {
+            let (Some(header), Ok(mut value)) = (header, HeaderValue::from_bytes(value.as_bytes()))
+            else {
                 // The value is never shown.
                 let (name, header) = (&secret.name, &injection.header);
                 let why = format!("the secret {name} does not fit into the header {header}");

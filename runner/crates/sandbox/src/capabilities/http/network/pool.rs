@@ -30,7 +30,10 @@ struct Idle {
 
 impl Pool {
     pub(super) fn new(idle_max: usize) -> Arc<Self> {
-        Arc::new(Self { idle_max, idle: Mutex::default() })
+        Arc::new(Self {
+            idle_max,
+            idle: Mutex::default(),
+        })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -41,7 +44,10 @@ impl Pool {
     pub(super) fn take(&self, route: &Route) -> Option<Box<Connection>> {
         loop {
             let mut idle = self.idle.lock();
-            let place = idle.connections.iter().rposition(|connection| connection.route == *route)?;
+            let place = idle
+                .connections
+                .iter()
+                .rposition(|connection| connection.route == *route)?;
             let mut connection = idle.connections.remove(place)?;
             drop(idle);
             if connection.is_usable() {
@@ -90,7 +96,8 @@ async fn sweep(pool: Weak<Pool>) {
         tokio::time::sleep(SWEEP_EVERY).await;
         let Some(pool) = pool.upgrade() else { return };
         let mut idle = pool.idle.lock();
-        idle.connections.retain_mut(|connection| connection.is_usable());
+        idle.connections
+            .retain_mut(|connection| connection.is_usable());
         if idle.connections.is_empty() {
             idle.sweeper = None;
             return;

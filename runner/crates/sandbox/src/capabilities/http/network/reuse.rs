@@ -29,11 +29,20 @@ pub(super) struct Asked {
 impl Asked {
     pub(super) fn of(request: &Parts, has_body: bool) -> Self {
         let signs_in = request.headers.get_all(AUTHORIZATION).iter().any(|value| {
-            let scheme = value.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();
+            let scheme = value
+                .as_bytes()
+                .split(|byte| *byte == b' ')
+                .next()
+                .unwrap_or_default();
             scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"negotiate")
         });
         let is_for_a_body = matches!(request.method, Method::POST | Method::PUT | Method::PATCH);
-        Self { is_head: request.method == Method::HEAD, has_body, is_for_a_body, signs_in }
+        Self {
+            is_head: request.method == Method::HEAD,
+            has_body,
+            is_for_a_body,
+            signs_in,
+        }
     }
 
     /// How long the connection may be idle after this response; zero if it must be closed.
@@ -42,9 +51,10 @@ impl Asked {
         // A server that has not read the body would take it for the beginning of the next request.
         let may_be_unread = self.has_body && !(self.is_for_a_body && status.is_success());
         // A server that announces a body where none belongs may send it, and it would pass for the next response.
-        let has_none = self.is_head || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-        let announces =
-            head::length(headers).is_some_and(|bytes| bytes > 0) || headers.contains_key(TRANSFER_ENCODING);
+        let has_none =
+            self.is_head || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        let announces = head::length(headers).is_some_and(|bytes| bytes > 0)
+            || headers.contains_key(TRANSFER_ENCODING);
         if may_be_unread || (has_none && announces) || self.signs_in || status.is_informational() {
             return Duration::ZERO;
         }
@@ -60,19 +70,33 @@ pub(super) fn refuses_request_line<T>(response: &Response<T>, method: &Method) -
     if response.status() == StatusCode::URI_TOO_LONG {
         return true;
     }
-    let is_refused = matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED);
-    let reason = response.extensions().get::<ReasonPhrase>().filter(|_| is_refused);
+    let is_refused = matches!(
+        response.status(),
+        StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED
+    );
+    let reason = response
+        .extensions()
+        .get::<ReasonPhrase>()
+        .filter(|_| is_refused);
     reason.is_some_and(|reason| {
         let reason = String::from_utf8_lossy(reason.as_bytes());
-        let quoted = ["Unsupported method (", "Bad request syntax ("].map(|words| reason.strip_prefix(words));
-        quoted.into_iter().flatten().any(|line| line.contains(method.as_str()))
+        let quoted = ["Unsupported method (", "Bad request syntax ("]
+            .map(|words| reason.strip_prefix(words));
+        quoted
+            .into_iter()
+            .flatten()
+            .any(|line| line.contains(method.as_str()))
     })
 }
 
 /// The number in `Keep-Alive: timeout=5, max=100`.
 fn stated_seconds(headers: &HeaderMap) -> Option<u32> {
     let parts = headers.get("keep-alive")?.to_str().ok()?.split(',');
-    parts.filter_map(|part| part.split_once('=')).find_map(|(name, seconds)| {
-        name.trim().eq_ignore_ascii_case("timeout").then(|| seconds.trim().parse().ok())?
-    })
+    parts
+        .filter_map(|part| part.split_once('='))
+        .find_map(|(name, seconds)| {
+            name.trim()
+                .eq_ignore_ascii_case("timeout")
+                .then(|| seconds.trim().parse().ok())?
+        })
 }

@@ -73,12 +73,19 @@ impl Socket {
     }
 
     /// How many of the written bytes the other side has not acknowledged; 0 if the kernel doesn't say.
-    #[allow(unsafe_code, reason = "the standard library has no way to ask for this")]
+    #[allow(
+        unsafe_code,
+        reason = "the standard library has no way to ask for this"
+    )]
     fn unacknowledged(&self) -> u64 {
         let mut bytes: libc::c_int = 0;
         // SAFETY: the descriptor is open, and this request writes one int.
         let asked = unsafe { libc::ioctl(self.tcp.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
-        if asked == 0 { bytes.try_into().unwrap_or(0) } else { 0 }
+        if asked == 0 {
+            bytes.try_into().unwrap_or(0)
+        } else {
+            0
+        }
     }
 }
 
@@ -109,7 +116,12 @@ impl Stream {
 
 impl SharedStream {
     pub(super) fn new(stream: Stream) -> Self {
-        Self(Arc::new(Mutex::new(Watched { stream, end: None, owes_ack: false, has_unsent: false })))
+        Self(Arc::new(Mutex::new(Watched {
+            stream,
+            end: None,
+            owes_ack: false,
+            has_unsent: false,
+        })))
     }
 
     /// Whether the server has neither closed it nor sent anything that is still unread.
@@ -156,7 +168,10 @@ impl SharedStream {
         }
     }
 
-    fn write<T>(&self, write: impl FnOnce(Pin<&mut dyn Io>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn write<T>(
+        &self,
+        write: impl FnOnce(Pin<&mut dyn Io>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         let mut watched = self.0.lock();
         let polled = write(watched.stream.io());
         watched.has_unsent = !matches!(polled, Poll::Ready(Ok(_)));
@@ -166,15 +181,27 @@ impl SharedStream {
         };
         // A reset is reported as a broken pipe only if an orderly close came before it.
         let kind = error.kind();
-        watched.end.get_or_insert(if kind == ErrorKind::BrokenPipe { End::Closed } else { End::Broken });
+        watched.end.get_or_insert(if kind == ErrorKind::BrokenPipe {
+            End::Closed
+        } else {
+            End::Broken
+        });
         // The server may have answered before it closed. The same reset wakes the reader, which finds that or the end.
         let is_reset = matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
-        if is_reset { Poll::Pending } else { Poll::Ready(Err(error)) }
+        if is_reset {
+            Poll::Pending
+        } else {
+            Poll::Ready(Err(error))
+        }
     }
 }
 
 impl AsyncRead for SharedStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let (mut watched, room) = (self.0.lock(), buf.remaining());
         match ready!(watched.stream.io().poll_read(cx, buf)) {
             Ok(()) if room == 0 || buf.remaining() < room => watched.owes_ack = true,
@@ -192,7 +219,11 @@ impl AsyncRead for SharedStream {
 }
 
 impl AsyncWrite for SharedStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.0.lock().owes_ack = false;
         self.write(|io| io.poll_write(cx, bytes))
     }
@@ -218,7 +249,11 @@ impl AsyncRead for Socket {
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 

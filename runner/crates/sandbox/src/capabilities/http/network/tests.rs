@@ -26,24 +26,45 @@ impl Scene {
         let job = calls(port, |_| {});
         let target = Target::of(&format!("http://127.0.0.1:{port}/").parse().unwrap()).unwrap();
         let route = Route::of(&job, &target).ok().expect("allowed");
-        Self { listener, job, route, network: Network::new(None, None) }
+        Self {
+            listener,
+            job,
+            route,
+            network: Network::new(None, None),
+        }
     }
 
     /// An idle connection, and the server's end of it.
     async fn idle(&self) -> (Box<Connection>, TcpStream) {
-        let stream = self.network.connector.open(&self.route, Duration::from_secs(60)).await;
-        let mut connection = Connection::new(self.route.clone(), stream.ok().expect("open")).await.unwrap();
+        let stream = self
+            .network
+            .connector
+            .open(&self.route, Duration::from_secs(60))
+            .await;
+        let mut connection = Connection::new(self.route.clone(), stream.ok().expect("open"))
+            .await
+            .unwrap();
         assert!(connection.rest(Duration::from_secs(60)));
         (connection, self.listener.accept().unwrap().0)
     }
 
     /// Sends a POST. Returns its body if that is ready to be sent again.
     async fn post(&self, connection: Box<Connection>) -> Result<Option<Bytes>, String> {
-        let (head, ()) = Request::post("/").header(CONTENT_LENGTH, 3).body(()).unwrap().into_parts();
-        let body = Full::new(Bytes::from("pay")).map_err(|never| match never {}).boxed_unsync();
+        let (head, ()) = Request::post("/")
+            .header(CONTENT_LENGTH, 3)
+            .body(())
+            .unwrap()
+            .into_parts();
+        let body = Full::new(Bytes::from("pay"))
+            .map_err(|never| match never {})
+            .boxed_unsync();
         let upload = Upload::new(Outgoing::new(body, Handle::current()), &self.job, None);
         let times = self.job.times(None).ok().expect("the default");
-        match self.network.send_on_idle(&self.job, connection, &head, &upload, times).await {
+        match self
+            .network
+            .send_on_idle(&self.job, connection, &head, &upload, times)
+            .await
+        {
             Ok(None) => Ok(Some(upload.collect().await.unwrap().to_bytes())),
             Ok(Some(_)) => Ok(None),
             Err(fault) => Err(fault.why),
@@ -65,7 +86,9 @@ async fn a_post_that_crosses_the_close_is_sent_again() {
 async fn a_post_that_crosses_the_notice_of_a_timeout_is_sent_again() {
     let scene = Scene::new();
     let (connection, mut server) = scene.idle().await;
-    server.write_all(b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\n\r\n").unwrap();
+    server
+        .write_all(b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\n\r\n")
+        .unwrap();
     drop(server);
     assert_eq!(scene.post(connection).await, Ok(Some("pay".into())));
 }
@@ -88,7 +111,9 @@ async fn a_post_that_the_server_has_read_is_not_sent_again_however_it_ends() {
             let mut request = vec![0; if end == "reset" { 10 } else { 1_000 }];
             assert!(server.read(&mut request).unwrap() >= 10);
             if end == "408" {
-                server.write_all(b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n").unwrap();
+                server
+                    .write_all(b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n")
+                    .unwrap();
             }
         });
         let sent = scene.post(connection).await;

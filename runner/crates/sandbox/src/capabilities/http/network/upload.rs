@@ -47,7 +47,16 @@ struct Kept {
 impl Upload {
     pub(super) fn new(body: Outgoing, job: &Arc<JobRequests>, exchange: Option<Exchange>) -> Self {
         let (job, again, last) = (Arc::clone(job), VecDeque::new(), Some(clock::monotonic()));
-        let state = State { body, job, exchange, kept: None, again, last, left: None, too_much: false };
+        let state = State {
+            body,
+            job,
+            exchange,
+            kept: None,
+            again,
+            last,
+            left: None,
+            too_much: false,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -64,7 +73,10 @@ impl Upload {
     /// Keeps what is sent from now on.
     pub(super) fn keep(&self) {
         let mut state = self.0.lock();
-        state.kept = Some(Kept { chunks: VecDeque::new(), held: state.job.hold_bytes(0) });
+        state.kept = Some(Kept {
+            chunks: VecDeque::new(),
+            held: state.job.hold_bytes(0),
+        });
     }
 
     /// Stops keeping it.
@@ -75,7 +87,11 @@ impl Upload {
     /// Starts from the beginning; false if that was not kept.
     pub(super) fn rewind(&self) -> bool {
         let mut state = self.0.lock();
-        state.kept.take().map(|kept| state.again = kept.chunks).is_some()
+        state
+            .kept
+            .take()
+            .map(|kept| state.again = kept.chunks)
+            .is_some()
     }
 
     /// Whether the body was cut because the job has sent too much.
@@ -99,7 +115,9 @@ impl Upload {
 impl State {
     fn took(&mut self, frame: Result<Frame<Bytes>, Error>) -> Result<Frame<Bytes>, Error> {
         let kept = self.kept.take();
-        let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) else { return frame };
+        let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) else {
+            return frame;
+        };
         if !self.job.count_sent(data.len()) {
             self.too_much = true;
             return Err(Error::HttpRequestBodySize(None));
@@ -109,11 +127,13 @@ impl State {
         }
         // A guest can write many tiny chunks.
         let bytes = data.len() + 2 * size_of::<Bytes>();
-        self.kept = kept.filter(|kept| kept.held.bytes() + bytes <= KEPT_BYTES_MAX).map(|mut kept| {
-            kept.held.add(bytes);
-            kept.chunks.push_back(data.clone());
-            kept
-        });
+        self.kept = kept
+            .filter(|kept| kept.held.bytes() + bytes <= KEPT_BYTES_MAX)
+            .map(|mut kept| {
+                kept.held.add(bytes);
+                kept.chunks.push_back(data.clone());
+                kept
+            });
         frame
     }
 }
@@ -131,16 +151,22 @@ impl Body for Upload {
     type Data = Bytes;
     type Error = Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let mut state = self.0.lock();
         let polled = match state.again.pop_front() {
             Some(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
-            None => Pin::new(&mut state.body).poll_frame(cx).map(|frame| Some(state.took(frame?))),
+            None => Pin::new(&mut state.body)
+                .poll_frame(cx)
+                .map(|frame| Some(state.took(frame?))),
         };
         if let Poll::Ready(Some(Ok(frame))) = &polled {
             // Trailers end a body.
-            state.left =
-                frame.data_ref().map_or(Some(0), |it| Some(state.left?.saturating_sub(it.len() as u64)));
+            state.left = frame.data_ref().map_or(Some(0), |it| {
+                Some(state.left?.saturating_sub(it.len() as u64))
+            });
         }
         state.last = polled.is_ready().then(clock::monotonic);
         polled
@@ -153,6 +179,10 @@ impl Body for Upload {
 
     fn size_hint(&self) -> SizeHint {
         let state = self.0.lock();
-        if state.again.is_empty() { state.body.size_hint() } else { SizeHint::default() }
+        if state.again.is_empty() {
+            state.body.size_hint()
+        } else {
+            SizeHint::default()
+        }
     }
 }

@@ -44,9 +44,15 @@ async fn an_unread_response_keeps_its_connection_s_turn_and_an_empty_one_does_no
     let first = first.await.unwrap().unwrap();
     let second = get();
     let waiting = tokio::time::timeout(Duration::from_millis(50), listener.accept());
-    assert!(waiting.await.is_err(), "a second connection beside an unread response");
+    assert!(
+        waiting.await.is_err(),
+        "a second connection beside an unread response"
+    );
     let mut body = first.into_body();
-    assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "ab");
+    assert_eq!(
+        body.frame().await.unwrap().unwrap().into_data().unwrap(),
+        "ab"
+    );
     assert!(body.frame().await.is_none());
     answer(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nc").await;
     let second = second.await.unwrap().unwrap();
@@ -68,10 +74,22 @@ async fn heads_count_as_received() {
     for _ in 0..3 {
         let asked = ask_at(&calls, "GET", &url, nothing());
         answer(&listener, "HTTP/1.1 204 No Content\r\nx: abc\r\n\r\n").await;
-        ends.push(asked.await.unwrap().map(|response| response.status().as_u16()));
+        ends.push(
+            asked
+                .await
+                .unwrap()
+                .map(|response| response.status().as_u16()),
+        );
     }
     assert!(
-        matches!(ends[..], [Ok(204), Ok(204), Err(Error::HttpResponseBodySize(Some(136)))]),
+        matches!(
+            ends[..],
+            [
+                Ok(204),
+                Ok(204),
+                Err(Error::HttpResponseBodySize(Some(136)))
+            ]
+        ),
         "the third is one too many: {ends:?}"
     );
 }
@@ -83,12 +101,20 @@ async fn trailers_count_as_received() {
     let head_bytes = ("transfer-encodingchunked".len() + 64 + "trailerx".len() + 64) as u64;
     for (spare, fits) in [(68, true), (67, false)] {
         let calls = calls(port, |grant| grant.received_bytes_max = head_bytes + spare);
-        let asked = ask_at(&calls, "GET", &format!("http://127.0.0.1:{port}/"), nothing());
+        let asked = ask_at(
+            &calls,
+            "GET",
+            &format!("http://127.0.0.1:{port}/"),
+            nothing(),
+        );
         answer(&listener, &format!("{head}0\r\nx: abc\r\n\r\n")).await;
         let body = asked.await.unwrap().unwrap().into_body().collect().await;
         match body {
             Ok(body) => assert!(fits && body.trailers().is_some_and(|fields| fields["x"] == "abc")),
-            Err(error) => assert!(!fits && matches!(error, Error::HttpResponseBodySize(_)), "{error:?}"),
+            Err(error) => assert!(
+                !fits && matches!(error, Error::HttpResponseBodySize(_)),
+                "{error:?}"
+            ),
         }
     }
 }
@@ -114,27 +140,46 @@ impl Resolver for Gate {
 #[tokio::test]
 async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
     let (listener, port) = listener().await;
-    let gate = Arc::new(Gate { open: Semaphore::new(0), begun: AtomicUsize::new(0) });
+    let gate = Arc::new(Gate {
+        open: Semaphore::new(0),
+        begun: AtomicUsize::new(0),
+    });
     let resolver: Arc<dyn Resolver> = gate.clone();
     let network = Network::new(Some(resolver), None);
-    let origin = |host: &str| Origin { scheme: Scheme::Http, host: host.to_owned(), port };
+    let origin = |host: &str| Origin {
+        scheme: Scheme::Http,
+        host: host.to_owned(),
+        port,
+    };
     let job = |handler: &str, timeout_ms: u64| {
         calls_of(handler, &network, port, |grant| {
             grant.allow = vec![origin("stuck.test"), origin("fine.test")];
             grant.timeout_ms = timeout_ms;
         })
     };
-    let (stuck, fine) = (format!("http://stuck.test:{port}/"), format!("http://fine.test:{port}/"));
+    let (stuck, fine) = (
+        format!("http://stuck.test:{port}/"),
+        format!("http://fine.test:{port}/"),
+    );
     // Each attempt gives up, but its lookups keep running.
     for _ in 0..3 {
         let job = job("bad", 10);
-        let asked: Vec<_> = (0..6).map(|_| ask_at(&job, "GET", &stuck, nothing())).collect();
+        let asked: Vec<_> = (0..6)
+            .map(|_| ask_at(&job, "GET", &stuck, nothing()))
+            .collect();
         for asked in asked {
             let answer: Answer = asked.await.unwrap();
-            assert!(matches!(answer, Err(Error::ConnectionTimeout)), "{answer:?}");
+            assert!(
+                matches!(answer, Err(Error::ConnectionTimeout)),
+                "{answer:?}"
+            );
         }
     }
-    assert_eq!(gate.begun.load(SeqCst), LOOKUPS_OF_HANDLER_MAX, "those without a waiter count");
+    assert_eq!(
+        gate.begun.load(SeqCst),
+        LOOKUPS_OF_HANDLER_MAX,
+        "those without a waiter count"
+    );
     let answered = ask_at(&job("good", 10_000), "GET", &fine, nothing());
     answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     assert_eq!(answered.await.unwrap().unwrap().status(), 204);
@@ -169,10 +214,19 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
         "this machine has certificates, which take a moment to read"
     );
     let calls = calls_of("test", &network, port, |grant| {
-        grant.allow = vec![Origin { scheme: Scheme::Https, host: "slow.test".to_owned(), port }];
+        grant.allow = vec![Origin {
+            scheme: Scheme::Https,
+            host: "slow.test".to_owned(),
+            port,
+        }];
         grant.timeout_ms = 1_000;
     });
-    let mut answer = ask_at(&calls, "GET", &format!("https://slow.test:{port}/"), nothing());
+    let mut answer = ask_at(
+        &calls,
+        "GET",
+        &format!("https://slow.test:{port}/"),
+        nothing(),
+    );
     slow.0.notified().await;
     // The request's timer began before this one, so it fires first. A timer that began after the look-up would not.
     tokio::time::sleep(Duration::from_millis(1_010)).await;
@@ -180,7 +234,10 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
         tokio::task::yield_now().await;
     }
     let answer = answer.try_recv();
-    assert!(matches!(answer, Ok(Err(Error::ConnectionTimeout))), "{answer:?}");
+    assert!(
+        matches!(answer, Ok(Err(Error::ConnectionTimeout))),
+        "{answer:?}"
+    );
     drop(silent);
 }
 
@@ -189,8 +246,18 @@ async fn methods_that_no_handler_gets_reach_nobody() {
     let (listener, port) = listener().await;
     let calls = calls(port, |_| {});
     for method in ["TRACE", "CONNECT"] {
-        let answer = ask_at(&calls, method, &format!("http://127.0.0.1:{port}/"), nothing()).await.unwrap();
-        assert!(matches!(answer, Err(Error::HttpRequestMethodInvalid)), "{method}: {answer:?}");
+        let answer = ask_at(
+            &calls,
+            method,
+            &format!("http://127.0.0.1:{port}/"),
+            nothing(),
+        )
+        .await
+        .unwrap();
+        assert!(
+            matches!(answer, Err(Error::HttpRequestMethodInvalid)),
+            "{method}: {answer:?}"
+        );
     }
     drop(listener);
 }
@@ -199,7 +266,11 @@ async fn methods_that_no_handler_gets_reach_nobody() {
 fn a_denial_names_ten_of_what_is_allowed() {
     let named = |allowed: u16| {
         let calls = calls(1, |grant| {
-            let origin = |n| Origin { scheme: Scheme::Http, host: format!("h{n}.test"), port: 80 };
+            let origin = |n| Origin {
+                scheme: Scheme::Http,
+                host: format!("h{n}.test"),
+                port: 80,
+            };
             grant.allow = (1..=allowed).map(origin).collect();
         });
         let target = Target::of(&"https://other.test/".parse().unwrap()).unwrap();
@@ -210,7 +281,11 @@ fn a_denial_names_ten_of_what_is_allowed() {
         "{}",
         named(10)
     );
-    assert!(named(11).ends_with(r#""http://h10.test", ..., "https://other.test"]"#), "{}", named(11));
+    assert!(
+        named(11).ends_with(r#""http://h10.test", ..., "https://other.test"]"#),
+        "{}",
+        named(11)
+    );
 }
 
 #[test]
@@ -219,8 +294,21 @@ fn beyond_so_many_requests_under_way_there_are_no_more_and_few_lines() {
     assert!(calls.refused_unseen(&Method::GET, 255).is_none());
     for _ in 0..20 {
         let refused = calls.refused_unseen(&Method::GET, 256);
-        assert!(matches!(refused, Some(Error::ConnectionLimitReached)), "{refused:?}");
+        assert!(
+            matches!(refused, Some(Error::ConnectionLimitReached)),
+            "{refused:?}"
+        );
     }
-    assert_eq!(calls.log().text().matches("256 requests in progress").count(), 16);
-    assert!(calls.refused_unseen(&Method::GET, 255).is_none(), "there is room again");
+    assert_eq!(
+        calls
+            .log()
+            .text()
+            .matches("256 requests in progress")
+            .count(),
+        16
+    );
+    assert!(
+        calls.refused_unseen(&Method::GET, 255).is_none(),
+        "there is room again"
+    );
 }

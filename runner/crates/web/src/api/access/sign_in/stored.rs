@@ -45,8 +45,18 @@ pub(super) async fn add(store: &dyn Store, token: &str, cookie: &str) -> Option<
         let _adding = ADDING.lock().await;
         let now_ms = store.counts_of(Counted::None).await.ok()?.now_ms;
         let until_ms = now_ms + LINK_FOR.as_secs() * 1_000;
-        let record = Record { token: token.to_owned(), until_ms, cookie: encrypt(&code, cookie)? };
-        own::write(store, SignInLink(&hash(&code)), &serde_json::to_vec(&record).ok()?).await.ok()?;
+        let record = Record {
+            token: token.to_owned(),
+            until_ms,
+            cookie: encrypt(&code, cookie)?,
+        };
+        own::write(
+            store,
+            SignInLink(&hash(&code)),
+            &serde_json::to_vec(&record).ok()?,
+        )
+        .await
+        .ok()?;
         // After the write, so that the last of several runners sees all their links.
         prune(store, token, now_ms).await.ok()
     };
@@ -98,19 +108,32 @@ fn hash(code: &str) -> String {
 /// Each code encrypts one text, so the nonce can be fixed.
 fn cipher(code: &str) -> Option<(LessSafeKey, Nonce)> {
     // The prefix keeps the key apart from the hash, which the store has.
-    let key = UnboundKey::new(&CHACHA20_POLY1305, &Sha256::digest(format!("hourhand link:{code}"))).ok()?;
-    Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN])))
+    let key = UnboundKey::new(
+        &CHACHA20_POLY1305,
+        &Sha256::digest(format!("hourhand link:{code}")),
+    )
+    .ok()?;
+    Some((
+        LessSafeKey::new(key),
+        Nonce::assume_unique_for_key([0; NONCE_LEN]),
+    ))
 }
 
 fn encrypt(code: &str, cookie: &str) -> Option<String> {
     let (key, nonce) = cipher(code)?;
     let mut bytes = cookie.as_bytes().to_vec();
-    key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes).ok()?;
+    key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes)
+        .ok()?;
     Some(BASE64.encode(bytes))
 }
 
 fn decrypt(code: &str, encrypted: &str) -> Option<String> {
     let (key, nonce) = cipher(code)?;
     let mut bytes = BASE64.decode(encrypted).ok()?;
-    String::from_utf8(key.open_in_place(nonce, Aad::empty(), &mut bytes).ok()?.to_vec()).ok()
+    String::from_utf8(
+        key.open_in_place(nonce, Aad::empty(), &mut bytes)
+            .ok()?
+            .to_vec(),
+    )
+    .ok()
 }

@@ -41,11 +41,29 @@ impl Caller {
 
     pub(super) fn of(name: &Name, record: StoredRecord) -> Self {
         let payloads = record.rights.reads_payloads();
-        let StoredRecord { rights: Rights { roles, queues, kinds, .. }, sha256: mark, public_key, .. } =
-            record;
+        let StoredRecord {
+            rights:
+                Rights {
+                    roles,
+                    queues,
+                    kinds,
+                    ..
+                },
+            sha256: mark,
+            public_key,
+            ..
+        } = record;
         let [queues, kinds] =
             [queues, kinds].map(|names| (!names.is_empty()).then(|| names.into_iter().collect()));
-        Self { name: name.as_str().into(), mark, public_key, roles, queues, kinds, payloads }
+        Self {
+            name: name.as_str().into(),
+            mark,
+            public_key,
+            roles,
+            queues,
+            kinds,
+            payloads,
+        }
     }
 
     pub(crate) fn may(&self, role: Role) -> bool {
@@ -53,29 +71,38 @@ impl Caller {
             // It runs any code in any queue, so no other role includes it, and no bounds hold it back.
             return self.roles.contains(&role) && self.queues.is_none();
         }
-        self.roles.iter().any(|own| *own == role || *own == Role::Admin)
+        self.roles
+            .iter()
+            .any(|own| *own == role || *own == Role::Admin)
             || (role == Role::Result && self.payloads && self.may(Role::Read))
     }
 
     /// # Errors
     /// When the token lacks the role.
     pub(crate) fn check_role(&self, role: Role) -> Result<(), Problem> {
-        let refused = || Problem::forbidden(format!("this token may not do that: it needs the role {role}"));
+        let refused = || {
+            Problem::forbidden(format!(
+                "this token may not do that: it needs the role {role}"
+            ))
+        };
         self.may(role).then_some(()).ok_or_else(refused)
     }
 
     /// The same caller, if it could see the texts of handlers.
     pub(crate) fn with_payloads(self) -> Self {
-        Self { payloads: true, ..self }
+        Self {
+            payloads: true,
+            ..self
+        }
     }
 
     /// # Errors
     /// When the token is bound to other queues.
     pub(crate) fn check_queue(&self, queue: &Name) -> Result<(), Problem> {
         match &self.queues {
-            Some(queues) if !queues.contains(queue) => {
-                Err(Problem::forbidden(format!("this token may not use queue {queue}")))
-            }
+            Some(queues) if !queues.contains(queue) => Err(Problem::forbidden(format!(
+                "this token may not use queue {queue}"
+            ))),
             _ => Ok(()),
         }
     }
@@ -84,9 +111,9 @@ impl Caller {
     /// When the token is bound to other kinds.
     pub(crate) fn check_kind(&self, kind: &Name) -> Result<(), Problem> {
         match &self.kinds {
-            Some(kinds) if !kinds.contains(kind) => {
-                Err(Problem::forbidden(format!("this token may not use kind {kind}")))
-            }
+            Some(kinds) if !kinds.contains(kind) => Err(Problem::forbidden(format!(
+                "this token may not use kind {kind}"
+            ))),
             _ => Ok(()),
         }
     }
@@ -117,7 +144,10 @@ impl Caller {
     pub(crate) fn batches(&self) -> Option<BatchScope> {
         let mut hash = Sha256::new();
         for names in [Some(self.queues.as_ref()?), self.kinds.as_ref()] {
-            names.into_iter().flatten().for_each(|name| hash.update(format!("{name},")));
+            names
+                .into_iter()
+                .flatten()
+                .for_each(|name| hash.update(format!("{name},")));
             hash.update(";");
         }
         Some(BatchScope::new(&hash.finalize().into()))

@@ -23,6 +23,10 @@ pub(crate) fn sign(secret: &str, text: &str) -> Option<String> {
 }
 
 pub(crate) fn has_signed(public: &str, text: &str, signature: &str) -> bool {
-    let (Ok(public), Ok(signature)) = (BASE64.decode(public), BASE64.decode(signature)) else { return false };
-    UnparsedPublicKey::new(&ED25519, public).verify(text.as_bytes(), &signature).is_ok()
+    let (Ok(public), Ok(signature)) = (BASE64.decode(public), BASE64.decode(signature)) else {
+        return false;
+    };
+    UnparsedPublicKey::new(&ED25519, public)
+        .verify(text.as_bytes(), &signature)
+        .is_ok()
 }

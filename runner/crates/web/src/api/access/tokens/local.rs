@@ -35,15 +35,28 @@ impl LocalToken {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         }
         // Other users can never read the file.
-        let staged = self.0.with_file_name(format!(".{LOCAL_FILE}.{}", secret()?));
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&staged)?;
+        let staged = self
+            .0
+            .with_file_name(format!(".{LOCAL_FILE}.{}", secret()?));
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&staged)?;
         let text = format!("{START}{LOCAL}_{}\n", secret()?);
         let written = file.write_all(text.as_bytes());
         // Root makes it for the user whose directory it is.
-        let owner =
-            self.0.parent().filter(|_| own_dir::own_user() == 0).and_then(|dir| fs::metadata(dir).ok());
-        let given = owner.map_or(Ok(()), |dir| fchown(&file, Some(dir.uid()), Some(dir.gid())));
-        let written = written.and(given).and_then(|()| fs::rename(&staged, &self.0));
+        let owner = self
+            .0
+            .parent()
+            .filter(|_| own_dir::own_user() == 0)
+            .and_then(|dir| fs::metadata(dir).ok());
+        let given = owner.map_or(Ok(()), |dir| {
+            fchown(&file, Some(dir.uid()), Some(dir.gid()))
+        });
+        let written = written
+            .and(given)
+            .and_then(|()| fs::rename(&staged, &self.0));
         if written.is_err() {
             let _ = fs::remove_file(&staged);
         }

@@ -86,7 +86,13 @@ pub struct NewToken {
 impl StoredRecord {
     /// Rights without a secret yet.
     pub fn new(rights: Rights, created_ms: u64, created_by: String) -> Self {
-        Self { rights, sha256: String::new(), public_key: None, created_ms, created_by }
+        Self {
+            rights,
+            sha256: String::new(),
+            public_key: None,
+            created_ms,
+            created_by,
+        }
     }
 
     /// Reads what the store has; `None` if it is damaged.
@@ -116,9 +122,18 @@ impl NewToken {
         };
         let text = format!("{START}{name}_{secret}");
         let has_kinds = !record.rights.kinds.is_empty();
-        let written =
-            if has_kinds { Written::WithKinds { with_kinds: record } } else { Written::Plain(record) };
-        Ok(Self { text, stored: StoredToken { name, record: serde_json::to_string(&written)? } })
+        let written = if has_kinds {
+            Written::WithKinds { with_kinds: record }
+        } else {
+            Written::Plain(record)
+        };
+        Ok(Self {
+            text,
+            stored: StoredToken {
+                name,
+                record: serde_json::to_string(&written)?,
+            },
+        })
     }
 }
 
@@ -149,13 +164,27 @@ mod tests {
     fn a_runner_that_knows_no_kinds_cannot_read_a_token_that_has_some() {
         let name: Name = "mail".parse().expect("a name");
         for kinds in [Vec::new(), vec![name.clone()]] {
-            let rights =
-                Rights { roles: vec![Role::Enqueue], queues: vec![name.clone()], kinds, payloads: false };
-            let token = NewToken::new(name.clone(), StoredRecord::new(rights.clone(), 1, String::new()));
+            let rights = Rights {
+                roles: vec![Role::Enqueue],
+                queues: vec![name.clone()],
+                kinds,
+                payloads: false,
+            };
+            let token = NewToken::new(
+                name.clone(),
+                StoredRecord::new(rights.clone(), 1, String::new()),
+            );
             let stored = token.expect("a token").stored;
             let json: serde_json::Value = serde_json::from_str(&stored.record).expect("JSON");
-            assert_eq!(json.get("sha256").is_some(), rights.kinds.is_empty(), "{json}");
-            assert_eq!(StoredRecord::read(&stored).map(|record| record.rights), Some(rights));
+            assert_eq!(
+                json.get("sha256").is_some(),
+                rights.kinds.is_empty(),
+                "{json}"
+            );
+            assert_eq!(
+                StoredRecord::read(&stored).map(|record| record.rights),
+                Some(rights)
+            );
         }
     }
 }

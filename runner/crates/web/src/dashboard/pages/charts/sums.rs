@@ -43,20 +43,42 @@ impl Sums {
     ) -> Self {
         let mut sums = Self::default();
         let mut recent = steps(&hour.counts);
-        let first = history.first().into_iter().chain(recent.keys().next().copied()).min();
+        let first = history
+            .first()
+            .into_iter()
+            .chain(recent.keys().next().copied())
+            .min();
         // The store itself has the last hour, so an empty minute there is a zero.
-        let known_from = first.unwrap_or(u64::MAX).min(hour.minute.saturating_sub(59));
+        let known_from = first
+            .unwrap_or(u64::MAX)
+            .min(hour.minute.saturating_sub(59));
         for minute in (window.from..window.until).step_by(window.bar as usize) {
             let gap = (minute < known_from).then_some(NO_DATA);
-            let mut bar = Bar { counts: KindMinute::new(minute, "", ""), gap, link: None };
+            let mut bar = Bar {
+                counts: KindMinute::new(minute, "", ""),
+                gap,
+                link: None,
+            };
             if window.bar == 1 {
-                let kinds: Vec<_> = hour.counts.iter().filter(|it| it.minute == minute).cloned().collect();
+                let kinds: Vec<_> = hour
+                    .counts
+                    .iter()
+                    .filter(|it| it.minute == minute)
+                    .cloned()
+                    .collect();
                 sums.add(&mut bar, &kinds, only);
             } else {
                 // A later step is from before the store's clock was set back.
-                for step in (minute..(minute + window.bar).min(hour.minute + 1)).step_by(STEP as usize) {
-                    let (stored, recent) = (history.step(step), recent.remove(&step).unwrap_or_default());
-                    let kinds = if outcomes(&stored) > outcomes(&recent) { stored } else { recent };
+                for step in
+                    (minute..(minute + window.bar).min(hour.minute + 1)).step_by(STEP as usize)
+                {
+                    let (stored, recent) =
+                        (history.step(step), recent.remove(&step).unwrap_or_default());
+                    let kinds = if outcomes(&stored) > outcomes(&recent) {
+                        stored
+                    } else {
+                        recent
+                    };
                     sums.add(&mut bar, &kinds, only);
                 }
             }
@@ -79,9 +101,14 @@ impl Sums {
             found.insert(kind);
             bar.counts.add(counts);
             let has_row = self.by_kind.len() < KINDS_MAX || self.by_kind.contains_key(kind);
-            self.by_kind.entry(if has_row { kind } else { OTHERS }.to_owned()).or_default().add(counts);
+            self.by_kind
+                .entry(if has_row { kind } else { OTHERS }.to_owned())
+                .or_default()
+                .add(counts);
         }
-        if only.is_some_and(|only| found.len() < only.len()) && kinds.iter().any(|it| it.kind == OTHERS) {
+        if only.is_some_and(|only| found.len() < only.len())
+            && kinds.iter().any(|it| it.kind == OTHERS)
+        {
             bar.gap = Some(AMONG_OTHERS);
         }
     }

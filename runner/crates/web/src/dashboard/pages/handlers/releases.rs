@@ -44,7 +44,10 @@ pub(super) fn version(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Mar
         let mut versions = module.candidate.iter().chain([&module.version]);
         module.kinds.contains(kind) && versions.any(|version| version.starts_with(hashes))
     };
-    match releases.iter().rfind(|release| release.modules.iter().any(has_it)) {
+    match releases
+        .iter()
+        .rfind(|release| release.modules.iter().any(has_it))
+    {
         Some(ReleaseOut { number, .. }) => {
             html! { a href={ "#release-" (number) } title=(hashes) { "release " (number) } }
         }

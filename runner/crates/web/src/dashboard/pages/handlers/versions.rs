@@ -29,14 +29,21 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         "abort" => Some(Decision::Abort),
         "restart" => Some(Decision::Restart),
         "rollback" => None,
-        _ => return Err(Problem::wrong("expected the action promote, abort, restart or rollback")),
+        _ => {
+            return Err(Problem::wrong(
+                "expected the action promote, abort, restart or rollback",
+            ));
+        }
     };
     let notes = if let Some(decision) = decision {
-        let kind = field("kind").parse::<Name>().map_err(|error| Problem::wrong(error.to_string()))?;
+        let kind = field("kind")
+            .parse::<Name>()
+            .map_err(|error| Problem::wrong(error.to_string()))?;
         decide(store, caller, &kind, &decision, field("mark")).await?
     } else {
-        let from =
-            field("release").parse().map_err(|_| Problem::wrong("expected the number of a release"))?;
+        let from = field("release")
+            .parse()
+            .map_err(|_| Problem::wrong("expected the number of a release"))?;
         tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
         roll_back(store, from, &caller.source(), &visit.dashboard.api.deploy).await?
     };
@@ -44,25 +51,43 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     if notes.is_empty() {
         return Ok(lead_to(&link("/handlers", &[("decided", field("kind"))])));
     }
-    Ok(note(&visit, "Done, with notes about some runners", &notes.join("; ")))
+    Ok(note(
+        &visit,
+        "Done, with notes about some runners",
+        &notes.join("; "),
+    ))
 }
 
 /// The confirmation of a decision.
 pub(super) fn decided(canary: &CanaryOut) -> String {
     let (name, versions) = (canary.name(), &canary.versions);
     match canary.state {
-        State::Promoted => format!("{name} is promoted: {} runs all jobs.", versions.candidate_name()),
-        State::Aborted => format!("{name} is aborted: {} runs all jobs.", versions.stable_name()),
+        State::Promoted => format!(
+            "{name} is promoted: {} runs all jobs.",
+            versions.candidate_name()
+        ),
+        State::Aborted => format!(
+            "{name} is aborted: {} runs all jobs.",
+            versions.stable_name()
+        ),
         State::Running | State::Shadow => format!("The canary of {name} is under way."),
     }
 }
 
 /// The current release, and the way back from it.
 pub(super) fn release(visit: &Visit, listing: &Listing, now_ms: u64) -> Markup {
-    let Some(current) = listing.releases.first() else { return html! {} };
-    let result = |to| match current.modules.iter().any(|module| module.candidate.is_some()) {
+    let Some(current) = listing.releases.first() else {
+        return html! {};
+    };
+    let result = |to| match current
+        .modules
+        .iter()
+        .any(|module| module.candidate.is_some())
+    {
         true => "All candidates end. The stable versions go on serving.".to_owned(),
-        false => format!("All runners go back to the versions and schedules of release {to}. Pins stay."),
+        false => {
+            format!("All runners go back to the versions and schedules of release {to}. Pins stay.")
+        }
     };
     html! {
         p.dim { "Release " (current.number) " is the " (what(current)) " by " (current.by) ", at " (switched(current, now_ms)) "." }
@@ -81,8 +106,22 @@ pub(super) fn release(visit: &Visit, listing: &Listing, now_ms: u64) -> Markup {
 }
 
 /// How a new version does, with the last decisions about it.
-pub(super) fn canary(visit: &Visit, canary: &CanaryOut, releases: &[ReleaseOut], now_ms: u64) -> Markup {
-    let CanaryOut { versions, state, percent, step, steps, runners_with_it, runners, .. } = canary;
+pub(super) fn canary(
+    visit: &Visit,
+    canary: &CanaryOut,
+    releases: &[ReleaseOut],
+    now_ms: u64,
+) -> Markup {
+    let CanaryOut {
+        versions,
+        state,
+        percent,
+        step,
+        steps,
+        runners_with_it,
+        runners,
+        ..
+    } = canary;
     let candidate = version(releases, &canary.kind, &versions.candidate_name());
     let stable = version(releases, &canary.kind, &versions.stable_name());
     html! {
@@ -142,7 +181,12 @@ fn compared(canary: &CanaryOut) -> Markup {
 
 /// What can be decided now: as a button, or as a command if the token may not do it.
 fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
-    let CanaryOut { kind, mark, versions, .. } = canary;
+    let CanaryOut {
+        kind,
+        mark,
+        versions,
+        ..
+    } = canary;
     let (candidate, stable) = (versions.candidate_name(), versions.stable_name());
     let promote = format!("{candidate} becomes the stable version, and runs all jobs.");
     let restart = format!(
@@ -150,7 +194,14 @@ fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
     );
     let promote = (Decision::Promote, "promote", "Promote", promote);
     let restart = (Decision::Restart, "restart", "Restart", restart);
-    let abort = |label| (Decision::Abort, "abort", label, format!("{stable} runs all jobs again."));
+    let abort = |label| {
+        (
+            Decision::Abort,
+            "abort",
+            label,
+            format!("{stable} runs all jobs again."),
+        )
+    };
     let offered = match (canary.state, canary.runners_with_it > 0) {
         (State::Running | State::Shadow, true) => vec![promote, abort("Abort"), restart],
         (State::Running | State::Shadow, false) => vec![abort("Abort")],
@@ -161,8 +212,9 @@ fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
         }
         (State::Aborted | State::Promoted, false) => Vec::new(),
     };
-    let (own, others): (Vec<_>, Vec<_>) =
-        offered.into_iter().partition(|(decision, ..)| may_decide(visit.caller(), decision, mark));
+    let (own, others): (Vec<_>, Vec<_>) = offered
+        .into_iter()
+        .partition(|(decision, ..)| may_decide(visit.caller(), decision, mark));
     html! {
         @if !own.is_empty() {
             form.row method="post" action=(link("/handlers", &[])) {

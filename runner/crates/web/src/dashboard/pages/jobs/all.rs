@@ -26,7 +26,9 @@ const COUNT_FOR: Duration = Duration::from_secs(1);
 const STEP: usize = 1_000;
 
 pub(super) fn links(list: &List, filter: &Filter) -> Markup {
-    let fitting = Action::ALL.into_iter().filter(|action| !action.states(&filter.query.states).is_empty());
+    let fitting = Action::ALL
+        .into_iter()
+        .filter(|action| !action.states(&filter.query.states).is_empty());
     html! {
         span.row.for-all {
             @for action in fitting { a.button href=(list.link(&[("all", action.as_str())])) { (action.of("all")) "…" } }
@@ -54,7 +56,11 @@ pub(super) async fn ask(list: &List, action: Action) -> Result<Answer, Problem> 
         (_, false) => format!("at least {}", jobs(count)),
     };
     let is_empty = is_exact && count == 0;
-    let title = if is_empty { "No job matches".to_owned() } else { format!("{}?", action.of(&how_many)) };
+    let title = if is_empty {
+        "No job matches".to_owned()
+    } else {
+        format!("{}?", action.of(&how_many))
+    };
     let content = html! {
         section.plain {
             h1 { (title) }
@@ -85,25 +91,41 @@ pub(super) async fn ask(list: &List, action: Action) -> Result<Answer, Problem> 
             }
         }
     };
-    Ok(Frame { title: &title, place: list.path, ..Frame::default() }.around(visit, &content))
+    Ok(Frame {
+        title: &title,
+        place: list.path,
+        ..Frame::default()
+    }
+    .around(visit, &content))
 }
 
 /// The number of jobs of an order, and whether those are all.
 async fn count(list: &List, order: &Order) -> Result<(u64, bool), Problem> {
     let (api, caller) = (&list.visit.dashboard.api, list.visit.caller());
-    let mut query = ListQuery { limit: STEP, ..order.filter.query.clone() };
-    let wanted = Wanted { keeps_payloads: false, ..order.filter.wanted.clone() };
+    let mut query = ListQuery {
+        limit: STEP,
+        ..order.filter.query.clone()
+    };
+    let wanted = Wanted {
+        keeps_payloads: false,
+        ..order.filter.wanted.clone()
+    };
     let (began, mut count) = (monotonic(), 0);
     while monotonic().saturating_duration_since(began) < COUNT_FOR {
         let page = found(api, caller, query.clone(), &wanted).await?;
-        count += page.items.iter().filter(|view| (order.was_there)(view)).count() as u64;
+        count += page
+            .items
+            .iter()
+            .filter(|view| (order.was_there)(view))
+            .count() as u64;
         query.cursor = page.cursor;
         if query.cursor.is_none() {
             return Ok((count, true));
         }
     }
     let counts = api.store()?.store.counts_of(Counted::Busy).await?;
-    Ok(filters::count(caller, &query, &wanted, &counts).map_or((count, false), |count| (count, true)))
+    Ok(filters::count(caller, &query, &wanted, &counts)
+        .map_or((count, false), |count| (count, true)))
 }
 
 pub(super) async fn start(list: &List, action: Action) -> Result<Answer, Problem> {

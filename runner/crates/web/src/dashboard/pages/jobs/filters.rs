@@ -12,10 +12,23 @@ use crate::api::routes::filter::Filter;
 use crate::dashboard::parts::text::{link, number};
 
 /// Times to choose from.
-const SINCE: [(&str, &str); 5] =
-    [("", "any time"), ("10m", "10 minutes"), ("1h", "1 hour"), ("1d", "1 day"), ("7d", "7 days")];
+const SINCE: [(&str, &str); 5] = [
+    ("", "any time"),
+    ("10m", "10 minutes"),
+    ("1h", "1 hour"),
+    ("1d", "1 day"),
+    ("7d", "7 days"),
+];
 /// States to choose from.
-const TABS: [&str; 7] = ["scheduled", "ready", "blocked", "running", "dead", "completed", "cancelled"];
+const TABS: [&str; 7] = [
+    "scheduled",
+    "ready",
+    "blocked",
+    "running",
+    "dead",
+    "completed",
+    "cancelled",
+];
 
 pub(super) fn form(list: &List) -> Markup {
     let since = list.value("since");
@@ -59,7 +72,12 @@ pub(super) fn form(list: &List) -> Markup {
 
 pub(super) fn tabs(list: &List, filter: Option<&Filter>, counts: &Counts) -> Markup {
     let count = |state: &str| {
-        let query = ListQuery { states: Vec::new(), ..filter?.query.clone() }.in_states([state]).ok()?;
+        let query = ListQuery {
+            states: Vec::new(),
+            ..filter?.query.clone()
+        }
+        .in_states([state])
+        .ok()?;
         count(list.visit.caller(), &query, &filter?.wanted, counts)
     };
     let tab = |state: &str, content: Markup| {
@@ -80,18 +98,28 @@ pub(super) fn tabs(list: &List, filter: Option<&Filter>, counts: &Counts) -> Mar
 }
 
 /// The number of jobs of a filter, if the counts of the queues have it. They can't tell the kinds of one queue apart.
-pub(super) fn count(caller: &Caller, query: &ListQuery, wanted: &Wanted, counts: &Counts) -> Option<u64> {
+pub(super) fn count(
+    caller: &Caller,
+    query: &ListQuery,
+    wanted: &Wanted,
+    counts: &Counts,
+) -> Option<u64> {
     let needs_jobs =
         query.error.is_some() || query.since_ms.is_some() || wanted.retrying || !wanted.wants_all();
-    let needs_idle_queues =
-        query.states.iter().any(|state| matches!(state, State::Completed | State::Cancelled));
+    let needs_idle_queues = query
+        .states
+        .iter()
+        .any(|state| matches!(state, State::Completed | State::Cancelled));
     if needs_jobs || counts.left_out && needs_idle_queues {
         return None;
     }
     let of_queue = |queue: &QueueCounts| {
         let is_listed = |kind: &&Name| {
             caller.reaches(&queue.queue, kind)
-                && query.queue.as_ref().is_none_or(|wanted| *wanted == queue.queue)
+                && query
+                    .queue
+                    .as_ref()
+                    .is_none_or(|wanted| *wanted == queue.queue)
                 && query.kind.as_ref().is_none_or(|wanted| wanted == *kind)
         };
         let of_state = |state: &State| match (state, query.blocked) {
@@ -106,7 +134,8 @@ pub(super) fn count(caller: &Caller, query: &ListQuery, wanted: &Wanted, counts:
         };
         match queue.kinds.iter().filter(is_listed).count() {
             0 => Some(0),
-            listed => (listed == queue.kinds.len()).then(|| query.states.iter().map(of_state).sum::<u64>()),
+            listed => (listed == queue.kinds.len())
+                .then(|| query.states.iter().map(of_state).sum::<u64>()),
         }
     };
     counts.queues.iter().map(of_queue).sum()

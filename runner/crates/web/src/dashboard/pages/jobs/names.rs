@@ -18,7 +18,8 @@ const OFFERED_MAX: usize = 20;
 /// The parameters without spaces around names and around the text.
 pub(crate) fn trimmed(query: &Query) -> Query {
     query.with(
-        &["kind", "queue", "runner", "q"].map(|name| (name, query.text(name).unwrap_or_default().trim())),
+        &["kind", "queue", "runner", "q"]
+            .map(|name| (name, query.text(name).unwrap_or_default().trim())),
     )
 }
 
@@ -43,16 +44,40 @@ impl<'a> Field<'a> {
         known: impl Iterator<Item = &'a Name>,
         is_allowed: impl Fn(&Name) -> bool,
     ) -> Self {
-        let known: BTreeSet<&str> = known.filter(|name| is_allowed(name)).map(Name::as_str).collect();
+        let known: BTreeSet<&str> = known
+            .filter(|name| is_allowed(name))
+            .map(Name::as_str)
+            .collect();
         let Some(typed) = given.text(parameter).filter(|typed| !known.contains(typed)) else {
-            return Self { parameter, known, offered: Vec::new(), can_list: true };
+            return Self {
+                parameter,
+                known,
+                offered: Vec::new(),
+                can_list: true,
+            };
         };
         let words = typed.to_lowercase();
-        let fits = |name: &&str| words.split_whitespace().all(|word| name.to_lowercase().contains(word));
-        let offered: Vec<&str> = known.iter().copied().filter(fits).take(OFFERED_MAX + 1).collect();
+        let fits = |name: &&str| {
+            words
+                .split_whitespace()
+                .all(|word| name.to_lowercase().contains(word))
+        };
+        let offered: Vec<&str> = known
+            .iter()
+            .copied()
+            .filter(fits)
+            .take(OFFERED_MAX + 1)
+            .collect();
         // Counts may lack a name. One outside the token's bounds is rejected, unless it is a part of one inside.
-        let can_list = typed.parse().is_ok_and(|name| is_allowed(&name) || offered.is_empty());
-        Self { parameter, known, offered, can_list }
+        let can_list = typed
+            .parse()
+            .is_ok_and(|name| is_allowed(&name) || offered.is_empty());
+        Self {
+            parameter,
+            known,
+            offered,
+            can_list,
+        }
     }
 }
 

@@ -39,10 +39,14 @@ pub(super) async fn change(visit: &Visit, action: Action) -> Result<String, Prob
     });
     let chosen: Vec<JobRef> = chosen.collect::<Result<_, _>>()?;
     let opened = visit.store()?;
-    let (mut finished, mut waiting, mut changed, mut due, mut gone) = (Vec::new(), Vec::new(), 0, 0, 0);
+    let (mut finished, mut waiting, mut changed, mut due, mut gone) =
+        (Vec::new(), Vec::new(), 0, 0, 0);
     for job in chosen {
         let found = opened.store.find(Some(&job.queue), &job.id).await?;
-        match found.iter().find(|view| visit.caller().reaches(&view.job.queue, &view.job.kind)) {
+        match found
+            .iter()
+            .find(|view| visit.caller().reaches(&view.job.queue, &view.job.kind))
+        {
             Some(view) if !visit.has_seen(&Mark::of_row(view)) => changed += 1,
             // A new due time would put it behind the others.
             Some(view) if action == Action::RunNow && view.state == State::Ready => due += 1,
@@ -62,7 +66,8 @@ pub(super) async fn change(visit: &Visit, action: Action) -> Result<String, Prob
         said += &format!(", {due} skipped, because they are due already");
     }
     if changed > 0 {
-        said += &format!(", {changed} skipped, because they have changed since the page was loaded");
+        said +=
+            &format!(", {changed} skipped, because they have changed since the page was loaded");
     }
     Ok(said)
 }
@@ -94,15 +99,19 @@ async fn change_all(
     }
     let what = change.done();
     tracing::info!(token = %visit.caller().name, done, change = what, "jobs were changed over HTTP");
-    let warning =
-        warning_text(superseded, expired).map(|warning| format!(" ({warning})")).unwrap_or_default();
+    let warning = warning_text(superseded, expired)
+        .map(|warning| format!(" ({warning})"))
+        .unwrap_or_default();
     let mut said = vec![format!("{done} {what}{warning}")];
     let mut add = |count: u64, text: &str| {
         if count > 0 {
             said.push(format!("{count} {text}"));
         }
     };
-    add(asked, "are with a runner, which was asked: look again in a moment");
+    add(
+        asked,
+        "are with a runner, which was asked: look again in a moment",
+    );
     add(unfit, "skipped, because their state doesn’t allow it");
     add(gone, "skipped, because they are gone");
     Ok(said.join(", "))

@@ -14,8 +14,7 @@ use crate::dashboard::parts::text::{cut_link, duration_us, from_now, job_link, l
 /// One table for all sections, so that their columns line up.
 pub(super) fn table(list: &List, sections: &[Section], now_ms: u64) -> Markup {
     let may_change = list.visit.may_change();
-    let across =
-        |content: Markup| html! { tr.across { td colspan=(7 + u8::from(may_change)) { (content) } } };
+    let across = |content: Markup| html! { tr.across { td colspan=(7 + u8::from(may_change)) { (content) } } };
     html! {
         table.cards.jobs {
             (head(list.visit.caller(), may_change, if list.is_of_retries() { "Next attempt" } else { "Time" }))
@@ -50,7 +49,10 @@ fn head(caller: &Caller, may_change: bool, time: &str) -> Markup {
 
 fn row(caller: &Caller, view: &JobView, may_change: bool, now_ms: u64) -> Markup {
     let (job, id) = (&view.job, view.job.id.as_str());
-    let place = JobRef { queue: job.queue.clone(), id: job.id.clone() };
+    let place = JobRef {
+        queue: job.queue.clone(),
+        id: job.id.clone(),
+    };
     html! {
         tr id=(format!("job-{}/{id}", job.queue)) {
             @if may_change {
@@ -89,10 +91,16 @@ fn row(caller: &Caller, view: &JobView, may_change: bool, now_ms: u64) -> Markup
 fn start_of(payload: &[u8]) -> String {
     let start = &payload[..payload.len().min(PAYLOAD_START)];
     // The cut may be inside a character.
-    let is_text = std::str::from_utf8(start).err().is_none_or(|error| error.error_len().is_none());
+    let is_text = std::str::from_utf8(start)
+        .err()
+        .is_none_or(|error| error.error_len().is_none());
     match start.utf8_chunks().next().filter(|_| is_text) {
         Some(text) => {
-            let more = if payload.len() >= PAYLOAD_START { "…" } else { "" };
+            let more = if payload.len() >= PAYLOAD_START {
+                "…"
+            } else {
+                ""
+            };
             text.valid().replace(char::is_control, " ") + more
         }
         None => "(binary)".to_owned(),
@@ -106,8 +114,12 @@ fn marks(view: &JobView) -> Option<String> {
         Key::Limit(key) => format!("limit key {key}"),
         Key::AfterBatch(batch) => format!("after batch {batch}"),
     });
-    let priority = (view.job.priority != Priority::Normal).then(|| format!("{} priority", view.job.priority));
-    priority.into_iter().chain(key).reduce(|priority, key| format!("{priority}, {key}"))
+    let priority =
+        (view.job.priority != Priority::Normal).then(|| format!("{} priority", view.job.priority));
+    priority
+        .into_iter()
+        .chain(key)
+        .reduce(|priority, key| format!("{priority}, {key}"))
 }
 
 /// How long the current attempt has run, or the last one took.

@@ -27,22 +27,35 @@ impl<'a> Problems<'a> {
             None => {
                 caller.queues.is_none()
                     || problem.state == State::Unknown
-                    || [Delay::NoRunner, Delay::RefusingStore, Delay::DataLost].contains(&problem.cause)
-                    || verdict.seen.as_ref().is_some_and(|seen| is_of_own_kind(problem, &seen.counts, caller))
+                    || [Delay::NoRunner, Delay::RefusingStore, Delay::DataLost]
+                        .contains(&problem.cause)
+                    || verdict
+                        .seen
+                        .as_ref()
+                        .is_some_and(|seen| is_of_own_kind(problem, &seen.counts, caller))
             }
         };
-        Self { all: verdict.problems.iter().filter(is_shown).collect(), caller, retries: &verdict.retries }
+        Self {
+            all: verdict.problems.iter().filter(is_shown).collect(),
+            caller,
+            retries: &verdict.retries,
+        }
     }
 
     /// The worst problem of a queue, or of one of its kinds that fails.
     pub(super) fn of_queue(&self, counts: &QueueCounts) -> Option<&Problem> {
-        self.all.iter().copied().find(|problem| match &problem.queue {
-            Some(queue) => *queue == counts.queue,
-            None => {
-                matches!(problem.cause, Delay::Failing | Delay::Retrying | Delay::Expired)
-                    && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
-            }
-        })
+        self.all
+            .iter()
+            .copied()
+            .find(|problem| match &problem.queue {
+                Some(queue) => *queue == counts.queue,
+                None => {
+                    matches!(
+                        problem.cause,
+                        Delay::Failing | Delay::Retrying | Delay::Expired
+                    ) && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
+                }
+            })
     }
 
     /// The problem for the headline.
@@ -51,12 +64,14 @@ impl<'a> Problems<'a> {
     }
 
     fn retrying(&self) -> Retrying {
-        self.retries.count(|queue| self.caller.check_queue(queue).is_ok())
+        self.retries
+            .count(|queue| self.caller.check_queue(queue).is_ok())
     }
 
     /// The title of the page.
     pub(crate) fn title(&self) -> String {
-        self.first().map_or_else(|| self.retrying().on_time(), sentence)
+        self.first()
+            .map_or_else(|| self.retrying().on_time(), sentence)
     }
 
     /// The headline, with the other problems below.
@@ -67,12 +82,18 @@ impl<'a> Problems<'a> {
         let retrying = self.retrying();
         let retries = link("/retries", &[]);
         // Without numbers, because it is read aloud when it changes.
-        let on_time = if retrying.jobs > 0 { "All on time, but jobs are retrying" } else { "All on time" };
+        let on_time = if retrying.jobs > 0 {
+            "All on time, but jobs are retrying"
+        } else {
+            "All on time"
+        };
         let spoken = first.map_or(on_time.to_owned(), |one| {
             format!(
                 "{}: {}",
                 one.state.as_str(),
-                one.queue.as_ref().map_or(one.cause.as_str(), |queue| queue.as_str())
+                one.queue
+                    .as_ref()
+                    .map_or(one.cause.as_str(), |queue| queue.as_str())
             )
         });
         html! {
@@ -144,21 +165,34 @@ impl<'a> Problems<'a> {
     }
 
     fn links_of_cause(&self, problem: &Problem) -> Vec<(String, &'static str)> {
-        let (is_bound, name) = (self.caller.queues.is_some(), problem.name.as_deref().unwrap_or_default());
+        let (is_bound, name) = (
+            self.caller.queues.is_some(),
+            problem.name.as_deref().unwrap_or_default(),
+        );
         let handlers = || (link("/handlers", &[]), "Show the handlers");
         let retries = || (link("/retries", &[("kind", name)]), "Show its retries");
         let events = |sort: Sort, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
-        let Some(queue) = problem.queue.as_ref().map(|queue| ("queue", queue.as_str())) else {
+        let Some(queue) = problem
+            .queue
+            .as_ref()
+            .map(|queue| ("queue", queue.as_str()))
+        else {
             return match problem.cause {
                 Delay::Failing | Delay::Retrying if is_bound => vec![retries()],
                 Delay::Failing | Delay::Retrying if !problem.kinds.is_empty() => {
-                    vec![retries(), (link("/charts", &[("kind", name)]), "Show its charts")]
+                    vec![
+                        retries(),
+                        (link("/charts", &[("kind", name)]), "Show its charts"),
+                    ]
                 }
                 Delay::DeadLetters if self.caller.payloads => {
                     vec![(link("/dead", &[("kind", name)]), "Show them")]
                 }
                 Delay::DeadLetters => {
-                    vec![(link("/jobs", &[("state", "dead"), ("kind", name)]), "Show them")]
+                    vec![(
+                        link("/jobs", &[("state", "dead"), ("kind", name)]),
+                        "Show them",
+                    )]
                 }
                 Delay::BrokenModule | Delay::Versions | Delay::NotGranted => vec![handlers()],
                 Delay::DataLost if !is_bound => events(Sort::DataLost, "Review and acknowledge"),
@@ -176,11 +210,20 @@ impl<'a> Problems<'a> {
         );
         match (problem.cause, &problem.job) {
             (Delay::HeldKey, Some(id)) if !is_bound => {
-                vec![(link("/job", &[queue, ("id", id.as_str())]), "Show the dead letter"), keys]
+                vec![
+                    (
+                        link("/job", &[queue, ("id", id.as_str())]),
+                        "Show the dead letter",
+                    ),
+                    keys,
+                ]
             }
             (Delay::HeldKey, _) => vec![keys],
             (Delay::Key, _) => vec![
-                (link("/jobs", &[queue, ("state", "blocked")]), "Show the jobs"),
+                (
+                    link("/jobs", &[queue, ("state", "blocked")]),
+                    "Show the jobs",
+                ),
                 keys,
                 (link("/batches", &[]), "Show the batches"),
             ],
@@ -194,10 +237,18 @@ impl<'a> Problems<'a> {
 
 /// Whether it is about the failed jobs of a kind that only this caller's queues have. Its numbers cover all queues.
 fn is_of_own_kind(problem: &Problem, counts: &Counts, caller: &Caller) -> bool {
-    let [kind] = &problem.kinds[..] else { return false };
-    let mut queues = counts.queues.iter().filter(|of| of.kinds.contains(kind)).peekable();
-    matches!(problem.cause, Delay::Failing | Delay::Retrying | Delay::Expired | Delay::DeadLetters)
-        && caller.check_kind(kind).is_ok()
+    let [kind] = &problem.kinds[..] else {
+        return false;
+    };
+    let mut queues = counts
+        .queues
+        .iter()
+        .filter(|of| of.kinds.contains(kind))
+        .peekable();
+    matches!(
+        problem.cause,
+        Delay::Failing | Delay::Retrying | Delay::Expired | Delay::DeadLetters
+    ) && caller.check_kind(kind).is_ok()
         && !counts.left_out
         && queues.peek().is_some()
         && queues.all(|of| caller.check_queue(&of.queue).is_ok())
@@ -215,25 +266,43 @@ pub(super) fn class(problem: &Problem) -> &'static str {
 
 /// What a problem is about.
 fn name(problem: &Problem) -> &str {
-    problem.queue.as_ref().map(|queue| queue.as_str()).or(problem.name.as_deref()).unwrap_or_default()
+    problem
+        .queue
+        .as_ref()
+        .map(|queue| queue.as_str())
+        .or(problem.name.as_deref())
+        .unwrap_or_default()
 }
 
 /// Its summary, with a capital unless it begins with its name.
 fn sentence(problem: &Problem) -> String {
     let is_named = problem.summary.starts_with(&format!("{}:", name(problem)));
-    if is_named { problem.summary.clone() } else { capital(&problem.summary) }
+    if is_named {
+        problem.summary.clone()
+    } else {
+        capital(&problem.summary)
+    }
 }
 
 /// The same, with its name in bold.
 fn summary(problem: &Problem) -> Markup {
     let (text, name) = (sentence(problem), name(problem));
-    let parts = text.strip_prefix(&format!("{name}:")).map(|rest| (String::new(), format!(":{rest}")));
-    let parts = parts
-        .or_else(|| text.split_once(&format!(" {name} ")).map(|(a, b)| (format!("{a} "), format!(" {b}"))));
+    let parts = text
+        .strip_prefix(&format!("{name}:"))
+        .map(|rest| (String::new(), format!(":{rest}")));
+    let parts = parts.or_else(|| {
+        text.split_once(&format!(" {name} "))
+            .map(|(a, b)| (format!("{a} "), format!(" {b}")))
+    });
     html! { @if let Some((before, after)) = parts { (before) b { (name) } (after) } @else { (text) } }
 }
 
 fn capital(text: &str) -> String {
     let mut letters = text.chars();
-    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+    letters
+        .next()
+        .into_iter()
+        .flat_map(char::to_uppercase)
+        .chain(letters)
+        .collect()
 }
