@@ -11,24 +11,31 @@ RUNNERS ?= 200
 STAGES ?= 500000 128
 ARCH =
 
+# These targets build once, so they skip what only helps while you edit. That saves about a quarter on the project's own crates.
+export CARGO_INCREMENTAL ?= 0
+export CARGO_PROFILE_DEV_DEBUG ?= false
+
 help:
 	@awk -F':.*## ' '/^##@ /{printf "\n%s\n", substr($$0, 5)} /^[a-z-]+:.*## /{ \
 		sub(/^full-/, "  AREA=", $$1) || $$1 != "bench-check" && sub(/^bench-/, "  PART=", $$1) || sub(/^/, "make ", $$1); \
 		printf "  %-23s %s\n", $$1, $$2}' Makefile
 
-demo: toolchain ## build target/debug/hourhand, and show a runner with a few real jobs; installs sqlite3
+demo: ## build target/debug/hourhand, and show a runner with a few real jobs; installs sqlite3
+	@echo "demo: building target/debug/hourhand with wasmtime and SQLite, and two example handlers."
+	@echo "demo: the first build takes 10 to 20 minutes on two cores. The demo itself takes 10 seconds."
+	@$(MAKE) --no-print-directory toolchain
 	@scripts/build/setup.sh demo
 	@$(MAKE) --no-print-directory --jobs demo-binary demo-guests
 	@scripts/demo.sh
 
-test: test-tools format ## formatting, lints, and the tests against real servers; first lists the Debian packages that it installs
+test: test-tools format ## formatting, lints, cargo test, and the same rules and scenarios on Redis; installs Redis
 	@scripts/test/test.sh
 
-test-all: test setup ## make test, then the tests that need other toolchains or a browser, or run long; CI runs this
+test-all: test setup ## make test, then all other tests; installs databases, toolchains and a browser; CI runs this
 	@scripts/test/test.sh further
 
 check: toolchain format types advisories-if-possible ## formatting, lints and known advisories of everything
-	@scripts/test/lint.sh
+	cargo clippy --locked --workspace --all-targets --test '*' -- --deny warnings
 
 build: toolchain ## build target/release/hourhand
 	cargo build --release --locked --package hourhand
@@ -49,7 +56,7 @@ languages: setup ## build the examples in other languages into target/languages 
 	@scripts/build/languages.sh
 
 reference: toolchain ## write the generated pages of docs/reference again
-	UPDATE_REFERENCE=1 scripts/build/cargo.sh test -q --test e2e -- shipping::reference::
+	UPDATE_REFERENCE=1 cargo test -q --test e2e -- shipping::reference::
 
 pictures: setup ## take the manual's pictures of the dashboard again (some five minutes after the build)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
@@ -63,9 +70,8 @@ toolchain:
 test-tools:
 	@scripts/build/setup.sh tests
 
-# There are no examples: asking for them turns on the features of dev-dependencies, so that `make test` reuses this build.
 demo-binary:
-	@scripts/build/cargo.sh build --bins --examples
+	@cargo build --locked --bin hourhand
 
 demo-guests:
 	@nice scripts/build/guests.sh faults thumbnail
@@ -78,7 +84,7 @@ types: ## types, lints and formatting of JavaScript, TypeScript and Python; need
 kubernetes: ## check examples/kubernetes against the schemas of Kubernetes; needs python3-venv, which make setup installs
 	@scripts/test/kubernetes.sh
 
-workflows: ## check the release workflow with actionlint; needs micromamba, or actionlint and shellcheck
+workflows: ## check the workflows with actionlint; needs micromamba, or actionlint and shellcheck
 	@scripts/test/workflows.sh
 
 advisories: ## known advisories, licences and sources of all dependencies; needs cargo-deny and a network
@@ -111,7 +117,7 @@ faults: setup guests ## every fault at full size, with ledger and doctor: SEED=7
 	@scripts/test/faults.sh "$(SEED)" "$(SCENARIO)"
 
 fuzz: toolchain ## random input for every parser, with caps on time and memory: SECONDS=600 SEED=7 TARGET=cron
-	HOURHAND_FUZZ_SECONDS=$(SECONDS) HOURHAND_TEST_SEED=$(SEED) scripts/build/cargo.sh test -q --test fuzz -- --nocapture --test-threads=32 $(TARGET)
+	HOURHAND_FUZZ_SECONDS=$(SECONDS) HOURHAND_TEST_SEED=$(SEED) cargo test -q --test fuzz -- --nocapture --test-threads=32 $(TARGET)
 
 soak: setup guests ## random steps against a model of the stores: SECONDS=60
 	@scripts/test/soak.sh $(SECONDS)
@@ -136,9 +142,10 @@ full: full-$(or $(AREA),all) ## all tests at their full sizes, or one area at le
 full-%: export HOURHAND_TEST_FULL = 1
 
 full-all: setup guests
-	scripts/build/cargo.sh test -q --no-fail-fast
+	cargo test -q --no-fail-fast
+	cargo test -q --no-fail-fast --test '*_on_redis' --test e2e
 
-E2E = scripts/build/cargo.sh test -q --test e2e -- --nocapture
+E2E = cargo test -q --test e2e -- --nocapture
 
 full-canaries: setup guests ## 200 simulated ramps of each kind of bad version and 1,000 of equal ones, 100,000 jobs on each store, 100 replays (some ten minutes)
 	$(E2E) --test-threads=1 canar replays::
@@ -159,7 +166,7 @@ full-month: setup guests ## a simulated month of mixed use: both stores stop gro
 	$(E2E) --test-threads=1 stores::month::
 
 full-old-projects: setup ## projects in JavaScript and Python as the second release made them still build (some minutes)
-	scripts/build/cargo.sh test -q --test e2e -- --ignored projects::packages::
+	cargo test -q --test e2e -- --ignored projects::packages::
 
 full-outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s; random rows and outages against a model
 	HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 outbox::
@@ -168,7 +175,7 @@ full-planning: setup guests ## what `hourhand plan` says, beside a minute of the
 	$(E2E) --include-ignored --test-threads=1 planning::
 
 full-scale: toolchain setup ## the longest scripts, and the size of a job, with a million jobs in Redis (a minute, and half a gigabyte)
-	scripts/build/cargo.sh test -q --test stores -- --ignored --nocapture --test-threads=1 redis_scale::
+	cargo test -q --test stores_on_redis -- --ignored --nocapture --test-threads=1 scale::
 
 full-schedules: setup guests ## a schedule of seconds on both stores, while runners and stores are killed: SECONDS=300
 	HOURHAND_TEST_SECONDS=$(SECONDS) $(E2E) --test-threads=1 schedules::on_

@@ -3,13 +3,6 @@
 //!
 //! `cargo bench -p hourhand --bench scripts`. A figure is the time of a whole call, its way there and back included;
 //! the throughput beside it is that of jobs. On Redis every step is one Lua script.
-#![allow(
-    unreachable_pub,
-    reason = "the harness is shared between test binaries by path"
-)]
-
-#[path = "../../tests/harness/servers/redis_server.rs"]
-mod redis_server;
 
 use std::time::Duration;
 
@@ -26,7 +19,7 @@ use hourhand::queue::{
     BATCH_MAX, ClaimRequest, ClaimedJob, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId,
     Settlement, Store,
 };
-use redis_server::RedisServer;
+use hourhand_harness::servers::redis_server::RedisServer;
 use tokio::runtime::Runtime;
 
 /// The payload: as large as in most comparisons of queues.

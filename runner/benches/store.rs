@@ -4,13 +4,6 @@
 //! `make bench`, or `cargo bench -p hourhand --bench store -- [--jobs N] [--backlog N] [--only redis|sqlite]`.
 //! Absolute figures are this machine's alone.
 #![allow(clippy::print_stdout, reason = "a benchmark's answer")]
-#![allow(
-    unreachable_pub,
-    reason = "the harness is shared between test binaries by path"
-)]
-
-#[path = "../../tests/harness/servers/redis_server.rs"]
-mod redis_server;
 
 use std::time::Duration;
 
@@ -24,7 +17,7 @@ use hourhand::queue::{
     BATCH_MAX, ClaimRequest, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId, Settlement,
     Store,
 };
-use redis_server::RedisServer;
+use hourhand_harness::servers::redis_server::RedisServer;
 
 /// The payload: as large as in most comparisons of queues.
 const PAYLOAD_BYTES: usize = 150;

@@ -8,5 +8,5 @@ HOURHAND_COST_SECONDS=${1:-60}
 HOURHAND_COST_JOBS=${2:-200000}
 export HOURHAND_COST_SECONDS HOURHAND_COST_JOBS
 # The listener of an embedded store alone. The build of the tests is enough for it.
-scripts/build/cargo.sh test -q --test stores -- --ignored --nocapture a_listener_of_an_idle_store_costs_next_to_nothing
+cargo test -q --test stores_on_sqlite -- --ignored --nocapture a_listener_of_an_idle_store_costs_next_to_nothing
 exec cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture --test-threads=1 cost::

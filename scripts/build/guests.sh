@@ -2,6 +2,7 @@
 # Builds the example handlers and the fixtures into target/guests, one file a kind: all, or those that are named.
 set -eu
 cd "$(dirname "$0")/../.."
+scripts/build/setup.sh build
 out=target/guests
 mkdir -p "$out"
 # Its time is the beginning of the build: what changes meanwhile is newer.

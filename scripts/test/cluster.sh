@@ -3,11 +3,12 @@
 # Left out are tests that put something between a runner and its server: a node tells its own address.
 set -eu
 cd "$(dirname "$0")/../.."
-scripts/build/cargo.sh test -q --test e2e -- --test-threads=4 cluster::
+cargo test -q --test e2e -- --test-threads=4 cluster::
 skips=$(sed -n 's/^[a-z]/--skip three_shards::&/p' tests/stores/conformance/not_with_shards.txt)
 # shellcheck disable=SC2086 # a list of flags
-HOURHAND_TEST_FULL=1 scripts/build/cargo.sh test -q --test stores --features hourhand-store-tests/cluster -- \
+HOURHAND_TEST_FULL=1 cargo test -q --test stores_on_redis --features hourhand-store-tests/cluster -- \
     --test-threads=8 one_shard:: three_shards:: $skips
 export HOURHAND_TEST_CLUSTER=1
-scripts/build/cargo.sh test -q --test e2e -- --test-threads=4 on_redis:: on_one_store:: \
+cargo test -q --test scenarios_on_redis -- --test-threads=4
+cargo test -q --test e2e -- --test-threads=4 on_redis:: on_one_store:: \
     --skip network --skip on_sqlite

@@ -10,7 +10,7 @@ export HOURHAND_TEST_FAULTS
 
 log=target/faults.log
 status=0
-scripts/build/cargo.sh test -q --test e2e -- --nocapture --test-threads=1 "faults::${2:-}" >"$log" 2>&1 || status=$?
+cargo test -q --test e2e -- --nocapture --test-threads=1 "faults::${2:-}" >"$log" 2>&1 || status=$?
 # What each says of itself; the rest is in the file.
 grep -E 'HOURHAND_TEST_SEED|[0-9]+ taken,|killed|lost$|cut back|refused$|noticed|not tried|do not balance|panicked|test result' "$log" | cut -c1-400
 [ "$status" -eq 0 ] || echo "faults: a scenario has failed: see $log" >&2

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs the stores' suite on the newest Redis and the newest Valkey of conda-forge. Arguments go to the tests: newest-servers.sh redis_access::
+# Runs the stores' suite on the newest Redis and the newest Valkey of conda-forge. Arguments go to the tests: newest-servers.sh access::
 # Each server is installed anew below target/servers, apart from the other one: both packages have a program redis-server.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -20,7 +20,7 @@ for package in redis-server valkey-server; do
     version=$("$servers/path/redis-server" --version | sed 's/.* v=\([^ ]*\).*/\1/')
     echo "newest-servers: $package $version" >&2
     result=passed
-    PATH=$servers/path:$PATH scripts/build/cargo.sh test -q --test stores -- --test-threads "$(($(nproc) * 3))" "$@" || result=FAILED failed=1
+    PATH=$servers/path:$PATH cargo test -q --test stores_on_redis -- --test-threads "$(($(nproc) * 3))" "$@" || result=FAILED failed=1
     results="$results
   $package $version: $result"
 done

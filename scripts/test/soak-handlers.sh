@@ -9,6 +9,6 @@ HOURHAND_SOAK_JOBS=${1:-200000}
 HOURHAND_SOAK_RELOADS=${2:-500}
 HOURHAND_SOAK_SECONDS=${3:-60}
 export HOURHAND_SOAK_JOBS HOURHAND_SOAK_RELOADS HOURHAND_SOAK_SECONDS
-scripts/build/cargo.sh test -q --test e2e -- --ignored --nocapture soak_handlers::
-scripts/build/cargo.sh test -q --test e2e -- --nocapture deploys::whatever rollouts::
-exec scripts/build/cargo.sh test -q --test handlers -- --nocapture odd::
+cargo test -q --test e2e -- --ignored --nocapture soak_handlers::
+cargo test -q --test e2e -- --nocapture deploys::whatever rollouts::
+exec cargo test -q --test handlers -- --nocapture odd::

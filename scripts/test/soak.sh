@@ -6,4 +6,12 @@ cd "$(dirname "$0")/../.."
 unset REDIS_URL HOURHAND_STORE HOURHAND_NAMESPACE || true
 HOURHAND_SOAK_SECONDS=${1:-60}
 export HOURHAND_SOAK_SECONDS
-exec scripts/build/cargo.sh test -q --test stores -- --ignored --nocapture conformance::soak::
+soak() { # store
+    cargo test -q --test "stores_on_$1" -- --ignored --nocapture --exact soak
+}
+cargo test -q --no-run --test 'stores_on_*'
+soak sqlite &
+status=0
+soak redis || status=$?
+wait "$!"
+exit "$status"

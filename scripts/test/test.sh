@@ -1,8 +1,8 @@
 #!/bin/sh
-# Runs one tier of the tests, and lists what was not tried. Uses cargo-nextest where it is installed, else cargo test.
-#   test.sh            lints, and runs every test that further.txt doesn't name
-#   test.sh further    runs the tests of further.txt, and the checks that need other toolchains
-#   test.sh packages   runs only the native tests of the packages for JavaScript and Python
+# Runs one tier of the tests, and lists what it left out.
+#   test.sh            the lints, `cargo test`, and the same rules and scenarios on Redis
+#   test.sh further    all other tests, and the checks that need other toolchains
+#   test.sh packages   only the native tests of the packages for JavaScript and Python
 set -eu
 cd "$(dirname "$0")/../.."
 # No test uses a store that it did not start itself.
@@ -10,21 +10,29 @@ unset REDIS_URL HOURHAND_STORE HOURHAND_NAMESPACE HOURHAND_HANDLERS HOURHAND_CON
 mkdir -p target
 export HOURHAND_TEST_NOT_TRIED="$PWD/target/not-tried"
 : >"$HOURHAND_TEST_NOT_TRIED"
-further=$(grep -v -e '^#' -e '^$' scripts/test/further.txt)
 
 failed=""
 attempt() { # command...
-    "$@" || failed="$failed; $1"
+    "$@" || failed="$failed; $*"
 }
 
 # Many tests wait for servers, due times and ends of processes, so three run on each core.
-run_tests() { # filters...
-    threads=$(($(nproc) * 3))
+threads=$(($(nproc) * 3))
+
+cargo_test() { # targets...
+    cargo test --locked --no-fail-fast "$@" -- --quiet --test-threads "$threads"
+}
+
+lint() { # targets...
+    cargo clippy --locked --workspace "$@" -- --deny warnings
+}
+
+test_end_to_end() {
     if cargo nextest --version >/dev/null 2>&1; then
         # Most tests take two slots there.
-        scripts/build/cargo.sh nextest run --config-file scripts/test/nextest.toml --no-fail-fast --test-threads "$((threads * 2))" -- "$@"
+        cargo nextest run --locked --test e2e --config-file scripts/test/nextest.toml --no-fail-fast --test-threads "$((threads * 2))"
     else
-        scripts/build/cargo.sh test --lib --tests --no-fail-fast -- --test-threads "$threads" "$@"
+        cargo_test --test e2e
     fi
 }
 
@@ -58,24 +66,24 @@ beside() { # name of the function, command...
 prepare_further() {
     # Downloads. The tests that need them try again, and report a failure.
     { scripts/test/schemathesis.sh --version || :; scripts/test/promtool.sh || :; scripts/test/standardwebhooks.sh -V || :; scripts/test/photographs.sh || :; } >/dev/null 2>&1 &
+    cargo test --locked --no-run --test e2e
     attempt scripts/build/languages.sh typescript python c go plain-rust
     wait "$!"
 }
 
 case ${1:-} in
 "")
-    beside guests scripts/test/lint.sh
+    lint --all-targets --test '*_on_redis'
+    beside guests cargo test --locked --no-run --tests --test '*_on_redis'
     # Before the tests, so that the next clone has the compiled dependencies even if one fails.
     scripts/build/compiled.sh keep
-    # --doc ignores `doctest = false`, and that package repeats the source of `hourhand` under another name.
-    attempt scripts/build/cargo.sh test --doc --no-fail-fast --exclude hourhand-without-runner
-    # shellcheck disable=SC2046,SC2086 # words
-    attempt run_tests $(printf -- '--skip %s ' $further)
+    attempt cargo_test
+    attempt cargo_test --test '*_on_redis'
     ;;
 further)
+    lint --test e2e
     beside checks prepare_further
-    # shellcheck disable=SC2086 # words
-    attempt run_tests $further
+    attempt test_end_to_end
     ;;
 guests) attempt scripts/build/guests.sh ;;
 checks)
@@ -103,4 +111,7 @@ if [ -s "$HOURHAND_TEST_NOT_TRIED" ]; then
     printf '\nNot tried in this run:\n'
     sort -u "$HOURHAND_TEST_NOT_TRIED" | sed 's/^/  /'
 fi
-[ $# -gt 0 ] || printf '\nmake test-all also runs the tests that need other toolchains or a browser. make lists the long tests and the benchmarks.\n'
+case ${1:-} in
+"") printf '\nLeft out: most end-to-end tests, with databases, other languages and a browser. make test-all runs them.\n' ;;
+further) printf '\nLeft out: the full sizes, the soaks, the mutants and the benchmarks. make lists them.\n' ;;
+esac

@@ -21,7 +21,6 @@ mod release_checks;
 mod release_files;
 mod release_rules;
 mod release_turns;
-pub(crate) mod reload;
 pub(crate) mod reload_files;
 pub(crate) mod replays;
 mod rollouts;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::build;
-use crate::harness::servers::web::{Reply, Web};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::build;
+use hourhand_harness::servers::web::{Reply, Web};
 
 const SOON: Duration = Duration::from_secs(120);
 const SOURCE: &str = include_str!("javascript_engine/web_apis.ts");

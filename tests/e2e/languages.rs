@@ -17,10 +17,10 @@ use std::process::Command;
 use hourhand_sandbox::{HandlerMetadata, declared_in};
 use tempfile::TempDir;
 
-use crate::harness::backing::StoreKind;
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::{build, lend_packages};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::{build, lend_packages};
 
 const MANIFEST: &str = include_str!("languages/manifest.toml");
 const MODULE: &str = "handlers/cases.wasm";

@@ -23,11 +23,11 @@ use std::process::{Child, ChildStdout, Stdio};
 use serde_json::{Value, json};
 
 use crate::databases::shop::{PATIENCE, Shop, job};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Runner;
-use crate::harness::servers::database::Database;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::poll;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::servers::database::Database;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::poll;
 
 /// The setting, for [`Shop::configure`]. Kinds that begin with `order_` have no handler, so their jobs wait.
 const OUTBOX: &str = "outbox = { kinds = ['write', 'autocommit', 'echo', 'order_*'] }";

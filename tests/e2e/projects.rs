@@ -8,3 +8,4 @@ pub(crate) mod handler_run;
 mod init;
 pub(crate) mod languages;
 mod packages;
+mod sdk_messages;

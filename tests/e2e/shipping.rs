@@ -1,6 +1,7 @@
 //! What is shipped: sources, pages, packages, and compatibility with releases.
 
 pub(crate) mod architecture;
+mod bindings;
 mod checkout;
 mod clients;
 mod cookbook;

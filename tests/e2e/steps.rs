@@ -24,11 +24,11 @@ use hourhand_core::steps::stored::{Head, RunKey, bucket};
 use serde_json::{Value, json};
 
 use crate::databases::shop::{Gates, failure, result};
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::Database;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually, poll};
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::Database;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually, poll};
 
 thread_local! {
     /// A port of the fixture to another language, which this test's deployments take in its place.

@@ -9,6 +9,7 @@ pub(crate) mod managed;
 pub(crate) mod month;
 pub(crate) mod outages;
 pub(crate) mod own_records;
+mod protocol_python;
 pub(crate) mod sentinel;
 pub(crate) mod shards;
 pub(crate) mod spooling;

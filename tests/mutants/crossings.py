@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Puts the faults of crossings.json into the binary, one at a time, and fails unless the random test of whole runners
-notices each of them, with the seeds of `make test` and for the expected reason.
+notices each of them, with the seeds of `make test-all` and for the expected reason.
 
 A fault in Lua goes into a copy of the binary, which has the scripts as text. A fault in Rust needs a build: its files are changed
 for that time, so don't edit the tree meanwhile.
@@ -47,7 +47,7 @@ def patch(texts: dict[Path, str], binary: Path, mutant: Path) -> None:
 
 
 def build_binary() -> None:
-    subprocess.run(["scripts/build/cargo.sh", "build", "-q", "--bins", "--examples"], cwd=ROOT, check=True)
+    subprocess.run(["cargo", "build", "-q", "--bin", "hourhand"], cwd=ROOT, check=True)
 
 
 def rebuild(texts: dict[Path, str], mutant: Path) -> None:

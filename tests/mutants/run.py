@@ -20,6 +20,11 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 STORES = {"redis": ("mutants.json", "HOURHAND_MUTANT"), "sqlite": ("sql_mutants.json", "HOURHAND_SQL_MUTANT")}
+# The conformance suite, and the claims about the inside of each store.
+MODULES = {
+    "redis": ["rules::", "corruption::", "enqueue_ways::", "heads::", "internals::", "mixed_versions::", "short_ways::"],
+    "sqlite": ["rules::", "corruption::"],
+}
 # The bulk tests take half of the suite's time and find nothing that the others do not; of the runs against the
 # model, one of each mix is enough.
 SKIP = ["a_backlog_of_many_batches", "operators_verbs_take_thousands", "a_lost_runner_with_thousands",
@@ -29,7 +34,7 @@ PATIENCE_SECONDS = 180
 
 def build(suite: str) -> str:
     """Builds a suite, and returns the path of its program."""
-    command = ["scripts/build/cargo.sh", "test", "--test", suite, "--no-run", "--message-format", "json"]
+    command = ["cargo", "test", "--test", suite, "--no-run", "--message-format", "json"]
     built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True)
     for line in built.stdout.splitlines():
         message = json.loads(line)
@@ -54,7 +59,7 @@ def run(program: str, store: str, fault: dict | None) -> tuple[int, int, list[st
         environment.pop(variable, None)
     if fault:
         environment[STORES[store][1]] = fault["told"]
-    command = [program, f"conformance::{store}::", f"conformance::on_{store}::", *(word for test in SKIP for word in ("--skip", test))]
+    command = [program, *MODULES[store], *(word for test in SKIP for word in ("--skip", test))]
     try:
         ran = subprocess.run(command, cwd=ROOT, env=environment, timeout=PATIENCE_SECONDS,
                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace")
@@ -75,7 +80,7 @@ def try_store(program: str, store: str, wanted: list[dict]) -> int:
     for fault in wanted:
         passed, failed, names = run(program, store, fault)
         if failed and passed:
-            verdict = f"caught by {failed}: {names[0].removeprefix(f'conformance::{store}::')}"
+            verdict = f"caught by {failed}: {names[0].removeprefix('rules::')}"
         elif failed:
             verdict, survivors = "BROKEN: every test fails, which proves nothing", survivors + 1
         else:
@@ -86,12 +91,11 @@ def try_store(program: str, store: str, wanted: list[dict]) -> int:
 
 def main() -> int:
     words = sys.argv[1:]
-    program = build("stores")
     tried, survivors = 0, 0
     for store in STORES:
         wanted = [f for f in faults(store) if all(word in f"{store} {f['rule']} {f['what']}" for word in words)]
         if wanted:
-            survivors += try_store(program, store, wanted)
+            survivors += try_store(build(f"stores_on_{store}"), store, wanted)
             tried += len(wanted)
     print(f"{tried} faults, {survivors} not caught")
     return 1 if survivors or not tried else 0

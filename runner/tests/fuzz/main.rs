@@ -2,11 +2,6 @@
 //!
 //! docs/dev/testing.md explains how to run it for long, and how to repeat a failure.
 
-#![allow(unreachable_pub, reason = "modules that the end-to-end tests share")]
-
-#[allow(dead_code, reason = "the end-to-end tests use the rest")]
-#[path = "../../../tests/harness/scenario/dice.rs"]
-mod dice;
 mod files;
 mod meter;
 mod mutate;

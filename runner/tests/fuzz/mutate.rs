@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::Target;
-use crate::dice::Dice;
+use hourhand_harness::scenario::dice::Dice;
 
 /// Pieces that mean something in most grammars.
 const WORDS: &[&str] = &[

@@ -13,8 +13,10 @@ use std::time::Duration;
 use hourhand::clock;
 use parking_lot::Mutex;
 
+use hourhand_harness::scenario::dice;
+
 use crate::mutate::{self, Mutator};
-use crate::{Target, dice, meter};
+use crate::{Target, meter};
 
 /// The quick run: its seed, its random inputs for each target, and its longest input.
 const QUICK_SEED: u64 = 1;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use hourhand::outcome::RunEnd;
 use hourhand_sandbox::{JobLog, Limits, Sandbox, SandboxConfig, StopSignal, compile_with};
 
-use crate::guests::{echo, job};
 use crate::own_process::in_a_process_with;
+use hourhand_test_guests::{echo, job};
 
 fn run_echo(concurrency: u32, pooled: bool) {
     // The compile process has no pool, and makes the same code.

@@ -17,8 +17,8 @@ use wasmparser::types::EntityType;
 use wit_parser::abi::AbiVariant;
 use wit_parser::{Function, Resolve, TypeDefKind, WorldItem};
 
-use crate::guests::*;
 use crate::hostile::wit::{ARGUMENTS, store, val, wit};
+use hourhand_test_guests::*;
 
 const PREVIEW1: &str = "wasi_snapshot_preview1";
 /// The functions of preview 1 that a directly run handler may import, without `proc_exit`.

@@ -15,11 +15,11 @@ use wasi_preview1_component_adapter_provider::{
 };
 use wit_component::ComponentEncoder;
 
-use crate::guests::*;
+use hourhand_test_guests::*;
 
 fn bytes() -> &'static [u8] {
     static BYTES: OnceLock<Vec<u8>> = OnceLock::new();
-    BYTES.get_or_init(|| std::fs::read(crate::built::guest("command")).unwrap())
+    BYTES.get_or_init(|| std::fs::read(hourhand_harness::guests::guest("command")).unwrap())
 }
 
 fn command() -> &'static Module {

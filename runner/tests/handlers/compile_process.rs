@@ -8,8 +8,8 @@ use hourhand::outcome::RunEnd;
 use hourhand_sandbox::{JobLog, LoadError, Sandbox, SandboxConfig, StopSignal, compile_with};
 use wasm_encoder::Instruction as I;
 
-use crate::guests::*;
 use crate::own_process::in_its_own_process;
+use hourhand_test_guests::*;
 
 fn sandbox(config: SandboxConfig) -> Arc<Sandbox> {
     compile_with(PathBuf::from(env!("CARGO_BIN_EXE_hourhand")));

@@ -9,8 +9,8 @@ use hourhand_sandbox::{
 };
 use wasm_encoder::{Instruction as I, ValType};
 
-use crate::built;
-use crate::guests::*;
+use hourhand_harness::guests;
+use hourhand_test_guests::*;
 
 fn example(name: &str) -> Vec<u8> {
     std::fs::read(built::guest(name)).expect("read the module")

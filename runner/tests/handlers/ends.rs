@@ -7,7 +7,7 @@ use hourhand::outcome::{Reason, RunEnd};
 use hourhand_sandbox::{JobLog, Limits, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 
-use crate::guests::*;
+use hourhand_test_guests::*;
 
 #[test]
 fn a_payload_comes_back_byte_for_byte_and_empty_is_no_result() {
@@ -46,7 +46,7 @@ fn what_the_handler_says_is_what_it_ends_in() {
         // snooze(1): a second at least. Its number lies where the text's address would.
         let mut body = Vec::new();
         body.extend([put(0, 1), put(8, 2), put(16, 1), put(20, 0)].concat());
-        body.push(I::I32Const(crate::guests::RESULT));
+        body.push(I::I32Const(hourhand_test_guests::RESULT));
         assert_eq!(run(&guest(body), &limits).await.end, RunEnd::Snoozed(1_000));
         // retry(after 90 s)
         let mut body = Vec::new();
@@ -54,7 +54,7 @@ fn what_the_handler_says_is_what_it_ends_in() {
             [
                 put(0, 1),
                 put(8, 0),
-                put(16, crate::guests::TEXT),
+                put(16, hourhand_test_guests::TEXT),
                 put(20, 2),
                 put(24, 1),
                 put(32, 90_000),
@@ -64,7 +64,7 @@ fn what_the_handler_says_is_what_it_ends_in() {
         body.extend(
             [
                 put(36, 0).to_vec(),
-                vec![I::I32Const(crate::guests::RESULT)],
+                vec![I::I32Const(hourhand_test_guests::RESULT)],
             ]
             .concat(),
         );
@@ -98,9 +98,9 @@ fn a_panic_report_reaches_the_record_with_its_place() {
     in_a_guest_runtime(async {
         let report = |len: i32| {
             guest([
-                I::I32Const(crate::guests::TEXT),
+                I::I32Const(hourhand_test_guests::TEXT),
                 I::I32Const(len),
-                I::I32Const(crate::guests::TEXT),
+                I::I32Const(hourhand_test_guests::TEXT),
                 I::I32Const(8),
                 I::I32Const(42),
                 I::Call(0),
@@ -143,7 +143,7 @@ fn every_trap_leaves_the_host_alive_and_names_itself() {
             ),
             (
                 "out of bounds memory",
-                vec![I::I32Const(-1), I::I32Load(crate::guests::at(0))],
+                vec![I::I32Const(-1), I::I32Load(hourhand_test_guests::at(0))],
             ),
             (
                 "integer overflow",
@@ -210,9 +210,9 @@ fn no_job_sees_what_another_left_in_memory() {
             body.extend([
                 // The first byte that is not zero ends the job.
                 I::I32Const(PLACE),
-                I::I64Load(crate::guests::at(0)),
+                I::I64Load(hourhand_test_guests::at(0)),
                 I::I32Const(3 << 16),
-                I::I64Load(crate::guests::at(0)),
+                I::I64Load(hourhand_test_guests::at(0)),
                 I::I64Or,
                 I::I64Const(0),
                 I::I64Ne,
@@ -285,7 +285,7 @@ fn log_lines_carry_their_level_and_stand_on_lines_of_their_own() {
     in_a_guest_runtime(async {
         let mut body = vec![
             I::I32Const(1),
-            I::I32Const(crate::guests::TEXT),
+            I::I32Const(hourhand_test_guests::TEXT),
             I::I32Const(5),
             I::Call(0),
         ];

@@ -9,7 +9,7 @@ use hourhand_sandbox::{
 };
 use wasm_encoder::{BlockType, Instruction as I, ValType};
 
-use crate::guests::{Guest, RESULT, TEXT, as_component, at, guest, job, limits, ok, put};
+use hourhand_test_guests::{Guest, RESULT, TEXT, as_component, at, guest, job, limits, ok, put};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 

@@ -7,14 +7,17 @@ use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
 use hourhand_sandbox::{GuestJob, JobLog, Limits, Module, RunReport, StopSignal};
 
-use crate::guests::*;
+use hourhand_test_guests::*;
 
 fn example(file: &str) -> Module {
     static LOADED: Mutex<BTreeMap<String, Module>> = Mutex::new(BTreeMap::new());
     let mut loaded = LOADED.lock().unwrap();
     let load = || {
         sandbox_of_examples()
-            .load(file, &std::fs::read(crate::built::guest(file)).unwrap())
+            .load(
+                file,
+                &std::fs::read(hourhand_harness::guests::guest(file)).unwrap(),
+            )
             .expect("loads")
     };
     loaded.entry(file.to_owned()).or_insert_with(load).clone()

@@ -9,8 +9,8 @@ use hourhand::outcome::{Reason, RunEnd};
 use hourhand_sandbox::{Asks, GuestJob, HandlerMetadata, JobLog, Limits, Module, StopSignal};
 use serde_json::{Value, json};
 
-use crate::built::guest;
-use crate::guests::sandbox_of_examples;
+use hourhand_harness::guests::guest;
+use hourhand_test_guests::sandbox_of_examples;
 
 fn load(example: &str) -> Module {
     let bytes = fs::read(guest(example)).expect("read the module");

@@ -14,9 +14,9 @@ use hourhand_sandbox::{
 use serde_json::json;
 use wasm_encoder::{BlockType, Instruction as I, ValType};
 
-use crate::built;
-use crate::guests::*;
 use crate::own_process::in_its_own_process;
+use hourhand_harness::guests;
+use hourhand_test_guests::*;
 
 const TYPES: &str = "wasi:http/types@0.2.0";
 /// Bytes of one header field: near the most that a set of them may have.
@@ -324,7 +324,9 @@ fn a_handler_with_folders_sends_requests_like_others() {
     in_its_own_process(
         "host_usage::a_handler_with_folders_sends_requests_like_others",
         || {
-            let web = crate::web::Web::start(|_| crate::web::Reply::status(204));
+            let web = hourhand_harness::servers::web::Web::start(|_| {
+                hourhand_harness::servers::web::Reply::status(204)
+            });
             let folder = tempfile::tempdir().unwrap();
             let folder = fs::canonicalize(folder.path()).unwrap();
             let sandbox = Sandbox::new(with_shared_cache(1)).unwrap();

@@ -11,11 +11,11 @@ use hourhand_sandbox::grants::{DirGrant, Grants};
 use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, StopSignal};
 use serde_json::{Value, json};
 
-use crate::built::guest;
-use crate::guests::with_shared_cache;
-use crate::not_tried::not_tried;
 use crate::own_process::in_its_own_process;
-use crate::size::small_or_full;
+use hourhand_harness::guests::guest;
+use hourhand_harness::not_tried::not_tried;
+use hourhand_harness::size::small_or_full;
+use hourhand_test_guests::with_shared_cache;
 
 /// Jobs at once, each in a slot of the pool.
 const SLOTS: u32 = 4;

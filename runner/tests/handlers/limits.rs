@@ -9,7 +9,7 @@ use hourhand::outcome::{Reason, RunEnd};
 use hourhand_sandbox::{JobLog, Limits, Sandbox, SandboxConfig, Stop, StopSignal};
 use wasm_encoder::{Instruction as I, MemoryType, ValType};
 
-use crate::guests::*;
+use hourhand_test_guests::*;
 
 /// Endless guests of several kinds.
 fn endless() -> Vec<(&'static str, Guest)> {
@@ -17,12 +17,12 @@ fn endless() -> Vec<(&'static str, Guest)> {
         let mut body = vec![
             I::I32Const(512),
             I::I32Const(8192),
-            I::I32Store(crate::guests::at(0)),
+            I::I32Store(hourhand_test_guests::at(0)),
         ];
         body.extend([
             I::I32Const(512),
             I::I32Const(16),
-            I::I32Store(crate::guests::at(4)),
+            I::I32Store(hourhand_test_guests::at(4)),
         ]);
         body.extend(forever([
             I::I32Const(0),
@@ -462,7 +462,7 @@ fn a_full_pool_is_no_room_and_no_failure() {
 #[test]
 fn endless_recursion_reads_as_stack() {
     in_a_guest_runtime(async {
-        for guest in [recurse(), crate::guests::recurse_in_memory()] {
+        for guest in [recurse(), hourhand_test_guests::recurse_in_memory()] {
             assert_failed(
                 &run(&guest, &limits(60_000)).await,
                 Reason::Stack,

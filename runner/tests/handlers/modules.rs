@@ -9,7 +9,7 @@ use hourhand_sandbox::{
 use wasm_encoder::{Instruction as I, MemoryType, ValType};
 use wit_component::ComponentEncoder;
 
-use crate::guests::{TEXT, WIT, at, echo, guest, limits, ok, run};
+use hourhand_test_guests::{TEXT, WIT, at, echo, guest, limits, ok, run};
 
 /// Describes a module for a runner with the default limits.
 fn inspect(name: &str, bytes: &[u8]) -> Inspection {
@@ -643,14 +643,15 @@ fn damaged_modules_do_the_host_no_harm() {
         state ^= state << 17;
         (state % below as u64) as usize
     };
-    let whole = crate::guests::print(1, b"hello", 3)
+    let whole = hourhand_test_guests::print(1, b"hello", 3)
         .handlers(r#"{"kind":"k"}"#)
         .build();
     let (mut loaded, mut refused) = (0, 0);
-    crate::guests::in_a_guest_runtime(async {
-        let limits = crate::guests::limits(50);
+    hourhand_test_guests::in_a_guest_runtime(async {
+        let limits = hourhand_test_guests::limits(50);
         for tried in 0..400 {
-            if tried >= crate::size::small_or_full(80, 400) && loaded > 0 && refused > 0 {
+            if tried >= hourhand_harness::size::small_or_full(80, 400) && loaded > 0 && refused > 0
+            {
                 break;
             }
             let mut damaged = whole.clone();
@@ -658,22 +659,22 @@ fn damaged_modules_do_the_host_no_harm() {
                 let at = random(damaged.len());
                 damaged[at] = random(256) as u8;
             }
-            let Ok(module) = crate::guests::sandbox().load("k", &damaged) else {
+            let Ok(module) = hourhand_test_guests::sandbox().load("k", &damaged) else {
                 refused += 1;
                 continue;
             };
             loaded += 1;
             let log = Arc::new(JobLog::new(100));
-            crate::guests::sandbox()
+            hourhand_test_guests::sandbox()
                 .run(
                     &module,
-                    crate::guests::job("x"),
+                    hourhand_test_guests::job("x"),
                     &limits,
                     StopSignal::new(),
                     log,
                 )
                 .await;
-            assert_eq!(crate::guests::sandbox().memory_in_use(), 0);
+            assert_eq!(hourhand_test_guests::sandbox().memory_in_use(), 0);
         }
     });
     assert!(
@@ -791,7 +792,7 @@ fn what_loads_can_run_also_where_one_job_runs_at_a_time() {
             shapes.push((what, plain(tables, second_memory)));
         }
     }
-    crate::guests::in_a_guest_runtime(async {
+    hourhand_test_guests::in_a_guest_runtime(async {
         for concurrency in [1, 2] {
             let sandbox = Sandbox::new(SandboxConfig {
                 concurrency,
@@ -817,7 +818,7 @@ fn what_loads_can_run_also_where_one_job_runs_at_a_time() {
                 let end = sandbox
                     .run(
                         &module,
-                        crate::guests::job(""),
+                        hourhand_test_guests::job(""),
                         &limits(60_000),
                         StopSignal::new(),
                         log,

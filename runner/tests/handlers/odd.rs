@@ -16,7 +16,7 @@ use wasm_smith::Config;
 use wit_component::ComponentEncoder;
 
 use super::modules::with_module;
-use crate::guests::*;
+use hourhand_test_guests::*;
 
 const SECONDS: u64 = 2;
 /// How much longer it may take until one module has completed, one has failed, and one was refused.

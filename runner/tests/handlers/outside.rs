@@ -24,10 +24,10 @@ use wasm_encoder::{Instruction as I, ValType};
 use wit_parser::Resolve;
 use wit_parser::abi::AbiVariant;
 
-use crate::built;
-use crate::guests::*;
 use crate::hostile::wit::{ANSWER, ARGUMENTS, constant, store, val, wit};
-use crate::web::{Reply, Web};
+use hourhand_harness::guests;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_test_guests::*;
 
 /// What a run has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use hourhand::outcome::{Reason, RunEnd};
 use hourhand_sandbox::{HostAccess, JobLog, Module, Recorder, RunReport, Scrub, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 
-use crate::guests::*;
 use crate::hostile::wit::{ANSWER, store};
+use hourhand_test_guests::*;
 
 /// More than 64 KiB, and no multiple of a piece.
 const LENGTH: i32 = (64 << 10) + 33;

@@ -22,9 +22,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use crate::built::guest;
-use crate::guests::sandbox_of_examples;
-use crate::size::small_or_full;
+use hourhand_harness::guests::guest;
+use hourhand_harness::size::small_or_full;
+use hourhand_test_guests::sandbox_of_examples;
 
 mod same_rules;
 
@@ -33,7 +33,7 @@ fn module(is_wrapped: bool) -> Module {
     let load = || {
         let bytes = fs::read(guest("reach")).expect("read the module");
         let bytes = if is_wrapped {
-            crate::guests::as_component(&bytes)
+            hourhand_test_guests::as_component(&bytes)
         } else {
             bytes
         };

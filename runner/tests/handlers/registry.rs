@@ -10,8 +10,8 @@ use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::{FileCheck, Registry, RegistryConfig, Snapshot, Status, check_file};
 use hourhand_sandbox::Limits;
 
-use crate::guests::{Guest, echo, guest, ok, spin};
 use crate::registry::directory::*;
+use hourhand_test_guests::{Guest, echo, guest, ok, spin};
 
 pub(crate) mod directory;
 pub(crate) mod files;
@@ -374,7 +374,7 @@ async fn links_are_followed_when_they_are_flipped() {
 #[tokio::test]
 async fn a_module_that_spins_in_its_start_function_loads_because_nothing_runs() {
     let dir = tempfile::tempdir().unwrap();
-    let spinning = spin().start(crate::guests::forever([])).build();
+    let spinning = spin().start(hourhand_test_guests::forever([])).build();
     fs::write(dir.path().join("k.wasm"), spinning).unwrap();
     let registry = registry(dir.path());
     registry.settled().await;

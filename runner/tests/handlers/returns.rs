@@ -6,7 +6,7 @@ use hourhand::outcome::Reason;
 use hourhand_sandbox::{JobLog, StopSignal};
 use wasm_encoder::{BlockType, Instruction as I};
 
-use crate::guests::*;
+use hourhand_test_guests::*;
 
 /// The depth of the recursion, and the square roots at each level. Together they take about a second.
 const FRAMES: i32 = 4_000;

@@ -12,8 +12,8 @@ use hourhand_sql::{Access, Bounds, CallError, DbError, Grant, Peer, Rows, Statem
 use serde_json::{Value as Json, json};
 use wasm_encoder::{Encode, ExportKind, RawSection, SectionId};
 
-use crate::built;
-use crate::guests::*;
+use hourhand_harness::guests;
+use hourhand_test_guests::*;
 
 const SECRET: &str = "sk-live-0123456789";
 const CARD: &str = "4111 1111 1111 1111";

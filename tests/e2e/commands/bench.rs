@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::{check, text};
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::not_tried::not_tried;
-use crate::harness::servers::at_redis;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::not_tried::not_tried;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     every_part_is_measured_and_nothing_is_left

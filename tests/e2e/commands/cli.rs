@@ -6,14 +6,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
-use crate::harness::waiting::eventually;
-
-on_both_stores! {
-    an_id_that_exists_is_kept_replaced_rescheduled_or_refused
-}
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:
@@ -27,113 +24,6 @@ on_one_store! {
         a_reader_that_goes_away_is_no_error_and_a_full_disk_is
         settings_come_from_the_file_in_the_working_directory_and_it_is_strict
         every_answer_in_json_is_one_value_of_json;
-}
-
-/// Bytes of an answer as text.
-pub fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Fails unless the command ended with this code and said this on stderr.
-#[track_caller]
-pub fn check(output: &Output, code: i32, stderr_part: &str) {
-    let stderr = text(&output.stderr);
-    assert_eq!(
-        output.status.code(),
-        Some(code),
-        "{}{stderr}",
-        text(&output.stdout)
-    );
-    assert!(
-        stderr.contains(stderr_part),
-        "{stderr_part:?} is missing in: {stderr}"
-    );
-    assert!(!stderr.contains("panicked"), "{stderr}");
-}
-
-fn an_id_that_exists_is_kept_replaced_rescheduled_or_refused(on: StoreKind) {
-    let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
-    let first = here.json(&[
-        "enqueue",
-        "k",
-        "1",
-        "--id",
-        "x",
-        "--at",
-        "2090-01-02T03:04:05.678Z",
-    ]);
-    assert_eq!(
-        first,
-        json!({"id": "x", "created": true, "state": "scheduled", "due_at": "2090-01-02T03:04:05.678Z", "result": "created"})
-    );
-    let kept = here.json(&["enqueue", "k", "2", "--id", "x"]);
-    assert_eq!(
-        kept,
-        json!({"id": "x", "created": false, "state": "scheduled", "due_at": "2090-01-02T03:04:05.678Z", "result": "kept"})
-    );
-    check(
-        &here.run(&["enqueue", "k", "3", "--id", "x", "--on-conflict", "reject"]),
-        4,
-        "x exists in queue k",
-    );
-    let other = here.run(&[
-        "enqueue",
-        "other",
-        "3",
-        "--id",
-        "x",
-        "--queue",
-        "k",
-        "--on-conflict",
-        "replace",
-    ]);
-    check(
-        &other,
-        4,
-        "x exists in queue k and is scheduled, of kind k and not other",
-    );
-    std::fs::write(
-        here.dir.path().join("other"),
-        r#"{"kind":"other","queue":"k","id":"x","on_conflict":"replace"}"#,
-    )
-    .unwrap();
-    check(
-        &here.run(&["enqueue", "--ndjson", "other"]),
-        4,
-        "of kind k and not other",
-    );
-    assert_eq!(here.job("x")["payload"], "1");
-    here.ok(&[
-        "enqueue",
-        "k",
-        "4",
-        "--id",
-        "x",
-        "--on-conflict",
-        "reschedule",
-        "--at",
-        "2091-01-01T00:00:00Z",
-    ]);
-    let job = here.job("x");
-    assert_eq!(
-        (&job["payload"], &job["due_at"]),
-        (&json!("1"), &json!("2091-01-01T00:00:00.000Z"))
-    );
-    here.ok(&[
-        "enqueue",
-        "k",
-        "5",
-        "--id",
-        "x",
-        "--on-conflict",
-        "replace",
-        "--delay",
-        "1h",
-    ]);
-    assert_eq!(here.job("x")["payload"], "5");
-    let moved = here.json(&["job", "reschedule", "x", "--at", "2092-01-01T00:00:00Z"]);
-    assert_eq!(moved["due_at"], "2092-01-01T00:00:00.000Z");
 }
 
 fn an_id_in_two_queues_is_ambiguous_until_the_queue_is_named(on: StoreKind) {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::{check, text};
-use crate::harness::backing::{SqliteFile, StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::at_redis;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::backing::{SqliteFile, StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 
 const SOON: Duration = Duration::from_secs(120);
 

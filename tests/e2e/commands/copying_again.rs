@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::check;
 use crate::handlers::canaries::{deployment, does};
-use crate::harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::waiting::eventually;
 
 pub(super) const SOON: Duration = Duration::from_secs(90);
 

@@ -19,9 +19,9 @@ use std::sync::Mutex;
 use std::thread;
 
 use self::rules::Hits;
-use crate::harness::seeds::seeds_or;
+use hourhand_harness::seeds::seeds_or;
 
-/// The worlds of `make test`. Each rule decides something in them.
+/// The worlds of `make test-all`. Each rule decides something in them.
 const SEEDS: [u64; 4] = [6, 8, 16, 18];
 const WORLDS_AT_ONCE: usize = 2;
 

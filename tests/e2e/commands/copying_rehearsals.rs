@@ -5,14 +5,14 @@ use std::process::{Output, Stdio};
 use hourhand::queue::ListQuery;
 use serde_json::{Value, json};
 
-use super::cli::check;
 use super::copying_again::{
     SOON, assert_no_time_runs_again, copy, enqueue, run_until, stores, waiting, work_off,
 };
 use super::doctor::lose_jobs;
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     what_a_killed_copy_has_brought_follows_the_source

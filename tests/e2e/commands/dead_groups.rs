@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
 use crate::web::actions::actions;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
 
 on_both_stores! {
     the_text_of_a_group_selects_its_dead_letters

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::commands::cli::{check, text};
 use crate::commands::copying_again::enqueue;
-use crate::harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::at_redis;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 
 on_both_stores! {
     a_sound_store_has_nothing_wrong

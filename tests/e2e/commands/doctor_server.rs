@@ -4,11 +4,11 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::{check, text};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::not_tried::not_tried;
-use crate::harness::servers::at_redis::command;
-use crate::harness::servers::redis_server::RedisServer;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::not_tried::not_tried;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::at_redis::command;
+use hourhand_harness::servers::redis_server::RedisServer;
 
 /// What the doctor finds, as `severity check`, without what depends on how busy the machine is; and its exit code.
 fn found(here: &Hourhand, args: &[&str]) -> (Vec<String>, Option<i32>, Value) {

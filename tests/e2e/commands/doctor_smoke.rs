@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::{check, text};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::redis_server::free_port;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
 

@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
 
 #[test]
 fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {

@@ -7,9 +7,9 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::{check, text};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::RedisServer;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::redis_server::RedisServer;
 
 /// A way to a server on which every connection ends with the reply to a request that holds `marker`. The port.
 pub fn losing(server: u16, marker: &'static str) -> u16 {

@@ -8,10 +8,10 @@ use hourhand::names::{JobId, Name};
 use hourhand::queue::redis::{RedisOptions, RedisStore};
 use serde_json::Value;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::servers::sentinel::info;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::servers::sentinel::info;
 
 on_both_stores! {
     the_store_takes_what_was_planned_for_finished_jobs

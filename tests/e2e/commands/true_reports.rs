@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::commands::cli::text;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
 
 #[test]
 fn an_admin_token_is_listed_as_reading_payloads() {

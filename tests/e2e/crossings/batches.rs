@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::operators::{has, stderr, write_jobs};
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::PATIENCE;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::PATIENCE;
 
 on_one_store! {
     Redis:

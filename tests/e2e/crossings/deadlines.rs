@@ -3,10 +3,10 @@
 use serde_json::json;
 
 use crate::databases::waiting::shows;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     an_expired_job_is_seen_and_runs_only_with_a_new_deadline

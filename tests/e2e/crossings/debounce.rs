@@ -12,11 +12,11 @@ use hourhand::queue::{
 };
 use tokio::runtime::Runtime;
 
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_stream_of_events_meets_no_conflict_and_its_last_event_runs

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_job_waits_for_the_retry_of_the_earlier_job_of_its_id

@@ -5,12 +5,12 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::doctor::assert_healthy;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::machine::fake_clock::FakeClock;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::doctor::assert_healthy;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::machine::fake_clock::FakeClock;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
     Redis:

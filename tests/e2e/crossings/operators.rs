@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::text;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
 use crate::web::dashboard::Browser;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 const HOLD: &str = "timeout = '1h'\n[fleet]\non_dead = 'hold'\n[retry]\nbase = '1h'\nmax = '1h'";
 /// Payloads of the handler `command`: the job dies, or waits for its next attempt.

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::check;
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::at_redis::command;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::proxy::Proxy;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::servers::at_redis::command;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// The payload of a job that becomes a dead letter at once.
 const DIES: &str = "do exit 65";

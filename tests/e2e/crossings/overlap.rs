@@ -4,11 +4,11 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::gate::{Gate, HELD, WAITS};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::gate::{Gate, HELD, WAITS};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     only_a_forced_job_runs_beside_the_one_that_holds_the_schedule

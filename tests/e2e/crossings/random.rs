@@ -20,16 +20,16 @@ mod world;
 use std::sync::Mutex;
 use std::thread;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::seeds::seeds_or;
-use crate::harness::size::small_or_full;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::seeds::seeds_or;
+use hourhand_harness::size::small_or_full;
 
 on_both_stores! {
     order_and_limits_hold_and_no_job_waits_without_a_reason
     each_step_of_a_run_writes_once_and_in_order
 }
 
-/// The worlds of `make test`. Together they notice each fault of `tests/mutants/crossings.json`, in a binary
+/// The worlds of `make test-all`. Together they notice each fault of `tests/mutants/crossings.json`, in a binary
 /// that `HOURHAND_TEST_BIN` names.
 const SEEDS: [u64; 3] = [163, 6_959, 10_690];
 /// Worlds mostly wait.

@@ -10,9 +10,9 @@ use hourhand_store::{Change, ListQuery, Retention};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_bulk_removal_that_stops_half_way_has_unblocked_nothing

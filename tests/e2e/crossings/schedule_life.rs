@@ -5,10 +5,10 @@ use std::fs;
 use hourhand_store::{ScheduleChange, ScheduleText};
 use serde_json::{Value, json};
 
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     scheduled_and_triggered_jobs_have_the_settings_of_their_schedule

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::machine::fake_clock::FakeClock;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{self, PATIENCE};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::machine::fake_clock::FakeClock;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{self, PATIENCE};
 
 const WAITING: &str = "scheduled,ready,blocked";
 

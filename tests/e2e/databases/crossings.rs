@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::shop::{PATIENCE, SAT_OUT, Shop, events, fail, job, result, with};
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     further_attempts_write_once

@@ -3,9 +3,9 @@
 use hourhand::clock::wall_ms;
 
 use super::shop::{PATIENCE, Shop, events, job, with};
-use crate::harness::backing::StoreKind;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 /// Plays a scenario with a duration in milliseconds. It returns false if the machine was too slow to set it up within that
 /// time, and then gets more.

@@ -12,8 +12,8 @@ use hourhand_sql::Dialect;
 use serde_json::Value;
 
 use super::site::Site;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::size::small_or_full;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::size::small_or_full;
 
 /// The offset for MariaDB, and the zone in POSIX's spelling.
 const ZONES: [(&str, &str); 3] = [

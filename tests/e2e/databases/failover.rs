@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::at_redis::command;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::servers::sentinel::Watched;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::at_redis::command;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::sentinel::Watched;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 const PAGE: &str = include_str!("../../../docs/operate/redis-failover.md");
 const NO_SPARE: &str = "no replica to spare";

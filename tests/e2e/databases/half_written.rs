@@ -9,8 +9,8 @@ use serde_json::json;
 
 use super::shop::{PATIENCE, result};
 use super::site::Site;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 /// The number of `CAP_LEASE`.
 const MAY_LEASE: libc::c_ulong = 28;

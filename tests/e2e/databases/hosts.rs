@@ -4,8 +4,8 @@ use std::fs;
 
 use super::shop::{PATIENCE, result};
 use super::site::Site;
-use crate::harness::servers::database::{Database, DatabaseKind, PASSWORD};
-use crate::harness::waiting::eventually;
+use hourhand_harness::servers::database::{Database, DatabaseKind, PASSWORD};
+use hourhand_harness::waiting::eventually;
 
 fn set_read_only(db: &Database, state: &str) {
     db.admin(&format!(

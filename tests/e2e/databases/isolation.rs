@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::shop::{ALL, Shop, add, fail, failure, job, on_pairs, result, sql, swallowed, with};
-use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres};
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres};
 
 #[test]
 fn jobs_are_whole_and_apart() {

@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use super::shop::{
     PATIENCE, SAT_OUT, Shop, add, events, failure, job, on_pairs, result, sql, swallowed, with,
 };
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Runner;
-use crate::harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
-use crate::harness::servers::database::PASSWORD;
-use crate::harness::servers::links::Links;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
+use hourhand_harness::servers::database::PASSWORD;
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn a_job_is_stopped_at_its_limits() {

@@ -3,10 +3,10 @@
 use serde_json::json;
 
 use super::shop::{PATIENCE, Shop, job, result, with};
-use crate::harness::backing::StoreKind;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn a_receipt_finds_its_job_outside_shard_0() {

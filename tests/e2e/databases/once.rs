@@ -11,12 +11,14 @@ use serde_json::{Value, json};
 use super::shop::{
     ALL, PATIENCE, SAT_OUT, Shop, add, events, fail, failure, job, on_pairs, result, with,
 };
-use crate::harness::scenario::dice::{Dice, seed};
-use crate::harness::servers::database::DatabaseKind::{self, MariaDb, PgBouncer, Postgres, Sqlite};
-use crate::harness::servers::links::Links;
-use crate::harness::servers::proxy::Fate;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::servers::database::DatabaseKind::{
+    self, MariaDb, PgBouncer, Postgres, Sqlite,
+};
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 /// Whether a request commits. In PostgreSQL that may be a named statement, but it is sent together with the outcome.
 fn is_commit(kind: DatabaseKind, piece: &[u8]) -> bool {

@@ -5,10 +5,10 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::shop::{PATIENCE, Shop, failure, job, result, sql, swallowed, with};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Runner;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn directly() {

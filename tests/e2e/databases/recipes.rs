@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::shop::{PATIENCE, result};
 use super::site::Site;
-use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres};
-use crate::harness::waiting::eventually;
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres};
+use hourhand_harness::waiting::eventually;
 
 const COOKBOOK: &str = include_str!("../../../docs/guide/cookbook.md");
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::handlers::canaries::with_candidates;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::versions::marked;
-use crate::harness::servers::database::{Database, DatabaseKind};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
 const CARD: &str = "4111 1111 1111 1111";

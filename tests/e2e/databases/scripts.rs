@@ -8,12 +8,12 @@ use serde_json::json;
 
 use super::shop::{PATIENCE, failure, result};
 use super::site::{MANIFEST, Site};
-use crate::harness::api::runner_with_api;
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Runner;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
 use crate::web::dashboard::Browser;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 const MANUAL: &str = include_str!("../../../docs/handlers/sql.md");
 

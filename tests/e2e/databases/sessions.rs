@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::shop::{PATIENCE, failure, result, sql};
 use super::site::Site;
-use crate::harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
-use crate::harness::waiting::eventually;
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
+use hourhand_harness::waiting::eventually;
 
 impl Site {
     fn log_of(&self, job: &Value) -> String {

@@ -11,13 +11,15 @@ use std::time::Duration;
 use hourhand_sql::Dialect;
 use serde_json::{Value, json};
 
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::database::Database;
-use crate::harness::servers::database::DatabaseKind::{self, MariaDb, PgBouncer, Postgres, Sqlite};
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{eventually, poll};
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::database::Database;
+use hourhand_harness::servers::database::DatabaseKind::{
+    self, MariaDb, PgBouncer, Postgres, Sqlite,
+};
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{eventually, poll};
 
 /// How long a test waits for an event. Timeouts that must not play a part are longer.
 pub const PATIENCE: Duration = Duration::from_secs(120);

@@ -7,10 +7,10 @@ use hourhand_handlers::sha256_of;
 use serde_json::Value;
 
 use super::shop::PATIENCE;
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::{Database, DatabaseKind};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::waiting::eventually;
 
 pub const MANIFEST: &str =
     "record = 'all'\nretry = { attempts = 1 }\n[allow]\nsql = { shop = 'write' }\n";

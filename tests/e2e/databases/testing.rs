@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::{DatabaseKind, PASSWORD, on_each_database};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::{DatabaseKind, PASSWORD, on_each_database};
 
 on_each_database!(a_real_database_is_rolled_back);
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::shop::{failure, result};
 use super::site::Site;
-use crate::harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
+use hourhand_harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
 
 /// 2026-03-01 18:00:00 in UTC.
 const SLOT: &str = "hourhand.scheduled_for=2026-03-02T02:00:00+08:00";

@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use super::shop::{PATIENCE, Shop, job, sql};
 use crate::handlers::http::openssl;
-use crate::harness::backing::{SqliteFile, StoreKind};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::{Database, DatabaseKind, PASSWORD};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{SqliteFile, StoreKind};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::{Database, DatabaseKind, PASSWORD};
+use hourhand_harness::waiting::eventually;
 
 const KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 const LOGINS: &str = "local all shop scram-sha-256

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::hourhand::Hourhand;
 
 const GROUP: u32 = 33;
 const RUNNER: u32 = 65_534;

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::StoreKind;
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::build;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::build;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 const KIND: &str = "sql_values";
 /// Loading a large module, beside whatever else this machine does.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::database::{DatabaseKind, PASSWORD};
-use crate::harness::waiting::poll;
 use crate::web::dashboard::Browser;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::database::{DatabaseKind, PASSWORD};
+use hourhand_harness::waiting::poll;
 
 const LONG: Duration = Duration::from_secs(90);
 

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::languages::{build, python};
-use crate::harness::scenario::dice::{Dice, seed};
-use crate::harness::servers::database::{Database, DatabaseKind};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::inputs::languages::{build, python};
+use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const TIMEOUT_MS: u64 = 300;

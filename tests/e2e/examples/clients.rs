@@ -10,11 +10,11 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::text;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::{language, tools};
-use crate::harness::servers::web::{Reply, Web};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::{language, tools};
+use hourhand_harness::output::text;
+use hourhand_harness::servers::web::{Reply, Web};
 
 /// Each program with the order that it enqueues here.
 const PROGRAMS: [(&str, u64); 4] = [

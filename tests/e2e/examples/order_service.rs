@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::scenario::chaos::Crew;
-use crate::harness::servers::orders::Orders;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::scenario::chaos::Crew;
+use hourhand_harness::servers::orders::Orders;
+use hourhand_harness::waiting::eventually;
 
 const UNPAID: u64 = 60;
 const PAID: u64 = 10;

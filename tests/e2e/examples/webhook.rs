@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::text;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Seen, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
 const KEY: &str = "whsec_+/8gYSBrZXkgdGhhdCBib3RoIHNpZGVzIGtub3cgISE=";

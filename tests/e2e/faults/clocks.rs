@@ -5,17 +5,17 @@ use std::time::Duration;
 use hourhand::clock::wall_us;
 
 use super::scene::PATIENCE;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::machine::fake_clock::FakeClock;
-use crate::harness::not_tried::not_tried;
-use crate::harness::scenario::clerks::{Clerks, Work};
-use crate::harness::scenario::dice::Dice;
-use crate::harness::scenario::faults::{Plan, sized};
-use crate::harness::scenario::fleet::Fleet;
-use crate::harness::scenario::ledger::{Answer, Order};
-use crate::harness::scenario::site::Site;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::machine::fake_clock::FakeClock;
+use hourhand_harness::not_tried::not_tried;
+use hourhand_harness::scenario::clerks::{Clerks, Work};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::scenario::faults::{Plan, sized};
+use hourhand_harness::scenario::fleet::Fleet;
+use hourhand_harness::scenario::ledger::{Answer, Order};
+use hourhand_harness::scenario::site::Site;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     the_wall_clocks_of_runners_and_command_lines_do_not_matter

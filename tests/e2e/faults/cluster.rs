@@ -3,12 +3,12 @@
 use hourhand::clock::wall_us;
 
 use super::scene::PATIENCE;
-use crate::harness::scenario::balance::Balance;
-use crate::harness::scenario::clerks::Work;
-use crate::harness::scenario::faults::{Plan, sized};
-use crate::harness::scenario::ledger::QUEUES;
-use crate::harness::scenario::site::Site;
-use crate::harness::servers::cluster::Cluster;
+use hourhand_harness::scenario::balance::Balance;
+use hourhand_harness::scenario::clerks::Work;
+use hourhand_harness::scenario::faults::{Plan, sized};
+use hourhand_harness::scenario::ledger::QUEUES;
+use hourhand_harness::scenario::site::Site;
+use hourhand_harness::servers::cluster::Cluster;
 
 const RUNNERS: usize = 3;
 

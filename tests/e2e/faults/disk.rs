@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::scene::PATIENCE;
-use crate::harness::disk::on_a_disk;
-use crate::harness::scenario::clerks::Work;
-use crate::harness::scenario::faults::{Plan, sized};
-use crate::harness::scenario::site::Site;
-use crate::harness::servers::redis_server::RedisServer;
+use hourhand_harness::disk::on_a_disk;
+use hourhand_harness::scenario::clerks::Work;
+use hourhand_harness::scenario::faults::{Plan, sized};
+use hourhand_harness::scenario::site::Site;
+use hourhand_harness::servers::redis_server::RedisServer;
 
 /// Jobs that fill a disk.
 fn work() -> Work {

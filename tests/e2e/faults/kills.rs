@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::scene::{PATIENCE, USUAL_LEASE};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::scenario::clerks::Work;
-use crate::harness::scenario::faults::{Plan, sized};
-use crate::harness::scenario::site::Site;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::scenario::clerks::Work;
+use hourhand_harness::scenario::faults::{Plan, sized};
+use hourhand_harness::scenario::site::Site;
 
 on_both_stores! {
     runners_and_command_lines_that_are_killed_all_the_time_lose_nothing

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::scene::{PATIENCE, Scene, USUAL_LEASE};
-use crate::harness::scenario::clerks::Work;
-use crate::harness::scenario::dice::Dice;
-use crate::harness::scenario::faults::{Plan, full, sized};
-use crate::harness::servers::proxy::Proxy;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use hourhand_harness::scenario::clerks::Work;
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::scenario::faults::{Plan, full, sized};
+use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::eventually;
 
 fn scene() -> Scene {
     Scene::on(RedisServer::start())

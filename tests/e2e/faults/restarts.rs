@@ -9,11 +9,11 @@ use std::time::Duration;
 use hourhand::clock::wall_us;
 
 use super::scene::PATIENCE;
-use crate::harness::scenario::clerks::Work;
-use crate::harness::scenario::faults::{Plan, sized};
-use crate::harness::scenario::site::Site;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use hourhand_harness::scenario::clerks::Work;
+use hourhand_harness::scenario::faults::{Plan, sized};
+use hourhand_harness::scenario::site::Site;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::eventually;
 
 /// How long the append-only file was at which moment.
 #[derive(Default)]

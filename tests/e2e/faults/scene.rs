@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::harness::scenario::balance::Balance;
-use crate::harness::scenario::clerks::Work;
-use crate::harness::scenario::dice::Dice;
-use crate::harness::scenario::fleet::Fleet;
-use crate::harness::scenario::site::Site;
-use crate::harness::servers::links::Links;
-use crate::harness::servers::redis_server::RedisServer;
+use hourhand_harness::scenario::balance::Balance;
+use hourhand_harness::scenario::clerks::Work;
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::scenario::fleet::Fleet;
+use hourhand_harness::scenario::site::Site;
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::redis_server::RedisServer;
 
 /// How long the rest of the work may take once the last fault is over.
 pub const PATIENCE: Duration = Duration::from_secs(180);
@@ -70,6 +70,6 @@ impl Scene {
 
     /// A command to the server, past all links.
     pub fn command(&self, words: &[&str]) -> redis::Value {
-        crate::harness::servers::at_redis::command(&self.redis, words)
+        hourhand_harness::servers::at_redis::command(&self.redis, words)
     }
 }

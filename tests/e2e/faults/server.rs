@@ -5,11 +5,11 @@ use std::time::Duration;
 use hourhand::clock::monotonic;
 
 use super::scene::{PATIENCE, Scene, USUAL_LEASE};
-use crate::harness::scenario::clerks::Work;
-use crate::harness::scenario::faults::{Plan, full, sized};
-use crate::harness::servers::at_redis;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
-use crate::harness::waiting::eventually;
+use hourhand_harness::scenario::clerks::Work;
+use hourhand_harness::scenario::faults::{Plan, full, sized};
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::waiting::eventually;
 
 fn scene() -> Scene {
     Scene::on(RedisServer::start())
@@ -39,7 +39,7 @@ fn scripts_that_are_flushed_ten_times_a_second_fail_no_command() {
 #[test]
 fn clients_that_are_thrown_out_at_random_come_back() {
     let balance = scene().under_load("client kill", work(), |scene, _, _, dice| {
-        let which = |dice: &mut crate::harness::scenario::dice::Dice| {
+        let which = |dice: &mut hourhand_harness::scenario::dice::Dice| {
             if dice.percent(60) { "normal" } else { "pubsub" }
         };
         Plan::draw(dice, sized(15, 200), 20..=400, which).run(|which| {

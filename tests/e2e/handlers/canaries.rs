@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::versions::marked;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{eventually, poll};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{eventually, poll};
 
 const LONG: Duration = Duration::from_secs(90);
 

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use super::canaries::{deployment, does};
 use super::promotions::put_stable;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::versions::marked;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
 const RAMP: &str = "[canary]\nramp = [50, 100]\ndwell = \"1h\"\n";

@@ -4,8 +4,8 @@ use hourhand::names::Name;
 use hourhand::queue::minutes::{CanaryCount, KindMinute};
 use hourhand_handlers::canary::{Canary, Ramp, State, Versions};
 
-use crate::harness::scenario::dice::Dice;
-use crate::harness::size::small_or_full;
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::size::small_or_full;
 
 const MINUTE: u64 = 60_000;
 const START: u64 = 30_000_000 * MINUTE;

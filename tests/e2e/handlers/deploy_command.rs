@@ -11,12 +11,12 @@ use super::deploy_fleet::{
     LONG, behind_proxy, ends, held_upload, module, over_http, prints, store_runner, unloadable,
     write_set,
 };
-use crate::commands::cli::text;
-use crate::guests;
-use crate::harness::api::Api;
-use crate::harness::backing::{SqliteFile, StoreKind};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::proxy::Fate;
+use hourhand_harness::api::Api;
+use hourhand_harness::backing::{SqliteFile, StoreKind};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::proxy::Fate;
+use hourhand_test_guests as guests;
 
 fn version(mark: &str) -> Vec<u8> {
     module(&guests::echo(), mark, 0)

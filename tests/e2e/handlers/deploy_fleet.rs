@@ -12,15 +12,15 @@ use hourhand_handlers::sha256_of;
 use serde_json::json;
 use wasm_encoder::{CustomSection, Section};
 
-use crate::commands::cli::text;
-use crate::guests::{self, Guest};
-use crate::harness::api::{Api, api_of};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::links::Links;
-use crate::harness::servers::proxy::{Fate, Proxy};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::output::text;
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy::{Fate, Proxy};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests::{self as guests, Guest};
 
 pub(super) const LONG: Duration = Duration::from_secs(120);
 const KINDS: [&str; 2] = ["large", "small"];

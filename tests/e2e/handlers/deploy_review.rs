@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use super::deploy_fleet::{
     LONG, behind_proxy, ends, held_upload, module, over_http, store_runner, write_set,
 };
-use crate::guests;
-use crate::harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests as guests;
 
 const YEARLY: (&str, &[u8]) = (
     "schedules.toml",

@@ -12,11 +12,11 @@ use serde_json::Value;
 
 use super::deploy_fleet;
 use super::reload_files::{HeldCompilation, child_of};
-use crate::guests;
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::scenario::dice::{Dice, soaked};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::scenario::dice::{Dice, soaked};
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests as guests;
 
 const SOON: Duration = Duration::from_secs(120);
 /// A manifest allows this number of attempts plus its mark, so that a job shows which manifest it ran with.

@@ -7,14 +7,14 @@ use hourhand::queue::{RunnerInfo, SessionId};
 use serde_json::{Value, json};
 
 use super::deploy_fleet;
-use crate::guests;
-use crate::harness::api::api_of;
-use crate::harness::backing::{Backing, StoreKind, on_one_store};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
 use crate::web::dashboard::Browser;
+use hourhand_harness::api::api_of;
+use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests as guests;
 
 const LONG: Duration = Duration::from_secs(90);
 

@@ -7,13 +7,13 @@ use hourhand::names::Name;
 use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
-use crate::commands::cli::text;
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::versions::marked;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 mod crossings;
 

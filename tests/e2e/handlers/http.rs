@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::proxy::Proxy;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 const QUICK_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";

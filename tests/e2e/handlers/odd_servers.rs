@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::text;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Web};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::web::{Reply, Web};
 
 const LONG: Duration = Duration::from_secs(120);
 /// More than the buffers of two sockets take.

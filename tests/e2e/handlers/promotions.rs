@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::guests;
 use crate::handlers::canaries::{
     canary_in, deployment, does, enqueue, put_next, versions_of, with_candidates,
 };
 use crate::handlers::deploy_fleet::module;
 use crate::handlers::reload_files::HeldCompilation;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::versions::marked;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests as guests;
 
 const LONG: Duration = Duration::from_secs(120);
 

@@ -4,10 +4,10 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::tunnel::Tunnel;
-use crate::harness::servers::web::{Reply, Web};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::tunnel::Tunnel;
+use hourhand_harness::servers::web::{Reply, Web};
 
 #[test]
 fn runners_trials_and_alerts_use_the_proxy_and_never_show_its_password() {

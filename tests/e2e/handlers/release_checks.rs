@@ -12,11 +12,11 @@ use hourhand_handlers::{Registry, RegistryConfig};
 use hourhand_sql::Dialect;
 
 use super::deploy_fleet::{LONG, ends, prints, store_runner, unloadable, write_set};
-use crate::guests;
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::database::{Database, DatabaseKind, on_each_database};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::database::{Database, DatabaseKind, on_each_database};
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests as guests;
 
 const GOOD: &str = "update orders set state = 'closed' where id = :id";
 const BAD: &str = "select 1;\nupdat orders sett x;";

@@ -10,13 +10,13 @@ use hourhand_handlers::release::{FileHash, files};
 use serde_json::{Value, json};
 
 use super::deploy_fleet::{LONG, module, store_runner, write_set};
-use crate::commands::cli::check;
 use crate::commands::copying_again::{copy, stores};
-use crate::guests;
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests as guests;
 
 const BUCKET: &str = "hourhand.releases";
 

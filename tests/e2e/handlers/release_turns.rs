@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::deploy_fleet::{LONG, ends, module, prints, store_runner, write_set};
 use super::release_rules::World;
-use crate::guests;
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests as guests;
 
 const ROLLBACK: Change = Change::Rollback { to: None };
 

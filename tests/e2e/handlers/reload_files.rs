@@ -13,12 +13,12 @@ use hourhand::clock::monotonic;
 use serde_json::Value;
 
 use super::deploy_fleet::{LONG, module};
-use crate::guests::{self, bomb};
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests::{self as guests, bomb};
 
 fn marked(mark: &str, padding: usize) -> Vec<u8> {
     module(&guests::echo(), mark, padding)

@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::canaries::with_candidates;
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::versions::marked;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
 
@@ -437,7 +437,7 @@ fn a_shadow_shows_differences_without_secrets() {
 }
 
 /// The store has none of these texts.
-fn nothing_has_it(store: &crate::harness::backing::Backing, here: &Hourhand, texts: &[&str]) {
+fn nothing_has_it(store: &hourhand_harness::backing::Backing, here: &Hourhand, texts: &[&str]) {
     if let Some(path) = store.url().strip_prefix("sqlite://") {
         for end in ["", "-wal"] {
             let bytes = fs::read(format!("{path}{end}")).unwrap_or_default();

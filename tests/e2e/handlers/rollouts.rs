@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::versions::marked;
-use crate::harness::scenario::dice::{Dice, soaked};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::scenario::dice::{Dice, soaked};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(90);
 const NAMES: [&str; 2] = ["a", "b"];

@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::canaries::with_candidates;
-use crate::harness::backing::{Backing, StoreKind, on_one_store};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
 

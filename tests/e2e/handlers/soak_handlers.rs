@@ -9,11 +9,11 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use super::deploy_fleet::module;
-use crate::guests;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::versions::marked;
-use crate::harness::waiting::{eventually, poll};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::waiting::{eventually, poll};
+use hourhand_test_guests as guests;
 
 /// Long enough on the slowest machine; it only ends a run that hangs.
 const PATIENCE: Duration = Duration::from_secs(600);

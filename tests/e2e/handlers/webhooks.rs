@@ -12,14 +12,14 @@ use hourhand_handlers::{FOLLOW, sha256_of};
 use serde_json::{Value, json};
 
 use super::scrubbing::Stored;
-use crate::commands::cli::text;
 use crate::examples::webhook::{assert_verified, first_retry};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::web::{Reply, Seen, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::eventually;
 
 mod deadlines;
 mod failures;

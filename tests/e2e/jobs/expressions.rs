@@ -6,10 +6,10 @@ use std::path::Path;
 use hourhand_handlers::schedule::Times;
 use serde_json::{Value, json};
 
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// Written, stored, and a part of the only warning.
 const TAKEN: &[(&str, &str, &str)] = &[

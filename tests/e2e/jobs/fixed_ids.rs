@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::{check, text};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
 
 on_one_store! {
     Redis:

@@ -3,9 +3,9 @@
 use hourhand::queue::KindMinute;
 use hourhand_store::store_view::StoreView;
 
-use crate::harness::backing::{Backing, StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
     Redis:

@@ -1,51 +1,19 @@
 //! An idle runner wakes for due jobs, and keeps to their order and priorities. `runners::cost` measures how fast and how cheaply.
 
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::gate::Gate;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::PATIENCE;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::gate::Gate;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
     what_nobody_signals_starts_all_the_same
 }
 
 on_one_store! {
-    Redis:
-        an_idle_runner_wakes_for_jobs_of_before_and_of_others_and_never_early
-        priorities_hold_for_delayed_and_retried_jobs;
     Sqlite:
         late_jobs_start_before_those_that_fall_due_meanwhile
         until_idle_ends_when_nothing_is_left_and_paused_or_unserved_jobs_do_not_count;
-}
-
-fn an_idle_runner_wakes_for_jobs_of_before_and_of_others_and_never_early(on: StoreKind) {
-    let store = on.start();
-    let here = Hourhand::patient(&store.url(), &["echo"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "before", "--delay", "2s"]);
-    let runner = here.runner(&[]);
-    here.ok(&["enqueue", "echo", "1", "--id", "far", "--delay", "1h"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "idle", "--delay", "500ms"]);
-    here.ok(&[
-        "enqueue",
-        "echo",
-        "1",
-        "--id",
-        "other",
-        "--delay",
-        "700ms",
-        "--queue",
-        "elsewhere",
-    ]);
-    for id in ["idle", "other", "before"] {
-        let job = here.job_in(id, "completed", PATIENCE);
-        assert!(
-            job["started_at"].as_str() >= job["due_at"].as_str(),
-            "{job:#}"
-        );
-    }
-    assert_eq!(here.job("far")["state"], "scheduled");
-    drop(runner);
 }
 
 fn what_nobody_signals_starts_all_the_same(on: StoreKind) {
@@ -124,21 +92,6 @@ fn late_jobs_start_before_those_that_fall_due_meanwhile(on: StoreKind) {
         overtook <= slots,
         "{overtook} jobs that were due later have started before a late one"
     );
-}
-
-fn priorities_hold_for_delayed_and_retried_jobs(on: StoreKind) {
-    let store = on.start();
-    let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
-    let _runner = here.runner(&["--concurrency", "1"]);
-    for id in ["first", "low"] {
-        gate.enqueue(&["--id", id, "--priority", "low"]);
-    }
-    gate.started(1);
-    gate.enqueue(&["--id", "high", "--priority", "high", "--delay", "200ms"]);
-    here.job_in("high", "ready", PATIENCE);
-    gate.open();
-    assert_eq!(gate.started(2), ["first", "high"]);
 }
 
 fn until_idle_ends_when_nothing_is_left_and_paused_or_unserved_jobs_do_not_count(on: StoreKind) {

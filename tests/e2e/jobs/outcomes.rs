@@ -2,72 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
-    Redis:
-        a_snooze_is_no_failure
-        a_permanent_failure_runs_once_and_a_flaky_one_until_it_works;
     Sqlite:
         each_way_to_fail_has_its_reason_and_its_text
         dead_letters_over_their_limit_are_counted_and_told;
-}
-
-fn a_snooze_is_no_failure(on: StoreKind) {
-    let store = on.start();
-    let here = Hourhand::patient(&store.url(), &["faults"]);
-    let _runner = here.runner(&[]);
-    here.ok(&[
-        "enqueue",
-        "snooze",
-        r#"{"ms":1000}"#,
-        "--id",
-        "forever",
-        "--max-attempts",
-        "1",
-    ]);
-    let payload = r#"{"ms":1000,"times":1,"fails":2}"#;
-    here.ok(&[
-        "enqueue",
-        "snooze",
-        payload,
-        "--id",
-        "s",
-        "--max-attempts",
-        "3",
-    ]);
-    let job = here.job_in("s", "completed", PATIENCE);
-    assert_eq!(
-        (&job["attempt"], &job["result"]),
-        (&json!(3), &json!("3")),
-        "{job:#}"
-    );
-    let events: Vec<&str> = job["history"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter_map(|e| e["event"].as_str())
-        .collect();
-    let count = |event: &str| events.iter().filter(|e| **e == event).count();
-    // The guest reckons by the time since its enqueue: on a busy machine, it starts too late for its snooze.
-    let snoozed = count("snoozed");
-    assert!(snoozed <= 1, "{events:?}");
-    assert_eq!(
-        count("started"),
-        snoozed + 3,
-        "after them two failures and one success: {events:?}"
-    );
-    assert_eq!((count("retry"), count("completed")), (2, 1), "{events:?}");
-    eventually("a job with one attempt snoozes twice", PATIENCE, || {
-        (here.job("forever")["history"]
-            .to_string()
-            .matches("\"snoozed\"")
-            .count()
-            >= 2)
-            .then_some(())
-    });
 }
 
 fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
@@ -121,50 +63,6 @@ fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
     }
     here.ok(&["enqueue", "exit0", "--id", "exit0"]);
     assert_eq!(here.job_in("exit0", "completed", PATIENCE)["attempt"], 1);
-}
-
-fn a_permanent_failure_runs_once_and_a_flaky_one_until_it_works(on: StoreKind) {
-    let store = on.start();
-    let here = Hourhand::patient(&store.url(), &["faults"]);
-    let _runner = here.runner(&[]);
-    here.ok(&[
-        "enqueue",
-        "permanent",
-        r#"{"msg":"never"}"#,
-        "--id",
-        "p",
-        "--max-attempts",
-        "10",
-    ]);
-    here.ok(&[
-        "enqueue",
-        "flaky",
-        r#"{"fails":2,"after_ms":200}"#,
-        "--id",
-        "f",
-    ]);
-    let dead = here.job_in("p", "dead", PATIENCE);
-    let error = |job: &Value| {
-        (
-            job["error"]["reason"].clone(),
-            job["error"]["message"].clone(),
-        )
-    };
-    assert_eq!(
-        (error(&dead), &dead["attempt"]),
-        ((json!("permanent"), json!("never")), &json!(1)),
-        "{dead:#}"
-    );
-    let done = here.job_in("f", "completed", PATIENCE);
-    assert_eq!(
-        (&done["attempt"], &done["result"]),
-        (&json!(3), &json!("3")),
-        "{done:#}"
-    );
-    assert_eq!(
-        done["max_attempts"], 20,
-        "what the module declares: {done:#}"
-    );
 }
 
 fn dead_letters_over_their_limit_are_counted_and_told(on: StoreKind) {

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::gate::{Gate, HELD, WAITS};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::machine::fake_clock::FakeClock;
-use crate::harness::scenario::dice::{Dice, seed};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::gate::{Gate, HELD, WAITS};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::machine::fake_clock::FakeClock;
+use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 const KEEP: [&str; 4] = ["--completed-count", "none", "--completed-bytes", "none"];
 
@@ -53,7 +53,7 @@ fn slots(here: &Hourhand, name: &str, state: &str) -> BTreeMap<u64, Value> {
     by_slot
 }
 
-/// `make schedules` runs this for five minutes; `make test` for six seconds, and without bounds for the start delay.
+/// `make schedules` runs this for five minutes; `make test-all` for six seconds, and without bounds for the start delay.
 fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind) {
     let asked: Option<u64> = std::env::var("HOURHAND_TEST_SECONDS")
         .ok()

@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{MODULE, copies, source};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::build;
-use crate::harness::servers::web::{Reply, Seen, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::build;
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(300);
 

@@ -15,11 +15,11 @@ use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
 use super::source;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::{build, lend_packages, python};
-use crate::harness::servers::web::{Reply, Seen, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::{build, lend_packages, python};
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::eventually;
 
 /// A text for each program's name.
 type Texts = BTreeMap<String, String>;

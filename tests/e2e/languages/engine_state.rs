@@ -5,9 +5,9 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::build;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::build;
 
 const SOURCE: &str = include_str!("engine_state.ts");
 const AT_IMPORT: &str = "exports.read = [process.env.DEBUG, Date.now(), Math.random()];";

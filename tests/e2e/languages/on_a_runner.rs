@@ -7,9 +7,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{MANIFEST, table};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";

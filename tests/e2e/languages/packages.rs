@@ -7,9 +7,9 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::build;
-use crate::harness::servers::database::DatabaseKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::build;
+use hourhand_harness::servers::database::DatabaseKind;
 
 /// A project with the files of `packages`, new keys, and the module of `source`.
 fn project(source: &str) -> Hourhand {

@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
 
 use super::source;
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::hourhand::Hourhand;
 
 pub(super) const MAIL_KEY: &str = "made-up-kéy";
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::copies;
-use crate::commands::cli::{check, text};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::{build_warnings, python};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::{build_warnings, python};
+use hourhand_harness::output::{check, text};
 
 const SOURCE: &str = include_str!("top_level.py");
 const MODULE: &str = "handlers/top_level.wasm";

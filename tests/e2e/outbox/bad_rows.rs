@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::{SENT, order};
 use crate::databases::shop::{Shop, with};
-use crate::harness::servers::database::DatabaseKind::Sqlite;
-use crate::harness::size::small_or_full;
+use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::size::small_or_full;
 
 /// The SQL for a job with a payload of so many bytes.
 fn job_with_payload(shop: &Shop, id: &str, bytes: usize) -> String {

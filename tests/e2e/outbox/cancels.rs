@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::{HOLDING, REFUSED, SENT, cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, events, on_pairs, with};
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {

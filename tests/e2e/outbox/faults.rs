@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::{OUTBOX, WAITING, cancel, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::Runner;
-use crate::harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
-use crate::harness::servers::database::PASSWORD;
-use crate::harness::servers::links::Links;
-use crate::harness::servers::proxy::Fate;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
+use hourhand_harness::servers::database::PASSWORD;
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 /// Causes a fault, and waits until the runner logs a line about the outbox table with this text.
 #[track_caller]

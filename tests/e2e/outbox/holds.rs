@@ -5,9 +5,9 @@ use serde_json::json;
 use super::{HOLDING, cancel, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop, job};
 use crate::databases::waiting::shows;
-use crate::harness::backing::StoreKind;
-use crate::harness::servers::database::DatabaseKind::Sqlite;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::waiting::eventually;
 
 /// The store's record of the table, or nothing.
 pub(super) fn terms(shop: &Shop) -> String {

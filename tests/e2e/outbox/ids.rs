@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use super::{cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::servers::database::DatabaseKind::Sqlite;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_row_that_commits_late_makes_one_job

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::{cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, job, on_pairs, with};
-use crate::harness::backing::StoreKind;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn a_store_gets_the_rows_that_it_has_lost() {

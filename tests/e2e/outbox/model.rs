@@ -10,13 +10,13 @@ use super::holds::terms;
 use super::{HOLDING, Row, cancel, enqueue, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
 use crate::databases::waiting::shows;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Runner;
-use crate::harness::scenario::dice::{Dice, seed};
-use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres};
-use crate::harness::servers::links::Links;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::poll;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres};
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::poll;
 
 /// A cancel of this age holds.
 const PROMISED_AFTER: Duration = Duration::from_millis(3_100);

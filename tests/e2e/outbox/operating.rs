@@ -5,13 +5,13 @@ use serde_json::{Value, json};
 use super::{OUTBOX, REFUSED, SENT, WAITING, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop, on_pairs};
 use crate::databases::waiting::shows;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::StoreKind;
-use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
-use crate::harness::servers::database::PASSWORD;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
 use crate::web::dashboard::Browser;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
+use hourhand_harness::servers::database::PASSWORD;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 impl Shop {
     /// The exit code of a command, and all that it prints.

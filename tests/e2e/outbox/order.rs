@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::{HOLDING, Row, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::servers::database::DatabaseKind::Sqlite;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     the_jobs_of_a_key_run_by_their_due_times_after_an_outage

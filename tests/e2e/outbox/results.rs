@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::{cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, on_pairs, with};
 use crate::databases::waiting::shows;
-use crate::harness::api::runner_with_api;
-use crate::harness::servers::database::DatabaseKind::{MariaDb, Sqlite};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Sqlite};
 
 #[test]
 fn each_row_keeps_what_became_of_it() {

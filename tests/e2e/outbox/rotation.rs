@@ -4,11 +4,11 @@ use std::fs;
 
 use super::{OUTBOX, SENT, enqueue};
 use crate::databases::shop::{PATIENCE, Shop, job, result};
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::StoreKind;
-use crate::harness::servers::database::{DatabaseKind, PASSWORD};
-use crate::harness::waiting::eventually;
 use crate::runners::rotation::{reports, takes};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::servers::database::{DatabaseKind, PASSWORD};
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn a_runner_moves_to_another_user_of_postgres() {

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::{REFUSED, Row, SENT, WAITING, bad_rows, cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use crate::harness::backing::StoreKind;
-use crate::harness::servers::database::Database;
-use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::servers::database::Database;
+use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
+use hourhand_harness::waiting::eventually;
 
 const MINUTE_MS: i64 = 60_000;
 

@@ -4,10 +4,10 @@ use std::fs;
 
 use super::{SENT, WAITING, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop};
-use crate::harness::backing::StoreKind;
-use crate::harness::servers::database::DatabaseKind::Sqlite;
-use crate::harness::waiting::eventually;
 use crate::projects::dev::Session;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn only_a_runner_of_the_real_store_drains_and_until_idle_drains_first() {

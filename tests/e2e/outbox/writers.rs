@@ -10,14 +10,16 @@ use serde_json::Value;
 
 use super::{OUTBOX, SENT, Writer, cancel, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop, events, with};
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::Runner;
-use crate::harness::scenario::dice::{Dice, seed};
-use crate::harness::servers::database::DatabaseKind::{self, MariaDb, PgBouncer, Postgres, Sqlite};
-use crate::harness::servers::links::Links;
-use crate::harness::servers::proxy::Fate;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::servers::database::DatabaseKind::{
+    self, MariaDb, PgBouncer, Postgres, Sqlite,
+};
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 const WRITERS: usize = 8;
 

@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::dev::{BUILD, Session, edit};
 use super::packages::{copy_files, prints};
-use crate::harness::inputs::languages::lend_packages;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::servers::web::{Reply, Seen, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::inputs::languages::lend_packages;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::eventually;
 
 const STRIPE: &str = "https://api.stripe.com";
 const KEY: &str = "sk_test_made_up";

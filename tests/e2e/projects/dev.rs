@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::commands::cli::text;
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::with_engines;
-use crate::harness::machine::toolchain::with_toolchain;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::with_engines;
+use hourhand_harness::machine::toolchain::with_toolchain;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 /// A first build has to make all that a handler depends on, beside other tests.
 pub(super) const BUILD: Duration = Duration::from_secs(300);

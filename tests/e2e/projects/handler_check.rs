@@ -4,9 +4,9 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::commands::cli::text;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
 
 #[test]
 fn a_check_tells_a_command_from_a_handler_and_what_each_needs() {

@@ -6,10 +6,10 @@ use std::process::Output;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::{check, text};
-use crate::harness::backing::SqliteFile;
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::SqliteFile;
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
 
 /// A directory in which commands run, on a store that nobody may touch.
 struct Bench {

@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::dev::Session;
-use crate::commands::cli::text;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::servers::web::{Reply, Web};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::web::{Reply, Web};
 
 const LONG: Duration = Duration::from_secs(120);
 

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::languages::language;
-use crate::harness::waiting::eventually;
 use crate::runners::stopping_early::children;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::inputs::languages::language;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(30);
 /// Compiling one of the large ones, beside whatever else this machine does.

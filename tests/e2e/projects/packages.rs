@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use super::dev::edit;
-use crate::commands::cli::{check, text};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::{lend_packages, with_engines};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::{lend_packages, with_engines};
+use hourhand_harness::output::{check, text};
 
 /// Runs a line of the shell in a project, as its README has it.
 pub(super) fn types(project: &Path, line: &str) -> Output {

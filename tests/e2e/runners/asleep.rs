@@ -10,12 +10,12 @@ use hourhand::queue::redis::{RedisOptions, RedisStore};
 use serde_json::json;
 
 use crate::handlers::http::fetching;
-use crate::harness::hourhand::Runner;
-use crate::harness::machine::sleepy_machine::SleepyMachine;
-use crate::harness::servers::proxy::Proxy;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::machine::sleepy_machine::SleepyMachine;
+use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// Far longer than a test: only the sleep makes a runner lose touch.
 const LEASE: [&str; 2] = ["--lease", "10m"];

@@ -4,12 +4,12 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::at_redis;
-use crate::harness::servers::links::Links;
-use crate::harness::servers::proxy::Proxy;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::waiting::eventually;
 
 /// How long each state is looked at, in seconds.
 const SECONDS: &str = "HOURHAND_COST_SECONDS";
@@ -34,14 +34,14 @@ macro_rules! measurements {
             $(#[test]
             #[ignore = "a measurement: make cost"]
             fn $scenario() {
-                super::$scenario(crate::harness::backing::StoreKind::Redis);
+                super::$scenario(hourhand_harness::backing::StoreKind::Redis);
             })+
         }
         mod on_sqlite {
             $(#[test]
             #[ignore = "a measurement: make cost"]
             fn $scenario() {
-                super::$scenario(crate::harness::backing::StoreKind::Sqlite);
+                super::$scenario(hourhand_harness::backing::StoreKind::Sqlite);
             })+
         }
     };

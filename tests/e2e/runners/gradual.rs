@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
     Redis:

@@ -13,9 +13,9 @@ use hourhand_admin::config::{Layers, LogFormat, LogSettings, RunSettings};
 use hourhand_engine::Runner;
 use hourhand_util::loop_monitor::Fault;
 
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// Which loop fails, and how: `claims panic`.
 const FAULT: &str = "HOURHAND_TEST_FAULT";

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use hourhand::clock::monotonic;
 
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::servers::sentinel::info;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::servers::sentinel::info;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// Calls of scripts and CPU time of the main thread, so far.
 #[derive(Debug, Clone, Copy)]

@@ -9,16 +9,16 @@ use std::process::Command;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::hmac;
 
-use crate::commands::cli::text;
 use crate::databases::shop::PATIENCE;
-use crate::harness::api::api_of;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::servers::sentinel::Watched;
-use crate::harness::servers::web::{Reply, Seen, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::api_of;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::output::text;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::servers::sentinel::Watched;
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::eventually;
 
 const KEYS: [&str; 2] = ["the key of last year", "the key of this year"];
 

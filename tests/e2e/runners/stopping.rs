@@ -1,10 +1,10 @@
 //! SIGTERM in its variants.
 
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::gate::Gate;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::free_port;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::gate::Gate;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_stop_while_the_store_is_away_ends_after_the_grace_and_says_so
@@ -12,47 +12,7 @@ on_both_stores! {
 
 on_one_store! {
     Redis:
-        a_stop_lets_jobs_finish_and_releases_those_that_outlast_the_grace_unspent
         a_second_signal_gives_the_jobs_back_and_ends_it_now;
-}
-
-fn a_stop_lets_jobs_finish_and_releases_those_that_outlast_the_grace_unspent(on: StoreKind) {
-    let store = on.start();
-    let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
-    let mut runner = here.runner(&["--grace", "1h"]);
-    gate.enqueue(&["--id", "short"]);
-    gate.started(1);
-    // As under `timeout`, which signals its child and then the whole group. Two kinds, so that the system can't merge them.
-    here.freeze(&runner);
-    [libc::SIGINT, libc::SIGTERM, libc::SIGCONT]
-        .into_iter()
-        .for_each(|signal| runner.signal(signal));
-    runner.logs("the runner stops");
-    gate.open();
-    assert_eq!(runner.wait(PATIENCE).code(), Some(0));
-    assert!(
-        !runner.log().contains("second stop signal"),
-        "{}",
-        runner.log()
-    );
-    assert_eq!(here.job("short")["state"], "completed");
-
-    let mut runner = here.runner(&["--grace", "200ms"]);
-    gate.enqueue(&["--id", "long"]);
-    gate.started(2);
-    assert_eq!(runner.stop().code(), Some(0));
-    let long = here.job("long");
-    assert_eq!(long["state"], "ready", "{long:#}");
-    assert_eq!(long["attempt"], 0, "a shut-down uses no attempt: {long:#}");
-    assert_eq!(long["crashes"], 0);
-    assert_eq!(
-        here.json(&["runner", "list"])["items"]
-            .as_array()
-            .unwrap()
-            .len(),
-        0
-    );
 }
 
 fn a_second_signal_gives_the_jobs_back_and_ends_it_now(on: StoreKind) {

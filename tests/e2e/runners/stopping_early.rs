@@ -3,12 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::gate::Gate;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::proxy::Proxy;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::gate::Gate;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_stop_during_the_start_ends_it_where_it_is

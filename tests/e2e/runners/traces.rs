@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 
 use self::collector::{spans, spans_in, times};
 use crate::databases::shop::{PATIENCE, Shop, fail, job, sql, swallowed, with};
-use crate::harness::api::api_of;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::api_of;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CREATOR: &str = "b7ad6b7169203331";

@@ -1,10 +1,10 @@
 //! Runners in containers: the same name, the same host name, both process number 1.
 
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::gate::{Gate, HELD};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
 use crate::runners::stopping_early::{children, is_alive};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::gate::{Gate, HELD};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
     Redis:

@@ -3,11 +3,11 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::backing::{Backing, StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::at_redis;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
     Sqlite:

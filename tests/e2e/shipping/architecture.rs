@@ -13,7 +13,7 @@ fn sources() -> Vec<(String, String)> {
             .collect::<Vec<_>>()
             .join("\n")
     };
-    crate::harness::inputs::sources::all()
+    hourhand_harness::inputs::sources::all()
         .into_iter()
         .map(|(name, text)| (name, without_comments(&text)))
         .collect()

@@ -2,11 +2,11 @@
 
 use super::newcomer::Newcomer;
 use super::pages::{Block, blocks};
-use crate::commands::cli::text;
-use crate::harness::inputs::languages::lend_packages;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::servers::redis_server::free_port;
-use crate::harness::size::small_or_full;
+use hourhand_harness::inputs::languages::lend_packages;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::size::small_or_full;
 
 #[test]
 fn the_readme_of_the_example_application_does_what_it_shows() {

@@ -7,12 +7,12 @@ use std::process::Command;
 use hourhand_sql::Dialect;
 use serde_json::Value;
 
-use crate::commands::cli::text;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::python;
-use crate::harness::servers::database::DatabaseKind;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::python;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::database::DatabaseKind;
 
 #[track_caller]
 fn succeeds(command: &mut Command) {

@@ -5,9 +5,9 @@ use std::fs;
 use super::newcomer::Newcomer;
 use super::pages::{Block, blocks};
 use super::tutorials::saves;
-use crate::commands::cli::text;
-use crate::harness::servers::database::{Database, DatabaseKind};
-use crate::harness::servers::redis_server::free_port;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::servers::redis_server::free_port;
 
 fn recipe(heading: &str) -> Vec<Block> {
     blocks("docs/guide/cookbook.md", Some(heading))

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::harness::guests::guest;
-use crate::harness::waiting::eventually;
+use hourhand_harness::guests::guest;
+use hourhand_harness::waiting::eventually;
 
 /// A demo of the test's own, in a process group of its own, as a terminal would have it.
 struct Demo {

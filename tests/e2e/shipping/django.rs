@@ -8,10 +8,10 @@ use std::process::Command;
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::blocks;
 use super::terminals::{Dev, serves};
-use crate::commands::cli::text;
-use crate::harness::inputs::languages::{lend_packages, python};
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::eventually;
+use hourhand_harness::inputs::languages::{lend_packages, python};
+use hourhand_harness::output::text;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::eventually;
 
 /// What the reader has before step 1.
 const PROJECT: &str = r#"export PATH="$PWD/venv/bin:$PATH"

@@ -8,7 +8,7 @@ use std::process::Command;
 use hourhand_admin::config::settings;
 
 use super::pages::anchor;
-use crate::commands::cli::text;
+use hourhand_harness::output::text;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))

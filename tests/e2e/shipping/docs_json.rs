@@ -6,8 +6,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::harness::backing::SqliteFile;
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::SqliteFile;
+use hourhand_harness::hourhand::Hourhand;
 
 /// A documented key.
 #[derive(Clone)]

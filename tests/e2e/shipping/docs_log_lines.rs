@@ -131,7 +131,7 @@ fn end_of(code: &str, opens: usize) -> usize {
 }
 
 fn sources() -> Vec<Source> {
-    let files = crate::harness::inputs::sources::all()
+    let files = hourhand_harness::inputs::sources::all()
         .into_iter()
         .filter(|(name, _)| !name.contains("tests"));
     files

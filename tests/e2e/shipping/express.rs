@@ -8,12 +8,12 @@ use super::newcomer::{Newcomer, WITHIN};
 use super::pages::blocks;
 use super::terminals::{Dev, Terminal, serves};
 use super::tutorials::{saves, waits_for_the_rows};
-use crate::commands::cli::check;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::npm_package;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::servers::redis_server::free_port;
-use crate::harness::waiting::eventually;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::languages::npm_package;
+use hourhand_harness::output::check;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::waiting::eventually;
 
 const PG: (&str, &str) = ("pg", "8.23.1");
 

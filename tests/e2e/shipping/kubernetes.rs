@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::api::{Api, api_of};
-use crate::harness::backing::{SqliteFile, StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::not_tried::not_tried;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::backing::{SqliteFile, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::not_tried::not_tried;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_pod_of_the_manifests_serves_a_release_and_keeps_its_cache_and_token_over_a_new_mount

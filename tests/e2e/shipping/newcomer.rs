@@ -15,12 +15,12 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::pages::Block;
-use crate::commands::cli::text;
-use crate::harness::inputs::languages::{lend_packages, with_engines};
-use crate::harness::machine::toolchain::with_toolchain;
-use crate::harness::servers::redis_server::free_port;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::inputs::languages::{lend_packages, with_engines};
+use hourhand_harness::machine::toolchain::with_toolchain;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 /// Beginnings of commands whose work is done before the test. The binary of the tests is on the PATH, and Rust's
 /// target for handlers is installed. demo.rs tests the demo.

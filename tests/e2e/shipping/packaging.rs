@@ -12,8 +12,8 @@ use hourhand_util::units::duration_ms;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::guests::guest;
-use crate::harness::servers::redis_server::RedisServer;
+use hourhand_harness::guests::guest;
+use hourhand_harness::servers::redis_server::RedisServer;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_hourhand");
 

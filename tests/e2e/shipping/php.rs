@@ -5,9 +5,9 @@ use std::process::Command;
 
 use super::newcomer::WITHIN;
 use super::pages::blocks;
-use crate::commands::cli::text;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
 
 const SECRET: &str = "whsec_YSBrZXkgdGhhdCBib3RoIHNpZGVzIGtub3c=";
 const MORE_FUNCTIONS: &str = r"

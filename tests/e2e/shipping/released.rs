@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use self::fixtures::{FIRST, SECOND, SOON, THIRD};
-use crate::commands::cli::text;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::RedisServer;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::redis_server::RedisServer;
 
 mod first;
 pub(super) mod fixtures;

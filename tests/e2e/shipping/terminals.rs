@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use super::newcomer::{Newcomer, WITHIN};
-use crate::harness::waiting::eventually;
+use hourhand_harness::waiting::eventually;
 
 /// Its process is killed when it is dropped.
 pub(super) struct Terminal(pub(super) Child);

@@ -6,10 +6,10 @@ use std::path::Path;
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::{Block, blocks};
 use super::terminals::Dev;
-use crate::commands::cli::text;
-use crate::harness::api::Api;
-use crate::harness::waiting::eventually;
 use crate::web::dashboard::Browser;
+use hourhand_harness::api::Api;
+use hourhand_harness::output::text;
+use hourhand_harness::waiting::eventually;
 
 /// `source` is the file with the handler's code.
 fn follows_the_tutorial(language: &str, source: &str) {

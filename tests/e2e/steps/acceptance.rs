@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
 use crate::databases::shop::{events, result, with};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::scenario::dice::{Dice, seed};
-use crate::harness::servers::database::{Database, DatabaseKind};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     each_step_writes_and_enqueues_once_while_runners_are_killed

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::acceptance::{with_database, write, written};
 use super::{Sagas, event, saga};
 use crate::databases::shop::{result, with};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
 
 on_both_stores! {
     a_restored_run_takes_the_path_that_it_has_written

@@ -4,10 +4,10 @@ use hourhand_core::steps::stored::bucket;
 use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::waiting::PATIENCE;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores!(parked_dead_and_calling_runs_go_on_after_a_copy_and_come_back);
 

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
 use crate::databases::shop::{result, with};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::scenario::dice::{Dice, seed};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     an_event_that_races_with_parking_wakes_its_run_with_the_first_value

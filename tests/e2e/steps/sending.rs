@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
 use crate::databases::shop::{result, with};
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     each_way_reaches_its_run

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::waiting::{PATIENCE, eventually};
 use crate::web::dashboard::Browser;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_run_shows_its_steps_and_is_on_time_while_it_waits

@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
 use crate::handlers::canaries::with_candidates;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::{DatabaseKind, on_each_database};
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::{DatabaseKind, on_each_database};
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 mod databases {
     use super::*;

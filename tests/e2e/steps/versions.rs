@@ -7,10 +7,10 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::guests::guest;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::guests::guest;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_deploy_reaches_parked_runs_unless_it_has_no_steps

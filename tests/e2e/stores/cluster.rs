@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::commands::cli::check;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{PATIENCE, eventually};
 use crate::stores::sentinel::{Acknowledged, load, works_on};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// Every job that was acknowledged ran to its end, and none is dead. Returns how many ran more than once.
 fn all_ran(here: &Hourhand, acknowledged: &Acknowledged, loaded: usize) -> usize {

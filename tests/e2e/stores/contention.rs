@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::commands::cli::text;
-use crate::harness::backing::{SqliteFile, WriteLock};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::size::small_or_full;
+use hourhand_harness::backing::{SqliteFile, WriteLock};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::size::small_or_full;
 
 const RUNNERS: usize = 3;
 const ENQUEUERS: usize = 4;

@@ -1,10 +1,10 @@
 //! The store comes back without some of what it was told, and a runner finds its jobs with another.
 
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::gate::{Gate, HELD};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::waiting::{PATIENCE, eventually};
 use crate::runners::recovery::outcomes_are_rejected;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::gate::{Gate, HELD};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     an_emptied_store_gets_back_what_runners_have_in_their_hands

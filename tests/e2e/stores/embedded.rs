@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use crate::commands::cli::{check, text};
-use crate::harness::backing::SqliteFile;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::free_port;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::PATIENCE;
+use hourhand_harness::backing::SqliteFile;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::PATIENCE;
 
 /// What stands in a folder, sorted.
 fn names(folder: &Path) -> Vec<String> {

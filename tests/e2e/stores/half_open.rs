@@ -1,9 +1,9 @@
 //! Connections to the store that stand and bring nothing any more.
 
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::proxy::Proxy;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// A runner's connections freeze while the store is there for everybody else: its jobs go on, and so do its wake-ups.
 fn noticed(freeze: impl Fn(&Proxy)) {

@@ -6,13 +6,13 @@ use std::process::Output;
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::{check, text};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::sources;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
-use crate::harness::servers::stand_in::{StandIn, Words};
-use crate::harness::waiting::PATIENCE;
 use crate::stores::tls::certificates_for;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::sources;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::servers::stand_in::{StandIn, Words};
+use hourhand_harness::waiting::PATIENCE;
 
 /// A server that is no node of a cluster, also with `HOURHAND_TEST_CLUSTER`.
 fn single(args: &[&str]) -> RedisServer {
@@ -330,7 +330,7 @@ fn a_node_that_is_announced_by_its_ip_address_may_have_the_certificate_of_the_ur
     };
     let mut runner = here.runner_with(&[], &[("SSL_CERT_FILE", &at("ca.pem"))]);
     check(&trusting(&["enqueue", "echo", "1", "--wait"]), 0, "");
-    crate::harness::waiting::eventually("the runner subscribes to wake-ups", PATIENCE, || {
+    hourhand_harness::waiting::eventually("the runner subscribes to wake-ups", PATIENCE, || {
         (node.ask(&["PUBSUB", "CHANNELS"]) != redis::Value::Array(Vec::new())).then_some(())
     });
     assert!(runner.stop().success());

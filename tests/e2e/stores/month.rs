@@ -11,13 +11,13 @@ use redis::Commands;
 use serde_json::{Value, json};
 
 use crate::commands::planning::{need, used_bytes};
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::versions::marked;
-use crate::harness::machine::fake_clock::FakeClock;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::machine::fake_clock::FakeClock;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     the_store_stops_growing

@@ -5,15 +5,15 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::commands::cli::{check, text};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::gate::Gate;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::at_redis;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
-use crate::harness::servers::stand_in::StandIn;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::gate::Gate;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::servers::stand_in::StandIn;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_blocked_store_takes_nobodys_jobs_away

@@ -4,8 +4,8 @@ use hourhand::names::Name;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
 
 on_both_stores! {
     no_command_changes_a_reserved_bucket_and_a_copy_brings_the_outbox_marks

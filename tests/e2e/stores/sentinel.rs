@@ -6,13 +6,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::harness::gate::Gate;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::at_redis;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
-use crate::harness::servers::sentinel::{MASTER, Passwords, Watched, info};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::gate::Gate;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::servers::sentinel::{MASTER, Passwords, Watched, info};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// Ids that an enqueue was acknowledged for.
 #[derive(Default)]

@@ -4,10 +4,10 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
     let lines: String = jobs.map(|job| job.to_string() + "\n").collect();

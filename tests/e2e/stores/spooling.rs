@@ -8,16 +8,16 @@ use serde_json::{Value, json};
 
 use hourhand::clock::monotonic;
 
-use crate::commands::cli::{check, text};
 use crate::commands::lost_replies::{losing, run_at};
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::at_redis::{await_command, command};
-use crate::harness::servers::proxy::Proxy;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::PATIENCE;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::at_redis::{await_command, command};
+use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
     what_was_spooled_comes_in_order_with_its_id_and_its_time

@@ -6,12 +6,12 @@ use std::time::Duration;
 use hourhand::client::{Spool, SpoolOptions};
 use serde_json::json;
 
-use crate::commands::cli::check;
 use crate::handlers::reload_files::without_terminal;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
     Redis:

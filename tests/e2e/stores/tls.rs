@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::commands::cli::{check, text};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::{RedisServer, free_port};
-use crate::harness::servers::sentinel::{MASTER, Sentinel};
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::servers::sentinel::{MASTER, Sentinel};
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 fn openssl(dir: &Path, args: &[&str]) {
     let output = Command::new("openssl")

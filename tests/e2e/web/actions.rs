@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::dashboard::Browser;
-use crate::harness::api::{Api, api_of};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
 
 on_both_stores! {
     each_change_by_a_command_is_an_event

@@ -10,10 +10,10 @@ use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
 use self::receivers::{Mock, RECEIVERS, Receiver, SECRET};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::tunnel::Tunnel;
-use crate::harness::servers::web::{Reply, Web};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::tunnel::Tunnel;
+use hourhand_harness::servers::web::{Reply, Web};
 
 /// The name of the process that reports, with the markup of every chat program.
 const NAME: &str = "<!channel> <users/all> <at user_id=\"all\"> @all [a](http://a.test) &#64;here";

@@ -5,11 +5,11 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::dashboard::Browser;
-use crate::harness::api::api_of;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::api_of;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
 

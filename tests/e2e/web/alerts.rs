@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::signing::hmac_sha256;
-use crate::harness::servers::at_redis;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::servers::web::{Reply, Seen, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::signing::hmac_sha256;
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
 /// Soon enough for a test.

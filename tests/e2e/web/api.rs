@@ -8,88 +8,21 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::commands::cli_jobs::cancels;
-use crate::harness::api::{Api, api_of, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::free_port;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
 use crate::stores::tls::certificates;
+use hourhand_harness::api::{Api, api_of, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
-
-on_both_stores! {
-    a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
-}
 
 on_one_store! {
     Redis:
         jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom;
     Sqlite:
         lists_go_on_from_page_to_page;
-}
-
-fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat(on: StoreKind) {
-    let store = on.start();
-    let here = Hourhand::patient(&store.url(), &["echo"]);
-    let (_runner, local) = runner_with_api(&here, &[]);
-    let shop = local.with_token(&here, "shop", &["--role", "enqueue"]);
-    let payload = r#"{"b": 1,"a":[1.50, "é"],"b":2}"#;
-    let posted = shop.post(
-        "/v1/jobs",
-        &format!(r#"{{"kind":"echo","id":"order 7/é","payload":{payload}}}"#),
-    );
-    assert_eq!(
-        (posted.status, &posted.json()["id"]),
-        (201, &json!("order 7/é")),
-        "{posted:?}"
-    );
-    let job = here.job_in("order 7/é", "completed", SOON);
-    assert_eq!(
-        (&job["payload"], &job["result"], &job["source"]),
-        (&json!(payload), &json!(payload), &json!("http:shop"))
-    );
-
-    let again = shop.post("/v1/jobs", r#"{"kind":"echo","id":"order 7/é"}"#);
-    let kept = json!({"id": "order 7/é", "created": false, "state": "completed", "due_at": job["due_at"], "result": "kept"});
-    assert_eq!((again.status, again.json()), (200, kept));
-    let refused = shop.post(
-        "/v1/jobs",
-        r#"{"kind":"echo","id":"order 7/é","on_conflict":"reject"}"#,
-    );
-    assert_eq!(refused.status, 409, "{refused:?}");
-    assert!(
-        refused.json()["detail"]
-            .as_str()
-            .is_some_and(|text| text.ends_with("on_conflict is reject")),
-        "{refused:?}"
-    );
-
-    // All or none.
-    let wrong = shop.post(
-        "/v1/jobs",
-        r#"[{"kind":"echo","id":"a"},{"kind":"echo","id":"b","delay":"soon"}]"#,
-    );
-    assert_eq!(wrong.status, 400, "{wrong:?}");
-    assert!(
-        wrong.json()["detail"]
-            .as_str()
-            .is_some_and(|text| text.starts_with("job 2: delay: ")),
-        "{wrong:?}"
-    );
-    let several = shop.post(
-        "/v1/jobs",
-        r#" [{"kind":"echo","id":"a","delay":"1h"},{"kind":"echo","id":"b"}]"#,
-    );
-    let items = several.json()["items"].clone();
-    assert_eq!(
-        (several.status, &items[0]["state"], &items[1]["id"]),
-        (200, &json!("scheduled"), &json!("b"))
-    );
-    assert_eq!(here.job("a")["attempt"], 0);
-
-    let shown = local.get("/v1/jobs/order%207%2F%C3%A9").json();
-    assert_eq!(shown, job, "as `job show` prints it");
 }
 
 fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: StoreKind) {

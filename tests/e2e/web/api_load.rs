@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::waiting::eventually;
 
 /// Requests/s, and the connections that send them.
 const RATE: u32 = 1_000;

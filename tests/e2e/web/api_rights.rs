@@ -4,9 +4,9 @@ use hourhand::job::{Due, NewJob};
 use serde_json::{Value, json};
 
 use super::api::whole_list;
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
 
 on_one_store! {
     Redis:

@@ -7,12 +7,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::browser::{Browser, ENTER, axe};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::browser::{Browser, ENTER, axe};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 

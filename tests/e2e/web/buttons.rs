@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::dashboard::Browser;
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 

@@ -9,9 +9,9 @@ use hourhand_util::units::rfc3339;
 use tokio::runtime::Runtime;
 
 use super::dashboard::Browser;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
 
 const BUCKET: &str = "hourhand.charts";
 const DAY: u64 = 24 * 60;

@@ -4,11 +4,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::harness::api::{Answer, Api, runner_with_api};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Answer, Api, runner_with_api};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(90);
 

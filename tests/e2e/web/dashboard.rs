@@ -7,10 +7,10 @@ use serde_json::json;
 
 use super::api::whole_list;
 use super::api_rights::child_of_salaries;
-use crate::harness::api::{Answer, Api, api_of, runner_with_api};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::{eventually, poll};
+use hourhand_harness::api::{Answer, Api, api_of, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::{eventually, poll};
 
 const SOON: Duration = Duration::from_secs(120);
 

@@ -4,11 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use super::dashboard::Browser;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::{eventually, poll};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::{eventually, poll};
 
 const SOON: Duration = Duration::from_secs(120);
 

@@ -6,10 +6,10 @@ use serde_json::json;
 
 use super::dashboard::Browser;
 use super::tenants::enqueue;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::poll;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::poll;
 
 const SOON: Duration = Duration::from_secs(120);
 const MANIFEST: &str =

@@ -5,9 +5,9 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use super::dashboard::Browser;
-use crate::harness::api::{Answer, Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::api::{Answer, Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::{Hourhand, Runner};
 
 /// The largest body, in bytes.
 const LIMIT: usize = 4 << 20;

@@ -6,9 +6,9 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use crate::harness::api::{Answer, Api, runner_with_api};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::api::{Answer, Api, runner_with_api};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
 
 /// Durations with their milliseconds.
 pub(super) const DURATIONS: [(&str, i64); 17] = [

@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::dashboard::Browser;
-use crate::harness::api::{Api, api_of};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 const HOUR_MS: u64 = 3_600_000;

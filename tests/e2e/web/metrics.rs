@@ -14,12 +14,12 @@ use std::time::Duration;
 use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::links::Links;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 

@@ -8,10 +8,10 @@ use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use super::lenient::DURATIONS;
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:

@@ -11,10 +11,10 @@ use serde_json::json;
 use url::Url;
 
 use super::dashboard::pages;
-use crate::harness::api::{Answer, Api, runner_with_api};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Answer, Api, runner_with_api};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 const ROOT: &str = "https://localhost/ops/hourhand/";

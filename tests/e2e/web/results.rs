@@ -8,10 +8,10 @@ use std::time::Duration;
 use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
-use crate::harness::api::{Answer, Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Answer, Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use url::form_urlencoded::Serializer;
 
 use super::dashboard::Browser;
-use crate::harness::api::{Answer, runner_with_api};
-use crate::harness::backing::{Backing, StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Answer, runner_with_api};
+use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 

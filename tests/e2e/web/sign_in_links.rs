@@ -6,12 +6,12 @@ use hourhand_store::records::own::{self, SignInLink};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::harness::api::{Answer, Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::at_redis;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::api::{Answer, Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_link_works_once_at_any_runner_without_a_redirect

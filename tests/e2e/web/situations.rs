@@ -23,12 +23,12 @@ use self::views::{
     alerts_are_open, no_other_alert_came, of_html, of_json, of_metrics, series, shows, wanted,
 };
 use super::dashboard::Browser;
-use crate::harness::api::{Api, api_of, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, api_of, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 /// On a slow machine, a view searches for retries only every two minutes.
 const LONG: Duration = Duration::from_secs(240);

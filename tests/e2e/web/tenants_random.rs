@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::tenants::enqueue;
-use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_one_store};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::scenario::dice::{Dice, seed};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, runner_with_api};
+use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 /// The queues of the tenant that is watched. The other tenant has `mail`, and the same kinds.

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::dashboard::Browser;
-use crate::harness::api::api_of;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::api_of;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 

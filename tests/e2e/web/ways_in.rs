@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::commands::cli::check;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::PATIENCE;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
     each_way_takes_a_deadline_and_explains_a_conflict

@@ -3,10 +3,10 @@
 use hourhand_core::job::{NewJob, State};
 use hourhand_store::{BATCH_MAX, JobRef, Settlement, Verdict};
 
-use crate::conformance::fixture::*;
-use crate::size::small_or_full;
+use crate::fixture::*;
+use hourhand_harness::size::small_or_full;
 
-pub(crate) async fn a_backlog_of_many_batches_is_claimed_in_order<B: Fixture>(fixture: B) {
+pub async fn a_backlog_of_many_batches_is_claimed_in_order<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: usize = small_or_full(3_000, 100_000);
     let expected = enqueue_all(store, &vec![job("a"); jobs]).await;
@@ -34,7 +34,7 @@ pub(crate) async fn a_backlog_of_many_batches_is_claimed_in_order<B: Fixture>(fi
     );
 }
 
-pub(crate) async fn operators_verbs_take_thousands_at_once<B: Fixture>(fixture: B) {
+pub async fn operators_verbs_take_thousands_at_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..5_000)
         .map(|i| job_with_id("a", &format!("{i}")))
@@ -51,7 +51,7 @@ pub(crate) async fn operators_verbs_take_thousands_at_once<B: Fixture>(fixture: 
     assert_eq!(tally(store, "a").await.len(), 0);
 }
 
-pub(crate) async fn a_lost_runner_with_thousands_of_jobs_is_no_burden<B: Fixture>(fixture: B) {
+pub async fn a_lost_runner_with_thousands_of_jobs_is_no_burden<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let expected = enqueue_all(store, &vec![job("a"); 3_000]).await;
     let mut lost = Hand::new(store, "lost");

@@ -6,8 +6,8 @@ use hourhand_store::{
     ClaimRequest, ClaimedJob, IdMemory, JobRef, Retention, Settled, Settlement, Store,
 };
 
-use crate::conformance::fixture::*;
-use crate::conformance::random::Random;
+use crate::fixture::*;
+use crate::random::Random;
 
 const KINDS: [&str; 3] = ["a", "b", "c"];
 
@@ -143,7 +143,7 @@ async fn operate(random: &mut Random, store: &dyn Store) {
 }
 
 /// One random step.
-pub(crate) async fn step(
+pub async fn step(
     random: &mut Random,
     store: &dyn Store,
     hand: &mut Hand<'_>,

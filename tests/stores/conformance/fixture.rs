@@ -3,6 +3,12 @@
 //! All assertions go through the [`Store`] trait. A [`Fixture`] only starts a store, opens it again, and damages its
 //! data in ways that the trait does not offer.
 
+pub mod cluster;
+pub mod redis;
+pub mod redis_audit;
+pub mod sqlite;
+pub mod sqlite_audit;
+
 use std::ops::Deref;
 
 use async_trait::async_trait;
@@ -16,11 +22,11 @@ use hourhand_store::{
 };
 
 /// The namespace of a fixture's first store.
-pub(crate) const NAMESPACE: &str = "fixture";
+pub const NAMESPACE: &str = "fixture";
 
 /// A store under test, with its data.
 #[async_trait]
-pub(crate) trait Fixture: Sized + Send + Sync {
+pub trait Fixture: Sized + Send + Sync {
     /// The store.
     type S: Store + Deref<Target = dyn Store>;
 
@@ -84,31 +90,31 @@ pub(crate) trait Fixture: Sized + Send + Sync {
 }
 
 /// Keeps everything.
-pub(crate) const KEEP: Retention = Retention {
+pub const KEEP: Retention = Retention {
     age_ms: None,
     count: None,
     bytes: None,
 };
 
 /// How far [`Hand::hold`] looks ahead. A job that is due in an hour is out of reach.
-pub(crate) const REACH_MS: u64 = 1_800_000;
+pub const REACH_MS: u64 = 1_800_000;
 /// A delay within that reach, which outlasts every test.
-pub(crate) const SOON_MS: u64 = 1_200_000;
+pub const SOON_MS: u64 = 1_200_000;
 /// The deadline for a call or a signal. It only ends a test that hangs.
-pub(crate) const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
+pub const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A name.
-pub(crate) fn name(text: &str) -> Name {
+pub fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
 /// An id.
-pub(crate) fn id(text: &str) -> JobId {
+pub fn id(text: &str) -> JobId {
     JobId::new(text).expect("an id")
 }
 
 /// The lane of a kind on its own queue.
-pub(crate) fn lane(kind: &str) -> Lane {
+pub fn lane(kind: &str) -> Lane {
     Lane {
         queue: name(kind),
         kind: name(kind),
@@ -116,12 +122,12 @@ pub(crate) fn lane(kind: &str) -> Lane {
 }
 
 /// A job of a kind on its own queue, due now.
-pub(crate) fn job(kind: &str) -> NewJob {
+pub fn job(kind: &str) -> NewJob {
     NewJob::new(name(kind))
 }
 
 /// The same with an id.
-pub(crate) fn job_with_id(kind: &str, text: &str) -> NewJob {
+pub fn job_with_id(kind: &str, text: &str) -> NewJob {
     NewJob {
         id: Some(id(text)),
         ..job(kind)
@@ -129,7 +135,7 @@ pub(crate) fn job_with_id(kind: &str, text: &str) -> NewJob {
 }
 
 /// The place of a job on its kind's own queue.
-pub(crate) fn job_ref(kind: &str, text: &str) -> JobRef {
+pub fn job_ref(kind: &str, text: &str) -> JobRef {
     JobRef {
         queue: name(kind),
         id: id(text),
@@ -137,7 +143,7 @@ pub(crate) fn job_ref(kind: &str, text: &str) -> JobRef {
 }
 
 /// Enqueues any number of jobs in batches. Returns their ids in order.
-pub(crate) async fn enqueue_all(store: &dyn Store, jobs: &[NewJob]) -> Vec<JobId> {
+pub async fn enqueue_all(store: &dyn Store, jobs: &[NewJob]) -> Vec<JobId> {
     let mut ids = Vec::with_capacity(jobs.len());
     for batch in jobs.chunks(hourhand_store::BATCH_MAX) {
         let enqueued = store.enqueue(batch).await.expect("the store takes jobs");
@@ -147,32 +153,32 @@ pub(crate) async fn enqueue_all(store: &dyn Store, jobs: &[NewJob]) -> Vec<JobId
 }
 
 /// Enqueues one job. Returns its id.
-pub(crate) async fn enqueue_one(store: &dyn Store, job: &NewJob) -> JobId {
+pub async fn enqueue_one(store: &dyn Store, job: &NewJob) -> JobId {
     enqueue_all(store, std::slice::from_ref(job))
         .await
         .remove(0)
 }
 
 /// Waits for this time by the store's clock, in milliseconds.
-pub(crate) async fn pass(store: &dyn Store, ms: u64) {
+pub async fn pass(store: &dyn Store, ms: u64) {
     let until = store.counts().await.expect("counts").now_ms + ms;
     while store.counts().await.expect("counts").now_ms < until {}
 }
 
 /// The only job with this id.
-pub(crate) async fn view(store: &dyn Store, id: &JobId) -> JobView {
+pub async fn view(store: &dyn Store, id: &JobId) -> JobView {
     let mut found = store.find(None, id).await.expect("find answers");
     assert_eq!(found.len(), 1, "one job {id}");
     found.remove(0)
 }
 
 /// The state of the only job with this id.
-pub(crate) async fn state(store: &dyn Store, id: &JobId) -> State {
+pub async fn state(store: &dyn Store, id: &JobId) -> State {
     view(store, id).await.state
 }
 
 /// All jobs that a query wants, page after page.
-pub(crate) async fn list_all(store: &dyn Store, query: &ListQuery) -> Vec<JobView> {
+pub async fn list_all(store: &dyn Store, query: &ListQuery) -> Vec<JobView> {
     let mut query = query.clone();
     let mut items = Vec::new();
     loop {
@@ -191,7 +197,7 @@ pub(crate) async fn list_all(store: &dyn Store, query: &ListQuery) -> Vec<JobVie
 }
 
 /// The number of jobs in each state, by their records.
-pub(crate) async fn tally(store: &dyn Store, queue: &str) -> std::collections::HashMap<State, u64> {
+pub async fn tally(store: &dyn Store, queue: &str) -> std::collections::HashMap<State, u64> {
     let query = ListQuery {
         queue: Some(name(queue)),
         limit: 1_000,
@@ -205,14 +211,14 @@ pub(crate) async fn tally(store: &dyn Store, queue: &str) -> std::collections::H
 }
 
 /// A runner without a loop. It claims and settles on demand.
-pub(crate) struct Hand<'a> {
-    pub(crate) store: &'a dyn Store,
-    pub(crate) session: SessionId,
+pub struct Hand<'a> {
+    pub store: &'a dyn Store,
+    pub session: SessionId,
     next_token: u64,
 }
 
 impl<'a> Hand<'a> {
-    pub(crate) fn new(store: &'a dyn Store, session: &str) -> Self {
+    pub fn new(store: &'a dyn Store, session: &str) -> Self {
         Self {
             store,
             session: SessionId(session.into()),
@@ -221,7 +227,7 @@ impl<'a> Hand<'a> {
     }
 
     /// A request for due jobs of some kinds' own queues.
-    pub(crate) fn request(&mut self, kinds: &[&str], due_max: usize) -> ClaimRequest {
+    pub fn request(&mut self, kinds: &[&str], due_max: usize) -> ClaimRequest {
         let lanes = kinds
             .iter()
             .map(|kind| LaneClaim::new(lane(kind), 5))
@@ -238,26 +244,26 @@ impl<'a> Hand<'a> {
         }
     }
 
-    pub(crate) async fn send(&mut self, request: ClaimRequest) -> Claimed {
+    pub async fn send(&mut self, request: ClaimRequest) -> Claimed {
         self.next_token = request.first_token + (request.due_max + request.ahead_max) as u64;
         self.store.claim(&request).await.expect("claim answers")
     }
 
     /// Claims up to `due_max` due jobs of some kinds' own queues.
-    pub(crate) async fn claim(&mut self, kinds: &[&str], due_max: usize) -> Vec<ClaimedJob> {
+    pub async fn claim(&mut self, kinds: &[&str], due_max: usize) -> Vec<ClaimedJob> {
         let request = self.request(kinds, due_max);
         self.send(request).await.jobs
     }
 
     /// Claims exactly one.
-    pub(crate) async fn claim_one(&mut self, kind: &str) -> ClaimedJob {
+    pub async fn claim_one(&mut self, kind: &str) -> ClaimedJob {
         let mut jobs = self.claim(&[kind], 1).await;
         assert_eq!(jobs.len(), 1, "a job of {kind} is due");
         jobs.remove(0)
     }
 
     /// Claims exactly one as soon as it is due.
-    pub(crate) async fn claim_when_due(&mut self, kind: &str) -> ClaimedJob {
+    pub async fn claim_when_due(&mut self, kind: &str) -> ClaimedJob {
         loop {
             let request = self.request(&[kind], 1);
             let mut claimed = self.send(request).await;
@@ -274,7 +280,7 @@ impl<'a> Hand<'a> {
     }
 
     /// Prefetches up to `ahead_max` jobs that are due within [`REACH_MS`].
-    pub(crate) async fn hold(&mut self, kinds: &[&str], ahead_max: usize) -> Vec<ClaimedJob> {
+    pub async fn hold(&mut self, kinds: &[&str], ahead_max: usize) -> Vec<ClaimedJob> {
         let request = ClaimRequest {
             ahead_max,
             look_ahead_ms: REACH_MS,
@@ -283,11 +289,11 @@ impl<'a> Hand<'a> {
         self.send(request).await.jobs
     }
 
-    pub(crate) async fn settle(&self, job: &ClaimedJob, outcome: Outcome) -> Settled {
+    pub async fn settle(&self, job: &ClaimedJob, outcome: Outcome) -> Settled {
         self.settle_kept(job, outcome, KEEP).await
     }
 
-    pub(crate) async fn settle_kept(
+    pub async fn settle_kept(
         &self,
         job: &ClaimedJob,
         outcome: Outcome,
@@ -301,26 +307,26 @@ impl<'a> Hand<'a> {
         .remove(0)
     }
 
-    pub(crate) async fn settle_all(&self, settlements: &[Settlement]) -> Vec<Settled> {
+    pub async fn settle_all(&self, settlements: &[Settlement]) -> Vec<Settled> {
         self.store
             .settle(settlements)
             .await
             .expect("settle answers")
     }
 
-    pub(crate) async fn complete(&self, job: &ClaimedJob) {
+    pub async fn complete(&self, job: &ClaimedJob) {
         assert_eq!(
             self.settle(job, Outcome::Completed { result: None }).await,
             Settled::Done
         );
     }
 
-    pub(crate) async fn beat(&self) -> hourhand_store::Pulse {
+    pub async fn beat(&self) -> hourhand_store::Pulse {
         self.beat_told(0).await
     }
 
     /// A heartbeat of a runner that knows this beat.
-    pub(crate) async fn beat_told(&self, told: u64) -> hourhand_store::Pulse {
+    pub async fn beat_told(&self, told: u64) -> hourhand_store::Pulse {
         self.store
             .heartbeat(&self.session, &info(&self.session), told, &[lane("a")])
             .await
@@ -329,7 +335,7 @@ impl<'a> Hand<'a> {
 }
 
 /// The settlement of a job that ran for 2 ms.
-pub(crate) fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
+pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
     let run = RunFacts {
         started_us: job.due_ms * 1_000 + 250,
         duration_us: 2_000,
@@ -351,7 +357,7 @@ pub(crate) fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
 }
 
 /// A failure that asks for another attempt after `delay_ms`.
-pub(crate) fn retry(delay_ms: u64) -> Outcome {
+pub fn retry(delay_ms: u64) -> Outcome {
     Outcome::Retry {
         reason: hourhand_core::outcome::Reason::Error,
         message: "not yet".to_owned(),
@@ -360,7 +366,7 @@ pub(crate) fn retry(delay_ms: u64) -> Outcome {
 }
 
 /// The end of all attempts.
-pub(crate) fn dead() -> Outcome {
+pub fn dead() -> Outcome {
     Outcome::Dead {
         reason: hourhand_core::outcome::Reason::Permanent,
         message: "no such order".to_owned(),
@@ -368,14 +374,14 @@ pub(crate) fn dead() -> Outcome {
 }
 
 /// Success with a result.
-pub(crate) fn completed(result: &[u8]) -> Outcome {
+pub fn completed(result: &[u8]) -> Outcome {
     Outcome::Completed {
         result: Some(Bytes::copy_from_slice(result)),
     }
 }
 
 /// What a runner tells of itself.
-pub(crate) fn info(session: &SessionId) -> RunnerInfo {
+pub fn info(session: &SessionId) -> RunnerInfo {
     RunnerInfo {
         name: format!("host:{session}"),
         host: "host".to_owned(),
@@ -397,7 +403,7 @@ pub(crate) fn info(session: &SessionId) -> RunnerInfo {
 }
 
 /// All leases, each once.
-pub(crate) async fn leases(store: &dyn Store) -> Vec<hourhand_store::LeaseSeen> {
+pub async fn leases(store: &dyn Store) -> Vec<hourhand_store::LeaseSeen> {
     let (mut all, mut cursor) = (Vec::new(), None);
     loop {
         let page = store.leases(cursor).await.expect("leases answers");
@@ -413,7 +419,7 @@ pub(crate) async fn leases(store: &dyn Store) -> Vec<hourhand_store::LeaseSeen> 
 }
 
 /// A lease with another token.
-pub(crate) fn forged(lease: &Lease) -> Lease {
+pub fn forged(lease: &Lease) -> Lease {
     Lease {
         token: lease.token + 1_000_000,
         ..lease.clone()

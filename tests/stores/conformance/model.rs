@@ -35,10 +35,10 @@ use hourhand_core::clock::monotonic;
 
 use self::actors::Mix;
 use self::driver::World;
-use crate::conformance::fixture::Fixture;
-use crate::conformance::on_cluster::cluster_fixture::ClusterFixture;
-use crate::conformance::random::{given_seed, new_seed};
-use crate::size::small_or_full;
+use crate::fixture::Fixture;
+use crate::fixture::cluster::ClusterFixture;
+use crate::random::{given_seed, new_seed};
+use hourhand_harness::size::small_or_full;
 
 /// Steps of one run at full size.
 const STEPS: u64 = 2_600;
@@ -76,7 +76,7 @@ async fn run<B: Fixture>(fixture: &B, seed: u64, mix: Mix, steps: u64) {
 macro_rules! runs {
     ($($claim:ident $mix:ident $seed:literal)+) => {
         $(
-            pub(crate) async fn $claim<B: Fixture>(fixture: B) {
+            pub async fn $claim<B: Fixture>(fixture: B) {
                 run(&fixture, given_seed().unwrap_or($seed), Mix::$mix, small_or_full(FEW_STEPS, STEPS)).await;
             }
         )+
@@ -90,9 +90,8 @@ runs! {
     every_step_agrees_with_the_model_4 Crossed 4
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_step_agrees_on_a_cluster_whose_slot_moves_and_whose_primary_dies() {
-    let fixture = ClusterFixture::<1>::start().await;
+/// One run while the slot of the store moves twice, and then its primary dies.
+pub async fn run_on_a_changing_cluster(fixture: ClusterFixture<1>) {
     let cluster = &fixture.cluster;
     let mut world = World::new(&fixture, given_seed().unwrap_or(5), Mix::Plain).await;
     let quarter: u64 = small_or_full(80, 200);
@@ -112,7 +111,7 @@ async fn every_step_agrees_on_a_cluster_whose_slot_moves_and_whose_primary_dies(
 }
 
 /// Tries new seeds for the given time.
-pub(crate) async fn soak<B: Fixture>(store: &str) {
+pub async fn soak<B: Fixture>(store: &str) {
     let seconds = std::env::var(SOAK_VARIABLE)
         .ok()
         .and_then(|text| text.parse().ok())

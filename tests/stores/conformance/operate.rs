@@ -1,12 +1,12 @@
 //! Claims about an operator's verbs, lists and ids.
 
-pub(crate) mod batches;
-pub(crate) mod change;
-pub(crate) mod edit;
-pub(crate) mod hidden;
-pub(crate) mod id_until;
-pub(crate) mod ids;
-pub(crate) mod keys;
-pub(crate) mod list;
-pub(crate) mod queues;
-pub(crate) mod removal;
+pub mod batches;
+pub mod change;
+pub mod edit;
+pub mod hidden;
+pub mod id_until;
+pub mod ids;
+pub mod keys;
+pub mod list;
+pub mod queues;
+pub mod removal;

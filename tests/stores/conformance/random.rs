@@ -1,17 +1,17 @@
 //! Random numbers that a seed repeats on every machine.
 
 /// The variable that repeats a run.
-pub(crate) const SEED_VARIABLE: &str = "HOURHAND_TEST_SEED";
+pub const SEED_VARIABLE: &str = "HOURHAND_TEST_SEED";
 
 /// The given seed.
-pub(crate) fn given_seed() -> Option<u64> {
+pub fn given_seed() -> Option<u64> {
     std::env::var(SEED_VARIABLE)
         .ok()
         .and_then(|seed| seed.parse().ok())
 }
 
 /// A new seed.
-pub(crate) fn new_seed() -> u64 {
+pub fn new_seed() -> u64 {
     let mut bytes = [0u8; 8];
     getrandom::fill(&mut bytes).expect("random bytes");
     // Short enough to be typed.
@@ -19,11 +19,11 @@ pub(crate) fn new_seed() -> u64 {
 }
 
 /// xorshift64*.
-pub(crate) struct Random(u64);
+pub struct Random(u64);
 
 impl Random {
     /// A new seed, which is printed.
-    pub(crate) fn seeded() -> Self {
+    pub fn seeded() -> Self {
         let seed = given_seed().unwrap_or_else(new_seed);
         #[allow(
             clippy::print_stdout,
@@ -37,7 +37,7 @@ impl Random {
 
     /// The numbers of one step of a run. They do not depend on other steps, so a run can be repeated although the clock
     /// always differs.
-    pub(crate) fn of(seed: u64, step: u64) -> Self {
+    pub fn of(seed: u64, step: u64) -> Self {
         // splitmix64: similar seeds and steps give different numbers.
         let mut mixed = seed.wrapping_add(step.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -46,7 +46,7 @@ impl Random {
     }
 
     /// 0 to `limit - 1`.
-    pub(crate) fn below(&mut self, limit: usize) -> usize {
+    pub fn below(&mut self, limit: usize) -> usize {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
@@ -54,12 +54,12 @@ impl Random {
     }
 
     /// True once in `times`.
-    pub(crate) fn once_in(&mut self, times: usize) -> bool {
+    pub fn once_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }
 
     /// A random item.
-    pub(crate) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+    pub fn pick<T: Clone>(&mut self, items: &[T]) -> T {
         items[self.below(items.len())].clone()
     }
 }

@@ -8,9 +8,9 @@ use hourhand_store::{
     Change, ClaimRequest, ClaimedJob, FleetLimits, JobRef, LaneClaim, ListQuery, Store,
 };
 
-use crate::conformance::fixture::*;
-use crate::conformance::random::Random;
-use crate::conformance::work::keys::at_once;
+use crate::fixture::*;
+use crate::random::Random;
+use crate::work::keys::at_once;
 
 const STEPS: usize = 400;
 /// Jobs of kind `a` at once, and jobs of a limit key.
@@ -23,7 +23,7 @@ struct Run<'a> {
     dead_keeps_key: bool,
 }
 
-pub(crate) async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(fixture: B) {
+pub async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut random = Random::seeded();
     let dead_keeps_key = random.once_in(2);

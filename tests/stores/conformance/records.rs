@@ -1,8 +1,8 @@
 //! Claims about what a store keeps beside jobs.
 
-pub(crate) mod canaries;
-pub(crate) mod minutes;
-pub(crate) mod schedules;
-pub(crate) mod state;
-pub(crate) mod state_commit;
-pub(crate) mod tokens;
+pub mod canaries;
+pub mod minutes;
+pub mod schedules;
+pub mod state;
+pub mod state_commit;
+pub mod tokens;

@@ -20,7 +20,7 @@ use wit_parser::{Function, Type};
 
 use wit::*;
 
-use crate::guests::*;
+use hourhand_test_guests::*;
 
 /// In the names of the functions for steps. They answer only for a stored step, whose name `a` is at this address.
 const STEPS: &str = "/steps@";

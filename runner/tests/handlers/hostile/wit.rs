@@ -4,7 +4,7 @@ use wasm_encoder::{Instruction as I, ValType};
 use wit_parser::abi::WasmType;
 use wit_parser::{Function, Resolve, SizeAlign, Type, TypeDefKind, WorldId, WorldItem};
 
-use crate::guests::{TEXT, WIT, at};
+use hourhand_test_guests::{TEXT, WIT, at};
 
 /// Where arguments lie that are passed by address.
 pub const ARGUMENTS: u64 = 4_096;

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::http::support::{get, grants, name, run};
-use crate::web::{Reply, Web};
+use hourhand_harness::servers::web::{Reply, Web};
 
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 

@@ -4,7 +4,7 @@ use hourhand::outcome::{Reason, RunEnd};
 use serde_json::json;
 
 use crate::http::support::{get, grants, lookups, name, run};
-use crate::web::{Reply, Web};
+use hourhand_harness::servers::web::{Reply, Web};
 
 /// A server that must not be reached, at a port that all of these name.
 fn untouched() -> Web {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::http::support::{get, grants, run, sandbox, start};
 use crate::own_process::in_its_own_process;
-use crate::web::{Reply, Web};
+use hourhand_harness::servers::web::{Reply, Web};
 
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 

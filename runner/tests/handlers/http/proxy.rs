@@ -10,8 +10,8 @@ use hourhand_sandbox::{
 use serde_json::json;
 
 use super::support::{self, Ran, grants, name};
-use crate::tunnel::Tunnel;
-use crate::web::{Reply, Web};
+use hourhand_harness::servers::tunnel::Tunnel;
+use hourhand_harness::servers::web::{Reply, Web};
 
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 const DOCUMENTATION: &[&str] = &["192.0.2.0/24", "2001:db8::/32"];
@@ -28,13 +28,13 @@ async fn get(proxy: Proxy, grants: Grants, urls: &[&str]) -> Ran {
     let sandbox = Sandbox::new(SandboxConfig {
         proxy,
         resolver,
-        ..crate::guests::with_shared_cache(1)
+        ..hourhand_test_guests::with_shared_cache(1)
     })
     .unwrap();
     let module = sandbox
         .load(
             "fetch",
-            &std::fs::read(crate::built::guest("fetch")).unwrap(),
+            &std::fs::read(hourhand_harness::guests::guest("fetch")).unwrap(),
         )
         .unwrap();
     let asks: Vec<_> = urls.iter().map(|url| json!({"url": url})).collect();

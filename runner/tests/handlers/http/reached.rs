@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::http::support::{get, grants, name, origin, run, start_with};
-use crate::web::{Reply, Web};
+use hourhand_harness::servers::web::{Reply, Web};
 
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 
@@ -195,7 +195,7 @@ async fn a_secret_goes_into_its_header_for_its_target_and_nowhere_else() {
 #[test]
 fn a_module_that_sends_no_requests_imports_nothing_for_it() {
     let imports_http = |example: &str| {
-        let module = std::fs::read(crate::built::guest(example)).unwrap();
+        let module = std::fs::read(hourhand_harness::guests::guest(example)).unwrap();
         let mut imports = wasmparser::Parser::new(0)
             .parse_all(&module)
             .filter_map(|payload| match payload {

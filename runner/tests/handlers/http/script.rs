@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::support::{Ran, grants, module, sandbox};
-use crate::guests::released_fetch;
-use crate::waiting::eventually;
-use crate::web::{Seen, read_request};
+use hourhand_harness::servers::web::{Seen, read_request};
+use hourhand_harness::waiting::eventually;
+use hourhand_test_guests::released_fetch;
 
 pub(super) const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 

@@ -71,7 +71,7 @@ pub(crate) fn sandbox() -> Arc<Sandbox> {
     let config = SandboxConfig {
         io: Some(IO.handle().clone()),
         resolver: Some(resolver()),
-        ..crate::guests::with_shared_cache(8)
+        ..hourhand_test_guests::with_shared_cache(8)
     };
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
 }
@@ -86,7 +86,7 @@ pub(crate) fn module() -> Module {
 }
 
 fn guests_fetch() -> std::path::PathBuf {
-    crate::built::guest("fetch")
+    hourhand_harness::guests::guest("fetch")
 }
 
 /// An origin, as a manifest would say it.

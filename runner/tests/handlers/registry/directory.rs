@@ -12,7 +12,7 @@ use hourhand_handlers::{
 };
 use hourhand_sandbox::{Sandbox, SandboxConfig};
 
-use crate::guests::{self, guest, ok};
+use hourhand_test_guests::{self, guest, ok};
 
 /// Shared by all tests of this program: a pool for each would cost time.
 pub fn sandbox() -> Arc<Sandbox> {

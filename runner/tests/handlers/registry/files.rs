@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use hourhand_handlers::{Registry, RegistryConfig, Status};
 
-use crate::guests::{guest, ok};
 use crate::registry::directory::*;
+use hourhand_test_guests::{guest, ok};
 
 /// A directory on another file system than that of temporary files, if there is one.
 fn elsewhere() -> tempfile::TempDir {

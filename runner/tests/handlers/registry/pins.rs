@@ -9,8 +9,8 @@ use hourhand_handlers::versions::pins;
 use hourhand_handlers::versions::pins::{StoredManifest, StoredVersion};
 use hourhand_handlers::{Registry, RegistryConfig, Snapshot, Status, VERSIONS_KEPT, Versions};
 
-use crate::guests::{echo, guest, ok};
 use crate::registry::directory::*;
+use hourhand_test_guests::{echo, guest, ok};
 
 /// A registry that keeps versions in a cache of its own.
 fn with_cache(dir: &Path, cache: &Path) -> Registry {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use hourhand::outcome::RunEnd;
 use hourhand_sandbox::{JobLog, Sandbox, SandboxConfig, StopSignal};
 
-use crate::guests::*;
 use crate::own_process::in_its_own_process;
+use hourhand_test_guests::*;
 
 /// Mappings that hold machine code: one for each module that is loaded, and the process's own.
 fn code_mappings() -> usize {

@@ -13,8 +13,8 @@ use super::rules::Rule;
 use super::work::KEYS;
 use super::world::{SIDES, World};
 use super::{order, restore};
-use crate::commands::cli::text;
-use crate::harness::doctor::assert_healthy;
+use hourhand_harness::doctor::assert_healthy;
+use hourhand_harness::output::text;
 
 const REFUSED: i32 = 4;
 

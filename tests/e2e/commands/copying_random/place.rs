@@ -7,8 +7,8 @@ use hourhand::queue::Store;
 use rusqlite::types::Value;
 
 use super::contents::Contents;
-use crate::harness::backing::{Backing, SqliteFile, StoreKind};
-use crate::harness::servers::redis_server::RedisServer;
+use hourhand_harness::backing::{Backing, SqliteFile, StoreKind};
+use hourhand_harness::servers::redis_server::RedisServer;
 
 pub struct Place {
     pub store: Arc<dyn Store>,

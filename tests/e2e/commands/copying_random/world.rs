@@ -10,9 +10,9 @@ use super::ledger::Ledger;
 use super::model::LastCopy;
 use super::place::{Backup, Place};
 use super::rules::Hits;
-use crate::harness::backing::StoreKind::{Redis, Sqlite};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::scenario::dice::Dice;
+use hourhand_harness::backing::StoreKind::{Redis, Sqlite};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::scenario::dice::Dice;
 
 pub const SIDES: [&str; 2] = ["A", "B"];
 const ROUNDS: u64 = 8;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::scenario::dice::Dice;
 use crate::steps::{event, saga};
+use hourhand_harness::scenario::dice::Dice;
 
 #[derive(Default)]
 pub struct Plan {

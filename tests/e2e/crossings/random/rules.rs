@@ -1,6 +1,6 @@
 //! The manifest of a kind, as a seed draws it.
 
-use crate::harness::scenario::dice::Dice;
+use hourhand_harness::scenario::dice::Dice;
 
 /// Microseconds between two starts at a fast rate.
 pub const FAST_US: u64 = 20_000;

@@ -4,13 +4,13 @@
 use serde_json::{Value, json};
 
 use super::plan::Plan;
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Runner;
-use crate::harness::scenario::dice::Dice;
-use crate::harness::servers::database::{Database, DatabaseKind};
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::{PATIENCE, poll};
 use crate::steps::Sagas;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, poll};
 
 /// With more, a child could become a dead letter.
 const KILLS: u64 = 2;

@@ -6,9 +6,9 @@ use super::book::ensure;
 use super::job::{Job, Key};
 use super::verbs::can_run_again;
 use super::world::World;
-use crate::harness::backing::StoreKind;
-use crate::harness::doctor::assert_healthy;
-use crate::harness::scenario::dice::Dice;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::doctor::assert_healthy;
+use hourhand_harness::scenario::dice::Dice;
 
 /// A step, and its weight.
 type Step = (fn(&mut World), u64);

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::book::{Checked, ensure};
 use super::rules::{Limit, Rules};
-use crate::harness::scenario::dice::Dice;
+use hourhand_harness::scenario::dice::Dice;
 
 /// The name of the schedule, of its kind and of its queue. Its payload begins with it.
 pub const TICK: &str = "tick";

@@ -6,7 +6,7 @@ use super::book::ensure;
 use super::job::{Job, Key, Place, State};
 use super::rules::Rules;
 use super::world::World;
-use crate::harness::waiting::{PATIENCE, poll};
+use hourhand_harness::waiting::{PATIENCE, poll};
 
 /// Whether `job retry` takes it. A debounced job is left out, because a newer one may have its id.
 pub fn can_run_again(job: &Job) -> bool {

@@ -13,11 +13,11 @@ use super::book::{Book, Checked, ensure};
 use super::job::{Job, KINDS, QUEUES, State};
 use super::rules::Rules;
 use super::ticks::{TICK, Ticks};
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::scenario::dice::Dice;
-use crate::harness::waiting::{PATIENCE, poll};
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::waiting::{PATIENCE, poll};
 
 /// How long the test reads only the logbook before it asks the store for jobs that have ended without a run.
 const GLANCE: Duration = Duration::from_millis(200);

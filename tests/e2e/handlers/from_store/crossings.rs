@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 use super::{
     LONG, configure, fails, logs, machine, rows, runner, schedules, schedules_become, set,
 };
-use crate::commands::cli::text;
-use crate::harness::api::api_of;
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::api_of;
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 const YEARLY: [(&str, &str); 1] = [("yearly", "0 1 29 2 *")];
 const CEILING: &str = "[ceiling]\nprivate = ['127.0.0.0/8']\n";

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use crate::harness::servers::web::{Seen, Web};
+use hourhand_harness::servers::web::{Seen, Web};
 
 /// All spans that were posted to this server, as [`spans_in`] returns them.
 pub(super) fn spans(collector: &Web) -> Vec<Value> {

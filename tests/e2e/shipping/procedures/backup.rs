@@ -8,8 +8,8 @@ use serde_json::json;
 use super::jobs::{LATER, assert_each_runs_once, contents, enqueue, fill};
 use super::machine::{Machine, SOON};
 use super::manual::Manual;
-use crate::commands::cli::{check, text};
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
 
 /// Starts the runner on the embedded store, as the package sets it up.
 pub(super) fn serve_file(machine: &Machine) -> Hourhand {

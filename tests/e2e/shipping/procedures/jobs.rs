@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::machine::{Machine, SOON};
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::hourhand::Hourhand;
 
 /// Due in an hour, in the queue `orders`.
 pub(super) const LATER: [&str; 3] = ["later-1", "later-2", "later-3"];

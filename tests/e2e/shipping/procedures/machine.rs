@@ -13,10 +13,10 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::manual::Manual;
-use crate::commands::cli::text;
-use crate::harness::guests::guest;
-use crate::harness::not_tried::not_tried;
-use crate::harness::waiting::eventually;
+use hourhand_harness::guests::guest;
+use hourhand_harness::not_tried::not_tried;
+use hourhand_harness::output::text;
+use hourhand_harness::waiting::eventually;
 
 pub(super) const SOON: Duration = Duration::from_secs(60);
 

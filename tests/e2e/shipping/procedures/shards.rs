@@ -6,8 +6,8 @@ use super::backup::{assert_backups_are_private, finish_restore_of_redis};
 use super::jobs::{assert_each_runs_once, contents, enqueue, fill};
 use super::machine::{Machine, SOON};
 use super::manual::Manual;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 fn start_cluster(nodes: &[Machine; 3]) -> Hourhand {
     for (node, slots) in nodes.iter().zip(["0 5460", "5461 10922", "10923 16383"]) {

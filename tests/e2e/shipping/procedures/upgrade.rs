@@ -6,10 +6,10 @@ use super::backup::{assert_file_is_shared, serve_file};
 use super::jobs::{assert_each_runs_once, contents, enqueue, fill, runs};
 use super::machine::{EARLIER, INSTALLED, Machine, NEWER, SOON};
 use super::manual::Manual;
-use crate::commands::cli::check;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
 use crate::shipping::released::fixtures::{FIRST, SECOND};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::waiting::eventually;
 
 const UPGRADE: &str = "Upgrade one machine";
 const GO_BACK: &str = "Go back to an earlier version";

@@ -4,10 +4,10 @@ use serde_json::Value;
 
 use super::markdown::table;
 use super::matches_page;
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::SqliteFile;
-use crate::harness::hourhand::Hourhand;
 use crate::shipping::pages::anchor;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::SqliteFile;
+use hourhand_harness::hourhand::Hourhand;
 
 const INTRODUCTION: &str = "# HTTP routes
 

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::fixtures::{FIRST, SOON, name_of, run};
-use crate::commands::cli::text;
-use crate::harness::backing::{SqliteFile, StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
+use hourhand_harness::backing::{SqliteFile, StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
 
 #[path = "../../../released/2dd5fd4/client.rs"]
 mod client;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::commands::cli::text;
-use crate::harness::api::Api;
-use crate::harness::backing::{Backing, SqliteFile, StoreKind};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::poll;
+use hourhand_harness::api::Api;
+use hourhand_harness::backing::{Backing, SqliteFile, StoreKind};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::poll;
 
 pub(super) const SOON: Duration = Duration::from_secs(60);
 

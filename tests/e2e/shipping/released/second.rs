@@ -6,13 +6,13 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::fixtures::{SECOND, SOON, VARIABLES, assert_in_order, name_of};
-use crate::harness::api::api_of;
-use crate::harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
-use crate::harness::guests::guest;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
 use crate::stores::tls::certificates;
+use hourhand_harness::api::api_of;
+use hourhand_harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
+use hourhand_harness::guests::guest;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     what_was_stored_is_shown_as_it_was_and_goes_on

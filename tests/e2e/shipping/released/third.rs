@@ -8,11 +8,11 @@ use serde_json::{Map, Value, json};
 
 use self::shop::Shop;
 use super::fixtures::{SOON, THIRD, VARIABLES, assert_holds, assert_in_order, name_of};
-use crate::harness::api::api_of;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::inputs::signing::hmac_sha256;
-use crate::harness::servers::web::Seen;
-use crate::harness::waiting::{eventually, poll};
+use hourhand_harness::api::api_of;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::inputs::signing::hmac_sha256;
+use hourhand_harness::servers::web::Seen;
+use hourhand_harness::waiting::{eventually, poll};
 
 mod files;
 mod records;

@@ -7,9 +7,9 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand::clock::{Monotonic, monotonic, wall_ms};
 use serde_json::{Value, json};
 
-use crate::harness::inputs::signing::hmac_sha256;
-use crate::harness::servers::web::{Reply, Seen, Web};
-use crate::harness::waiting::eventually;
+use hourhand_harness::inputs::signing::hmac_sha256;
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::eventually;
 
 pub(super) const SECRET: &str = "s3cret-0123456789abcdef012345678";
 

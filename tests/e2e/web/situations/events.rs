@@ -11,12 +11,12 @@ use super::scene::Scene;
 use super::table::{Phase, table};
 use super::views::{messages, of_json, shows, wanted};
 use super::{LONG, NO_ALERTS, all_show, answer, four_show, of_phase, watch};
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::servers::web::Web;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::servers::web::Web;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues

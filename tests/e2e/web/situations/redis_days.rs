@@ -5,10 +5,10 @@ use std::{fs, thread};
 use super::table::{Phase, Situation, Step, table};
 use super::views::wanted;
 use super::{LONG, NO_ALERTS, all_show, answer, of_phase, watch};
-use crate::harness::api::api_of;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::api_of;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn five_views_agree_on_each_fault_of_redis() {

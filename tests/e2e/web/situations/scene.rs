@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use super::LONG;
 use super::table::Step;
-use crate::harness::backing::{Backing, StoreKind};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::machine::fake_clock::FakeClock;
-use crate::harness::servers::web::{Reply, Web};
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::machine::fake_clock::FakeClock;
+use hourhand_harness::servers::web::{Reply, Web};
 
 const DATABASES: &str = "
 ceiling.allow.sql = { gone = 'read', shop = 'read' }

@@ -10,8 +10,8 @@ use Step::{
 
 use super::outages::outages;
 use super::redis_days::{restore_backup, use_memory};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::redis_server::RedisServer;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::redis_server::RedisServer;
 
 /// When a situation holds. Those of one phase live side by side, each in a queue of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

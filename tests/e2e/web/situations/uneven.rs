@@ -4,8 +4,8 @@ use super::scene::Scene;
 use super::table::{Phase, table};
 use super::views::{of_metrics, shows, wanted};
 use super::{NO_ALERTS, all_show, of_phase, watch};
-use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::runner_with_api;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
 
 on_both_stores! {
     five_views_agree_on_runners_that_fare_differently

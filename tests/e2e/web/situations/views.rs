@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::LONG;
 use super::table::{Alert, Situation, Wanted};
-use crate::harness::servers::web::Web;
-use crate::harness::waiting::poll;
+use hourhand_harness::servers::web::Web;
+use hourhand_harness::waiting::poll;
 
 /// A problem, as a view shows it.
 #[derive(Debug)]

@@ -9,11 +9,11 @@ use hourhand_store::{
     AttemptLog, Disposition, Exported, Imported, JobRef, ListQuery, Source, Store, StoreError,
 };
 
-use crate::conformance::fixture::*;
-use crate::conformance::maintain::doctor::populate;
+use crate::fixture::*;
+use crate::maintain::doctor::populate;
 
 /// Everything that a store exports.
-pub(crate) async fn export_all(store: &dyn Store) -> Vec<Exported> {
+pub async fn export_all(store: &dyn Store) -> Vec<Exported> {
     let (mut items, mut cursor) = (Vec::new(), None);
     loop {
         let page = store.export(cursor).await.expect("a page");
@@ -26,7 +26,7 @@ pub(crate) async fn export_all(store: &dyn Store) -> Vec<Exported> {
 }
 
 /// Imports items in batches that a call takes, and counts the answers.
-pub(crate) async fn import_all(
+pub async fn import_all(
     store: &dyn Store,
     source: &Source,
     items: &[Exported],
@@ -51,7 +51,7 @@ pub(crate) async fn import_all(
 }
 
 /// Begins a copy.
-pub(crate) async fn begin(from: &dyn Store, to: &dyn Store) -> Source {
+pub async fn begin(from: &dyn Store, to: &dyn Store) -> Source {
     hourhand_store::maintain::copy::begin(from, to)
         .await
         .expect("it begins")
@@ -60,7 +60,7 @@ pub(crate) async fn begin(from: &dyn Store, to: &dyn Store) -> Source {
 }
 
 /// Copies one store into another, completely.
-pub(crate) async fn copy(from: &dyn Store, to: &dyn Store) -> HashMap<Imported, usize> {
+pub async fn copy(from: &dyn Store, to: &dyn Store) -> HashMap<Imported, usize> {
     let source = begin(from, to).await;
     let items = export_all(from).await;
     let counts = import_all(to, &source, &items).await;
@@ -166,7 +166,7 @@ async fn populate_and_stop(store: &dyn Store) {
     drop(hand);
 }
 
-pub(crate) async fn a_copy_is_what_it_was<B: Fixture>(fixture: B) {
+pub async fn a_copy_is_what_it_was<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     // First reclaims the leases of the lost runner: how a copy does that is another test.
@@ -201,7 +201,7 @@ pub(crate) async fn a_copy_is_what_it_was<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn a_copy_there_and_back_is_what_it_was<B: Fixture>(fixture: B) {
+pub async fn a_copy_there_and_back_is_what_it_was<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     let held = leases(from).await;
@@ -220,7 +220,7 @@ pub(crate) async fn a_copy_there_and_back_is_what_it_was<B: Fixture>(fixture: B)
     assert_eq!(back.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_repeated_copy_brings_only_what_is_missing<B: Fixture>(fixture: B) {
+pub async fn a_repeated_copy_brings_only_what_is_missing<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     let to = fixture.open("target").await;
@@ -243,7 +243,7 @@ pub(crate) async fn a_repeated_copy_brings_only_what_is_missing<B: Fixture>(fixt
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn what_a_complete_copy_brought_does_not_come_back<B: Fixture>(fixture: B) {
+pub async fn what_a_complete_copy_brought_does_not_come_back<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let due = Due::In(3_600_000);
     let ids = enqueue_all(from, &vec![NewJob { due, ..job("a") }; 3]).await;
@@ -298,7 +298,7 @@ pub(crate) async fn what_a_complete_copy_brought_does_not_come_back<B: Fixture>(
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_copy_keeps_the_order_behind_what_is_there<B: Fixture>(fixture: B) {
+pub async fn a_copy_keeps_the_order_behind_what_is_there<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
     let due = Due::At(4_000_000_000_000);
@@ -330,7 +330,7 @@ pub(crate) async fn a_copy_keeps_the_order_behind_what_is_there<B: Fixture>(fixt
     );
 }
 
-pub(crate) async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
+pub async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
     let due = Due::In(3_600_000);
@@ -377,7 +377,7 @@ pub(crate) async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
     assert_eq!(other.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn what_a_lost_runner_had_is_taken_back<B: Fixture>(fixture: B) {
+pub async fn what_a_lost_runner_had_is_taken_back<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let held = NewJob {
         due: Due::In(SOON_MS),
@@ -466,7 +466,7 @@ pub(crate) async fn what_a_lost_runner_had_is_taken_back<B: Fixture>(fixture: B)
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_copy_writes_only_over_what_it_has_seen<B: Fixture>(fixture: B) {
+pub async fn a_copy_writes_only_over_what_it_has_seen<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let texts = ["runs", "moved", "same"];
     enqueue_all(store, &texts.map(|text| job_with_id("a", text))).await;
@@ -533,7 +533,7 @@ pub(crate) async fn a_copy_writes_only_over_what_it_has_seen<B: Fixture>(fixture
 }
 
 /// Copies a populated store into one of another kind, and that into a third, and compares.
-pub(crate) async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
+pub async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
     populate_and_stop(from).await;
     from.reclaim(&leases(from).await, KEEP)
         .await
@@ -555,7 +555,7 @@ pub(crate) async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
     }
 }
 
-pub(crate) async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: B) {
+pub async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job("a")).await;
     let source = Source {

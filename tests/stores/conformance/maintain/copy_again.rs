@@ -5,10 +5,10 @@ use hourhand_core::job::{Due, NewJob, OnConflict, State};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{Exported, IdMemory, Imported, JobRef, ListQuery, Settlement, Source};
 
-use crate::conformance::fixture::*;
-use crate::conformance::maintain::copy::{begin, copy, export_all, import_all};
+use crate::fixture::*;
+use crate::maintain::copy::{begin, copy, export_all, import_all};
 
-pub(crate) async fn what_has_gone_on_in_the_source_goes_on_in_the_copy<B: Fixture>(fixture: B) {
+pub async fn what_has_gone_on_in_the_source_goes_on_in_the_copy<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
     let texts = [
@@ -145,7 +145,7 @@ pub(crate) async fn what_has_gone_on_in_the_source_goes_on_in_the_copy<B: Fixtur
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn what_was_done_elsewhere_comes_back<B: Fixture>(fixture: B) {
+pub async fn what_was_done_elsewhere_comes_back<B: Fixture>(fixture: B) {
     let (here, there) = (fixture.store(), fixture.open("there").await);
     enqueue_all(here, &[job_with_id("a", "ran"), job_with_id("a", "waits")]).await;
     for key in ["k", "mine"] {
@@ -182,7 +182,7 @@ pub(crate) async fn what_was_done_elsewhere_comes_back<B: Fixture>(fixture: B) {
     assert_eq!(here.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_source_that_is_another_one_now_is_told_by_its_jobs<B: Fixture>(fixture: B) {
+pub async fn a_source_that_is_another_one_now_is_told_by_its_jobs<B: Fixture>(fixture: B) {
     let (from, to) = (fixture.store(), fixture.open("target").await);
     let later = || NewJob {
         due: Due::In(3_600_000),
@@ -223,7 +223,7 @@ pub(crate) async fn a_source_that_is_another_one_now_is_told_by_its_jobs<B: Fixt
     );
 }
 
-pub(crate) async fn an_id_that_its_job_has_left_is_free_for_one_that_comes<B: Fixture>(fixture: B) {
+pub async fn an_id_that_its_job_has_left_is_free_for_one_that_comes<B: Fixture>(fixture: B) {
     let (from, to) = (fixture.store(), fixture.open("target").await);
     let mut hand = Hand::new(&to, "s");
     for (text, memory_ms) in [("left", 0), ("before", 3_600_000)] {
@@ -257,7 +257,7 @@ pub(crate) async fn an_id_that_its_job_has_left_is_free_for_one_that_comes<B: Fi
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(fixture: B) {
+pub async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(fixture: B) {
     let (from, to) = (fixture.store(), fixture.open("target").await);
     let mut hand = Hand::new(from, "s");
     enqueue_one(from, &job_with_id("a", "v")).await;
@@ -293,7 +293,7 @@ pub(crate) async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(f
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn what_a_backup_has_and_may_have_run_is_not_run_again<B: Fixture>(fixture: B) {
+pub async fn what_a_backup_has_and_may_have_run_is_not_run_again<B: Fixture>(fixture: B) {
     let (backup, live) = (fixture.store(), fixture.open("live").await);
     enqueue_all(
         backup,

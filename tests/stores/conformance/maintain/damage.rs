@@ -3,9 +3,9 @@
 use hourhand_core::job::State;
 use hourhand_store::{Settled, StoreError};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
-pub(crate) async fn an_entry_without_a_record_goes_to_the_orphans<B: Fixture>(fixture: B) {
+pub async fn an_entry_without_a_record_goes_to_the_orphans<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 5]).await;
     for i in [0, 3] {
@@ -28,7 +28,7 @@ pub(crate) async fn an_entry_without_a_record_goes_to_the_orphans<B: Fixture>(fi
     assert_eq!(counts.queues[0].running, 3);
 }
 
-pub(crate) async fn an_impossible_due_time_is_quarantined_and_never_run<B: Fixture>(fixture: B) {
+pub async fn an_impossible_due_time_is_quarantined_and_never_run<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let good = enqueue_one(store, &job("a")).await;
     fixture.spoil_index(&lane("a")).await;
@@ -46,9 +46,7 @@ pub(crate) async fn an_impossible_due_time_is_quarantined_and_never_run<B: Fixtu
     assert_eq!((counts.quarantined, counts.orphans), (3, 0));
 }
 
-pub(crate) async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B: Fixture>(
-    fixture: B,
-) {
+pub async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 3]).await;
     let mut hand = Hand::new(store, "s");
@@ -66,7 +64,7 @@ pub(crate) async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B
     drop(ids);
 }
 
-pub(crate) async fn a_lost_record_under_a_lease_harms_nobody_else<B: Fixture>(fixture: B) {
+pub async fn a_lost_record_under_a_lease_harms_nobody_else<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 2]).await;
     let mut hand = Hand::new(store, "s");
@@ -84,9 +82,7 @@ pub(crate) async fn a_lost_record_under_a_lease_harms_nobody_else<B: Fixture>(fi
     assert_eq!(store.find(None, &ids[0]).await, Ok(vec![]));
 }
 
-pub(crate) async fn an_entry_that_names_another_lane_s_job_is_set_aside_and_shown<B: Fixture>(
-    fixture: B,
-) {
+pub async fn an_entry_that_names_another_lane_s_job_is_set_aside_and_shown<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &[job("a"), job("b")]).await;
     let mut hand = Hand::new(store, "s");

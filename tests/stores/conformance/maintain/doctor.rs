@@ -9,12 +9,12 @@ use hourhand_core::job::{Due, Key, NewJob, Priority, State};
 use hourhand_store::maintain::examination::Value;
 use hourhand_store::{Finding, IdMemory, LogWrite, Retention, Settlement, Store};
 
-use crate::conformance::concurrency;
-use crate::conformance::fixture::*;
-use crate::conformance::random::Random;
+use crate::concurrency;
+use crate::fixture::*;
+use crate::random::Random;
 
 /// Puts a job in every state into queue `a`. Their ids name the states.
-pub(crate) async fn populate(store: &dyn Store) -> Hand<'_> {
+pub async fn populate(store: &dyn Store) -> Hand<'_> {
     let in_use = |text: &str, due| NewJob {
         due,
         payload: vec![b'x'; 300].into(),
@@ -121,7 +121,7 @@ pub(crate) async fn populate(store: &dyn Store) -> Hand<'_> {
 }
 
 /// Puts entries into two buckets of state.
-pub(crate) async fn remember(store: &dyn Store) {
+pub async fn remember(store: &dyn Store) {
     for (bucket, key, value) in [
         ("seen", "k", "one"),
         ("seen", "é", ""),
@@ -135,11 +135,11 @@ pub(crate) async fn remember(store: &dyn Store) {
 }
 
 /// The doctor's findings without a repair.
-pub(crate) async fn findings(store: &dyn Store) -> Vec<Finding> {
+pub async fn findings(store: &dyn Store) -> Vec<Finding> {
     store.doctor(false).await.expect("the doctor looks")
 }
 
-pub(crate) async fn a_store_in_use_has_no_findings<B: Fixture>(fixture: B) {
+pub async fn a_store_in_use_has_no_findings<B: Fixture>(fixture: B) {
     let store = fixture.store();
     assert_eq!(findings(store).await, [], "an empty one");
     populate(store).await;
@@ -162,7 +162,7 @@ pub(crate) async fn a_store_in_use_has_no_findings<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixture: B) {
+pub async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     populate(store).await;
     remember(store).await;
@@ -216,7 +216,7 @@ pub(crate) async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixt
     );
 }
 
-pub(crate) async fn what_moves_is_never_reported<B: Fixture>(fixture: B) {
+pub async fn what_moves_is_never_reported<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let over = AtomicBool::new(false);
     let work = async {
@@ -241,7 +241,7 @@ pub(crate) async fn what_moves_is_never_reported<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, [""; 0]);
 }
 
-pub(crate) async fn an_entry_without_a_record_is_found_and_mended<B: Fixture>(fixture: B) {
+pub async fn an_entry_without_a_record_is_found_and_mended<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 4]).await;
     fixture.lose_record(&view(store, &ids[1]).await).await;
@@ -264,7 +264,7 @@ pub(crate) async fn an_entry_without_a_record_is_found_and_mended<B: Fixture>(fi
     );
 }
 
-pub(crate) async fn a_record_lost_under_a_lease_is_found_and_mended<B: Fixture>(fixture: B) {
+pub async fn a_record_lost_under_a_lease_is_found_and_mended<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 2]).await;
     let mut hand = Hand::new(store, "s");
@@ -281,7 +281,7 @@ pub(crate) async fn a_record_lost_under_a_lease_is_found_and_mended<B: Fixture>(
     assert_eq!(findings(store).await, []);
 }
 
-pub(crate) async fn what_an_operator_did_by_hand_is_no_damage<B: Fixture>(fixture: B) {
+pub async fn what_an_operator_did_by_hand_is_no_damage<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hand = populate(store).await;
     fixture.lose_session(&hand.session).await;

@@ -7,7 +7,7 @@ use hourhand_store::{ClaimedJob, JobRef, LeaseSeen, SessionId};
 use super::generate::crossed::Manifest;
 use super::ops::{Answer, Op};
 use super::state::{Key, Model};
-use crate::conformance::random::Random;
+use crate::random::Random;
 
 /// Runners at a time.
 const RUNNERS: usize = 3;

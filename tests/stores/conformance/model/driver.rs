@@ -13,8 +13,8 @@ use super::look;
 use super::ops::{Op, perform};
 use super::state::{Key, Model, Seen};
 use super::window::Window;
-use crate::conformance::fixture::{self, Fixture, leases, list_all};
-use crate::conformance::random::{Random, SEED_VARIABLE};
+use crate::fixture::{self, Fixture, leases, list_all};
+use crate::random::{Random, SEED_VARIABLE};
 
 /// Steps between two complete comparisons.
 const LOOK_EVERY: u64 = 40;

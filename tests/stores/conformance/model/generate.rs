@@ -16,8 +16,8 @@ use hourhand_store::{
 use super::actors::Actors;
 use super::ops::Op;
 use super::state::{Key, Model};
-use crate::conformance::fixture::{KEEP, id, name};
-use crate::conformance::random::Random;
+use crate::fixture::{KEEP, id, name};
+use crate::random::Random;
 
 pub(super) const KINDS: [&str; 3] = ["a", "b", "c"];
 /// A queue of several kinds.
@@ -231,7 +231,7 @@ pub(super) fn lease(random: &mut Random, model: &Model, actors: &Actors) -> Opti
     }
     let mut seen = (!now.is_empty()).then(|| random.pick(&now))?;
     if random.once_in(30) {
-        seen.lease = crate::conformance::fixture::forged(&seen.lease);
+        seen.lease = crate::fixture::forged(&seen.lease);
     }
     Some(seen)
 }

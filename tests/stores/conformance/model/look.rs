@@ -275,7 +275,7 @@ impl Model {
                 seen.beat
             );
             ensure!(
-                seen.info == Some(crate::conformance::fixture::info(&seen.session)),
+                seen.info == Some(crate::fixture::info(&seen.session)),
                 "the words of {seen:?}"
             );
         }

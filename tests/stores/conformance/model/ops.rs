@@ -16,7 +16,7 @@ use hourhand_store::{
 
 use super::generate::{KINDS, MIXED};
 use super::state::Key;
-use crate::conformance::fixture::{info, leases, list_all, name};
+use crate::fixture::{info, leases, list_all, name};
 
 /// Most calls that one purge or prune of a small store takes.
 const CALLS_MAX: usize = 50;

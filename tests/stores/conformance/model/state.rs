@@ -307,7 +307,7 @@ impl Model {
     pub(super) fn runner_of(&self, session: &SessionId) -> Option<String> {
         self.sessions
             .contains_key(session)
-            .then(|| crate::conformance::fixture::info(session).name)
+            .then(|| crate::fixture::info(session).name)
     }
 
     /// The job under a lease.

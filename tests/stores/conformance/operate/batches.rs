@@ -5,8 +5,8 @@ use hourhand_store::{
     BatchDeleted, BatchQuery, BatchSeen, BatchState, LAST_JOBS_SHOWN, Store, StoreError,
 };
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::keys::ordered;
+use crate::fixture::*;
+use crate::work::keys::ordered;
 
 fn member(text: &str) -> NewJob {
     job_with_id("a", text).in_batch("night")
@@ -52,7 +52,7 @@ async fn names(store: &dyn Store, prefix: &str, suffix: &str, limit: usize) -> V
     }
 }
 
-pub(crate) async fn a_batch_shows_its_state_its_numbers_and_its_last_jobs<B: Fixture>(fixture: B) {
+pub async fn a_batch_shows_its_state_its_numbers_and_its_last_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     assert_eq!(store.batch("night").await, Ok(None));
@@ -105,9 +105,7 @@ pub(crate) async fn a_batch_shows_its_state_its_numbers_and_its_last_jobs<B: Fix
     assert_eq!((page.items, page.cursor), (vec![night(store).await], None));
 }
 
-pub(crate) async fn a_batch_is_deleted_only_without_open_members_and_last_jobs<B: Fixture>(
-    fixture: B,
-) {
+pub async fn a_batch_is_deleted_only_without_open_members_and_last_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     assert_eq!(
         store.delete_batch("night").await,
@@ -138,7 +136,7 @@ pub(crate) async fn a_batch_is_deleted_only_without_open_members_and_last_jobs<B
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn every_batch_is_listed_once_whatever_the_page<B: Fixture>(fixture: B) {
+pub async fn every_batch_is_listed_once_whatever_the_page<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut all: Vec<String> = (0..300).map(|n| format!("day {n}~{}", n % 3)).collect();
     all.extend(["day", "b/*", "é", "%"].map(str::to_owned));

@@ -4,7 +4,7 @@ use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, State};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{Change, JobRef, Settlement, Store, StoreError, Verdict};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 async fn cancel(store: &dyn Store, id: &str) -> Verdict {
     store
@@ -23,7 +23,7 @@ async fn requeue(store: &dyn Store, id: &str) -> Verdict {
 }
 
 /// Jobs with the ids of the states that they are in.
-pub(crate) async fn one_in_each_state(store: &dyn Store) -> Hand<'_> {
+pub async fn one_in_each_state(store: &dyn Store) -> Hand<'_> {
     let mut hand = Hand::new(store, "s");
     for (text, outcome) in [
         ("completed", Some(completed(b"r"))),
@@ -49,7 +49,7 @@ pub(crate) async fn one_in_each_state(store: &dyn Store) -> Hand<'_> {
     hand
 }
 
-pub(crate) async fn cancel_ends_what_has_not_ended<B: Fixture>(fixture: B) {
+pub async fn cancel_ends_what_has_not_ended<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = one_in_each_state(store).await;
     for (text, verdict, after) in [
@@ -78,7 +78,7 @@ pub(crate) async fn cancel_ends_what_has_not_ended<B: Fixture>(fixture: B) {
     assert!(view.ended_us.is_some());
 }
 
-pub(crate) async fn requeue_brings_back_what_has_ended<B: Fixture>(fixture: B) {
+pub async fn requeue_brings_back_what_has_ended<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = one_in_each_state(store).await;
     for (text, verdict) in [
@@ -126,7 +126,7 @@ pub(crate) async fn requeue_brings_back_what_has_ended<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) {
+pub async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -158,7 +158,7 @@ pub(crate) async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) 
     assert_eq!(hand.claim_one("a").await.attempt, 2);
 }
 
-pub(crate) async fn requeued_jobs_are_due_in_the_order_of_the_request<B: Fixture>(fixture: B) {
+pub async fn requeued_jobs_are_due_in_the_order_of_the_request<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     enqueue_all(store, &["1", "2", "3"].map(|text| job_with_id("a", text))).await;
@@ -180,7 +180,7 @@ pub(crate) async fn requeued_jobs_are_due_in_the_order_of_the_request<B: Fixture
     );
 }
 
-pub(crate) async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B) {
+pub async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let jobs: Vec<NewJob> = (0..1_500)
@@ -204,7 +204,7 @@ pub(crate) async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B)
     assert_eq!(hand.claim(&["a"], 250).await.len(), 250);
 }
 
-pub(crate) async fn reschedule_moves_what_waits<B: Fixture>(fixture: B) {
+pub async fn reschedule_moves_what_waits<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = one_in_each_state(store).await;
     let at = |text: &str, due| (job_ref("a", text), due);
@@ -240,7 +240,7 @@ pub(crate) async fn reschedule_moves_what_waits<B: Fixture>(fixture: B) {
     assert_eq!(events.last().map(|e| e.event.as_str()), Some("rescheduled"));
 }
 
-pub(crate) async fn a_rescheduled_retry_keeps_its_attempts<B: Fixture>(fixture: B) {
+pub async fn a_rescheduled_retry_keeps_its_attempts<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
     let mut hand = Hand::new(store, "s");
@@ -253,7 +253,7 @@ pub(crate) async fn a_rescheduled_retry_keeps_its_attempts<B: Fixture>(fixture: 
     assert_eq!(hand.claim_one("a").await.attempt, 2);
 }
 
-pub(crate) async fn delete_spares_what_runs<B: Fixture>(fixture: B) {
+pub async fn delete_spares_what_runs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     one_in_each_state(store).await;
     for (text, verdict) in [
@@ -287,7 +287,7 @@ pub(crate) async fn delete_spares_what_runs<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
+pub async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -326,9 +326,7 @@ pub(crate) async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn what_is_for_dead_letters_spares_what_was_requeued_since<B: Fixture>(
-    fixture: B,
-) {
+pub async fn what_is_for_dead_letters_spares_what_was_requeued_since<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now_ms = || async { store.counts().await.expect("counted").now_ms };
     let before_ms = now_ms().await - 1;
@@ -398,7 +396,7 @@ async fn told(store: &dyn Store, text: &str) -> Vec<(String, Option<String>)> {
         .collect()
 }
 
-pub(crate) async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
+pub async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
     let x = [job_ref("a", "x")];
@@ -459,7 +457,7 @@ pub(crate) async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) 
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B) {
+pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let stopped = Some(Outcome::Cancelled);

@@ -11,8 +11,8 @@ use hourhand_store::{
     Verdict,
 };
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::keys::{claim_with, ids, ordered};
+use crate::fixture::*;
+use crate::work::keys::{claim_with, ids, ordered};
 
 fn to(payload: &str) -> Edit {
     Edit {
@@ -42,7 +42,7 @@ fn events(view: &JobView) -> Vec<&str> {
         .collect()
 }
 
-pub(crate) async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B) {
+pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     enqueue_all(
@@ -98,7 +98,7 @@ pub(crate) async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fix
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixture: B) {
+pub async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let hold = FleetLimits {
@@ -158,9 +158,7 @@ pub(crate) async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B: Fixture>(
-    fixture: B,
-) {
+pub async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     enqueue_one(
@@ -201,7 +199,7 @@ pub(crate) async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn retention_counts_the_bytes_of_an_edited_job<B: Fixture>(fixture: B) {
+pub async fn retention_counts_the_bytes_of_an_edited_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let limit = Retention {
@@ -238,7 +236,7 @@ pub(crate) async fn retention_counts_the_bytes_of_an_edited_job<B: Fixture>(fixt
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fixture: B) {
+pub async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     enqueue_one(store, &ordered("a", "1", "k")).await;
@@ -269,7 +267,7 @@ pub(crate) async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fix
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_edit_puts_a_job_into_the_scope_of_its_editor<B: Fixture>(fixture: B) {
+pub async fn an_edit_puts_a_job_into_the_scope_of_its_editor<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let meta = vec![("a/é".to_owned(), "\"\u{1e}".to_owned())];
     let full = NewJob {
@@ -314,7 +312,7 @@ pub(crate) async fn an_edit_puts_a_job_into_the_scope_of_its_editor<B: Fixture>(
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixture: B) {
+pub async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let no_room = NewJob {
         meta: vec![("m".to_owned(), "x".repeat(4_090))],
@@ -369,9 +367,7 @@ pub(crate) async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixtur
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_one<
-    B: Fixture,
->(
+pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_one<B: Fixture>(
     fixture: B,
 ) {
     let store = fixture.store();
@@ -433,9 +429,7 @@ pub(crate) async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_ru
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fixture>(
-    fixture: B,
-) {
+pub async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let place = job_ref("a", "1");

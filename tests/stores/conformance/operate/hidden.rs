@@ -7,8 +7,8 @@ use hourhand_core::job::{BatchScope, Job, META_BYTES_MAX, NewJob, OnConflict, Pr
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{ClaimedJob, Edit, Exported, Settled, Store, Verdict};
 
-use crate::conformance::fixture::*;
-use crate::conformance::maintain::copy::{begin, copy, export_all, import_all};
+use crate::fixture::*;
+use crate::maintain::copy::{begin, copy, export_all, import_all};
 
 async fn requeue(store: &dyn Store) {
     assert_eq!(
@@ -47,9 +47,7 @@ fn stored_us(job: &Job) -> Option<u64> {
     value(&job.meta, META_COMPLETED).map(|us| us.parse().expect("a number"))
 }
 
-pub(crate) async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fixture>(
-    fixture: B,
-) {
+pub async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     enqueue_one(store, &job_with_id("a", "1")).await;
@@ -117,7 +115,7 @@ pub(crate) async fn a_requeue_stores_the_last_completion_however_long_the_histor
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_be_dropped<
+pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_be_dropped<
     B: Fixture,
 >(
     fixture: B,
@@ -183,7 +181,7 @@ pub(crate) async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completio
     }
 }
 
-pub(crate) async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixture: B) {
+pub async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let edit = Edit {
         scope: Some(BatchScope::new(&[1; 32])),
@@ -223,7 +221,7 @@ pub(crate) async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixture: B) {
+pub async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let plain = NewJob {
@@ -271,7 +269,7 @@ pub(crate) async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixtu
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_completion_stores_that_its_result_was_not_kept<B: Fixture>(fixture: B) {
+pub async fn a_completion_stores_that_its_result_was_not_kept<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     for note in [None, Some("too large")] {
@@ -288,7 +286,7 @@ pub(crate) async fn a_completion_stores_that_its_result_was_not_kept<B: Fixture>
     }
 }
 
-pub(crate) async fn a_copy_keeps_the_facts_of_a_job<B: Fixture>(fixture: B) {
+pub async fn a_copy_keeps_the_facts_of_a_job<B: Fixture>(fixture: B) {
     let (from, other) = (fixture.store(), B::start().await);
     let mut hand = Hand::new(from, "s");
     let mut asked = job_with_id("a", "1");

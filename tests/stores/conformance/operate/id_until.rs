@@ -3,9 +3,9 @@
 use hourhand_core::job::{Due, IdUntil, Key, NewJob, OnConflict};
 use hourhand_store::{Change, Disposition};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
-pub(crate) async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
+pub async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let enqueue = async |job: &NewJob| {
@@ -85,7 +85,7 @@ pub(crate) async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) 
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_job_is_put_off_so_long_and_no_longer<B: Fixture>(fixture: B) {
+pub async fn a_job_is_put_off_so_long_and_no_longer<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for on_conflict in [OnConflict::Reschedule, OnConflict::Replace] {
         let kind = on_conflict.as_str();

@@ -10,8 +10,8 @@ use hourhand_store::{
     Verdict,
 };
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::commit::{children, committing};
+use crate::fixture::*;
+use crate::work::commit::{children, committing};
 
 use Disposition::{Conflict, Created, Kept};
 use OnConflict::{Keep, Reject, Replace, Reschedule};
@@ -47,7 +47,7 @@ async fn enqueue(store: &dyn Store, text: &str, on_conflict: OnConflict) -> (Dis
     (answer.disposition, answer.state)
 }
 
-pub(crate) async fn an_id_is_its_jobs_until_some_time_after_its_end<B: Fixture>(fixture: B) {
+pub async fn an_id_is_its_jobs_until_some_time_after_its_end<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for (outcome, state) in [(completed(b""), State::Completed), (dead(), State::Dead)] {
         for retention in [KEEP, NO_RECORD] {
@@ -104,7 +104,7 @@ pub(crate) async fn an_id_is_its_jobs_until_some_time_after_its_end<B: Fixture>(
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(fixture: B) {
+pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(store, "x", Keep).await;
     let old = end(store, dead(), KEEP, 0).await;
@@ -194,7 +194,7 @@ pub(crate) async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fix
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn an_id_without_a_record_is_told_and_freed<B: Fixture>(fixture: B) {
+pub async fn an_id_without_a_record_is_told_and_freed<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let told = async |text: &str| store.kept_ids(None, &id(text)).await.expect("answered");
     assert_eq!(told("x").await, []);
@@ -243,7 +243,7 @@ pub(crate) async fn an_id_without_a_record_is_told_and_freed<B: Fixture>(fixture
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B) {
+pub async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let made = enqueue_one(store, &job("b")).await;
@@ -286,12 +286,12 @@ pub(crate) async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_job_that_is_left_out_is_told_in_the_history<B: Fixture>(fixture: B) {
+pub async fn a_job_that_is_left_out_is_told_in_the_history<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(store, "done", Keep).await;
     end(store, completed(b""), NO_RECORD, 60_000).await;
     enqueue(store, "waits", Keep).await;
-    let (hand, claimed) = crate::conformance::work::commit::parent(store, "p").await;
+    let (hand, claimed) = crate::work::commit::parent(store, "p").await;
     let some = ["waits", "done", "new"].map(|text| job_with_id("a", text));
     assert_eq!(
         hand.settle_all(&[committing(&claimed, children(&some))])
@@ -310,7 +310,7 @@ pub(crate) async fn a_job_that_is_left_out_is_told_in_the_history<B: Fixture>(fi
     let text =
         "not enqueued, because another job has the id: a/waits (not ended), a/done (completed)";
     assert_eq!(told("p").await.as_deref(), Some(text));
-    let (hand, claimed) = crate::conformance::work::commit::parent(store, "q").await;
+    let (hand, claimed) = crate::work::commit::parent(store, "q").await;
     let many = vec![job_with_id("a", "new"); 7];
     assert_eq!(
         hand.settle_all(&[committing(&claimed, children(&many))])
@@ -324,7 +324,7 @@ pub(crate) async fn a_job_that_is_left_out_is_told_in_the_history<B: Fixture>(fi
     );
 }
 
-pub(crate) async fn ids_that_clients_made_are_forgotten_before_chosen_ones<B: Fixture>(fixture: B) {
+pub async fn ids_that_clients_made_are_forgotten_before_chosen_ones<B: Fixture>(fixture: B) {
     const ROOM: u64 = 5_000;
     let memory = IdMemory {
         bytes: ROOM,
@@ -371,7 +371,7 @@ pub(crate) async fn ids_that_clients_made_are_forgotten_before_chosen_ones<B: Fi
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
+pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
     // If no runner ends the job (a cancel or a reclaim), the options of the store apply.
     let brief = fixture
         .open_with(

@@ -3,8 +3,8 @@
 use hourhand_core::job::{Due, Key, NewJob};
 use hourhand_store::{FleetLimits, HELD_KEYS_MAX, KeyRef, KeySeen, KeyWait, Limits, Rate, Store};
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::keys::{at_once, claim_with, limited, ordered};
+use crate::fixture::*;
+use crate::work::keys::{at_once, claim_with, limited, ordered};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -55,9 +55,7 @@ async fn kill_first_jobs(hand: &mut Hand<'_>, kind: &str) {
     }
 }
 
-pub(crate) async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fixture>(
-    fixture: B,
-) {
+pub async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fixture>(fixture: B) {
     let store: &dyn Store = fixture.store();
     assert_eq!(store.held_keys().await, Ok(Vec::new()));
     let mut hand = Hand::new(store, "s");
@@ -195,7 +193,7 @@ pub(crate) async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_fo
     assert_eq!(store.held_keys().await, Ok(Vec::new()));
 }
 
-pub(crate) async fn many_keys_hide_no_held_key_and_no_long_backlog<B: Fixture>(fixture: B) {
+pub async fn many_keys_hide_no_held_key_and_no_long_backlog<B: Fixture>(fixture: B) {
     let store: &dyn Store = fixture.store();
     let of = |kind, key: &str| job(kind).with_key(Key::Ordering(key));
     let mut jobs: Vec<NewJob> = (0..2 * 1_100)

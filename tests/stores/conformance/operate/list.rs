@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use hourhand_core::job::{Due, NewJob, Priority, State};
 use hourhand_store::{ListQuery, Settlement, Store, StoreError, Verdict};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 fn query(limit: usize) -> ListQuery {
     ListQuery {
@@ -60,7 +60,7 @@ async fn populate(store: &dyn Store) {
     }
 }
 
-pub(crate) async fn every_job_is_listed_once_whatever_the_page<B: Fixture>(fixture: B) {
+pub async fn every_job_is_listed_once_whatever_the_page<B: Fixture>(fixture: B) {
     let store = fixture.store();
     populate(store).await;
     let whole: HashSet<String> = ids(store, &query(1_000)).await.into_iter().collect();
@@ -76,7 +76,7 @@ pub(crate) async fn every_job_is_listed_once_whatever_the_page<B: Fixture>(fixtu
     }
 }
 
-pub(crate) async fn filters_leave_out_what_does_not_fit<B: Fixture>(fixture: B) {
+pub async fn filters_leave_out_what_does_not_fit<B: Fixture>(fixture: B) {
     let store = fixture.store();
     populate(store).await;
     for state in State::ALL {
@@ -186,9 +186,7 @@ pub(crate) async fn filters_leave_out_what_does_not_fit<B: Fixture>(fixture: B) 
     );
 }
 
-pub(crate) async fn waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first<
-    B: Fixture,
->(
+pub async fn waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first<B: Fixture>(
     fixture: B,
 ) {
     let store = fixture.store();
@@ -219,7 +217,7 @@ pub(crate) async fn waiting_jobs_are_listed_by_due_time_and_finished_ones_newest
     assert_eq!(order, ends);
 }
 
-pub(crate) async fn a_listing_misses_nothing_that_stays<B: Fixture>(fixture: B) {
+pub async fn a_listing_misses_nothing_that_stays<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let at = store.enqueue(&[job("clock")]).await.expect("taken")[0].due_ms + 1_000_000;
     let jobs: Vec<NewJob> = (0..400)
@@ -271,7 +269,7 @@ pub(crate) async fn a_listing_misses_nothing_that_stays<B: Fixture>(fixture: B) 
     }
 }
 
-pub(crate) async fn lanes_of_any_size_are_listed_in_one_order<B: Fixture>(fixture: B) {
+pub async fn lanes_of_any_size_are_listed_in_one_order<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let at = store.enqueue(&[job("clock")]).await.expect("taken")[0].due_ms + 1_000_000;
     // One lane has nearly all of the first jobs, others have a few in between, and many are due in the same
@@ -312,7 +310,7 @@ pub(crate) async fn lanes_of_any_size_are_listed_in_one_order<B: Fixture>(fixtur
     }
 }
 
-pub(crate) async fn a_bad_cursor_or_limit_is_refused<B: Fixture>(fixture: B) {
+pub async fn a_bad_cursor_or_limit_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let huge = [
         "r:18446744073709551615:x",
@@ -342,7 +340,7 @@ pub(crate) async fn a_bad_cursor_or_limit_is_refused<B: Fixture>(fixture: B) {
     }
 }
 
-pub(crate) async fn large_records_make_short_pages<B: Fixture>(fixture: B) {
+pub async fn large_records_make_short_pages<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let large = NewJob {
         payload: vec![b'x'; 1 << 20].into(),
@@ -360,7 +358,7 @@ pub(crate) async fn large_records_make_short_pages<B: Fixture>(fixture: B) {
     assert_eq!(list_all(store, &query(100)).await.len(), 12);
 }
 
-pub(crate) async fn find_answers_for_every_queue<B: Fixture>(fixture: B) {
+pub async fn find_answers_for_every_queue<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for queue in ["a", "b", "c"] {
         enqueue_one(
@@ -407,7 +405,7 @@ pub(crate) async fn find_answers_for_every_queue<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn counts_follow_every_step<B: Fixture>(fixture: B) {
+pub async fn counts_follow_every_step<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     enqueue_all(
@@ -467,7 +465,7 @@ pub(crate) async fn counts_follow_every_step<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn hundreds_of_lanes_are_counted_and_listed<B: Fixture>(fixture: B) {
+pub async fn hundreds_of_lanes_are_counted_and_listed<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..400)
         .map(|i| job_with_id(&format!("kind{i}"), &format!("{i}")))

@@ -3,8 +3,8 @@
 use hourhand_core::job::{Key, NewJob};
 use hourhand_store::{FleetLimits, Store};
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::keys::{at_once, claim_with, ids, limited, ordered};
+use crate::fixture::*;
+use crate::work::keys::{at_once, claim_with, ids, limited, ordered};
 
 fn limits() -> FleetLimits {
     FleetLimits {
@@ -51,7 +51,7 @@ async fn fill(store: &dyn Store, hand: &mut Hand<'_>) -> u64 {
     (charges + 1 + jobs.len()) as u64
 }
 
-pub(crate) async fn a_purge_unblocks_none_of_its_jobs<B: Fixture>(fixture: B) {
+pub async fn a_purge_unblocks_none_of_its_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let step = async || store.purge(&name("ship")).await.expect("purged").0;
     let mut hand = Hand::new(store, "s");

@@ -2,9 +2,9 @@
 
 use hourhand_store::{JournalWrite, Settled, StoreError, StoredCanaries};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
-pub(crate) async fn the_record_of_canaries_changes_once_from_each_version<B: Fixture>(fixture: B) {
+pub async fn the_record_of_canaries_changes_once_from_each_version<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let stored = |version, record: &str| {
         Ok(StoredCanaries {
@@ -32,7 +32,7 @@ pub(crate) async fn the_record_of_canaries_changes_once_from_each_version<B: Fix
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_heartbeat_tells_the_version_of_the_canaries<B: Fixture>(fixture: B) {
+pub async fn a_heartbeat_tells_the_version_of_the_canaries<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hand = Hand::new(store, "s");
     assert_eq!(hand.beat().await.canaries, 0);
@@ -40,7 +40,7 @@ pub(crate) async fn a_heartbeat_tells_the_version_of_the_canaries<B: Fixture>(fi
     assert_eq!(hand.beat().await.canaries, 1);
 }
 
-pub(crate) async fn a_journal_needs_the_lease_and_goes_with_its_job<B: Fixture>(fixture: B) {
+pub async fn a_journal_needs_the_lease_and_goes_with_its_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let job = job_with_id("a", "one");
     enqueue_one(store, &job).await;

@@ -7,7 +7,7 @@ use hourhand_store::records::minutes::{BUCKETS, MINUTE_KINDS_MAX, OTHERS, REPORT
 use hourhand_store::store_view::StoreView;
 use hourhand_store::{KindMinute, MINUTES_KEPT, SessionId, Store, StoreError};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 const HANDLER: &str = "0123456789ab";
 
@@ -46,9 +46,7 @@ async fn holds<B: Fixture>(fixture: &B, text: &str) -> bool {
     contents.contains(text) || contents.contains(bytes.trim_matches(['[', ']']))
 }
 
-pub(crate) async fn runs_of_all_sessions_are_added_up_and_a_repeat_adds_nothing<B: Fixture>(
-    fixture: B,
-) {
+pub async fn runs_of_all_sessions_are_added_up_and_a_repeat_adds_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     assert_eq!(since(store, 0).await, []);
     let now = this_minute(store).await;
@@ -115,9 +113,7 @@ pub(crate) async fn runs_of_all_sessions_are_added_up_and_a_repeat_adds_nothing<
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn of_many_kinds_in_a_minute_the_last_are_counted_together<B: Fixture>(
-    fixture: B,
-) {
+pub async fn of_many_kinds_in_a_minute_the_last_are_counted_together<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = this_minute(store).await;
     let of = |number: usize| runs(now, &format!("kind{number}"), 1);
@@ -152,7 +148,7 @@ pub(crate) async fn of_many_kinds_in_a_minute_the_last_are_counted_together<B: F
     );
 }
 
-pub(crate) async fn counts_of_old_minutes_go<B: Fixture>(fixture: B) {
+pub async fn counts_of_old_minutes_go<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = this_minute(store).await;
     let report = [
@@ -185,9 +181,7 @@ pub(crate) async fn counts_of_old_minutes_go<B: Fixture>(fixture: B) {
     }
 }
 
-pub(crate) async fn viewers_share_a_reading_and_earlier_minutes_are_read_once<B: Fixture>(
-    fixture: B,
-) {
+pub async fn viewers_share_a_reading_and_earlier_minutes_are_read_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = this_minute(store).await;
     let runs_of = |count| {
@@ -228,7 +222,7 @@ pub(crate) async fn viewers_share_a_reading_and_earlier_minutes_are_read_once<B:
     );
 }
 
-pub(crate) async fn a_report_against_the_rules_is_refused<B: Fixture>(fixture: B) {
+pub async fn a_report_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = this_minute(store).await;
     let good = runs(now, "mail", 1);

@@ -11,7 +11,7 @@ use hourhand_store::{
     StoreError, StoredSchedule,
 };
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 /// A change that sets a schedule's record.
 fn set(text: &str, version: u64, record: &str) -> ScheduleChange {
@@ -84,7 +84,7 @@ async fn find(store: &dyn Store, text: &str) -> Vec<JobView> {
     store.find(None, &id(text)).await.expect("find answers")
 }
 
-pub(crate) async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixture: B) {
+pub async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixture: B) {
     let store = fixture.store();
     assert_eq!(all(store).await, []);
     let later = now_ms(store).await + 3_600_000;
@@ -175,7 +175,7 @@ pub(crate) async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixtu
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixture>(fixture: B) {
+pub async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = now_ms(store).await;
     let jobs = ["runs", "waits"].map(|id| slot("a", id, now)).to_vec();
@@ -242,7 +242,7 @@ pub(crate) async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixtu
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_change_that_comes_too_late_is_not_made<B: Fixture>(fixture: B) {
+pub async fn a_change_that_comes_too_late_is_not_made<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = now_ms(store).await;
     let late = ScheduleChange {
@@ -258,7 +258,7 @@ pub(crate) async fn a_change_that_comes_too_late_is_not_made<B: Fixture>(fixture
     assert_eq!(change(store, in_time).await, ScheduleChanged::Done);
 }
 
-pub(crate) async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixture: B) {
+pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let soon = now_ms(store).await + SOON_MS;
     let jobs = vec![slot("a", "n@1", soon), slot("b", "n@2", soon)];
@@ -301,9 +301,7 @@ pub(crate) async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_heartbeat_tells_when_a_schedule_wants_to_be_looked_after<B: Fixture>(
-    fixture: B,
-) {
+pub async fn a_heartbeat_tells_when_a_schedule_wants_to_be_looked_after<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hand = Hand::new(store, "s");
     let beat = async || hand.beat().await.schedules_ms;
@@ -350,7 +348,7 @@ pub(crate) async fn a_heartbeat_tells_when_a_schedule_wants_to_be_looked_after<B
     assert_eq!(all(store).await.len(), 2);
 }
 
-pub(crate) async fn a_time_without_runners_is_known<B: Fixture>(fixture: B) {
+pub async fn a_time_without_runners_is_known<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hand = Hand::new(store, "s");
     let before_ms = now_ms(store).await;
@@ -378,7 +376,7 @@ pub(crate) async fn a_time_without_runners_is_known<B: Fixture>(fixture: B) {
     assert_eq!(hand.beat().await.away, Some(away), "it stays known");
 }
 
-pub(crate) async fn changes_of_schedules_against_the_rules_are_refused<B: Fixture>(fixture: B) {
+pub async fn changes_of_schedules_against_the_rules_are_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = now_ms(store).await;
     let long = set("n", 0, &"x".repeat(SCHEDULE_BYTES_MAX + 1));
@@ -404,7 +402,7 @@ pub(crate) async fn changes_of_schedules_against_the_rules_are_refused<B: Fixtur
     assert_eq!(all(store).await, []);
 }
 
-pub(crate) async fn ten_thousand_schedules_are_listed_and_there_is_a_limit<B: Fixture>(fixture: B) {
+pub async fn ten_thousand_schedules_are_listed_and_there_is_a_limit<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let changes: Vec<_> = (0..SCHEDULES_MAX)
         .map(|n| set(&format!("s{n}"), 0, "{}"))

@@ -2,11 +2,11 @@
 
 use hourhand_store::{Imported, StoreError};
 
-use crate::conformance::fixture::*;
-use crate::conformance::maintain::copy::{copy, export_all, import_all};
-use crate::conformance::records::state_commit::{entry, sound};
+use crate::fixture::*;
+use crate::maintain::copy::{copy, export_all, import_all};
+use crate::records::state_commit::{entry, sound};
 
-pub(crate) async fn operators_see_and_change_state<B: Fixture>(fixture: B) {
+pub async fn operators_see_and_change_state<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for n in 0..130 {
         store
@@ -98,7 +98,7 @@ pub(crate) async fn operators_see_and_change_state<B: Fixture>(fixture: B) {
     sound(&fixture).await;
 }
 
-pub(crate) async fn buckets_of_two_namespaces_never_meet<B: Fixture>(fixture: B) {
+pub async fn buckets_of_two_namespaces_never_meet<B: Fixture>(fixture: B) {
     let (store, other) = (fixture.store(), fixture.open("other").await);
     store
         .set_state(&name("b"), "k", b"here")
@@ -114,7 +114,7 @@ pub(crate) async fn buckets_of_two_namespaces_never_meet<B: Fixture>(fixture: B)
     sound(&fixture).await;
 }
 
-pub(crate) async fn a_copy_brings_state_and_a_repeat_only_what_is_missing<B: Fixture>(fixture: B) {
+pub async fn a_copy_brings_state_and_a_repeat_only_what_is_missing<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
     for n in 0..120 {
@@ -132,7 +132,7 @@ pub(crate) async fn a_copy_brings_state_and_a_repeat_only_what_is_missing<B: Fix
     to.set_state(&name("b1"), "k:1", b"the target's")
         .await
         .expect("set");
-    let source = crate::conformance::maintain::copy::begin(from, &to).await;
+    let source = crate::maintain::copy::begin(from, &to).await;
     let items = export_all(from).await;
     assert_eq!(items.len(), 121);
     let some = import_all(&to, &source, &items[..50]).await;

@@ -4,8 +4,8 @@ use hourhand_core::effects::{Effects, StateChange, StateEffects, StateFound};
 use hourhand_core::job::State;
 use hourhand_store::{ClaimedJob, Settled, Settlement, Store, Verdict};
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::commit::committing;
+use crate::fixture::*;
+use crate::work::commit::committing;
 
 use StateChange::{Add, Delete};
 
@@ -52,7 +52,7 @@ async fn read(store: &dyn Store, keys: &[&str]) -> StateFound {
 }
 
 /// An entry's value as text and its version; empty and 0 when there is none.
-pub(crate) async fn entry(store: &dyn Store, key: &str) -> (String, u64) {
+pub async fn entry(store: &dyn Store, key: &str) -> (String, u64) {
     match read(store, &[key]).await.values.remove(0) {
         Some(found) => (
             String::from_utf8(found.value.to_vec()).expect("text"),
@@ -65,7 +65,7 @@ pub(crate) async fn entry(store: &dyn Store, key: &str) -> (String, u64) {
 /// A claimed job of a kind with state.
 async fn parent<'a>(store: &'a dyn Store, text: &str) -> (Hand<'a>, ClaimedJob) {
     store.expect_state(&name("parent"));
-    crate::conformance::work::commit::parent(store, text).await
+    crate::work::commit::parent(store, text).await
 }
 
 /// Commits these effects with a job of its own.
@@ -77,12 +77,12 @@ async fn commit(store: &dyn Store, job: &str, effects: Effects) -> Settled {
 }
 
 /// Checks that the sizes are right, and that nothing is wrong inside.
-pub(crate) async fn sound<B: Fixture>(fixture: &B) {
+pub async fn sound<B: Fixture>(fixture: &B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     assert_eq!(fixture.store().doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn state_comes_with_the_completion_and_totals_are_exact<B: Fixture>(fixture: B) {
+pub async fn state_comes_with_the_completion_and_totals_are_exact<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let nothing = StateFound {
         values: vec![None, None],
@@ -152,7 +152,7 @@ pub(crate) async fn state_comes_with_the_completion_and_totals_are_exact<B: Fixt
     sound(&fixture).await;
 }
 
-pub(crate) async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixture>(fixture: B) {
+pub async fn state_that_changed_since_it_was_read_is_a_conflict<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.set_state(&name("b"), "k", b"old").await.expect("set");
     store
@@ -250,7 +250,7 @@ async fn hand_lease(store: &dyn Store) -> hourhand_store::Lease {
     }
 }
 
-pub(crate) async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture: B) {
+pub async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (mut hand, mut claimed) = parent(store, "p").await;
     let first_due_ms = claimed.due_ms;
@@ -325,7 +325,7 @@ async fn hand_settle(store: &dyn Store, settlement: &Settlement) -> Settled {
         .remove(0)
 }
 
-pub(crate) async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture: B) {
+pub async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture: B) {
     let (store, to) = (fixture.store(), fixture.open("target").await);
     let (mut hand, claimed) = parent(store, "p").await;
     let conflict = |claimed: &ClaimedJob| committing(claimed, state(&[("k", 7)], &[]));
@@ -340,7 +340,7 @@ pub(crate) async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture:
     );
     // Its wait is over. Otherwise it could become due between the two looks.
     pass(store, 50).await;
-    crate::conformance::maintain::copy::copy(store, &to).await;
+    crate::maintain::copy::copy(store, &to).await;
     assert_eq!(view(&to, &id("p")).await, view(store, &id("p")).await);
     let mut hand = Hand::new(&to, "t");
     let claimed = hand.claim_when_due("parent").await;
@@ -352,7 +352,7 @@ pub(crate) async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture:
     sound(&fixture).await;
 }
 
-pub(crate) async fn reads_alone_are_checked_too<B: Fixture>(fixture: B) {
+pub async fn reads_alone_are_checked_too<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let version = store.set_state(&name("b"), "k", b"1").await.expect("set");
     assert_eq!(
@@ -371,7 +371,7 @@ pub(crate) async fn reads_alone_are_checked_too<B: Fixture>(fixture: B) {
     sound(&fixture).await;
 }
 
-pub(crate) async fn a_version_never_comes_back<B: Fixture>(fixture: B) {
+pub async fn a_version_never_comes_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut seen = std::collections::BTreeSet::new();
     let mut last = 0;
@@ -411,7 +411,7 @@ pub(crate) async fn a_version_never_comes_back<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn changes_in_a_row_have_versions_of_their_own<B: Fixture>(fixture: B) {
+pub async fn changes_in_a_row_have_versions_of_their_own<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 3]).await;
@@ -433,7 +433,7 @@ pub(crate) async fn changes_in_a_row_have_versions_of_their_own<B: Fixture>(fixt
     sound(&fixture).await;
 }
 
-pub(crate) async fn additions_are_exact_to_64_bits<B: Fixture>(fixture: B) {
+pub async fn additions_are_exact_to_64_bits<B: Fixture>(fixture: B) {
     let store = fixture.store();
     const MAX: &str = "9223372036854775807";
     const MIN: &str = "-9223372036854775808";
@@ -515,7 +515,7 @@ pub(crate) async fn additions_are_exact_to_64_bits<B: Fixture>(fixture: B) {
     sound(&fixture).await;
 }
 
-pub(crate) async fn additions_of_many_jobs_all_count<B: Fixture>(fixture: B) {
+pub async fn additions_of_many_jobs_all_count<B: Fixture>(fixture: B) {
     const JOBS: usize = 200;
     let store = fixture.store();
     store.expect_state(&name("parent"));
@@ -578,7 +578,7 @@ async fn futures_together<F: Future>(all: Vec<F>) -> Vec<F::Output> {
     all.into_iter().filter_map(|(_, done)| done).collect()
 }
 
-pub(crate) async fn changes_of_one_batch_follow_each_other<B: Fixture>(fixture: B) {
+pub async fn changes_of_one_batch_follow_each_other<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 4]).await;
@@ -602,7 +602,7 @@ pub(crate) async fn changes_of_one_batch_follow_each_other<B: Fixture>(fixture: 
     sound(&fixture).await;
 }
 
-pub(crate) async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fixture: B) {
+pub async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fixture: B) {
     const MAX: u64 = u64::MAX;
     use Settled::{Conflict, Done};
     let store = fixture.store();
@@ -647,7 +647,7 @@ pub(crate) async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fix
     sound(&fixture).await;
 }
 
-pub(crate) async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(fixture: B) {
+pub async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(fixture: B) {
     const MAX: u64 = u64::MAX;
     use Settled::{Conflict, Done};
     let store = fixture.store();
@@ -715,7 +715,7 @@ pub(crate) async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(f
     sound(&fixture).await;
 }
 
-pub(crate) async fn state_of_any_other_outcome_or_a_stale_lease_is_dropped<B: Fixture>(fixture: B) {
+pub async fn state_of_any_other_outcome_or_a_stale_lease_is_dropped<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let effects = state(&[], &[("k", set("never"))]);
     for (n, outcome) in [
@@ -740,7 +740,7 @@ pub(crate) async fn state_of_any_other_outcome_or_a_stale_lease_is_dropped<B: Fi
     assert_eq!(entry(store, "k").await.1, 0);
 }
 
-pub(crate) async fn a_cancelled_job_in_conflict_does_not_come_back<B: Fixture>(fixture: B) {
+pub async fn a_cancelled_job_in_conflict_does_not_come_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     assert_eq!(
@@ -764,7 +764,7 @@ pub(crate) async fn a_cancelled_job_in_conflict_does_not_come_back<B: Fixture>(f
     sound(&fixture).await;
 }
 
-pub(crate) async fn a_conflict_keeps_place_and_priority<B: Fixture>(fixture: B) {
+pub async fn a_conflict_keeps_place_and_priority<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.expect_state(&name("parent"));
     let ids = enqueue_all(store, &vec![job("parent"); 3]).await;

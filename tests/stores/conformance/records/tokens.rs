@@ -4,7 +4,7 @@ use hourhand_core::names::Name;
 use hourhand_store::maintain::copy::{self, Line};
 use hourhand_store::{Source, Store, StoreError, StoredToken, TOKENS_MAX};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 fn token(text: &str, record: &str) -> StoredToken {
     StoredToken {
@@ -23,7 +23,7 @@ async fn names_of(store: &dyn Store) -> Vec<String> {
         .collect()
 }
 
-pub(crate) async fn a_token_is_kept_until_it_is_revoked<B: Fixture>(fixture: B) {
+pub async fn a_token_is_kept_until_it_is_revoked<B: Fixture>(fixture: B) {
     let store = fixture.store();
     assert_eq!(store.tokens().await, Ok(vec![]));
     assert_eq!(store.revoke_token(&name("shop")).await, Ok(false));
@@ -69,7 +69,7 @@ pub(crate) async fn a_token_is_kept_until_it_is_revoked<B: Fixture>(fixture: B) 
     );
 }
 
-pub(crate) async fn a_thousand_tokens_are_the_most<B: Fixture>(fixture: B) {
+pub async fn a_thousand_tokens_are_the_most<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for n in 0..TOKENS_MAX {
         assert_eq!(
@@ -104,7 +104,7 @@ async fn copy_tokens(from: &dyn Store, to: &dyn Store) -> (Source, (u64, Vec<Nam
     (source, copied)
 }
 
-pub(crate) async fn a_copy_brings_tokens_and_a_later_one_no_revoked_ones<B: Fixture>(fixture: B) {
+pub async fn a_copy_brings_tokens_and_a_later_one_no_revoked_ones<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
     enqueue_one(from, &job("a")).await;

@@ -3,10 +3,10 @@
 use hourhand_core::job::{Due, Key, NewJob, OnConflict};
 use hourhand_store::{Disposition, Retention, Settled};
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::keys::ids;
+use crate::fixture::*;
+use crate::work::keys::ids;
 
-pub(crate) async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
+pub async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let after = |text: &str| job_with_id("then", text).with_key(Key::AfterBatch("night"));
@@ -84,7 +84,7 @@ pub(crate) async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B) {
+pub async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let part = |text: &str| job_with_id("a", text).in_batch("night");
     let last = || job_with_id("b", "after night").with_key(Key::AfterBatch("night"));

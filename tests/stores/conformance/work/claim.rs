@@ -8,11 +8,9 @@ use hourhand_store::{
     BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaim, SessionId, Store, StoreError,
 };
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
-pub(crate) async fn jobs_of_one_millisecond_are_claimed_in_the_order_of_their_enqueue<
-    B: Fixture,
->(
+pub async fn jobs_of_one_millisecond_are_claimed_in_the_order_of_their_enqueue<B: Fixture>(
     fixture: B,
 ) {
     let store = fixture.store();
@@ -42,7 +40,7 @@ async fn enqueue_and_due(store: &dyn Store) -> u64 {
     store.enqueue(&[job("clock")]).await.expect("taken")[0].due_ms
 }
 
-pub(crate) async fn a_claim_removes_exactly_what_it_returns<B: Fixture>(fixture: B) {
+pub async fn a_claim_removes_exactly_what_it_returns<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let expected = enqueue_all(store, &vec![job("a"); 20]).await;
     let mut hand = Hand::new(store, "s");
@@ -65,7 +63,7 @@ pub(crate) async fn a_claim_removes_exactly_what_it_returns<B: Fixture>(fixture:
     assert_eq!(got, expected);
 }
 
-pub(crate) async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
+pub async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..20)
         .map(|i| NewJob {
@@ -97,7 +95,7 @@ pub(crate) async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: 
     }
 }
 
-pub(crate) async fn looking_ahead_holds_only_what_falls_due_within_reach<B: Fixture>(fixture: B) {
+pub async fn looking_ahead_holds_only_what_falls_due_within_reach<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = [0, SOON_MS, SOON_MS + 1_000, 3_600_000]
         .map(|ms| NewJob {
@@ -137,7 +135,7 @@ pub(crate) async fn looking_ahead_holds_only_what_falls_due_within_reach<B: Fixt
     );
 }
 
-pub(crate) async fn priorities_are_strict_over_all_lanes<B: Fixture>(fixture: B) {
+pub async fn priorities_are_strict_over_all_lanes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     use Priority::*;
     let mut jobs = Vec::new();
@@ -162,7 +160,7 @@ pub(crate) async fn priorities_are_strict_over_all_lanes<B: Fixture>(fixture: B)
     assert_eq!(priorities, [High, High, Normal, Normal, Low, Low]);
 }
 
-pub(crate) async fn a_retry_keeps_its_priority<B: Fixture>(fixture: B) {
+pub async fn a_retry_keeps_its_priority<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -179,7 +177,7 @@ pub(crate) async fn a_retry_keeps_its_priority<B: Fixture>(fixture: B) {
     assert_eq!(hand.claim_one("a").await.job.id, high.job.id);
 }
 
-pub(crate) async fn lanes_take_turns<B: Fixture>(fixture: B) {
+pub async fn lanes_take_turns<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("backlog"); 400]).await;
     enqueue_all(store, &vec![job("few"); 10]).await;
@@ -202,7 +200,7 @@ pub(crate) async fn lanes_take_turns<B: Fixture>(fixture: B) {
     assert_eq!(got.len(), 9);
 }
 
-pub(crate) async fn kinds_take_turns_whatever_their_queues<B: Fixture>(fixture: B) {
+pub async fn kinds_take_turns_whatever_their_queues<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let queues: Vec<String> = (0..10).map(|i| format!("q{i}")).collect();
     let of = |queue: &String| NewJob {
@@ -252,7 +250,7 @@ pub(crate) async fn kinds_take_turns_whatever_their_queues<B: Fixture>(fixture: 
     }
 }
 
-pub(crate) async fn a_kind_has_as_many_turns_as_its_weight<B: Fixture>(fixture: B) {
+pub async fn a_kind_has_as_many_turns_as_its_weight<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for kind in ["heavy", "light", "few"] {
         enqueue_all(store, &vec![job(kind); if kind == "few" { 2 } else { 100 }]).await;
@@ -291,7 +289,7 @@ fn next_of(hand: &mut Hand<'_>, request: &ClaimRequest) -> ClaimRequest {
     }
 }
 
-pub(crate) async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for<B: Fixture>(
+pub async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for<B: Fixture>(
     fixture: B,
 ) {
     let store = fixture.store();
@@ -391,7 +389,7 @@ pub(crate) async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited
     );
 }
 
-pub(crate) async fn no_job_has_more_attempts_than_the_cap<B: Fixture>(fixture: B) {
+pub async fn no_job_has_more_attempts_than_the_cap<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for max_attempts in [Some(2), Some(900), None] {
         enqueue_one(
@@ -418,7 +416,7 @@ pub(crate) async fn no_job_has_more_attempts_than_the_cap<B: Fixture>(fixture: B
     );
 }
 
-pub(crate) async fn a_lane_that_nobody_asks_for_is_left_alone<B: Fixture>(fixture: B) {
+pub async fn a_lane_that_nobody_asks_for_is_left_alone<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let other = enqueue_one(store, &job("other")).await;
     enqueue_one(
@@ -440,7 +438,7 @@ pub(crate) async fn a_lane_that_nobody_asks_for_is_left_alone<B: Fixture>(fixtur
     );
 }
 
-pub(crate) async fn two_sessions_never_get_the_same_job<B: Fixture>(fixture: B) {
+pub async fn two_sessions_never_get_the_same_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let expected: HashSet<JobId> = enqueue_all(store, &vec![job("a"); 300])
         .await
@@ -467,7 +465,7 @@ pub(crate) async fn two_sessions_never_get_the_same_job<B: Fixture>(fixture: B) 
     assert_eq!(all.into_iter().collect::<HashSet<_>>(), expected);
 }
 
-pub(crate) async fn the_jobs_own_attempts_count_before_the_handlers<B: Fixture>(fixture: B) {
+pub async fn the_jobs_own_attempts_count_before_the_handlers<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -493,7 +491,7 @@ pub(crate) async fn the_jobs_own_attempts_count_before_the_handlers<B: Fixture>(
     );
 }
 
-pub(crate) async fn tokens_count_up_from_the_first<B: Fixture>(fixture: B) {
+pub async fn tokens_count_up_from_the_first<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 3]).await;
     let mut hand = Hand::new(store, "s");
@@ -511,7 +509,7 @@ pub(crate) async fn tokens_count_up_from_the_first<B: Fixture>(fixture: B) {
     assert_eq!(tokens, [1_000_000_007, 1_000_000_008, 1_000_000_009]);
 }
 
-pub(crate) async fn a_claim_against_the_rules_is_refused<B: Fixture>(fixture: B) {
+pub async fn a_claim_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let many = LaneClaim::new(lane("a"), 1);
@@ -549,7 +547,7 @@ pub(crate) async fn a_claim_against_the_rules_is_refused<B: Fixture>(fixture: B)
     );
 }
 
-pub(crate) async fn sixty_four_lanes_fit_one_claim<B: Fixture>(fixture: B) {
+pub async fn sixty_four_lanes_fit_one_claim<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let kinds: Vec<String> = (0..CLAIM_LANES_MAX).map(|i| format!("k{i}")).collect();
     let jobs: Vec<NewJob> = kinds.iter().flat_map(|kind| vec![job(kind); 3]).collect();

@@ -7,10 +7,10 @@ use hourhand_store::{
     ClaimedJob, ListQuery, Settled, Settlement, Store, StoreError, Verdict, Wake,
 };
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 /// What a run has enqueued.
-pub(crate) fn children(children: &[NewJob]) -> Effects {
+pub fn children(children: &[NewJob]) -> Effects {
     Effects {
         children: children.to_vec(),
         state: None,
@@ -18,7 +18,7 @@ pub(crate) fn children(children: &[NewJob]) -> Effects {
 }
 
 /// A completion with effects.
-pub(crate) fn committing(job: &ClaimedJob, effects: Effects) -> Settlement {
+pub fn committing(job: &ClaimedJob, effects: Effects) -> Settlement {
     Settlement {
         effects: Some(Box::new(effects)),
         ..settlement(job, completed(b"done"))
@@ -26,7 +26,7 @@ pub(crate) fn committing(job: &ClaimedJob, effects: Effects) -> Settlement {
 }
 
 /// A claimed parent of the kind `parent`.
-pub(crate) async fn parent<'a>(store: &'a dyn Store, text: &str) -> (Hand<'a>, ClaimedJob) {
+pub async fn parent<'a>(store: &'a dyn Store, text: &str) -> (Hand<'a>, ClaimedJob) {
     enqueue_one(store, &job_with_id("parent", text)).await;
     let mut hand = Hand::new(store, text);
     let claimed = hand.claim_one("parent").await;
@@ -41,7 +41,7 @@ async fn exists(store: &dyn Store, text: &str) -> bool {
         .is_empty()
 }
 
-pub(crate) async fn children_come_with_the_completion<B: Fixture>(fixture: B) {
+pub async fn children_come_with_the_completion<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     let full = NewJob {
@@ -140,7 +140,7 @@ pub(crate) async fn children_come_with_the_completion<B: Fixture>(fixture: B) {
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn children_of_any_other_outcome_are_dropped<B: Fixture>(fixture: B) {
+pub async fn children_of_any_other_outcome_are_dropped<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let outcomes = [
         retry(60_000),
@@ -180,7 +180,7 @@ pub(crate) async fn children_of_any_other_outcome_are_dropped<B: Fixture>(fixtur
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_stale_lease_commits_nothing<B: Fixture>(fixture: B) {
+pub async fn a_stale_lease_commits_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (mut hand, claimed) = parent(store, "p").await;
     let effects = children(&[job_with_id("child", "x")]);
@@ -209,7 +209,7 @@ pub(crate) async fn a_stale_lease_commits_nothing<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_commit_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B) {
+pub async fn a_commit_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     let effects = children(&[job_with_id("child", "x"), job_with_id("child", "y")]);
@@ -243,7 +243,7 @@ pub(crate) async fn a_commit_whose_reply_was_lost_is_done_again<B: Fixture>(fixt
     assert_eq!(fixture.contents().await, once);
 }
 
-pub(crate) async fn one_completion_twice_in_a_batch_commits_once<B: Fixture>(fixture: B) {
+pub async fn one_completion_twice_in_a_batch_commits_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     let settlement = committing(&claimed, children(&[job_with_id("child", "x")]));
@@ -274,7 +274,7 @@ pub(crate) async fn one_completion_twice_in_a_batch_commits_once<B: Fixture>(fix
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_child_whose_id_exists_is_left_as_it_is<B: Fixture>(fixture: B) {
+pub async fn a_child_whose_id_exists_is_left_as_it_is<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -361,7 +361,7 @@ pub(crate) async fn a_child_whose_id_exists_is_left_as_it_is<B: Fixture>(fixture
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_child_with_an_id_like_a_made_one_never_collides<B: Fixture>(fixture: B) {
+pub async fn a_child_with_an_id_like_a_made_one_never_collides<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     let ids: Vec<NewJob> = (1..40)
@@ -383,7 +383,7 @@ pub(crate) async fn a_child_with_an_id_like_a_made_one_never_collides<B: Fixture
     );
 }
 
-pub(crate) async fn children_are_claimed_in_their_order<B: Fixture>(fixture: B) {
+pub async fn children_are_claimed_in_their_order<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -418,7 +418,7 @@ pub(crate) async fn children_are_claimed_in_their_order<B: Fixture>(fixture: B) 
     assert_eq!(got, expected);
 }
 
-pub(crate) async fn a_child_wakes_a_runner_that_waits<B: Fixture>(fixture: B) {
+pub async fn a_child_wakes_a_runner_that_waits<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     let mut wakes = store.wakes();
@@ -459,7 +459,7 @@ pub(crate) async fn a_child_wakes_a_runner_that_waits<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn a_child_in_a_paused_queue_waits<B: Fixture>(fixture: B) {
+pub async fn a_child_in_a_paused_queue_waits<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.pause(&name("child")).await.expect("paused");
     let (hand, claimed) = parent(store, "p").await;
@@ -474,7 +474,7 @@ pub(crate) async fn a_child_in_a_paused_queue_waits<B: Fixture>(fixture: B) {
     assert_eq!(runner.claim_one("child").await.job.id, id("x"));
 }
 
-pub(crate) async fn two_thousand_children_are_one_step<B: Fixture>(fixture: B) {
+pub async fn two_thousand_children_are_one_step<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     let all: Vec<NewJob> = (0..CHILDREN_MAX)
@@ -512,9 +512,7 @@ pub(crate) async fn two_thousand_children_are_one_step<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn effects_against_the_rules_are_refused_and_nothing_is_settled<B: Fixture>(
-    fixture: B,
-) {
+pub async fn effects_against_the_rules_are_refused_and_nothing_is_settled<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -587,7 +585,7 @@ impl MapSettlements for Vec<ClaimedJob> {
     }
 }
 
-pub(crate) async fn a_batch_mixes_settlements_with_and_without_effects<B: Fixture>(fixture: B) {
+pub async fn a_batch_mixes_settlements_with_and_without_effects<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("parent"); 8]).await;
     let mut hand = Hand::new(store, "s");
@@ -635,7 +633,7 @@ pub(crate) async fn a_batch_mixes_settlements_with_and_without_effects<B: Fixtur
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_commit_of_another_lane_is_refused<B: Fixture>(fixture: B) {
+pub async fn a_commit_of_another_lane_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -662,7 +660,7 @@ pub(crate) async fn a_commit_of_another_lane_is_refused<B: Fixture>(fixture: B) 
     assert!(!exists(store, "x").await);
 }
 
-pub(crate) async fn a_job_that_completes_before_its_cancel_commits<B: Fixture>(fixture: B) {
+pub async fn a_job_that_completes_before_its_cancel_commits<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     assert_eq!(
@@ -682,9 +680,7 @@ pub(crate) async fn a_job_that_completes_before_its_cancel_commits<B: Fixture>(f
 
 /// What a runner does with a batch that is refused as invalid: it settles each alone, and the invalid one without its
 /// effects.
-pub(crate) async fn one_run_that_is_at_fault_keeps_no_other_from_completing<B: Fixture>(
-    fixture: B,
-) {
+pub async fn one_run_that_is_at_fault_keeps_no_other_from_completing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -720,7 +716,7 @@ pub(crate) async fn one_run_that_is_at_fault_keeps_no_other_from_completing<B: F
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn foreign_data_stops_a_commit_before_it_writes<B: Fixture>(fixture: B) {
+pub async fn foreign_data_stops_a_commit_before_it_writes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (_hand, claimed) = parent(store, "p").await;
     let settlement = committing(&claimed, children(&[job_with_id("child", "x")]));

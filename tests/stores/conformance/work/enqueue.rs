@@ -9,7 +9,7 @@ use hourhand_store::{
     Store, StoreError,
 };
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 async fn enqueue(store: &dyn Store, job: NewJob) -> Enqueued {
     store
@@ -19,7 +19,7 @@ async fn enqueue(store: &dyn Store, job: NewJob) -> Enqueued {
         .remove(0)
 }
 
-pub(crate) async fn a_job_comes_back_as_it_went_in<B: Fixture>(fixture: B) {
+pub async fn a_job_comes_back_as_it_went_in<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let job = NewJob {
         id: Some(id("Ünïcode / {x}:7")),
@@ -56,7 +56,7 @@ pub(crate) async fn a_job_comes_back_as_it_went_in<B: Fixture>(fixture: B) {
     assert_eq!(view.history[0].event, "enqueued");
 }
 
-pub(crate) async fn payloads_are_opaque_bytes<B: Fixture>(fixture: B) {
+pub async fn payloads_are_opaque_bytes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let payloads: Vec<Bytes> = [
         &b""[..],
@@ -113,7 +113,7 @@ pub(crate) async fn payloads_are_opaque_bytes<B: Fixture>(fixture: B) {
     }
 }
 
-pub(crate) async fn a_payload_of_a_mebibyte_travels_alone<B: Fixture>(fixture: B) {
+pub async fn a_payload_of_a_mebibyte_travels_alone<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let large = NewJob {
         payload: vec![0xA5; 1 << 20].into(),
@@ -148,7 +148,7 @@ pub(crate) async fn a_payload_of_a_mebibyte_travels_alone<B: Fixture>(fixture: B
     ));
 }
 
-pub(crate) async fn a_batch_is_taken_whole_or_not_at_all<B: Fixture>(fixture: B) {
+pub async fn a_batch_is_taken_whole_or_not_at_all<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let bad: Vec<(NewJob, &str)> = vec![
         (
@@ -233,7 +233,7 @@ pub(crate) async fn a_batch_is_taken_whole_or_not_at_all<B: Fixture>(fixture: B)
     );
 }
 
-pub(crate) async fn instants_in_the_past_are_kept<B: Fixture>(fixture: B) {
+pub async fn instants_in_the_past_are_kept<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = enqueue(store, job("a")).await.due_ms;
     for (asked, kept) in [(0, 1), (now - 1_000, now - 1_000)] {
@@ -264,7 +264,7 @@ pub(crate) async fn instants_in_the_past_are_kept<B: Fixture>(fixture: B) {
     }
 }
 
-pub(crate) async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixture: B) {
+pub async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for (queue, keys) in [("plain", 0), ("one-key", 1), ("many-keys", 1_000)] {
         let numbered = |n: u64| {
@@ -340,7 +340,7 @@ pub(crate) async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>
     }
 }
 
-pub(crate) async fn delays_of_a_millisecond_to_a_century_are_exact<B: Fixture>(fixture: B) {
+pub async fn delays_of_a_millisecond_to_a_century_are_exact<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let delays = [
         60_000,
@@ -386,7 +386,7 @@ pub(crate) async fn delays_of_a_millisecond_to_a_century_are_exact<B: Fixture>(f
     );
 }
 
-pub(crate) async fn what_was_accepted_a_while_ago_is_due_by_its_acceptance<B: Fixture>(fixture: B) {
+pub async fn what_was_accepted_a_while_ago_is_due_by_its_acceptance<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hour = 3_600_000;
     for (delay, age) in [
@@ -494,7 +494,7 @@ pub(crate) async fn what_was_accepted_a_while_ago_is_due_by_its_acceptance<B: Fi
     );
 }
 
-pub(crate) async fn an_id_that_exists_is_kept<B: Fixture>(fixture: B) {
+pub async fn an_id_that_exists_is_kept<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let first = enqueue(
         store,
@@ -543,7 +543,7 @@ pub(crate) async fn an_id_that_exists_is_kept<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B) {
+pub async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(
         store,
@@ -594,7 +594,7 @@ pub(crate) async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixt
     );
 }
 
-pub(crate) async fn a_replaced_retry_starts_clean<B: Fixture>(fixture: B) {
+pub async fn a_replaced_retry_starts_clean<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(store, job_with_id("a", "x")).await;
     let mut hand = Hand::new(store, "s");
@@ -619,7 +619,7 @@ pub(crate) async fn a_replaced_retry_starts_clean<B: Fixture>(fixture: B) {
     assert_eq!(again.attempt, 1);
 }
 
-pub(crate) async fn reschedule_on_conflict_changes_only_the_due_time<B: Fixture>(fixture: B) {
+pub async fn reschedule_on_conflict_changes_only_the_due_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(
         store,
@@ -652,7 +652,7 @@ pub(crate) async fn reschedule_on_conflict_changes_only_the_due_time<B: Fixture>
     assert_eq!(Hand::new(store, "s").claim(&["a"], 10).await.len(), 0);
 }
 
-pub(crate) async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(fixture: B) {
+pub async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(
         store,
@@ -701,7 +701,7 @@ pub(crate) async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(
     assert_eq!((view.job.kind, view.state), (name("a"), State::Ready));
 }
 
-pub(crate) async fn an_enqueue_that_changes_nothing_makes_no_lane<B: Fixture>(fixture: B) {
+pub async fn an_enqueue_that_changes_nothing_makes_no_lane<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(
         store,
@@ -730,7 +730,7 @@ pub(crate) async fn an_enqueue_that_changes_nothing_makes_no_lane<B: Fixture>(fi
     );
 }
 
-pub(crate) async fn what_a_call_does_to_a_job_twice_is_one_event<B: Fixture>(fixture: B) {
+pub async fn what_a_call_does_to_a_job_twice_is_one_event<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -759,7 +759,7 @@ pub(crate) async fn what_a_call_does_to_a_job_twice_is_one_event<B: Fixture>(fix
     }
 }
 
-pub(crate) async fn one_id_twice_in_a_batch_is_one_job<B: Fixture>(fixture: B) {
+pub async fn one_id_twice_in_a_batch_is_one_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let with = |payload: &'static str, on_conflict| NewJob {
         payload: payload.into(),
@@ -792,9 +792,7 @@ pub(crate) async fn one_id_twice_in_a_batch_is_one_job<B: Fixture>(fixture: B) {
     assert_eq!(store.counts().await.expect("counts").queues[0].scheduled, 1);
 }
 
-pub(crate) async fn generated_ids_and_ids_that_look_like_them_never_collide<B: Fixture>(
-    fixture: B,
-) {
+pub async fn generated_ids_and_ids_that_look_like_them_never_collide<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let made = enqueue(
         store,
@@ -851,7 +849,7 @@ pub(crate) async fn generated_ids_and_ids_that_look_like_them_never_collide<B: F
     }
 }
 
-pub(crate) async fn a_queue_is_known_before_its_first_job_runs<B: Fixture>(fixture: B) {
+pub async fn a_queue_is_known_before_its_first_job_runs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(
         store,
@@ -878,7 +876,7 @@ pub(crate) async fn a_queue_is_known_before_its_first_job_runs<B: Fixture>(fixtu
     assert_eq!(names, ["a:a", "q:a"]);
 }
 
-pub(crate) async fn two_namespaces_never_meet<B: Fixture>(fixture: B) {
+pub async fn two_namespaces_never_meet<B: Fixture>(fixture: B) {
     let (one, two) = (fixture.open("a").await, fixture.open("a.b").await);
     for (store, payload) in [(&one, "one"), (&two, "two")] {
         enqueue(
@@ -969,7 +967,7 @@ const ODD: [char; 24] = [
     '\u{10ffff}',
 ];
 
-pub(crate) async fn what_passes_the_check_is_taken<B: Fixture>(fixture: B) {
+pub async fn what_passes_the_check_is_taken<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for odd in ODD {
         for text in [
@@ -1129,10 +1127,10 @@ pub(crate) async fn what_passes_the_check_is_taken<B: Fixture>(fixture: B) {
     .await;
 }
 
-pub(crate) async fn what_passes_the_check_is_taken_whatever_is_in_it<B: Fixture>(fixture: B) {
+pub async fn what_passes_the_check_is_taken_whatever_is_in_it<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut random = crate::conformance::random::Random::seeded();
-    let text = |random: &mut crate::conformance::random::Random, max: usize| -> String {
+    let mut random = crate::random::Random::seeded();
+    let text = |random: &mut crate::random::Random, max: usize| -> String {
         let length = random.below(max);
         (0..length)
             .map(|_| {

@@ -3,10 +3,10 @@
 use hourhand_core::job::{Due, NewJob, Priority};
 use hourhand_store::{CLAIM_LANES_MAX, Lane, SessionId, StoreError};
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::reclaim::reclaim_all;
+use crate::fixture::*;
+use crate::work::reclaim::reclaim_all;
 
-pub(crate) async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
+pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (one, two) = (Hand::new(store, "s1"), Hand::new(store, "s2"));
     let first = one.beat().await;
@@ -67,7 +67,7 @@ pub(crate) async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
     assert_eq!(store.sessions().await.expect("sessions").len(), 1);
 }
 
-pub(crate) async fn a_heartbeat_tells_when_its_lanes_have_something_to_do<B: Fixture>(fixture: B) {
+pub async fn a_heartbeat_tells_when_its_lanes_have_something_to_do<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let told = |pulse: hourhand_store::Pulse| (pulse.next_due_ms, pulse.leased, pulse.lanes);
@@ -142,7 +142,7 @@ pub(crate) async fn a_heartbeat_tells_when_its_lanes_have_something_to_do<B: Fix
     );
 }
 
-pub(crate) async fn a_session_is_known_by_its_leases_alone<B: Fixture>(fixture: B) {
+pub async fn a_session_is_known_by_its_leases_alone<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 2]).await;
     let mut lost = Hand::new(store, "lost");

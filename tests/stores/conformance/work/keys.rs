@@ -9,27 +9,23 @@ use hourhand_store::{
     Limits, ListQuery, Pile, Rate, Retention, Settled,
 };
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::offer::restored;
+use crate::fixture::*;
+use crate::work::offer::restored;
 
-pub(crate) fn ordered(kind: &str, text: &str, key: &str) -> NewJob {
+pub fn ordered(kind: &str, text: &str, key: &str) -> NewJob {
     job_with_id(kind, text).with_key(Key::Ordering(key))
 }
 
-pub(crate) fn limited(kind: &str, text: &str, key: &str) -> NewJob {
+pub fn limited(kind: &str, text: &str, key: &str) -> NewJob {
     job_with_id(kind, text).with_key(Key::Limit(key))
 }
 
-pub(crate) fn ids(jobs: &[ClaimedJob]) -> Vec<&str> {
+pub fn ids(jobs: &[ClaimedJob]) -> Vec<&str> {
     jobs.iter().map(|job| job.job.id.as_str()).collect()
 }
 
 /// Claims up to ten jobs of a kind with these limits.
-pub(crate) async fn claim_with(
-    hand: &mut Hand<'_>,
-    kind: &str,
-    fleet: FleetLimits,
-) -> Vec<ClaimedJob> {
+pub async fn claim_with(hand: &mut Hand<'_>, kind: &str, fleet: FleetLimits) -> Vec<ClaimedJob> {
     let lanes = vec![LaneClaim {
         fleet: Some(fleet),
         ..LaneClaim::new(lane(kind), 5)
@@ -41,14 +37,14 @@ pub(crate) async fn claim_with(
     hand.send(request).await.jobs
 }
 
-pub(crate) fn at_once(most: u32) -> Limits {
+pub fn at_once(most: u32) -> Limits {
     Limits {
         concurrency: Some(most),
         rate: None,
     }
 }
 
-pub(crate) async fn jobs_of_an_ordering_key_run_one_at_a_time_in_order<B: Fixture>(fixture: B) {
+pub async fn jobs_of_an_ordering_key_run_one_at_a_time_in_order<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now = store.counts().await.expect("counts").now_ms;
     let late = NewJob {
@@ -117,9 +113,7 @@ pub(crate) async fn jobs_of_an_ordering_key_run_one_at_a_time_in_order<B: Fixtur
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_job_that_has_run_keeps_its_ordering_key_until_its_end<B: Fixture>(
-    fixture: B,
-) {
+pub async fn a_job_that_has_run_keeps_its_ordering_key_until_its_end<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
     let mut hand = Hand::new(store, "s");
@@ -153,7 +147,7 @@ pub(crate) async fn a_job_that_has_run_keeps_its_ordering_key_until_its_end<B: F
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
+pub async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let soon = NewJob {
         due: Due::In(SOON_MS),
@@ -187,7 +181,7 @@ pub(crate) async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fixture: B) {
+pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     for (kind, dead_keeps_key) in [("a", false), ("b", true)] {
@@ -267,7 +261,7 @@ pub(crate) async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixtu
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_crash_keeps_the_key_and_frees_the_place<B: Fixture>(fixture: B) {
+pub async fn a_crash_keeps_the_key_and_frees_the_place<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
     enqueue_all(store, &[limited("b", "one", "7"), limited("b", "two", "7")]).await;
@@ -298,7 +292,7 @@ pub(crate) async fn a_crash_keeps_the_key_and_frees_the_place<B: Fixture>(fixtur
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_job_that_comes_while_another_runs_waits<B: Fixture>(fixture: B) {
+pub async fn a_job_that_comes_while_another_runs_waits<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let limits = FleetLimits {
         key: at_once(1),
@@ -322,7 +316,7 @@ pub(crate) async fn a_job_that_comes_while_another_runs_waits<B: Fixture>(fixtur
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn limits_of_a_key_hold_for_each_key<B: Fixture>(fixture: B) {
+pub async fn limits_of_a_key_hold_for_each_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..12)
         .map(|n| limited("a", &format!("{n}"), ["x", "y", "z"][n % 3]))
@@ -356,7 +350,7 @@ pub(crate) async fn limits_of_a_key_hold_for_each_key<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn limits_of_a_kind_hold_over_all_queues<B: Fixture>(fixture: B) {
+pub async fn limits_of_a_kind_hold_over_all_queues<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let elsewhere = NewJob {
         queue: name("other"),
@@ -420,7 +414,7 @@ pub(crate) async fn limits_of_a_kind_hold_over_all_queues<B: Fixture>(fixture: B
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
+pub async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..40)
         .map(|_| job("a"))
@@ -478,7 +472,7 @@ pub(crate) async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
     }
 }
 
-pub(crate) async fn what_leaves_a_line_frees_it<B: Fixture>(fixture: B) {
+pub async fn what_leaves_a_line_frees_it<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let soon = |text: &str| NewJob {
@@ -531,7 +525,7 @@ pub(crate) async fn what_leaves_a_line_frees_it<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn many_jobs_behind_a_key_are_in_nobodys_way<B: Fixture>(fixture: B) {
+pub async fn many_jobs_behind_a_key_are_in_nobodys_way<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let crowd: Vec<NewJob> = (0..2_000)
         .map(|_| job("a").with_key(Key::Ordering("crowd")))
@@ -550,7 +544,7 @@ pub(crate) async fn many_jobs_behind_a_key_are_in_nobodys_way<B: Fixture>(fixtur
     assert_eq!(state(store, &first.job.id).await, State::Completed);
 }
 
-pub(crate) async fn a_blocked_job_says_who_goes_first<B: Fixture>(fixture: B) {
+pub async fn a_blocked_job_says_who_goes_first<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -620,7 +614,7 @@ pub(crate) async fn a_blocked_job_says_who_goes_first<B: Fixture>(fixture: B) {
     assert!(ListQuery::default().in_states(["locked"]).is_err());
 }
 
-pub(crate) async fn a_claimed_job_may_get_a_key<B: Fixture>(fixture: B) {
+pub async fn a_claimed_job_may_get_a_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -674,7 +668,7 @@ pub(crate) async fn a_claimed_job_may_get_a_key<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn keys_against_the_rules_are_refused<B: Fixture>(fixture: B) {
+pub async fn keys_against_the_rules_are_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let both = {
         let mut both = ordered("a", "1", "7");
@@ -701,7 +695,7 @@ pub(crate) async fn keys_against_the_rules_are_refused<B: Fixture>(fixture: B) {
     enqueue_one(store, &ordered(&"k".repeat(126), "1", &"k".repeat(200))).await;
 }
 
-pub(crate) async fn a_lost_job_gets_its_key_back<B: Fixture>(fixture: B) {
+pub async fn a_lost_job_gets_its_key_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[ordered("a", "one", "7"), limited("b", "one", "7")]).await;
     let limits = FleetLimits {
@@ -740,7 +734,7 @@ pub(crate) async fn a_lost_job_gets_its_key_back<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn other_limits_hold_at_once<B: Fixture>(fixture: B) {
+pub async fn other_limits_hold_at_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let rate = |interval_us| FleetLimits {
         key: Limits {
@@ -793,7 +787,7 @@ pub(crate) async fn other_limits_hold_at_once<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn payloads_say_nothing_of_keys<B: Fixture>(fixture: B) {
+pub async fn payloads_say_nothing_of_keys<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let payload =
         br#"{"n":["hourhand.batch","a\"b"],"m":["hourhand.after_batch","x"],"o":"hourhand.ordering_key"}"#;

@@ -3,9 +3,9 @@
 use hourhand_core::job::{IdUntil, NewJob, OnConflict, State};
 use hourhand_store::{ClaimRequest, Disposition, GetsKey, LaneClaim, Verdict};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
-pub(crate) async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixture: B) {
+pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let job = NewJob {
         max_attempts: Some(1),

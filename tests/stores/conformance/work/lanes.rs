@@ -3,8 +3,8 @@
 use hourhand_core::job::{NewJob, State};
 use hourhand_store::{Counted, LISTED_MAX, ListQuery, Store};
 
-use crate::conformance::fixture::*;
-use crate::conformance::work::reclaim::reclaim_all;
+use crate::fixture::*;
+use crate::work::reclaim::reclaim_all;
 
 /// Too many to list idle ones.
 const QUEUES: usize = LISTED_MAX as usize + 200;
@@ -42,9 +42,7 @@ async fn rested_of(store: &dyn Store) -> usize {
         .expect("one at rest")
 }
 
-pub(crate) async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>(
-    fixture: B,
-) {
+pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..QUEUES).map(of_customer).collect();
     for batch in jobs.chunks(200) {
@@ -155,7 +153,7 @@ pub(crate) async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: F
     assert_eq!(hand.send(request).await.jobs.len(), 1);
 }
 
-pub(crate) async fn a_claim_tells_what_it_has_left_in_each_lane<B: Fixture>(fixture: B) {
+pub async fn a_claim_tells_what_it_has_left_in_each_lane<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let later = hourhand_core::job::Due::In(60_000);
     let due_ms = store

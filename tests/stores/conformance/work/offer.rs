@@ -12,7 +12,7 @@ use hourhand_store::{
 
 use bytes::Bytes;
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 const NO_TRACE: Retention = Retention {
     age_ms: Some(0),
@@ -31,7 +31,7 @@ async fn offer(store: &dyn Store, jobs: &[ClaimedJob]) -> Vec<Offered> {
 }
 
 /// Offers jobs that must all be restored. Returns them with their present records.
-pub(crate) async fn restored(store: &dyn Store, jobs: &[ClaimedJob]) -> Vec<ClaimedJob> {
+pub async fn restored(store: &dyn Store, jobs: &[ClaimedJob]) -> Vec<ClaimedJob> {
     let answers = offer(store, jobs).await;
     let now = jobs.iter().zip(&answers).map(|(job, answer)| {
         let Offered::Restored { record } = *answer else {
@@ -71,9 +71,7 @@ fn facts(view: &JobView) -> impl PartialEq + std::fmt::Debug {
     (job, state, attempt, max_attempts, crashes, due_ms)
 }
 
-pub(crate) async fn a_beat_that_was_told_is_lost_only_when_the_store_went_back<B: Fixture>(
-    fixture: B,
-) {
+pub async fn a_beat_that_was_told_is_lost_only_when_the_store_went_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let name = store.identity().await.expect("a name");
     let (mut one, two) = (Hand::new(store, "one"), Hand::new(store, "two"));
@@ -138,7 +136,7 @@ pub(crate) async fn a_beat_that_was_told_is_lost_only_when_the_store_went_back<B
     );
 }
 
-pub(crate) async fn a_claim_takes_nothing_from_a_store_that_knows_less<B: Fixture>(fixture: B) {
+pub async fn a_claim_takes_nothing_from_a_store_that_knows_less<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 3]).await;
     let mut hand = Hand::new(store, "s");
@@ -173,9 +171,7 @@ pub(crate) async fn a_claim_takes_nothing_from_a_store_that_knows_less<B: Fixtur
     sound(&fixture).await;
 }
 
-pub(crate) async fn an_offer_to_a_store_that_has_lost_nothing_changes_nothing<B: Fixture>(
-    fixture: B,
-) {
+pub async fn an_offer_to_a_store_that_has_lost_nothing_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[job("a"), job_with_id("a", "x"), job("b")]).await;
     enqueue_one(
@@ -202,7 +198,7 @@ pub(crate) async fn an_offer_to_a_store_that_has_lost_nothing_changes_nothing<B:
     assert_eq!(fixture.contents().await, before);
 }
 
-pub(crate) async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
+pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let urgent = NewJob {
         priority: Priority::High,
@@ -274,7 +270,7 @@ pub(crate) async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixtur
     sound(&fixture).await;
 }
 
-pub(crate) async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
+pub async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let full = NewJob {
         queue: name("q"),
@@ -376,7 +372,7 @@ pub(crate) async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
     sound(&fixture).await;
 }
 
-pub(crate) async fn a_lost_job_whose_number_is_anothers_gets_a_new_one<B: Fixture>(fixture: B) {
+pub async fn a_lost_job_whose_number_is_anothers_gets_a_new_one<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -431,7 +427,7 @@ pub(crate) async fn a_lost_job_whose_number_is_anothers_gets_a_new_one<B: Fixtur
     sound(&fixture).await;
 }
 
-pub(crate) async fn each_job_that_is_made_again_has_a_place_of_its_own<B: Fixture>(fixture: B) {
+pub async fn each_job_that_is_made_again_has_a_place_of_its_own<B: Fixture>(fixture: B) {
     let store = fixture.store();
     // The same due time for all, so that only the place tells them apart. Heartbeats have used some numbers since.
     let ids = enqueue_all(
@@ -466,7 +462,7 @@ pub(crate) async fn each_job_that_is_made_again_has_a_place_of_its_own<B: Fixtur
     sound(&fixture).await;
 }
 
-pub(crate) async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B) {
+pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -539,9 +535,7 @@ pub(crate) async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixt
     sound(&fixture).await;
 }
 
-pub(crate) async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B: Fixture>(
-    fixture: B,
-) {
+pub async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -576,7 +570,7 @@ pub(crate) async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B:
     sound(&fixture).await;
 }
 
-pub(crate) async fn what_is_somebody_elses_by_now_stays_as_it_is<B: Fixture>(fixture: B) {
+pub async fn what_is_somebody_elses_by_now_stays_as_it_is<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = [
         "theirs",
@@ -674,7 +668,7 @@ pub(crate) async fn what_is_somebody_elses_by_now_stays_as_it_is<B: Fixture>(fix
     sound(&fixture).await;
 }
 
-pub(crate) async fn what_was_restored_ends_like_any_other<B: Fixture>(fixture: B) {
+pub async fn what_was_restored_ends_like_any_other<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let kinds = ["fails", "snoozes", "released", "crashed", "cancelled"];
     let wanted: Vec<NewJob> = kinds.iter().map(|text| job_with_id("a", text)).collect();
@@ -773,7 +767,7 @@ pub(crate) async fn what_was_restored_ends_like_any_other<B: Fixture>(fixture: B
     sound(&fixture).await;
 }
 
-pub(crate) async fn one_job_offered_twice_in_a_batch_is_one<B: Fixture>(fixture: B) {
+pub async fn one_job_offered_twice_in_a_batch_is_one<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[job_with_id("a", "x"), job("a")]).await;
     let backup = fixture.backup().await;
@@ -812,7 +806,7 @@ pub(crate) async fn one_job_offered_twice_in_a_batch_is_one<B: Fixture>(fixture:
     }
 }
 
-pub(crate) async fn offers_against_the_rules_are_refused<B: Fixture>(fixture: B) {
+pub async fn offers_against_the_rules_are_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let half = Bytes::from(vec![b'x'; BATCH_PAYLOAD_BYTES_MAX / 2 + 1]);
     enqueue_one(
@@ -846,7 +840,7 @@ pub(crate) async fn offers_against_the_rules_are_refused<B: Fixture>(fixture: B)
     restored(store, &[claimed]).await;
 }
 
-pub(crate) async fn a_full_batch_of_offers_is_one_step<B: Fixture>(fixture: B) {
+pub async fn a_full_batch_of_offers_is_one_step<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let kinds: Vec<String> = (0..64).map(|n| format!("k{n}")).collect();
     let kinds: Vec<&str> = kinds.iter().map(String::as_str).collect();
@@ -875,7 +869,7 @@ pub(crate) async fn a_full_batch_of_offers_is_one_step<B: Fixture>(fixture: B) {
 }
 
 /// The outbox table sends a lost row again, while a runner offers the job of that row. Either can be first.
-pub(crate) async fn a_lost_outbox_row_gets_one_job<B: Fixture>(fixture: B) {
+pub async fn a_lost_outbox_row_gets_one_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let of_row = |row: &str, on_conflict| {
         let meta = vec![(META_OUTBOX_ROW.to_owned(), row.to_owned())];

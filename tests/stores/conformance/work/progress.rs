@@ -5,8 +5,8 @@ use hourhand_core::job::{Due, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{ClaimedJob, LogWrite, Settled, Store, StoreError};
 
-use crate::conformance::fixture::*;
-use crate::conformance::maintain::copy::copy;
+use crate::fixture::*;
+use crate::maintain::copy::copy;
 
 fn says(job: &ClaimedJob, percent: u8, message: &str) -> LogWrite {
     let progress = Some(Progress {
@@ -36,7 +36,7 @@ async fn shown(store: &dyn Store) -> Option<(u8, String, u32)> {
         .map(|seen| (seen.percent, seen.message, seen.attempt))
 }
 
-pub(crate) async fn progress_needs_the_lease_and_the_last_word_counts<B: Fixture>(fixture: B) {
+pub async fn progress_needs_the_lease_and_the_last_word_counts<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
     let mut hand = Hand::new(store, "s");
@@ -94,7 +94,7 @@ pub(crate) async fn progress_needs_the_lease_and_the_last_word_counts<B: Fixture
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
+pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -179,7 +179,7 @@ pub(crate) async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixtur
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn progress_of_an_earlier_run_of_the_attempt_is_not_shown<B: Fixture>(fixture: B) {
+pub async fn progress_of_an_earlier_run_of_the_attempt_is_not_shown<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -208,7 +208,7 @@ pub(crate) async fn progress_of_an_earlier_run_of_the_attempt_is_not_shown<B: Fi
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn progress_goes_with_its_job<B: Fixture>(fixture: B) {
+pub async fn progress_goes_with_its_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let anew = [
@@ -279,7 +279,7 @@ pub(crate) async fn progress_goes_with_its_job<B: Fixture>(fixture: B) {
     }
 }
 
-pub(crate) async fn a_copy_brings_progress<B: Fixture>(fixture: B) {
+pub async fn a_copy_brings_progress<B: Fixture>(fixture: B) {
     let (store, to) = (fixture.store(), fixture.open("target").await);
     enqueue_one(
         store,

@@ -7,16 +7,16 @@ use hourhand_store::{
     LeaseSeen, RecallAction, Reclaimed, Retention, Settled, Settlement, Store, Verdict,
 };
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
-pub(crate) async fn reclaim_all(store: &dyn Store) -> Reclaimed {
+pub async fn reclaim_all(store: &dyn Store) -> Reclaimed {
     store
         .reclaim(&leases(store).await, KEEP)
         .await
         .expect("reclaim answers")
 }
 
-pub(crate) async fn every_lease_is_listed<B: Fixture>(fixture: B) {
+pub async fn every_lease_is_listed<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 1_200]).await;
     let mut hand = Hand::new(store, "s");
@@ -34,7 +34,7 @@ pub(crate) async fn every_lease_is_listed<B: Fixture>(fixture: B) {
     assert_eq!(leases(store).await[0].lane, lane("a"));
 }
 
-pub(crate) async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B) {
+pub async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 4]).await;
     let mut lost = Hand::new(store, "lost");
@@ -80,7 +80,7 @@ pub(crate) async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixt
     );
 }
 
-pub(crate) async fn a_late_settle_counts_when_nobody_took_the_job_back<B: Fixture>(fixture: B) {
+pub async fn a_late_settle_counts_when_nobody_took_the_job_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
     let mut hand = Hand::new(store, "s");
@@ -92,7 +92,7 @@ pub(crate) async fn a_late_settle_counts_when_nobody_took_the_job_back<B: Fixtur
     assert_eq!(reclaim_all(store).await, Reclaimed::default());
 }
 
-pub(crate) async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
+pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 2]).await;
     let mut hand = Hand::new(store, "s");
@@ -137,7 +137,7 @@ pub(crate) async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B
     );
 }
 
-pub(crate) async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixture: B) {
+pub async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
     let mut hand = Hand::new(store, "s1");
@@ -163,7 +163,7 @@ pub(crate) async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixtur
     assert_eq!(state(store, &id).await, State::Running);
 }
 
-pub(crate) async fn the_third_crash_is_a_poison_pills_last<B: Fixture>(fixture: B) {
+pub async fn the_third_crash_is_a_poison_pills_last<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,
@@ -191,7 +191,7 @@ pub(crate) async fn the_third_crash_is_a_poison_pills_last<B: Fixture>(fixture: 
     assert_eq!(Hand::new(store, "s").claim(&["a"], 1).await.len(), 0);
 }
 
-pub(crate) async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: B) {
+pub async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,
@@ -213,7 +213,7 @@ pub(crate) async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: 
     assert_eq!(state(store, &id).await, State::Dead);
 }
 
-pub(crate) async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture: B) {
+pub async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,
@@ -242,7 +242,7 @@ pub(crate) async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(
     assert_eq!(hand.hold(&["a"], 1).await[0].attempt, 1);
 }
 
-pub(crate) async fn one_suspect_at_a_time<B: Fixture>(fixture: B) {
+pub async fn one_suspect_at_a_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -313,7 +313,7 @@ pub(crate) async fn one_suspect_at_a_time<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
+pub async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,
@@ -393,7 +393,7 @@ pub(crate) async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
+pub async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(
         store,
@@ -449,7 +449,7 @@ pub(crate) async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
     assert_eq!(hand.claim(&["a"], 3).await.len(), 0);
 }
 
-pub(crate) async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
+pub async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -484,7 +484,7 @@ pub(crate) async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture
     assert_eq!(hand.beat().await.recalls, vec![]);
 }
 
-pub(crate) async fn a_dead_letter_of_a_lost_runner_follows_retention<B: Fixture>(fixture: B) {
+pub async fn a_dead_letter_of_a_lost_runner_follows_retention<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,

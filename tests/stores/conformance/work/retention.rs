@@ -6,7 +6,7 @@ use hourhand_store::{
     Disposition, IdMemory, JobRef, ListQuery, Pruned, Retention, Settlement, Store, Verdict,
 };
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 async fn prune_all(store: &dyn Store) -> Pruned {
     let mut total = Pruned::default();
@@ -53,7 +53,7 @@ async fn listed(store: &dyn Store, state: State) -> Vec<String> {
         .collect()
 }
 
-pub(crate) async fn an_age_of_zero_keeps_nothing<B: Fixture>(fixture: B) {
+pub async fn an_age_of_zero_keeps_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let nothing = Retention {
         age_ms: Some(0),
@@ -85,7 +85,7 @@ pub(crate) async fn an_age_of_zero_keeps_nothing<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn a_count_keeps_the_newest<B: Fixture>(fixture: B) {
+pub async fn a_count_keeps_the_newest<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..50).map(|i| job_with_id("a", &format!("{i}"))).collect();
     let three = Retention {
@@ -127,7 +127,7 @@ pub(crate) async fn a_count_keeps_the_newest<B: Fixture>(fixture: B) {
     assert_eq!(store.find(None, &id("z")).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_limit_in_bytes_keeps_the_newest<B: Fixture>(fixture: B) {
+pub async fn a_limit_in_bytes_keeps_the_newest<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..20)
         .map(|i| NewJob {
@@ -176,7 +176,7 @@ pub(crate) async fn a_limit_in_bytes_keeps_the_newest<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn prune_removes_what_is_over_its_age_and_only_that<B: Fixture>(fixture: B) {
+pub async fn prune_removes_what_is_over_its_age_and_only_that<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let short = Retention {
         age_ms: Some(1),
@@ -225,7 +225,7 @@ pub(crate) async fn prune_removes_what_is_over_its_age_and_only_that<B: Fixture>
     );
 }
 
-pub(crate) async fn prune_says_when_there_will_be_something_to_remove<B: Fixture>(fixture: B) {
+pub async fn prune_says_when_there_will_be_something_to_remove<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let aged = |age_ms| Retention {
         age_ms: Some(age_ms),
@@ -276,7 +276,7 @@ pub(crate) async fn prune_says_when_there_will_be_something_to_remove<B: Fixture
     );
 }
 
-pub(crate) async fn prune_leaves_other_namespaces_alone<B: Fixture>(fixture: B) {
+pub async fn prune_leaves_other_namespaces_alone<B: Fixture>(fixture: B) {
     let (store, other) = (fixture.store(), fixture.open("beside").await);
     // Long enough that a busy machine settles the jobs before they expire.
     let retention = Retention {
@@ -304,7 +304,7 @@ pub(crate) async fn prune_leaves_other_namespaces_alone<B: Fixture>(fixture: B) 
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn prune_never_touches_a_job_that_came_back<B: Fixture>(fixture: B) {
+pub async fn prune_never_touches_a_job_that_came_back<B: Fixture>(fixture: B) {
     let store = fixture.store();
     finish_all(
         store,
@@ -325,7 +325,7 @@ pub(crate) async fn prune_never_touches_a_job_that_came_back<B: Fixture>(fixture
     assert_eq!(state(store, &id("x")).await, State::Ready);
 }
 
-pub(crate) async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B) {
+pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B) {
     const CHILDREN: usize = 60;
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
@@ -402,7 +402,7 @@ pub(crate) async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixt
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B) {
+pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let finish = async |hand: &mut Hand<'_>, memory: IdMemory, outcome: Outcome| {
@@ -499,7 +499,7 @@ pub(crate) async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fix
     }
 }
 
-pub(crate) async fn the_memory_of_ids_is_bounded_in_bytes<B: Fixture>(fixture: B) {
+pub async fn the_memory_of_ids_is_bounded_in_bytes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let short = Retention {
@@ -552,7 +552,7 @@ pub(crate) async fn the_memory_of_ids_is_bounded_in_bytes<B: Fixture>(fixture: B
     assert_eq!(newest.disposition, Disposition::Created);
 }
 
-pub(crate) async fn dead_letters_without_a_cap_all_stay<B: Fixture>(fixture: B) {
+pub async fn dead_letters_without_a_cap_all_stay<B: Fixture>(fixture: B) {
     let store = fixture.store();
     finish_all(store, &vec![job("a"); 10_050], dead(), Retention::DEAD).await;
     prune_all(store).await;
@@ -582,7 +582,7 @@ pub(crate) async fn dead_letters_without_a_cap_all_stay<B: Fixture>(fixture: B) 
     assert_eq!(store.counts().await.expect("counts").queues[0].dead, 10_000);
 }
 
-pub(crate) async fn a_deleted_job_leaves_nothing_to_count<B: Fixture>(fixture: B) {
+pub async fn a_deleted_job_leaves_nothing_to_count<B: Fixture>(fixture: B) {
     let store = fixture.store();
     finish_all(
         store,
@@ -615,9 +615,7 @@ pub(crate) async fn a_deleted_job_leaves_nothing_to_count<B: Fixture>(fixture: B
 }
 
 /// Jobs can keep their ids for different times. The stores may write these in several steps.
-pub(crate) async fn a_call_with_different_memories_of_ids_keeps_the_limit_of_the_kind<
-    B: Fixture,
->(
+pub async fn a_call_with_different_memories_of_ids_keeps_the_limit_of_the_kind<B: Fixture>(
     fixture: B,
 ) {
     let store = fixture.store();

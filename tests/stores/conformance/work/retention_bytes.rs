@@ -10,7 +10,7 @@ use hourhand_store::{
 
 use super::commit::children;
 use super::keys::ordered;
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 /// The size of a log or journal. A record is much smaller.
 const LARGE: usize = 10_000;
@@ -84,9 +84,7 @@ fn ends() -> [(&'static str, Outcome, Option<Box<Effects>>, State); 4] {
     ]
 }
 
-pub(crate) async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: Fixture>(
-    fixture: B,
-) {
+pub async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     for (kind, outcome, effects, state) in ends() {
@@ -116,7 +114,7 @@ pub(crate) async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: F
     assert_whole(&fixture).await;
 }
 
-pub(crate) async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fixture: B) {
+pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let first = claimed(&mut hand, &job_with_id("a", "old")).await;
@@ -161,7 +159,7 @@ pub(crate) async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixtu
     assert_whole(&fixture).await;
 }
 
-pub(crate) async fn a_copied_journal_counts_once_for_its_finished_job<B: Fixture>(fixture: B) {
+pub async fn a_copied_journal_counts_once_for_its_finished_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let mut end = async |text: &str| {
@@ -193,9 +191,7 @@ pub(crate) async fn a_copied_journal_counts_once_for_its_finished_job<B: Fixture
 }
 
 /// The audit finds a log or journal without a job. No prune runs here.
-pub(crate) async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>(
-    fixture: B,
-) {
+pub async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let mut run = async |kind: &str, outcome: Outcome, retention: Retention| {
@@ -246,7 +242,7 @@ pub(crate) async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: F
     assert_whole(&fixture).await;
 }
 
-pub(crate) async fn one_large_job_pushes_out_many_small_ones_at_once<B: Fixture>(fixture: B) {
+pub async fn one_large_job_pushes_out_many_small_ones_at_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     enqueue_all(store, &vec![job("a"); 200]).await;
@@ -275,7 +271,7 @@ pub(crate) async fn one_large_job_pushes_out_many_small_ones_at_once<B: Fixture>
     assert_whole(&fixture).await;
 }
 
-pub(crate) async fn a_job_over_the_limit_by_itself_loses_its_logs_and_journals_and_nothing_else<
+pub async fn a_job_over_the_limit_by_itself_loses_its_logs_and_journals_and_nothing_else<
     B: Fixture,
 >(
     fixture: B,
@@ -325,9 +321,7 @@ pub(crate) async fn a_job_over_the_limit_by_itself_loses_its_logs_and_journals_a
     assert_whole(&fixture).await;
 }
 
-pub(crate) async fn jobs_with_and_without_a_key_share_the_limits_of_their_kind<B: Fixture>(
-    fixture: B,
-) {
+pub async fn jobs_with_and_without_a_key_share_the_limits_of_their_kind<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     for (limit, retention) in [

@@ -8,7 +8,7 @@ use hourhand_store::{
     ClaimRequest, JobRef, Lane, LaneClaim, ListQuery, Retention, Settlement, Store, Verdict,
 };
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 /// Runs jobs of a kind to their ends, in batches of 150.
 async fn end(store: &dyn Store, kind: &str, count: usize, outcome: Outcome, retention: Retention) {
@@ -52,9 +52,7 @@ async fn die(store: &dyn Store, queue: &str, kind: &str, count: usize, retention
     }
 }
 
-pub(crate) async fn a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue<B: Fixture>(
-    fixture: B,
-) {
+pub async fn a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let one = Retention {
         count: Some(1),
@@ -145,7 +143,7 @@ async fn dead_and_dropped(store: &dyn Store) -> BTreeMap<String, (u64, u64)> {
     counted
 }
 
-pub(crate) async fn of_ten_thousand_and_fifty_dead_letters_fifty_are_over_the_cap_and_counted<
+pub async fn of_ten_thousand_and_fifty_dead_letters_fifty_are_over_the_cap_and_counted<
     B: Fixture,
 >(
     fixture: B,
@@ -161,9 +159,7 @@ pub(crate) async fn of_ten_thousand_and_fifty_dead_letters_fifty_are_over_the_ca
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others<
-    B: Fixture,
->(
+pub async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others<B: Fixture>(
     fixture: B,
 ) {
     let store = fixture.store();
@@ -269,7 +265,7 @@ pub(crate) async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_
 
     // A copy adds the total once, however often it is repeated.
     let target = fixture.open("target").await;
-    let source = crate::conformance::maintain::copy::begin(store, &target).await;
+    let source = crate::maintain::copy::begin(store, &target).await;
     for _ in 0..2 {
         let mut cursor = None;
         loop {

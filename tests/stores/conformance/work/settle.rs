@@ -4,9 +4,9 @@ use hourhand_core::job::{Due, NewJob, State};
 use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_store::{Lane, Settled, Settlement, Store, StoreError, Verdict};
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
-pub(crate) async fn a_stale_token_changes_nothing<B: Fixture>(fixture: B) {
+pub async fn a_stale_token_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
     let mut hand = Hand::new(store, "s1");
@@ -38,7 +38,7 @@ pub(crate) async fn a_stale_token_changes_nothing<B: Fixture>(fixture: B) {
     hand.complete(&claimed).await;
 }
 
-pub(crate) async fn a_token_from_before_a_retry_is_stale<B: Fixture>(fixture: B) {
+pub async fn a_token_from_before_a_retry_is_stale<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
     let mut hand = Hand::new(store, "s");
@@ -53,7 +53,7 @@ pub(crate) async fn a_token_from_before_a_retry_is_stale<B: Fixture>(fixture: B)
     hand.complete(&third).await;
 }
 
-pub(crate) async fn a_settle_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B) {
+pub async fn a_settle_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let outcomes = [
         completed(b"r"),
@@ -89,7 +89,7 @@ pub(crate) async fn a_settle_whose_reply_was_lost_is_done_again<B: Fixture>(fixt
     assert_eq!((completed, failed), (1, 2), "nothing is counted twice");
 }
 
-pub(crate) async fn a_held_job_given_back_twice_is_done_twice<B: Fixture>(fixture: B) {
+pub async fn a_held_job_given_back_twice_is_done_twice<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,
@@ -125,7 +125,7 @@ pub(crate) async fn a_held_job_given_back_twice_is_done_twice<B: Fixture>(fixtur
     );
 }
 
-pub(crate) async fn a_batch_of_settlements_is_answered_one_by_one<B: Fixture>(fixture: B) {
+pub async fn a_batch_of_settlements_is_answered_one_by_one<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 4]).await;
     let mut hand = Hand::new(store, "s");
@@ -158,7 +158,7 @@ pub(crate) async fn a_batch_of_settlements_is_answered_one_by_one<B: Fixture>(fi
     assert_eq!(store.settle(&[]).await, Ok(vec![]));
 }
 
-pub(crate) async fn a_completion_that_is_in_a_call_twice_counts_once<B: Fixture>(fixture: B) {
+pub async fn a_completion_that_is_in_a_call_twice_counts_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 2]).await;
     let mut hand = Hand::new(store, "s");
@@ -175,7 +175,7 @@ pub(crate) async fn a_completion_that_is_in_a_call_twice_counts_once<B: Fixture>
     assert_eq!(tally(store, "a").await.get(&State::Completed), Some(&2));
 }
 
-pub(crate) async fn a_settlement_of_another_lane_is_refused<B: Fixture>(fixture: B) {
+pub async fn a_settlement_of_another_lane_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[job("a"), job("a")]).await;
     let mut hand = Hand::new(store, "s");
@@ -202,7 +202,7 @@ pub(crate) async fn a_settlement_of_another_lane_is_refused<B: Fixture>(fixture:
     );
 }
 
-pub(crate) async fn retries_snoozes_and_releases_keep_their_place<B: Fixture>(fixture: B) {
+pub async fn retries_snoozes_and_releases_keep_their_place<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 6]).await;
     let mut hand = Hand::new(store, "s");
@@ -262,7 +262,7 @@ pub(crate) async fn retries_snoozes_and_releases_keep_their_place<B: Fixture>(fi
     );
 }
 
-pub(crate) async fn a_snooze_and_a_release_use_no_attempt<B: Fixture>(fixture: B) {
+pub async fn a_snooze_and_a_release_use_no_attempt<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,
@@ -324,7 +324,7 @@ pub(crate) async fn a_snooze_and_a_release_use_no_attempt<B: Fixture>(fixture: B
     );
 }
 
-pub(crate) async fn a_release_keeps_the_due_time<B: Fixture>(fixture: B) {
+pub async fn a_release_keeps_the_due_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
     let due_ms = view(store, &id).await.due_ms;
@@ -335,7 +335,7 @@ pub(crate) async fn a_release_keeps_the_due_time<B: Fixture>(fixture: B) {
     assert_eq!(view(store, &id).await.due_ms, due_ms);
 }
 
-pub(crate) async fn a_retry_waits_its_delay<B: Fixture>(fixture: B) {
+pub async fn a_retry_waits_its_delay<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
     let mut hand = Hand::new(store, "s");
@@ -353,7 +353,7 @@ pub(crate) async fn a_retry_waits_its_delay<B: Fixture>(fixture: B) {
     assert_eq!(hand.claim(&["a"], 1).await.len(), 0);
 }
 
-pub(crate) async fn the_record_tells_the_last_run<B: Fixture>(fixture: B) {
+pub async fn the_record_tells_the_last_run<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
     let mut hand = Hand::new(store, "s");
@@ -378,7 +378,7 @@ pub(crate) async fn the_record_tells_the_last_run<B: Fixture>(fixture: B) {
     assert_eq!(events, ["enqueued", "started", "completed"]);
 }
 
-pub(crate) async fn messages_of_any_kind_survive<B: Fixture>(fixture: B) {
+pub async fn messages_of_any_kind_survive<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
     let mut hand = Hand::new(store, "s");
@@ -397,7 +397,7 @@ pub(crate) async fn messages_of_any_kind_survive<B: Fixture>(fixture: B) {
     assert_eq!((error.reason, error.message), (Reason::Panic, message));
 }
 
-pub(crate) async fn history_keeps_the_first_ten_and_the_last_forty<B: Fixture>(fixture: B) {
+pub async fn history_keeps_the_first_ten_and_the_last_forty<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,
@@ -431,7 +431,7 @@ pub(crate) async fn history_keeps_the_first_ten_and_the_last_forty<B: Fixture>(f
     }
 }
 
-pub(crate) async fn the_attempts_cap_is_told_to_whoever_asks<B: Fixture>(fixture: B) {
+pub async fn the_attempts_cap_is_told_to_whoever_asks<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,
@@ -449,7 +449,7 @@ pub(crate) async fn the_attempts_cap_is_told_to_whoever_asks<B: Fixture>(fixture
     assert_eq!((view.state, view.max_attempts), (State::Dead, 1));
 }
 
-pub(crate) async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixture: B) {
+pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixture: B) {
     let (store, to) = (fixture.store(), fixture.open("target").await);
     enqueue_one(
         store,
@@ -506,7 +506,7 @@ pub(crate) async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>
         store.requeue(std::slice::from_ref(&x)).await,
         Ok(vec![Verdict::Done])
     );
-    crate::conformance::maintain::copy::copy(store, &to).await;
+    crate::maintain::copy::copy(store, &to).await;
     assert_eq!(seen(&to).await, seen(store).await);
     run("new 1".to_owned(), dead()).await;
     let mut expected: Vec<_> = (7..=25).map(old).collect();
@@ -549,7 +549,7 @@ pub(crate) async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>
     );
 }
 
-pub(crate) async fn logs_need_the_lease_and_belong_to_their_attempt<B: Fixture>(fixture: B) {
+pub async fn logs_need_the_lease_and_belong_to_their_attempt<B: Fixture>(fixture: B) {
     use hourhand_store::LogWrite;
     let store = fixture.store();
     enqueue_one(

@@ -14,8 +14,8 @@ use hourhand_store::{
 use super::commit::{children, committing};
 use super::offer::restored;
 use super::subscriber::listen;
-use crate::conformance::fixture::*;
-use crate::conformance::maintain::copy::copy;
+use crate::fixture::*;
+use crate::maintain::copy::copy;
 
 const NOTE: &str = "step \"reserve\"";
 
@@ -85,7 +85,7 @@ async fn change(store: &dyn Store, change: Change) -> Verdict {
         .expect("a verdict")[0]
 }
 
-pub(crate) async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B) {
+pub async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = begin(store, |job| job).await;
     for (number, delay_ms) in [(1, 0), (2, SOON_MS)] {
@@ -133,7 +133,7 @@ pub(crate) async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixt
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_step_in_conflict_does_not_park<B: Fixture>(fixture: B) {
+pub async fn a_step_in_conflict_does_not_park<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = begin(store, |job| job).await;
     let job = hand.claim_one("a").await;
@@ -155,7 +155,7 @@ pub(crate) async fn a_step_in_conflict_does_not_park<B: Fixture>(fixture: B) {
     assert!(tally(store, "child").await.is_empty());
 }
 
-pub(crate) async fn a_step_keeps_the_id_and_is_stored_despite_a_cancel<B: Fixture>(fixture: B) {
+pub async fn a_step_keeps_the_id_and_is_stored_despite_a_cancel<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = begin(store, |job| job).await;
     let job = hand.claim_one("a").await;
@@ -180,7 +180,7 @@ pub(crate) async fn a_step_keeps_the_id_and_is_stored_despite_a_cancel<B: Fixtur
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_parked_run_keeps_its_key_and_its_batch<B: Fixture>(fixture: B) {
+pub async fn a_parked_run_keeps_its_key_and_its_batch<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = begin(store, |job| job.with_key(Key::Ordering("k")).in_batch("b")).await;
     enqueue_all(
@@ -209,7 +209,7 @@ pub(crate) async fn a_parked_run_keeps_its_key_and_its_batch<B: Fixture>(fixture
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_step_and_the_end_of_a_wait_wake_runners<B: Fixture>(fixture: B) {
+pub async fn a_step_and_the_end_of_a_wait_wake_runners<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = begin(store, |job| job).await;
     let mut wakes = listen(store).await;
@@ -231,7 +231,7 @@ pub(crate) async fn a_step_and_the_end_of_a_wait_wake_runners<B: Fixture>(fixtur
     }
 }
 
-pub(crate) async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
+pub async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let meta = vec![("m".to_owned(), "x".repeat(META_BYTES_MAX - 1))];
     let mut hand = begin(store, |job| NewJob { meta, ..job }).await;
@@ -278,7 +278,7 @@ pub(crate) async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture:
     assert!(stepped_us().await.is_some());
 }
 
-pub(crate) async fn a_replace_begins_another_run<B: Fixture>(fixture: B) {
+pub async fn a_replace_begins_another_run<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = begin(store, |job| job).await;
     for round in 0..12 {
@@ -310,7 +310,7 @@ pub(crate) async fn a_replace_begins_another_run<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub(crate) async fn a_summary_is_no_message_and_survives_a_copy<B: Fixture>(fixture: B) {
+pub async fn a_summary_is_no_message_and_survives_a_copy<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let other = fixture.open("other").await;
     let mut hand = begin(store, |job| job).await;

@@ -5,7 +5,7 @@ use hourhand_store::{Store, Verdict, Wake};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
-use crate::conformance::fixture::*;
+use crate::fixture::*;
 
 async fn next(wakes: &mut Receiver<Wake>) -> Wake {
     timeout(PATIENCE, wakes.recv())
@@ -15,7 +15,7 @@ async fn next(wakes: &mut Receiver<Wake>) -> Wake {
 }
 
 /// Subscribes, and waits until the subscription works.
-pub(crate) async fn listen(store: &dyn Store) -> Receiver<Wake> {
+pub async fn listen(store: &dyn Store) -> Receiver<Wake> {
     let mut wakes = store.wakes();
     assert_eq!(
         next(&mut wakes).await,
@@ -36,7 +36,7 @@ async fn next_due(wakes: &mut Receiver<Wake>, kind: &str) -> u64 {
     }
 }
 
-pub(crate) async fn what_makes_a_job_claimable_earlier_wakes<B: Fixture>(fixture: B) {
+pub async fn what_makes_a_job_claimable_earlier_wakes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut wakes = listen(store).await;
     let mut hand = Hand::new(store, "s");
@@ -96,7 +96,7 @@ pub(crate) async fn what_makes_a_job_claimable_earlier_wakes<B: Fixture>(fixture
     next_due(&mut wakes, "a").await;
 }
 
-pub(crate) async fn a_backlog_wakes_nobody<B: Fixture>(fixture: B) {
+pub async fn a_backlog_wakes_nobody<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job("a")).await;
     let mut wakes = listen(store).await;
@@ -111,7 +111,7 @@ pub(crate) async fn a_backlog_wakes_nobody<B: Fixture>(fixture: B) {
     );
 }
 
-pub(crate) async fn a_recall_wakes_its_session<B: Fixture>(fixture: B) {
+pub async fn a_recall_wakes_its_session<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
     let mut hand = Hand::new(store, "s");

@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use super::super::fixtures::{SOON, THIRD, VARIABLES, assert_answer};
 use super::shop::{column, database, reply};
-use crate::commands::cli::text;
-use crate::harness::backing::SqliteFile;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::database::DatabaseKind;
-use crate::harness::servers::web::Web;
-use crate::harness::waiting::eventually;
+use hourhand_harness::backing::SqliteFile;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::web::Web;
+use hourhand_harness::waiting::eventually;
 
 const BOOKINGS: &str = "create table bookings (job text not null, customer text not null);";
 

@@ -9,10 +9,10 @@ use sha2::{Digest, Sha256};
 
 use super::super::fixtures::{SOON, THIRD, VARIABLES, assert_holds};
 use super::shop::Shop;
-use crate::harness::api::{Api, api_of};
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
-use crate::harness::waiting::eventually;
 use crate::web::dashboard::Browser;
+use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     charts_show_the_stored_runs_and_an_open_alert_resolves

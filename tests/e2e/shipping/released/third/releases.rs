@@ -5,10 +5,10 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::super::fixtures::{SOON, THIRD_RELEASES, assert_holds, name_of};
-use crate::harness::api::{Api, api_of};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     stored_releases_serve_roll_back_and_take_new_deploys

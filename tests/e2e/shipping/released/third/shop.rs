@@ -4,9 +4,9 @@ use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use super::super::fixtures::{SOON, Stored, THIRD, name_of};
-use crate::harness::backing::StoreKind;
-use crate::harness::hourhand::Hourhand;
-use crate::harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::web::{Reply, Seen, Web};
 
 /// The deployment that wrote the stores, on copies of one store and of the database.
 pub(super) struct Shop {

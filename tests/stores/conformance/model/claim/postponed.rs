@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use hourhand_core::job::Key as JobKey;
 use hourhand_store::{ClaimRequest, Claimed};
 
-use crate::conformance::model::hits::Rule;
-use crate::conformance::model::job::ModelJob;
-use crate::conformance::model::state::{Key, Model, Seen};
-use crate::conformance::model::window::Window;
+use crate::model::hits::Rule;
+use crate::model::job::ModelJob;
+use crate::model::state::{Key, Model, Seen};
+use crate::model::window::Window;
 
 impl Model {
     /// The jobs that a claim has postponed. Checks that they must wait, and that the claimed ones need not.

@@ -7,7 +7,7 @@ use hourhand_core::job::Priority;
 use hourhand_core::names::Name;
 use hourhand_store::{ClaimedJob, Lane, LaneClaim};
 
-use crate::conformance::model::state::{Key, Model};
+use crate::model::state::{Key, Model};
 
 /// Jobs that may be claimed, of each priority and requested lane, in order.
 pub(super) type Eligible = BTreeMap<Priority, BTreeMap<Lane, Vec<Key>>>;

@@ -9,13 +9,13 @@ use hourhand_store::{
 };
 
 use super::{FAR_MS, KINDS, claim, due, job, jobs, retention};
-use crate::conformance::fixture::{KEEP, dead, id, name};
-use crate::conformance::model::actors::Actors;
-use crate::conformance::model::gates::batches::KEPT_MS;
-use crate::conformance::model::job::ModelJob;
-use crate::conformance::model::ops::Op;
-use crate::conformance::model::state::{Model, key_of};
-use crate::conformance::random::Random;
+use crate::fixture::{KEEP, dead, id, name};
+use crate::model::actors::Actors;
+use crate::model::gates::batches::KEPT_MS;
+use crate::model::job::ModelJob;
+use crate::model::ops::Op;
+use crate::model::state::{Model, key_of};
+use crate::random::Random;
 
 const KEYS: [&str; 3] = ["x", "x", "y"];
 pub(super) const BATCHES: [&str; 2] = ["day", "night"];
@@ -28,7 +28,7 @@ const MOMENT_US: u64 = 1;
 
 /// What the manifest of a kind says.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Manifest {
+pub struct Manifest {
     fleet: Option<FleetLimits>,
     /// Whether keys come from payloads. Then runners claim the two lanes of the kind apart.
     has_from: bool,

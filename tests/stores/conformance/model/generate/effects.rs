@@ -6,11 +6,11 @@ use hourhand_core::job::{Due, NewJob, OnConflict};
 use hourhand_core::names::Name;
 
 use super::{KINDS, crossed, due, queue};
-use crate::conformance::fixture::{id, name};
-use crate::conformance::model::actors::Actors;
-use crate::conformance::model::ops::Op;
-use crate::conformance::model::state::Model;
-use crate::conformance::random::Random;
+use crate::fixture::{id, name};
+use crate::model::actors::Actors;
+use crate::model::ops::Op;
+use crate::model::state::Model;
+use crate::random::Random;
 
 const BUCKETS: [&str; 2] = ["counts", "seen"];
 /// Keys of a bucket.

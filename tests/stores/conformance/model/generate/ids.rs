@@ -8,13 +8,13 @@ use hourhand_store::{RunFacts, Settlement};
 
 use super::crossed::{BATCHES, one_of, with_deadline};
 use super::{FAR_MS, KINDS, chosen_id, due, retention};
-use crate::conformance::fixture::{KEEP, completed, name, retry};
-use crate::conformance::model::actors::Actors;
-use crate::conformance::model::job::ModelJob;
-use crate::conformance::model::ops::Op;
-use crate::conformance::model::state::{Model, key_of};
-use crate::conformance::model::window::Window;
-use crate::conformance::random::Random;
+use crate::fixture::{KEEP, completed, name, retry};
+use crate::model::actors::Actors;
+use crate::model::job::ModelJob;
+use crate::model::ops::Op;
+use crate::model::state::{Model, key_of};
+use crate::model::window::Window;
+use crate::random::Random;
 
 /// How many kinds of steps are tried before a new job is enqueued.
 const TRIES: usize = 4;

@@ -9,12 +9,12 @@ use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_store::{IdMemory, Lane, LeaseSeen, RunFacts, Settlement};
 
 use super::{FAR_MS, KINDS, chosen_id, crossed, due, lease, queue, retention};
-use crate::conformance::fixture::{KEEP, dead, name};
-use crate::conformance::model::actors::Actors;
-use crate::conformance::model::job::ModelJob;
-use crate::conformance::model::ops::Op;
-use crate::conformance::model::state::Model;
-use crate::conformance::random::Random;
+use crate::fixture::{KEEP, dead, name};
+use crate::model::actors::Actors;
+use crate::model::job::ModelJob;
+use crate::model::ops::Op;
+use crate::model::state::Model;
+use crate::random::Random;
 
 const CONFLICTS: [OnConflict; 4] = [
     OnConflict::Keep,
@@ -280,7 +280,7 @@ fn run_facts(
         started_us,
         duration_us: now_ms * 1_000 - started_us,
         lateness_us: random.below(100_000) as u64,
-        runner: crate::conformance::fixture::info(&seen.lease.session).name,
+        runner: crate::fixture::info(&seen.lease.session).name,
         handler: format!("{:012x}", random.below(1 << 20)),
         note: None,
     })

@@ -5,15 +5,15 @@ use hourhand_core::job::Job;
 use hourhand_core::job::reserved::{META_DEADLINE, META_EXPIRES, set, value};
 
 use super::ModelJob;
-use crate::conformance::model::window::Window;
+use crate::model::window::Window;
 
 /// The time that `expires_in` means for a job that was enqueued at `enqueued`.
-pub(crate) fn expiry_of(meta: &[(String, String)], enqueued: Window) -> Option<Window> {
+pub fn expiry_of(meta: &[(String, String)], enqueued: Window) -> Option<Window> {
     Some(enqueued.plus(value(meta, META_EXPIRES)?.parse().ok()?))
 }
 
 /// The same for `deadline`.
-pub(crate) fn deadline_of(meta: &[(String, String)], enqueued: Window) -> Option<Window> {
+pub fn deadline_of(meta: &[(String, String)], enqueued: Window) -> Option<Window> {
     let text = value(meta, META_DEADLINE)?;
     Some(match text.strip_prefix('@') {
         Some(ms) => Window::exact(ms.parse().ok()?),
@@ -22,12 +22,12 @@ pub(crate) fn deadline_of(meta: &[(String, String)], enqueued: Window) -> Option
 }
 
 impl ModelJob {
-    pub(crate) fn can_expire(&self) -> bool {
+    pub fn can_expire(&self) -> bool {
         self.expiry.or(self.deadline).is_some()
     }
 
     /// A start, a requeue and a reschedule beyond it lift `expires_in`. Nothing lifts a deadline.
-    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+    pub fn has_expired(&self, now_ms: u64) -> bool {
         let running = self.taken().filter(|_| self.runs(Window::exact(now_ms)));
         let is_lifted = |ms: u64| {
             self.has_run
@@ -41,7 +41,7 @@ impl ModelJob {
     }
 
     /// Whether later jobs of its id wait for it.
-    pub(crate) fn is_open(&self, now_ms: u64) -> bool {
+    pub fn is_open(&self, now_ms: u64) -> bool {
         self.taken().is_some() || self.waits() && !self.has_expired(now_ms)
     }
 

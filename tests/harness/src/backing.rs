@@ -1,0 +1,384 @@
+//! The store of a test: a Redis of its own, or an SQLite file in a directory of its own. A scenario that is written
+//! against a [`Backing`] runs on either, by [`on_both_stores!`] or [`on_one_store!`].
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::job::NewJob;
+use hourhand_core::names::Name;
+use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_sqlite::{SqliteOptions, SqliteStore};
+use hourhand_store::Store;
+use rusqlite::Connection;
+use tempfile::TempDir;
+
+use super::disk::free_bytes;
+use super::servers::at_redis;
+use super::servers::redis_server::RedisServer;
+use super::size::small_or_full;
+use super::waiting::PATIENCE;
+
+/// Makes two tests of each scenario, one a store: functions of this module that take a [`StoreKind`].
+#[macro_export]
+macro_rules! on_both_stores {
+    ($($scenario:ident)+) => {
+        mod on_redis {
+            $(#[test]
+            fn $scenario() {
+                super::$scenario($crate::backing::StoreKind::Redis);
+            })+
+        }
+        mod on_sqlite {
+            $(#[test]
+            fn $scenario() {
+                super::$scenario($crate::backing::StoreKind::Sqlite);
+            })+
+        }
+    };
+}
+pub use on_both_stores;
+
+/// Makes one test of each scenario that doesn't depend on the store: `Redis: first second; Sqlite: third;`. At full size, the
+/// test also plays it on the other store.
+#[macro_export]
+macro_rules! on_one_store {
+    ($($store:ident: $($scenario:ident)+;)+) => {
+        mod on_one_store {
+            $($(#[test]
+            fn $scenario() {
+                $crate::backing::StoreKind::$store.or_both().into_iter().for_each(super::$scenario);
+            })+)+
+        }
+    };
+}
+pub use on_one_store;
+
+/// Where a Redis keeps its append-only file, in its directory.
+const AOF_DIR: &str = "appendonlydir";
+/// A disk with less free space may count as nearly full before a test ends.
+const ROOM_BYTES: u64 = 12 << 30;
+
+fn copy_files(from: &Path, to: &Path) {
+    for entry in fs::read_dir(from).expect("a folder") {
+        let entry = entry.expect("a directory's entry");
+        fs::copy(entry.path(), to.join(entry.file_name())).expect("copy a file");
+    }
+}
+
+/// Which store a scenario runs on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreKind {
+    Redis,
+    Sqlite,
+}
+
+impl StoreKind {
+    /// This store, or at full size both. `make cluster` tests Redis alone.
+    pub fn or_both(self) -> Vec<Self> {
+        if std::env::var_os("HOURHAND_TEST_CLUSTER").is_some() {
+            return vec![Self::Redis];
+        }
+        small_or_full(vec![self], vec![Self::Redis, Self::Sqlite])
+    }
+
+    /// An empty store.
+    pub fn start(self) -> Backing {
+        match self {
+            Self::Redis => Backing::Redis(RedisServer::start()),
+            Self::Sqlite => Backing::Sqlite(SqliteFile::new()),
+        }
+    }
+
+    /// An empty store for a test that expects no other problem or alert. A nearly full disk is one, so the file then goes
+    /// into memory.
+    pub fn start_with_room(self) -> Backing {
+        if self == Self::Sqlite
+            && free_bytes(&std::env::temp_dir()) < ROOM_BYTES
+            && let Ok(dir) = tempfile::tempdir_in("/dev/shm")
+        {
+            return Backing::Sqlite(SqliteFile { dir, held: None });
+        }
+        self.start()
+    }
+
+    /// An empty store that [`Backing::take_away`] and [`Backing::bring_back`] work on.
+    pub fn start_lasting(self) -> Backing {
+        match self {
+            Self::Redis => Backing::Redis(RedisServer::start_with_aof()),
+            Self::Sqlite => self.start(),
+        }
+    }
+}
+
+/// The store of one test. It ends with it.
+pub enum Backing {
+    Redis(RedisServer),
+    Sqlite(SqliteFile),
+}
+
+impl Backing {
+    /// Where it is.
+    pub fn url(&self) -> String {
+        match self {
+            Self::Redis(server) => server.url(),
+            Self::Sqlite(file) => file.url(),
+        }
+    }
+
+    /// Makes an embedded store, which the first who puts something into it would make.
+    pub fn make(&self) {
+        if let Self::Sqlite(_) = self {
+            let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+            runtime
+                .block_on(self.open().identity())
+                .expect("a new store");
+        }
+    }
+
+    /// The store as another program opens it.
+    pub fn open(&self) -> Arc<dyn Store> {
+        let namespace = Name::new("hourhand").expect("a name");
+        match self {
+            Self::Redis(server) => Arc::new(
+                RedisStore::connect(&server.url(), &namespace, RedisOptions::default())
+                    .expect("a URL"),
+            ),
+            Self::Sqlite(file) => Arc::new(
+                SqliteStore::open(&file.path(), &namespace, SqliteOptions::default())
+                    .expect("a path"),
+            ),
+        }
+    }
+
+    /// Puts jobs into it, also with metadata that only Hourhand sets.
+    pub fn enqueue(&self, jobs: &[NewJob]) {
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        runtime
+            .block_on(self.open().enqueue(jobs))
+            .expect("the store takes the jobs");
+    }
+
+    /// Lets it answer no call that changes anything, for so long: a script that does not end, or a process that
+    /// keeps the file's write lock.
+    pub fn block(&self, span: Duration) {
+        match self {
+            Self::Redis(server) => at_redis::block(server, span),
+            Self::Sqlite(file) => {
+                let lock = file.lock();
+                std::thread::sleep(span);
+                drop(lock);
+            }
+        }
+    }
+
+    /// Takes it out of reach for whatever changes it, until [`bring_back`](Self::bring_back). What it holds stays.
+    pub fn take_away(&mut self) {
+        match self {
+            Self::Redis(server) => server.kill(),
+            Self::Sqlite(file) => file.held = Some(file.lock()),
+        }
+    }
+
+    /// Ends what [`take_away`](Self::take_away) did.
+    pub fn bring_back(&mut self) {
+        match self {
+            Self::Redis(server) => server.restart(),
+            Self::Sqlite(file) => file.held = None,
+        }
+    }
+
+    /// Nobody is told of what is written, until [`unmute`](Self::unmute).
+    pub fn mute(&self) {
+        match self {
+            Self::Redis(server) => {
+                at_redis::command(server, &["ACL", "SETUSER", "default", "resetchannels"]);
+            }
+            Self::Sqlite(file) => {
+                let trigger =
+                    "CREATE TRIGGER mute BEFORE INSERT ON wakes BEGIN SELECT RAISE(IGNORE); END";
+                file.client().execute_batch(trigger).expect("a trigger");
+            }
+        }
+    }
+
+    /// Ends what [`mute`](Self::mute) did.
+    pub fn unmute(&self) {
+        match self {
+            Self::Redis(server) => {
+                at_redis::command(server, &["ACL", "SETUSER", "default", "allchannels"]);
+            }
+            Self::Sqlite(file) => file
+                .client()
+                .execute_batch("DROP TRIGGER mute")
+                .expect("it was there"),
+        }
+    }
+
+    /// Loses everything, while it goes on.
+    pub fn empty(&self) {
+        match self {
+            Self::Redis(server) => {
+                at_redis::command(server, &["FLUSHALL"]);
+            }
+            Self::Sqlite(file) => file.remove(),
+        }
+    }
+
+    /// Everything that it holds, for [`go_back`](Self::go_back). Needs a store that lasts.
+    pub fn backup(&self) -> TempDir {
+        let backup = tempfile::tempdir().expect("a directory for a backup");
+        match self {
+            Self::Redis(server) => copy_files(&server.dir().join(AOF_DIR), backup.path()),
+            Self::Sqlite(file) => {
+                let copy = backup.path().join("hourhand.db");
+                let copied = file
+                    .client()
+                    .execute("VACUUM INTO ?1", [copy.to_str().expect("a plain path")]);
+                copied.expect("a backup");
+            }
+        }
+        backup
+    }
+
+    /// A backup, opened as another store.
+    pub fn opened_backup(&self) -> Self {
+        match self {
+            Self::Sqlite(file) => {
+                let backup = SqliteFile::new();
+                let path = backup.path();
+                file.client()
+                    .execute("VACUUM INTO ?1", [path.to_str().expect("a plain path")])
+                    .expect("a backup");
+                Self::Sqlite(backup)
+            }
+            Self::Redis(server) => {
+                let backup = RedisServer::start();
+                let (mut from, mut to) = (server.client(), backup.client());
+                for key in redis::cmd("KEYS")
+                    .arg("*")
+                    .query::<Vec<Vec<u8>>>(&mut from)
+                    .expect("keys")
+                {
+                    let dump: Option<Vec<u8>> = redis::cmd("DUMP")
+                        .arg(&key)
+                        .query(&mut from)
+                        .expect("a dump");
+                    // A key that has expired meanwhile has none.
+                    if let Some(dump) = dump {
+                        redis::cmd("RESTORE")
+                            .arg(&key)
+                            .arg(0)
+                            .arg(dump)
+                            .exec(&mut to)
+                            .expect("a key");
+                    }
+                }
+                Self::Redis(backup)
+            }
+        }
+    }
+
+    /// Loses everything that came after a backup: a Redis that crashed and starts with a shorter log, a file that somebody has put
+    /// in the place of the other.
+    pub fn go_back(&mut self, to: &TempDir) {
+        match self {
+            Self::Redis(server) => {
+                server.kill();
+                let live = server.dir().join(AOF_DIR);
+                fs::remove_dir_all(&live).expect("remove the log");
+                fs::create_dir(&live).expect("a directory for the log");
+                copy_files(to.path(), &live);
+                server.restart();
+            }
+            Self::Sqlite(file) => {
+                let staged = file.dir.path().join("staged.db");
+                fs::copy(to.path().join("hourhand.db"), &staged).expect("a copy of the backup");
+                file.remove();
+                fs::rename(staged, file.path()).expect("put in its place");
+            }
+        }
+    }
+
+    /// Deletes the registration of every session, behind the store's back.
+    pub fn forget_sessions(&self) {
+        match self {
+            Self::Redis(server) => {
+                at_redis::command(server, &["DEL", "hourhand:{0}:sessions"]);
+            }
+            Self::Sqlite(file) => {
+                let gone = file
+                    .client()
+                    .execute("DELETE FROM sessions", [])
+                    .expect("sessions are a table");
+                assert!(gone > 0, "there were sessions");
+            }
+        }
+    }
+}
+
+/// A database that is made by whoever uses it first.
+pub struct SqliteFile {
+    dir: TempDir,
+    held: Option<WriteLock>,
+}
+
+impl SqliteFile {
+    pub fn new() -> Self {
+        Self {
+            dir: tempfile::tempdir().expect("a directory for the store"),
+            held: None,
+        }
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.dir.path().join("hourhand.db")
+    }
+
+    pub fn url(&self) -> String {
+        format!("sqlite://{}", self.path().display())
+    }
+
+    /// Deletes the file and those beside it.
+    fn remove(&self) {
+        for name in ["hourhand.db", "hourhand.db-wal", "hourhand.db-shm"] {
+            let _ = fs::remove_file(self.dir.path().join(name));
+        }
+    }
+
+    /// A connection of a stranger, which has no part in the store's own care.
+    pub fn client(&self) -> Connection {
+        client(&self.path())
+    }
+
+    /// Takes the lock that every write needs, and keeps it until it is dropped.
+    pub fn lock(&self) -> WriteLock {
+        WriteLock::take(&self.path())
+    }
+}
+
+fn client(path: &Path) -> Connection {
+    let client = Connection::open(path).expect("open the database");
+    client.busy_timeout(PATIENCE).expect("patience");
+    client
+}
+
+/// The file's write lock in the hands of somebody else.
+pub struct WriteLock(Connection);
+
+impl WriteLock {
+    pub(super) fn take(path: &Path) -> Self {
+        let client = client(path);
+        client
+            .execute_batch("BEGIN IMMEDIATE")
+            .expect("the write lock");
+        Self(client)
+    }
+}
+
+impl Drop for WriteLock {
+    fn drop(&mut self) {
+        let _ = self.0.execute_batch("ROLLBACK");
+    }
+}

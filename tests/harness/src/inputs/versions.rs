@@ -1,0 +1,21 @@
+//! Examples in several versions, for tests that replace handlers.
+
+use std::fs;
+
+use crate::guests::guest;
+
+/// An example as another version: with a mark at its end, and so many bytes more.
+pub fn marked(name: &str, mark: &str, padding: usize) -> Vec<u8> {
+    let mut module = fs::read(guest(name)).expect("a module");
+    let body = [&[4], b"mark".as_slice(), mark.as_bytes(), &vec![7; padding]].concat();
+    // A custom section.
+    module.push(0);
+    let mut length = body.len();
+    while length > 127 {
+        module.push((length & 127) as u8 | 128);
+        length >>= 7;
+    }
+    module.push(length as u8);
+    module.extend_from_slice(&body);
+    module
+}

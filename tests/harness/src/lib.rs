@@ -1,0 +1,24 @@
+//! What the tests stand on: real servers on free ports, the real binary, real modules.
+//!
+//! Each part ends what it started, by pid, when it is dropped. Nothing here reads `REDIS_URL` or any
+//! other setting of the machine: every process gets an environment made for it.
+
+pub mod api;
+pub mod backing;
+pub mod browser;
+pub mod disk;
+pub mod doctor;
+pub mod gate;
+pub mod guests;
+pub mod hourhand;
+pub mod inputs;
+pub mod machine;
+pub mod not_tried;
+pub mod output;
+pub mod paths;
+mod peek;
+pub mod scenario;
+pub mod seeds;
+pub mod servers;
+pub mod size;
+pub mod waiting;

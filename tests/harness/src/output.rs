@@ -1,0 +1,25 @@
+//! What a command has printed.
+
+use std::process::Output;
+
+/// The bytes of stdout or stderr as text.
+pub fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Fails unless the command ended with this code and printed this text on stderr.
+#[track_caller]
+pub fn check(output: &Output, code: i32, stderr_part: &str) {
+    let stderr = text(&output.stderr);
+    assert_eq!(
+        output.status.code(),
+        Some(code),
+        "{}{stderr}",
+        text(&output.stdout)
+    );
+    assert!(
+        stderr.contains(stderr_part),
+        "{stderr_part:?} is missing in: {stderr}"
+    );
+    assert!(!stderr.contains("panicked"), "{stderr}");
+}

@@ -1,0 +1,339 @@
+//! The application's database of one test: `shop`, owned by a user who has a password and is no superuser.
+//!
+//! Tests read and write it with the server's own client program, so the product's drivers never judge themselves.
+
+mod home;
+mod mariadb;
+mod postgres;
+
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, thread};
+
+use hourhand_sql::Dialect;
+
+use self::home::{Home, Process, output_of};
+use super::redis_server::free_port;
+use crate::waiting::poll;
+
+/// The password of the user `shop`.
+pub const PASSWORD: &str = "pw-4c1e9b07d2";
+
+/// Makes a test of each scenario for each database: functions of this module that take a [`DatabaseKind`].
+#[macro_export]
+macro_rules! on_each_database {
+    ($($scenario:ident)+) => {
+        $crate::on_each_database!(@ on_postgres Postgres $($scenario)+);
+        $crate::on_each_database!(@ on_pgbouncer PgBouncer $($scenario)+);
+        $crate::on_each_database!(@ on_mariadb MariaDb $($scenario)+);
+        $crate::on_each_database!(@ on_sqlite Sqlite $($scenario)+);
+    };
+    (@ $module:ident $kind:ident $($scenario:ident)+) => {
+        mod $module {
+            $(#[test]
+            fn $scenario() {
+                super::$scenario($crate::servers::database::DatabaseKind::$kind);
+            })+
+        }
+    };
+}
+pub use on_each_database;
+
+/// Which database a scenario runs on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DatabaseKind {
+    Postgres,
+    /// PostgreSQL behind PgBouncer in transaction mode.
+    PgBouncer,
+    MariaDb,
+    Sqlite,
+}
+
+impl DatabaseKind {
+    /// A running database that has the table of receipts, and no other.
+    pub fn start(self) -> Database {
+        let mut database = self.prepare();
+        database.start();
+        database.create_receipts();
+        database
+    }
+
+    /// A database without tables that isn't started yet.
+    pub fn prepare(self) -> Database {
+        let home = Home::new();
+        match self.dialect() {
+            Dialect::Postgres => postgres::fill(&home),
+            Dialect::Mysql => mariadb::fill(&home),
+            Dialect::Sqlite => drop(output_of(
+                sqlite_client(&home),
+                "pragma journal_mode = wal;",
+            )),
+        }
+        Database {
+            kind: self,
+            pooler: None,
+            server: None,
+            server_port: 0,
+            pooler_port: 0,
+            server_settings: Vec::new(),
+            pooler_settings: Vec::new(),
+            home,
+        }
+    }
+
+    pub fn dialect(self) -> Dialect {
+        match self {
+            Self::Postgres | Self::PgBouncer => Dialect::Postgres,
+            Self::MariaDb => Dialect::Mysql,
+            Self::Sqlite => Dialect::Sqlite,
+        }
+    }
+}
+
+/// The database of one test. Its servers end with it, and with the test's process.
+pub struct Database {
+    pub kind: DatabaseKind,
+    pooler: Option<Process>,
+    server: Option<Process>,
+    server_port: u16,
+    pooler_port: u16,
+    server_settings: Vec<String>,
+    pooler_settings: Vec<String>,
+    /// Last, so that it is removed after the servers have ended.
+    home: Home,
+}
+
+impl Database {
+    /// Gives PostgreSQL or MariaDB a setting from its next start on, such as `max_connections=5`.
+    pub fn set(&mut self, setting: &str) {
+        self.server_settings.push(format!("--{setting}"));
+    }
+
+    /// Gives PgBouncer a line of its section `[pgbouncer]`, before its start.
+    pub fn set_pooler(&mut self, line: &str) {
+        self.pooler_settings.push(line.to_owned());
+    }
+
+    /// Replaces the rules of `pg_hba.conf` for TCP, from the next start on.
+    pub fn set_logins(&self, rules: &str) {
+        postgres::set_logins(&self.home, rules);
+    }
+
+    /// Writes a file that belongs to the server, such as a private key.
+    pub fn file(&self, name: &str, content: impl AsRef<[u8]>) -> PathBuf {
+        self.home.write(name, content)
+    }
+
+    /// Starts it, and waits until it serves. After [`stop`](Self::stop) it has the same port and data.
+    pub fn start(&mut self) {
+        let (home, settings) = (&self.home, &self.server_settings);
+        self.server = match self.kind.dialect() {
+            Dialect::Postgres => Some(on_port(&mut self.server_port, |p| {
+                postgres::start(home, p, settings)
+            })),
+            Dialect::Mysql => Some(on_port(&mut self.server_port, |p| {
+                mariadb::start(home, p, settings)
+            })),
+            Dialect::Sqlite => None,
+        };
+        if self.kind == DatabaseKind::PgBouncer && self.pooler.is_none() {
+            let start =
+                |port| postgres::start_pooler(home, port, self.server_port, &self.pooler_settings);
+            self.pooler = Some(on_port(&mut self.pooler_port, start));
+        }
+    }
+
+    /// Ends the server at once, as a crash would. A PgBouncer before it stays.
+    pub fn stop(&mut self) {
+        assert!(
+            self.server.take().is_some(),
+            "{:?} has no running server",
+            self.kind
+        );
+    }
+
+    /// The port for clients.
+    pub fn port(&self) -> u16 {
+        if self.kind == DatabaseKind::PgBouncer {
+            self.pooler_port
+        } else {
+            self.server_port
+        }
+    }
+
+    /// The directory that has the server's Unix socket.
+    pub fn dir(&self) -> PathBuf {
+        self.home.path("")
+    }
+
+    /// Its URL, with the password and without a query.
+    pub fn url(&self) -> String {
+        self.url_at(self.port())
+    }
+
+    /// The same by way of another port, such as that of a proxy.
+    pub fn url_at(&self, port: u16) -> String {
+        match self.kind.dialect() {
+            Dialect::Postgres => format!("postgres://shop:{PASSWORD}@127.0.0.1:{port}/shop"),
+            Dialect::Mysql => format!("mysql://shop:{PASSWORD}@127.0.0.1:{port}/shop"),
+            Dialect::Sqlite => format!("sqlite:{}", self.home.path("shop.db").display()),
+        }
+    }
+
+    /// The table `[databases.shop]` of `hourhand.toml`. More keys can follow.
+    pub fn settings(&self) -> String {
+        self.settings_with("shop", &self.url())
+    }
+
+    /// The same with another name or URL. The URL is in a file, which the next call with this name writes anew.
+    pub fn settings_with(&self, name: &str, url: &str) -> String {
+        let path = self.home.path(&format!("{name}.url"));
+        let file = fs::File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&path);
+        file.and_then(|mut file| file.write_all(url.as_bytes()))
+            .expect("a file for the URL");
+        format!(
+            "[databases.{name}]\nurl = {{ file = \"{}\" }}\n",
+            path.display()
+        )
+    }
+
+    pub fn create_receipts(&self) {
+        self.sql(hourhand_sql::receipts::schema(self.kind.dialect()));
+    }
+
+    /// Runs statements that must succeed. Returns a line for each row, with tabs between values, and `NULL` for none.
+    /// New tables belong to `shop`. It goes past PgBouncer, and doesn't depend on the login of `shop`.
+    #[track_caller]
+    pub fn sql(&self, statements: &str) -> String {
+        output_of(self.client(), statements)
+    }
+
+    /// The same as a superuser.
+    #[track_caller]
+    pub fn admin(&self, statements: &str) -> String {
+        let mut client = self.client();
+        client.env_remove("PGOPTIONS");
+        output_of(client, statements)
+    }
+
+    /// The rows of a query.
+    #[track_caller]
+    pub fn rows(&self, query: &str) -> Vec<Vec<String>> {
+        self.sql(query)
+            .lines()
+            .map(|row| row.split('\t').map(str::to_owned).collect())
+            .collect()
+    }
+
+    /// The one value of a query.
+    #[track_caller]
+    pub fn number(&self, query: &str) -> i64 {
+        let text = self.sql(query);
+        let Ok(number) = text.parse() else {
+            panic!("{query}: no number: {text:?}")
+        };
+        number
+    }
+
+    /// The client program, which reads statements from its standard input and ends at the first error.
+    pub fn client(&self) -> Command {
+        match self.kind.dialect() {
+            Dialect::Postgres => postgres::client(&self.home, self.server_port),
+            Dialect::Mysql => mariadb::client(&self.home),
+            Dialect::Sqlite => sqlite_client(&self.home),
+        }
+    }
+
+    /// All its definitions and rows, apart from receipts. For MariaDB, those of the database `archive` too.
+    pub fn dump(&self) -> String {
+        let dump = match self.kind.dialect() {
+            Dialect::Postgres => output_of(postgres::dumper(&self.home, self.server_port), ""),
+            Dialect::Mysql => output_of(mariadb::dumper(&self.home), ""),
+            Dialect::Sqlite => output_of(self.client(), ".dump"),
+        };
+        // pg_dump makes up a key for `\restrict`, and the statistics of SQLite depend on its build.
+        let skipped = [
+            "hourhand_receipts",
+            "restrict ",
+            "sqlite_stat",
+            "ANALYZE sqlite_schema",
+        ];
+        let lines = dump
+            .lines()
+            .filter(|line| !skipped.iter().any(|part| line.contains(part)));
+        lines
+            .collect::<Vec<_>>()
+            .join("\n")
+            .replace("`root`@`localhost`", "`shop`@`%`")
+    }
+
+    /// What its running servers have logged.
+    pub fn log(&self) -> String {
+        self.server
+            .iter()
+            .chain(&self.pooler)
+            .map(Process::log)
+            .collect()
+    }
+}
+
+impl Drop for Database {
+    #[allow(clippy::print_stderr, reason = "a failed test's evidence")]
+    fn drop(&mut self) {
+        if thread::panicking() {
+            let log = self.log();
+            let lines: Vec<&str> = log.lines().collect();
+            eprintln!(
+                "--- log of {:?} ---\n{}",
+                self.kind,
+                lines[lines.len().saturating_sub(20)..].join("\n")
+            );
+        }
+    }
+}
+
+fn sqlite_client(home: &Home) -> Command {
+    let mut client = Command::new("sqlite3");
+    client.args([
+        "-init",
+        "/dev/null",
+        "-batch",
+        "-bail",
+        "-separator",
+        "\t",
+        "-nullvalue",
+        "NULL",
+    ]);
+    client
+        .args(["-cmd", ".timeout 60000"])
+        .arg(home.path("shop.db"));
+    client
+}
+
+/// Starts a server on its port, or on a free one if that is 0. Somebody else may have the port just then: it tries again.
+fn on_port(port: &mut u16, start: impl Fn(u16) -> Result<Process, String>) -> Process {
+    let (is_new, mut log) = (*port == 0, String::new());
+    let found = poll(Duration::from_secs(60), || {
+        if is_new {
+            *port = free_port();
+        }
+        match start(*port) {
+            Err(said) if said.contains("Address already in use") => {
+                log = said;
+                None
+            }
+            started => Some(started),
+        }
+    });
+    found
+        .unwrap_or(Err(log))
+        .unwrap_or_else(|log| panic!("the database did not start:\n{log}"))
+}

@@ -1,0 +1,91 @@
+//! A job has one lasting name in all shards. Of three shards, queue `a` is in shard 2.
+
+use hourhand_core::job::{IdUntil, State};
+use hourhand_store::checks::{RECORDS, lasting_name};
+use hourhand_store::{ListQuery, Verdict};
+
+use super::shards::Three;
+use conformance::fixture::cluster::connect;
+use conformance::fixture::*;
+
+#[tokio::test]
+async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
+    let fixture = Three::start().await;
+    let store = connect(&fixture.cluster, "other", Default::default());
+    let mut hand = Hand::new(&store, "s");
+    let again = job_with_id("a", "x").id_until(IdUntil::Ended);
+    let mut records = Vec::new();
+    for outcome in [dead(), completed(b"")] {
+        enqueue_one(&store, &again).await;
+        let claimed = hand.claim_when_due("a").await;
+        assert_eq!(
+            state(&store, &lasting_name(&id("x"), claimed.lease.record)).await,
+            State::Running
+        );
+        hand.settle(&claimed, outcome).await;
+        records.push(claimed.lease.record);
+        store.set_shards(3).await.expect("set");
+    }
+    enqueue_one(&store, &again).await;
+    assert_eq!(records[1], 2 * RECORDS + records[0]);
+    let [first, second] = [0, 1].map(|n| lasting_name(&id("x"), records[n]));
+    let listed = list_all(
+        &store,
+        &ListQuery {
+            limit: 10,
+            ..ListQuery::default()
+        },
+    )
+    .await;
+    assert!(
+        [&first, &second]
+            .iter()
+            .all(|name| listed.iter().any(|view| view.job.id == **name)),
+        "{listed:?}"
+    );
+    assert_eq!(
+        (state(&store, &first).await, state(&store, &second).await),
+        (State::Dead, State::Completed)
+    );
+    assert_eq!(
+        store
+            .find(None, &lasting_name(&id("x"), RECORDS + records[0]))
+            .await,
+        Ok(Vec::new())
+    );
+
+    let short = [job_ref("a", first.as_str())];
+    assert_eq!(
+        store.delete_dead(&short, u64::MAX >> 12).await,
+        Ok(vec![Verdict::Done])
+    );
+    // Version 0.3 printed this name for the second job too.
+    assert_eq!(view(&store, &first).await.job.id, second);
+    assert_eq!(store.requeue(&short).await, Ok(vec![Verdict::Done]));
+
+    enqueue_one(&store, &job_with_id("a", second.as_str())).await;
+    assert_eq!(
+        tally(&store, "a").await[&State::Ready],
+        2,
+        "no new job gets a lasting name"
+    );
+}
+
+#[tokio::test]
+async fn a_job_follows_the_earlier_job_of_its_id_into_another_shard() {
+    let fixture = Three::start().await;
+    let store = connect(&fixture.cluster, "other", Default::default());
+    let mut hand = Hand::new(&store, "s");
+    let event = job_with_id("a", "x").id_until(IdUntil::Started);
+    enqueue_one(&store, &event).await;
+    let earlier = hand.claim_when_due("a").await;
+    store.set_shards(3).await.expect("set");
+    enqueue_one(&store, &event).await;
+    assert!(
+        view(&store, &id("x"))
+            .await
+            .job
+            .follows()
+            .eq([earlier.lease.record])
+    );
+}

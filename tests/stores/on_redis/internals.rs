@@ -1,0 +1,926 @@
+//! What shows only inside Redis: the number of calls for an answer, and foreign data under the name of an index.
+
+use std::time::Duration;
+
+use hourhand_core::effects::{Effects, StateChange, StateEffects};
+use hourhand_core::job::{Due, NewJob};
+use hourhand_core::outcome::Outcome;
+use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_store::{
+    IdMemory, JobRef, KindMinute, ListQuery, Retention, SessionId, Settled, Settlement, Severity,
+    Store, StoreError, StoredJournal, StoredToken,
+};
+
+use redis::Commands;
+
+use conformance::fixture::redis::{RedisFixture, key};
+use conformance::fixture::*;
+use conformance::work::commit::{committing, parent};
+
+/// Calls of scripts and reads of whole sets until now.
+fn calls(fixture: &RedisFixture) -> u64 {
+    let stats: String = redis::cmd("INFO")
+        .arg("commandstats")
+        .query(&mut fixture.client())
+        .expect("statistics");
+    let of = |command: &str| {
+        let line = stats
+            .lines()
+            .find_map(|line| line.strip_prefix(&format!("cmdstat_{command}:calls=")));
+        line.and_then(|line| line.split(',').next()?.parse::<u64>().ok())
+            .unwrap_or(0)
+    };
+    of("evalsha") + of("smembers") + of("hscan")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_over_hundreds_of_lanes_costs_few_calls() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let kinds: Vec<String> = (0..320).map(|i| format!("kind{i}")).collect();
+    let jobs: Vec<NewJob> = kinds.iter().flat_map(|kind| vec![job(kind); 3]).collect();
+    enqueue_all(store, &jobs).await;
+    let mut hand = Hand::new(store, "s");
+    for some in kinds.chunks(64) {
+        let some: Vec<&str> = some.iter().map(String::as_str).collect();
+        let claimed = hand.claim(&some, 64).await;
+        let settlements: Vec<Settlement> = claimed
+            .iter()
+            .map(|c| settlement(c, completed(b"")))
+            .collect();
+        hand.settle_all(&settlements).await;
+    }
+
+    let mut query = ListQuery {
+        limit: 10,
+        ..ListQuery::default()
+    };
+    store.list(&query).await.expect("the scripts are known now");
+    let before = calls(&fixture);
+    let page = store.list(&query).await.expect("a page");
+    assert_eq!(page.items.len(), 10, "as many as were asked for");
+    assert!(
+        calls(&fixture) - before <= 7,
+        "one for the lanes, 5 for 1280 indexes, one for the jobs"
+    );
+
+    query.kind = Some(name("kind1"));
+    let before = calls(&fixture);
+    let of_kind = list_all(store, &query).await;
+    assert_eq!(of_kind.len(), 3);
+    assert!(of_kind.iter().all(|view| view.job.kind == name("kind1")));
+    assert!(
+        calls(&fixture) - before <= 7,
+        "nobody else's jobs are read: {}",
+        calls(&fixture) - before
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_that_are_read_in_vain_do_not_shorten_a_page() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let of = |kind: &str| NewJob {
+        queue: name("mixed"),
+        ..job(kind)
+    };
+    let jobs: Vec<NewJob> = (0..240)
+        .map(|i| of(if i % 40 == 0 { "rare" } else { "common" }))
+        .collect();
+    enqueue_all(store, &jobs).await;
+    let mut hand = Hand::new(store, "s");
+    let lanes = ["rare", "common"].map(|kind| {
+        hourhand_store::LaneClaim::new(
+            hourhand_store::Lane {
+                queue: name("mixed"),
+                kind: name(kind),
+            },
+            1,
+        )
+    });
+    let request = hourhand_store::ClaimRequest {
+        lanes: lanes.to_vec(),
+        ..hand.request(&[], 240)
+    };
+    let claimed = hand.send(request).await.jobs;
+    let settlements: Vec<Settlement> = claimed.iter().map(|c| settlement(c, dead())).collect();
+    hand.settle_all(&settlements).await;
+    let query = ListQuery {
+        kind: Some(name("rare")),
+        states: vec![hourhand_core::job::State::Dead],
+        limit: 4,
+        ..ListQuery::default()
+    };
+    let page = store.list(&query).await.expect("a page");
+    assert_eq!(
+        page.items.len(),
+        4,
+        "the others of the queue were passed over"
+    );
+    let rest = store
+        .list(&ListQuery {
+            cursor: page.cursor,
+            ..query
+        })
+        .await
+        .expect("a page");
+    assert_eq!((rest.items.len(), rest.cursor), (2, None));
+    assert!(rest.items.iter().all(|view| !page.items.contains(view)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finished_jobs_are_found_where_the_first_programs_have_them() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let of = |text: &str| NewJob {
+        queue: name("mixed"),
+        ..job_with_id("pay", text)
+    };
+    enqueue_all(
+        store,
+        &["retried", "deleted", "pruned", "stays", "left behind"].map(of),
+    )
+    .await;
+    let mut hand = Hand::new(store, "s");
+    let lane = hourhand_store::Lane {
+        queue: name("mixed"),
+        kind: name("pay"),
+    };
+    let lanes = vec![hourhand_store::LaneClaim::new(lane, 1)];
+    let request = hourhand_store::ClaimRequest {
+        lanes: lanes.clone(),
+        ..hand.request(&[], 5)
+    };
+    for claimed in hand.send(request).await.jobs {
+        let soon = Retention {
+            age_ms: Some(1),
+            ..KEEP
+        };
+        let kept = if claimed.job.id == id("pruned") {
+            soon
+        } else {
+            KEEP
+        };
+        hand.settle_kept(&claimed, dead(), kept).await;
+    }
+    // In the index of the queue, whatever the kind.
+    let mut client = fixture.client();
+    let _: () = client
+        .rename(key("done:mixed:pay:d"), key("done:mixed:d"))
+        .expect("moved");
+    for field in ["", ":age"] {
+        let (now, then) = (format!("mixed:pay:d{field}"), format!("mixed:d{field}"));
+        let value: String = client.hget(key("sizes"), &now).expect("a number");
+        let _: () = client.hset(key("sizes"), then, value).expect("set");
+        let _: () = client.hdel(key("sizes"), now).expect("removed");
+    }
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+    let all = ListQuery {
+        kind: Some(name("pay")),
+        limit: 10,
+        ..ListQuery::default()
+    };
+    assert_eq!(
+        (
+            list_all(store, &all).await.len(),
+            store.counts().await.expect("counts").queues[0].dead
+        ),
+        (5, 5)
+    );
+    pass(store, 2).await;
+    assert_eq!(store.prune().await.expect("pruned").jobs, 1);
+    store
+        .delete(&[job_ref("mixed", "deleted")])
+        .await
+        .expect("deleted");
+    store
+        .requeue(&[job_ref("mixed", "retried")])
+        .await
+        .expect("requeued");
+    assert_eq!(store.counts().await.expect("counts").queues[0].dead, 2);
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+
+    // A program of the first versions requeues a job that has ended here, and leaves its entry, which it does not know.
+    let request = hourhand_store::ClaimRequest {
+        lanes,
+        ..hand.request(&[], 5)
+    };
+    let claimed = hand.send(request).await.jobs;
+    hand.settle_kept(
+        &claimed[0],
+        dead(),
+        Retention {
+            age_ms: Some(1),
+            ..KEEP
+        },
+    )
+    .await;
+    let entry: Vec<(String, u64)> = client
+        .zrange_withscores(key("done:mixed:pay:d"), 0, -1)
+        .expect("one");
+    store
+        .requeue(&[job_ref("mixed", "retried")])
+        .await
+        .expect("requeued");
+    let _: () = client
+        .zadd(key("done:mixed:pay:d"), &entry[0].0, entry[0].1)
+        .expect("as it was");
+    pass(store, 2).await;
+    store.prune().await.expect("pruned");
+    assert_eq!(
+        state(store, &id("retried")).await,
+        hourhand_core::job::State::Ready,
+        "a job that waits is not pruned"
+    );
+}
+
+/// The enqueue.lua of the first release. Programs have copies of it.
+const FIRST_ENQUEUE: &str = include_str!("../../released/2dd5fd4/enqueue.lua");
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_its_job() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let ended = |session: &'static str, outcome: Outcome, age_ms| async move {
+        enqueue_one(store, &job_with_id("a", "x")).await;
+        let mut hand = Hand::new(store, session);
+        let claimed = hand.claim_one("a").await;
+        let id_memory = IdMemory {
+            age_ms,
+            ..IdMemory::default()
+        };
+        hand.settle_all(&[Settlement {
+            id_memory,
+            ..settlement(&claimed, outcome)
+        }])
+        .await;
+        pass(store, 2).await;
+        store.prune().await.expect("pruned");
+        claimed.lease.record
+    };
+    let first_enqueue = || {
+        let globals = [
+            "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:",
+        ];
+        let dues = ["due:a:a:h", "due:a:a:n", "due:a:a:l", "due:a:a:s"];
+        let job = ["1", "x", "", "", "", "", "", "", "old program", "", "null"];
+        let answer: Vec<String> = redis::cmd("EVAL")
+            .arg(FIRST_ENQUEUE)
+            .arg(globals.len() + dues.len())
+            .arg(globals.into_iter().chain(dues).map(key).collect::<Vec<_>>())
+            .arg(&["1", "ab3de", "", "1", "a", "a"])
+            .arg(&job)
+            .query(&mut fixture.client())
+            .expect("answered");
+        answer[0].clone()
+    };
+    let delete = async || {
+        let x = [job_ref("a", "x")];
+        assert_eq!(
+            store.delete(&x).await,
+            Ok(vec![hourhand_store::Verdict::Done])
+        );
+        assert_eq!(
+            store.free_ids(&x).await,
+            Ok(vec![true]),
+            "it was remembered"
+        );
+    };
+    ended("s1", completed(b"kept"), 60_000).await;
+    assert_eq!(first_enqueue(), "kept", "its job has it for a minute");
+    delete().await;
+
+    let first = ended("s2", completed(b"first"), 1).await;
+    assert_eq!(
+        view(store, &id("x")).await.result.as_deref(),
+        Some(&b"first"[..]),
+        "it names its job"
+    );
+    assert_eq!(store.kept_ids(None, &id("x")).await, Ok(vec![]));
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+    store.requeue(&[job_ref("a", "x")]).await.expect("requeued");
+    assert_eq!(first_enqueue(), "kept", "a job that waits again has its id");
+    Hand::new(store, "again")
+        .complete(&Hand::new(store, "again").claim_one("a").await)
+        .await;
+    delete().await;
+    assert_eq!(store.find(None, &id("x")).await, Ok(vec![]));
+
+    let second = ended("s3", completed(b"second"), 1).await;
+    assert!(second > first);
+    assert_eq!(first_enqueue(), "created");
+    assert_eq!(
+        state(store, &id("x")).await,
+        hourhand_core::job::State::Ready,
+        "the newest job"
+    );
+    assert_eq!(
+        view(store, &id(&format!("x~{second}")))
+            .await
+            .result
+            .as_deref(),
+        Some(&b"second"[..])
+    );
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_data_in_place_of_an_index_stops_no_other_lane() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let ids = enqueue_all(store, &[job("a"), job("c")]).await;
+    let _: () = fixture
+        .client()
+        .set(key("due:b:b:n"), "foreign")
+        .expect("set");
+    let mut hand = Hand::new(store, "s");
+    let request = hand.request(&["a", "b", "c"], 10);
+    let claimed = hand.send(request).await;
+    assert_eq!(
+        claimed.jobs.iter().map(|c| &c.job.id).collect::<Vec<_>>(),
+        ids.iter().collect::<Vec<_>>()
+    );
+    assert_eq!(
+        (claimed.damaged, claimed.next_due_ms),
+        (1, None),
+        "and it is told"
+    );
+    let kept: String = fixture.client().get(key("due:b:b:n")).expect("a string");
+    assert_eq!(kept, "foreign", "what is not ours is left alone");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_with_words_that_are_no_utf_8_runs_like_any_other() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let with_source = |source: &str| NewJob {
+        source: source.to_owned(),
+        ..job("a")
+    };
+    let ids = enqueue_all(
+        store,
+        &[
+            with_source("first"),
+            with_source("Mueller"),
+            with_source("last"),
+        ],
+    )
+    .await;
+    let record = format!(
+        "{:0>14}",
+        ids[1].as_str().split('-').next().expect("a number")
+    );
+    let text: Vec<u8> = fixture
+        .client()
+        .hget(key("jobs"), &record)
+        .expect("a record");
+    let at = text
+        .windows(7)
+        .position(|word| word == b"Mueller")
+        .expect("the name");
+    let latin = [&text[..at], b"M\xfcller", &text[at + 7..]].concat();
+    let _: () = fixture
+        .client()
+        .hset(key("jobs"), &record, latin)
+        .expect("set");
+    let seen = store.find(None, &ids[1]).await.expect("found");
+    assert_eq!(seen[0].job.source, "M\u{fffd}ller");
+    let mut hand = Hand::new(store, "s");
+    let claimed = hand.claim(&["a"], 10).await;
+    assert_eq!(
+        claimed.iter().map(|job| &job.job.id).collect::<Vec<_>>(),
+        ids.iter().collect::<Vec<_>>()
+    );
+    for job in &claimed {
+        assert_eq!(hand.settle(job, completed(b"")).await, Settled::Done);
+    }
+}
+
+/// A child, and a change of a bucket.
+fn effects() -> Effects {
+    let changes = vec![("k".to_owned(), StateChange::Set("v".into()))];
+    let state = Some(StateEffects {
+        changes,
+        ..StateEffects::unbounded(name("b"))
+    });
+    Effects {
+        children: vec![job_with_id("child", "x")],
+        state,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
+    for (foreign, is_of_one_run) in [
+        ("due:child:child:h", true),
+        ("due:child:child:n", true),
+        ("due:child:child:l", true),
+        ("state:b", true),
+        ("due:parent:parent:n", false),
+        ("done:parent:c", false),
+        ("holdings", false),
+        ("buckets", false),
+        ("lanes", false),
+        ("ids", false),
+        ("totals", false),
+        ("memory", false),
+    ] {
+        let fixture = RedisFixture::start().await;
+        let store = fixture.store();
+        enqueue_all(
+            store,
+            &[job_with_id("parent", "p"), job_with_id("parent", "q")],
+        )
+        .await;
+        let mut hand = Hand::new(store, "s");
+        let claimed = hand.claim(&["parent"], 2).await;
+        let _: () = fixture.client().del(key(foreign)).expect("removed");
+        let _: () = fixture.client().set(key(foreign), "foreign").expect("set");
+        let before = fixture.contents().await;
+        // The first of them alone would succeed.
+        let plain = committing(
+            &claimed[0],
+            Effects {
+                children: vec![job_with_id("other", "y")],
+                state: None,
+            },
+        );
+        let batch = [plain, committing(&claimed[1], effects())];
+        let refused = store.settle(&batch).await;
+        let told = match &refused {
+            Err(StoreError::Invalid(text)) if is_of_one_run => text,
+            Err(StoreError::Refused(text)) if !is_of_one_run => text,
+            _ => panic!("{foreign}: {refused:?}"),
+        };
+        assert!(
+            told.contains(&key(foreign)) || !is_of_one_run,
+            "it is named: {told}"
+        );
+        assert!(
+            fixture.contents().await == before,
+            "{foreign}: something was written"
+        );
+        if is_of_one_run {
+            let [good, bad] = batch;
+            assert_eq!(
+                hand.settle_all(&[good]).await,
+                [Settled::Done],
+                "{foreign}: the other is not at fault"
+            );
+            let without = Settlement {
+                effects: None,
+                outcome: dead(),
+                ..bad
+            };
+            assert_eq!(
+                hand.settle_all(&[without]).await,
+                [Settled::Done],
+                "{foreign}"
+            );
+        }
+        let _: () = fixture.client().del(key(foreign)).expect("removed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_entry_of_state_that_cannot_be_read_counts_as_none() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let (hand, claimed) = parent(store, "p").await;
+    store.set_state(&name("b"), "n", b"1").await.expect("set");
+    let _: () = fixture
+        .client()
+        .hset(key("state:b"), "n", "foreign")
+        .expect("set");
+    let changes = vec![("n".to_owned(), StateChange::Add(5))];
+    let state = Some(StateEffects {
+        changes,
+        ..StateEffects::unbounded(name("b"))
+    });
+    let effects = Effects {
+        children: Vec::new(),
+        state,
+    };
+    assert_eq!(
+        hand.settle_all(&[committing(&claimed, effects)]).await,
+        [Settled::Done]
+    );
+    let found = store
+        .read_state(&name("b"), &["n".to_owned()])
+        .await
+        .expect("read")
+        .values
+        .remove(0);
+    assert_eq!(found.map(|found| found.value), Some("5".into()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bucket_of_no_name_is_an_error_and_not_the_end_of_a_copy() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    for bucket in ["a", "z"] {
+        store
+            .set_state(&name(bucket), "k", b"v")
+            .await
+            .expect("set");
+    }
+    let _: () = fixture
+        .client()
+        .zadd(key("buckets"), "no name", 0)
+        .expect("set");
+    let mut cursor = None;
+    let told = loop {
+        match store.export(cursor).await {
+            Ok(page) => cursor = Some(page.cursor.expect("the bucket z was left out")),
+            Err(error) => break error,
+        }
+    };
+    assert!(
+        matches!(&told, StoreError::Refused(text) if text.contains("no name")),
+        "{told:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_is_written_although_there_is_no_memory_left() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let (hand, claimed) = parent(store, "p").await;
+    let mut client = fixture.client();
+    for (setting, value) in [("maxmemory-policy", "noeviction"), ("maxmemory", "1mb")] {
+        let _: () = redis::cmd("CONFIG")
+            .arg("SET")
+            .arg(setting)
+            .arg(value)
+            .query(&mut client)
+            .expect("set");
+    }
+    assert!(matches!(
+        store.enqueue(&[job("a")]).await,
+        Err(StoreError::Full(_))
+    ));
+    assert!(matches!(store.takes_jobs().await, Err(StoreError::Full(_))));
+    assert!(matches!(
+        store.set_state(&name("b"), "k", b"v").await,
+        Err(StoreError::Full(_))
+    ));
+    assert_eq!(
+        store.change_canaries(0, "{}").await,
+        Ok(Some(1)),
+        "an abort or a rollback still works"
+    );
+    assert_eq!(
+        hand.settle_all(&[committing(&claimed, effects())]).await,
+        [Settled::Done]
+    );
+    assert_eq!(
+        view(store, &id("x")).await.state,
+        hourhand_core::job::State::Ready
+    );
+    assert_eq!(
+        store.delete_state(&name("b"), "k").await,
+        Ok(true),
+        "what frees memory is never refused"
+    );
+    let _: () = redis::cmd("CONFIG")
+        .arg("SET")
+        .arg("maxmemory")
+        .arg("0")
+        .query(&mut client)
+        .expect("set");
+}
+
+/// The answers of all verbs that need no job in flight.
+async fn every_verb(store: &RedisStore) -> Vec<(&'static str, Option<StoreError>)> {
+    let (session, a, k) = (SessionId("s".into()), name("a"), job_ref("a", "waits"));
+    let mut hand = Hand::new(store, "s");
+    let list = ListQuery {
+        limit: 10,
+        ..ListQuery::default()
+    };
+    let jobs = std::slice::from_ref(&k);
+    vec![
+        ("identity", store.identity().await.err()),
+        ("lanes", store.lanes().await.err()),
+        (
+            "enqueue",
+            store.enqueue(&[job_with_id("a", "new")]).await.err(),
+        ),
+        ("claim", store.claim(&hand.request(&["a"], 1)).await.err()),
+        (
+            "heartbeat",
+            store
+                .heartbeat(&session, &info(&session), 0, &[lane("a")])
+                .await
+                .err(),
+        ),
+        ("sessions", store.sessions().await.err()),
+        ("leases", store.leases(None).await.err()),
+        ("prune", store.prune().await.err()),
+        ("counts", store.counts().await.err()),
+        ("list", store.list(&list).await.err()),
+        ("find", store.find(Some(&a), &id("waits")).await.err()),
+        ("logs", store.logs(&k).await.err()),
+        (
+            "read_state",
+            store.read_state(&a, &["k".to_owned()]).await.err(),
+        ),
+        ("set_state", store.set_state(&a, "k", b"v").await.err()),
+        ("state_page", store.state_page(&a, None).await.err()),
+        ("buckets", store.buckets(None).await.err()),
+        ("delete_state", store.delete_state(&a, "k").await.err()),
+        ("pause", store.pause(&a).await.err()),
+        ("resume", store.resume(&a).await.err()),
+        ("reschedule", store.reschedule(&k, Due::NOW).await.err()),
+        ("requeue", store.requeue(jobs).await.err()),
+        (
+            "cancel",
+            store.cancel(jobs, Retention::FINISHED).await.err(),
+        ),
+        ("delete", store.delete(jobs).await.err()),
+        ("purge", store.purge(&a).await.err()),
+        ("end_session", store.end_session(&session).await.err()),
+        ("export_source", store.export_source().await.err()),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_error_for_foreign_data_names_the_key_and_what_to_do() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let mut client = fixture.client();
+    // All keys that a verb may use, except where claims quarantine what they find.
+    let globals = "seq jobs past running recalls ids memory lanes paused totals sizes sessions holders logs meta buckets \
+                   holdings state:a due:a:a:n done:a:x";
+    for rest in globals.split_whitespace() {
+        let _: () = redis::cmd("FLUSHALL").query(&mut client).expect("flushed");
+        enqueue_all(
+            store,
+            &[job_with_id("a", "waits"), job_with_id("a", "other")],
+        )
+        .await;
+        let _: () = client.del(key(rest)).expect("removed");
+        // Of a type that none of our keys has.
+        let _: () = redis::cmd("XADD")
+            .arg(key(rest))
+            .arg("*")
+            .arg("f")
+            .arg("v")
+            .query(&mut client)
+            .expect("set");
+        let refused: Vec<_> = every_verb(store)
+            .await
+            .into_iter()
+            .filter_map(|(verb, e)| Some((verb, e?)))
+            .collect();
+        assert!(!refused.is_empty(), "{rest} stops nothing");
+        for (verb, error) in refused {
+            let text = error.to_string();
+            let named = text.contains(&format!("key {} is not ours", key(rest)));
+            assert!(
+                named && text.contains("doctor --repair"),
+                "{rest}, {verb}: {text}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_a_newer_layout_is_refused_before_anything_is_written() {
+    let fixture = RedisFixture::start().await;
+    let works = fixture.store();
+    enqueue_all(works, &[job_with_id("a", "waits")]).await;
+    assert_eq!(
+        fixture.client().hget(key("meta"), "layout"),
+        Ok(None::<u64>),
+        "the first programs wrote none"
+    );
+    Hand::new(works, "s").beat().await;
+    let layout: u64 = fixture
+        .client()
+        .hget(key("meta"), "layout")
+        .expect("a runner writes it");
+    assert_eq!(layout, 1, "only shards need more");
+    let _: () = fixture
+        .client()
+        .hset(key("meta"), "layout", 3)
+        .expect("set");
+    let before = fixture.contents().await;
+    let starts = fixture.connect_with(RedisOptions::default());
+    // A running one notices with its next heartbeat.
+    let session = SessionId("s".into());
+    let beat = works.heartbeat(&session, &info(&session), 0, &[]).await;
+    assert!(matches!(beat, Err(StoreError::Refused(_))), "{beat:?}");
+    for store in [&starts, works] {
+        for (verb, error) in every_verb(store).await {
+            let told = match error {
+                Some(StoreError::Refused(text)) => text,
+                other => panic!("{verb}: {other:?}"),
+            };
+            let both = ["layout 3,", "up to 2:"];
+            assert!(
+                both.iter().all(|number| told.contains(number)),
+                "{verb}: {told}"
+            );
+        }
+    }
+    assert!(fixture.contents().await == before, "something was written");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_look_for_names_among_the_keys_of_others_ends_and_says_so() {
+    let fixture = RedisFixture::start().await;
+    enqueue_all(fixture.store(), &[job("a"), job("b")]).await;
+    let mut client = fixture.client();
+    let fill = "for i = 1, 20000 do redis.call('SET', 'other:' .. i, i) end";
+    let _: () = redis::cmd("EVAL")
+        .arg(fill)
+        .arg(0)
+        .query(&mut client)
+        .expect("filled");
+    let _: () = client.set(key("odd"), "x").expect("set");
+    let hasty = fixture.connect_with(RedisOptions {
+        names_within: Duration::ZERO,
+        ..RedisOptions::default()
+    });
+    let found = hasty.doctor(false).await.expect("the doctor looks");
+    let words: Vec<_> = found.iter().map(|f| (f.check, f.severity)).collect();
+    assert_eq!(words, [("not-looked-at", Severity::Warning)], "{found:#?}");
+    // Listed lanes and jobs are checked in any case, with everything that belongs to them.
+    let _: () = client.set(key("due:b:b:h"), "foreign").expect("set");
+    let _: u32 = client
+        .zadd(key("due:a:a:l"), "00000000004444", 1)
+        .expect("added");
+    let found = hasty.doctor(false).await.expect("the doctor looks");
+    assert!(
+        found
+            .iter()
+            .any(|f| f.check == "wrong-type" && f.place.ends_with("due:b:b:h")),
+        "{found:#?}"
+    );
+    let _: u32 = client.del(key("due:b:b:h")).expect("removed");
+    let found = hasty.doctor(false).await.expect("the doctor looks");
+    assert!(
+        found.iter().any(|f| f.check == "orphan-entry"),
+        "{found:#?}"
+    );
+    let patient = fixture
+        .store()
+        .doctor(false)
+        .await
+        .expect("the doctor looks");
+    assert!(
+        patient.iter().any(|f| f.check == "unknown-name"),
+        "{patient:#?}"
+    );
+    assert!(
+        patient.iter().all(|f| f.check != "not-looked-at"),
+        "{patient:#?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_erased_namespace_leaves_no_key() {
+    let fixture = RedisFixture::start().await;
+    let (store, other) = (fixture.store(), fixture.open("fixture2").await);
+    for store in [store, &other] {
+        enqueue_one(store, &job("a")).await;
+        let token = StoredToken {
+            name: name("shop"),
+            record: "{}".to_owned(),
+        };
+        assert_eq!(store.add_token(&token).await, Ok(true));
+        let minute = store.counts().await.expect("counts").now_ms / 60_000;
+        let runs = KindMinute::new(minute, "a", "");
+        assert_eq!(
+            store.count_runs(&SessionId("s".into()), 1, &[runs]).await,
+            Ok(())
+        );
+    }
+    store.erase().await.expect("erased");
+    let keys: Vec<String> = fixture.client().keys("*").expect("keys");
+    assert!(
+        !keys.is_empty() && keys.iter().all(|key| key.starts_with("fixture2:")),
+        "{keys:?}"
+    );
+    assert_eq!(other.tokens().await.expect("tokens").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn counts_of_runs_expire_and_foreign_data_in_their_place_is_moved_aside() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let minute = store.counts().await.expect("counts").now_ms / 60_000;
+    let minute_key = |minute: u64| format!("fixture:minutes:{{0}}:{minute}");
+    let count = async |number| {
+        let runs = [0, 60].map(|ago| KindMinute::new(minute - ago, "a", ""));
+        store
+            .count_runs(&SessionId("s".into()), number, &runs)
+            .await
+    };
+    assert_eq!(count(1).await, Ok(()));
+    for (ago, minutes_left) in [(0, 68..=70), (60, 8..=10)] {
+        let left: u64 = fixture
+            .client()
+            .ttl(minute_key(minute - ago))
+            .expect("it expires");
+        assert!(minutes_left.contains(&left.div_ceil(60)), "{ago}: {left} s");
+    }
+    let mut client = fixture.client();
+    let _: () = client.del(minute_key(minute)).expect("removed");
+    let _: () = client.sadd(minute_key(minute), "foreign").expect("added");
+    for refused in [count(2).await, store.runs_since(0).await.map(drop)] {
+        assert!(
+            matches!(&refused, Err(StoreError::Refused(text)) if text.contains(&minute_key(minute))),
+            "{refused:?}"
+        );
+    }
+    let found = store.doctor(true).await.expect("looked");
+    assert_eq!(
+        found
+            .iter()
+            .map(|finding| finding.check)
+            .collect::<Vec<_>>(),
+        ["wrong-type"]
+    );
+    assert_eq!(count(3).await, Ok(()));
+    assert_eq!(store.runs_since(0).await.expect("counts of runs").len(), 2);
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_data_in_the_place_of_tokens_is_named_and_moved_aside() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let _: () = fixture
+        .client()
+        .set("fixture:tokens", "foreign")
+        .expect("set");
+    let token = StoredToken {
+        name: name("shop"),
+        record: "{}".to_owned(),
+    };
+    for refused in [
+        store.tokens().await.map(drop),
+        store.add_token(&token).await.map(drop),
+    ] {
+        assert!(
+            matches!(&refused, Err(StoreError::Refused(text)) if text.contains("fixture:tokens")),
+            "{refused:?}"
+        );
+    }
+    let found = store.doctor(true).await.expect("looked");
+    assert_eq!(
+        found
+            .iter()
+            .map(|finding| finding.check)
+            .collect::<Vec<_>>(),
+        ["wrong-type"]
+    );
+    assert_eq!(store.add_token(&token).await, Ok(true));
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn journals_that_an_earlier_version_wrote_are_removed_by_one_prune_after_their_jobs() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let ids: Vec<String> = (0..1_200).map(|n| format!("j{n}")).collect();
+    let jobs: Vec<NewJob> = ids.iter().map(|id| job_with_id("a", id)).collect();
+    enqueue_all(store, &jobs).await;
+    let places: Vec<JobRef> = ids.iter().map(|id| job_ref("a", id)).collect();
+    let at_ms = store.counts().await.expect("counts").now_ms;
+    for place in &places {
+        let journal = StoredJournal {
+            attempt: 1,
+            at_ms,
+            journal: b"given".as_slice().into(),
+        };
+        assert_eq!(store.copy_journal(place, &journal).await, Ok(true));
+    }
+    // An earlier version lists no journals.
+    let (mut client, [all, age]) = (
+        fixture.client(),
+        ["all", "age"].map(|key| format!("{NAMESPACE}:journals:{{0}}:{key}")),
+    );
+    let mut lists: Vec<String> = client.hkeys(&all).expect("fields");
+    lists.retain(|field| !field.contains(':'));
+    assert_eq!(
+        (client.hdel(&all, &lists), client.zrem(&age, &lists)),
+        (Ok(1_200), Ok(1_200))
+    );
+    // The first step finds none that stays. Later ones find some among the others.
+    let (stay, go): (Vec<_>, Vec<_>) = places
+        .into_iter()
+        .enumerate()
+        .partition(|(n, _)| *n >= 600 && n % 100 == 0);
+    let go: Vec<JobRef> = go.into_iter().map(|(_, place)| place).collect();
+    for some in go.chunks(hourhand_store::BATCH_MAX) {
+        store.delete(some).await.expect("deleted");
+    }
+    store.prune().await.expect("pruned");
+    let left: usize = client.hlen(&all).expect("a count");
+    assert_eq!(left, stay.len());
+}

@@ -1,0 +1,224 @@
+//! Files of earlier versions: opening migrates them, and jobs continue.
+
+use hourhand_core::effects::{Effects, Progress, StateChange, StateEffects};
+use hourhand_core::job::State;
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    Disposition, KindMinute, LogWrite, SessionId, Settled, Settlement, StoredToken,
+};
+use rusqlite::Connection;
+
+use crate::support::{assert_whole, close, store, stranger};
+use conformance::fixture::{Hand, id, job_ref, job_with_id, name, settlement, view};
+
+/// The tables as version 1 made them, and what each later version added. None of these files changes once it was used.
+const VERSION_1: &str = include_str!("../../../runner/crates/sqlite/src/migrations/schema_1.sql");
+const LATER: [&str; 4] = [
+    include_str!("../../../runner/crates/sqlite/src/migrations/schema_2.sql"),
+    include_str!("../../../runner/crates/sqlite/src/migrations/schema_3.sql"),
+    include_str!("../../../runner/crates/sqlite/src/migrations/schema_4.sql"),
+    include_str!("../../../runner/crates/sqlite/src/migrations/schema_5.sql"),
+];
+
+/// The content of a file of version 1: one job that waits, one that has failed once and has a log, one that has ended.
+const CONTENT: &str = "
+    INSERT INTO namespaces (ns, name) VALUES (1, 'faults');
+    INSERT INTO queues (queue, ns, name, enqueued, completed, failed) VALUES (1, 1, 'a', 3, 1, 1);
+    INSERT INTO lanes VALUES (1, 1, 'a');
+    UPDATE sequence SET last = 3;
+    INSERT INTO jobs (record, lane, id, given, priority, enqueued_ms, due_ms, source, payload) VALUES
+      (1, 1, 'waits', 1, 2, 1700000000000, 1700000000000, '', x'00ff'),
+      (2, 1, 'retried', 1, 2, 1700000000000, 1700000000000, '', x''),
+      (3, 1, 'done', 1, 2, 1700000000000, 1700000000000, '', x'');
+    INSERT INTO ids (queue, id, record, ns) VALUES (1, 'waits', 1, 1), (1, 'retried', 2, 1), (1, 'done', 3, 1);
+    INSERT INTO waiting VALUES (1, 2, 1700000000000, 1, 1, 0, 0), (1, 2, 1700000000001, 2, 2, 1, 0);
+    INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, events, history) VALUES
+      (2, 'w', 1, 5, 0, 1700000000001, 2, 0, x'');
+    INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, queue, ended_ms, bytes,
+      forget_ms, events, history) VALUES (3, 'c', 1, 5, 0, 1700000000000, 3, 's', 1, 1, 1700000000002, 200, 4102444800000, 0, x'');
+    INSERT INTO kept VALUES (1, 'c', 1, 200);
+    INSERT INTO logs VALUES (2, 1, 'the first attempt');
+";
+
+/// The end of a job, as a program of an earlier version writes it.
+const ENDED_MEANWHILE: &str = "
+    UPDATE sequence SET last = 4;
+    INSERT INTO jobs (record, lane, id, given, priority, enqueued_ms, due_ms, source, payload) VALUES
+      (4, 1, 'ended', 1, 2, 1700000000000, 1700000000000, '', x'');
+    INSERT INTO ids (queue, id, record, ns) VALUES (1, 'ended', 4, 1);
+    INSERT OR REPLACE INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, queue, ended_ms, bytes,
+      expire_ms, forget_ms, result, events, history)
+      VALUES (4, 'd', 1, 5, 0, 1700000000000, 4, 's', 2, 1, 1700000000005, 300, NULL, 4102444800000, NULL, 0, x'');
+    INSERT INTO kept (queue, state, jobs, bytes) VALUES (1, 'd', 1, 300) ON CONFLICT DO UPDATE SET jobs = jobs + 1, bytes = bytes + 300;
+";
+
+/// The same by `hourhand store copy` of that version.
+const COPIED_MEANWHILE: &str = "
+    UPDATE sequence SET last = 5;
+    INSERT INTO jobs (record, lane, id, given, priority, enqueued_ms, due_ms, source, payload) VALUES
+      (5, 1, 'copied', 1, 2, 1700000000000, 1700000000000, '', x'');
+    INSERT INTO ids (queue, id, record, ns) VALUES (1, 'copied', 5, 1);
+    INSERT INTO kept (queue, state, jobs, bytes) VALUES (1, 'd', 1, 300) ON CONFLICT DO UPDATE SET jobs = jobs + 1, bytes = bytes + 300;
+    INSERT OR REPLACE INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, queue, ended_ms, bytes,
+      expire_ms, forget_ms, result, events, history)
+      VALUES (5, 'd', 1, 5, 0, 1700000000000, 5, 's', 3, 1, 1700000000006, 300, NULL, 4102444800000, NULL, 0, x'');
+    INSERT OR REPLACE INTO copies (ns, source, what, numbers) VALUES (1, 'other', '', '');
+";
+
+#[tokio::test]
+async fn the_manual_names_this_version() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("jobs.db");
+    store(&file)
+        .enqueue(&[job_with_id("a", "a")])
+        .await
+        .expect("enqueued");
+    let version: u32 = Connection::open(&file)
+        .and_then(|client| client.query_row("PRAGMA user_version", [], |row| row.get(0)))
+        .expect("a version");
+    let (formats, backup) = (
+        include_str!("../../../docs/operate/downgrade.md"),
+        include_str!("../../../docs/operate/backup.md"),
+    );
+    assert!(formats.contains(&format!("| SQLite schema | {version} |")));
+    assert!(backup.contains(&format!("`{version}` is the schema")));
+    assert!(backup.contains(&format!("PRAGMA user_version = {version};")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_of_version_1_is_opened_and_goes_on() {
+    open_and_go_on(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_of_version_4_is_opened_and_goes_on() {
+    open_and_go_on(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_of_version_5_is_opened_and_goes_on() {
+    open_and_go_on(5).await;
+}
+
+async fn open_and_go_on(version: usize) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("jobs.db");
+    let client = Connection::open(&file).expect("opened");
+    client
+        .execute_batch(&format!(
+            "PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL; {VERSION_1} {CONTENT} {} \
+             PRAGMA application_id = 0x486f7572; PRAGMA user_version = {version};",
+            LATER[..version - 1].concat()
+        ))
+        .expect("a file of an earlier version");
+    // A program that has it open continues to work.
+    let old = stranger(&file);
+    let store_now = store(&file);
+    assert_eq!(
+        store_now.doctor(false).await,
+        Ok(vec![]),
+        "before anything has made it a new one"
+    );
+    let kept = store_now
+        .enqueue(&[job_with_id("a", "done")])
+        .await
+        .expect("taken");
+    assert_eq!(kept[0].disposition, Disposition::Kept);
+    let version: u32 = client
+        .query_row("PRAGMA user_version", [], |row| row.get(0))
+        .expect("a version");
+    assert_eq!(version, 11);
+    let token = StoredToken {
+        name: name("shop"),
+        record: "{}".to_owned(),
+    };
+    assert_eq!(store_now.add_token(&token).await, Ok(true));
+    assert_eq!(store_now.tokens().await, Ok(vec![token]));
+    let minute = store_now.counts().await.expect("counts").now_ms / 60_000;
+    let runs = [KindMinute {
+        outcomes: [1; 7],
+        ..KindMinute::new(minute, "a", "0123456789ab")
+    }];
+    assert_eq!(
+        store_now.count_runs(&SessionId("s".into()), 1, &runs).await,
+        Ok(())
+    );
+    assert_eq!(store_now.runs_since(minute).await, Ok(runs.to_vec()));
+    assert_eq!(
+        view(&store_now, &id("waits")).await.job.payload,
+        &b"\x00\xff"[..]
+    );
+    assert_eq!(
+        store_now
+            .logs(&job_ref("a", "retried"))
+            .await
+            .expect("logs")[0]
+            .text,
+        "the first attempt"
+    );
+    old.execute_batch(ENDED_MEANWHILE).expect("written");
+    assert_eq!(view(&store_now, &id("ended")).await.state, State::Dead);
+    assert_eq!(store_now.counts().await.expect("counts").queues[0].dead, 1);
+    assert_eq!(store_now.doctor(false).await, Ok(vec![]));
+    old.execute_batch(COPIED_MEANWHILE).expect("written");
+    assert_eq!(store_now.counts().await.expect("counts").queues[0].dead, 2);
+    assert_eq!(store_now.doctor(false).await, Ok(vec![]));
+    drop((old, client));
+
+    let mut hand = Hand::new(&store_now, "s");
+    let claimed = hand.claim(&["a"], 5).await;
+    let got: Vec<&str> = claimed.iter().map(|c| c.job.id.as_str()).collect();
+    assert_eq!(got, ["waits", "retried"]);
+    let progress = Some(Progress {
+        percent: 50,
+        message: "half".to_owned(),
+    });
+    let lease = claimed[1].lease.clone();
+    let write = LogWrite {
+        lease,
+        attempt: claimed[1].attempt,
+        text: String::new(),
+        progress,
+    };
+    assert_eq!(
+        store_now.write_logs(&[write]).await,
+        Ok(vec![Settled::Done])
+    );
+    assert_eq!(
+        view(&store_now, &id("retried"))
+            .await
+            .progress
+            .expect("progress")
+            .percent,
+        50
+    );
+    let state = StateEffects {
+        reads: vec![("k".to_owned(), 0)],
+        changes: vec![("k".to_owned(), StateChange::Add(1))],
+        ..StateEffects::unbounded(name("b"))
+    };
+    let effects = Effects {
+        children: vec![job_with_id("a", "child")],
+        state: Some(state),
+    };
+    let committing = Settlement {
+        effects: Some(Box::new(effects)),
+        ..settlement(&claimed[0], Outcome::Completed { result: None })
+    };
+    assert_eq!(
+        store_now.settle(&[committing]).await,
+        Ok(vec![Settled::Done])
+    );
+    assert_eq!(view(&store_now, &id("child")).await.state, State::Ready);
+    assert_eq!(store_now.doctor(false).await, Ok(vec![]));
+    drop(hand);
+    close(store_now, &file);
+    let again = store(&file);
+    let found = again
+        .read_state(&name("b"), &["k".to_owned()])
+        .await
+        .expect("read");
+    assert_eq!(found.values[0].as_ref().expect("an entry").value, &b"1"[..]);
+    drop(again);
+    assert_whole(&file);
+}
