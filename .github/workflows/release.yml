@@ -1,4 +1,4 @@
-# A tag vVERSION builds and tries the packages for both architectures, and publishes them as a release.
+# A tag vVERSION runs the tests, builds and tries the packages for both architectures, and publishes them as a release.
 name: release
 
 on:
@@ -8,7 +8,13 @@ on:
 permissions: {}
 
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+    permissions:
+      contents: read
+
   package:
+    needs: test
     runs-on: ubuntu-24.04
     # Binaries that are built on Debian 12 also run on Ubuntu 22.04.
     container: rust:1.95-bookworm
