@@ -4,7 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 use serde_json::Value;

@@ -13,13 +13,12 @@ use std::time::Duration;
 use hourhand::clock;
 use parking_lot::Mutex;
 
-use hourhand_harness::scenario::dice;
+use hourhand_harness::seeds::seed;
 
 use crate::mutate::{self, Mutator};
 use crate::{Target, meter};
 
-/// The quick run: its seed, its random inputs for each target, and its longest input.
-const QUICK_SEED: u64 = 1;
+/// The quick run: its random inputs for each target, and its longest input.
 const QUICK_INPUTS: u64 = 300;
 const QUICK_BYTES_MAX: usize = 64 << 10;
 /// What any input may take, beside what its size allows.
@@ -54,14 +53,10 @@ struct Tally {
 
 /// Fuzzes a target: quickly, or for `HOURHAND_FUZZ_SECONDS`.
 #[allow(clippy::print_stdout, reason = "what a run has tried")]
-pub fn fuzz(name: &'static str, target: Target) {
+pub(crate) fn fuzz(name: &'static str, target: Target) {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let long = number("HOURHAND_FUZZ_SECONDS").map(Duration::from_secs);
-    let seed = if long.is_some() {
-        dice::seed()
-    } else {
-        number("HOURHAND_TEST_SEED").unwrap_or(QUICK_SEED)
-    };
+    let seed = seed();
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("fuzz-{name}-{seed}"));
     fs::create_dir_all(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let deadline = Arc::new(Mutex::new(Duration::MAX));

@@ -622,20 +622,11 @@ fn settings_that_make_no_sense_are_refused() {
 
 /// Damaged modules either do not load or run and end: whatever the damage, the host goes on.
 #[test]
-#[allow(
-    clippy::print_stderr,
-    reason = "the seed, for who wants to see it again"
-)]
 fn damaged_modules_do_the_host_no_harm() {
     if crate::own_process::ran_in_its_own_process() {
         return;
     }
-    let seed = std::env::var("HOURHAND_TEST_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    let seed: u64 = seed.unwrap_or_else(|| hourhand::clock::wall_us() | 1);
-    eprintln!("HOURHAND_TEST_SEED={seed}");
-    let mut state = seed;
+    let mut state = hourhand_harness::seeds::seed().max(1);
     let mut random = move |below: usize| {
         // xorshift64
         state ^= state << 13;

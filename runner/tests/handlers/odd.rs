@@ -145,10 +145,9 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
             .ok()
             .and_then(|text| text.parse::<u64>().ok())
     };
-    let seed = number("HOURHAND_TEST_SEED").unwrap_or_else(|| clock::wall_us() | 1);
+    let seed = hourhand_harness::seeds::seed();
     let until = clock::monotonic()
         + Duration::from_secs(number("HOURHAND_SOAK_SECONDS").unwrap_or(SECONDS));
-    eprintln!("HOURHAND_TEST_SEED={seed}");
     let mut random = Random(seed.max(1));
     let handler = ComponentEncoder::default()
         .module(&echo().build())

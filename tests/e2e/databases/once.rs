@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::shop::{
     ALL, PATIENCE, SAT_OUT, Shop, add, events, fail, failure, job, on_pairs, result, with,
 };
-use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::DatabaseKind::{
     self, MariaDb, PgBouncer, Postgres, Sqlite,
 };

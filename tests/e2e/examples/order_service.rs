@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::scenario::chaos::Crew;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::orders::Orders;
 use hourhand_harness::waiting::eventually;
 
@@ -23,7 +24,7 @@ on_both_stores! {
 fn unpaid_orders_are_closed_once_whatever_is_killed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["order_close"]);
-    let orders = Orders::start(UNPAID, PAID, getrandom::u64().expect("random numbers"));
+    let orders = Orders::start(UNPAID, PAID, seed());
     std::fs::write(
         here.dir.path().join("hourhand.toml"),
         "[ceiling]\nprivate = ['127.0.0.0/8']\n",

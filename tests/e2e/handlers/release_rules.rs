@@ -13,7 +13,8 @@ use hourhand_handlers::release::{
 use hourhand_sandbox::Format;
 use serde_json::{Value, json};
 
-use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

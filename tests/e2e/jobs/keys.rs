@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::{Hourhand, Runner};
-use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 

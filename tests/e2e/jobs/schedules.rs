@@ -11,7 +11,8 @@ use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::gate::{Gate, HELD, WAITS};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::machine::fake_clock::FakeClock;
-use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 

@@ -12,7 +12,8 @@ use super::{OUTBOX, SENT, Writer, cancel, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop, events, with};
 use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::Runner;
-use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::DatabaseKind::{
     self, MariaDb, PgBouncer, Postgres, Sqlite,
 };

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::{Sagas, event, saga};
 use crate::databases::shop::{result, with};
 use hourhand_harness::backing::{StoreKind, on_both_stores};
-use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 

@@ -13,6 +13,8 @@ use hourhand_harness::api::runner_with_api;
 use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::at_redis::{await_command, command};
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
@@ -220,11 +222,7 @@ fn a_full_spool_takes_nothing_and_nothing_acknowledged_is_lost() {
 
 fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     let count: usize = small_or_full(1_500, 3_000);
-    let mut seed = std::env::var("HOURHAND_TEST_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(|| getrandom::u64().unwrap());
-    println!("HOURHAND_TEST_SEED={seed}");
+    let mut dice = Dice::new(seed());
     let mut store = on.start_lasting();
     store.make();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
@@ -248,12 +246,9 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     let any_waits = || here.json(&["spool", "list", "--limit", "1"])["items"] != json!([]);
     while any_waits() && killed < 25 {
         let mut drain = here.command(&["spool", "drain"]).spawn().expect("a drain");
-        seed = seed
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
         // Later drains get longer, so that kills meet them at work on a slow machine too.
         std::thread::sleep(Duration::from_micros(
-            15_000 + (seed >> 33) % (60_000 + killed * 10_000),
+            15_000 + dice.below(60_000 + killed * 10_000),
         ));
         drain.kill().expect("killed");
         drain.wait().expect("its end");

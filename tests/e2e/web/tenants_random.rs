@@ -9,7 +9,8 @@ use super::tenants::enqueue;
 use hourhand_harness::api::{Api, runner_with_api};
 use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::scenario::dice::{Dice, seed};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::eventually;
 

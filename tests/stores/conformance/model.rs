@@ -37,7 +37,7 @@ use self::actors::Mix;
 use self::driver::World;
 use crate::fixture::Fixture;
 use crate::fixture::cluster::ClusterFixture;
-use crate::random::{given_seed, new_seed};
+use hourhand_harness::seeds::{seed, seed_or};
 use hourhand_harness::size::small_or_full;
 
 /// Steps of one run at full size.
@@ -77,7 +77,7 @@ macro_rules! runs {
     ($($claim:ident $mix:ident $seed:literal)+) => {
         $(
             pub async fn $claim<B: Fixture>(fixture: B) {
-                run(&fixture, given_seed().unwrap_or($seed), Mix::$mix, small_or_full(FEW_STEPS, STEPS)).await;
+                run(&fixture, seed_or($seed), Mix::$mix, small_or_full(FEW_STEPS, STEPS)).await;
             }
         )+
     };
@@ -93,7 +93,7 @@ runs! {
 /// One run while the slot of the store moves twice, and then its primary dies.
 pub async fn run_on_a_changing_cluster(fixture: ClusterFixture<1>) {
     let cluster = &fixture.cluster;
-    let mut world = World::new(&fixture, given_seed().unwrap_or(5), Mix::Plain).await;
+    let mut world = World::new(&fixture, seed_or(5), Mix::Plain).await;
     let quarter: u64 = small_or_full(80, 200);
     for step in 0..4 * quarter {
         match (step / quarter, step % quarter) {
@@ -118,7 +118,7 @@ pub async fn soak<B: Fixture>(store: &str) {
         .unwrap_or(60.0);
     let (begun, mut steps) = (monotonic(), 0);
     while begun.elapsed().as_secs_f64() < seconds {
-        let seed = given_seed().unwrap_or_else(new_seed);
+        let seed = seed();
         for mix in [Mix::Plain, Mix::Crossed] {
             run(&B::start().await, seed, mix, STEPS).await;
             steps += STEPS;

@@ -1,38 +1,14 @@
 //! Random numbers that a seed repeats on every machine.
 
-/// The variable that repeats a run.
-pub const SEED_VARIABLE: &str = "HOURHAND_TEST_SEED";
-
-/// The given seed.
-pub fn given_seed() -> Option<u64> {
-    std::env::var(SEED_VARIABLE)
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-}
-
-/// A new seed.
-pub fn new_seed() -> u64 {
-    let mut bytes = [0u8; 8];
-    getrandom::fill(&mut bytes).expect("random bytes");
-    // Short enough to be typed.
-    u64::from_le_bytes(bytes) >> 24
-}
+use hourhand_harness::seeds::seed;
 
 /// xorshift64*.
 pub struct Random(u64);
 
 impl Random {
-    /// A new seed, which is printed.
+    /// The numbers of the test's seed.
     pub fn seeded() -> Self {
-        let seed = given_seed().unwrap_or_else(new_seed);
-        #[allow(
-            clippy::print_stdout,
-            reason = "whoever sees it fail repeats it with this"
-        )]
-        {
-            println!("{SEED_VARIABLE}={seed}");
-        }
-        Self::of(seed, 0)
+        Self::of(seed(), 0)
     }
 
     /// The numbers of one step of a run. They do not depend on other steps, so a run can be repeated although the clock

@@ -2,33 +2,10 @@
 
 use std::time::Duration;
 
-use super::dice::{Dice, seed};
+use super::dice::Dice;
 use crate::hourhand::{Hourhand, Runner};
+use crate::seeds::seed;
 use crate::waiting::eventually;
-
-/// Random numbers that a seed repeats: splitmix64.
-pub struct Draw(u64);
-
-impl Draw {
-    /// Prints the seed, which `HOURHAND_TEST_SEED` sets.
-    pub fn start() -> Self {
-        let given = std::env::var("HOURHAND_TEST_SEED")
-            .ok()
-            .and_then(|seed| seed.parse().ok());
-        let seed = given.unwrap_or_else(|| getrandom::u64().expect("random numbers"));
-        println!("HOURHAND_TEST_SEED={seed}");
-        Self(seed)
-    }
-
-    /// A number below `below`.
-    pub fn below(&mut self, below: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (z ^ (z >> 31)) % below
-    }
-}
 
 /// A crew of runners, each with a state directory of its own: one that is killed comes back as itself.
 pub struct Crew<'a> {

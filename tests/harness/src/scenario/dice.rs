@@ -2,16 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-/// The seed of a scenario: `HOURHAND_TEST_SEED`, or a new one. Printed either way.
-#[allow(clippy::print_stdout, reason = "a test's seed")]
-pub fn seed() -> u64 {
-    let given = std::env::var("HOURHAND_TEST_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    let seed = given.unwrap_or_else(|| getrandom::u64().expect("random numbers"));
-    println!("HOURHAND_TEST_SEED={seed}");
-    seed
-}
+use crate::seeds::seed;
 
 /// Runs a random test once, or with new seeds for `HOURHAND_SOAK_SECONDS`. `test` gets its seed, and whether this is such a soak.
 pub fn soaked(mut test: impl FnMut(u64, bool)) {

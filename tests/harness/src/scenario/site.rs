@@ -8,9 +8,10 @@ use serde_json::Value;
 
 use super::balance::{Balance, balance};
 use super::clerks::{Clerks, Work};
-use super::dice::{Dice, seed};
+use super::dice::Dice;
 use super::fleet::Fleet;
 use super::ledger::{Answer, KIND, Ledger, QUEUES};
+use crate::seeds::seed;
 
 use crate::hourhand::Hourhand;
 use crate::waiting::{PATIENCE, eventually, poll};

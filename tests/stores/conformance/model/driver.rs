@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::State;
+use hourhand_harness::seeds::SEED_VARIABLE;
 use hourhand_store::{BatchQuery, JobRef, Lane, ListQuery, Store};
 
 use super::actors::{Actors, Mix};
@@ -14,7 +15,7 @@ use super::ops::{Op, perform};
 use super::state::{Key, Model, Seen};
 use super::window::Window;
 use crate::fixture::{self, Fixture, leases, list_all};
-use crate::random::{Random, SEED_VARIABLE};
+use crate::random::Random;
 
 /// Steps between two complete comparisons.
 const LOOK_EVERY: u64 = 40;

@@ -306,11 +306,9 @@ fn what_is_wrong_is_named() {
 }
 
 #[test]
-#[allow(clippy::print_stdout, reason = "the seed of a test")]
 fn the_slot_before_is_the_one_that_came() {
-    let seed = getrandom::u64().expect("a random number");
-    println!("seed {seed}");
-    let mut state = seed | 1;
+    // xorshift64 with a fixed seed.
+    let mut state: u64 = 0x2545_F491_4F6C_DD1D;
     let mut random = |below: u64| {
         state ^= state << 13;
         state ^= state >> 7;
