@@ -66,7 +66,6 @@ pub(super) fn store_runner(here: &Hourhand, name: &str) -> (Runner, Api) {
         here.command(&Vec::from_iter(flags.split(' ').chain([name]))),
         |_| (),
     );
-    prints(&runner, "the runner serves");
     let api = api_of(&runner, here);
     (runner, api)
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::deploy_fleet;
 use crate::web::dashboard::Browser;
-use hourhand_harness::api::api_of;
+use hourhand_harness::api::dashboard_with_api;
 use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
@@ -164,8 +164,7 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
     }
 
     // This dashboard has no runner of its own.
-    let dashboard = a.dashboard();
-    let api = api_of(&dashboard, &a);
+    let (_dashboard, api) = dashboard_with_api(&a);
     let browser = Browser::sign_in(&api);
     for path in ["/", "/handlers"] {
         eventually(path, LONG, || {

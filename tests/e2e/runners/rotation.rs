@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::hmac;
 
 use crate::databases::shop::PATIENCE;
-use hourhand_harness::api::api_of;
+use hourhand_harness::api::api_of_unready;
 use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::output::text;
@@ -223,7 +223,7 @@ fn a_dashboard_without_a_runner_reads_the_new_password() {
         "info",
     ]);
     let dashboard = here.spawned(command, |_| ());
-    let api = api_of(&dashboard, &here);
+    let api = api_of_unready(&dashboard, &here);
     change_to("second");
     here.ok(&["enqueue", "echo", "1", "--id", "afterwards"]);
     eventually("the job is listed", PATIENCE, || {

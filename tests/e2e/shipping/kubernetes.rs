@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::api::{Api, api_of_unready};
 use hourhand_harness::backing::{SqliteFile, StoreKind, on_both_stores};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::not_tried::not_tried;
@@ -459,7 +459,7 @@ fn it_is_not_ready_while_it_compiles_or_the_memory_limit_leaves_no_room_for_that
             .filter_map(|(name, value)| Some((name, value?))),
     );
     let runner = here.spawned(command, |_| ());
-    let api = api_of(&runner, &here);
+    let api = api_of_unready(&runner, &here);
     let answers = |status, reason: &str| {
         let is_it = || {
             Some(api.get("/readyz")).filter(|it| it.status == status && it.text.contains(reason))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::dashboard::Browser;
-use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::api::{Api, dashboard_with_api};
 use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 
@@ -188,8 +188,7 @@ fn each_command_is_known_as_an_action_or_as_none() {
 fn each_change_over_http_is_an_event_with_its_token(on: StoreKind) {
     let store = on.start();
     let here = with_jobs(&store.url());
-    let dashboard = here.dashboard();
-    let local = api_of(&dashboard, &here);
+    let (_dashboard, local) = dashboard_with_api(&here);
     let [ada, bob] = ["ada", "bob"].map(|name| local.with_token(&here, name, &["--role", "admin"]));
     check_that_all_routes_are_tried(&local);
     for &(request, body, _) in REQUESTS {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::dashboard::Browser;
-use hourhand_harness::api::api_of;
+use hourhand_harness::api::dashboard_with_api;
 use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::web::{Reply, Web};
@@ -21,8 +21,8 @@ fn an_alert_without_a_webhook_is_open_and_leaves_events(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
     here.ok(&["enqueue", "mail", "--id", "x"]);
-    let dashboard = here.dashboard();
-    let browser = Browser::sign_in(&api_of(&dashboard, &here));
+    let (_dashboard, api) = dashboard_with_api(&here);
+    let browser = Browser::sign_in(&api);
     let wait_for_open = |what, count| {
         let open = || browser.get("/events").text.matches("Urgent: ").count();
         eventually(what, LONG, || (open() == count).then_some(()));

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::api::whole_list;
 use super::api_rights::child_of_salaries;
-use hourhand_harness::api::{Answer, Api, api_of, runner_with_api};
+use hourhand_harness::api::{Answer, Api, dashboard_with_api, runner_with_api};
 use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::{eventually, poll};
@@ -628,8 +628,7 @@ fn the_command_prints_a_link_on_a_terminal_only_and_serves_a_store_without_a_run
     );
     runner.stop();
 
-    let mut alone = here.dashboard();
-    let api = api_of(&alone, &here);
+    let (mut alone, api) = dashboard_with_api(&here);
     let browser = Browser::sign_in(&api);
     assert!(
         browser.get("/").text.contains("No runner is live")

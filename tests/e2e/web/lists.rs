@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::dashboard::Browser;
-use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::api::{Api, dashboard_with_api};
 use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
@@ -198,8 +198,7 @@ fn lists_find_jobs_and_change_all_of_a_filter(on: StoreKind) {
     let (io, backing) = (Runtime::new().expect("a runtime"), on.start());
     backing.make();
     let here = Hourhand::new(&backing.url(), &[]);
-    let dashboard = here.dashboard();
-    let api = api_of(&dashboard, &here);
+    let (_dashboard, api) = dashboard_with_api(&here);
     let site = Site {
         browser: Browser::sign_in(&api),
         here,

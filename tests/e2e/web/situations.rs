@@ -23,7 +23,7 @@ use self::views::{
     alerts_are_open, no_other_alert_came, of_html, of_json, of_metrics, series, shows, wanted,
 };
 use super::dashboard::Browser;
-use hourhand_harness::api::{Api, api_of, runner_with_api};
+use hourhand_harness::api::{Api, api_of, dashboard_with_api, runner_with_api};
 use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -85,8 +85,7 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
     let problems = |phase| wanted(of_phase(&table, phase));
     let (watch, webhook) = watch(here);
 
-    let dashboard = here.dashboard();
-    let api = api_of(&dashboard, here);
+    let (dashboard, api) = dashboard_with_api(here);
     for phase in [Phase::Unattended, Phase::Stranded] {
         set_up(phase);
         all_show(here, &api, &webhook, &problems(phase));
@@ -171,7 +170,6 @@ fn five_views_agree_on_the_faults_of_a_release(on: StoreKind) {
             .command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
     command.args(NO_ALERTS);
     let runner = scene.here.spawned(command, |_| ());
-    runner.logs("the runner serves");
     let api = api_of(&runner, &scene.here);
     let problems = wanted(of_phase(&table, Phase::Released));
     shows("/metrics", &problems, || {

@@ -16,7 +16,6 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let run = here.command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
     let runner = here.spawned(run, |_| ());
-    runner.logs("the runner serves");
     let local = api_of(&runner, &here);
     here.ok(&["deploy", "handlers", "--message", "a1b2c3 <first>"]);
     here.manifest(

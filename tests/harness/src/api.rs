@@ -61,8 +61,22 @@ pub fn runner_with_api(here: &Hourhand, args: &[&str]) -> (Runner, Api) {
     (runner, api)
 }
 
-/// The API of a runner, with the token of this machine's user.
+/// Starts `dashboard`, which has an API and no runner.
+pub fn dashboard_with_api(here: &Hourhand) -> (Runner, Api) {
+    let dashboard = here.dashboard();
+    let api = api_of_unready(&dashboard, here);
+    (dashboard, api)
+}
+
+/// Waits until the runner serves. Returns its API, with the token of this machine's user.
+#[track_caller]
 pub fn api_of(runner: &Runner, here: &Hourhand) -> Api {
+    runner.logs("the runner serves");
+    api_of_unready(runner, here)
+}
+
+/// The same as soon as the API is open. A runner may still be loading its handlers then.
+pub fn api_of_unready(runner: &Runner, here: &Hourhand) -> Api {
     let address = eventually("the API is open", PATIENCE, || {
         let log = runner.log();
         let line = log

@@ -5,7 +5,7 @@ use std::{fs, thread};
 use super::table::{Phase, Situation, Step, table};
 use super::views::wanted;
 use super::{LONG, NO_ALERTS, all_show, answer, of_phase, watch};
-use hourhand_harness::api::api_of;
+use hourhand_harness::api::dashboard_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::eventually;
@@ -26,8 +26,7 @@ fn play(situation: &Situation) {
     let here = Hourhand::patient(&redis.url(), &[]);
     let _runner = here.runner(&NO_ALERTS);
     // The runner's own pages would add its failing claims, once it has tried one.
-    let dashboard = here.dashboard();
-    let api = api_of(&dashboard, &here);
+    let (_dashboard, api) = dashboard_with_api(&here);
     for step in situation.steps {
         let Step::Redis(change) = step else {
             panic!("{}: expected a change of Redis", situation.name)
