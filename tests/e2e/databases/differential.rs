@@ -3,9 +3,9 @@
 //!
 //! Each file of scripts has sections that begin with `--- NAME GRANT PAYLOAD`. The first one resets the database.
 
+use std::collections::HashMap;
 use std::fs;
 use std::io::Write;
-use std::process::Stdio;
 
 use hourhand_core::clock::wall_ms;
 use hourhand_sql::Dialect;
@@ -21,6 +21,9 @@ const ZONES: [(&str, &str); 3] = [
     ("+08:00", "<+08>-8"),
     ("-05:00", "<-05>5"),
 ];
+
+/// How often a script runs in the client alone.
+const REPEATS: usize = 20;
 
 struct Script {
     name: &'static str,
@@ -92,6 +95,41 @@ fn like_psql_behind_a_pooler() {
     );
 }
 
+/// A script whose output or effect varies in the client alone would fail the comparison by chance. Typical causes are
+/// estimates, statistics and unordered rows. `HOURHAND_TEST_SCRIPT` selects scripts by a part of their names.
+#[test]
+#[ignore = "run it after you add a script"]
+fn scripts_repeat_in_the_client_alone() {
+    let name_part = std::env::var("HOURHAND_TEST_SCRIPT").unwrap_or_default();
+    let (offset, zone) = ZONES[0];
+
+    for kind in [
+        DatabaseKind::Postgres,
+        DatabaseKind::MariaDb,
+        DatabaseKind::Sqlite,
+    ] {
+        let site = site_in(kind, (offset, zone));
+        let (fixture, mut scripts) = scripts(kind.dialect());
+        scripts.retain(|script| script.name.contains(&name_part));
+
+        for script in &scripts {
+            // The output and the dump have the hour, so each hour has its own first run.
+            let mut first_runs = HashMap::new();
+            for _ in 0..REPEATS {
+                let hour = wall_ms() / 3_600_000;
+                client(&site, zone, fixture).unwrap();
+                let output = client(&site, zone, &for_client(script)).ok();
+                let run = (output.as_deref().map(to_the_hour), dump_of(&site));
+
+                if hour == wall_ms() / 3_600_000 {
+                    let first_run = first_runs.entry(hour).or_insert_with(|| run.clone());
+                    assert_eq!(*first_run, run, "{} on {kind:?}", script.name);
+                }
+            }
+        }
+    }
+}
+
 /// At the small size, a script that doesn't depend on the time runs in one zone.
 fn compare(kind: DatabaseKind) {
     let (fixture, scripts) = scripts(kind.dialect());
@@ -124,18 +162,7 @@ fn compare_in(
     fixture: &str,
     scripts: &[&Script],
 ) -> Vec<(String, String)> {
-    let mut db = kind.prepare();
-    db.set(&if kind == DatabaseKind::MariaDb {
-        format!("default-time-zone={offset}")
-    } else {
-        format!("timezone={zone}")
-    });
-    db.start();
-    db.create_receipts();
-    if kind == DatabaseKind::MariaDb {
-        db.admin("grant all on archive.* to shop");
-    }
-    let site = Site::on(db, "time_zone = 'server'");
+    let site = site_in(kind, (offset, zone));
     for script in scripts {
         site.put_with(script.name, script.grant, script.text);
     }
@@ -161,6 +188,29 @@ fn compare_in(
     refused
 }
 
+/// A new database whose server is in this zone.
+fn site_in(kind: DatabaseKind, (offset, zone): (&str, &str)) -> Site {
+    let mut db = kind.prepare();
+    db.set(&if kind == DatabaseKind::MariaDb {
+        format!("default-time-zone={offset}")
+    } else {
+        format!("timezone={zone}")
+    });
+    db.start();
+    db.create_receipts();
+    if kind == DatabaseKind::MariaDb {
+        db.admin("grant all on archive.* to shop");
+    }
+    Site::on(db, "time_zone = 'server'")
+}
+
+/// The sorted lines of a dump, without minutes and seconds.
+fn dump_of(site: &Site) -> Vec<String> {
+    let mut lines: Vec<String> = site.db.dump().lines().map(to_the_hour).collect();
+    lines.sort();
+    lines
+}
+
 /// What a script has done. The dumps have no minutes and seconds.
 struct Seen {
     before: Vec<String>,
@@ -169,18 +219,13 @@ struct Seen {
     after_trial: Vec<String>,
     job: Value,
     after_job: Vec<String>,
-    /// What the client printed to stderr, if it failed.
-    client: Result<(), String>,
+    client: Result<String, String>,
     after_client: Vec<String>,
 }
 
 impl Seen {
     fn of(site: &Site, zone: &str, fixture: &str, script: &Script) -> Self {
-        let dump = || {
-            let mut lines: Vec<String> = site.db.dump().lines().map(to_the_hour).collect();
-            lines.sort();
-            lines
-        };
+        let dump = || dump_of(site);
         let reset = || client(site, zone, fixture).unwrap();
         reset();
         let (before, file) = (dump(), format!("handlers/{}.sql", script.name));
@@ -309,8 +354,8 @@ fn for_client(script: &Script) -> String {
     }
 }
 
-/// Runs a script in the database's own client, which stops at the first error.
-fn client(site: &Site, zone: &str, text: &str) -> Result<(), String> {
+/// Runs a script in the database's own client, which stops at the first error. Returns its stdout, or after an error its stderr.
+fn client(site: &Site, zone: &str, text: &str) -> Result<String, String> {
     let is_sqlite = site.db.kind == DatabaseKind::Sqlite;
     let input = site.here.dir.path().join("input.sql");
     write!(
@@ -327,12 +372,11 @@ fn client(site: &Site, zone: &str, text: &str) -> Result<(), String> {
     client
         .env_remove("PGTZ")
         .env("TZ", zone)
-        .stdin(fs::File::open(input).unwrap())
-        .stdout(Stdio::null());
+        .stdin(fs::File::open(input).unwrap());
     client.args((site.db.kind == DatabaseKind::MariaDb).then_some("--comments"));
     let output = client.output().unwrap();
     if output.status.success() {
-        Ok(())
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
         Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }

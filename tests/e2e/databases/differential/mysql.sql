@@ -226,7 +226,7 @@ COMMIT;
 --- stuck_orders_report read {"minimum": 10}
 SELECT status, COUNT(*), GROUP_CONCAT(id ORDER BY id SEPARATOR ';'), MAX(TIMESTAMPDIFF(HOUR, created_at, NOW())) AS oldest
 FROM orders WHERE total >= :minimum GROUP BY status WITH ROLLUP;
-SHOW TABLE STATUS LIKE 'orders';
+SHOW COLUMNS FROM orders;
 -- By the key, because the plan of a scan has an estimate of its rows, which varies.
 EXPLAIN SELECT * FROM orders WHERE id = 3;
 

@@ -232,9 +232,9 @@ ANALYZE app.orders;
 --- stuck_orders_report read {"minimum": 10}
 SET LOCAL statement_timeout = '30s';
 SELECT status, count(*), array_agg(id ORDER BY id), max(now() - created_at) AS oldest
-FROM app.orders WHERE total >= :minimum GROUP BY ROLLUP (status);
+FROM app.orders WHERE total >= :minimum GROUP BY ROLLUP (status) ORDER BY status;
 EXPLAIN (COSTS OFF) SELECT * FROM app.orders WHERE status = 'pending';
-TABLE reporting.status_totals;
+TABLE reporting.status_totals ORDER BY status;
 
 --- reserve_stock_fails write
 INSERT INTO job_log (job, detail) VALUES ('reserve', 'started');
