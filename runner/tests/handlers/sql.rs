@@ -12,7 +12,7 @@ use hourhand_sql::{Access, Bounds, CallError, DbError, Grant, Peer, Rows, Statem
 use serde_json::{Value as Json, json};
 use wasm_encoder::{Encode, ExportKind, RawSection, SectionId};
 
-use hourhand_harness::guests;
+use hourhand_harness::guests::guest as guest_module;
 use hourhand_test_guests::*;
 
 const SECRET: &str = "sk-live-0123456789";
@@ -37,7 +37,7 @@ impl Peer for Database {
             }
             ("customer", _) => vec![
                 ("CARD", text(CARD)),
-                ("pin", Value::Integer(90_817)),
+                ("pin", Value::Integer(908_172_635)),
                 (
                     "profile",
                     Value::Json(json!({"mail": "ada@example.test", "town": "Leeds"}).to_string()),
@@ -82,7 +82,7 @@ impl Peer for Database {
 
 /// `sql_steps` as it is, which is wrapped, and with the export that lets it run directly.
 fn both_ways() -> [Module; 2] {
-    let wrapped = std::fs::read(built::guest("sql_steps")).expect("read the module");
+    let wrapped = std::fs::read(guest_module("sql_steps")).expect("read the module");
     let mut direct = wasm_encoder::Module::new();
     for payload in wasmparser::Parser::new(0)
         .parse_all(&wrapped)
@@ -319,7 +319,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
 #[test]
 fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
     let ([_, module], limits) = (both_ways(), limits(60_000));
-    let passed_on = json!([CARD, 90_817, format!("to ada@example.test with {SECRET}"), {"texts": [CARD]}, "kept"]);
+    let passed_on = json!([CARD, 908_172_635, format!("to ada@example.test with {SECRET}"), {"texts": [CARD]}, "kept"]);
     let steps = [
         sql("customer", json!([])),
         sql("echo", passed_on),
@@ -330,7 +330,7 @@ fn a_journal_hides_values_and_a_difference_shows_no_parameter() {
     assert_eq!(run.log.trim_end(), "INFO (hidden) or (hidden)");
     let [journal] = Scrub::new(&[&grants()]).clean([run.journal.unwrap()]);
     let stored = String::from_utf8(journal.bytes().into()).unwrap();
-    for value in [CARD, "90817", "ada@", "5500 0000", "3400 0009", SECRET] {
+    for value in [CARD, "908172635", "ada@", "5500 0000", "3400 0009", SECRET] {
         assert!(!stored.contains(value), "{value} is in {stored}");
     }
     for what in [

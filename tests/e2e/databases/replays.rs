@@ -18,7 +18,7 @@ const CARD: &str = "4111 1111 1111 1111";
 fn shop() -> Database {
     let db = DatabaseKind::Sqlite.start();
     db.sql(&format!(
-        "create table orders (id integer primary key, card text, closed integer); insert into orders values (80417, '{CARD}', 0)"
+        "create table orders (id integer primary key, card text, closed integer); insert into orders values (804173926, '{CARD}', 0)"
     ));
     db
 }
@@ -72,7 +72,13 @@ fn a_replay_needs_no_database_and_reaches_none() {
             "dead",
             2,
         ),
-        ("script", "close", json!({"id": 80_417}), "completed", 1),
+        (
+            "script",
+            "close",
+            json!({"id": 804_173_926}),
+            "completed",
+            1,
+        ),
     ];
     for (id, kind, payload, state, _) in &jobs {
         here.ok(&["enqueue", kind, &payload.to_string(), "--id", id]);
@@ -143,7 +149,7 @@ fn a_replay_needs_no_database_and_reaches_none() {
         )])
     );
     assert!(
-        out.status.code() == Some(1) && !answer.to_string().contains("80417"),
+        out.status.code() == Some(1) && !answer.to_string().contains("804173926"),
         "{answer}"
     );
 
@@ -191,10 +197,10 @@ fn a_shadow_compares_statements_and_writes_nothing() {
             (shadow["compared"].as_u64() > Some(0)).then_some(shadow)
         })
     };
-    let steps = json!([{"do": "sql", "text": add, "params": [80_417]}, {"do": "sql", "text": "select * from orders"}]);
+    let steps = json!([{"do": "sql", "text": add, "params": [804_173_926]}, {"do": "sql", "text": "select * from orders"}]);
     let same = shadow("sql_steps", json!({ "steps": steps }));
     assert_eq!(same["different"], 0, "{same}");
-    let other = shadow("close", json!({"id": 80_417}));
+    let other = shadow("close", json!({"id": 804_173_926}));
     let difference = format!(
         "statement 1: shop: {}, then shop: delete from orders where id = :id",
         add.replace('?', ":id")

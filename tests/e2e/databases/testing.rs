@@ -109,7 +109,7 @@ fn cases_answer_statements_by_the_rules_of_an_attempt() {
     let of_logs = |text| json!({"do": "sql", "db": "logs", "text": text, "swallow": true});
     for (name, steps) in [
         ("good", vec![select(7), update.clone()]),
-        ("other_parameter", vec![select(80_417)]),
+        ("other_parameter", vec![select(804_173_926)]),
         ("used_up", vec![update.clone(), update.clone()]),
         (
             "other_database",
@@ -158,7 +158,7 @@ fn cases_answer_statements_by_the_rules_of_an_attempt() {
         "parameter 1 differs from that of answer 1",
     );
     assert!(
-        !runs["other_parameter"].to_string().contains("80417"),
+        !runs["other_parameter"].to_string().contains("804173926"),
         "{}",
         runs["other_parameter"]
     );

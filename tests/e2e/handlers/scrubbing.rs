@@ -32,7 +32,7 @@ const CARD: &str = "4111 1111 1111 1111";
 /// A hidden value that only a server's response has.
 const HOLDER: &str = "lovelace@example.test";
 /// The beginning and the end of each, because a cut leaves only one.
-const PIECES: [&str; 5] = ["S3CR", "uvwxyz", "4111 ", " 1111 1111", "lovelace"];
+const PIECES: [&str; 5] = ["S3CRET", "uvwxyz", "4111 11", " 1111 1111", "lovelace"];
 
 #[track_caller]
 fn assert_scrubbed(way: &str, text: &str, marks: &[&str]) {

@@ -154,7 +154,7 @@ fn the_request_is_signed_and_the_response_decides() {
     jobs.push(json!({"kind": "hook", "id": "bytes", "payload_base64": "/wA="}));
     let (id, payload) = (
         "é. \"7\"",
-        " {\"n\": 1.10,  \"big\": 12345678901234567890123, \"pin\": 987}\n",
+        " {\"n\": 1.10,  \"big\": 12345678901234567890123, \"pin\": 987615243}\n",
     );
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     jobs.push(json!({
@@ -251,7 +251,7 @@ fn the_request_is_signed_and_the_response_decides() {
     for id in [id, "date", "large", "422", "silent"] {
         let replay = here.json(&["job", "replay", id]);
         assert!(
-            replay["same"] == true && !replay.to_string().contains("hush"),
+            replay["same"] == true && !replay.to_string().contains("hush-hush"),
             "{id}: {replay}"
         );
     }
@@ -262,12 +262,9 @@ fn the_request_is_signed_and_the_response_decides() {
         journal.contains("webhook-id") && !journal.contains("webhook-signature"),
         "{journal}"
     );
+    assert!(!journal.contains("987615243"), "{journal}");
     assert!(
-        !journal.contains(" 987}") && !journal.contains(":987"),
-        "{journal}"
-    );
-    assert!(
-        journal.contains("/jobs?v=2&code=(secret webhook.url)") && !journal.contains("hush"),
+        journal.contains("/jobs?v=2&code=(secret webhook.url)") && !journal.contains("hush-hush"),
         "{journal}"
     );
     let sent_once = |id: &str| {

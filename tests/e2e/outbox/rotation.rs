@@ -45,13 +45,13 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
     let url = shop
         .db
         .url()
-        .replace(&format!("shop:{PASSWORD}"), "green:hush")
+        .replace(&format!("shop:{PASSWORD}"), "green:hushword")
         + "?sslmode=disable";
     shop.db.file(&format!("{}.url", shop.db.port()), url);
     reports(&shop.here, Some("databases.shop"));
     shop.db.admin(shop.pick(
-        "create user green password 'hush'; grant all on hourhand_receipts to green",
-        "create user green identified by 'hush'; grant all on shop.hourhand_receipts to green",
+        "create user green password 'hushword'; grant all on hourhand_receipts to green",
+        "create user green identified by 'hushword'; grant all on shop.hourhand_receipts to green",
         "",
     ));
     reports(&shop.here, Some("cannot use the table hourhand_outbox"));
@@ -85,5 +85,5 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
     shop.ended().values().for_each(|job| drop(result(job)));
     assert_eq!(Vec::from_iter(shop.all_writes().into_values()), [1; 5]);
     assert_eq!((shop.gates.arrivals("open"), shop.rows_in(SENT)), (1, 3));
-    assert!(!runner.log().contains("hush"), "{}", runner.log());
+    assert!(!runner.log().contains("hushword"), "{}", runner.log());
 }

@@ -240,7 +240,7 @@ fn the_logins_of_a_primary_and_its_sentinel_rotate() {
     let ports = [redis.servers[0].port(), redis.sentinel_port()];
     login_rotates(
         &redis.url(None),
-        "?sentinel_user=USER&sentinel_password=USER-hush-guide",
+        "?sentinel_user=USER&sentinel_password=USER-hushword-guide",
         &ports,
     );
 }
@@ -265,12 +265,12 @@ fn login_rotates(url: &str, query: &str, ports: &[u16]) {
     let on_all = |command: &str| {
         for port in ports {
             let end = if !query.is_empty() && Some(port) == ports.last() {
-                "hush-guide"
+                "hushword-guide"
             } else {
-                "hush"
+                "hushword"
             };
             let mut client = redis::Client::open(("127.0.0.1", *port)).unwrap();
-            let command = command.replace("hush", end);
+            let command = command.replace("hushword", end);
             redis::Cmd::new()
                 .arg(Vec::from_iter(command.split(' ')))
                 .exec(&mut client)
@@ -278,12 +278,13 @@ fn login_rotates(url: &str, query: &str, ports: &[u16]) {
         }
     };
     let file = here.dir.path().join("url");
-    let url_of = |user| (url.replace("://", "://USER:USER-hush@") + query).replace("USER", user);
+    let url_of =
+        |user| (url.replace("://", "://USER:USER-hushword@") + query).replace("USER", user);
     let runs = |id: &str| {
         here.ok(&["enqueue", "echo", "1", "--id", id]);
         assert_eq!(here.job_in(id, "completed", PATIENCE)["attempt"], 1);
     };
-    on_all("ACL SETUSER blue on >blue-hush ~* &* +@all");
+    on_all("ACL SETUSER blue on >blue-hushword ~* &* +@all");
     fs::write(&file, url_of("blue")).unwrap();
     let runner = here.runner(&["--store", "@url"]);
 
@@ -291,7 +292,7 @@ fn login_rotates(url: &str, query: &str, ports: &[u16]) {
     reports(&here, Some("store: "));
     on_all("CLIENT KILL USER blue");
     runs("the file is ahead of the server");
-    on_all("ACL SETUSER green on >green-hush &* +@all");
+    on_all("ACL SETUSER green on >green-hushword &* +@all");
     reports(&here, Some("lacks a permission"));
     on_all("CLIENT KILL USER blue");
     runs("the new user has no keys");
@@ -299,9 +300,9 @@ fn login_rotates(url: &str, query: &str, ports: &[u16]) {
     takes(&runner, "store", 1);
     reports(&here, None);
 
-    fs::write(&file, "redis://:red-hush").unwrap();
+    fs::write(&file, "redis://:red-hushword").unwrap();
     reports(&here, Some("expected a whole URL"));
     on_all("ACL DELUSER blue");
     runs("the file is cut short");
-    assert!(!runner.log().contains("hush"), "{}", runner.log());
+    assert!(!runner.log().contains("hushword"), "{}", runner.log());
 }

@@ -54,7 +54,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     let app = Web::start(|seen| match &*seen.target {
         "/gone" => Reply::status(404),
         "/closes" => Reply::Close,
-        _ => Reply::text("hush"),
+        _ => Reply::text("hushword"),
     });
     let shop = Shop::new(StoreKind::Sqlite, DatabaseKind::Sqlite.start());
     let (here, origin) = (&shop.here, app.url(""));
@@ -80,7 +80,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     .unwrap();
     let hook = webhook(
         here,
-        &app.url("/jobs?code=hush"),
+        &app.url("/jobs?code=hushword"),
         "token = { env = 'TOKEN' }",
     );
     here.manifest("hook.next", &format!("timeout = '9m'\n{hook}"));
@@ -92,7 +92,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
             "OTEL_RESOURCE_ATTRIBUTES",
             "service.name=other,region=eu%2C1",
         ),
-        ("TOKEN", "hush-of-the-operator"),
+        ("TOKEN", "hushword-of-the-operator"),
         KEY,
     ];
     let mut runner = here.runner_with(&["--http", "127.0.0.1:0", "--lease", "5m"], &variables);
@@ -100,14 +100,14 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     let sampled = format!("00-{TRACE}-{CREATOR}-01");
     let get = |path: &str| json!({"do": "get", "url": app.url(path)});
     let steps = [
-        shop.write_as("hush"),
-        sql("select 'hush', 4711 as hush_pin -- hush"),
-        get("/v1/orders/4711/hush-of-the-operator/HUSH?code=hush"),
+        shop.write_as("hushword"),
+        sql("select 'hushword', 4711 as hushword_pin -- hushword"),
+        get("/v1/orders/4711/hushword-of-the-operator/HUSHWORD?code=hushword"),
         json!({"do": "log", "message": "closing"}),
         json!({"do": "enqueue", "kind": "close", "id": "child", "payload": {"id": 1}}),
     ];
     let mut first = job("write", "first", &steps);
-    first["payload"]["pin"] = "hush_pin".into();
+    first["payload"]["pin"] = "hushword_pin".into();
     first["traceparent"] = "not valid".into();
     let api = api_of(&runner, here);
     let post = |key: &str, traceparent: &str, job: &Value| {
@@ -145,7 +145,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     here.ok(&[
         "enqueue",
         "hook",
-        "\"hush\"",
+        "\"hushword\"",
         "--id",
         "hook",
         "--meta",
@@ -153,15 +153,15 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     ]);
     let asks = json!([
         {"url": app.url("/gone")},
-        {"url": app.url("/closes"), "method": "HUSH"},
-        {"url": app.url("/signed"), "headers": [["traceparent", "hush"]]},
+        {"url": app.url("/closes"), "method": "HUSHWORD"},
+        {"url": app.url("/signed"), "headers": [["traceparent", "hushword"]]},
     ]);
     let fails = job(
         "write",
         "fails",
         &[
             swallowed("select * from absent"),
-            with(fail(), "message", "hush"),
+            with(fail(), "message", "hushword"),
         ],
     );
     let later = json!({"kind": "fetch", "id": "later", "delay": "1s", "payload": asks});
@@ -228,7 +228,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
             [Some("a b="), Some("shop")]
         );
         let body = String::from_utf8_lossy(&seen.body).to_lowercase();
-        assert!(!body.contains("hush"), "{body}");
+        assert!(!body.contains("hushword"), "{body}");
     }
     let attempt = |id: &str, number: u32| {
         let is_it = |span: &&Value| {
@@ -415,7 +415,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
         calls(attempt("later", 1), "name http.request.method error.type"),
         expected
     );
-    assert_eq!(sent("/signed"), "hush", "a module's own header stays");
+    assert_eq!(sent("/signed"), "hushword", "a module's own header stays");
 
     let dead = attempt("fails", 2);
     assert_eq!(
@@ -440,10 +440,10 @@ fn a_collector_that_fails_or_hangs_costs_only_spans() {
     let collector = Web::start(move |_| match requests.fetch_add(1, Ordering::SeqCst) {
         0 => Reply::Plain(503, vec![("Retry-After", "0".to_owned())], Vec::new()),
         1 => Reply::text(
-            r#"{"partialSuccess": {"rejectedSpans": "1", "errorMessage": "too large for hush-key"}}"#,
+            r#"{"partialSuccess": {"rejectedSpans": "1", "errorMessage": "too large for hushword-key"}}"#,
         ),
         2 => Reply::text("<html>a web page</html>"),
-        3 => Reply::Plain(500, Vec::new(), b"no room for hush-key".to_vec()),
+        3 => Reply::Plain(500, Vec::new(), b"no room for hushword-key".to_vec()),
         _ => Reply::Stall(Vec::new()),
     });
     let app = Web::start(|_| Reply::status(204));
@@ -478,7 +478,7 @@ fn a_collector_that_fails_or_hangs_costs_only_spans() {
 
     let headers = (
         "OTEL_EXPORTER_OTLP_HEADERS",
-        "authorization=Bearer%20hush-key",
+        "authorization=Bearer%20hushword-key",
     );
     let variables = [
         KEY,
@@ -524,7 +524,7 @@ fn a_collector_that_fails_or_hangs_costs_only_spans() {
         "{log}"
     );
     assert!(
-        log.contains("spans: too large for (secret ") && !log.contains("hush"),
+        log.contains("spans: too large for (secret ") && !log.contains("hushword"),
         "{log}"
     );
 }

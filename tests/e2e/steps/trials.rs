@@ -221,15 +221,15 @@ fn a_replay_names_its_step_and_hides_values_of_earlier_ones(on: StoreKind) {
     sagas.manifest("record = 'failures'\nrecord_without = ['/card']");
     let _runner = here.runner(&[]);
     let actions = json!([
-        {"step": "load", "value": {"card": "4111-step"}, "fail": 2},
+        {"step": "load", "value": {"card": "4111_step"}, "fail": 2},
         {"wait": "paid"},
-        {"call": "ask", "children": [{"payload": {"card": "4111-child"}}]},
+        {"call": "ask", "children": [{"payload": {"card": "4111_child"}}]},
         {"sleep": "new", "ms": 5, "if_env": "FIX"},
-        {"step": "ship", "log": "4111-step 4111-event 4111-child", "fail_for_good": true},
+        {"step": "ship", "log": "4111_step 4111_event 4111_child", "fail_for_good": true},
     ]);
     sagas.enqueue(&[
         saga("r", actions),
-        event("r", "paid", json!({"card": "4111-event"})),
+        event("r", "paid", json!({"card": "4111_event"})),
     ]);
     sagas.failure("r");
     let logs = here.ok(&["job", "logs", "r"]);
@@ -253,7 +253,7 @@ fn a_replay_names_its_step_and_hides_values_of_earlier_ones(on: StoreKind) {
         .journal;
     let journal = String::from_utf8_lossy(&journal);
     assert!(
-        journal.contains("/card of a step") && !journal.contains("4111-"),
+        journal.contains("/card of a step") && !journal.contains("4111_"),
         "{journal}"
     );
 
@@ -262,7 +262,7 @@ fn a_replay_names_its_step_and_hides_values_of_earlier_ones(on: StoreKind) {
         text.starts_with("attempt 1 of r") && text.contains("step 4    step \"ship\""),
         "{text}"
     );
-    assert!(!text.contains("4111-"), "{text}");
+    assert!(!text.contains("4111_"), "{text}");
     let earlier = here.json(&["job", "replay", "r", "--attempt", "2"]);
     assert!(
         earlier["step"] == 1 && earlier["recorded"]["step"] == "step \"load\"",

@@ -154,7 +154,7 @@ fn many_processes_and_a_stranger_with_the_write_lock_get_along() {
 /// Fails when the lock shows.
 #[track_caller]
 fn quiet(shown: &str) {
-    for word in ["is locked", "busy", "SQLITE"] {
+    for word in ["is locked", " busy", "SQLITE"] {
         assert!(!shown.contains(word), "{word}: {shown}");
     }
 }

@@ -218,7 +218,7 @@ fn lists_find_jobs_and_change_all_of_a_filter(on: StoreKind) {
 }
 
 fn rows_tell_jobs_apart(site: &Site) {
-    let long = format!("{{\"order\":7,\"note\":\"{}END\"}}", "é".repeat(200));
+    let long = format!("{{\"order\":7,\"note\":\"{}THE END\"}}", "é".repeat(200));
     let keyed = |id| job("post", id).with_key(Key::Ordering("user-7"));
     site.enqueue([
         NewJob {
@@ -255,7 +255,7 @@ fn rows_tell_jobs_apart(site: &Site) {
             "ordering key user-7",
         ],
     );
-    assert!(page.contains("data-reload") && !page.contains("END"));
+    assert!(page.contains("data-reload") && !page.contains("THE END"));
     let reader = Browser::sign_in(
         &site
             .api

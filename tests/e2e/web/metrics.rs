@@ -136,7 +136,7 @@ fn two_thousand_invented_kinds_and_queues_add_few_series(on: StoreKind) {
     let (_runner, api) = runner_with_api(&here, &[]);
     for batch in 0..8 {
         let jobs = (0..250).map(
-            |n| json!({"kind": format!("invented-{batch}-{n}"), "id": format!("id-{batch}-{n}")}),
+            |n| json!({"kind": format!("invented-{batch}-{n}"), "id": format!("job_id-{batch}-{n}")}),
         );
         let posted = api.post("/v1/jobs", &Value::from_iter(jobs).to_string());
         assert_eq!(posted.status, 200, "{posted:?}");
@@ -151,7 +151,7 @@ fn two_thousand_invented_kinds_and_queues_add_few_series(on: StoreKind) {
     );
     let series: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
     assert!(series.len() < 800, "{} series:\n{text}", series.len());
-    assert!(!text.contains("id-"), "an id is on the page:\n{text}");
+    assert!(!text.contains("job_id-"), "an id is on the page:\n{text}");
 }
 
 fn jobs_of_a_killed_runner_are_counted_by_the_one_that_takes_them(on: StoreKind) {

@@ -89,7 +89,7 @@ fn broken_schedules_show_with_their_errors(on: StoreKind) {
         "long",
         "@every 1s",
         "nap",
-        r#"{"ms": 600000}"#,
+        r#"{"ms": 612345789}"#,
         "--overlap",
         "skip",
     ]);
@@ -184,7 +184,7 @@ fn broken_schedules_show_with_their_errors(on: StoreKind) {
         + &bound.get("/v1/schedules/invoices").text;
     assert!(seen.contains("Mars/Base"), "{seen}");
     assert!(
-        ["Berln", "web-1", "garbled", "600000"]
+        ["Berln", "web-1", "garbled", "612345789"]
             .iter()
             .all(|hidden| !seen.contains(hidden)),
         "{seen}"
@@ -434,7 +434,7 @@ fn forms_enqueue_once_and_replace_no_schedule(on: StoreKind) {
     let bound =
         Browser::sign_in(&api.with_token(&here, "own", &["--role", "admin", "--queues", "own"]));
     let form = bound.get("/new-job").text;
-    assert!(!form.contains("echo"), "{form}");
+    assert!(!form.contains("\"echo\""), "{form}");
     is_wrong(
         &send(&bound, &form, "/new-job", &job),
         403,

@@ -19,6 +19,7 @@ use hourhand_store::{
     Settled, Settlement, Store, StoreError, Wake,
 };
 
+use crate::record::{PAYLOAD, damage_record};
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
 
@@ -358,25 +359,10 @@ async fn what_is_no_job_no_lane_and_no_index_stops_none_of_the_others() {
         .enqueue(&[job_with_id("a", "cut"), job_with_id("a", "good")])
         .await
         .expect("taken");
-    let records: Vec<(String, Vec<u8>)> = redis::cmd("HGETALL")
-        .arg("faults:{0}:jobs")
-        .query(&mut client)
-        .expect("records");
-    let is_cut = |record: &[u8]| record.windows(5).any(|field| field == b"\x1fcut\x1f");
-    let (field, record) = records
-        .iter()
-        .find(|(_, record)| is_cut(record))
-        .expect("its record");
-    let end = record
-        .iter()
-        .rposition(|byte| *byte == 0x1f)
-        .expect("its last part");
-    let _: () = redis::cmd("HSET")
-        .arg("faults:{0}:jobs")
-        .arg(field)
-        .arg(&record[..end])
-        .query(&mut client)
-        .expect("cut");
+    let cut = JobId::new("cut").expect("an id");
+    damage_record(&mut client, "faults:{0}:jobs", &cut, |fields| {
+        fields.truncate(PAYLOAD)
+    });
     let claimed = store
         .claim(&claim_of("a", "s", 1, 10))
         .await

@@ -13,6 +13,7 @@ use hourhand_store::{
 
 use redis::Commands;
 
+use crate::record::{OPTIONS, damage_record};
 use conformance::fixture::redis::{RedisFixture, key};
 use conformance::fixture::*;
 use conformance::work::commit::{committing, parent};
@@ -368,23 +369,10 @@ async fn a_job_with_words_that_are_no_utf_8_runs_like_any_other() {
         ],
     )
     .await;
-    let record = format!(
-        "{:0>14}",
-        ids[1].as_str().split('-').next().expect("a number")
-    );
-    let text: Vec<u8> = fixture
-        .client()
-        .hget(key("jobs"), &record)
-        .expect("a record");
-    let at = text
-        .windows(7)
-        .position(|word| word == b"Mueller")
-        .expect("the name");
-    let latin = [&text[..at], b"M\xfcller", &text[at + 7..]].concat();
-    let _: () = fixture
-        .client()
-        .hset(key("jobs"), &record, latin)
-        .expect("set");
+    damage_record(&mut fixture.client(), &key("jobs"), &ids[1], |fields| {
+        // The only option is the source, which is now in Latin-1.
+        fields[OPTIONS] = b"sM\xfcller".to_vec();
+    });
     let seen = store.find(None, &ids[1]).await.expect("found");
     assert_eq!(seen[0].job.source, "M\u{fffd}ller");
     let mut hand = Hand::new(store, "s");

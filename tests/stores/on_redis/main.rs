@@ -10,6 +10,7 @@ mod heads;
 mod internals;
 mod late_repeats;
 mod mixed_versions;
+mod record;
 mod scale;
 mod short_ways;
 

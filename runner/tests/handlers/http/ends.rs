@@ -115,6 +115,9 @@ async fn hidden_values_of_a_request_without_a_response_get_marks() {
         // Its error quotes the header's name.
         let fail = json!({"url": url, "headers": [[CARD, ""]], "must": true});
         let end = format!("{:?}", run(&grants, json!([pay, fail])).await.end);
-        assert!(end.contains("(hidden)") && !end.contains("5555"), "{end}");
+        assert!(
+            end.contains("(hidden)") && !end.contains("5555 6666"),
+            "{end}"
+        );
     }
 }

@@ -218,7 +218,7 @@ fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
         "hook.toml",
         format!(
             "{retry}\n{}require_outcome = true",
-            table(&web.url("/hush"))
+            table(&web.url("/hushword"))
         ),
     );
     put(&here, "plain.toml", table(&web.url("/")));
@@ -231,7 +231,7 @@ fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
             .filter(|it| it.contains(&format!("{} is unavailable", web.url(""))))
     });
     assert!(
-        !problems.contains("Fatal") && !problems.contains("hush"),
+        !problems.contains("Fatal") && !problems.contains("hushword"),
         "{problems}"
     );
     is_up.store(true, SeqCst);
