@@ -5,6 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use hourhand_harness::backing::StoreKind;
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 
 #[test]
@@ -42,7 +43,7 @@ fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {
         here.all_jobs(&[]).iter().map(parts).collect()
     };
     let before = kept(&source);
-    source.ok(&["cron", "add", "rare", "@every 1000h", "mail"]);
+    source.ok(&["cron", "add", "rare", yearly(), "mail"]);
 
     let lines = source.ok(&["job", "list", "--ndjson"]);
     assert_eq!(lines.lines().count(), payloads.len(), "{lines}");

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::gate::{Gate, HELD, WAITS};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::{PATIENCE, eventually};
@@ -24,7 +25,7 @@ on_one_store! {
 /// Adds or changes the schedule `s`. Returns the id of its next job.
 fn add(here: &Hourhand, args: &[&str]) -> String {
     here.ok(&[
-        &["cron", "add", "s", "@yearly"],
+        &["cron", "add", "s", yearly()],
         args,
         &["--overlap", "skip"],
     ]
@@ -151,7 +152,7 @@ fn after_an_outage_of_the_database_the_newest_time_runs(on: StoreKind) {
     fs::write(here.dir.path().join("hourhand.toml"), settings).expect("written");
     here.manifest("tally", "allow.sql.shop = 'read'");
     fs::write(here.handlers().join("tally.sql"), "select 1;").expect("written");
-    here.ok(&["cron", "add", "piles", "@yearly", "tally"]);
+    here.ok(&["cron", "add", "piles", yearly(), "tally"]);
     let _runner = here.runner(&[]);
     here.ok(&[
         "cron",

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::calendar::{split_command, yearly};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
@@ -23,7 +24,7 @@ on_one_store! {
 }
 
 fn run(here: &Hourhand, line: &str) -> Value {
-    here.json(&Vec::from_iter(line.split(' ')))
+    here.json(&split_command(line))
 }
 
 fn ids(here: &Hourhand, states: &str) -> Vec<String> {
@@ -173,7 +174,7 @@ fn a_pause_keeps_due_jobs_and_a_correction_reaches_a_job_whose_time_has_passed(o
 fn a_cancelled_time_comes_back_on_request_and_one_that_has_run_never(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
-    let add = || assert_eq!(run(&here, "cron add s @yearly echo")["result"], "added");
+    let add = || assert_eq!(run(&here, "cron add s {yearly} echo")["result"], "added");
     add();
     let first = ids(&here, "scheduled").remove(0);
     let waits = || ids(&here, "scheduled").contains(&first);
@@ -221,10 +222,10 @@ fn leave_long_ago(store: &Backing) {
 }
 
 fn a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule(on: StoreKind) {
-    const BOTH: &str = "[echo]\ncron = '@yearly'\n[nap]\ncron = '@yearly'";
+    let both = format!("[echo]\ncron = '{0}'\n[nap]\ncron = '{0}'", yearly());
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo", "nap"]);
-    declare(&here, BOTH);
+    declare(&here, &both);
     let mut runner = here.runner(&[]);
     schedules_become(&here, &["echo", "nap"]);
     run(&here, "cron pause echo");
@@ -256,7 +257,7 @@ fn a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule(on: StoreKin
     let copy = on.start();
     let there = Hourhand::patient(&copy.url(), &["echo"]);
     here.ok(&["store", "copy", "--from", &store.url(), "--to", &copy.url()]);
-    declare(&there, BOTH);
+    declare(&there, &both);
     let _runner = there.runner(&[]);
     schedules_become(&there, &["echo", "nap"]);
     assert_eq!(run(&there, "cron show echo")["paused"], true);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -282,7 +283,7 @@ fn a_time_that_was_cancelled_or_run_early_stays_so(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let _runner = here.runner(&[]);
     for verb in ["cancel", "delete", "retry"] {
-        let add = |payload| here.ok(&["cron", "add", verb, "@yearly", "echo", payload]);
+        let add = |payload| here.ok(&["cron", "add", verb, yearly(), "echo", payload]);
         add("1");
         let first = next_job(&here, verb);
         here.ok(&["job", verb, id_of(&first)]);
@@ -373,7 +374,7 @@ fn an_idle_runner_ends_beside_a_schedule_a_held_key_and_a_paused_queue(on: Store
         "command",
         "[fleet]\non_dead = 'hold'\n[fleet.key]\nrate = '12/m'",
     );
-    here.ok(&["cron", "add", "n", "@yearly", "command"]);
+    here.ok(&["cron", "add", "n", yearly(), "command"]);
     here.ok(&["enqueue", "command", "do exit 65", "--ordering-key", "k"]);
     here.ok(&[
         "enqueue",
@@ -438,7 +439,7 @@ fn commands_and_runners_warn_of_what_surprises() {
         "cron",
         "add",
         "a",
-        "@yearly",
+        yearly(),
         "echo",
         "--missed",
         "all",
@@ -451,7 +452,10 @@ fn commands_and_runners_warn_of_what_surprises() {
             .is_some_and(|text| text.contains("only the last")),
         "{added:#}"
     );
-    let table = "[filed]\ncron = '@yearly'\nkind = 'echo'\nmissed = 'all'\noverlap = 'skip'\n";
+    let table = format!(
+        "[filed]\ncron = '{}'\nkind = 'echo'\nmissed = 'all'\noverlap = 'skip'\n",
+        yearly()
+    );
     fs::write(here.handlers().join("schedules.toml"), table).expect("written");
     let runner = here.runner(&[]);
     eventually("the runner warns", PATIENCE, || {
@@ -461,8 +465,8 @@ fn commands_and_runners_warn_of_what_surprises() {
             .then_some(())
     });
 
-    here.ok(&["cron", "add", "b", "@yearly", "echo"]);
-    here.ok(&["cron", "add", "c", "@yearly", "nobody"]);
+    here.ok(&["cron", "add", "b", yearly(), "echo"]);
+    here.ok(&["cron", "add", "c", yearly(), "nobody"]);
     let paused = stderr(&here, &["queue", "pause", "echo"]);
     assert_eq!(paused.lines().count(), 1, "{paused}");
     assert!(

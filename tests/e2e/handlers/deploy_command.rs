@@ -13,6 +13,7 @@ use super::deploy_fleet::{
 };
 use hourhand_harness::api::Api;
 use hourhand_harness::backing::{SqliteFile, StoreKind};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::proxy::Fate;
@@ -222,7 +223,7 @@ fn without_a_runner_it_checks_the_set_itself_and_says_what_changes() {
         b"[webhook]\nurl = 'http://127.0.0.1:1/'\nsecret = 'key'",
     );
     let schedule =
-        |name: &str| format!("[{name}]\ncron = '0 1 29 2 *'\nkind = 'close'\n").into_bytes();
+        |name: &str| format!("[{name}]\ncron = '{}'\nkind = 'close'\n", yearly()).into_bytes();
     let both: [(&str, &[u8]); 4] = [
         ("close.sql", b"select 1;"),
         ("close.toml", manifest),

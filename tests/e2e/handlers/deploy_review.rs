@@ -13,17 +13,17 @@ use super::deploy_fleet::{
     LONG, behind_proxy, ends, held_upload, module, over_http, store_runner, write_set,
 };
 use hourhand_harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
-const YEARLY: (&str, &[u8]) = (
-    "schedules.toml",
-    b"[yearly]\ncron = '0 1 29 2 *'\nkind = 'report'\n",
-);
-
 on_both_stores! {
     ci_starts_promotes_and_aborts_canaries_and_each_switch_is_one_event
+}
+
+fn yearly_report() -> Vec<u8> {
+    format!("[yearly]\ncron = '{}'\nkind = 'report'\n", yearly()).into_bytes()
 }
 
 fn version(mark: &str) -> Vec<u8> {
@@ -163,7 +163,7 @@ fn a_dry_run_and_a_strict_deploy_with_warnings_change_nothing() {
         &[
             ("shop.wasm", &version("1")),
             ("report.wasm", &version("1")),
-            YEARLY,
+            ("schedules.toml", &yearly_report()),
         ],
     );
     write_set(
@@ -172,7 +172,7 @@ fn a_dry_run_and_a_strict_deploy_with_warnings_change_nothing() {
         &[
             ("shop.wasm", &version("2")),
             ("shop.toml", b"timeout = '1h'"),
-            YEARLY,
+            ("schedules.toml", &yearly_report()),
         ],
     );
     run(&here, "deploy one --strict", 0, &[]);
@@ -225,7 +225,7 @@ fn a_terminal_asks_before_removals_and_blocks_no_other_deploy() {
         &[
             ("shop.wasm", &version("1")),
             ("report.wasm", &version("1")),
-            YEARLY,
+            ("schedules.toml", &yearly_report()),
         ],
     );
     write_set(&here, "part", &[("shop.wasm", &version("1"))]);
@@ -296,7 +296,14 @@ fn the_list_offers_no_rollback_that_the_keys_of_a_runner_refuse() {
 fn a_removed_schedule_that_a_directory_still_has_is_a_warning() {
     let file = SqliteFile::new();
     let here = Hourhand::patient(&file.url(), &[]);
-    write_set(&here, "handlers", &[("report.wasm", &version("1")), YEARLY]);
+    write_set(
+        &here,
+        "handlers",
+        &[
+            ("report.wasm", &version("1")),
+            ("schedules.toml", &yearly_report()),
+        ],
+    );
     write_set(&here, "part", &[("report.wasm", &version("1"))]);
     run(&here, "deploy handlers", 0, &[]);
     let _runner = here.spawned(here.command(&["run", "--http", "127.0.0.1:0"]), |_| ());

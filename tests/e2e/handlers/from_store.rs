@@ -8,6 +8,7 @@ use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::calendar::yearly_at;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
@@ -106,9 +107,9 @@ fn schedules_become(here: &Hourhand, expected: &Value) {
     });
 }
 
-fn schedules(all: &[(&str, &str)]) -> Vec<u8> {
+fn schedules(all: &[(&str, String)]) -> Vec<u8> {
     let table =
-        |(name, cron): &(&str, &str)| format!("[{name}]\nkind = 'versioned'\ncron = '{cron}'\n");
+        |(name, cron): &(&str, String)| format!("[{name}]\nkind = 'versioned'\ncron = '{cron}'\n");
     all.iter().map(table).collect::<String>().into()
 }
 
@@ -125,8 +126,8 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
         marked("versioned", "third", 0),
     ];
     let [v1, v2, v3] = modules.each_ref().map(|module| sha256_of(module));
-    let old = [("both", "0 1 29 2 *"), ("old", "0 2 29 2 *")];
-    let new = [("both", "0 3 29 2 *"), ("new", "0 4 29 2 *")];
+    let old = [("both", yearly_at(1)), ("old", yearly_at(2))];
+    let new = [("both", yearly_at(3)), ("new", yearly_at(4))];
     // The result of a job shows whether its replay has this manifest.
     let tells = b"record = 'all'\n[retry]\nattempts = 1\n[allow.env]\nDOES = 'tells'\n";
     set(
@@ -375,7 +376,7 @@ fn signatures_and_the_ceiling_bind_whoever_writes_the_store(on: StoreKind) {
             ("hook.toml", hook.as_bytes()),
         ],
     );
-    let yearly = [("yearly", "0 1 29 2 *")];
+    let yearly = [("yearly", yearly_at(1))];
     fs::write(
         writer.dir.path().join("set/schedules.toml"),
         schedules(&yearly),

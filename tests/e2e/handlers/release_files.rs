@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::deploy_fleet::{LONG, module, store_runner, write_set};
 use crate::commands::copying_again::{copy, stores};
 use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::calendar::yearly_at;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::servers::cluster::Cluster;
@@ -375,8 +376,8 @@ fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
     let table = |name: &str, cron: &str| format!("[{name}]\nkind = 'k'\ncron = '{cron}'\n");
     redis.ask(&["CONFIG", "SET", "maxmemory", "0"]);
     for text in [
-        table("kept", "0 3 * * *"),
-        table("kept", "0 4 * * *") + &table("flood", "@every 1s"),
+        table("kept", &yearly_at(3)),
+        table("kept", &yearly_at(4)) + &table("flood", "@every 1s"),
     ] {
         let echo = module(&guests::echo(), "v1", 0);
         write_set(
@@ -396,7 +397,7 @@ fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
     });
     redis.ask(&["CONFIG", "SET", "maxmemory", "0"]);
     eventually("the other one is changed", LONG, || {
-        has("0 3 * * *").then_some(())
+        has(&yearly_at(3)).then_some(())
     });
 }
 

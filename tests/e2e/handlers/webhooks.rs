@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::scrubbing::Stored;
 use crate::examples::webhook::{assert_verified, first_retry};
 use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
@@ -426,7 +427,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     put(
         &here,
         "schedules.toml",
-        "[webhook]\nkind = 'echo'\ncron = '0 0 1 1 *'\n",
+        &format!("[webhook]\nkind = 'echo'\ncron = '{}'\n", yearly()),
     );
     here.ok(&["enqueue", "echo", "--id", "early"]);
     let runner = here.runner(&[]);

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::calendar::{YEARLY, yearly};
 use hourhand_harness::gate::{Gate, HELD, WAITS};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::machine::fake_clock::FakeClock;
@@ -358,7 +359,7 @@ fn what_is_deleted_comes_again_and_an_idle_runner_ends(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     fs::write(
         here.handlers().join("schedules.toml"),
-        "[filed]\ncron = '@yearly'\nkind = 'echo'\n",
+        format!("[filed]\ncron = '{}'\nkind = 'echo'\n", yearly()),
     )
     .expect("written");
     let waiting = || here.all_jobs(&["--state", "scheduled"]).len();
@@ -536,11 +537,12 @@ fn files_bring_their_schedules_and_take_them_away() {
     let other = Hourhand::patient(&store.url(), &["tick"]);
     fs::write(
         other.handlers().join("schedules.toml"),
-        "[tick]\ncron = '@yearly'\n",
+        format!("[tick]\ncron = '{}'\n", yearly()),
     )
     .expect("written");
     let mut second = other.runner(&["--name", "second"]);
-    become_these(&["tick @yearly"]);
+    let of_second = format!("tick {}", yearly());
+    become_these(&[&of_second]);
     assert_eq!(
         here.json(&["cron", "list"])["items"][0]["paused"],
         true,
@@ -551,7 +553,7 @@ fn files_bring_their_schedules_and_take_them_away() {
     eventually("the handler is gone", PATIENCE, || {
         (here.json(&["handler", "list"])["items"].as_array()?.len() == 1).then_some(())
     });
-    assert_eq!(names(), ["tick @yearly"]);
+    assert_eq!(names(), [of_second]);
     second.stop();
 }
 
@@ -560,8 +562,8 @@ fn schedules_are_kept_over_http_too() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, api) = runner_with_api(&here, &[]);
-    let body = r#"{"name":"n","cron":"0 12 * * *","tz":"Europe/Berlin","kind":"echo","payload":{"b": 1,"a":2}}"#;
-    let added = api.post("/v1/schedules", body);
+    let body = r#"{"name":"n","cron":"{yearly}","tz":"Europe/Berlin","kind":"echo","payload":{"b": 1,"a":2}}"#;
+    let added = api.post("/v1/schedules", &body.replace(YEARLY, yearly()));
     assert_eq!(
         (added.status, added.json()),
         (200, json!({"name": "n", "result": "added", "warnings": []}))

@@ -5,6 +5,7 @@ use std::fs;
 use super::newcomer::Newcomer;
 use super::pages::{Block, blocks};
 use super::tutorials::saves;
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::servers::redis_server::free_port;
@@ -21,7 +22,11 @@ fn follows(newcomer: &mut Newcomer, recipe: impl IntoIterator<Item = Block>) {
         match block.language.as_str() {
             // As one script: it has here-documents, and its runner ends by itself.
             "sh" => {
-                let output = newcomer.runs(&code.replace("/usr/share/doc/hourhand", "\"$HOME\""));
+                let script = code
+                    .replace("/usr/share/doc/hourhand", "\"$HOME\"")
+                    // At 04:00 the nightly schedule would add a report.
+                    .replace("0 4 * * *", yearly());
+                let output = newcomer.runs(&script);
                 assert!(output.status.success(), "{code}\n{}", text(&output.stderr));
                 printed = text(&output.stdout);
             }

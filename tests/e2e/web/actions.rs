@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::dashboard::Browser;
 use hourhand_harness::api::{Api, dashboard_with_api};
 use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::calendar::{YEARLY, split_command, yearly};
 use hourhand_harness::hourhand::Hourhand;
 
 on_both_stores! {
@@ -25,11 +26,11 @@ const COMMANDS: &[(&str, &str, u64)] = &[
     ("queue purge mail --yes", "jobs in queue mail purged", 2),
     ("dead retry --all", "", 0),
     (
-        "cron add tick @yearly tick s3cret",
+        "cron add tick {yearly} tick s3cret",
         "schedule tick added",
         1,
     ),
-    ("cron add tick @yearly tick s3cret", "", 0),
+    ("cron add tick {yearly} tick s3cret", "", 0),
     ("cron pause tick", "schedule tick paused", 1),
     ("cron resume tick", "schedule tick resumed", 1),
     ("cron resume tick", "", 0),
@@ -82,7 +83,7 @@ const REQUESTS: &[(&str, &str, &str)] = &[
     ("POST /v1/queues/{queue}/resume", "", "queue mail resumed"),
     (
         "POST /v1/schedules",
-        r#"{"name": "tick", "cron": "@yearly"}"#,
+        r#"{"name": "tick", "cron": "{yearly}"}"#,
         "schedule tick added",
     ),
     (
@@ -142,7 +143,7 @@ fn each_change_by_a_command_is_an_event(on: StoreKind) {
     let store = on.start();
     let here = with_jobs(&store.url());
     for (command, ..) in COMMANDS {
-        here.ok(&Vec::from_iter(command.split(' ')));
+        here.ok(&split_command(command));
     }
     assert_eq!(
         here.run(&["token", "revoke", "nobody"]).status.code(),
@@ -201,7 +202,7 @@ fn each_change_over_http_is_an_event_with_its_token(on: StoreKind) {
             method,
             &path,
             &[("content-type", "application/json")],
-            Some(body),
+            Some(&body.replace(YEARLY, yearly())),
         );
         assert!(answer.status < 300, "{request}: {answer:?}");
     }

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::dashboard::Browser;
 use hourhand_harness::api::{Api, runner_with_api};
 use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 
@@ -174,7 +175,7 @@ fn a_button_of_a_schedule_spares_a_schedule_that_changed(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let browser = Browser::sign_in(&api);
-    here.ok(&["cron", "add", "yearly", "0 2 1 7 *", "report"]);
+    here.ok(&["cron", "add", "yearly", yearly(), "report"]);
     let page = browser.get("/schedules").text;
     let press = |page: &str, action: &str| {
         browser
@@ -190,7 +191,7 @@ fn a_button_of_a_schedule_spares_a_schedule_that_changed(on: StoreKind) {
         ["pause", "resume"].map(|action| press(&page, action)),
         [303; 2]
     );
-    here.ok(&["cron", "add", "yearly", "0 2 1 7 *", "payroll"]);
+    here.ok(&["cron", "add", "yearly", yearly(), "payroll"]);
     assert_eq!(
         ["remove", "pause", "trigger"].map(|action| press(&page, action)),
         [409; 3]

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use hourhand_harness::api::{Answer, Api, runner_with_api};
 use hourhand_harness::backing::StoreKind;
+use hourhand_harness::calendar::{yearly, yearly_at};
 use hourhand_harness::hourhand::Hourhand;
 
 /// Durations with their milliseconds.
@@ -249,16 +250,16 @@ fn a_schedule_that_is_posted_back_keeps_its_payload(api: &Api) {
         ("payload", json!("text")),
         ("payload_text", Value::Null),
     ] {
-        let (_, shown) = set("n", "@yearly", key, &payload);
+        let (_, shown) = set("n", yearly(), key, &payload);
         assert_eq!(
-            set("n", "@yearly", "payload", &shown).0["result"],
+            set("n", yearly(), "payload", &shown).0["result"],
             "unchanged",
             "{payload}"
         );
-        assert_eq!(set("n", "@monthly", "payload", &shown).1, shown);
-        assert_eq!(set("copy", "@yearly", "payload_text", &shown).1, shown);
+        assert_eq!(set("n", &yearly_at(1), "payload", &shown).1, shown);
+        assert_eq!(set("copy", yearly(), "payload_text", &shown).1, shown);
     }
-    let (answer, shown) = set("copy", "@yearly", "payload", &json!("[1]"));
+    let (answer, shown) = set("copy", yearly(), "payload", &json!("[1]"));
     assert!(
         shown == "\"[1]\"" && answer["warnings"].to_string().contains("payload_text"),
         "{answer} {shown}"

@@ -13,6 +13,7 @@ use url::Url;
 use super::dashboard::pages;
 use hourhand_harness::api::{Answer, Api, runner_with_api};
 use hourhand_harness::backing::StoreKind;
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 
@@ -166,7 +167,7 @@ fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
         {"kind": "boom", "queue": "own", "id": "own-2", "payload": {"msg": "no"}, "delay": "1h", "ordering_key": "k"},
     ]);
     assert_eq!(local.post("/v1/jobs", &jobs.to_string()).status, 200);
-    here.ok(&["cron", "add", "boom", "0 0 1 1 *"]);
+    here.ok(&["cron", "add", "boom", yearly()]);
     here.job_in("own-1", "dead", SOON);
 
     // A sign-in goes on to the page that was asked for, also after a wrong token, and to no other site.

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use hourhand_harness::api::{Answer, Api, runner_with_api};
 use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 
@@ -180,7 +181,7 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
     assert_eq!(post(&local, "unkept", &unkept, 200)["result"], "kept");
     post(&local, "another", &unkept, 409);
 
-    here.ok(&["cron", "add", "any", "@yearly"]);
+    here.ok(&["cron", "add", "any", yearly()]);
     let requests = [
         ("/v1/jobs", r#"{"kind":"a","id":"w"}"#, false),
         (

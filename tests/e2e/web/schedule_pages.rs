@@ -11,6 +11,7 @@ use url::form_urlencoded::Serializer;
 use super::dashboard::Browser;
 use hourhand_harness::api::{Answer, runner_with_api};
 use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 
@@ -103,7 +104,7 @@ fn broken_schedules_show_with_their_errors(on: StoreKind) {
         "skip",
     ]);
     for name in ["garbled", "mars"] {
-        here.ok(&["cron", "add", name, "@yearly", "own"]);
+        here.ok(&["cron", "add", name, yearly(), "own"]);
     }
     damage(&store, "garbled", "{", "[");
     damage(&store, "mars", "\"UTC\"", "\"Mars/Base\"");
@@ -144,10 +145,13 @@ fn broken_schedules_show_with_their_errors(on: StoreKind) {
             "garbled cannot be read",
         ],
     );
-    has(
-        &admin.get("/schedules"),
-        200,
-        &["every day at 02:30", " 02:30:00 +0"],
+    let listed = admin.get("/schedules");
+    has(&listed, 200, &["every day at 02:30"]);
+    // In the night in which summer time begins, it fires at 03:00.
+    let next_times = [" 02:30:00 +0", " 03:00:00 +02"];
+    assert!(
+        next_times.iter().any(|time| listed.text.contains(time)),
+        "{listed:?}"
     );
     has(
         &admin.get("/schedule?name=invoices"),

@@ -9,6 +9,7 @@ use super::api::whole_list;
 use super::dashboard::Browser;
 use hourhand_harness::api::{Api, runner_with_api};
 use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 
@@ -315,7 +316,7 @@ fn a_stored_job_that_names_a_schedule_counts_only_in_its_queue(on: StoreKind) {
         "cron",
         "add",
         "payroll",
-        "0 0 1 1 *",
+        yearly(),
         "echo",
         "--tz",
         "UTC",
@@ -367,7 +368,7 @@ fn a_bound_token_learns_of_its_key_and_of_no_runner(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     std::fs::write(
         here.handlers().join("schedules.toml"),
-        "[own]\ncron = '@yearly'\n",
+        format!("[own]\ncron = '{}'\n", yearly()),
     )
     .expect("written");
     let (_runner, local) = runner_with_api(&here, &[]);

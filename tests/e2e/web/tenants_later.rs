@@ -10,6 +10,7 @@ use super::dashboard::Browser;
 use super::tenants::enqueue;
 use hourhand_harness::api::{Api, runner_with_api};
 use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 
@@ -134,7 +135,7 @@ fn of_two_tokens_that_want_a_name_at_once_one_is_refused(on: StoreKind) {
     for n in 0..10 {
         let want = |(queue, api): &(&str, Api)| {
             let schedule =
-                json!({"name": format!("s{n}"), "cron": "@yearly", "kind": "echo", "queue": queue});
+                json!({"name": format!("s{n}"), "cron": yearly(), "kind": "echo", "queue": queue});
             api.post("/v1/schedules", &schedule.to_string()).status
         };
         let mut statuses = std::thread::scope(|scope| {
@@ -151,13 +152,12 @@ fn a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     let (_runner, local) = runner_with_api(&here, &[]);
     // The token's job has the id of the slot before the operator's first one, and has started.
-    here.ok(&["cron", "add", "probe", "@yearly", "echo"]);
+    here.ok(&["cron", "add", "probe", yearly(), "echo"]);
     let next = local.get("/v1/schedules/probe").json()["next_at"].clone();
-    let year: u32 = next
-        .as_str()
-        .and_then(|next| next[..4].parse().ok())
-        .expect("a year");
-    let [before, first] = [year - 1, year].map(|year| format!("payroll@{year}-01-01T00:00:00Z"));
+    let next = next.as_str().expect("a time").replace(".000Z", "Z");
+    let (year, rest) = next.split_at(4);
+    let year: u32 = year.parse().expect("a year");
+    let [before, first] = [year - 1, year].map(|year| format!("payroll@{year}{rest}"));
     store.enqueue(&[NewJob {
         id: Some(before.parse().expect("an id")),
         queue: "mail".parse().expect("a name"),
@@ -173,7 +173,7 @@ fn a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot(on: StoreKind) {
         "cron",
         "add",
         "payroll",
-        "@yearly",
+        yearly(),
         "echo",
         "--overlap",
         "skip",

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::tenants::enqueue;
 use hourhand_harness::api::{Api, runner_with_api};
 use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::scenario::dice::Dice;
 use hourhand_harness::seeds::seed;
@@ -85,7 +86,7 @@ fn outcome(on: StoreKind, dice: Option<Dice>) -> BTreeMap<String, Value> {
         &local,
         &json!({"kind": "echo", "queue": "reports", "id": "month-1", "batch": "month"}),
     );
-    let payroll = json!({"name": "payroll", "cron": "0 0 1 1 *", "tz": "UTC", "kind": "echo", "queue": "reports", "overlap": "skip"});
+    let payroll = json!({"name": "payroll", "cron": yearly(), "tz": "UTC", "kind": "echo", "queue": "reports", "overlap": "skip"});
     post("/v1/schedules", payroll);
     wait("reports", "dead");
     wait("reports", "month-1");
@@ -269,7 +270,7 @@ impl Other {
                 Value::Null,
             ),
             9 => {
-                let schedule = json!({"name": name, "cron": "0 0 1 1 *", "kind": "boom", "queue": queue, "overlap": "skip"});
+                let schedule = json!({"name": name, "cron": yearly(), "kind": "boom", "queue": queue, "overlap": "skip"});
                 ("POST", "/v1/schedules".to_owned(), schedule)
             }
             10 => (

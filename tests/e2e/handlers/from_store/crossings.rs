@@ -9,13 +9,13 @@ use super::{
 };
 use hourhand_harness::api::api_of;
 use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::calendar::yearly_at;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::web::{Reply, Web};
 use hourhand_harness::waiting::eventually;
 
-const YEARLY: [(&str, &str); 1] = [("yearly", "0 1 29 2 *")];
 const CEILING: &str = "[ceiling]\nprivate = ['127.0.0.0/8']\n";
 /// No job calls it.
 const WEBHOOK: &[u8] = b"[webhook]\nurl = 'http://127.0.0.1:9/'\nsecret = 'key'\n";
@@ -31,6 +31,10 @@ on_one_store! {
         a_raised_limit_is_no_longer_the_cause_on_a_full_runner;
     Sqlite:
         a_runner_needs_neither_the_modules_of_other_kinds_nor_candidates;
+}
+
+fn one_schedule() -> [(&'static str, String); 1] {
+    [("yearly", yearly_at(1))]
 }
 
 /// Deploys `nap` and these files.
@@ -64,8 +68,12 @@ fn a_rollback_removes_a_schedule_while_a_runner_drains(on: StoreKind) {
     let here = machine(&store, "");
     let draining = runner(&here, &["--grace", "10m"]);
     deploy(&here, &[], &[]);
-    deploy(&here, &[("schedules.toml", &schedules(&YEARLY))], &[]);
-    schedules_become(&here, &json!(YEARLY));
+    deploy(
+        &here,
+        &[("schedules.toml", &schedules(&one_schedule()))],
+        &[],
+    );
+    schedules_become(&here, &json!(one_schedule()));
     start_a_long_job(&here);
     draining.signal(libc::SIGTERM);
     eventually("the runner drains", LONG, || {
@@ -81,9 +89,13 @@ fn a_copy_leaves_no_schedule_of_a_release_that_it_rejects(on: StoreKind) {
     let (to, from) = (on.start(), StoreKind::Sqlite.start());
     let (target, source) = (machine(&to, ""), machine(&from, ""));
     deploy(&target, &[], &[]);
-    deploy(&source, &[("schedules.toml", &schedules(&YEARLY))], &[]);
+    deploy(
+        &source,
+        &[("schedules.toml", &schedules(&one_schedule()))],
+        &[],
+    );
     let mut declaring = runner(&source, &[]);
-    schedules_become(&source, &json!(YEARLY));
+    schedules_become(&source, &json!(one_schedule()));
     assert!(declaring.stop().success());
     let copy = [
         "store",
@@ -101,7 +113,7 @@ fn a_copy_leaves_no_schedule_of_a_release_that_it_rejects(on: StoreKind) {
         1,
         "release list: the stores have different versions",
     );
-    schedules_become(&target, &json!(YEARLY));
+    schedules_become(&target, &json!(one_schedule()));
     let _runner = runner(&target, &[]);
     schedules_become(&target, &json!([]));
 }

@@ -6,6 +6,7 @@ use super::backup::{assert_backups_are_private, finish_restore_of_redis};
 use super::jobs::{assert_each_runs_once, contents, enqueue, fill};
 use super::machine::{Machine, SOON};
 use super::manual::Manual;
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
 
@@ -61,8 +62,8 @@ pub(super) fn the_files_of_all_shards_bring_back_single_jobs_and_restore_all(man
     store.ok(&[
         "cron",
         "add",
-        "hourly",
-        "@every 1000h",
+        "yearly",
+        yearly(),
         "ledger",
         "--queue",
         "orders",

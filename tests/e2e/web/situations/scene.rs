@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::LONG;
 use super::table::Step;
 use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::calendar::{YEARLY, split_command, yearly};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::web::{Reply, Web};
@@ -65,7 +66,7 @@ impl Scene {
             match *step {
                 Step::Handler(kind, more) => self.handler(here, kind, more),
                 Step::Elsewhere(kind, more) => self.handler(&self.elsewhere, kind, more),
-                Step::File(name, text) => deploy(here, name, text),
+                Step::File(name, text) => deploy(here, name, &text.replace(YEARLY, yearly())),
                 Step::Module(name) => here.install(name, name),
                 Step::Sql(statement) => {
                     let (name, statement) = statement.split_once(": ").expect("a database");
@@ -82,7 +83,7 @@ impl Scene {
                         jobs += &format!("{job}\n").repeat(count);
                     }
                 }
-                Step::Command(words) => drop(here.ok(&words.split(' ').collect::<Vec<_>>())),
+                Step::Command(words) => drop(here.ok(&split_command(words))),
                 Step::Running(kind) => {
                     here.ok(&["enqueue", kind, "--id", kind]);
                     here.job_in(kind, "running", LONG);

@@ -256,11 +256,11 @@ fn own() -> Vec<Situation> {
             &[File("scan.wasm", "no module"), Jobs(2, r#"{"kind":"scan"}"#)],
             [problem("broken broken_module scan", 1, Calm("broken")), problem("late no_handler scan", 2, Urgent("overdue"))]),
         row(Busy, "a rejected schedule",
-            &[File("schedules.toml", "[nightly]\nkind = 'remind'\ncron = '0 0 1 1 *'\ntz = 'Europe/Berln'")],
+            &[File("schedules.toml", "[nightly]\nkind = 'remind'\ncron = '{yearly}'\ntz = 'Europe/Berln'")],
             [problem("broken broken_schedule nightly", 1, Calm("broken"))])
-            .mended_by(&[File("schedules.toml", "[nightly]\nkind = 'remind'\ncron = '0 0 1 1 *'\ntz = 'Europe/Berlin'")], []),
+            .mended_by(&[File("schedules.toml", "[nightly]\nkind = 'remind'\ncron = '{yearly}'\ntz = 'Europe/Berlin'")], []),
         row(Busy, "a schedule for a misspelt kind",
-            &[Command("cron add yearly @yearly reprot")],
+            &[Command("cron add yearly {yearly} reprot")],
             [problem("broken unserved_schedule yearly", 1, Calm("broken"))])
             .mended_by(&[Command("cron pause yearly")], []),
         row(Busy, "a handler that doesn't get its variable",
