@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use super::dev::edit;
+use hourhand_harness::cache_dir::shared_code;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::{lend_packages, with_engines};
 use hourhand_harness::output::{check, text};
@@ -14,10 +15,7 @@ use hourhand_harness::output::{check, text};
 pub(super) fn types(project: &Path, line: &str) -> Output {
     let mut command = Command::new("sh");
     command.env("HOURHAND_BIN", env!("CARGO_BIN_EXE_hourhand"));
-    command.env(
-        "HOURHAND_CACHE_DIR",
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"),
-    );
+    command.env("HOURHAND_CACHE_DIR", shared_code());
     with_engines(command.args(["-c", line]).current_dir(project))
         .output()
         .expect("run a shell")

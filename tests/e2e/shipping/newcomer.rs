@@ -15,6 +15,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::pages::Block;
+use hourhand_harness::cache_dir::CacheDir;
 use hourhand_harness::inputs::languages::{lend_packages, with_engines};
 use hourhand_harness::machine::toolchain::with_toolchain;
 use hourhand_harness::output::text;
@@ -38,6 +39,7 @@ pub(super) const WITHIN: Duration = Duration::from_secs(600);
 /// A new machine, with Hourhand installed.
 pub(super) struct Newcomer {
     pub(super) home: TempDir,
+    cache: CacheDir,
     /// The runner that has a terminal of its own.
     runner: Option<Child>,
     /// Ports on the pages, and those that stand in for them: other tests would want the same.
@@ -51,6 +53,7 @@ impl Newcomer {
         fs::write(home.path().join(TERMINAL), "").expect("a file");
         Self {
             home,
+            cache: CacheDir::new(),
             runner: None,
             ports: vec![(7676, free_port())],
         }
@@ -99,10 +102,7 @@ impl Newcomer {
                 ),
             )
             .env("HOME", self.home.path())
-            .env(
-                "HOURHAND_CACHE_DIR",
-                Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"),
-            )
+            .env("HOURHAND_CACHE_DIR", self.cache.updated_path())
             .env("HOURHAND_URL", format!("http://{http}"))
             .env("HOURHAND_HTTP", http)
             .stdin(Stdio::null());

@@ -26,7 +26,7 @@ pub fn sandbox() -> Arc<Sandbox> {
 ///
 /// Generated guests do without it: each is loaded once, and they would fill it.
 pub fn with_shared_cache(concurrency: u32) -> SandboxConfig {
-    let cache_dir = Some(hourhand_harness::paths::scratch().join("compiled"));
+    let cache_dir = Some(hourhand_harness::cache_dir::shared_code());
     SandboxConfig {
         concurrency,
         cache_dir,

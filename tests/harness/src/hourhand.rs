@@ -9,6 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::backing::WriteLock;
+use super::cache_dir::CacheDir;
 use super::doctor::assert_healthy;
 use super::guests::guest;
 use super::peek::Peek;
@@ -19,6 +20,7 @@ use crate::paths;
 pub struct Hourhand {
     pub store: String,
     pub dir: TempDir,
+    cache: CacheDir,
     started: std::sync::atomic::AtomicU32,
     /// The lease of its runners, unless they get one as a flag.
     lease: Option<&'static str>,
@@ -42,6 +44,7 @@ impl Hourhand {
         let this = Self {
             store: store.to_owned(),
             dir,
+            cache: CacheDir::new(),
             started: 0.into(),
             lease: None,
         };
@@ -93,8 +96,7 @@ impl Hourhand {
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .env("HOME", self.dir.path())
-            // Compiled code is the same for all tests: share it.
-            .env("HOURHAND_CACHE_DIR", paths::scratch().join("compiled"))
+            .env("HOURHAND_CACHE_DIR", self.cache.updated_path())
             .env("HOURHAND_STATE_DIR", self.dir.path().join("state"))
             .env("HOURHAND_STORE", &self.store)
             // Runners of all tests would want the same port.
@@ -192,6 +194,7 @@ impl Hourhand {
             command.envs(variables.iter().copied());
         });
         runner.logs("the runner serves");
+        self.cache.share_code();
         runner
     }
 

@@ -6,6 +6,7 @@
 pub mod api;
 pub mod backing;
 pub mod browser;
+pub mod cache_dir;
 pub mod calendar;
 pub mod disk;
 pub mod doctor;

@@ -90,7 +90,7 @@ fn run_script(arguments: &[&OsStr]) -> Output {
     Command::new(paths::repository().join("scripts/build/languages.sh"))
         .args(arguments)
         .env("HOURHAND_BIN", paths::binary())
-        .env("HOURHAND_CACHE_DIR", paths::scratch().join("compiled"))
+        .env("HOURHAND_CACHE_DIR", crate::cache_dir::shared_code())
         .output()
         .expect("run scripts/build/languages.sh")
 }
