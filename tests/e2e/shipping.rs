@@ -20,6 +20,6 @@ mod php;
 mod procedures;
 pub(crate) mod readme;
 mod reference;
-pub(crate) mod released;
+mod released;
 mod terminals;
 mod tutorials;

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Records what a build stores and answers, for tests/e2e/shipping/released.rs:
+# Records what a build stores and answers, for the tests that README.md names:
 #   tests/released/record.sh PATH/TO/hourhand FOLDER      (redis-server and sqlite3 on the PATH)
 # FOLDER holds `handlers` with echo.wasm and boom.wasm of that build's SDK. README.md has the other steps for a release.
 set -eu

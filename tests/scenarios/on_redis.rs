@@ -10,6 +10,7 @@ mod first_job;
 mod order;
 mod outcomes;
 mod recovery;
+mod released;
 mod reload;
 mod sandbox;
 mod schedules;

@@ -3,6 +3,11 @@
 //! Each part ends what it started, by pid, when it is dropped. Nothing here reads `REDIS_URL` or any
 //! other setting of the machine: every process gets an environment made for it.
 
+#![allow(
+    clippy::new_without_default,
+    reason = "these create files and processes"
+)]
+
 pub mod api;
 pub mod backing;
 pub mod browser;
@@ -19,6 +24,7 @@ pub mod not_tried;
 pub mod output;
 pub mod paths;
 mod peek;
+pub mod released;
 pub mod scenario;
 pub mod seeds;
 pub mod servers;

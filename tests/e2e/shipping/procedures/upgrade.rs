@@ -6,9 +6,9 @@ use super::backup::{assert_file_is_shared, serve_file};
 use super::jobs::{assert_each_runs_once, contents, enqueue, fill, runs};
 use super::machine::{EARLIER, INSTALLED, Machine, NEWER, SOON};
 use super::manual::Manual;
-use crate::shipping::released::fixtures::{FIRST, SECOND};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
+use hourhand_harness::released::{FIRST, SECOND};
 use hourhand_harness::waiting::eventually;
 
 const UPGRADE: &str = "Upgrade one machine";

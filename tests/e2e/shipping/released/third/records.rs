@@ -7,12 +7,13 @@ use redis::Commands;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::super::fixtures::{SOON, THIRD, VARIABLES, assert_holds};
-use super::shop::Shop;
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::{Api, api_of};
 use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::released::answers::assert_holds;
+use hourhand_harness::released::third::Shop;
+use hourhand_harness::released::{THIRD, VARIABLES};
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     charts_show_the_stored_runs_and_an_open_alert_resolves
@@ -125,7 +126,7 @@ fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
     ] {
         let alert = eventually(
             &format!("a {status} alert with the {key} {value}"),
-            SOON,
+            PATIENCE,
             || {
                 let requests = shop.application.seen();
                 let mut bodies = requests
@@ -142,7 +143,7 @@ fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
     );
     eventually(
         "the open alerts have moved into their own bucket",
-        SOON,
+        PATIENCE,
         || {
             let former = io
                 .block_on(own::read_all::<FormerOpenAlerts<'_>>(&*store))

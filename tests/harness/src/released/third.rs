@@ -1,0 +1,59 @@
+//! An application that was written for the third release: its database, and its receiver of webhooks and alerts.
+
+use serde_json::{Value, json};
+
+use super::{Stored, THIRD, name_of};
+use crate::backing::StoreKind;
+use crate::hourhand::Hourhand;
+use crate::servers::web::{Reply, Seen, Web};
+
+/// The deployment that wrote the stores, on copies of one store and of the database.
+pub struct Shop {
+    pub here: Hourhand,
+    pub stored: Stored,
+    pub application: Web,
+    /// The ids and keys that the release gave out.
+    pub known: Value,
+}
+
+impl Shop {
+    pub fn stored(on: StoreKind) -> Self {
+        let stored = THIRD.store(on);
+        let application = Web::start(reply);
+        let port = application.port().to_string();
+
+        let here = Hourhand::new(&stored.store.url(), &[]);
+        THIRD.copy("handlers", &here.handlers(), &[("@PORT@", &port)]);
+        THIRD.copy("hourhand.toml", &here.dir.path().join("hourhand.toml"), &[]);
+        THIRD.restore_database(&here, on);
+
+        Self {
+            here,
+            stored,
+            application,
+            known: THIRD.json(&format!("{}.known.json", name_of(on))),
+        }
+    }
+}
+
+/// The application's reply to a job or an alert.
+pub fn reply(request: &Seen) -> Reply {
+    let json = |status, body: Value| {
+        let headers = vec![("Content-Type", "application/json".to_owned())];
+        Reply::Plain(status, headers, body.to_string().into())
+    };
+
+    if request.target.starts_with("/alerts") {
+        // Each format of alerts takes this for a success.
+        return json(202, json!({"code": 0, "errcode": 0}));
+    }
+
+    let job: Value = serde_json::from_slice(&request.body).expect("JSON");
+    match job["id"].as_str() {
+        Some("new-201") => Reply::Plain(201, Vec::new(), "plain text".into()),
+        Some("new-204") => Reply::status(204),
+        Some("new-422") => json(422, json!({"error": "no such order"})),
+        Some("new-500") if job["attempt"] == 1 => json(500, json!({"error": "a bug"})),
+        id => json(200, json!({"done": id})),
+    }
+}

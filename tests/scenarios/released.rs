@@ -1,0 +1,16 @@
+//! What was released keeps working: the store of each release opens and goes on, and programs for its library compile.
+//!
+//! tests/released/README.md describes the fixtures. tests/e2e/shipping/released.rs has the other tests of them.
+
+mod first;
+mod fourth;
+#[macro_use]
+#[path = "../released/6014989/library/mod.rs"]
+mod library;
+#[path = "../released/b9a36f1f/library.rs"]
+mod library_of_fourth;
+#[path = "../released/4b33cb5b/library.rs"]
+mod library_of_third;
+mod neutral;
+mod second;
+mod third;

@@ -1,0 +1,180 @@
+//! The store of the fourth release: parked runs, events, deadlines, and the rows of its application's outbox.
+
+use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::released::answers::assert_holds;
+use hourhand_harness::released::{FOURTH, assert_in_order, column, database, enqueue_all, name_of};
+use hourhand_harness::waiting::{PATIENCE, eventually};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::STORE;
+
+mod ends;
+mod receiver;
+
+/// Both kinds have the same module and the same runs. Only `flow` writes receipts.
+const RUN_KINDS: [&str; 2] = ["flow", "plain"];
+
+#[test]
+fn what_was_stored_is_shown_as_it_was_and_goes_on() {
+    let stored = FOURTH.store(STORE);
+    let here = deployment(&stored.store.url());
+    FOURTH.assert_answers(&here, name_of(STORE));
+
+    let receiver = receiver::start(database(&here));
+    let variables = [
+        ("HOURHAND_WEBHOOK_URL", &*receiver.url("/")),
+        ("HOURHAND_WEBHOOK_SECRET", receiver::SECRET),
+    ];
+    let runner = here.runner_with(&["--http", "127.0.0.1:0"], &variables);
+    let api = api_of(&runner, &here);
+
+    enqueue_new_jobs(&here);
+    resume_stored_jobs(&here);
+    // Meanwhile, the jobs that must wait have the time to start by mistake.
+    ends::wait_for_all_but(&here, &["far", "waiting", "twins"]);
+    end_the_twins(&here);
+    send_the_awaited_events(&here, &api);
+
+    ends::assert_as_released(&here);
+    assert_step_keys(&here);
+    assert_in_order(&here, &["flow-waiting", "flow-behind-waiting"]);
+    assert_in_order(&here, &["plain-waiting", "plain-behind-waiting"]);
+    assert_schedules_pass_their_settings(&here);
+
+    FOURTH.assert_requests(&api, STORE, &format!("{}.api", name_of(STORE)));
+    FOURTH.assert_metrics(&api);
+}
+
+/// The deployment that wrote the stores. Its lease is long, because a step of `plain` writes again if its runner counts as lost.
+fn deployment(store: &str) -> Hourhand {
+    let here = Hourhand::patient(store, &[]);
+    let plain = here.handlers().join("plain.wasm");
+
+    FOURTH.copy("hourhand.toml", &here.dir.path().join("hourhand.toml"), &[]);
+    FOURTH.copy("handlers", &here.handlers(), &[]);
+    FOURTH.copy("handlers/flow.wasm", &plain, &[]);
+    FOURTH.restore_database(&here, STORE);
+    here
+}
+
+/// The event `paid` for a run.
+fn paid(kind: &str, run: &str, payload: &str) -> Value {
+    json!({"kind": kind, "to": format!("{kind}-{run}"), "event": "paid", "payload": payload})
+}
+
+/// New jobs for the release's module and receiver, and events for runs that have ended.
+fn enqueue_new_jobs(here: &Hourhand) {
+    let steps = json!([
+        {"write": "first"},
+        {"sleep": ["rest", 0]},
+        {"call": ["labels", 1, ["labels"]]},
+        {"wait": ["paid", 1]},
+    ]);
+    let mut jobs = vec![
+        json!({"kind": "flow", "id": "flow-new", "payload": steps}),
+        paid("flow", "new", "at once"),
+        json!({
+            "kind": "app.facts",
+            "id": "new-facts",
+            "queue": "shop",
+            "payload": {"text": "é", "whole": 9_007_199_254_740_993_u64},
+            "meta": {"team": "shop"},
+            "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+            "max_attempts": 3,
+        }),
+    ];
+
+    for outcome in ["permanent", "retry", "snooze"] {
+        let id = format!("new-{outcome}");
+        jobs.push(json!({"kind": "app.answer", "id": id, "queue": "shop", "payload": outcome}));
+    }
+    for kind in RUN_KINDS {
+        jobs.push(paid(kind, "done", "too late"));
+    }
+    enqueue_all(here, &jobs);
+}
+
+/// A retry doesn't shorten the sleep of a run.
+fn resume_stored_jobs(here: &Hourhand) {
+    here.ok(&["job", "edit", "expired-then-retried", "--deadline", "1h"]);
+    here.ok(&["job", "retry", "expired-then-retried"]);
+    here.ok(&["job", "retry", "flow-dead", "plain-dead"]);
+    here.ok(&["job", "retry", "flow-sleeping-far", "plain-sleeping-far"]);
+    here.ok(&["queue", "resume", "frozen"]);
+    here.ok(&["queue", "resume", "frozen-labels"]);
+}
+
+/// Twins are two jobs with one id. The newer job waits until the older job has ended.
+fn end_the_twins(here: &Hourhand) {
+    eventually("the newer twin completes", PATIENCE, || {
+        let state = here.job("twins")["state"].clone();
+        // The runner postpones a newer twin for up to 30 s at a time.
+        if state == "scheduled" {
+            here.run(&["job", "reschedule", "twins", "--delay", "0s"]);
+        }
+        (state == "completed").then_some(())
+    });
+
+    // The cancel fails while a runner has claimed the newer twin to postpone it.
+    eventually("the far twins are cancelled", PATIENCE, || {
+        here.run(&["job", "cancel", "twins-far"]);
+        (here.job("twins-far")["state"] == "cancelled").then_some(())
+    });
+}
+
+fn send_the_awaited_events(here: &Hourhand, api: &Api) {
+    here.ok(&["send", "flow", "flow-waiting", "paid", r#""by command""#]);
+
+    let application = FOURTH.with_token(api, STORE, Some("application"));
+    let event = paid("plain", "waiting", "by HTTP");
+    let answer = application.post("/v1/jobs", &event.to_string());
+    assert_eq!(answer.status, 201, "{}", answer.text);
+}
+
+/// Fails unless a step has the same idempotency key before and after the upgrade, and no other step has that key.
+fn assert_step_keys(here: &Hourhand) {
+    let retried = "select key from writes where job = 'plain-retrying' and step = 'charge'";
+    let keys = column(here, retried);
+    assert_eq!(keys.len(), 2);
+    assert_eq!(keys[0], keys[1]);
+
+    let shared = "select key from writes group by key having count(distinct job || step) > 1";
+    assert_eq!(column(here, shared), [""; 0]);
+}
+
+fn assert_schedules_pass_their_settings(here: &Hourhand) {
+    here.ok(&["cron", "resume", "steady"]);
+    here.ok(&["cron", "trigger", "filed"]);
+
+    for (schedule, key, deadline_hours) in [
+        ("steady", "hourhand.ordering_key", 1),
+        ("filed", "hourhand.limit_key", 1),
+        ("once", "hourhand.ordering_key", 30_000 * 24),
+    ] {
+        let job = eventually(&format!("a job of {schedule} completes"), PATIENCE, || {
+            here.all_jobs(&["--queue", schedule, "--state", "completed"])
+                .pop()
+        });
+        let settings = json!({
+            "priority": "low",
+            "max_attempts": 7,
+            "meta": {"team": "sales", key: "report"},
+        });
+        assert_holds(schedule, &settings, &job);
+
+        let slot = job["meta"].get("hourhand.scheduled_for");
+        let slot = timestamp(slot.unwrap_or(&job["due_at"]));
+        let deadline = timestamp(&job["deadline"]);
+        // The slot is in whole seconds, and the deadline of a triggered job is not.
+        let hours = deadline.duration_since(slot).as_hours();
+        assert_eq!(hours, deadline_hours, "{job:#}");
+    }
+    here.ok(&["cron", "remove", "steady"]);
+}
+
+fn timestamp(value: &Value) -> Timestamp {
+    let text = value.as_str().expect("a text");
+    text.parse().expect("a timestamp")
+}
