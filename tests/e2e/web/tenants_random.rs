@@ -91,11 +91,10 @@ fn outcome(on: StoreKind, dice: Option<Dice>) -> BTreeMap<String, Value> {
     wait("reports", "dead");
     wait("reports", "month-1");
     let next = bill.get("/v1/schedules/payroll").json()["next_at"].clone();
-    let year: u32 = next
-        .as_str()
-        .and_then(|next| next[..4].parse().ok())
-        .expect("a year");
-    let slots = [year - 1, year].map(|year| format!("payroll@{year}-01-01T00:00:00Z"));
+    let next = next.as_str().expect("a time").replace(".000Z", "Z");
+    let (year, rest) = next.split_at(4);
+    let year: u32 = year.parse().expect("a year");
+    let slots = [year - 1, year].map(|year| format!("payroll@{year}{rest}"));
 
     if let Some(mut dice) = dice {
         let kinds: &[&str] = if dice.percent(50) {
