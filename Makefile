@@ -11,10 +11,6 @@ RUNNERS ?= 200
 STAGES ?= 500000 128
 ARCH =
 
-# These targets build once, so they skip what only helps while you edit. That saves about a quarter on the project's own crates.
-export CARGO_INCREMENTAL ?= 0
-export CARGO_PROFILE_DEV_DEBUG ?= false
-
 help:
 	@awk -F':.*## ' '/^##@ /{printf "\n%s\n", substr($$0, 5)} /^[a-z-]+:.*## /{ \
 		sub(/^full-/, "  AREA=", $$1) || $$1 != "bench-check" && sub(/^bench-/, "  PART=", $$1) || sub(/^/, "make ", $$1); \
@@ -35,7 +31,8 @@ test-all: test setup ## make test, then all other tests; installs databases, too
 	@scripts/test/test.sh further
 
 check: toolchain format types advisories-if-possible ## formatting, lints and known advisories of everything
-	cargo clippy --locked --workspace --all-targets --test '*' -- --deny warnings
+	cargo clippy --locked --workspace --all-targets -- --deny warnings
+	cargo clippy --locked --workspace --test '*' -- --deny warnings
 
 build: toolchain ## build target/release/hourhand
 	cargo build --release --locked --package hourhand
@@ -71,7 +68,7 @@ test-tools:
 	@scripts/build/setup.sh tests
 
 demo-binary:
-	@cargo build --locked --bin hourhand
+	@scripts/build/linting-cargo.sh build --bin hourhand
 
 demo-guests:
 	@nice scripts/build/guests.sh faults thumbnail
@@ -143,7 +140,7 @@ full-%: export HOURHAND_TEST_FULL = 1
 
 full-all: setup guests
 	cargo test -q --no-fail-fast
-	cargo test -q --no-fail-fast --test '*_on_redis' --test e2e
+	cargo test -q --no-fail-fast --test '*_on_redis' --test redis_details --test e2e
 
 E2E = cargo test -q --test e2e -- --nocapture
 
@@ -175,7 +172,7 @@ full-planning: setup guests ## what `hourhand plan` says, beside a minute of the
 	$(E2E) --include-ignored --test-threads=1 planning::
 
 full-scale: toolchain setup ## the longest scripts, and the size of a job, with a million jobs in Redis (a minute, and half a gigabyte)
-	cargo test -q --test stores_on_redis -- --ignored --nocapture --test-threads=1 scale::
+	cargo test -q --test redis_details -- --ignored --nocapture --test-threads=1 scale::
 
 full-schedules: setup guests ## a schedule of seconds on both stores, while runners and stores are killed: SECONDS=300
 	HOURHAND_TEST_SECONDS=$(SECONDS) $(E2E) --test-threads=1 schedules::on_

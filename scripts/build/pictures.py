@@ -93,7 +93,7 @@ class Fleet:
         self.home, self.url = home, f"http://127.0.0.1:{port}"
         env = {"PATH": os.environ["PATH"], "HOME": str(home)}
         self.set_clock(time.time() - 3660)
-        # As in tests/harness/machine/fake_clock.rs.
+        # As in tests/harness/src/machine/fake_clock.rs.
         clock = {
             "LD_PRELOAD": f"{next(Path('/usr/lib').glob('*/faketime/libfaketime.so.1'))} libc.so.6",
             "FAKETIME_TIMESTAMP_FILE": str(home / "clock"),
@@ -145,7 +145,7 @@ class Fleet:
 
 
 class Browser:
-    """A headless Chromium, driven as in tests/harness/browser.rs."""
+    """A headless Chromium, driven as in tests/harness/src/browser.rs."""
 
     def __init__(self, stack: ExitStack, home: Path, port: int) -> None:
         start(stack, home, ["chromedriver", f"--port={port}"], os.environ | {"TZ": "UTC"}, "successfully")

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 cargo test -q --test e2e -- --test-threads=4 cluster::
 skips=$(sed -n 's/^[a-z]/--skip three_shards::&/p' tests/stores/conformance/not_with_shards.txt)
 # shellcheck disable=SC2086 # a list of flags
-HOURHAND_TEST_FULL=1 cargo test -q --test stores_on_redis --features hourhand-store-tests/cluster -- \
+HOURHAND_TEST_FULL=1 cargo test -q --test redis_details --features hourhand-store-tests/cluster -- \
     --test-threads=8 one_shard:: three_shards:: $skips
 export HOURHAND_TEST_CLUSTER=1
 cargo test -q --test scenarios_on_redis -- --test-threads=4

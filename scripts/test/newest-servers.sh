@@ -20,7 +20,7 @@ for package in redis-server valkey-server; do
     version=$("$servers/path/redis-server" --version | sed 's/.* v=\([^ ]*\).*/\1/')
     echo "newest-servers: $package $version" >&2
     result=passed
-    PATH=$servers/path:$PATH cargo test -q --test stores_on_redis -- --test-threads "$(($(nproc) * 3))" "$@" || result=FAILED failed=1
+    PATH=$servers/path:$PATH cargo test -q --test stores_on_redis --test redis_details -- --test-threads "$(($(nproc) * 3))" "$@" || result=FAILED failed=1
     results="$results
   $package $version: $result"
 done

@@ -20,19 +20,28 @@ attempt() { # command...
 threads=$(($(nproc) * 3))
 
 cargo_test() { # targets...
-    cargo test --locked --no-fail-fast "$@" -- --quiet --test-threads "$threads"
+    scripts/build/linting-cargo.sh test --no-fail-fast "$@" -- --quiet --test-threads "$threads"
 }
 
-lint() { # targets...
-    cargo clippy --locked --workspace "$@" -- --deny warnings
+# Cargo repeats the warnings of crates that are built already. So the demo, which must not fail on a lint, can share this build.
+build_without_warnings() { # targets...
+    scripts/build/linting-cargo.sh build "$@"
+
+    messages=$(scripts/build/linting-cargo.sh build --quiet --message-format json "$@")
+    case $messages in
+    *'"level":"warning"'*)
+        echo "test: fix the warnings above" >&2
+        exit 1
+        ;;
+    esac
 }
 
-test_end_to_end() {
+test_further() {
     if cargo nextest --version >/dev/null 2>&1; then
         # Most tests take two slots there.
-        cargo nextest run --locked --test e2e --config-file scripts/test/nextest.toml --no-fail-fast --test-threads "$((threads * 2))"
+        scripts/build/linting-cargo.sh nextest run --test e2e --test redis_details --config-file scripts/test/nextest.toml --no-fail-fast --test-threads "$((threads * 2))"
     else
-        cargo_test --test e2e
+        cargo_test --test e2e --test redis_details
     fi
 }
 
@@ -66,24 +75,24 @@ beside() { # name of the function, command...
 prepare_further() {
     # Downloads. The tests that need them try again, and report a failure.
     { scripts/test/schemathesis.sh --version || :; scripts/test/promtool.sh || :; scripts/test/standardwebhooks.sh -V || :; scripts/test/photographs.sh || :; } >/dev/null 2>&1 &
-    cargo test --locked --no-run --test e2e
+    build_without_warnings --test e2e --test redis_details --bench '*'
     attempt scripts/build/languages.sh typescript python c go plain-rust
     wait "$!"
 }
 
 case ${1:-} in
 "")
-    lint --all-targets --test '*_on_redis'
-    beside guests cargo test --locked --no-run --tests --test '*_on_redis'
+    clippy-driver --version >/dev/null
+    beside guests build_without_warnings --workspace --lib --bins --tests
+    build_without_warnings --test '*_on_redis'
     # Before the tests, so that the next clone has the compiled dependencies even if one fails.
     scripts/build/compiled.sh keep
     attempt cargo_test
     attempt cargo_test --test '*_on_redis'
     ;;
 further)
-    lint --test e2e
     beside checks prepare_further
-    attempt test_end_to_end
+    attempt test_further
     ;;
 guests) attempt scripts/build/guests.sh ;;
 checks)
@@ -112,6 +121,6 @@ if [ -s "$HOURHAND_TEST_NOT_TRIED" ]; then
     sort -u "$HOURHAND_TEST_NOT_TRIED" | sed 's/^/  /'
 fi
 case ${1:-} in
-"") printf '\nLeft out: most end-to-end tests, with databases, other languages and a browser. make test-all runs them.\n' ;;
+"") printf '\nLeft out: the details of Redis, and most end-to-end tests. make test-all runs them.\n' ;;
 further) printf '\nLeft out: the full sizes, the soaks, the mutants and the benchmarks. make lists them.\n' ;;
 esac

@@ -2,6 +2,7 @@
 //!
 //! What ran is counted by what the guests returned, never by the product's own counters.
 
+#![allow(unreachable_pub, reason = "a test program exports nothing")]
 #![allow(clippy::print_stdout, reason = "seeds and figures of a test")]
 
 mod commands;

@@ -20,10 +20,13 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 STORES = {"redis": ("mutants.json", "HOURHAND_MUTANT"), "sqlite": ("sql_mutants.json", "HOURHAND_SQL_MUTANT")}
-# The conformance suite, and the claims about the inside of each store.
-MODULES = {
-    "redis": ["rules::", "corruption::", "enqueue_ways::", "heads::", "internals::", "mixed_versions::", "short_ways::"],
-    "sqlite": ["rules::", "corruption::"],
+# The test programs of each store, and their modules: the conformance suite, and the claims about the inside of the store.
+SUITES = {
+    "redis": {
+        "stores_on_redis": ["rules::"],
+        "redis_details": ["corruption::", "enqueue_ways::", "heads::", "internals::", "mixed_versions::", "short_ways::"],
+    },
+    "sqlite": {"stores_on_sqlite": ["rules::", "corruption::"]},
 }
 # The bulk tests take half of the suite's time and find nothing that the others do not; of the runs against the
 # model, one of each mix is enough.
@@ -51,7 +54,7 @@ def faults(store: str) -> list[dict]:
     return faults
 
 
-def run(program: str, store: str, fault: dict | None) -> tuple[int, int, list[str]]:
+def run(commands: list[list[str]], store: str, fault: dict | None) -> tuple[int, int, list[str]]:
     """Runs the suite on one store; how many tests passed, how many failed, and which."""
     # Some faults show only late in a run against the model.
     environment = dict(os.environ, RUST_BACKTRACE="0", HOURHAND_TEST_FULL="1")
@@ -59,26 +62,30 @@ def run(program: str, store: str, fault: dict | None) -> tuple[int, int, list[st
         environment.pop(variable, None)
     if fault:
         environment[STORES[store][1]] = fault["told"]
-    command = [program, *MODULES[store], *(word for test in SKIP for word in ("--skip", test))]
-    try:
-        ran = subprocess.run(command, cwd=ROOT, env=environment, timeout=PATIENCE_SECONDS,
-                             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace")
-    except subprocess.TimeoutExpired:
-        return 1, 1, ["(the suite did not end)"]
-    failed = re.findall(r"^test (\S+) \.\.\. FAILED$", ran.stdout, re.MULTILINE)
-    passed = re.findall(r"^test (\S+) \.\.\. ok$", ran.stdout, re.MULTILINE)
+    skips = [word for test in SKIP for word in ("--skip", test)]
+    output = ""
+    for command in commands:
+        try:
+            ran = subprocess.run([*command, *skips], cwd=ROOT, env=environment, timeout=PATIENCE_SECONDS,
+                                 stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace")
+        except subprocess.TimeoutExpired:
+            return 1, 1, ["(the suite did not end)"]
+        output += ran.stdout
+    failed = re.findall(r"^test (\S+) \.\.\. FAILED$", output, re.MULTILINE)
+    passed = re.findall(r"^test (\S+) \.\.\. ok$", output, re.MULTILINE)
     return len(passed), len(failed), failed
 
 
-def try_store(program: str, store: str, wanted: list[dict]) -> int:
+def try_store(store: str, wanted: list[dict]) -> int:
     """Tries each fault on its store; how many were not caught."""
-    passed, failed, names = run(program, store, None)
+    commands = [[build(suite), *modules] for suite, modules in SUITES[store].items()]
+    passed, failed, names = run(commands, store, None)
     if failed or not passed:
         print(f"without a fault the suite fails on {store}: {', '.join(names)}")
         return len(wanted)
     survivors = 0
     for fault in wanted:
-        passed, failed, names = run(program, store, fault)
+        passed, failed, names = run(commands, store, fault)
         if failed and passed:
             verdict = f"caught by {failed}: {names[0].removeprefix('rules::')}"
         elif failed:
@@ -95,7 +102,7 @@ def main() -> int:
     for store in STORES:
         wanted = [f for f in faults(store) if all(word in f"{store} {f['rule']} {f['what']}" for word in words)]
         if wanted:
-            survivors += try_store(build(f"stores_on_{store}"), store, wanted)
+            survivors += try_store(store, wanted)
             tried += len(wanted)
     print(f"{tried} faults, {survivors} not caught")
     return 1 if survivors or not tried else 0

@@ -1,10 +1,8 @@
 //! An id makes an enqueue safe to repeat, on the command line and over HTTP.
 
-use std::fs;
-
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::output::{check, text};
+use hourhand_harness::output::check;
 use hourhand_harness::waiting::PATIENCE;
 use serde_json::json;
 

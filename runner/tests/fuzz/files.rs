@@ -48,7 +48,7 @@ fn applied(declared: &[HandlerMetadata], manifest: &Manifest) -> Result<(), Stri
     effective.map(drop).map_err(|problems| problems.to_string())
 }
 
-pub const MANIFESTS: Target = Target {
+pub(crate) const MANIFESTS: Target = Target {
     parse: |input| {
         let manifest =
             manifest::parse("k.toml", &decoded(input)?).map_err(|problems| problems.to_string())?;
@@ -77,7 +77,7 @@ pub const MANIFESTS: Target = Target {
     ..TOML
 };
 
-pub const SCHEDULE_FILES: Target = Target {
+pub(crate) const SCHEDULE_FILES: Target = Target {
     parse: |input| {
         let problems = schedules_file::parse(&decoded(input)?).problems();
         if problems.is_empty() {
@@ -98,7 +98,7 @@ pub const SCHEDULE_FILES: Target = Target {
     ..TOML
 };
 
-pub const SETTINGS: Target = Target {
+pub(crate) const SETTINGS: Target = Target {
     parse: |input| {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("hourhand.toml"), input).expect("a file");
@@ -135,7 +135,7 @@ pub const SETTINGS: Target = Target {
     ..TOML
 };
 
-pub const MODULES: Target = Target {
+pub(crate) const MODULES: Target = Target {
     parse: |input| check_sections(input).map_err(|error| error.to_string()),
     texts: &[
         // A command that imports proc_exit and a function of WASI 0.2, with many custom sections.
@@ -160,7 +160,7 @@ pub const MODULES: Target = Target {
     ..USUAL
 };
 
-pub const SQL_FILES: Target = Target {
+pub(crate) const SQL_FILES: Target = Target {
     parse: |input| check_script(input).map_err(|error| error.to_string()),
     texts: &[
         "«-- it's\r\n»update \"t\" set a = 'b''«c\\\\»' /* «;» */ where id = :order.id::int and d = $e$«$»$e$;\n(select a[1:n])",
@@ -179,7 +179,7 @@ pub const SQL_FILES: Target = Target {
 };
 
 /// The content of the section `hourhand.handlers`.
-pub const HANDLER_SECTIONS: Target = Target {
+pub(crate) const HANDLER_SECTIONS: Target = Target {
     parse: |input| {
         let mut module = wasm_encoder::Module::new();
         module.section(&CustomSection {

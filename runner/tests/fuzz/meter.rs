@@ -11,7 +11,7 @@ const HELD_BYTES_MAX: usize = 2 << 30;
 
 /// The bytes that a thread has allocated.
 #[derive(Debug, Clone, Copy)]
-pub struct Memory {
+pub(crate) struct Memory {
     held: usize,
     /// The most at one time.
     pub peak: usize,
@@ -30,7 +30,7 @@ thread_local! {
 }
 
 /// Runs `work`, and counts what it allocates.
-pub fn memory_of<T>(work: impl FnOnce() -> T) -> (T, Memory) {
+pub(crate) fn memory_of<T>(work: impl FnOnce() -> T) -> (T, Memory) {
     MEMORY.set(NOTHING);
     let result = work();
     (result, MEMORY.get())
@@ -78,12 +78,12 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 /// The processor time of this thread.
-pub fn own_time() -> Duration {
+pub(crate) fn own_time() -> Duration {
     time_by(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
 /// The processor time of another thread; zero once it has ended.
-pub fn time_of<T>(thread: &JoinHandle<T>) -> Duration {
+pub(crate) fn time_of<T>(thread: &JoinHandle<T>) -> Duration {
     let mut clock = 0;
     // SAFETY: the handle keeps the thread's id valid, and the pointer is to a variable of ours.
     let error = unsafe { libc::pthread_getcpuclockid(thread.as_pthread_t(), &raw mut clock) };

@@ -37,7 +37,7 @@ const KEPT_MAX: usize = 500;
 const KEPT_BYTES_MAX: usize = 2 << 10;
 
 /// `text` with each part between `«` and `»` repeated so many times. A `§` in a part becomes the number of the repetition.
-pub fn expanded(text: &str, times: usize) -> Vec<u8> {
+pub(crate) fn expanded(text: &str, times: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (n, part) in text.split(['«', '»']).enumerate() {
         match (n % 2, part.contains('§')) {
@@ -51,13 +51,13 @@ pub fn expanded(text: &str, times: usize) -> Vec<u8> {
 }
 
 /// `text` with its parts repeated until it has nearly so many bytes.
-pub fn filled(text: &str, bytes: usize) -> Vec<u8> {
+pub(crate) fn filled(text: &str, bytes: usize) -> Vec<u8> {
     let (bare, once) = (expanded(text, 0).len(), expanded(text, 1).len());
     expanded(text, bytes.saturating_sub(bare) / (once - bare).max(1))
 }
 
 /// The source of a target's inputs.
-pub struct Mutator {
+pub(crate) struct Mutator {
     dice: Dice,
     target: Target,
     /// The target's own inputs, and then those that it has accepted.
@@ -66,7 +66,7 @@ pub struct Mutator {
 }
 
 impl Mutator {
-    pub fn new(target: Target, seed: u64) -> Self {
+    pub(crate) fn new(target: Target, seed: u64) -> Self {
         let texts = target.texts.iter().map(|text| expanded(text, 2));
         let known: Vec<Vec<u8>> = texts
             .chain(target.files.iter().map(|file| file.to_vec()))
@@ -80,7 +80,7 @@ impl Mutator {
     }
 
     /// Keeps an accepted input, so that changes add up.
-    pub fn keep(&mut self, input: Vec<u8>) {
+    pub(crate) fn keep(&mut self, input: Vec<u8>) {
         if input.len() <= KEPT_BYTES_MAX {
             self.known.push(input);
         }
@@ -91,7 +91,7 @@ impl Mutator {
     }
 
     /// An input of at most so many bytes.
-    pub fn input(&mut self, bytes_max: usize) -> Vec<u8> {
+    pub(crate) fn input(&mut self, bytes_max: usize) -> Vec<u8> {
         let mut input = self.any_known();
         for _ in 0..=self.below(3) {
             self.change(&mut input);

@@ -25,7 +25,7 @@ fn readable(is_readable: bool) -> Result<(), String> {
 }
 
 /// Record, lease, progress and past of a job in Redis, with `|` between them. The embedded store has the same events.
-pub const JOBS: Target = Target {
+pub(crate) const JOBS: Target = Target {
     parse: |input| {
         let mut parts = input.splitn(4, |byte| *byte == b'|');
         let [record, lease, progress, past] = [(); 4].map(|()| parts.next().unwrap_or_default());
@@ -59,7 +59,7 @@ pub const JOBS: Target = Target {
 };
 
 /// A heartbeat, or the counts of a minute.
-pub const RUNNERS: Target = Target {
+pub(crate) const RUNNERS: Target = Target {
     parse: |input| {
         let seen = SessionSeen::heard(SessionId("s".into()), 1, NOW_MS, text(input)?);
         let minute = Minute::read(1, text(input)?);
@@ -77,7 +77,7 @@ pub const RUNNERS: Target = Target {
     ..USUAL
 };
 
-pub const SCHEDULES: Target = Target {
+pub(crate) const SCHEDULES: Target = Target {
     parse: |input| {
         let stored = StoredSchedule {
             name: name(),
@@ -102,7 +102,7 @@ pub const SCHEDULES: Target = Target {
     ..USUAL
 };
 
-pub const CANARIES: Target = Target {
+pub(crate) const CANARIES: Target = Target {
     parse: |input| {
         let canaries = Canaries::read(text(input)?).map_err(|error| error.to_string())?;
         for canary in canaries.kinds.values() {
@@ -123,7 +123,7 @@ pub const CANARIES: Target = Target {
     ..USUAL
 };
 
-pub const TOKENS: Target = Target {
+pub(crate) const TOKENS: Target = Target {
     parse: |input| {
         readable(hourhand_web::api::is_readable_token(&StoredToken {
             name: name(),
@@ -139,7 +139,7 @@ pub const TOKENS: Target = Target {
 };
 
 /// The numbers that a copy's target keeps.
-pub const COPIES: Target = Target {
+pub(crate) const COPIES: Target = Target {
     parse: |input| {
         let stretches = Stretches::read(text(input)?);
         assert_eq!(
@@ -154,7 +154,7 @@ pub const COPIES: Target = Target {
     ..USUAL
 };
 
-pub const JOURNALS: Target = Target {
+pub(crate) const JOURNALS: Target = Target {
     parse: |input| {
         let journal = Journal::read(input)?;
         _ = (

@@ -7,7 +7,7 @@ use hourhand_util::units;
 
 use crate::{NOW_MS, Target, USUAL, text};
 
-pub const JOBS: Target = Target {
+pub(crate) const JOBS: Target = Target {
     parse: |input| job_in::parse(input, NOW_MS, "fuzz").map(drop),
     texts: &[
         r#"{"kind":"a","queue":"q","id":"i","on_conflict":"replace","priority":"high","timeout":"3s","max_attempts":2,"delay":"1h30m","expires_in":"2h","id_until":"5m","at_latest":"1d","meta":{«"k§":"v",»"k":"v"},"payload":{"n":[1,2.5]}}"#,
@@ -35,7 +35,7 @@ pub const JOBS: Target = Target {
     ..USUAL
 };
 
-pub const NDJSON: Target = Target {
+pub(crate) const NDJSON: Target = Target {
     parse: |input| hourhand_commands::jobs::enqueue::lines::count_jobs(input, NOW_MS).map(drop),
     texts: &[
         "«{\"kind\":\"a\",\"id\":\"§\",\"delay\":\"3s\",\"payload\":\"}\\\"\"}\r\n\n»",
@@ -52,7 +52,7 @@ pub const NDJSON: Target = Target {
     ..USUAL
 };
 
-pub const UNITS: Target = Target {
+pub(crate) const UNITS: Target = Target {
     parse: |input| {
         let text = text(input)?;
         let answers = [
@@ -95,7 +95,7 @@ pub const UNITS: Target = Target {
 };
 
 /// An expression, and a zone in the second line.
-pub const CRON: Target = Target {
+pub(crate) const CRON: Target = Target {
     parse: |input| {
         let text = text(input)?;
         let (expression, zone) = text.split_once('\n').unwrap_or((text, "UTC"));
@@ -134,7 +134,7 @@ pub const CRON: Target = Target {
     ..USUAL
 };
 
-pub const SCHEDULES: Target = Target {
+pub(crate) const SCHEDULES: Target = Target {
     parse: |input| {
         let (name, wanted) = schedule_out::parse(input)?;
         wanted
@@ -154,7 +154,7 @@ pub const SCHEDULES: Target = Target {
 };
 
 /// The URLs are only parsed, never opened.
-pub const STORE_URLS: Target = Target {
+pub(crate) const STORE_URLS: Target = Target {
     parse: |input| {
         let url = StoreUrl::new(text(input)?)?;
         _ = (url.to_string(), url.has_secret());

@@ -9,11 +9,11 @@ use hourhand_sandbox::{
 };
 use wasm_encoder::{Instruction as I, ValType};
 
-use hourhand_harness::guests;
+use hourhand_harness::guests::guest as guest_module;
 use hourhand_test_guests::*;
 
 fn example(name: &str) -> Vec<u8> {
-    std::fs::read(built::guest(name)).expect("read the module")
+    std::fs::read(guest_module(name)).expect("read the module")
 }
 
 fn both_ways(module: &[u8]) -> [Module; 2] {

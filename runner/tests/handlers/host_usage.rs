@@ -15,7 +15,7 @@ use serde_json::json;
 use wasm_encoder::{BlockType, Instruction as I, ValType};
 
 use crate::own_process::in_its_own_process;
-use hourhand_harness::guests;
+use hourhand_harness::guests::guest as guest_module;
 use hourhand_test_guests::*;
 
 const TYPES: &str = "wasi:http/types@0.2.0";
@@ -276,7 +276,7 @@ fn a_program_removes_all_that_it_finds_and_writes_much_at_once() {
         let folder = tempfile::tempdir().unwrap();
         let folder = fs::canonicalize(folder.path()).unwrap();
         let program = sandbox_of_examples()
-            .load("command", &fs::read(built::guest("command")).unwrap())
+            .load("command", &fs::read(guest_module("command")).unwrap())
             .unwrap();
         for number in 0..700 {
             fs::write(folder.join(format!("file-{number}")), "").unwrap();
@@ -331,7 +331,7 @@ fn a_handler_with_folders_sends_requests_like_others() {
             let folder = fs::canonicalize(folder.path()).unwrap();
             let sandbox = Sandbox::new(with_shared_cache(1)).unwrap();
             let fetch = sandbox
-                .load("fetch", &fs::read(built::guest("fetch")).unwrap())
+                .load("fetch", &fs::read(guest_module("fetch")).unwrap())
                 .unwrap();
             let port = web
                 .url("")
@@ -415,7 +415,7 @@ fn a_file_that_does_not_answer_costs_its_handler_threads_and_others_nothing() {
                 .unwrap();
             assert!(made.success());
             let sandbox = Sandbox::new(with_shared_cache(8)).unwrap();
-            let bytes = fs::read(built::guest("files")).unwrap();
+            let bytes = fs::read(guest_module("files")).unwrap();
             let (stuck, other) = (
                 sandbox.load("stuck", &bytes).unwrap(),
                 sandbox.load("other", &bytes).unwrap(),

@@ -25,7 +25,7 @@ use wit_parser::Resolve;
 use wit_parser::abi::AbiVariant;
 
 use crate::hostile::wit::{ANSWER, ARGUMENTS, constant, store, val, wit};
-use hourhand_harness::guests;
+use hourhand_harness::guests::guest as guest_module;
 use hourhand_harness::servers::web::{Reply, Web};
 use hourhand_test_guests::*;
 
@@ -265,7 +265,7 @@ fn example(name: &str) -> Module {
     sandbox()
         .load(
             name,
-            &fs::read(built::guest(name)).expect("read the module"),
+            &fs::read(guest_module(name)).expect("read the module"),
         )
         .expect("loads")
 }

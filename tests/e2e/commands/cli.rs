@@ -1,12 +1,12 @@
 //! The command line without a runner: answers, exit codes, and what never shows.
 
 use std::io::Read;
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};

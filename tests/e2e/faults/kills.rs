@@ -77,7 +77,7 @@ fn runners_that_stop_and_go_on_lose_nothing_and_their_late_outcomes_are_refused(
     });
     fleet.assert_alive();
     let balance = site.close("stops", PATIENCE);
-    let refused: usize = (0..fleet.len())
+    let refused: usize = (0..fleet.size())
         .map(|number| {
             fleet
                 .runner(number)

@@ -200,7 +200,7 @@ fn foreign_data_under_our_names_is_said_clearly_and_once_it_is_gone_nothing_is_l
             );
         });
         std::thread::sleep(Duration::from_millis(500));
-        logs = (0..fleet.len())
+        logs = (0..fleet.size())
             .map(|number| fleet.runner(number).log())
             .collect();
     });

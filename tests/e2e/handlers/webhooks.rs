@@ -427,7 +427,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     put(
         &here,
         "schedules.toml",
-        &format!("[webhook]\nkind = 'echo'\ncron = '{}'\n", yearly()),
+        format!("[webhook]\nkind = 'echo'\ncron = '{}'\n", yearly()),
     );
     here.ok(&["enqueue", "echo", "--id", "early"]);
     let runner = here.runner(&[]);

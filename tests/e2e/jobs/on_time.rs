@@ -1,7 +1,6 @@
 //! An idle runner wakes for due jobs, and keeps to their order and priorities. `runners::cost` measures how fast and how cheaply.
 
 use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::gate::Gate;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::PATIENCE;

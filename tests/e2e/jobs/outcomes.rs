@@ -1,6 +1,6 @@
 //! What handlers end in, and what the record says of it: by the module `faults`, which serves many kinds.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;

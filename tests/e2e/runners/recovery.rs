@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use hourhand::clock::wall_us;
-
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::gate::{Gate, HELD};
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::gate::Gate;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::commands::cli_jobs::cancels;
 use crate::stores::tls::certificates;
 use hourhand_harness::api::{Api, api_of, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::size::small_or_full;

@@ -3,12 +3,6 @@
 //! All assertions go through the [`Store`] trait. A [`Fixture`] only starts a store, opens it again, and damages its
 //! data in ways that the trait does not offer.
 
-pub mod cluster;
-pub mod redis;
-pub mod redis_audit;
-pub mod sqlite;
-pub mod sqlite_audit;
-
 use std::ops::Deref;
 
 use async_trait::async_trait;

@@ -6,6 +6,7 @@
 pub mod bulk;
 pub mod concurrency;
 pub mod fixture;
+pub mod fixtures;
 pub mod maintain;
 pub mod model;
 pub mod operate;

@@ -36,7 +36,7 @@ use hourhand_core::clock::monotonic;
 use self::actors::Mix;
 use self::driver::World;
 use crate::fixture::Fixture;
-use crate::fixture::cluster::ClusterFixture;
+use crate::fixtures::cluster::ClusterFixture;
 use hourhand_harness::seeds::{seed, seed_or};
 use hourhand_harness::size::small_or_full;
 

@@ -3,9 +3,9 @@
 
 use rusqlite::Connection;
 
-use conformance::fixture::sqlite::SqliteFixture;
-use conformance::fixture::sqlite_audit::audit_mended;
 use conformance::fixture::*;
+use conformance::fixtures::sqlite::SqliteFixture;
+use conformance::fixtures::sqlite_audit::audit_mended;
 use conformance::maintain::doctor::{findings, populate, remember};
 
 /// A check, and statements that cause the damage; `$name` stands for the record of the job `name`.

@@ -21,7 +21,7 @@ mod vacuum;
 mod versions;
 
 use conformance::conformance;
-use conformance::fixture::sqlite::SqliteFixture;
+use conformance::fixtures::sqlite::SqliteFixture;
 
 conformance!(rules, super::SqliteFixture);
 

@@ -9,7 +9,7 @@ use hourhand_sqlite::{Durability, SqliteOptions, SqliteStore};
 use rusqlite::Connection;
 
 use conformance::fixture::name;
-use conformance::fixture::sqlite_audit::audit;
+use conformance::fixtures::sqlite_audit::audit;
 
 /// The longest time for what should be fast.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);

@@ -12,7 +12,7 @@ use hourhand_handlers::{
 };
 use hourhand_sandbox::{Sandbox, SandboxConfig};
 
-use hourhand_test_guests::{self, guest, ok};
+use hourhand_test_guests::{TEXT, guest, ok};
 
 /// Shared by all tests of this program: a pool for each would cost time.
 pub fn sandbox() -> Arc<Sandbox> {
@@ -30,9 +30,7 @@ pub fn registry(dir: &Path) -> Registry {
 
 /// A module whose code differs with `text`.
 pub fn version(text: &str) -> Vec<u8> {
-    guest(ok(guests::TEXT, text.len() as i32))
-        .text(text)
-        .build()
+    guest(ok(TEXT, text.len() as i32)).text(text).build()
 }
 
 pub fn hash_of(bytes: &[u8]) -> String {

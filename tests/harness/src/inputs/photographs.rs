@@ -1,7 +1,7 @@
 //! Real photographs, fetched once and not committed.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::paths;

@@ -1,7 +1,7 @@
 //! Rust's own tools for processes of a test: the machine's toolchain and its downloaded crates, no network, and one
 //! target directory for all new crates, so that what they depend on is built once.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::paths;

@@ -95,7 +95,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// How many there are.
-    pub fn len(&self) -> usize {
+    pub fn size(&self) -> usize {
         self.members.len()
     }
 

@@ -6,7 +6,7 @@ use super::proxy::Proxy;
 
 /// Proxies and the threads that they run on.
 pub struct Links {
-    runtime: Runtime,
+    _runtime: Runtime,
     links: Vec<Proxy>,
 }
 
@@ -21,7 +21,10 @@ impl Links {
         let links = (0..count)
             .map(|_| runtime.block_on(Proxy::start(server_port)))
             .collect();
-        Self { runtime, links }
+        Self {
+            _runtime: runtime,
+            links,
+        }
     }
 
     /// One of them.

@@ -4,45 +4,45 @@ use anyhow::{Result, ensure};
 
 /// Both ends are included. The unit is milliseconds for due times, microseconds for events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Window {
+pub(crate) struct Window {
     pub lo: u64,
     pub hi: u64,
 }
 
 impl Window {
-    pub fn exact(at: u64) -> Self {
+    pub(crate) fn exact(at: u64) -> Self {
         Self { lo: at, hi: at }
     }
 
-    pub fn plus(self, ahead: u64) -> Self {
+    pub(crate) fn plus(self, ahead: u64) -> Self {
         Self {
             lo: self.lo.saturating_add(ahead),
             hi: self.hi.saturating_add(ahead),
         }
     }
 
-    pub fn minus(self, back: u64) -> Self {
+    pub(crate) fn minus(self, back: u64) -> Self {
         Self {
             lo: self.lo.saturating_sub(back),
             hi: self.hi.saturating_sub(back),
         }
     }
 
-    pub fn earlier(self, other: Self) -> Self {
+    pub(crate) fn earlier(self, other: Self) -> Self {
         Self {
             lo: self.lo.min(other.lo),
             hi: self.hi.min(other.hi),
         }
     }
 
-    pub fn later(self, other: Self) -> Self {
+    pub(crate) fn later(self, other: Self) -> Self {
         Self {
             lo: self.lo.max(other.lo),
             hi: self.hi.max(other.hi),
         }
     }
 
-    pub fn moved(self, by: i64) -> Self {
+    pub(crate) fn moved(self, by: i64) -> Self {
         Self {
             lo: self.lo.saturating_add_signed(by),
             hi: self.hi.saturating_add_signed(by),
@@ -50,19 +50,19 @@ impl Window {
     }
 
     /// A window in milliseconds as one in microseconds.
-    pub fn micros(self) -> Self {
+    pub(crate) fn micros(self) -> Self {
         Self {
             lo: self.lo * 1_000,
             hi: self.hi * 1_000 + 999,
         }
     }
 
-    pub fn holds(self, at: u64) -> bool {
+    pub(crate) fn holds(self, at: u64) -> bool {
         (self.lo..=self.hi).contains(&at)
     }
 
     /// Whether `at` has come; `None` when it depends on the exact moment.
-    pub fn reached(self, at: u64) -> Option<bool> {
+    pub(crate) fn reached(self, at: u64) -> Option<bool> {
         if at <= self.lo {
             Some(true)
         } else if at > self.hi {
@@ -73,14 +73,14 @@ impl Window {
     }
 
     /// Narrows the window to the moment that the store names.
-    pub fn pin(&mut self, what: &str, at: u64) -> Result<()> {
+    pub(crate) fn pin(&mut self, what: &str, at: u64) -> Result<()> {
         ensure!(self.holds(at), "{what} is {at}, and not in {self:?}");
         *self = Self::exact(at);
         Ok(())
     }
 
     /// Splits the window so that within each part, every one of `marks` has either come or not.
-    pub fn parts(self, marks: impl Iterator<Item = u64>) -> Vec<Self> {
+    pub(crate) fn parts(self, marks: impl Iterator<Item = u64>) -> Vec<Self> {
         let mut cuts: Vec<u64> = marks.filter(|at| self.reached(*at).is_none()).collect();
         cuts.sort_unstable();
         cuts.dedup();

@@ -11,7 +11,7 @@ use crate::model::window::Window;
 
 impl Model {
     /// Whether a job has given up its id before the usual time.
-    pub fn has_freed_id(&mut self, asked: &NewJob, key: &Key, now: Window) -> bool {
+    pub(crate) fn has_freed_id(&mut self, asked: &NewJob, key: &Key, now: Window) -> bool {
         let old = self.jobs.get(key);
         if old.is_some_and(|old| old.followed) {
             return false;
@@ -75,7 +75,7 @@ impl Model {
     }
 
     /// The jobs that a job follows, as far as they exist.
-    pub fn earlier_jobs(&self, job: &ModelJob) -> Vec<Key> {
+    pub(crate) fn earlier_jobs(&self, job: &ModelJob) -> Vec<Key> {
         job.follows
             .iter()
             .filter_map(|record| self.of_record(*record))
@@ -83,7 +83,7 @@ impl Model {
     }
 
     /// Names a job that has lost its id after its record. An unknown record has a placeholder until the end of the step.
-    pub fn rename(&mut self, mut old: ModelJob) {
+    pub(crate) fn rename(&mut self, mut old: ModelJob) {
         let known = old.record;
         old.follow(known.unwrap_or(u64::MAX - self.unnamed.len() as u64));
         let key = (old.job.queue.clone(), old.job.id.clone());
@@ -92,7 +92,7 @@ impl Model {
     }
 
     /// The ids that a step may take from a job. Only the store knows the record of a job that was never claimed.
-    pub fn contested_ids(&self, op: &Op) -> Vec<Key> {
+    pub(crate) fn contested_ids(&self, op: &Op) -> Vec<Key> {
         let ids = op.new_ids();
         let is_contested = |key: &&Key| {
             self.jobs.contains_key(*key) || ids.iter().filter(|other| other == key).count() > 1
@@ -101,7 +101,7 @@ impl Model {
     }
 
     /// Replaces the placeholders by the records that the store shows.
-    pub fn learn_names(&mut self, seen: &Seen) -> Result<()> {
+    pub(crate) fn learn_names(&mut self, seen: &Seen) -> Result<()> {
         for key in std::mem::take(&mut self.unnamed) {
             let Some(mut job) = self.jobs.remove(&key) else {
                 continue;

@@ -13,12 +13,12 @@ use crate::model::state::{Key, Model, key_of};
 use crate::model::window::Window;
 
 /// How long a batch without open members and last jobs is kept, in milliseconds.
-pub const KEPT_MS: u64 = 12 * 3_600_000;
+pub(crate) const KEPT_MS: u64 = 12 * 3_600_000;
 /// The states that a batch counts.
 const ENDS: [State; 3] = [State::Completed, State::Dead, State::Cancelled];
 
 #[derive(Debug, Clone)]
-pub struct Batch {
+pub(crate) struct Batch {
     state: BatchState,
     /// Completed, dead and cancelled members.
     ended: [u64; 3],
@@ -37,7 +37,7 @@ impl Batch {
 
 impl ModelJob {
     /// The batch whose end it waits for.
-    pub fn awaited_batch(&self) -> Option<&str> {
+    pub(crate) fn awaited_batch(&self) -> Option<&str> {
         let Some(JobKey::AfterBatch(batch)) = self.job.key() else {
             return None;
         };
@@ -47,7 +47,7 @@ impl ModelJob {
 
 impl Model {
     /// The members that have not ended.
-    pub fn members(&self, name: &str) -> Vec<&Key> {
+    pub(crate) fn members(&self, name: &str) -> Vec<&Key> {
         let members = self
             .jobs
             .iter()
@@ -76,7 +76,7 @@ impl Model {
     }
 
     /// Whether a batch has got members, and has not ended.
-    pub fn has_begun(&self, name: &str) -> bool {
+    pub(crate) fn has_begun(&self, name: &str) -> bool {
         let batch = self
             .batches
             .get(name)
@@ -85,7 +85,7 @@ impl Model {
     }
 
     /// Call this before a new job is added to the list.
-    pub fn join_batches(&mut self, job: &ModelJob, now: Window) {
+    pub(crate) fn join_batches(&mut self, job: &ModelJob, now: Window) {
         if let Some(name) = job.job.batch() {
             self.add_member(name, now);
         }
@@ -110,7 +110,7 @@ impl Model {
     }
 
     /// A rescheduled job joins a batch. Its former batch does not count it.
-    pub fn move_to_batch(&mut self, key: &Key, name: &str, now: Window) {
+    pub(crate) fn move_to_batch(&mut self, key: &Key, name: &str, now: Window) {
         if self.members(name).contains(&key) {
             return;
         }
@@ -128,7 +128,7 @@ impl Model {
     }
 
     /// A finished job that is requeued rejoins its batch, if that is open and counts a job in its state.
-    pub fn rejoin_batch(&mut self, key: &Key, now: Window) -> Option<()> {
+    pub(crate) fn rejoin_batch(&mut self, key: &Key, now: Window) -> Option<()> {
         let job = self.jobs.get_mut(key)?;
         let (state, batch) = (
             job.finished()?.state,
@@ -146,7 +146,7 @@ impl Model {
     }
 
     /// A last job begins to wait.
-    pub fn await_batch(&mut self, name: &str, now: Window) {
+    pub(crate) fn await_batch(&mut self, name: &str, now: Window) {
         let ended = self
             .batches
             .get(name)
@@ -163,7 +163,7 @@ impl Model {
 
     /// Call this after a job has left the list or has ended. `job` is the job before that. `end` is `None` if another
     /// job has replaced it.
-    pub fn leave_batches(&mut self, job: &ModelJob, end: Option<State>, now: Window) {
+    pub(crate) fn leave_batches(&mut self, job: &ModelJob, end: Option<State>, now: Window) {
         let of_member = job.job.batch().filter(|_| job.is_member);
         if let Some(batch) = of_member.and_then(|name| self.batches.get_mut(name)) {
             for (number, state) in batch.ended.iter_mut().zip(ENDS) {
@@ -181,7 +181,7 @@ impl Model {
     }
 
     /// The first claim of a last job ends its batch. All waiting last jobs get the numbers.
-    pub fn end_batch_of(&mut self, key: &Key, now: Window) {
+    pub(crate) fn end_batch_of(&mut self, key: &Key, now: Window) {
         let Some(name) = self
             .jobs
             .get(key)
@@ -216,7 +216,12 @@ impl Model {
             .add_if(jobs > 0 && last_jobs.len() > 1, Rule::BatchEndsForSeveral);
     }
 
-    pub fn delete_batch(&mut self, name: &str, answer: &BatchDeleted, now: Window) -> Result<()> {
+    pub(crate) fn delete_batch(
+        &mut self,
+        name: &str,
+        answer: &BatchDeleted,
+        now: Window,
+    ) -> Result<()> {
         let (exists, is_in_use) = (self.batches.contains_key(name), self.is_in_use(name));
         match answer {
             BatchDeleted::InUse(seen) if is_in_use => self.check_batch(seen)?,
@@ -236,7 +241,7 @@ impl Model {
     }
 
     /// Compares all batches.
-    pub fn check_batches(&mut self, seen: &[BatchSeen], now: Window) -> Result<()> {
+    pub(crate) fn check_batches(&mut self, seen: &[BatchSeen], now: Window) -> Result<()> {
         for name in self.batches.keys().cloned().collect::<Vec<_>>() {
             if seen.iter().all(|seen| seen.name != name) {
                 ensure!(

@@ -10,11 +10,11 @@ use crate::model::window::Window;
 
 /// For each gate, when its debt is paid off, in microseconds since 1970.
 #[derive(Debug, Clone, Default)]
-pub struct Rates(BTreeMap<Gate, u64>);
+pub(crate) struct Rates(BTreeMap<Gate, u64>);
 
 /// A start that a claim has counted.
 #[derive(Debug, Clone)]
-pub struct Start {
+pub(crate) struct Start {
     gate: Gate,
     interval_us: u64,
     /// When time has paid for it.
@@ -29,18 +29,18 @@ impl Rates {
     }
 
     /// How many jobs may start now.
-    pub fn room(&self, gate: &Gate, rate: Rate, now_us: u64) -> usize {
+    pub(crate) fn room(&self, gate: &Gate, rate: Rate, now_us: u64) -> usize {
         u64::from(rate.burst).saturating_sub(self.debt_us(gate, now_us).div_ceil(rate.interval_us))
             as usize
     }
 
     /// From when on one job may start, in milliseconds since 1970.
-    pub fn next_start_ms(&self, gate: &Gate, rate: Rate) -> u64 {
+    pub(crate) fn next_start_ms(&self, gate: &Gate, rate: Rate) -> u64 {
         self.debt_us(gate, u64::from(rate.burst - 1) * rate.interval_us)
             .div_ceil(1_000)
     }
 
-    pub fn start(&mut self, gate: Gate, rate: Rate, now_us: u64) -> Start {
+    pub(crate) fn start(&mut self, gate: Gate, rate: Rate, now_us: u64) -> Start {
         let paid_us = now_us + self.debt_us(&gate, now_us) + rate.interval_us;
         self.0.insert(gate.clone(), paid_us);
         Start {
@@ -51,7 +51,7 @@ impl Rates {
     }
 
     /// Takes a start back, unless time has paid for it. Returns whether it did.
-    pub fn refund(&mut self, start: &Start, now: Window) -> bool {
+    pub(crate) fn refund(&mut self, start: &Start, now: Window) -> bool {
         let now_us = now.micros().hi;
         if start.paid_us <= now_us {
             return false;
@@ -67,7 +67,7 @@ impl Rates {
     }
 
     /// Cuts a debt from another rate down to one burst of this rate. Returns whether there was such a debt.
-    pub fn cut(&mut self, gate: &Gate, rate: Rate, now_us: u64) -> bool {
+    pub(crate) fn cut(&mut self, gate: &Gate, rate: Rate, now_us: u64) -> bool {
         let most_us = u64::from(rate.burst) * rate.interval_us;
         let is_more = self.debt_us(gate, now_us) > most_us;
         if is_more {
@@ -77,7 +77,7 @@ impl Rates {
     }
 
     /// The limit keys of a lane that have started a job.
-    pub fn keys_of(&self, lane: &Lane) -> Vec<Gate> {
+    pub(crate) fn keys_of(&self, lane: &Lane) -> Vec<Gate> {
         self.0
             .keys()
             .filter(|gate| matches!(gate, Gate::Limit(of, _) if of == lane))

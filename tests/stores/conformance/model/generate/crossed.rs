@@ -28,7 +28,7 @@ const MOMENT_US: u64 = 1;
 
 /// What the manifest of a kind says.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     fleet: Option<FleetLimits>,
     /// Whether keys come from payloads. Then runners claim the two lanes of the kind apart.
     has_from: bool,

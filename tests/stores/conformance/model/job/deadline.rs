@@ -8,12 +8,12 @@ use super::ModelJob;
 use crate::model::window::Window;
 
 /// The time that `expires_in` means for a job that was enqueued at `enqueued`.
-pub fn expiry_of(meta: &[(String, String)], enqueued: Window) -> Option<Window> {
+pub(crate) fn expiry_of(meta: &[(String, String)], enqueued: Window) -> Option<Window> {
     Some(enqueued.plus(value(meta, META_EXPIRES)?.parse().ok()?))
 }
 
 /// The same for `deadline`.
-pub fn deadline_of(meta: &[(String, String)], enqueued: Window) -> Option<Window> {
+pub(crate) fn deadline_of(meta: &[(String, String)], enqueued: Window) -> Option<Window> {
     let text = value(meta, META_DEADLINE)?;
     Some(match text.strip_prefix('@') {
         Some(ms) => Window::exact(ms.parse().ok()?),
@@ -22,12 +22,12 @@ pub fn deadline_of(meta: &[(String, String)], enqueued: Window) -> Option<Window
 }
 
 impl ModelJob {
-    pub fn can_expire(&self) -> bool {
+    pub(crate) fn can_expire(&self) -> bool {
         self.expiry.or(self.deadline).is_some()
     }
 
     /// A start, a requeue and a reschedule beyond it lift `expires_in`. Nothing lifts a deadline.
-    pub fn has_expired(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         let running = self.taken().filter(|_| self.runs(Window::exact(now_ms)));
         let is_lifted = |ms: u64| {
             self.has_run
@@ -41,7 +41,7 @@ impl ModelJob {
     }
 
     /// Whether later jobs of its id wait for it.
-    pub fn is_open(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_open(&self, now_ms: u64) -> bool {
         self.taken().is_some() || self.waits() && !self.has_expired(now_ms)
     }
 

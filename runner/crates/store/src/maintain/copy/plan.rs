@@ -230,7 +230,7 @@ impl Plan {
                     winners.insert(name.clone(), (step.takes, !sides[usize::from(!step.takes)]));
                 }
                 Thing::Id(id) if id.id.as_str().contains('@') => {
-                    drop(remembered.insert(name_of(id), sides))
+                    remembered.insert(name_of(id), sides);
                 }
                 _ => {}
             }

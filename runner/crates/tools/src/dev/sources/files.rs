@@ -97,7 +97,7 @@ impl Files {
             match before.get(path) {
                 Some(was) if was == seen => {}
                 Some(was) if was.contents == seen.contents => {
-                    drop(changes.rewritten.insert(path.clone()))
+                    changes.rewritten.insert(path.clone());
                 }
                 _ => changes.other.push(path.clone()),
             }

@@ -6,8 +6,8 @@ use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore, ScriptEdit};
 use hourhand_store::{ClaimRequest, ClaimedJob, Retention, Settlement};
 
-use conformance::fixture::redis::{RedisFixture, faults, key};
 use conformance::fixture::*;
+use conformance::fixtures::redis::{RedisFixture, faults, key};
 use conformance::random::Random;
 
 /// The times at which there are steps, in seconds since 1970.

@@ -5,8 +5,8 @@ use hourhand_store::checks::{RECORDS, lasting_name};
 use hourhand_store::{ListQuery, Verdict};
 
 use super::shards::Three;
-use conformance::fixture::cluster::connect;
 use conformance::fixture::*;
+use conformance::fixtures::cluster::connect;
 
 #[tokio::test]
 async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {

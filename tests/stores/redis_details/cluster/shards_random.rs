@@ -11,9 +11,9 @@ use hourhand_store::{
     Change, ClaimRequest, ClaimedJob, IdMemory, ListQuery, QueueCounts, Settlement, Store,
 };
 
-use conformance::fixture::cluster::{ClusterFixture, connect};
-use conformance::fixture::redis::RedisFixture;
 use conformance::fixture::*;
+use conformance::fixtures::cluster::{ClusterFixture, connect};
+use conformance::fixtures::redis::RedisFixture;
 use conformance::random::Random;
 use conformance::work::commit::{children, committing};
 use hourhand_harness::size::small_or_full;

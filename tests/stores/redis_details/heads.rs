@@ -5,8 +5,8 @@ use hourhand_store::{Lane, Wake, WakeSignals};
 
 use tokio::sync::mpsc::Receiver;
 
-use conformance::fixture::redis::RedisFixture;
 use conformance::fixture::*;
+use conformance::fixtures::redis::RedisFixture;
 use conformance::work::subscriber::listen;
 
 /// All signals of the kind that have come until a job of the kind `end` is signalled.

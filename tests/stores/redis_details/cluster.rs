@@ -6,7 +6,7 @@ mod shards_moving;
 mod shards_random;
 
 use conformance::fixture::Fixture;
-use conformance::fixture::cluster::ClusterFixture;
+use conformance::fixtures::cluster::ClusterFixture;
 
 #[cfg(feature = "cluster")]
 conformance::conformance!(one_shard, super::ClusterFixture<1>);

@@ -14,8 +14,8 @@ use hourhand_store::{
 use redis::Commands;
 
 use crate::record::{OPTIONS, damage_record};
-use conformance::fixture::redis::{RedisFixture, key};
 use conformance::fixture::*;
+use conformance::fixtures::redis::{RedisFixture, key};
 use conformance::work::commit::{committing, parent};
 
 /// Calls of scripts and reads of whole sets until now.

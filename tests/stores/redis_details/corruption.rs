@@ -6,9 +6,9 @@ use hourhand_store::{Finding, Severity};
 
 use redis::{Commands, Connection};
 
-use conformance::fixture::redis::{RedisFixture, key};
-use conformance::fixture::redis_audit::audit_mended;
 use conformance::fixture::*;
+use conformance::fixtures::redis::{RedisFixture, key};
+use conformance::fixtures::redis_audit::audit_mended;
 use conformance::maintain::doctor::{findings, populate, remember};
 
 /// A check, and commands that cause the damage; `$name` stands for the record id of the job `name`, `@name` for its

@@ -5,8 +5,8 @@ use hourhand_store::{FleetLimits, LeaseSeen};
 
 use redis::{Connection, Script};
 
-use conformance::fixture::redis::{RedisFixture, key};
 use conformance::fixture::*;
+use conformance::fixtures::redis::{RedisFixture, key};
 use conformance::work::keys::{at_once, claim_with, ids, limited, ordered};
 
 /// The first release's script that takes jobs back from lost runners.

@@ -3,9 +3,9 @@
 use hourhand_core::job::Key;
 use hourhand_store::{Change, FleetLimits, Store};
 
-use conformance::fixture::redis::RedisFixture;
-use conformance::fixture::sqlite::SqliteFixture;
 use conformance::fixture::*;
+use conformance::fixtures::redis::RedisFixture;
+use conformance::fixtures::sqlite::SqliteFixture;
 use conformance::maintain::copy;
 use conformance::work::keys::{claim_with, ids, ordered};
 

@@ -4,8 +4,8 @@ use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority};
 use hourhand_store::Enqueued;
 
 use crate::short_ways::{at, comparable, edit, without_short_ways};
-use conformance::fixture::redis::RedisFixture;
 use conformance::fixture::*;
+use conformance::fixtures::redis::RedisFixture;
 
 const NOW_S: u64 = 1_796_000_000;
 const NOW_MS: u64 = NOW_S * 1_000 + 123;

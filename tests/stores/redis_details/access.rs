@@ -726,7 +726,7 @@ async fn a_certificate_is_checked() {
     let child = std::process::Command::new(program)
         .args([
             "--exact",
-            "redis_access::child_with_a_trusted_authority",
+            "access::child_with_a_trusted_authority",
             "--ignored",
         ])
         .env("SSL_CERT_FILE", file("ca.pem"))

@@ -11,8 +11,8 @@ use hourhand_store::{
 
 use redis::Commands;
 
-use conformance::fixture::cluster::{ClusterFixture, connect};
 use conformance::fixture::*;
+use conformance::fixtures::cluster::{ClusterFixture, connect};
 use conformance::work::commit::{children, committing};
 use conformance::work::keys::{at_once, claim_with, ids, ordered};
 
