@@ -139,8 +139,7 @@ full: full-$(or $(AREA),all) ## all tests at their full sizes, or one area at le
 full-%: export HOURHAND_TEST_FULL = 1
 
 full-all: setup guests
-	cargo test -q --no-fail-fast
-	cargo test -q --no-fail-fast --test '*_on_redis' --test redis_details --test e2e
+	cargo test -q --no-fail-fast --lib --test '*'
 
 E2E = cargo test -q --test e2e -- --nocapture
 

@@ -48,7 +48,7 @@ take)
 keep)
     # Features and profiles decide too what is compiled.
     # shellcheck disable=SC2086 # a list of files
-    wanted=$(cat $locks Cargo.toml runner/Cargo.toml runner/crates/*/Cargo.toml | cksum)
+    wanted=$(cat $locks Cargo.toml runner/Cargo.toml runner/crates/*/Cargo.toml tests/*/Cargo.toml | cksum)
     [ "$(cat "$kept/locks" 2>/dev/null)" != "$wanted" ] || exit 0
     mkdir -p "$cache"
     staged=$(mktemp -d "$cache/.staged.XXXXXX")

@@ -9,6 +9,14 @@ command -v micromamba >/dev/null || {
 }
 servers=$PWD/target/servers
 
+test_store() ( # filters...
+    export PATH="$servers/path:$PATH"
+    status=0
+    cargo test -q --no-fail-fast --test stores_on_redis --test redis_details -- --test-threads "$(($(nproc) * 3))" "$@" || status=1
+    [ $# -gt 0 ] || cargo test -q --test e2e protocol_python:: || status=1
+    exit "$status"
+)
+
 failed=""
 results=""
 for package in redis-server valkey-server; do
@@ -20,7 +28,7 @@ for package in redis-server valkey-server; do
     version=$("$servers/path/redis-server" --version | sed 's/.* v=\([^ ]*\).*/\1/')
     echo "newest-servers: $package $version" >&2
     result=passed
-    PATH=$servers/path:$PATH cargo test -q --test stores_on_redis --test redis_details -- --test-threads "$(($(nproc) * 3))" "$@" || result=FAILED failed=1
+    test_store "$@" || result=FAILED failed=1
     results="$results
   $package $version: $result"
 done

@@ -3,6 +3,7 @@
 #   test.sh            the lints, `cargo test`, and the same rules and scenarios on Redis
 #   test.sh further    all other tests, and the checks that need other toolchains
 #   test.sh packages   only the native tests of the packages for JavaScript and Python
+# The modes `guests` and `checks` are the parts of a tier that run beside its build.
 set -eu
 cd "$(dirname "$0")/../.."
 # No test uses a store that it did not start itself.
@@ -57,8 +58,8 @@ test_packages() (
         cd sdk/python && "$pip/bin/python" -m pytest --quiet -p no:cacheprovider
 )
 
-# Runs a function at a low priority beside a command, and prints its output afterwards.
-beside() { # name of the function, command...
+# Runs a mode of this script at a low priority beside a command, and prints its output afterwards.
+beside() { # mode, command...
     # In a process group of its own, so that Ctrl-C or a failed command can end all of it.
     setsid nice scripts/test/test.sh "$1" >target/beside.log 2>&1 &
     beside=$!
@@ -82,6 +83,7 @@ prepare_further() {
 
 case ${1:-} in
 "")
+    # Without Clippy, the build would skip the lints.
     clippy-driver --version >/dev/null
     beside guests build_without_warnings --workspace --lib --bins --tests
     build_without_warnings --test '*_on_redis'

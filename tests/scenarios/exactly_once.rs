@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use hourhand_harness::gate::Gate;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::PATIENCE;
 use serde_json::Value;
@@ -20,25 +22,15 @@ fn ms(time: &Value) -> f64 {
     at.as_microsecond() as f64 / 1_000.0
 }
 
-/// A number below `below` from a seed: splitmix64.
-fn draw(seed: &mut u64, below: u64) -> u64 {
-    *seed = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    let mut z = *seed;
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    (z ^ (z >> 31)) % below
-}
-
 #[test]
 fn orders_from_one_file_close_once_each_and_never_early() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &["order_close"]);
     let (count, over_ms): (usize, u64) = small_or_full((300, 1_000), (10_000, 10_000));
-    let mut seed = 20_261_130;
-    println!("seed {seed}");
+    let mut dice = Dice::new(seed());
     let mut lines = String::new();
     for id in 0..count {
-        let delay = draw(&mut seed, over_ms);
+        let delay = dice.below(over_ms);
         writeln!(
             lines,
             r#"{{"kind":"order_close","id":"o{id}","delay":"{delay}ms","payload":{{"id":{id},"state":"unpaid","pay_by_ms":0}}}}"#
@@ -105,11 +97,10 @@ fn many_runners_run_each_job_exactly_once() {
     // Every runner claims jobs: these need all slots.
     gate.hold(4 * runners.len());
     gate.open();
-    let mut seed = 7;
-    println!("seed {seed}, {count} jobs");
+    let mut dice = Dice::new(seed());
     let mut lines = String::new();
     for _ in 0..count {
-        let delay = draw(&mut seed, over_ms);
+        let delay = dice.below(over_ms);
         writeln!(
             lines,
             r#"{{"kind":"nonce","delay":"{delay}ms","payload":null}}"#

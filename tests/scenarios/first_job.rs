@@ -56,6 +56,7 @@ fn a_job_goes_all_the_way_and_its_record_tells_its_life() {
 fn a_delayed_job_waits_and_a_failing_one_is_tried_again_until_it_is_dead() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
+    here.manifest("boom", "retry.base = '10ms'\n");
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", "1", "--id", "later", "--delay", "500ms"]);
     here.ok(&["enqueue", "echo", "1", "--id", "far", "--delay", "1h"]);
@@ -66,10 +67,11 @@ fn a_delayed_job_waits_and_a_failing_one_is_tried_again_until_it_is_dead() {
         "--id",
         "bad",
         "--max-attempts",
-        "1",
+        "2",
     ]);
 
     let dead = here.job_in("bad", "dead", PATIENCE);
+    assert_eq!(dead["attempt"], 2);
     assert_eq!(dead["error"]["reason"], "error");
     assert!(
         dead["error"]["message"]

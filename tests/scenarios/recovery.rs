@@ -100,12 +100,13 @@ fn a_job_that_ends_while_the_store_is_unavailable_runs_once() {
     let mut store = STORE.start_lasting();
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = Gate::new(&here);
-    let _runner = here.runner(&[]);
+    let runner = here.runner(&[]);
     gate.hold(3);
 
     store.take_away();
     gate.open();
     gate.ended(3);
+    runner.logs("store unavailable");
     store.bring_back();
 
     gate.all_complete(3, 1);

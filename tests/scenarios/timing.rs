@@ -37,7 +37,7 @@ fn an_idle_runner_wakes_for_jobs_of_before_and_of_others_and_never_early() {
 }
 
 #[test]
-fn priorities_hold_for_delayed_and_retried_jobs() {
+fn priorities_hold_for_delayed_jobs() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = Gate::new(&here);

@@ -110,7 +110,7 @@ fn each_driver_and_wasmtime_are_used_only_by_their_crates() {
         ("wasmtime", "sandbox"),
     ] {
         let mut users = tree(&format!(
-            "--workspace --edges normal --depth 1 --invert {library}"
+            "--package hourhand --edges normal --depth 1 --invert {library}"
         ));
         users.retain(|name| name.starts_with("hourhand"));
         assert_eq!(users.join(" ").replace("hourhand-", ""), user, "{library}");

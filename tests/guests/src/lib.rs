@@ -48,7 +48,6 @@ pub struct Guest {
     prepare: Option<Vec<I<'static>>>,
     handlers: Option<String>,
     is_of_sdk: bool,
-    extra_export: Option<String>,
     export: String,
     handle_params: Vec<ValType>,
     handle_results: Vec<ValType>,
@@ -79,7 +78,6 @@ pub fn guest(body: impl IntoIterator<Item = I<'static>>) -> Guest {
         prepare: None,
         handlers: None,
         is_of_sdk: true,
-        extra_export: None,
         export: "hourhand:job/handler@0.1.0#handle".to_owned(),
         handle_params: vec![ValType::I32],
         handle_results: vec![ValType::I32],
@@ -186,11 +184,6 @@ impl Guest {
         self
     }
 
-    pub fn extra_export(mut self, name: &str) -> Self {
-        self.extra_export = Some(name.to_owned());
-        self
-    }
-
     pub fn export(mut self, name: &str) -> Self {
         self.export = name.to_owned();
         self
@@ -287,9 +280,6 @@ impl Guest {
         exports.export("cabi_realloc", ExportKind::Func, realloc);
         if self.is_of_sdk {
             exports.export("the handler of the kind k", ExportKind::Func, start);
-        }
-        if let Some(name) = &self.extra_export {
-            exports.export(name, ExportKind::Func, start);
         }
         if self.post_return.is_some() {
             exports.export(

@@ -34,7 +34,6 @@ pub struct Browser {
 
 impl Browser {
     /// Starts a browser that is signed in to this runner. `None`, with the reason, where no driver is installed.
-    #[allow(clippy::print_stderr, reason = "why a test does nothing")]
     pub fn start(runner: &Api) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a directory for the browser");
         let (home, log) = (dir.path().to_owned(), dir.path().join("driver.log"));

@@ -12,6 +12,7 @@ use super::backing::WriteLock;
 use super::cache_dir::CacheDir;
 use super::doctor::assert_healthy;
 use super::guests::guest;
+use super::not_tried::not_tried;
 use super::peek::Peek;
 use super::waiting::{PATIENCE, eventually, poll};
 use crate::paths;
@@ -249,12 +250,11 @@ impl Hourhand {
 
     /// A runner in a container of its own, as far as process ids go: it is number 1 there. `None`, with a word about it, where this
     /// machine does not let us make one. Waits until it serves.
-    #[allow(clippy::print_stderr, reason = "why a test does nothing")]
     pub fn runner_as_pid_1(&self, args: &[&str]) -> Option<Runner> {
         const CONTAINER: [&str; 5] = ["--pid", "--fork", "--mount-proc", "--kill-child", "--"];
         let allowed = Command::new("unshare").args(CONTAINER).arg("true").output();
         if !allowed.is_ok_and(|output| output.status.success()) {
-            eprintln!("skipped: no PID namespaces here");
+            not_tried("this machine allows no PID namespace");
             return None;
         }
         let number = self

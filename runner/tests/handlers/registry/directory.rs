@@ -1,7 +1,5 @@
 //! Helpers for tests of a registry on a handlers directory.
 
-#![allow(dead_code, unreachable_pub, reason = "each test uses some of it")]
-
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,7 +13,7 @@ use hourhand_sandbox::{Sandbox, SandboxConfig};
 use hourhand_test_guests::{TEXT, guest, ok};
 
 /// Shared by all tests of this program: a pool for each would cost time.
-pub fn sandbox() -> Arc<Sandbox> {
+pub(crate) fn sandbox() -> Arc<Sandbox> {
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
     let config = SandboxConfig {
         concurrency: 4,
@@ -24,21 +22,21 @@ pub fn sandbox() -> Arc<Sandbox> {
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
 }
 
-pub fn registry(dir: &Path) -> Registry {
+pub(crate) fn registry(dir: &Path) -> Registry {
     Registry::start(RegistryConfig::new(dir.to_owned()), sandbox()).expect("a registry")
 }
 
 /// A module whose code differs with `text`.
-pub fn version(text: &str) -> Vec<u8> {
+pub(crate) fn version(text: &str) -> Vec<u8> {
     guest(ok(TEXT, text.len() as i32)).text(text).build()
 }
 
-pub fn hash_of(bytes: &[u8]) -> String {
+pub(crate) fn hash_of(bytes: &[u8]) -> String {
     hash(bytes)
 }
 
 /// The hash of the module that serves a kind.
-pub fn sha256_of(snapshot: &Snapshot, kind: &str) -> Option<String> {
+pub(crate) fn sha256_of(snapshot: &Snapshot, kind: &str) -> Option<String> {
     snapshot
         .handlers
         .get(&Name::new(kind).unwrap())
@@ -46,7 +44,10 @@ pub fn sha256_of(snapshot: &Snapshot, kind: &str) -> Option<String> {
 }
 
 /// The first snapshot that `wanted` accepts. The limit only ends a failed test.
-pub async fn until(registry: &Registry, wanted: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
+pub(crate) async fn until(
+    registry: &Registry,
+    wanted: impl Fn(&Snapshot) -> bool,
+) -> Arc<Snapshot> {
     let mut generations = registry.subscribe();
     let search = async {
         loop {
@@ -65,17 +66,17 @@ pub async fn until(registry: &Registry, wanted: impl Fn(&Snapshot) -> bool) -> A
 }
 
 /// Waits until these bytes serve the kind, and returns their hash.
-pub async fn until_hash(registry: &Registry, kind: &str, bytes: &[u8]) -> String {
+pub(crate) async fn until_hash(registry: &Registry, kind: &str, bytes: &[u8]) -> String {
     let wanted = hash(bytes);
     until(registry, |s| sha256_of(s, kind).as_ref() == Some(&wanted)).await;
     wanted
 }
 
-pub fn serves(kind: &str) -> impl Fn(&Snapshot) -> bool + '_ {
+pub(crate) fn serves(kind: &str) -> impl Fn(&Snapshot) -> bool + '_ {
     move |snapshot| sha256_of(snapshot, kind).is_some()
 }
 
-pub fn status_of<'a>(
+pub(crate) fn status_of<'a>(
     snapshot: &'a Snapshot,
     file: &str,
     status: Status,

@@ -1,4 +1,4 @@
-//! What is wrong with the attribute or the function's head. See ../messages.rs.
+//! What is wrong with the attribute or the function's head. See ../sdk_messages.rs.
 
 use hourhand_sdk::prelude::*;
 

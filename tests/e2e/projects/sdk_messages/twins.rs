@@ -1,4 +1,4 @@
-//! One kind, two handlers. See ../messages.rs.
+//! One kind, two handlers. See ../sdk_messages.rs.
 
 use hourhand_sdk::prelude::*;
 

@@ -1,4 +1,4 @@
-//! Types that cannot go through. See ../messages.rs.
+//! Types that cannot go through. See ../sdk_messages.rs.
 
 use hourhand_sdk::prelude::*;
 

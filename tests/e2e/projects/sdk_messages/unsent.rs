@@ -1,4 +1,4 @@
-//! A job that was described and not sent. See ../messages.rs.
+//! A job that was described and not sent. See ../sdk_messages.rs.
 
 #![deny(unused_must_use)]
 
