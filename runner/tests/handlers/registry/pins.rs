@@ -151,7 +151,8 @@ async fn what_cannot_be_found_leaves_what_serves_and_lets_nothing_new_in() {
     let two_hash = hash_of(&two);
     until(&running, is_pinned(&one_hash, &two_hash)).await;
     // A runner that starts now has no version that it may run: the jobs wait.
-    let started = with_cache(dir.path(), tempfile::tempdir().unwrap().path());
+    let empty_cache = tempfile::tempdir().unwrap();
+    let started = with_cache(dir.path(), empty_cache.path());
     started.settled().await;
     assert!(started.snapshot().handlers.is_empty());
     assert!(status_of(&started.snapshot(), "k.wasm", Status::Broken).is_some());
