@@ -140,6 +140,7 @@ full-%: export HOURHAND_TEST_FULL = 1
 
 full-all: setup guests
 	cargo test -q --no-fail-fast --lib --test '*'
+	cargo test -q --doc
 
 E2E = cargo test -q --test e2e -- --nocapture
 

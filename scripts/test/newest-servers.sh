@@ -13,7 +13,7 @@ test_store() ( # filters...
     export PATH="$servers/path:$PATH"
     status=0
     cargo test -q --no-fail-fast --test stores_on_redis --test redis_details -- --test-threads "$(($(nproc) * 3))" "$@" || status=1
-    [ $# -gt 0 ] || cargo test -q --test e2e protocol_python:: || status=1
+    cargo test -q --test e2e protocol_python:: || status=1
     exit "$status"
 )
 
