@@ -1,9 +1,13 @@
 //! Jobs of one handler share connections, and nothing else.
+//!
+//! The pool's sweeper runs on the runtime of the test that started it, and ends with that test. So a test that waits
+//! for the sweeper has a process of its own.
 
 use serde_json::{Value, json};
 
 use super::script::{OK, Server, both, run, say};
 use super::support::{grants, lookups, name};
+use crate::own_process::ran_in_its_own_process;
 
 fn post() -> Value {
     json!({"method": "POST", "body": "pay"})
@@ -75,6 +79,10 @@ async fn a_changed_grant_applies_to_the_next_request() {
 
 #[tokio::test]
 async fn an_old_connection_is_closed_and_the_name_is_looked_up_again() {
+    if ran_in_its_own_process() {
+        return;
+    }
+
     for module in both() {
         let server = Server::first(OK);
         let host = format!("{}.moved.test", module.name());
@@ -111,6 +119,10 @@ async fn without_keep_alive_each_request_has_its_own_connection() {
 
 #[tokio::test]
 async fn a_connection_that_could_carry_something_to_the_next_job_is_not_reused() {
+    if ran_in_its_own_process() {
+        return;
+    }
+
     let cases = [
         (
             "a body that is not read to its end",
