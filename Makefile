@@ -18,7 +18,7 @@ help:
 
 demo: ## build target/debug/hourhand, and show a runner with a few real jobs; installs sqlite3
 	@echo "demo: building target/debug/hourhand with wasmtime and SQLite, and two example handlers."
-	@echo "demo: the first build takes 10 to 20 minutes on two cores. The demo itself takes 10 seconds."
+	@echo "demo: the first build takes about 10 minutes on two cores. The demo itself takes seconds."
 	@$(MAKE) --no-print-directory toolchain
 	@scripts/build/setup.sh demo
 	@$(MAKE) --no-print-directory --jobs demo-binary demo-guests
