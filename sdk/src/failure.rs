@@ -9,7 +9,7 @@ const SNOOZE_MIN: Duration = Duration::from_secs(1);
 
 /// Why an attempt did not succeed, and what is to become of the job.
 ///
-/// `?` turns any [`std::error::Error`] into a retry:
+/// `?` turns an error into a retry:
 ///
 /// ```
 /// use hourhand_sdk::prelude::*;
@@ -93,17 +93,19 @@ impl Failure {
     }
 }
 
-/// Any error is a retry; its message is the error's with those of its sources.
-impl<E: Error> From<E> for Failure {
+/// An error is a retry, unless it is or wraps a [`Permanent`]. The message includes those of its sources.
+///
+/// This covers every [`Error`], `anyhow::Error`, `Box<dyn Error>`, `String` and `&str`.
+impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self::retry(chain(&error))
+        failure_of(&*error.into())
     }
 }
 
-/// Says at the `?` that an error is to be something else than a plain retry.
+/// Chooses at the `?` what an error means for the job.
 ///
 /// ```
-/// use hourhand_sdk::prelude::*;
+/// use hourhand_sdk::{Failure, FailureExt};
 ///
 /// fn port(text: &str) -> Result<u16, Failure> {
 ///     Ok(text.parse::<u16>().or_permanent()?)
@@ -112,23 +114,40 @@ impl<E: Error> From<E> for Failure {
 /// assert_eq!(port("80"), Ok(80));
 /// assert!(matches!(port("x"), Err(Failure::Permanent(_))));
 /// ```
-pub trait FailureExt<T> {
-    /// The error is permanent: to the dead letters.
+///
+/// The compiler infers `Bounds`. It separates the implementation for `Box<dyn Error + Send + Sync>` from the other one.
+pub trait FailureExt<T, Bounds = ()> {
+    /// The error is permanent: the job becomes a dead letter.
     ///
     /// # Errors
     /// [`Failure::Permanent`] with the error's message.
     fn or_permanent(self) -> Result<T, Failure>;
 
-    /// The error is a retry after `span`, whatever the backoff says.
+    /// The error is a retry after `span`, whatever the backoff says. A [`Permanent`] stays permanent.
     ///
     /// # Errors
     /// [`Failure::Retry`] with the error's message.
     fn or_retry_after(self, span: Duration) -> Result<T, Failure>;
+
+    /// The error is a retry, as with `?`. Only `Box<dyn Error + Send + Sync>` needs this call.
+    ///
+    /// # Errors
+    /// [`Failure::Retry`] with the error's message.
+    fn or_retry(self) -> Result<T, Failure>
+    where
+        Self: Sized,
+    {
+        self.or_retry_after(Duration::ZERO)
+            .map_err(|failure| match failure {
+                Failure::Retry { message, .. } => Failure::retry(message),
+                other => other,
+            })
+    }
 }
 
-impl<T, E: Error> FailureExt<T> for Result<T, E> {
+impl<'a, T, E: Into<Box<dyn Error + 'a>>> FailureExt<T> for Result<T, E> {
     fn or_permanent(self) -> Result<T, Failure> {
-        self.map_err(|error| Failure::Permanent(chain(&error)))
+        self.map_err(|error| Failure::Permanent(chain(&*error.into())))
     }
 
     fn or_retry_after(self, span: Duration) -> Result<T, Failure> {
@@ -136,17 +155,103 @@ impl<T, E: Error> FailureExt<T> for Result<T, E> {
     }
 }
 
+/// The `Bounds` of [`FailureExt`] for `Box<dyn Error + Send + Sync>`, which has no conversion into `Box<dyn Error>`.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum SendAndSync {}
+
+impl<T> FailureExt<T, SendAndSync> for Result<T, Box<dyn Error + Send + Sync + '_>> {
+    fn or_permanent(self) -> Result<T, Failure> {
+        self.map_err(|error| Failure::Permanent(chain(&*error)))
+    }
+
+    fn or_retry_after(self, span: Duration) -> Result<T, Failure> {
+        self.map_err(|error| failure_of(&*error).after(span))
+    }
+}
+
+/// An error that makes the job a dead letter, for code that doesn't return [`Failure`].
+///
+/// It has that effect inside `anyhow::Error`, inside `Box<dyn Error>`, and as the source of another error:
+///
+/// ```
+/// use hourhand_sdk::testing::{Outcome, TestHost};
+/// use hourhand_sdk::{Failure, Permanent, handler};
+///
+/// #[handler]
+/// fn refund(cents: String) -> anyhow::Result<u64> {
+///     let cents: u64 = cents.parse().map_err(Permanent::new)?;
+///     anyhow::ensure!(cents > 0, Permanent::new("nothing to refund"));
+///     Ok(cents)
+/// }
+///
+/// let run = TestHost::new().run::<refund>(r#""0""#);
+/// assert_eq!(run.outcome, Outcome::Failed(Failure::permanent("nothing to refund")));
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Permanent {
+    message: String,
+}
+
+impl Permanent {
+    /// Takes a text or another error.
+    pub fn new(message: impl fmt::Display) -> Self {
+        // The alternate form is how anyhow and eyre print an error with its causes.
+        let message = format!("{message:#}");
+        Self { message }
+    }
+}
+
+impl fmt::Display for Permanent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl Error for Permanent {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&NoRetry)
+    }
+}
+
+/// The source of every [`Permanent`]. Transparent wrappers, such as those of anyhow and thiserror, hide the type of the
+/// error that they wrap, but not its source.
+#[derive(Debug)]
+struct NoRetry;
+
+impl fmt::Display for NoRetry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a retry cannot help")
+    }
+}
+
+impl Error for NoRetry {}
+
+/// What an error means for the job.
+pub(crate) fn failure_of(error: &dyn Error) -> Failure {
+    let message = chain(error);
+
+    if sources(error).any(|source| source.is::<NoRetry>()) {
+        Failure::Permanent(message)
+    } else {
+        Failure::retry(message)
+    }
+}
+
+fn sources(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(error.source(), |source| (*source).source())
+}
+
 /// The error's text, and those of its sources that it does not repeat already.
-pub(crate) fn chain(error: &dyn Error) -> String {
+fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.ends_with(&cause_text) {
+
+    for source in sources(error).filter(|source| !source.is::<NoRetry>()) {
+        let source_text = source.to_string();
+        if !text.ends_with(&source_text) {
             text.push_str(": ");
-            text.push_str(&cause_text);
+            text.push_str(&source_text);
         }
-        source = cause.source();
     }
     text
 }

@@ -1,5 +1,6 @@
 //! The module's side of `wit/job.wit`: takes a job from the host, runs its handler, answers.
 
+use std::io::Write;
 use std::panic::PanicHookInfo;
 use std::time::{Duration, SystemTime};
 
@@ -24,6 +25,9 @@ bindings::export!(Module with_types_in bindings);
 impl Guest for Module {
     fn handle(job: Job) -> Result<Vec<u8>, WitFailure> {
         std::panic::set_hook(Box::new(report_panic));
+        #[cfg(feature = "log")]
+        crate::logger::install();
+
         let (ctx, payload) = opened(job);
         let outcome = match find(&ctx.kind) {
             Ok(run) => run(&ctx, payload),
@@ -32,8 +36,15 @@ impl Guest for Module {
                 ctx.kind
             ))),
         };
+
+        flush_stdout();
         outcome.map_err(lowered)
     }
+}
+
+/// Writes a last `print!` without a newline, which is still in the buffer.
+fn flush_stdout() {
+    _ = std::io::stdout().flush();
 }
 
 /// Adds a line to the job's log.
@@ -68,6 +79,7 @@ fn report_panic(info: &PanicHookInfo<'_>) {
         .location()
         .map_or(("", 0), |place| (place.file(), place.line()));
     host::report_panic(head(message), file, line);
+    flush_stdout();
 }
 
 fn opened(job: Job) -> (Context, Vec<u8>) {

@@ -1,32 +1,145 @@
 //! Write Hourhand job handlers in Rust.
 //!
-//! A handler is a function with [`#[handler]`](macro@handler) on it. Built for `wasm32-wasip1` as a
-//! `cdylib`, its crate becomes a module that a runner loads from its handlers directory. Each job runs in
-//! a fresh instance of the module: nothing that a handler leaves in memory is there for the next job.
+//! A handler is a function with [`#[handler]`](macro@handler) on it. Its name is the kind of job that it runs, and the
+//! job's JSON payload becomes its parameter. This one closes an order that is still unpaid:
 //!
 //! ```
-//! use hourhand_sdk::prelude::*;
+//! use hourhand_sdk::{Context, Failure, handler, log};
 //!
-//! #[derive(Serialize, Deserialize)]
-//! struct CloseOrder {
-//!     order_id: u64,
+//! #[derive(serde::Deserialize)]
+//! struct Order {
+//!     id: u64,
 //! }
 //!
-//! /// Serves jobs of the kind `order_close`.
-//! #[handler(timeout = "3s", max_attempts = 5)]
-//! fn order_close(ctx: &Context, order: CloseOrder) -> Result<CloseOrder, Failure> {
-//!     if order.order_id == 0 {
-//!         return Err(Failure::permanent("order ids start at 1"));
-//!     }
-//!     ctx.info(format_args!("closing order {}, attempt {}", order.order_id, ctx.attempt()));
-//!     Ok(order)
+//! #[handler]
+//! fn pay_timeout(ctx: &Context, order: Order) -> Result<bool, Failure> {
+//!     let close = "update orders set state = 'closed' where id = $1 and state = 'unpaid'";
+//!     let is_closed = ctx.sql("shop").execute(close, (order.id,))? == 1;
+//!
+//!     log::info!("order {} closed: {is_closed}", order.id);
+//!     Ok(is_closed)
 //! }
 //!
-//! // The function stays an ordinary function, and a test host stands in for the runner.
-//! let run = TestHost::new().attempt(2).run::<order_close>(r#"{"order_id":7}"#);
-//! assert_eq!(run.result_text(), r#"{"order_id":7}"#);
-//! assert_eq!(run.logs[0].message, "closing order 7, attempt 2");
+//! // In `cargo test`, a test host replaces the runner.
+//! use hourhand_sdk::testing::{SqlAnswer, TestHost};
+//!
+//! let host = TestHost::new().sql(|_| SqlAnswer::changed(1));
+//! let run = host.run::<pay_timeout>(r#"{"id": 7}"#);
+//! assert!(run.result::<bool>());
+//! assert_eq!(run.logs[0].message, "order 7 closed: true");
 //! ```
+//!
+//! # Build and deploy
+//!
+//! `hourhand handler new pay_timeout` creates a project. There, `cargo wasm` builds the crate for `wasm32-wasip1`.
+//! Copy the module and its *manifest* into the directory that a *runner* watches:
+//!
+//! ```sh
+//! cargo wasm
+//! mkdir -p handlers
+//! cp pay_timeout.toml target/wasm32-wasip1/release/pay_timeout.wasm handlers/
+//! hourhand run &
+//! hourhand enqueue pay_timeout '{"id": 7}' --delay 30m
+//! ```
+//!
+//! To deploy a new version, copy the files again. The runner needs no restart.
+//!
+//! Each attempt runs in a fresh sandbox without threads or sockets, so static variables don't carry over.
+//! The handler reaches the outside through its [`Context`], as far as the table `[allow]` of its manifest grants:
+//!
+//! | to | call | grant |
+//! |---|---|---|
+//! | use a database of `hourhand.toml` | [`Context::sql`] | `sql = { shop = "write" }` |
+//! | send a request | [`Context::http`] | `http = ["https://api.example.com"]` |
+//! | read a secret | [`Context::secret`] | `secrets.api_key = "read"` |
+//! | enqueue a job | [`Context::enqueue`] | `enqueue = ["order_notify"]` |
+//! | keep a value between jobs | [`Context::state`] | `state = true` |
+//!
+//! A job can run again after a crash. Its database writes, new jobs and state still take effect only once.
+//! Requests can repeat, so send [`Context::id`] as an idempotency key.
+//!
+//! # Errors
+//!
+//! An error or a panic fails the attempt, and the runner retries the job later. A [`Failure`] chooses something else:
+//! a dead letter at once, a given delay, or a snooze that uses no attempt.
+//!
+//! | you have | retry | dead letter |
+//! |---|---|---|
+//! | an [`Error`](std::error::Error), such as one of thiserror | `?` | [`.or_permanent()?`](FailureExt::or_permanent) |
+//! | `anyhow::Error` or `Box<dyn Error>` | `?` | `.or_permanent()?` |
+//! | `Box<dyn Error + Send + Sync>` | [`.or_retry()?`](FailureExt::or_retry) | `.or_permanent()?` |
+//! | `Option` | `.ok_or("no order")?` | `.ok_or(Permanent::new("no order"))?` |
+//!
+//! ```
+//! use anyhow::Context as _;
+//! use hourhand_sdk::{Context, Failure, FailureExt, handler};
+//!
+//! fn parse_cents(text: &str) -> anyhow::Result<u64> {
+//!     text.parse().context("invalid amount")
+//! }
+//!
+//! #[handler]
+//! fn refund(ctx: &Context, amount: String) -> Result<u64, Failure> {
+//!     let cents = parse_cents(&amount).or_permanent()?;
+//!
+//!     let request = ctx.http().post("https://api.example.com/refunds").json(&cents);
+//!     request.header("idempotency-key", ctx.id()).send()?.error_unless_success()?;
+//!     Ok(cents)
+//! }
+//!
+//! use hourhand_sdk::testing::{Answer, Outcome, TestHost};
+//!
+//! let host = TestHost::new().http(|_| Answer::new(503));
+//! assert!(matches!(host.run::<refund>(r#""450""#).outcome, Outcome::Failed(Failure::Retry { .. })));
+//! assert!(matches!(host.run::<refund>(r#""4.5""#).outcome, Outcome::Failed(Failure::Permanent(_))));
+//! ```
+//!
+//! A handler can also return `anyhow::Result`, `Box<dyn Error>` or an error type of its own. Such an error is a retry,
+//! unless it contains a [`Permanent`]:
+//!
+//! ```
+//! use hourhand_sdk::{Context, Permanent, SqlError, handler};
+//!
+//! #[derive(Debug, thiserror::Error)]
+//! enum ShopError {
+//!     #[error("the database has failed")]
+//!     Database(#[from] SqlError),
+//!     #[error(transparent)]
+//!     Invalid(#[from] Permanent),
+//! }
+//!
+//! #[handler]
+//! fn order_state(ctx: &Context, id: u64) -> Result<String, ShopError> {
+//!     let state = ctx.sql("shop").optional("select state from orders where id = $1", (id,))?;
+//!     Ok(state.ok_or(Permanent::new("no such order"))?)
+//! }
+//!
+//! use hourhand_sdk::Failure;
+//! use hourhand_sdk::testing::{Outcome, SqlAnswer, TestHost};
+//!
+//! let run = TestHost::new().sql(|_| SqlAnswer::changed(0)).run::<order_state>("7");
+//! assert_eq!(run.outcome, Outcome::Failed(Failure::permanent("no such order")));
+//! ```
+//!
+//! # Logs
+//!
+//! `hourhand job logs ID` shows what the handler has written with `println!`, [`Context::info`] or the module [`log`].
+//!
+//! With the SDK's feature `log`, which new projects have, the crate `log` writes there too, each line with its level.
+//! So does `tracing` after `cargo add tracing --features log`. Install no logger and no subscriber: the SDK has done that.
+//!
+//! # Further topics
+//!
+//! | topic | read |
+//! |---|---|
+//! | timeouts, retries and schedules | [`#[handler]`](macro@handler) |
+//! | parameters, rows and transactions | [`sql`] |
+//! | requests and responses | [`http`] |
+//! | workflows that sleep, wait for events and call other jobs | [`Context::step`] |
+//! | unit tests | [`testing`] |
+//!
+//! The stack of a new project has 128 KiB. After a stack overflow, move large arrays into a `Vec`, or raise `-zstack-size`
+//! in `.cargo/config.toml`.
 
 #![warn(missing_docs)]
 
@@ -37,6 +150,8 @@ mod handler;
 mod host;
 pub mod http;
 pub mod log;
+#[cfg(feature = "log")]
+mod logger;
 mod payload;
 pub mod prelude;
 mod refused;
@@ -64,7 +179,7 @@ mod rt;
 
 pub use context::Context;
 pub use enqueue::{Due, Enqueue, IntoPayload, Priority};
-pub use failure::{Failure, FailureExt};
+pub use failure::{Failure, FailureExt, Permanent};
 pub use handler::Handler;
 pub use hourhand_sdk_macros::handler;
 pub use http::HttpError;

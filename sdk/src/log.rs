@@ -7,10 +7,21 @@
 //! hourhand_sdk::log::warn("the cache is cold");
 //! hourhand_sdk::log::info(format_args!("{} of {} done", 3, 7));
 //! ```
+//!
+//! With the feature `log`, the lines of the crate `log` go there too, and this module has its macros:
+//!
+//! ```
+//! use hourhand_sdk::log;
+//!
+//! log::info!("{} of {} done", 3, 7);
+//! ```
 
 use std::fmt::Display;
 
 use crate::host;
+
+#[cfg(feature = "log")]
+pub use ::log::{debug, error, info, trace, warn};
 
 /// How much a line of the log matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -11,7 +11,7 @@ use std::fmt::Display;
 
 use serde::Serialize;
 
-use crate::failure::chain;
+use crate::failure::failure_of;
 use crate::{Failure, Raw};
 
 /// What a handler can return as the job's result: whatever serde writes as JSON, or [`Raw`].
@@ -155,6 +155,8 @@ pub struct Problem<'a, E>(pub &'a E);
 #[doc(hidden)]
 pub struct WithSources;
 #[doc(hidden)]
+pub struct Boxed;
+#[doc(hidden)]
 pub struct WithText;
 
 #[doc(hidden)]
@@ -164,7 +166,13 @@ pub trait ErrorProblem {
     }
 }
 
-impl<E: Error> ErrorProblem for Problem<'_, E> {}
+impl<'a, E: Into<Box<dyn Error + 'a>>> ErrorProblem for Problem<'_, E> {}
+
+impl Problem<'_, Box<dyn Error + Send + Sync + '_>> {
+    pub fn how(&self) -> Boxed {
+        Boxed
+    }
+}
 
 /// One reference further away, so that it is asked last.
 #[doc(hidden)]
@@ -177,8 +185,14 @@ pub trait AnyProblem {
 impl<E> AnyProblem for &Problem<'_, E> {}
 
 impl WithSources {
-    pub fn failure<E: Error>(self, error: E) -> Failure {
-        Failure::retry(chain(&error))
+    pub fn failure<'a, E: Into<Box<dyn Error + 'a>>>(self, error: E) -> Failure {
+        Failure::from(error)
+    }
+}
+
+impl Boxed {
+    pub fn failure(self, error: Box<dyn Error + Send + Sync + '_>) -> Failure {
+        failure_of(&*error)
     }
 }
 

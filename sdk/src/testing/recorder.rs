@@ -83,6 +83,9 @@ impl Drop for Previous {
 
 /// Runs `work` with `host` as this thread's host.
 pub(super) fn entered<T>(host: Rc<Recorder>, work: impl FnOnce() -> T) -> T {
+    #[cfg(feature = "log")]
+    crate::logger::install();
+
     let _previous = Previous(HOST.replace(Some(host)));
     work()
 }

@@ -15,7 +15,7 @@ pub(super) struct Names {
 const IDENTIFIER_BYTES_MAX: usize = 100;
 
 /// Names that no function or crate may have, or that would hide something in the project.
-const TAKEN: [&str; 83] = [
+const TAKEN: [&str; 84] = [
     "abstract",
     "alloc",
     "as",
@@ -58,6 +58,7 @@ const TAKEN: [&str; 83] = [
     "incremental",
     "isize",
     "let",
+    "log",
     "loop",
     "macro",
     "main",

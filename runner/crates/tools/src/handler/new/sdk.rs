@@ -52,7 +52,7 @@ impl Sdk {
             .map(|&(path, text)| (path, without_examples(text)));
         let files = manifests.into_iter().chain(sources);
         Self {
-            dependency: format!("{{ path = \"{DIRECTORY}\" }}"),
+            dependency: dependency_on(DIRECTORY),
             files: files
                 .map(|(path, text)| (format!("{DIRECTORY}/{path}"), text))
                 .collect(),
@@ -71,13 +71,17 @@ impl Sdk {
             )));
         }
         let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-        // A JSON string is also a TOML string.
-        let path = serde_json::Value::from(dir.display().to_string());
         Ok(Self {
-            dependency: format!("{{ path = {path} }}"),
+            dependency: dependency_on(&dir.display().to_string()),
             files: Vec::new(),
         })
     }
+}
+
+fn dependency_on(dir: &str) -> String {
+    // A JSON string is also a TOML string.
+    let path = serde_json::Value::from(dir);
+    format!(r#"{{ path = {path}, features = ["log"] }}"#)
 }
 
 fn is_sdk(dir: &Path) -> bool {
@@ -107,7 +111,10 @@ mod tests {
         let found = Sdk::at(&source()).expect("the SDK");
         assert_eq!(
             found.dependency,
-            format!("{{ path = \"{}\" }}", source().display())
+            format!(
+                r#"{{ path = "{}", features = ["log"] }}"#,
+                source().display()
+            )
         );
     }
 

@@ -150,7 +150,7 @@ fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
     let kind_setting = if names.are_one() {
         String::new()
     } else {
-        format!("kind = \"{}\", ", names.kind)
+        format!("(kind = \"{}\")", names.kind)
     };
     // A module that uses the SDK declares its kind. Any other module serves the kind in its file name.
     let by_file = lang == Lang::Plain && !names.are_one();
