@@ -255,12 +255,12 @@ fn no_job_sees_what_another_left_in_memory() {
 fn printing_too_much_never_fails_and_keeps_both_ends() {
     in_a_guest_runtime(async {
         let (report, log) = run_logged(
-            &print(1, b"hello\x1b[0m \xF0\x9F\x98\x80\n", 3),
+            &print(1, b"hello\x1b[2J \xF0\x9F\x98\x80\n", 3),
             &limits(60_000),
         )
         .await;
         assert_eq!(report.end, RunEnd::Completed(Bytes::new()));
-        assert_eq!(log.text(), "hello\\x1b[0m \u{1F600}\n".repeat(3));
+        assert_eq!(log.text(), "hello\\x1b[2J \u{1F600}\n".repeat(3));
         assert!(log.version() >= 3);
 
         let limits = Limits {

@@ -184,6 +184,48 @@ fn exits_end_by_their_code() {
 }
 
 #[test]
+fn a_frame_beyond_the_stack_is_a_stack_overflow_that_names_the_setting() {
+    let overflow = load("overflow");
+    for kind in ["large_array", "large_frame"] {
+        let message = assert_failed(&overflow, kind, Reason::Stack, "-zstack-size");
+        assert!(message.starts_with("stack overflow"), "{message}");
+    }
+
+    let message = assert_failed(&overflow, "wild_pointer", Reason::Trap, "out of bounds");
+    assert!(!message.contains("stack"), "{message}");
+}
+
+#[test]
+fn a_wrapped_module_hides_its_stack_pointer_and_still_names_the_setting() {
+    assert_failed(&load("faults"), "large_array", Reason::Trap, "-zstack-size");
+}
+
+#[test]
+fn a_last_print_without_a_newline_reaches_the_log() {
+    let faults = load("faults");
+    for panics in ["false", "true"] {
+        assert_eq!(run(&faults, "last_words", panics).1, "no newline");
+    }
+}
+
+#[test]
+fn log_tracing_anyhow_and_thiserror_work_in_a_module() {
+    let (end, log) = run(
+        &load("coupon_expire"),
+        "coupon_expire",
+        r#"{"code": "SALE"}"#,
+    );
+
+    let message = r#"invalid coupon: expected CAMPAIGN-NUMBER, got "SALE""#.to_owned();
+    let reason = Reason::Permanent;
+    assert_eq!(end, RunEnd::Permanent { reason, message });
+    assert_eq!(
+        log,
+        "DEBUG expiring SALE\nINFO checking the code code=\"SALE\"\n"
+    );
+}
+
+#[test]
 fn panics_say_what_and_where() {
     let faults = load("faults");
     for (kind, words) in [

@@ -13,5 +13,6 @@ pub(crate) mod preview1;
 mod random;
 pub(crate) mod run;
 mod script;
+mod stack_overflow;
 pub(crate) mod stop;
 pub(crate) mod webhook;

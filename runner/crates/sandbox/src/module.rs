@@ -18,5 +18,6 @@ pub(crate) mod script;
 pub(crate) mod sections;
 pub(crate) mod size_limits;
 pub(crate) mod snapshot;
+pub(crate) mod stack_pointer;
 pub(crate) mod world;
 pub(crate) mod wrap;

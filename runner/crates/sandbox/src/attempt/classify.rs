@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
-use hourhand_util::units::exact_size;
 use wasmtime::{PoolConcurrencyLimitError, Trap, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
@@ -14,18 +13,17 @@ use super::command;
 use super::direct::TooMuchAtOnce;
 use super::guest::GuestState;
 use super::output::OutputFull;
+use super::stack_overflow;
 use super::stop::Stop;
 use crate::Limits;
 use crate::capabilities::TooManyCalls;
-use crate::limits::engine::STACK_BYTES;
 use crate::limits::limiter::{RunnerFilesFull, RunnerMemoryFull};
+use crate::module::load::Entry;
 
 /// The shortest snooze, in milliseconds.
 const SNOOZE_MS_MIN: u64 = 1_000;
 /// Frames of a backtrace that go into a message.
 const FRAMES_SHOWN: usize = 4;
-/// A function that appears this many times among the innermost frames counts as recursive.
-const FRAMES_RECURSIVE: usize = 4;
 
 pub(crate) enum Ended {
     Called(wasmtime::Result<Result<Vec<u8>, Failure>>),
@@ -173,12 +171,8 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
             format!("memory limit {}", state.memory.limit()),
         );
     }
-    if trap == Some(&Trap::StackOverflow) || ran_below_zero(error, trap) {
-        let size = exact_size(STACK_BYTES as u64);
-        return failed(
-            Reason::Stack,
-            format!("stack overflow ({size}): look for endless or deep recursion"),
-        );
+    if let Some(message) = stack_overflow::message(error) {
+        return failed(Reason::Stack, message);
     }
     if trap.is_none() && too_much_at_once(error) {
         return match error.downcast_ref::<WasmBacktrace>() {
@@ -195,6 +189,13 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
         return failed(Reason::Panic, panic);
     }
     let mut what = trap_text(error, trap);
+    let is_stack_known = matches!(state.module.entry(), Entry::Direct(_));
+    if trap == Some(&Trap::MemoryOutOfBounds) && !is_stack_known {
+        what += &format!(
+            " (if this is a stack overflow: {})",
+            stack_overflow::SETTING
+        );
+    }
     // Commands report no panics, so their last stderr lines explain more than the trap.
     if let Some(words) = state
         .command
@@ -233,7 +234,7 @@ fn output(what: &str, limits: &Limits) -> RunEnd {
 
 /// Finds a cause by wasmtime's message, for errors that have no type of their own. Only the prefix is compared, because
 /// names that the module chose may follow.
-fn cause_beginning_with(error: &wasmtime::Error, words: &str) -> Option<String> {
+pub(super) fn cause_beginning_with(error: &wasmtime::Error, words: &str) -> Option<String> {
     error
         .chain()
         .map(ToString::to_string)
@@ -252,40 +253,6 @@ fn is_out_of_host_memory(error: &wasmtime::Error) -> bool {
     error.downcast_ref::<WasmBacktrace>().is_none()
         && (error.downcast_ref::<std::io::Error>().is_some_and(by_io)
             || error.downcast_ref::<rustix::io::Errno>() == Some(&rustix::io::Errno::NOMEM))
-}
-
-/// Compilers put the guest's stack at the beginning of its memory. Endless recursion with data there runs below address
-/// 0 before wasmtime's stack is full.
-fn ran_below_zero(error: &wasmtime::Error, trap: Option<&Trap>) -> bool {
-    trap == Some(&Trap::MemoryOutOfBounds)
-        && error
-            .downcast_ref::<WasmBacktrace>()
-            .is_some_and(is_recursive)
-        && cause_beginning_with(error, FAULT).is_some_and(|fault| is_near_the_top(&fault))
-}
-
-fn is_recursive(trace: &WasmBacktrace) -> bool {
-    let frames = trace.frames();
-    frames.iter().any(|frame| {
-        frames
-            .iter()
-            .filter(|other| other.func_index() == frame.func_index())
-            .count()
-            >= FRAMES_RECURSIVE
-    })
-}
-
-/// The prefix of wasmtime's message for an out-of-bounds access. The address follows.
-const FAULT: &str = "memory fault at wasm address 0x";
-
-/// wasmtime gives the address only in its text: `memory fault at wasm address 0xfffffff0 in ...`.
-fn is_near_the_top(fault: &str) -> bool {
-    const BELOW_ZERO: u64 = 0xF000_0000;
-    let address = fault.strip_prefix(FAULT).and_then(|rest| {
-        let digits = rest.split(|c: char| !c.is_ascii_hexdigit()).next()?;
-        u64::from_str_radix(digits, 16).ok()
-    });
-    address.is_some_and(|address| address >= BELOW_ZERO)
 }
 
 /// A Rust guest without our panic hook writes the reason to stderr before it traps.
@@ -318,20 +285,5 @@ fn trap_text(error: &wasmtime::Error, trap: Option<&Trap>) -> String {
         what
     } else {
         format!("{what} in {}", frames.join(" < "))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_address_below_zero_is_read_from_wasmtime_s_text() {
-        let text = "memory fault at wasm address 0xfffffff0 in linear memory of size 0x110000";
-        assert!(is_near_the_top(text));
-        assert!(!is_near_the_top(
-            "memory fault at wasm address 0x120000 in linear memory of size 0x110000"
-        ));
-        assert!(!is_near_the_top("out of bounds memory access"));
     }
 }

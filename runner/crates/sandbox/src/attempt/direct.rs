@@ -14,9 +14,10 @@ use wasmtime::{
 use super::bindings::hourhand::job::types::{self as wit, Failure, Job};
 use super::guest::GuestState;
 use super::preview1;
+use super::stack_overflow::StackPointerWrapped;
 use crate::LoadError;
 use crate::module::module_info::ModuleInfo;
-use crate::module::world;
+use crate::module::{stack_pointer, world};
 
 mod core_function;
 #[cfg(test)]
@@ -133,7 +134,12 @@ impl DirectHandler {
             .allocate(store, Job::LAYOUT.align, Job::LAYOUT.size)
             .await?;
         heap.put(store, job_at, &job).await?;
-        let result_at = heap.call(store, instance, &self.handle, job_at).await?;
+        let result_at = match heap.call(store, instance, &self.handle, job_at).await {
+            Err(error) if heap.has_lost_stack(store, instance) => {
+                return Err(error.context(StackPointerWrapped));
+            }
+            called => called?,
+        };
         let result = heap.reader(store.as_context()).value_at(result_at)?;
         if let Some(after_handle) = &self.after_handle {
             function::<u32, ()>(store, instance, after_handle)?
@@ -168,6 +174,13 @@ pub(crate) struct Heap {
 impl Heap {
     fn reader<'a>(&self, store: StoreContext<'a, GuestState>) -> Reader<'a> {
         Reader::new(self.memory.data(store), self.bytes_max)
+    }
+
+    /// Whether the stack pointer lies outside the memory.
+    fn has_lost_stack(&self, store: &mut Store<GuestState>, instance: Instance) -> bool {
+        let global = instance.get_global(&mut *store, stack_pointer::EXPORT);
+        let pointer = global.and_then(|global| global.get(&mut *store).i32());
+        pointer.is_some_and(|it| it.cast_unsigned() as usize > self.memory.data_size(store))
     }
 
     /// Calls a function that may call the host.

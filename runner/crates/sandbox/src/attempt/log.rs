@@ -1,7 +1,8 @@
 //! The output and log lines of a job, with a size limit.
 //!
 //! Writing never fails. The first half of the limit is kept as it came. The second half is a ring buffer of the newest
-//! bytes. The bytes between are counted. The text is made on request: scrubbed, valid UTF-8, with control characters escaped.
+//! bytes. The bytes between are counted. The text is made on request: without colours, scrubbed, valid UTF-8, and with
+//! control characters escaped.
 
 use std::sync::{Arc, OnceLock};
 
@@ -98,14 +99,20 @@ impl JobLog {
     /// that came in several writes, and costs a guest nothing for output that is cut anyway.
     fn scrubbed_parts(&self) -> (Vec<u8>, Vec<u8>, u64) {
         let kept = self.kept.lock();
-        let ((mut head, mut tail, mut cut), has_ended) = (kept.parts(), kept.has_ended);
+        let (mut head, mut tail, mut cut) = kept.parts();
+        let has_ended = kept.has_ended;
         drop(kept);
-        let Some(scrub) = self.scrub.get().filter(|scrub| scrub.is_active()) else {
-            return (head, tail, cut);
-        };
+
         if cut == 0 {
             tail = [std::mem::take(&mut head), tail].concat();
         }
+        // Before scrubbing, because a colour may lie inside a secret.
+        head = without_colours(head);
+        tail = without_colours(tail);
+
+        let Some(scrub) = self.scrub.get().filter(|scrub| scrub.is_active()) else {
+            return (head, tail, cut);
+        };
         if !has_ended {
             // An unfinished line may end with the first bytes of a value.
             tail.truncate(
@@ -223,6 +230,31 @@ impl Kept {
         let (newer, older) = self.tail.split_at(self.tail_start);
         (self.head.clone(), [older, newer].concat(), self.cut)
     }
+}
+
+/// Removes the sequences that set a terminal's colours, `ESC [ 1;31 m`. Many loggers print them wherever they run.
+fn without_colours(output: Vec<u8>) -> Vec<u8> {
+    const ESCAPE: u8 = 0x1b;
+    if !output.contains(&ESCAPE) {
+        return output;
+    }
+
+    let mut plain = Vec::with_capacity(output.len());
+    let mut rest = output.as_slice();
+    while let [first, after_first @ ..] = rest {
+        if let [ESCAPE, b'[', sequence @ ..] = rest
+            && let Some(end) = sequence
+                .iter()
+                .position(|byte| !b"0123456789;".contains(byte))
+            && sequence[end] == b'm'
+        {
+            rest = &sequence[end + 1..];
+        } else {
+            plain.push(*first);
+            rest = after_first;
+        }
+    }
+    plain
 }
 
 /// All of `bytes` as text. Its middle is cut if escaping makes it longer than `cap`.
@@ -364,6 +396,16 @@ mod tests {
             log.text(),
             "\u{20AC}\u{FFFD}\u{FFFD}x\\r\\x1b[2J\\x00\\u{85}"
         );
+    }
+
+    #[test]
+    fn colours_are_removed_before_secrets_are_hidden() {
+        let log = JobLog::new(200);
+        log.begin(Scrub::of(&[("k", "ABCDEFGHIJKL")], &[]));
+        log.print(b"\x1b[2m12:00\x1b[0m \x1b[1;3");
+        log.print(b"2mINFO\x1b[m ABCDEF\x1b[0mGHIJKL \x1b[3");
+        log.end();
+        assert_eq!(log.text(), "12:00 INFO (secret k) \\x1b[3");
     }
 
     #[test]

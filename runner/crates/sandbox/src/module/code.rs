@@ -4,7 +4,7 @@ use wasmtime::component::Component;
 use wasmtime::{Engine, Module, Precompiled, ResourcesRequired};
 
 use super::module_info::{Form, ModuleInfo};
-use super::{check, image, return_checks, wrap};
+use super::{check, image, return_checks, sections, stack_pointer, wrap};
 use crate::attempt::direct;
 use crate::{LoadError, Role};
 
@@ -12,7 +12,7 @@ use crate::{LoadError, Role};
 pub(crate) enum Source {
     /// A component, or a core module wrapped as one.
     Component(Vec<u8>),
-    /// A core module that runs unchanged: a plain WASI program, or a handler that needs no wrapper.
+    /// A core module that runs as such: a plain WASI program, or a handler that needs no wrapper.
     Core(Vec<u8>),
 }
 
@@ -25,7 +25,9 @@ impl Source {
             Form::Core if check::is_plain_program(info, role) => Ok(Self::Core(bytes.to_vec())),
             Form::Core if role == Role::Handler && direct::is_possible(info) => {
                 // The wrapped result is discarded: wrapping only validates the module's world and function types.
-                wrap::core_module(bytes, info, role).map(|_| Self::Core(bytes.to_vec()))
+                wrap::core_module(bytes, info, role)?;
+                let exported = stack_pointer::exported(bytes).map_err(sections::invalid)?;
+                Ok(Self::Core(exported))
             }
             Form::Core => wrap::core_module(bytes, info, role).map(Self::Component),
         }

@@ -100,7 +100,7 @@ fn name(text: &str) -> Vec<u8> {
     name
 }
 
-fn invalid(error: wasmparser::BinaryReaderError) -> LoadError {
+pub(super) fn invalid(error: wasmparser::BinaryReaderError) -> LoadError {
     LoadError::Refused(format!("not valid WebAssembly: {error}"))
 }
 

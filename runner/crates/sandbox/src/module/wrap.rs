@@ -11,8 +11,8 @@ use super::sections;
 use crate::{LoadError, Role};
 
 /// Part of the cache keys: change it with the versions of wit-component and the adapter in Cargo.toml, and with
-/// the rule for which modules are wrapped.
-pub(crate) const WRAPPER: &str = "wit-component 0.254, adapter 48.0.12, wasi 0.2.12, direct 2";
+/// the rule for which modules are wrapped, or what the others get.
+pub(crate) const WRAPPER: &str = "wit-component 0.254, adapter 48.0.12, wasi 0.2.12, direct 3";
 
 /// Wraps the core module of a handler, or a command that needs WASI 0.2.
 pub(crate) fn core_module(

@@ -1,0 +1,83 @@
+//! Recognises a stack overflow among the traps of a guest.
+//!
+//! A guest has two stacks. wasmtime's stack holds the calls, and has a trap of its own. The module's stack holds local
+//! arrays, lies at the beginning of its memory, and grows down. When that one is full, its pointer wraps around to the end
+//! of the address space, and the next access is out of bounds.
+//!
+//! The runner reads that pointer from a handler that runs directly. A component hides it, so only the address can tell.
+
+use hourhand_util::units::exact_size;
+use wasmtime::{Trap, WasmBacktrace};
+
+use super::classify::cause_beginning_with;
+use crate::limits::engine::STACK_BYTES;
+
+/// A function that appears this many times among the innermost frames counts as recursive.
+const FRAMES_RECURSIVE: usize = 4;
+/// The prefix of wasmtime's message for an out-of-bounds access. The address follows.
+const FAULT: &str = "memory fault at wasm address 0x";
+/// Addresses from here on are reached by counting down from 0.
+const BELOW_ZERO: u64 = 0xF000_0000;
+
+/// Where a user sets the size of the module's stack.
+pub(super) const SETTING: &str = "in Rust, raise -zstack-size in .cargo/config.toml";
+
+/// The context of a trap after which the module's stack pointer lay outside its memory.
+#[derive(Debug, thiserror::Error)]
+#[error("the stack pointer has left the memory")]
+pub(super) struct StackPointerWrapped;
+
+/// The message for the job, if this error is a stack overflow.
+pub(super) fn message(error: &wasmtime::Error) -> Option<String> {
+    match error.downcast_ref::<Trap>()? {
+        Trap::StackOverflow => {
+            let size = exact_size(STACK_BYTES as u64);
+            Some(format!(
+                "stack overflow ({size}): look for endless or deep recursion"
+            ))
+        }
+        Trap::MemoryOutOfBounds
+            if error.is::<StackPointerWrapped>() || recursed_below_zero(error) =>
+        {
+            Some(format!(
+                "stack overflow: look for large local arrays or deep recursion; {SETTING}"
+            ))
+        }
+        _ => None,
+    }
+}
+
+fn recursed_below_zero(error: &wasmtime::Error) -> bool {
+    let address = cause_beginning_with(error, FAULT).and_then(|text| address_in(&text));
+    address.is_some_and(|address| address >= BELOW_ZERO)
+        && error.downcast_ref().is_some_and(is_recursive)
+}
+
+fn is_recursive(trace: &WasmBacktrace) -> bool {
+    let frames = trace.frames();
+    frames.iter().any(|frame| {
+        let calls = frames
+            .iter()
+            .filter(|other| other.func_index() == frame.func_index());
+        calls.count() >= FRAMES_RECURSIVE
+    })
+}
+
+/// wasmtime gives the address only in its text: `memory fault at wasm address 0xfffffff0 in ...`.
+fn address_in(fault: &str) -> Option<u64> {
+    let rest = fault.strip_prefix(FAULT)?;
+    let digits = rest.split(|c: char| !c.is_ascii_hexdigit()).next()?;
+    u64::from_str_radix(digits, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_is_read_from_wasmtime_s_text() {
+        let text = "memory fault at wasm address 0xfffffff0 in linear memory of size 0x110000";
+        assert_eq!(address_in(text), Some(0xffff_fff0));
+        assert_eq!(address_in("out of bounds memory access"), None);
+    }
+}
