@@ -91,7 +91,7 @@ groups:
           description: '`hourhand job list --kind KIND` shows the errors. The jobs become dead letters after their last attempt.'
 
       - alert: HourhandNeedsRepair
-        expr: max by (job, cause, name) (hourhand_problem_size{cause=~"trouble|not_granted|unserved_schedule|store_at_risk"}) > 0
+        expr: max by (job, cause, name) (hourhand_problem_size{cause=~"trouble|ignored_file|not_granted|unserved_schedule|store_at_risk"}) > 0
         for: 1m
         labels:
           severity: warning

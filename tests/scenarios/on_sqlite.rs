@@ -15,6 +15,7 @@ mod outcomes;
 mod recovery;
 mod released;
 mod reload;
+mod rollback;
 mod sandbox;
 mod schedules;
 mod steps;

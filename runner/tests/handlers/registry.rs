@@ -47,15 +47,15 @@ async fn what_is_there_at_the_start_serves_once_settled() {
     let registry = registry(dir.path());
     registry.settled().await;
     let snapshot = registry.snapshot();
-    let kinds: Vec<&str> = snapshot.handlers.keys().map(Name::as_str).collect();
+    let kinds: Vec<&str> = snapshot.kinds.keys().map(Name::as_str).collect();
     assert_eq!(kinds, ["b", "c", "order_close"]);
-    let b = &snapshot.handlers[&Name::new("b").unwrap()];
+    let b = &snapshot.kinds[&Name::new("b").unwrap()].stable;
     assert_eq!(
         (b.limits.timeout_ms, b.max_attempts, b.backoff.base_ms),
         (3000, 7, 5)
     );
     assert!(b.keep_results && b.sha256.starts_with(&b.hash) && b.hash.len() == 12);
-    let c = &snapshot.handlers[&Name::new("c").unwrap()];
+    let c = &snapshot.kinds[&Name::new("c").unwrap()].stable;
     assert_eq!(
         (c.limits.timeout_ms, c.max_attempts, c.keep_results),
         (30_000, 5, false)
@@ -78,7 +78,7 @@ async fn a_file_is_dropped_in_replaced_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let registry = registry(dir.path());
     registry.settled().await;
-    assert!(registry.snapshot().handlers.is_empty());
+    assert!(registry.snapshot().kinds.is_empty());
 
     let file = dir.path().join("k.wasm");
     fs::write(&file, version("one")).unwrap();
@@ -96,7 +96,7 @@ async fn a_file_is_dropped_in_replaced_and_removed() {
     assert!(status_of(&second, "k.wasm", Status::Active).is_some());
 
     // A job still uses the first version, which drains.
-    let held = Arc::clone(&first.handlers[&Name::new("k").unwrap()]);
+    let held = Arc::clone(&first.kinds[&Name::new("k").unwrap()].stable);
     drop(first);
     let draining = until(&registry, |s| {
         status_of(s, "k.wasm", Status::Draining).is_some()
@@ -115,7 +115,7 @@ async fn a_file_is_dropped_in_replaced_and_removed() {
     .await;
 
     fs::remove_file(&file).unwrap();
-    let gone = until(&registry, |s| s.handlers.is_empty()).await;
+    let gone = until(&registry, |s| s.kinds.is_empty()).await;
     assert!(status_of(&gone, "k.wasm", Status::Active).is_none());
 }
 
@@ -245,7 +245,7 @@ async fn names_that_are_no_kinds_are_reserved_or_too_large_are_said() {
             .unwrap();
         assert!(error.contains(said), "{file}: {error}");
     }
-    let kinds: Vec<&str> = snapshot.handlers.keys().map(Name::as_str).collect();
+    let kinds: Vec<&str> = snapshot.kinds.keys().map(Name::as_str).collect();
     assert_eq!(kinds, ["fine"]);
 }
 
@@ -289,8 +289,8 @@ async fn a_check_gives_the_verdict_of_the_runner() {
         let verdict = looked_at(&path, bytes);
         assert_eq!(verdict.refusal, broken, "{name}");
         let of_file = snapshot
-            .handlers
-            .values()
+            .handlers()
+            .map(|(_, handler)| handler)
             .filter(|handler| handler.file == path);
         let kinds: Vec<_> = of_file.map(|handler| handler.kind.clone()).collect();
         if broken.is_none() {
@@ -324,7 +324,7 @@ async fn of_two_files_for_one_kind_the_one_named_after_it_serves() {
     let snapshot = registry.snapshot();
     let z = Name::new("z").unwrap();
     assert!(
-        snapshot.handlers[&z].file.ends_with("a.wasm"),
+        snapshot.kinds[&z].stable.file.ends_with("a.wasm"),
         "the first by name"
     );
     let error = status_of(&snapshot, "b.wasm", Status::Broken)
@@ -338,14 +338,12 @@ async fn of_two_files_for_one_kind_the_one_named_after_it_serves() {
     );
 
     fs::write(dir.path().join("z.wasm"), version("z")).unwrap();
-    let snapshot = until(&registry, |s| s.handlers[&z].file.ends_with("z.wasm")).await;
+    let snapshot = until(&registry, |s| s.kinds[&z].stable.file.ends_with("z.wasm")).await;
     assert!(status_of(&snapshot, "a.wasm", Status::Broken).is_some());
 
     fs::remove_file(dir.path().join("z.wasm")).unwrap();
     until(&registry, |s| {
-        s.handlers
-            .get(&z)
-            .is_some_and(|h| h.file.ends_with("a.wasm"))
+        s.handler(&z).is_some_and(|h| h.file.ends_with("a.wasm"))
     })
     .await;
 }

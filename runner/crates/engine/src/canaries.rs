@@ -5,4 +5,3 @@ pub(crate) mod known;
 mod orphans;
 pub(crate) mod runs;
 pub(crate) mod shadows;
-pub(crate) mod versions;

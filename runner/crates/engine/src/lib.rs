@@ -5,7 +5,6 @@
 //! [`run_job`] runs it, [`completer`] writes its outcome.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -312,7 +311,12 @@ fn log_start(settings: &RunSettings, store: &dyn Store) {
         let names = names.as_ref()?;
         Some(names.iter().map(Name::as_str).collect::<Vec<_>>().join(","))
     };
-    let handlers = settings.directory().unwrap_or(Path::new("store")).display();
+    // The absolute path shows whether a link in the working directory's path was resolved, and so can't be swapped.
+    let handlers = match settings.directory() {
+        Some(dir) => std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()),
+        None => "store".into(),
+    };
+    let handlers = handlers.display();
     tracing::info!(
         store = store.describe(), %handlers, concurrency = settings.concurrency,
         memory_bytes = settings.memory_bytes_total, lease_ms = settings.lease.as_millis() as u64,

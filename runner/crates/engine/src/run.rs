@@ -9,6 +9,7 @@ mod provisions;
 pub(crate) mod receipt;
 mod recording;
 pub(crate) mod retry_policy;
+mod routing;
 pub(crate) mod run_job;
 pub(crate) mod sql_run;
 mod sql_spans;

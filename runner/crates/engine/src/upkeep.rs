@@ -3,6 +3,7 @@
 pub(crate) mod databases;
 pub(crate) mod leases;
 pub(crate) mod pruner;
+pub(crate) mod reloads;
 pub(crate) mod rescuer;
 pub(crate) mod session_lock;
 pub(crate) mod spool_drainer;

@@ -50,6 +50,7 @@ use super::shared::served::Served;
 use super::shared::shutdown::Shutdown;
 use super::upkeep::databases::keep_databases;
 use super::upkeep::pruner::prune;
+use super::upkeep::reloads::record_reloads;
 use super::upkeep::rescuer::Rescuer;
 use super::upkeep::session_lock::SessionLock;
 use super::upkeep::spool_drainer::SpoolDrainer;
@@ -226,6 +227,14 @@ impl Core {
             metrics,
             monitored("handlers"),
         ));
+        // A release records its own event.
+        if self.handlers.is_some() {
+            serving.spawn(record_reloads(
+                self.executor.served.registry.clone(),
+                self.link.store.clone(),
+                self.executor.name.clone(),
+            ));
+        }
         serving.spawn(
             Rescuer::new(
                 link(),

@@ -4,5 +4,6 @@ pub(crate) mod loader;
 pub(crate) mod module_path;
 pub(crate) mod read;
 pub(crate) mod scan;
+pub(crate) mod strays;
 pub mod watch;
 pub(crate) mod writers;

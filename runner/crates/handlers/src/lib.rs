@@ -7,10 +7,13 @@
 //! |---|---|
 //! | When is a changed module loaded? | `when_to_load`, `module_file` |
 //! | Which version serves a kind? | `which_serves` |
+//! | Which version runs a job? | `route` |
 //! | What does a manifest grant, and what does the operator allow? | `manifest` |
 //! | When do a module and its manifest begin to serve together? | `pairing` |
 //! | What is remembered over a restart? | `history_file`, `kept_versions` |
 //! | Where does `handler rollback` go? | `history` |
+//! | Why does a rollback outlast its pin? | `rolled_back` |
+//! | Which files have no effect? | `strays`, `choice` |
 //! | Which schedules does the directory have? | `schedules_file` |
 //! | What is a candidate? | `candidate` |
 //! | When does a promoted candidate serve? | `promotions` |
@@ -24,6 +27,7 @@ pub mod patterns;
 mod publish;
 mod registry;
 pub mod release;
+pub mod route;
 pub mod schedule;
 pub mod schedules_file;
 mod snapshot;
@@ -36,7 +40,9 @@ pub use files::module_path::is_webhook;
 pub use files::writers::is_open_for_writing;
 pub use hourhand_sandbox::sha256_of;
 pub use registry::{FOLLOW, Registry, RegistryConfig, RegistryError};
-pub use snapshot::{Handler, HandlerStatus, PinStatus, Snapshot, Status, Trial};
+pub use snapshot::{
+    Handler, HandlerStatus, IgnoredFile, KindVersions, OnTrial, PinStatus, Snapshot, Status, Trial,
+};
 pub use versions::candidate::served_stem;
 pub use versions::kept_versions::{VERSIONS_KEPT, Version, Versions};
 

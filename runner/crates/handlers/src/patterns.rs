@@ -44,34 +44,18 @@ impl Snapshot {
             .rmatch_indices('.')
             .flat_map(|(dot, _)| Name::new(&text[..=dot]));
         let longest =
-            patterns.find(|it| self.handlers.contains_key(it) || self.reserved.contains(it))?;
-        self.handlers
-            .get(&longest)
+            patterns.find(|it| self.kinds.contains_key(it) || self.reserved.contains(it))?;
+        self.handler(&longest)
             .filter(|it| it.grants.webhook.is_some() && !self.reserved.contains(kind))
     }
 
     /// Adds the kinds that patterns cover.
     pub(crate) fn cover(&mut self, kinds: &BTreeSet<Name>) {
         for kind in kinds {
-            let handler = self
-                .by_pattern(kind)
-                .filter(|_| !self.handlers.contains_key(kind));
-            let Some(handler) = handler.cloned() else {
-                continue;
-            };
-            let pattern = &handler.kind;
-            self.sources.insert(kind.clone(), self.sources[pattern]);
-            self.candidates.extend(
-                self.candidates
-                    .get(pattern)
-                    .map(|it| (kind.clone(), Arc::clone(it))),
-            );
-            self.trials.extend(
-                self.trials
-                    .get(pattern)
-                    .map(|it| (kind.clone(), Arc::clone(it))),
-            );
-            self.handlers.insert(kind.clone(), handler);
+            if let Some(handler) = self.by_pattern(kind) {
+                let of_pattern = self.kinds[&handler.kind].clone();
+                self.kinds.entry(kind.clone()).or_insert(of_pattern);
+            }
         }
     }
 }

@@ -11,7 +11,9 @@ use hourhand_util::problems::Problems;
 use super::manifest::{self, Operator};
 use super::snapshot::one_line;
 use super::which_serves::{Decision, Source};
-use super::{Handler, HandlerStatus, PinStatus, Snapshot, Status, Trial};
+use super::{
+    Handler, HandlerStatus, IgnoredFile, KindVersions, OnTrial, PinStatus, Snapshot, Status, Trial,
+};
 use crate::directory::file_check::{self, stem_of};
 use crate::versions::candidate::{served_stem, stable_stem, without_stable};
 use crate::versions::history_file::{HistoryChange, HistoryUpdate};
@@ -27,6 +29,7 @@ pub(crate) struct Choice {
     pub(crate) chosen: Vec<Option<Chosen>>,
     pub(crate) decision: Decision,
     pub(crate) broken: Vec<HandlerStatus>,
+    pub(crate) ignored: Vec<IgnoredFile>,
     /// The kinds of the modules that don't serve, as far as they are known.
     pub(crate) reserved: BTreeSet<Name>,
 }
@@ -38,7 +41,6 @@ pub(crate) struct Chosen {
     pub(crate) version: LoadedVersion,
     pub(crate) source: Source,
     pub(crate) pin: Option<PinStatus>,
-    pub(crate) note: Option<String>,
 }
 
 /// The last snapshot, and the replaced handlers that are still draining.
@@ -52,12 +54,43 @@ pub(crate) struct Published {
     pub(crate) updates: Vec<HistoryUpdate>,
     /// The kinds in the store that a pattern covers.
     pub(crate) covered: BTreeSet<Name>,
-    /// The last version in which each kind had steps, with its file.
-    pub(crate) with_steps: BTreeMap<Name, (PathBuf, LoadedVersion)>,
+    /// The last version in which each kind had steps.
+    pub(crate) with_steps: BTreeMap<Name, WithSteps>,
 }
 
-/// Handlers by kind.
-type Served = BTreeMap<Name, Arc<Handler>>;
+/// The version on which open runs continue after their kind has lost its steps.
+#[derive(Debug)]
+pub(crate) struct WithSteps {
+    path: PathBuf,
+    version: LoadedVersion,
+    /// Built at its first use. It is not the serving handler, whose reference count shows when that has drained.
+    handler: Option<Arc<Handler>>,
+}
+
+impl WithSteps {
+    pub(crate) fn new(path: PathBuf, version: LoadedVersion) -> Self {
+        Self {
+            path,
+            version,
+            handler: None,
+        }
+    }
+
+    /// `None` if the operator's settings no longer allow the version.
+    fn handler(&mut self, kind: &Name, agree: Agree<'_>) -> Option<Arc<Handler>> {
+        if self.handler.is_none() {
+            agree(&self.path, &mut self.version).ok()?;
+            let mut handlers = self.version.handlers.iter().map(|(handler, _)| handler);
+            self.handler = handlers.find(|it| it.kind == *kind).cloned().map(Arc::new);
+        }
+        self.handler.clone()
+    }
+
+    /// Makes the next snapshot build the handler again, with new secrets and databases.
+    pub(crate) fn renew(&mut self) {
+        self.handler = None;
+    }
+}
 
 /// A serving version. Only running jobs hold other references to its handlers, so the reference count shows when it has drained.
 #[derive(Debug)]
@@ -95,20 +128,18 @@ impl Serving {
             version,
             source,
             pin,
-            note,
             ..
         } = &self.chosen;
         self.handlers
             .iter()
             .zip(&*version.handlers)
             .map(move |(handler, (_, notes))| {
-                let (notes, pin) = (notes.iter().chain(note).cloned().collect(), pin.clone());
                 let active = HandlerStatus::active(handler, version.since_ms);
                 (
                     handler,
                     HandlerStatus {
-                        notes,
-                        pin,
+                        notes: notes.clone(),
+                        pin: pin.clone(),
                         source: Some(*source),
                         ..active
                     },
@@ -134,13 +165,15 @@ impl Published {
         };
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
-        self.keep_steps(&mut next);
+        self.remember_steps(&next);
+        self.add_last_with_steps(&mut next, agree);
         next.files.extend(choice.broken.iter().cloned());
+        next.ignored.clone_from(&choice.ignored);
         next.reserved.clone_from(&choice.reserved);
         if is_settled {
             next.cover(&self.covered);
         }
-        self.retire(&next, wall_ms);
+        self.retire(wall_ms);
         next.files
             .extend(self.retired.iter().map(|retired| retired.status.clone()));
         next.files.sort_by(|a, b| {
@@ -148,12 +181,13 @@ impl Published {
         });
         if next.files == self.last.files
             && next.reserved == self.last.reserved
-            && same_handlers(&next.handlers, &self.last.handlers)
-            && same_handlers(&next.candidates, &self.last.candidates)
+            && next.ignored == self.last.ignored
+            && same_handlers(&next, &self.last)
         {
             return None;
         }
         self.log_news(&next.files);
+        self.log_ignored(&next.ignored);
         self.last = next.clone();
         Some(next)
     }
@@ -217,10 +251,13 @@ impl Published {
             for (handler, mut status) in serving.each() {
                 match choice.decision.server(&handler.kind).and_then(path) {
                     Some(server) if *server == serving.chosen.path => {
-                        next.handlers
-                            .insert(handler.kind.clone(), Arc::clone(handler));
-                        next.sources
-                            .insert(handler.kind.clone(), serving.chosen.source);
+                        let versions = KindVersions {
+                            stable: Arc::clone(handler),
+                            source: serving.chosen.source,
+                            candidate: None,
+                            last_with_steps: None,
+                        };
+                        next.kinds.insert(handler.kind.clone(), versions);
                     }
                     Some(server) => {
                         status.status = Status::Broken;
@@ -241,6 +278,8 @@ impl Published {
 
     /// Adds the candidate of each kind, and the status of every candidate's handler.
     fn add_candidates(&self, next: &mut Snapshot) {
+        let mut on_trial = Vec::new();
+        let mut statuses = Vec::new();
         for (stem, candidate) in &self.serving {
             let Some(name) = stable_stem(stem) else {
                 continue;
@@ -252,8 +291,7 @@ impl Published {
             {
                 continue;
             }
-            let of_stable =
-                |kind: &Name| next.handlers.get(kind).filter(|serves| serves.name == name);
+            let of_stable = |kind: &Name| next.handler(kind).filter(|serves| serves.name == name);
             let kinds: Vec<Name> = outline
                 .kinds
                 .into_iter()
@@ -266,8 +304,8 @@ impl Published {
                     .any(|it| it.steps && it.kind == *kind)
             };
             let had_steps = next
-                .handlers
-                .values()
+                .handlers()
+                .map(|(_, handler)| handler)
                 .filter(|it| it.steps && it.name == name);
             let drops_steps = had_steps
                 .map(|it| it.kind.clone())
@@ -321,67 +359,89 @@ impl Published {
                                  manifest of the promoted version"
                             ));
                         }
-                        next.candidates.insert(kind.clone(), Arc::clone(handler));
-                        next.trials.insert(kind.clone(), Arc::clone(trial));
+                        on_trial.push(OnTrial {
+                            handler: Arc::clone(handler),
+                            trial: Arc::clone(trial),
+                        });
                     }
                 }
-                next.files.push(status);
+                statuses.push(status);
+            }
+        }
+
+        next.files.extend(statuses);
+        for candidate in on_trial {
+            if let Some(versions) = next.kinds.get_mut(&candidate.handler.kind) {
+                versions.candidate = Some(candidate);
             }
         }
     }
 
-    /// Remembers the versions with steps, a stable one over a candidate. Adds a note to the kinds that have lost theirs.
-    fn keep_steps(&mut self, next: &mut Snapshot) {
-        for (kind, handler) in next
-            .candidates
-            .iter()
-            .chain(&next.handlers)
-            .filter(|(_, it)| it.steps)
-        {
-            let chosen = self
-                .serving
-                .get(&stem_of(&handler.file))
-                .map(|it| it.chosen.clone());
-            self.with_steps
-                .extend(chosen.map(|it| (kind.clone(), (it.path, it.version))));
-        }
-        for (kind, (_, version)) in &self.with_steps {
-            let hash = &version.module.sha256()[..12];
-            let files = next
-                .files
-                .iter_mut()
-                .filter(|it| !it.steps && it.kind == kind.as_str());
-            let note = format!("{kind} has a version without steps: open runs continue on {hash}");
-            files.for_each(|file| file.notes.push(note.clone()));
+    /// Remembers the versions with steps, a stable one over a candidate.
+    fn remember_steps(&mut self, next: &Snapshot) {
+        for (kind, versions) in &next.kinds {
+            let candidate = versions.candidate.as_ref().map(|it| &it.handler);
+            let mut handlers = [&versions.stable].into_iter().chain(candidate);
+            let Some(handler) = handlers.find(|it| it.steps) else {
+                continue;
+            };
+            let Some(Serving { chosen, .. }) = self.serving.get(&stem_of(&handler.file)) else {
+                continue;
+            };
+
+            let known = self.with_steps.get(kind);
+            if known.is_none_or(|known| !known.version.is(&chosen.version)) {
+                let with_steps = WithSteps::new(chosen.path.clone(), chosen.version.clone());
+                self.with_steps.insert(kind.clone(), with_steps);
+            }
         }
     }
 
-    fn retire(&mut self, next: &Snapshot, since_ms: u64) {
-        let last = &self.last;
-        for (before, now) in [
-            (&last.handlers, &next.handlers),
-            (&last.candidates, &next.candidates),
-        ] {
-            for (kind, old) in before.iter().filter(|(kind, old)| old.kind == **kind) {
-                // A candidate that is pinned away or promoted stays loaded, so its count would never fall.
-                let is_kept =
-                    |serving: &Serving| serving.handlers.iter().any(|new| Arc::ptr_eq(old, new));
-                if !now.get(kind).is_some_and(|new| Arc::ptr_eq(old, new))
-                    && !self.serving.values().any(is_kept)
-                {
-                    let status = HandlerStatus {
-                        status: Status::Draining,
-                        ..HandlerStatus::active(old, since_ms)
-                    };
-                    self.retired.push(Retired {
-                        handler: Arc::downgrade(old),
-                        status,
-                    });
+    /// Gives the kinds that have lost their steps the last version with steps, and a note.
+    fn add_last_with_steps(&mut self, next: &mut Snapshot, agree: Agree<'_>) {
+        for (kind, with_steps) in &mut self.with_steps {
+            if let Some(versions) = next.kinds.get_mut(kind).filter(|it| !it.stable.steps) {
+                versions.last_with_steps = with_steps.handler(kind, agree);
+            }
+
+            let hash = &with_steps.version.module.sha256()[..12];
+            let note = format!("{kind} has a version without steps: open runs continue on {hash}");
+            for file in &mut next.files {
+                if !file.steps && file.kind == kind.as_str() {
+                    file.notes.push(note.clone());
                 }
             }
+        }
+    }
+
+    fn retire(&mut self, since_ms: u64) {
+        let handlers = self.serving.values().flat_map(|it| &it.handlers);
+        let loaded: BTreeSet<*const Handler> = handlers.map(Arc::as_ptr).collect();
+
+        for (kind, old) in self.last.handlers_and_candidates() {
+            let is_of_pattern = old.kind != *kind;
+            // A candidate that is pinned away or promoted stays loaded, so its count would never fall.
+            if is_of_pattern || loaded.contains(&Arc::as_ptr(old)) {
+                continue;
+            }
+
+            let status = HandlerStatus {
+                status: Status::Draining,
+                ..HandlerStatus::active(old, since_ms)
+            };
+            self.retired.push(Retired {
+                handler: Arc::downgrade(old),
+                status,
+            });
         }
         self.retired
             .retain(|retired| retired.handler.strong_count() > 0);
+    }
+
+    fn log_ignored(&self, ignored: &[IgnoredFile]) {
+        for new in ignored.iter().filter(|it| !self.last.ignored.contains(it)) {
+            tracing::warn!(file = %new.file.display(), reason = new.reason, "file has no effect");
+        }
     }
 
     /// Logs problems and notes that are new in the list, and are not logged elsewhere.
@@ -432,11 +492,9 @@ fn log_replaced(path: &Path, new: &VersionKey, old: &VersionKey, source: Source)
     }
 }
 
-fn same_handlers(a: &Served, b: &Served) -> bool {
-    a.len() == b.len()
-        && a.iter()
-            .zip(b)
-            .all(|((ka, ha), (kb, hb))| ka == kb && Arc::ptr_eq(ha, hb))
+fn same_handlers(a: &Snapshot, b: &Snapshot) -> bool {
+    let mut pairs = a.kinds.values().zip(b.kinds.values());
+    a.kinds.keys().eq(b.kinds.keys()) && pairs.all(|(a, b)| a.is(b))
 }
 
 /// Gives the version in the file `path` its handlers, each with the notes on its limits and grants.

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use super::Snapshot;
 use super::directory::Directory;
-use super::publish::{Choice, Published, agree};
+use super::publish::{Choice, Published, WithSteps, agree};
 use super::schedules_file::{FileSchedules, SchedulesFile};
 use crate::canary::Canaries;
 use crate::directory::manifest_file;
@@ -111,9 +111,7 @@ impl Registry {
     pub fn start(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Result<Self, RegistryError> {
         let scanner = Scanner::default();
         let first = scanner
-            .scan(&config.dir, &|stem| {
-                was_webhook(config.versions.as_ref(), stem)
-            })
+            .scan(&config, &|stem| was_webhook(config.versions.as_ref(), stem))
             .map_err(|source| RegistryError::Folder {
                 dir: config.dir.clone(),
                 source,
@@ -182,11 +180,10 @@ impl Registry {
     /// Loads a release beside what serves. Only the problems of modules with a `wanted` kind count. Blocking.
     pub fn prepare(&self, contents: &Contents, wanted: &dyn Fn(&Name) -> bool) -> Prepared {
         let (shared, snapshot) = (&self.0.shared, self.snapshot());
-        let loaded = snapshot
-            .handlers
-            .values()
-            .chain(snapshot.candidates.values());
-        let loaded: Vec<_> = loaded.map(|handler| Arc::clone(&handler.module)).collect();
+        let loaded = snapshot.handlers_and_candidates();
+        let loaded: Vec<_> = loaded
+            .map(|(_, handler)| Arc::clone(&handler.module))
+            .collect();
         let prepared = prepare(
             contents,
             wanted,
@@ -232,7 +229,7 @@ impl Registry {
         // At the limit, the kinds that serve already stay.
         let (known, new): (Vec<_>, Vec<_>) = all
             .into_iter()
-            .partition(|kind| snapshot.handlers.contains_key(*kind));
+            .partition(|kind| snapshot.kinds.contains_key(*kind));
         if !new.is_empty() {
             self.0.shared.published.lock().covered = known
                 .into_iter()
@@ -278,6 +275,7 @@ impl Registry {
         let mut published = shared.published.lock();
         published.serving =
             published.renewed(&|path, version| agree(path, version, &shared.sandbox, &operator))?;
+        published.with_steps.values_mut().for_each(WithSteps::renew);
         shared.operator.store(Arc::new(operator));
         drop(published);
         shared.publish();
@@ -417,7 +415,7 @@ impl Shared {
             watch.follow();
             let scanned = self
                 .scanner
-                .scan(&self.config.dir, &|stem| self.was_webhook(stem));
+                .scan(&self.config, &|stem| self.was_webhook(stem));
             drop(blocked);
             Trouble::HandlersDir.set(&self.config.dir.to_string_lossy(), scanned.as_ref().err());
             let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
@@ -516,12 +514,13 @@ impl Shared {
             None => {
                 let (mut directory, canaries) =
                     (self.directory.lock(), self.canaries.lock().clone());
-                let choice = directory.choose(
+                let mut choice = directory.choose(
                     &agree,
                     canaries.as_deref(),
                     (now, wall_ms),
                     &mut published.updates,
                 );
+                choice.ignored.extend(self.scanner.strays.lock().due(now));
                 (choice, directory.is_settled(now))
             }
         };

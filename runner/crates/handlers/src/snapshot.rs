@@ -278,21 +278,95 @@ pub struct Trial {
     pub drops_steps: Vec<Name>,
 }
 
-/// All handlers at one moment. Immutable.
+/// A file in the handlers directory that has no effect, although it may be valid.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IgnoredFile {
+    /// The file.
+    pub file: PathBuf,
+    /// Why, and what to do.
+    pub reason: String,
+}
+
+/// The versions that may run the jobs of one kind. [`route`](crate::route::route) chooses among them.
+#[derive(Debug, Clone)]
+pub struct KindVersions {
+    /// The version that serves the kind.
+    pub stable: Arc<Handler>,
+    /// Where that version comes from.
+    pub source: Source,
+    /// The version that a canary may try. A copy of the stable version is none.
+    pub candidate: Option<OnTrial>,
+    /// The last version with steps, if the stable one has none.
+    pub last_with_steps: Option<Arc<Handler>>,
+}
+
+/// A candidate, with the trial of its module.
+#[derive(Debug, Clone)]
+pub struct OnTrial {
+    /// The candidate.
+    pub handler: Arc<Handler>,
+    /// The trial.
+    pub trial: Arc<Trial>,
+}
+
+impl KindVersions {
+    /// Whether the stable version or the candidate has steps.
+    pub fn has_steps(&self) -> bool {
+        self.stable.steps || self.candidate.as_ref().is_some_and(|it| it.handler.steps)
+    }
+
+    /// Whether both have the very same handlers. Equal copies differ, because their secrets may.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        self.addresses() == other.addresses()
+    }
+
+    fn addresses(&self) -> [Option<*const Handler>; 3] {
+        let candidate = self.candidate.as_ref().map(|it| &it.handler);
+        [Some(&self.stable), candidate, self.last_with_steps.as_ref()].map(|it| it.map(Arc::as_ptr))
+    }
+}
+
+/// All handlers at one moment, of a directory or of a release. Immutable.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     /// Counts the changes.
     pub generation: u64,
     /// The kinds of modules that are broken or still load. No pattern takes their jobs.
     pub reserved: BTreeSet<Name>,
-    /// The handler that serves each kind.
-    pub handlers: BTreeMap<Name, Arc<Handler>>,
-    /// Where each of them comes from.
-    pub sources: BTreeMap<Name, Source>,
-    /// The candidate for each kind that has one. A copy of the stable version is none.
-    pub candidates: BTreeMap<Name, Arc<Handler>>,
-    /// The trial of each of them.
-    pub trials: BTreeMap<Name, Arc<Trial>>,
-    /// Every file with its state, by kind.
+    /// The kinds that are served.
+    pub kinds: BTreeMap<Name, KindVersions>,
+    /// Every module with its state, by kind.
     pub files: Vec<HandlerStatus>,
+    /// The files without effect that `files` doesn't list as broken.
+    pub ignored: Vec<IgnoredFile>,
+}
+
+impl Snapshot {
+    /// The stable version of a kind.
+    pub fn handler(&self, kind: &Name) -> Option<&Arc<Handler>> {
+        Some(&self.kinds.get(kind)?.stable)
+    }
+
+    /// The stable version of each kind.
+    pub fn handlers(&self) -> impl Iterator<Item = (&Name, &Arc<Handler>)> {
+        self.kinds.iter().map(|(kind, it)| (kind, &it.stable))
+    }
+
+    /// The candidate of each kind that has one.
+    pub fn candidates(&self) -> impl Iterator<Item = (&Name, &OnTrial)> {
+        let all = self.kinds.iter();
+        all.filter_map(|(kind, it)| Some((kind, it.candidate.as_ref()?)))
+    }
+
+    /// All stable versions, followed by all candidates.
+    pub fn handlers_and_candidates(&self) -> impl Iterator<Item = (&Name, &Arc<Handler>)> {
+        let candidates = self.candidates().map(|(kind, it)| (kind, &it.handler));
+        self.handlers().chain(candidates)
+    }
+
+    /// Whether a release serves the kind.
+    pub fn is_from_release(&self, kind: &Name) -> bool {
+        let versions = self.kinds.get(kind);
+        versions.is_some_and(|it| it.source == Source::Release)
+    }
 }

@@ -23,6 +23,7 @@ use crate::versions::history::History;
 use crate::versions::history_file::was_webhook;
 use crate::versions::pins::{self, Pin, StoredManifest, StoredVersion};
 use crate::versions::promotions::{InDirectory, Outline};
+use crate::versions::rolled_back::RolledBack;
 use crate::versions::version::{ManifestKey, VersionKey};
 
 /// A handlers directory at one moment.
@@ -45,6 +46,8 @@ pub struct SurveyedName {
     pub pin: Option<Pin>,
     /// The version that the pin names, if it is found.
     pub pinned: Option<FoundVersion>,
+    /// The versions that rollbacks have withdrawn.
+    pub rolled_back: RolledBack,
     /// The candidate that was promoted over the version in the directory; `Some(None)` if it is no longer kept.
     promoted: Option<Option<(FoundVersion, StoredVersion)>>,
     /// Promotions that the store has withdrawn, and that no runner has taken back yet.
@@ -134,7 +137,7 @@ impl Survey {
         let history = self
             .versions
             .as_ref()
-            .and_then(|versions| versions.history(&stem).ok())
+            .and_then(|versions| versions.history_with_rollbacks(&stem).ok())
             .unwrap_or_default();
         let last = history.newest().and_then(|last| {
             let stored = self
@@ -145,7 +148,12 @@ impl Survey {
             Some(self.found(&stem, &stored))
         });
         let removed = history.last().is_none();
+        let rolled_back = self
+            .versions
+            .as_ref()
+            .and_then(|it| it.rolled_back(&stem).ok());
         let mut name = SurveyedName {
+            rolled_back: rolled_back.unwrap_or_default(),
             stem,
             folder,
             pin,
@@ -301,7 +309,10 @@ impl Survey {
     pub fn decide_with(&self, place: usize, pinned: Option<&FoundVersion>) -> Decision {
         let mut candidates: Vec<Candidates<'_>> =
             self.names.iter().map(SurveyedName::candidates).collect();
-        candidates[place].pinned = candidate(pinned.is_some(), pinned);
+        candidates[place] = Candidates {
+            pinned: candidate(pinned.is_some(), pinned),
+            ..self.names[place].candidates_without(&RolledBack::default())
+        };
         decide(&candidates)
     }
 
@@ -330,7 +341,7 @@ impl Survey {
         let Some(versions) = &self.versions else {
             return Ok(Default::default());
         };
-        let mut history = versions.history(&name.stem)?;
+        let mut history = versions.history_with_rollbacks(&name.stem)?;
         name.withdrawn
             .iter()
             .for_each(|version| history.withdrawn(version));
@@ -401,14 +412,21 @@ impl SurveyedName {
     }
 
     fn candidates(&self) -> Candidates<'_> {
+        self.candidates_without(&self.rolled_back)
+    }
+
+    fn candidates_without(&self, rolled_back: &RolledBack) -> Candidates<'_> {
+        let in_folder = self.in_folder().filter(|it| !rolled_back.has(&it.version));
+        let promoted = match self.promoted() {
+            Some((found, _)) if rolled_back.has(&found.version) => Candidate::Missing,
+            promoted => candidate(self.promoted.is_some(), promoted.map(|(found, _)| found)),
+        };
+
         Candidates {
             stem: &self.stem,
             pinned: candidate(self.pin.is_some(), self.pinned.as_ref()),
-            promoted: candidate(
-                self.promoted.is_some(),
-                self.promoted().map(|(found, _)| found),
-            ),
-            directory: candidate(self.folder.is_some(), self.in_folder()),
+            promoted,
+            directory: candidate(self.folder.is_some(), in_folder),
             last: candidate(false, self.last.as_ref().filter(|_| !self.removed)),
             awaited: &[],
             unread: false,

@@ -9,4 +9,5 @@ pub mod pins;
 pub(crate) mod promoted_version;
 pub(crate) mod promotions;
 pub(crate) mod restore;
+pub mod rolled_back;
 pub mod version;

@@ -32,18 +32,18 @@ pub enum HandlerCommand {
     ///
     /// The exit code is 4 if the directory is not empty.
     New(NewArgs),
-    /// Run one job in the sandbox, without a store, and show the outcome
+    /// Run one job without a store, and show its outcome
     Run(Box<TryArgs>),
     /// Run the test cases of a handler
     Test(TestArgs),
     /// Load a handlers directory and list its handlers
     List,
-    /// List the versions of a handler: the one in the directory, and the last ones that were loaded
+    /// List the versions of a handler that a rollback can go to
     Versions {
         /// Kind that the handler serves
         kind: Name,
     },
-    /// Pin the previous version of a handler, until `unpin`
+    /// Go back to the previous version of a handler, until `unpin`
     Rollback {
         /// Kind that the handler serves
         kind: Name,
@@ -58,14 +58,14 @@ pub enum HandlerCommand {
         /// Version to pin: at least 12 digits of its hash [default: the one in the directory]
         hash: Option<String>,
     },
-    /// Remove a pin: the version in the directory serves again
+    /// End a pin or a rollback: the version in the directory serves
     Unpin {
         /// Kind that the handler serves
         kind: Name,
     },
     /// Let a new version of a handler run a share of its jobs, or show its results
     Canary(CanaryArgs),
-    /// Check whether a module would load, and show what it serves and needs
+    /// Check whether a module would load, and show what it needs
     Check {
         /// File of the module
         file: PathBuf,

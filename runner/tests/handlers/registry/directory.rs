@@ -38,8 +38,7 @@ pub(crate) fn hash_of(bytes: &[u8]) -> String {
 /// The hash of the module that serves a kind.
 pub(crate) fn sha256_of(snapshot: &Snapshot, kind: &str) -> Option<String> {
     snapshot
-        .handlers
-        .get(&Name::new(kind).unwrap())
+        .handler(&Name::new(kind).unwrap())
         .map(|handler| handler.sha256.clone())
 }
 

@@ -257,7 +257,7 @@ async fn without_events_the_scan_finds_everything() {
         until_hash(&registry, "k", &bytes).await;
     }
     fs::remove_file(&file).unwrap();
-    until(&registry, |s| s.handlers.is_empty()).await;
+    until(&registry, |s| s.kinds.is_empty()).await;
 }
 
 #[tokio::test]

@@ -121,7 +121,7 @@ async fn a_runner_that_never_had_the_version_has_it_from_the_copy_beside_the_pin
     let snapshot = until(&registry, gone).await;
     assert_eq!(sha256_of(&snapshot, "k"), Some(hash_of(&old)));
     assert!(pins::remove(dir.path(), "k").unwrap());
-    until(&registry, |s| s.handlers.is_empty()).await;
+    until(&registry, |s| s.kinds.is_empty()).await;
 }
 
 #[tokio::test]
@@ -154,7 +154,7 @@ async fn what_cannot_be_found_leaves_what_serves_and_lets_nothing_new_in() {
     let empty_cache = tempfile::tempdir().unwrap();
     let started = with_cache(dir.path(), empty_cache.path());
     started.settled().await;
-    assert!(started.snapshot().handlers.is_empty());
+    assert!(started.snapshot().kinds.is_empty());
     assert!(status_of(&started.snapshot(), "k.wasm", Status::Broken).is_some());
     // The copy comes late; a reload looks at once.
     fs::write(dir.path().join("k.wasm"), &one).unwrap();
@@ -175,7 +175,7 @@ async fn a_copy_that_is_not_what_the_pin_says_is_not_run() {
     fs::write(pins::copy_file(dir.path(), "k"), &bad).unwrap();
     let registry = registry(dir.path());
     registry.settled().await;
-    assert!(registry.snapshot().handlers.is_empty());
+    assert!(registry.snapshot().kinds.is_empty());
     fs::write(pins::copy_file(dir.path(), "k"), &good).unwrap();
     registry.reload();
     until_hash(&registry, "k", &good).await;
@@ -196,7 +196,7 @@ async fn a_pin_holds_all_kinds_of_a_module_and_jobs_that_run_drain() {
     let one = until_hash(&registry, "a", &module("one")).await;
     fs::write(&file, module("two")).unwrap();
     until_hash(&registry, "a", &module("two")).await;
-    let running = Arc::clone(&registry.snapshot().handlers[&Name::new("b").unwrap()]);
+    let running = Arc::clone(&registry.snapshot().kinds[&Name::new("b").unwrap()].stable);
     pin_by_hand(dir.path(), "several", &one);
     let snapshot = until(&registry, |s| sha256_of(s, "a").as_ref() == Some(&one)).await;
     assert_eq!(sha256_of(&snapshot, "b"), Some(one));

@@ -76,7 +76,7 @@ async fn the_last_good_version_serves_after_a_restart_and_not_once_its_module_wa
         status_of(s, "k.wasm", Status::Broken).is_some()
     })
     .await;
-    assert!(registry.snapshot().handlers.is_empty());
+    assert!(registry.snapshot().kinds.is_empty());
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn what_was_loaded_and_has_never_served_is_no_last_version() {
     put_old(dir, "k.wasm", &version("one"));
     let registry = started(dir, cache);
     registry.settled().await;
-    assert!(registry.snapshot().handlers.is_empty());
+    assert!(registry.snapshot().kinds.is_empty());
     let versions = Versions::of_folder(cache, dir);
     assert_eq!(
         (
@@ -122,7 +122,8 @@ async fn a_link_that_leads_to_a_bad_file_and_back_leaves_nothing_behind() {
     flip("k.wasm", "two.wasm");
     until_hash(&registry, "k", &two).await;
     assert_eq!(
-        registry.snapshot().handlers[&Name::new("k").unwrap()]
+        registry.snapshot().kinds[&Name::new("k").unwrap()]
+            .stable
             .limits
             .timeout_ms,
         7_000
@@ -140,7 +141,7 @@ async fn no_other_module_gets_a_kind_before_its_own_one_is_loaded() {
     let z = Name::new("z").unwrap();
     loop {
         let snapshot = registry.snapshot();
-        if let Some(handler) = snapshot.handlers.get(&z) {
+        if let Some(handler) = snapshot.handler(&z) {
             assert!(handler.file.ends_with("z.wasm"), "{:?}", handler.file);
             return;
         }

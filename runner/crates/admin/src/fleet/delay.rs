@@ -65,6 +65,8 @@ spelled! {
         BrokenSchedule = "broken_schedule",
         /// The runners differ in their versions.
         Versions = "versions",
+        /// A module or a manifest in a handlers directory has no effect.
+        IgnoredFile = "ignored_file",
         /// A runner can't do a part of its work.
         Trouble = "trouble",
         /// A handler doesn't get a grant or a limit that it asks for.

@@ -32,6 +32,9 @@ pub struct Report {
     /// The first few files that don't load, although another version of their module serves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<Refused>,
+    /// The first few files that have no effect for another reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored: Vec<Ignored>,
     /// The first few schedules that it rejects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<RejectedSchedule>,
@@ -130,6 +133,15 @@ pub struct Refused {
     pub kinds: Vec<Name>,
     /// Why, in one short line.
     pub error: String,
+}
+
+/// A file in a runner's handlers directory that has no effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ignored {
+    /// Its name, without the directory.
+    pub file: String,
+    /// Why, in one short line.
+    pub reason: String,
 }
 
 /// A table of `schedules.toml`, that file, or a schedule in the store, that a runner rejects.

@@ -12,7 +12,7 @@ use crate::observe::events::Event;
 #[schemars(rename = "FleetEvent")]
 pub struct EventOut {
     id: String,
-    /// `data_lost`, `release`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action` or `alert`. More can come.
+    /// `data_lost`, `release`, `reload`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action` or `alert`. More can come.
     sort: &'static str,
     /// What it is about, such as a runner, a schedule, or the number of a release.
     name: String,

@@ -41,6 +41,8 @@ spelled! {
         DataLost = "data_lost",
         /// Another release serves.
         Release = "release",
+        /// A handlers directory has changed what a runner serves.
+        Reload = "reload",
         /// A runner has vanished without stopping.
         RunnerLost = "runner_lost",
         /// A schedule skips its times, because one of its jobs doesn't end.
@@ -73,7 +75,7 @@ pub struct Event {
     /// The description of its latest repeat.
     pub text: String,
     pub by: Option<String>,
-    /// The kinds that a release has changed.
+    /// The kinds that a release or a reload has changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kinds: Vec<Name>,
     /// When a lost runner had started: it may have replaced another one.

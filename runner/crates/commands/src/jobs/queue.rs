@@ -186,7 +186,7 @@ pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
         "running",
         "dead",
         "completed",
-        "oldest due",
+        "first due",
         "notes",
     ]);
     for queue in &stats.queues {
@@ -240,7 +240,7 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
         ("completed", queue.completed.to_string()),
         ("cancelled", details.cancelled.to_string()),
         (
-            "oldest due",
+            "first due",
             queue
                 .oldest_due_at
                 .clone()

@@ -157,7 +157,7 @@ impl LoadedHandlers {
 
     /// All handlers.
     pub fn handlers(&self) -> impl Iterator<Item = &Arc<Handler>> {
-        self.snapshot.handlers.values()
+        self.snapshot.handlers().map(|(_, handler)| handler)
     }
 
     /// The handler of a kind, or the only handler.
@@ -165,7 +165,7 @@ impl LoadedHandlers {
     /// # Errors
     /// When there is no handler for the kind, or several without a kind.
     pub fn handler(&self, kind: Option<&Name>) -> Result<Arc<Handler>, String> {
-        let handlers = &self.snapshot.handlers;
+        let handlers = &self.snapshot.kinds;
         let all = || {
             handlers
                 .keys()
@@ -174,8 +174,9 @@ impl LoadedHandlers {
                 .join(", ")
         };
         match kind {
-            Some(kind) => handlers
-                .get(kind)
+            Some(kind) => self
+                .snapshot
+                .handler(kind)
                 .or_else(|| self.snapshot.by_pattern(kind))
                 .map(|handler| {
                     Arc::new(Handler {
@@ -185,7 +186,7 @@ impl LoadedHandlers {
                 })
                 .ok_or_else(|| format!("no handler serves {kind}: served kinds are {}", all())),
             None if handlers.len() == 1 => {
-                Ok(handlers.values().next().cloned().expect("there is one"))
+                Ok(self.handlers().next().cloned().expect("there is one"))
             }
             None => Err(format!("expected a kind, as there are several: {}", all())),
         }

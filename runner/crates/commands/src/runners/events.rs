@@ -13,7 +13,7 @@ use crate::print::table::Table;
 /// Arguments of `events`.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
-    /// List only these sorts: `data_lost`, `release`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action`, `alert`
+    /// List only these sorts: `data_lost`, `release`, `reload`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action`, `alert`
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     only: Vec<Sort>,
     #[command(subcommand)]

@@ -112,7 +112,7 @@ impl Observer {
 
     /// The kinds that it would claim.
     fn kinds(&self) -> BTreeSet<Name> {
-        let handlers = &self.registry.snapshot().handlers;
+        let handlers = &self.registry.snapshot().kinds;
         let is_wanted = |kind: &&Name| {
             self.settings
                 .kinds
@@ -176,7 +176,7 @@ impl Observer {
         let (snapshot, kinds) = (self.registry.snapshot(), self.kinds());
         for (kind, Claimed { jobs, versions }) in claimed.iter().take(KINDS_MAX) {
             let handler = Name::new(kind).ok().filter(|kind| kinds.contains(kind));
-            let handler = handler.and_then(|kind| snapshot.handlers.get(&kind));
+            let handler = handler.and_then(|kind| snapshot.handler(&kind));
             let would_claim = if handler.is_some() {
                 jobs * u64::from(self.settings.share) / 100
             } else {

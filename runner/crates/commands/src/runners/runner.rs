@@ -29,6 +29,7 @@ pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitC
         context.out.value(&runners);
     } else {
         runner_table(&mut context.out, &runners.items, &runners.differences);
+        print_unavailable(&mut context.out, &runners.items);
     }
     Ok(ExitCode::Done)
 }
@@ -70,6 +71,10 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
     differences
         .iter()
         .for_each(|difference| out.line(&plain(&difference.message)));
+}
+
+/// Prints the applications and databases that are unavailable to a runner. `stats` has them among its problems.
+fn print_unavailable(out: &mut Out, runners: &[RunnerOut<'_>]) {
     for runner in runners.iter().filter(|runner| runner.live) {
         let name = runner.runner.unwrap_or(runner.session);
         for wait in runner

@@ -13,7 +13,6 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_handlers::Trial;
 use hourhand_handlers::canary::{Canaries, Canary, State};
-use hourhand_handlers::which_serves::Source;
 use hourhand_store::StoreError;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
@@ -182,23 +181,20 @@ impl CanaryKeeper {
     /// Hourhand 0.2 has written it or a shared manifest has changed.
     async fn follow_trials(&self) -> Result<(), StoreError> {
         let snapshot = self.served.registry.snapshot();
-        if snapshot.trials.is_empty() {
+        if snapshot.candidates().next().is_none() {
             return Ok(());
         }
         self.change(|canaries, now_ms, version| {
-            for (kind, trial) in &snapshot.trials {
+            for (kind, candidate) in snapshot.candidates() {
                 let Trial {
                     module,
                     kinds,
                     versions,
                     ..
-                } = &**trial;
-                let ramp = snapshot
-                    .candidates
-                    .get(kind)
-                    .and_then(|candidate| candidate.ramp.as_ref());
+                } = &*candidate.trial;
+                let ramp = candidate.handler.ramp.as_ref();
                 // The record may be ahead of the release that serves here.
-                let is_past = snapshot.sources.get(kind) == Some(&Source::Release)
+                let is_past = snapshot.is_from_release(kind)
                     && !canaries.releases.has_candidate(kinds, versions);
                 if let Some(ramp) =
                     ramp.filter(|_| !is_past && !canaries.has_tried(kinds, versions))
@@ -285,8 +281,7 @@ impl CanaryKeeper {
                 .canaries
                 .releases
                 .has_candidate(&canary.kinds, &canary.versions);
-            (is_coming || !canary.is_undecided())
-                && snapshot.sources.get(kind) == Some(&Source::Release)
+            (is_coming || !canary.is_undecided()) && snapshot.is_from_release(kind)
         };
         let without = known
             .canaries

@@ -64,7 +64,7 @@ impl Orphans {
                 && !canary
                     .kinds
                     .iter()
-                    .any(|kind| snapshot.handlers.contains_key(kind))
+                    .any(|kind| snapshot.kinds.contains_key(kind))
             {
                 continue;
             }
@@ -170,17 +170,13 @@ fn trial_here<'a>(canary: &Canary, snapshot: &'a Snapshot) -> Option<&'a Trial> 
     canary
         .kinds
         .iter()
-        .find_map(|kind| snapshot.trials.get(kind))
-        .map(|trial| &**trial)
+        .find_map(|kind| snapshot.kinds.get(kind)?.candidate.as_ref())
+        .map(|candidate| &*candidate.trial)
 }
 
 /// Whether this runner serves the module of a canary that should have an effect on it, and has other versions.
 pub(super) fn is_missing(canary: &Canary, snapshot: &Snapshot) -> bool {
-    let Some(serves) = canary
-        .kinds
-        .iter()
-        .find_map(|kind| snapshot.handlers.get(kind))
-    else {
+    let Some(serves) = canary.kinds.iter().find_map(|kind| snapshot.handler(kind)) else {
         return false;
     };
     let has_it =

@@ -4,15 +4,14 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
 
-use hourhand_core::names::Name;
 use hourhand_core::outcome::{HistoryEvent, RunEnd};
 use hourhand_core::steps::Step;
+use hourhand_handlers::route::{CountedAs, Route};
 use hourhand_sandbox::RunReport;
 use hourhand_store::records::minutes::CanaryCount;
 use hourhand_store::{Settled, Settlement};
 use parking_lot::Mutex;
 
-use super::versions::Version;
 use crate::run::executor::Executor;
 use crate::shared::active_job::ActiveJob;
 
@@ -20,17 +19,6 @@ use crate::shared::active_job::ActiveJob;
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The ids that a runner remembers. With more, it forgets them all.
 const IDS_MAX: usize = 100_000;
-
-/// One side of a canary in one step.
-#[derive(Clone)]
-pub(crate) struct CountedAs {
-    /// The kind that the canary has, which for a pattern is not that of the job.
-    pub(crate) kind: Name,
-    /// The name of its counts.
-    pub(crate) name: String,
-    /// When the step began.
-    pub(crate) since_ms: u64,
-}
 
 /// The end of a run that waits for the store.
 struct End {
@@ -95,8 +83,8 @@ impl CanaryRuns {
 }
 
 /// Counts the start of a run, unless it is a retry or belongs to no canary.
-pub(crate) fn begun(executor: &Executor, job: &ActiveJob, version: &Version) {
-    let Some(counted_as) = version.counted_as.as_ref().filter(|_| job.attempt <= 1) else {
+pub(crate) fn begun(executor: &Executor, job: &ActiveJob, route: &Route) {
+    let Some(counted_as) = route.counted_as.as_ref().filter(|_| job.attempt <= 1) else {
         return;
     };
     let now_us = job.clock.now_us();

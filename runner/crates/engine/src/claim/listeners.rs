@@ -63,8 +63,8 @@ pub(crate) async fn follow_handlers(
         }
         drop(idle);
         let snapshot = registry.snapshot();
-        executor.release_prefetched(|job| !snapshot.handlers.contains_key(&job.job.kind));
-        for (kind, handler) in &snapshot.handlers {
+        executor.release_prefetched(|job| !snapshot.kinds.contains_key(&job.job.kind));
+        for (kind, handler) in snapshot.handlers() {
             // If a kind's limit was lowered, its running jobs continue and its prefetched jobs are released.
             if handler
                 .concurrency

@@ -294,7 +294,7 @@ impl Loads {
                 self.pending.as_ref().map_or(Progress::Loading, progress),
             )
         });
-        let is_part = |it: &&Serving| !it.is_whole && !registry.snapshot().handlers.is_empty();
+        let is_part = |it: &&Serving| !it.is_whole && !registry.snapshot().kinds.is_empty();
         ReleaseReport {
             serves: self
                 .serving
@@ -332,8 +332,7 @@ impl Loads {
         let (served, snapshot) = (&self.loader.served, self.loader.served.registry.snapshot());
         let keeps_all = |lacking: &BTreeSet<String>| {
             !snapshot
-                .handlers
-                .iter()
+                .handlers()
                 .any(|(kind, it)| served.wants(kind) && lacking.contains(&it.name))
         };
         self.serving.as_ref().is_some_and(|it| !it.is_whole)
@@ -350,7 +349,7 @@ impl Loads {
             return;
         }
         let registry = &self.loader.served.registry;
-        let may_serve_part = serving.is_some() || registry.snapshot().handlers.is_empty();
+        let may_serve_part = serving.is_some() || registry.snapshot().kinds.is_empty();
         let load = self.current.take().filter(|load| load.is_of(release));
         // A deploy may have switched without this runner. Its checks don't hold for the current release.
         let is_past_checks =

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use hourhand_core::outcome::RunEnd;
 use hourhand_handlers::Handler;
+use hourhand_handlers::route::Route;
 use hourhand_sandbox::{GuestJob, HostAccess, HostServices, Recorder, RunReport};
 
 use super::executor::Executor;
@@ -44,14 +45,15 @@ impl<'a> Provisions<'a> {
     pub(super) async fn obtain(
         executor: &'a Arc<Executor>,
         job: &'a Arc<ActiveJob>,
-        handler: &'a Arc<Handler>,
+        route: &'a Route,
         guest_job: &mut GuestJob,
     ) -> Option<Self> {
+        let handler = &route.handler;
         let mut webhook = None;
         if handler.grants.webhook.is_some() {
             let key = Box::pin(webhook_key::of(executor, job)).await?;
             guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
-            webhook = WebhookRun::begin(&executor.served, job, handler);
+            webhook = WebhookRun::begin(&executor.served.origins, job, route);
         }
         let may_have_run = job.attempt > 1 || job.crashes > 0;
         let sql = match handler.grants.sql.is_empty() {

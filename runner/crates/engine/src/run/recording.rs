@@ -6,19 +6,19 @@ use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
 use hourhand_handlers::manifest::Record;
+use hourhand_handlers::route::Route;
 use hourhand_sandbox::{GuestJob, Journal, Recorder, Scrub};
 
 use super::executor::Executor;
 use super::guest_job::limits;
 use crate::canaries::shadows::{ShadowOf, ShadowRun};
-use crate::canaries::versions::Version;
 use crate::shared::active_job::ActiveJob;
 
 /// A recorder, if the manifest or a shadow needs a journal.
-pub(super) fn begin(version: &Version, guest_job: &GuestJob) -> Option<Arc<Recorder>> {
-    let is_recorded = version.shadow.is_some() || version.handler.record != Record::Off;
+pub(super) fn begin(route: &Route, guest_job: &GuestJob) -> Option<Arc<Recorder>> {
+    let is_recorded = route.shadow.is_some() || route.handler.record != Record::Off;
     is_recorded
-        .then(|| Recorder::record(&version.handler.sha256, guest_job))
+        .then(|| Recorder::record(&route.handler.sha256, guest_job))
         .flatten()
 }
 
@@ -26,7 +26,7 @@ pub(super) fn begin(version: &Version, guest_job: &GuestJob) -> Option<Arc<Recor
 pub(super) fn end(
     executor: &Executor,
     job: &Arc<ActiveJob>,
-    version: &Version,
+    route: &Route,
     journal: Option<Result<Journal, String>>,
     outcome: &Outcome,
 ) {
@@ -36,11 +36,11 @@ pub(super) fn end(
     else {
         return;
     };
-    if let Err(why) = keep_journal(job, &version.handler, journal.as_ref(), has_failed) {
+    if let Err(why) = keep_journal(job, &route.handler, journal.as_ref(), has_failed) {
         job.log
             .note(&format!("no journal of this attempt is kept: {why}"));
     }
-    if let Some((versions, candidate)) = version.shadow.clone() {
+    if let Some((versions, candidate)) = route.shadow.clone() {
         let (limits, services) = (limits(job, &candidate), Arc::<ActiveJob>::clone(job));
         // Without a journal, the job is counted as left out.
         let run = journal.ok().map(|journal| ShadowRun {
@@ -51,7 +51,7 @@ pub(super) fn end(
         executor.shadows.offer(
             ShadowOf {
                 versions,
-                stable: Arc::clone(&version.handler),
+                stable: Arc::clone(&route.handler),
                 candidate,
             },
             run,

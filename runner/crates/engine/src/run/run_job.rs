@@ -9,6 +9,7 @@ use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
 use hourhand_core::job::hidden::WARNINGS_NOTE;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, RunEnd, capped};
 use hourhand_handlers::Handler;
+use hourhand_handlers::route::{Route, Wait};
 use hourhand_sandbox::RunReport;
 use hourhand_store::{ClaimedJob, RunFacts, Settlement};
 
@@ -18,14 +19,13 @@ use super::guest_job::guest_job;
 use super::provisions::{Finished, Provisions};
 use super::recording;
 use super::retry_policy::{Attempt, outcome_of, retried_on_stable, unkept};
+use super::routing::route_of;
 use super::sql_run::{SqlRun, with_receipts};
 use crate::canaries::runs;
-use crate::canaries::versions::Version;
 use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::send_result;
-use crate::steps::guard;
 use crate::steps::turn::{Attempted, Turn};
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs the job an
@@ -74,16 +74,11 @@ pub(crate) async fn run_in_slot((executor, job): Slot) {
 
 /// Ends a job that has expired. If it has a receipt, it completes. Even a first attempt may have one, after a loss of data.
 async fn end_late(executor: &Arc<Executor>, job: &Arc<ActiveJob>, by_ms: u64) -> Settlement {
-    let handler = match executor
-        .served
-        .version_for(job)
-        .filter(|_| job.job.has_stepped())
-    {
-        Some(version) => match guard::admit(executor, job, version).await {
-            Ok(version) => Some(version.handler),
-            Err(_) => return deadline::expired(executor, job, by_ms),
-        },
-        None => executor.served.handler(&job.job.kind),
+    let handler = match route_of(executor, job).await {
+        Some(Ok(route)) if job.job.has_stepped() => Some(route.handler),
+        Some(Err(Wait::NoVersionWithSteps)) => return deadline::expired(executor, job, by_ms),
+        // No canary tries a job that has expired.
+        _ => executor.served.handler(&job.job.kind),
     };
     let Some(handler) = handler else {
         return executor.policy.release(job);
@@ -152,25 +147,25 @@ async fn without_new_work(
 }
 
 async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
-    // The version that serves the kind at this moment is the job's for the whole run.
-    let version = executor.served.version_for(job);
-    match version {
-        // The store rejects the release if another runner has the job. Otherwise the job can be claimed again.
-        _ if !executor.session.may_start(job.token()) => executor.policy.release(job),
-        // Its claim may have waited through an outage.
-        _ if executor
-            .link
-            .holds
-            .holds(&job.job.kind, || job.clock.now_us() / 1_000) =>
-        {
-            executor.policy.release(job)
+    // The version that is chosen at this moment is the job's for the whole attempt.
+    let routed = route_of(executor, job).await;
+
+    // The store rejects the release if another runner has the job. Otherwise the job can be claimed again.
+    if !executor.session.may_start(job.token()) {
+        return executor.policy.release(job);
+    }
+    // Its claim may have waited through an outage.
+    let now_ms = || job.clock.now_us() / 1_000;
+    if executor.link.holds.holds(&job.job.kind, now_ms) {
+        return executor.policy.release(job);
+    }
+
+    match routed {
+        Some(Ok(route)) if route.handler.steps || job.job.event().is_some() => {
+            Box::pin(run_with_steps(executor, job, route)).await
         }
-        Some(version)
-            if version.handler.steps || job.job.has_stepped() || job.job.event().is_some() =>
-        {
-            Box::pin(run_with_steps(executor, job, version)).await
-        }
-        Some(version) => run_on(executor, job, version).await.0,
+        Some(Ok(route)) => run_on(executor, job, route).await.0,
+        Some(Err(wait)) => executor.without_run(job, executor.served.steps.postpone(job, wait)),
         None => executor.policy.release(job),
     }
 }
@@ -178,34 +173,30 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
 async fn run_with_steps(
     executor: &Arc<Executor>,
     job: &Arc<ActiveJob>,
-    version: Version,
+    route: Route,
 ) -> Settlement {
-    let version = match guard::admit(executor, job, version).await {
-        Ok(version) => version,
-        Err(outcome) => return executor.without_run(job, outcome),
-    };
-    let turn = Turn::new(executor, job, &version.handler);
+    let turn = Turn::new(executor, job, &route.handler);
     match job.job.event() {
         Some(_) => turn.deliver().await,
         None => {
-            turn.take(Box::pin(run_on(executor, job, version)), false)
+            turn.take(Box::pin(run_on(executor, job, route)), false)
                 .await
         }
     }
 }
 
-async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Attempted {
-    let handler = &version.handler;
+async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, route: Route) -> Attempted {
+    let handler = &route.handler;
     let mut guest_job = guest_job(job, handler);
-    let Some(provisions) = Provisions::obtain(executor, job, handler, &mut guest_job).await else {
+    let Some(provisions) = Provisions::obtain(executor, job, &route, &mut guest_job).await else {
         return (executor.policy.release(job), None);
     };
     // The wait for a connection may have been long. The next claim ends the job.
     if deadline::passed(job).is_some() {
         return (executor.policy.release(job), None);
     }
-    let recorder = recording::begin(&version, &guest_job);
-    runs::begun(executor, job, &version);
+    let recorder = recording::begin(&route, &guest_job);
+    runs::begun(executor, job, &route);
 
     let (started, began) = (monotonic(), boot_time());
     let report = provisions.run(guest_job, recorder.clone()).await;
@@ -213,7 +204,7 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     // Of the handler's own report: a replay commits nothing, and has the names of batches as the handler gave them.
     let journal = recorder.map(|recorder| recorder.journal(&report, boot_time().since(began)));
     // A further attempt on the stable version would write again.
-    let gets_another = version.is_trial && !provisions.has_committed();
+    let gets_another = route.is_trial && !provisions.has_committed();
     let mut waits_for = match &report.end {
         RunEnd::NoRoom(why) if !provisions.has_committed() => Some(why.clone()),
         _ => None,
@@ -230,11 +221,11 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     }
     let (mut report, journal, counted_as) = match finished {
         Finished::Now(report) | Finished::NeverLast(report) | Finished::Unstarted(report) => {
-            (report, journal, version.counted_as.as_ref())
+            (report, journal, route.counted_as.as_ref())
         }
         Finished::Waits(report, why) => {
             waits_for = Some(capped(why, MESSAGE_BYTES_MAX));
-            (report, journal, version.counted_as.as_ref())
+            (report, journal, route.counted_as.as_ref())
         }
         Finished::Earlier(report) => (report, None, None),
     };
@@ -262,8 +253,8 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
         return (executor.policy.release(job), None);
     }
     send_result(job, &mut report);
-    let outcome = outcome(job, &version.handler, gets_another, report.end, attempt);
-    recording::end(executor, job, &version, journal, &outcome);
+    let outcome = outcome(job, &route.handler, gets_another, report.end, attempt);
+    recording::end(executor, job, &route, journal, &outcome);
     let settlement = executor
         .policy
         .settlement(job, Some(handler), outcome, Some(facts));

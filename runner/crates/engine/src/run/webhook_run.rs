@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use hourhand_core::outcome::RunEnd;
 use hourhand_handlers::Handler;
+use hourhand_handlers::route::Route;
 use hourhand_sandbox::grants::Origin;
 use hourhand_sandbox::{Delivery, RunReport};
 
 use super::provisions::Finished;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::origins::{End, Origins, Request, Verdict, origin_of};
-use crate::shared::served::Served;
 
 pub(super) struct WebhookRun<'a> {
     origins: &'a Origins,
@@ -23,15 +23,13 @@ pub(super) struct WebhookRun<'a> {
 
 impl<'a> WebhookRun<'a> {
     /// Counts the request at the origin of the stable version, for which the job was claimed.
-    pub(super) fn begin(
-        served: &'a Served,
-        job: &ActiveJob,
-        handler: &Handler,
-    ) -> Option<Box<Self>> {
-        let stable = served.handler(&job.job.kind)?;
-        let (origins, origin) = (&served.origins, origin_of(&stable)?.clone());
+    pub(super) fn begin(origins: &'a Origins, job: &ActiveJob, route: &Route) -> Option<Box<Self>> {
+        let Route {
+            handler, stable, ..
+        } = route;
+        let origin = origin_of(stable)?.clone();
         let request = Some(origins.begin(&origin, &job.job.kind, &stable.name, job.lease.record));
-        let has_other_way = stable.version != handler.version && way(&stable) != way(handler);
+        let has_other_way = stable.version != handler.version && way(stable) != way(handler);
         Some(Box::new(Self {
             origins,
             origin,

@@ -130,9 +130,8 @@ impl DeclaredSchedules {
         self.served
             .report_schedules(false, file.errors.iter().cloned().collect());
         let of_modules: Vec<(Name, Schedule, PathBuf)> = snapshot
-            .handlers
-            .values()
-            .filter_map(|handler| {
+            .handlers()
+            .filter_map(|(_, handler)| {
                 Some((
                     handler.kind.clone(),
                     handler.schedule.clone()?,

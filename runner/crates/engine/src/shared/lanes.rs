@@ -4,10 +4,9 @@
 //! signals. So lanes without due jobs cost nothing, however many there are.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
-use std::sync::Arc;
 
 use hourhand_core::names::Name;
-use hourhand_handlers::Handler;
+use hourhand_handlers::{Handler, Snapshot};
 use hourhand_store::{CLAIM_LANES_MAX, ClaimedJob, FleetLimits, Lane, LaneClaim, LaneHead};
 
 pub(crate) use self::fairness::Window;
@@ -79,12 +78,12 @@ impl Lanes {
     pub(crate) fn learn(
         &mut self,
         listed: impl IntoIterator<Item = Lane>,
-        handlers: &BTreeMap<Name, Arc<Handler>>,
+        snapshot: &Snapshot,
         serves: impl Fn(&Lane) -> bool,
         all: bool,
     ) {
-        let terms = |kind: &Name| handlers.get(kind).map(|handler| Terms::of(handler));
-        let own = handlers.keys().map(|kind| Lane {
+        let terms = |kind: &Name| snapshot.handler(kind).map(|handler| Terms::of(handler));
+        let own = snapshot.kinds.keys().map(|kind| Lane {
             queue: kind.clone(),
             kind: kind.clone(),
         });

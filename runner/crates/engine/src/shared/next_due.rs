@@ -112,10 +112,7 @@ impl NextDue {
         self.list_wanted.store(false, Relaxed);
         let all = self.all_wanted.swap(false, Relaxed);
         let snapshot = self.served.registry.snapshot();
-        let versions = snapshot
-            .handlers
-            .values()
-            .chain(snapshot.candidates.values());
+        let versions = snapshot.handlers_and_candidates().map(|(_, it)| it);
         let with_state = versions.filter(|handler| handler.steps || handler.grants.state.is_some());
         with_state.for_each(|it| store.expect_state(&it.kind));
         let listed = store.lanes().await.inspect_err(|_| {
@@ -129,12 +126,8 @@ impl NextDue {
                 .map(|lane| &lane.kind)
                 .filter(|kind| self.served.wants(kind)),
         );
-        self.lanes().learn(
-            listed,
-            &snapshot.handlers,
-            |lane| self.served.has(lane),
-            all,
-        );
+        self.lanes()
+            .learn(listed, &snapshot, |lane| self.served.has(lane), all);
         Ok(())
     }
 }

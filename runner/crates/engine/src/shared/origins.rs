@@ -78,7 +78,8 @@ impl Served {
     ) -> Shares {
         let (snapshot, mut shares) = (self.registry.snapshot(), Shares::default());
         let mut all: HashMap<&Origin, Vec<Want<'_>>> = HashMap::new();
-        for (kind, handler) in kinds.filter_map(|kind| snapshot.handlers.get_key_value(kind)) {
+        for (kind, versions) in kinds.filter_map(|kind| snapshot.kinds.get_key_value(kind)) {
+            let handler = &versions.stable;
             let Some(origin) = origin_of(handler) else {
                 continue;
             };
@@ -97,8 +98,7 @@ impl Served {
         for (origin, mut wants) in all {
             let its = || {
                 snapshot
-                    .handlers
-                    .iter()
+                    .handlers()
                     .filter(|(_, handler)| origin_of(handler) == Some(origin))
             };
             let fixed = its()
@@ -166,8 +166,7 @@ impl Origins {
             let busy = format!("it takes no more requests now, with {} open", server.open());
             for (name, kind) in &server.kinds {
                 let Some(handler) = snapshot
-                    .handlers
-                    .get(name)
+                    .handler(name)
                     .filter(|it| origin_of(it) == Some(origin))
                 else {
                     continue;

@@ -14,6 +14,7 @@ use super::origins::Origins;
 use crate::canaries::known::KnownCanaries;
 
 mod databases;
+mod file_reports;
 mod obstacles;
 pub(crate) mod report;
 
@@ -77,19 +78,19 @@ impl Served {
         let snapshot = self.registry.snapshot();
         self.wants(&lane.kind)
             && (self.queues.is_empty() || self.queues.contains(&lane.queue))
-            && (snapshot.handlers.contains_key(&lane.kind)
+            && (snapshot.kinds.contains_key(&lane.kind)
                 || snapshot.by_pattern(&lane.kind).is_some())
     }
 
     /// The kinds that are served now, in order.
     pub(crate) fn kinds(&self) -> Vec<Name> {
         let snapshot = self.registry.snapshot();
-        let kinds = snapshot.handlers.keys().filter(|kind| self.wants(kind));
+        let kinds = snapshot.kinds.keys().filter(|kind| self.wants(kind));
         kinds.cloned().collect()
     }
 
     /// The stable version that serves a kind at this moment.
     pub(crate) fn handler(&self, kind: &Name) -> Option<Arc<Handler>> {
-        self.registry.snapshot().handlers.get(kind).cloned()
+        self.registry.snapshot().handler(kind).cloned()
     }
 }

@@ -1,18 +1,16 @@
-//! Keeps runs from handlers and runners without steps, which would start them from the top.
+//! Watches for runners and handlers without steps, which would start a run again from its top.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use hourhand_admin::fleet::report::{LiveRunner, live};
 use hourhand_admin::json::stats_out::is_live;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_core::troubles::{self, Trouble};
+use hourhand_handlers::route::Wait;
 use hourhand_store::{Pulse, Reports, SessionId};
 use parking_lot::Mutex;
 
-use crate::canaries::versions::Version;
-use crate::run::executor::Executor;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::next_due::NextDue;
 
@@ -78,45 +76,25 @@ impl Guard {
             .take_if(|(kind, at_ms)| has_steps(kind) || now_ms.abs_diff(*at_ms) > 2 * WAIT_MS_MAX);
         Trouble::NoSteps.set("kind", stranded.as_ref().map(|(kind, _)| kind));
     }
-}
 
-/// The version that may run a job, or else an outcome that uses no attempt.
-pub(crate) async fn admit(
-    executor: &Executor,
-    job: &ActiveJob,
-    version: Version,
-) -> Result<Version, Outcome> {
-    let guard = &executor.served.steps;
-    match (version.handler.steps, job.job.has_stepped()) {
-        _ if job.job.event().is_some() => return Ok(version),
-        (true, false)
-            if guard
-                .old
-                .lock()
-                .iter()
-                .any(|it| it.endangers_runs(&job.job.queue)) => {}
-        (false, true) => {
-            let served = Arc::clone(&executor.served);
-            let last = executor
-                .state
-                .io
-                .spawn_blocking(move || served.registry.with_steps(&version.handler));
-            if let Ok(Some(handler)) = last.await {
-                return Ok(handler.into());
-            }
-            if guard
-                .stranded
-                .lock()
-                .replace((job.job.kind.clone(), job.taken_ms))
-                .is_none()
-            {
-                tracing::error!(kind = %job.job.kind, "open runs wait for a version with steps");
+    /// Whether a live runner without support for steps takes jobs of this queue.
+    pub(crate) fn has_old_runner_for(&self, queue: &Name) -> bool {
+        self.old.lock().iter().any(|it| it.endangers_runs(queue))
+    }
+
+    /// The outcome of a job that must wait, which uses no attempt. A run without a version becomes a trouble.
+    pub(crate) fn postpone(&self, job: &ActiveJob, wait: Wait) -> Outcome {
+        if wait == Wait::NoVersionWithSteps {
+            let kind = &job.job.kind;
+            let before = self.stranded.lock().replace((kind.clone(), job.taken_ms));
+            if before.is_none() {
+                tracing::error!(%kind, "open runs wait for a version with steps");
             }
         }
-        _ => return Ok(version),
+
+        let age_ms = job.taken_ms.saturating_sub(job.job.enqueued_ms);
+        Outcome::Snoozed {
+            delay_ms: (age_ms / 4).clamp(1_000, WAIT_MS_MAX),
+        }
     }
-    let age_ms = job.taken_ms.saturating_sub(job.job.enqueued_ms);
-    Err(Outcome::Snoozed {
-        delay_ms: (age_ms / 4).clamp(1_000, WAIT_MS_MAX),
-    })
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
 
 use super::Directory;
 use super::entry::Entry;
@@ -15,7 +16,7 @@ use crate::versions::history_file::{HistoryChange, HistoryUpdate};
 use crate::versions::promotions::InDirectory;
 use crate::versions::version::LoadedVersion;
 use crate::which_serves::{Candidate, Candidates, Source, decide};
-use crate::{HandlerStatus, PinStatus};
+use crate::{HandlerStatus, IgnoredFile, PinStatus};
 
 /// The candidate of a name.
 #[derive(Default)]
@@ -93,6 +94,10 @@ impl Directory {
             .iter()
             .flat_map(|(path, entry)| entry.broken_files(path, now))
             .collect();
+        let ignored = self
+            .iter()
+            .filter_map(|(path, entry)| entry.ignored_file(path))
+            .collect();
         let idle = self
             .iter()
             .zip(&decision.sources)
@@ -104,6 +109,7 @@ impl Directory {
             chosen,
             decision,
             broken,
+            ignored,
             reserved,
         }
     }
@@ -162,7 +168,12 @@ impl Entry {
             };
         }
         let pinned = self.pinned.as_ref();
-        let (promoted, in_directory) = (&self.promoted, self.pairing.usable());
+        let promoted = &self.promoted;
+        let in_directory = self.pairing.usable().filter(|it| !self.is_rolled_back(it));
+        let is_promotion_undone = promoted
+            .usable
+            .as_ref()
+            .is_some_and(|it| self.is_rolled_back(it));
         let kinds = LoadedVersion::kinds;
         Candidates {
             stem: &self.stem,
@@ -171,7 +182,7 @@ impl Entry {
                 pinned.and_then(|it| it.usable.as_ref()).map(kinds),
             ),
             promoted: match self.awaits_promotion {
-                _ if !self.module.is_there() => Candidate::Missing,
+                _ if !self.module.is_there() || is_promotion_undone => Candidate::Missing,
                 true => Candidate::Awaited,
                 false => Candidate::of(
                     promoted.promotions.stable().is_some(),
@@ -192,23 +203,69 @@ impl Entry {
             Source::Directory | Source::Release => self.pairing.usable(),
             Source::Last => self.last.as_ref(),
         };
-        let is_ignored =
-            |stable: &LoadedVersion| self.promoted.promotions.ignores(&stable.outline());
-        let note = (source == Source::Promoted && self.pairing.usable().is_some_and(is_ignored)).then(|| {
-            format!(
-                "the changes in {stem}.toml have no effect: the promoted version has a manifest of its own. Put that module \
-                 into the directory as {stem} with the manifest that it needs, or try a new manifest as {}.toml",
-                candidate_stem(&self.stem),
-                stem = self.stem
-            )
-        });
         Some(Chosen {
             path: path.to_owned(),
             version: version?.clone(),
             source,
             pin: self.pin_status(),
-            note,
         })
+    }
+
+    /// The file of a valid version that has no effect, because of a rollback, a pin or a promotion.
+    fn ignored_file(&self, path: &Path) -> Option<IgnoredFile> {
+        let in_directory = self.pairing.usable()?;
+        let promoted = self.promoted.usable.as_ref();
+        let stable = promoted
+            .filter(|it| !self.is_rolled_back(it))
+            .unwrap_or(in_directory);
+
+        let hash = |version: &LoadedVersion| version.module.sha256()[..12].to_owned();
+        let unpin = || {
+            let kind = stable
+                .kinds
+                .first()
+                .map_or(self.stem.as_str(), Name::as_str);
+            format!("`hourhand handler unpin {kind}`")
+        };
+
+        let (file, reason) = match (&self.pinned, self.is_rolled_back(stable)) {
+            // The rollback's own pin holds, as the operator expects.
+            (Some(_), true) => return None,
+            (None, true) => {
+                let reason = format!(
+                    "version {} was rolled back: deploy a fixed one, or allow it with {}",
+                    hash(stable),
+                    unpin()
+                );
+                (path.to_owned(), reason)
+            }
+            (Some(pinned), false) => {
+                let pinned = pinned
+                    .usable
+                    .as_ref()
+                    .filter(|it| it.key() != stable.key())?;
+                let reason = format!(
+                    "version {} is pinned: {} lets this one serve",
+                    hash(pinned),
+                    unpin()
+                );
+                (path.to_owned(), reason)
+            }
+            (None, false)
+                if !stable.is(in_directory)
+                    && self.promoted.promotions.ignores(&in_directory.outline()) =>
+            {
+                let reason = format!(
+                    "the promoted version has a manifest of its own: put its module into the directory as {}, or try this \
+                     manifest as {}.toml",
+                    self.stem,
+                    candidate_stem(&self.stem)
+                );
+                (manifest_of(path), reason)
+            }
+            (None, false) => return None,
+        };
+        Some(IgnoredFile { file, reason })
     }
 
     fn pin_status(&self) -> Option<PinStatus> {

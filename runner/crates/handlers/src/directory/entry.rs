@@ -22,6 +22,7 @@ use crate::versions::candidate::{served_stem, stable_stem};
 use crate::versions::pinned_version::PinnedVersion;
 use crate::versions::promoted_version::PromotedVersion;
 use crate::versions::restore::{Restore, RestoreError, RestoreOrder, Restored, Which};
+use crate::versions::rolled_back::RolledBack;
 use crate::versions::version::LoadedVersion;
 
 #[derive(Debug)]
@@ -34,6 +35,7 @@ pub(crate) struct Entry {
     /// Combines the module and the manifest into a version.
     pub(crate) pairing: Pairing,
     pub(crate) pinned: Option<PinnedVersion>,
+    rolled_back: RolledBack,
     pub(crate) promoted: PromotedVersion,
     /// Its kinds wait, because the version that should serve them may be a promoted one that is still loading.
     pub(crate) awaits_promotion: bool,
@@ -56,6 +58,7 @@ impl Entry {
             manifest: ManifestFile::new(now),
             pairing: Pairing::default(),
             pinned: None,
+            rolled_back: RolledBack::default(),
             promoted: PromotedVersion::default(),
             awaits_promotion: false,
             has_begun: false,
@@ -88,6 +91,7 @@ impl Entry {
             let Self {
                 manifest,
                 pinned,
+                rolled_back,
                 promoted,
                 last,
                 restore,
@@ -96,6 +100,14 @@ impl Entry {
             (self.manifest, self.pinned, self.last, self.restore) =
                 (manifest, pinned, last, restore);
             self.promoted = promoted;
+            self.rolled_back = rolled_back;
+        }
+        if let Some(rolled_back) = &seen.rolled_back
+            && *rolled_back != self.rolled_back
+        {
+            self.rolled_back = rolled_back.clone();
+            // The restored version may be withdrawn now.
+            self.restore = Restore::default();
         }
         self.log_new_problem(&seen.path, now);
         self.take_in_ignored(seen, wall_ms);
@@ -124,10 +136,7 @@ impl Entry {
             (Some(pin), Some(pinned)) if pinned.pin == *pin => {}
             (Some(pin), _) => self.pinned = Some(PinnedVersion::new(&seen.path, pin.clone())),
             (None, Some(_)) => {
-                tracing::info!(
-                    file = %seen.path.display(),
-                    "handler unpinned: the version in the handlers directory serves"
-                );
+                tracing::info!(file = %seen.path.display(), "handler unpinned");
                 self.pinned = None;
             }
             (None, None) => {}
@@ -154,6 +163,10 @@ impl Entry {
         {
             self.last = Some(version);
         }
+        // The pin of a rollback was deleted before its version had loaded.
+        if self.pinned.is_none() && self.last.as_ref().is_some_and(|it| self.is_rolled_back(it)) {
+            self.last = None;
+        }
         let is_whole = format_of(path) == Format::Webhook && self.module.timing.moved_in;
         let follow = if is_whole { Duration::ZERO } else { follow };
         let refused = self.pairing.update(
@@ -172,6 +185,10 @@ impl Entry {
         {
             tracing::error!(file = %path.display(), error = message, "handler does not serve");
         }
+    }
+
+    pub(crate) fn is_rolled_back(&self, version: &LoadedVersion) -> bool {
+        !self.rolled_back.is_empty() && self.rolled_back.has(&version.key())
     }
 
     /// The kinds reserved for this module while it loads: it was present at startup and most likely serves them.
@@ -211,6 +228,10 @@ impl Entry {
                     || self.module.problem(now).is_some()
                     || self.manifest.problem(now).is_some()
                     || self.pairing.problem.is_some()
+                    || self
+                        .pairing
+                        .usable()
+                        .is_some_and(|it| self.is_rolled_back(it))
             }
         };
         self.last.is_none() && cannot_serve

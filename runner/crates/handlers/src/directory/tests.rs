@@ -46,6 +46,7 @@ impl Fixture {
             manifest: self.manifest.clone(),
             ignored: None,
             pin: None,
+            rolled_back: None,
         };
         let mut orders = self.names.take_in(vec![seen], self.now(), WALL_MS + now_ms);
         assert!(orders.len() <= 1);

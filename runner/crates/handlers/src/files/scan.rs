@@ -1,4 +1,4 @@
-//! One scan of the handlers directory. It reads names, the metadata of modules and manifests, pins, and manifests
+//! One scan of the handlers directory. It reads names, the metadata of modules and manifests, pins, rollbacks, and manifests
 //! without a module, which may be webhooks. It reads no other contents, and looks at no other files.
 
 use std::collections::BTreeMap;
@@ -7,14 +7,20 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
 use parking_lot::Mutex;
 
 use super::module_path::{self, WasWebhook};
+use super::strays::{self, Strays};
 use super::writers::Writers;
 use crate::directory::file_check;
 use crate::versions::candidate::manifest_of;
 use crate::versions::pins::{self, Pin};
+use crate::versions::rolled_back::RolledBack;
+use crate::{FOLLOW, IgnoredFile, RegistryConfig};
 
 /// A fingerprint of a file's metadata. It changes whenever the file changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,82 +125,87 @@ pub(crate) struct ScannedName {
     /// The manifest file.
     pub(crate) manifest: PathState,
     pub(crate) pin: Option<Pin>,
+    /// `None` if no versions are kept, or they can't be read.
+    pub(crate) rolled_back: Option<RolledBack>,
 }
 
 /// What the scans of one directory remember.
 #[derive(Debug, Default)]
 pub(crate) struct Scanner {
     pub(crate) writers: Arc<Writers>,
-    /// The files of the last scan that are ignored for the case of their extension. `None` before the first scan.
-    in_upper_case: Mutex<Option<Vec<PathBuf>>>,
+    pub(crate) strays: Mutex<Strays>,
+    has_scanned: AtomicBool,
 }
 
 impl Scanner {
     /// Lists all entries of the directory that have a module file or a pin.
     pub(crate) fn scan(
         &self,
-        dir: &Path,
+        config: &RegistryConfig,
         was_webhook: WasWebhook<'_>,
     ) -> io::Result<Vec<ScannedName>> {
-        let mut in_upper_case = Vec::new();
-        let mut names = scan(dir, was_webhook, &mut in_upper_case)?;
-        let before = self.in_upper_case.lock().replace(in_upper_case.clone());
-        for path in in_upper_case
-            .iter()
-            .filter(|path| before.as_ref().is_none_or(|known| !known.contains(path)))
-        {
-            tracing::warn!(file = %path.display(), "file ignored: write its extension in lower case");
-        }
+        let (mut names, strays) = scan(config, was_webhook)?;
+        let is_first = !self.has_scanned.swap(true, Ordering::Relaxed);
+
+        let grace = if is_first { Duration::ZERO } else { FOLLOW };
+        self.strays.lock().take_in(strays, grace, monotonic());
+
         for name in &mut names {
-            self.writers
-                .check(&name.path, &mut name.module, before.is_none());
-            self.writers.check(
-                &manifest_of(&name.path),
-                &mut name.manifest,
-                before.is_none(),
-            );
+            let manifest = manifest_of(&name.path);
+            self.writers.check(&name.path, &mut name.module, is_first);
+            self.writers.check(&manifest, &mut name.manifest, is_first);
         }
         Ok(names)
     }
 }
 
 fn scan(
-    dir: &Path,
+    config: &RegistryConfig,
     was_webhook: WasWebhook<'_>,
-    in_upper_case: &mut Vec<PathBuf>,
-) -> io::Result<Vec<ScannedName>> {
-    let (mut files, mut pins) = (BTreeMap::new(), BTreeMap::new());
+) -> io::Result<(Vec<ScannedName>, Vec<IgnoredFile>)> {
+    let dir = &config.dir;
+    let mut files = BTreeMap::new();
+    let mut pins = BTreeMap::new();
+    let mut strays = Vec::new();
+
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        pins.extend(
-            pins::stem(&name).and_then(|stem| Some((stem.to_owned(), pins::read(dir, stem)?))),
-        );
-        let stem = file_check::stem(&name).or_else(|| pins::stem(&name));
-        if stem.is_none() && file_check::stem(&name.to_ascii_lowercase()).is_some() {
-            in_upper_case.push(entry.path());
+
+        if let Some(stem) = pins::stem(&name) {
+            pins.extend(pins::read(dir, stem).map(|pin| (stem.to_owned(), pin)));
+            files.insert(stem.to_owned(), entry.path());
+        } else if let Some(stem) = file_check::stem(&name) {
+            files.insert(stem.to_owned(), entry.path());
+        } else if file_check::stem(&name.to_ascii_lowercase()).is_some() {
+            strays.push(strays::in_upper_case(&entry.path()));
         }
-        files.extend(stem.map(|stem| (stem.to_owned(), entry.path())));
     }
-    let scanned = |(stem, file): (String, PathBuf)| {
+
+    let mut names = Vec::new();
+    for (stem, file) in files {
         let pin = pins.remove(&stem);
         let mut modules = module_path::all(&file, was_webhook);
-        let only_pinned = || {
-            pin.as_ref()
-                .map(|_| (PathState::Missing, module_path::of(dir, &stem)))
+        let (module, path) = match modules.next() {
+            Some(first) => first,
+            None if pin.is_some() => (PathState::Missing, module_path::of(dir, &stem)),
+            None => {
+                strays.extend(strays::unpaired_manifest(&file));
+                continue;
+            }
         };
-        let (module, path) = modules.next().or_else(only_pinned)?;
-        let ignored = modules.next().map(|(_, path)| path);
-        let manifest = PathState::at(&manifest_of(&path));
-        Some(ScannedName {
+
+        let versions = config.versions.as_ref();
+        names.push(ScannedName {
+            ignored: modules.next().map(|(_, path)| path),
+            manifest: PathState::at(&manifest_of(&path)),
+            rolled_back: versions.and_then(|it| it.rolled_back(&stem).ok()),
             stem,
             path,
             module,
-            ignored,
-            manifest,
             pin,
-        })
-    };
-    Ok(files.into_iter().filter_map(scanned).collect())
+        });
+    }
+    Ok((names, strays))
 }

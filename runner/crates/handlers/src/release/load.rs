@@ -267,7 +267,6 @@ pub(crate) fn prepare(
                         version,
                         source: Source::Release,
                         pin: None,
-                        note: None,
                     },
                 ));
             }
@@ -315,6 +314,7 @@ pub(crate) fn prepare(
         chosen,
         decision,
         broken,
+        ignored: Vec::new(),
         reserved,
     };
     Prepared {

@@ -4,6 +4,7 @@
 //! Each version appears once, at its latest deployment. A rollback marks the newer versions as rolled back. They stay in
 //! the list, but later rollbacks skip them.
 
+use super::rolled_back::RolledBack;
 use super::version::{ManifestKey, VersionKey, is_sha256};
 
 /// The maximum number of versions in the list. Up to as many rolled-back versions are kept in addition.
@@ -179,6 +180,21 @@ impl History {
             .iter_mut()
             .filter(is_it)
             .for_each(|served| served.rolled_back = true);
+    }
+
+    /// Applies the rollbacks that no runner has seen, because a deploy has deleted their pin first. A deploy that empties the
+    /// directory doesn't end a rollback either, so the module no longer counts as removed.
+    pub(crate) fn follow(&mut self, rolled_back: &RolledBack) {
+        for served in &mut self.served {
+            served.rolled_back |= rolled_back.has(&served.version);
+        }
+        self.removed &= rolled_back.is_empty();
+    }
+
+    /// The versions that have served after this one.
+    pub fn after(&self, version: &VersionKey) -> &[ServedVersion] {
+        self.place(version)
+            .map_or(&[], |place| &self.served[place + 1..])
     }
 
     pub(crate) fn removed(&mut self) {

@@ -85,6 +85,16 @@ impl Versions {
         }
     }
 
+    /// The history of a module, in which the withdrawn versions are marked.
+    ///
+    /// # Errors
+    /// As for [`history`](Self::history).
+    pub(crate) fn history_with_rollbacks(&self, stem: &str) -> io::Result<History> {
+        let mut history = self.history(stem)?;
+        history.follow(&self.rolled_back(stem).unwrap_or_default());
+        Ok(history)
+    }
+
     /// The promotions of a module that this machine has followed. None if they can't be read: the store has them too.
     pub(crate) fn promotions(&self, stem: &str) -> Promotions {
         let bytes =
@@ -137,10 +147,12 @@ impl Versions {
 
     /// The version of a module that served last.
     pub(crate) fn last(&self, stem: &str) -> Result<Option<StoredVersion>, String> {
-        let last = self.history(stem).and_then(|history| match history.last() {
-            Some(last) => self.stored(stem, &last.version),
-            None => Ok(None),
-        });
+        let last = self
+            .history_with_rollbacks(stem)
+            .and_then(|history| match history.last() {
+                Some(last) => self.stored(stem, &last.version),
+                None => Ok(None),
+            });
         last.map_err(|error| {
             format!(
                 "{} cannot be read: {error}",

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use hourhand_core::names::Name;
 use hourhand_sandbox::Module;
+use serde::{Deserialize, Serialize};
 
 use super::candidate::stable_stem;
 use super::promotions::Outline;
@@ -14,7 +15,7 @@ use crate::{Handler, sha256_of};
 pub const NO_MANIFEST: &str = "none";
 
 /// The hashes that identify a version.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionKey {
     /// The hash of the module: 64 hex digits.
     pub sha256: String,
@@ -23,7 +24,8 @@ pub struct VersionKey {
 }
 
 /// Identifies the manifest of a version.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum ManifestKey {
     /// There is none.
     None,

@@ -51,7 +51,7 @@ fn enqueue(parts: &Parts, job: &NewJob) -> News {
                 served: parts
                     .registry
                     .snapshot()
-                    .handlers
+                    .kinds
                     .keys()
                     .any(|it| covers(it, job.kind.as_str())),
                 kind,

@@ -333,6 +333,15 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
                 .to_owned(),
         });
     }
+    let name = &survey.names[place];
+    if name
+        .in_folder()
+        .is_some_and(|it| name.rolled_back.has(&it.version))
+    {
+        notes.push(
+            "it was rolled back: it does not serve until `hourhand handler unpin`".to_owned(),
+        );
+    }
     if decision.sources[place] == Some(Source::Promoted) {
         notes.push(
             "a promoted candidate serves in its place, until the directory gets another module"

@@ -189,7 +189,7 @@ async fn handlers(context: &mut Context, settings: &DeploySettings) -> Result<Ex
         file.pin = pin_status(&canaries.releases, &sets, &name);
     }
     let snapshot = Snapshot {
-        handlers: loaded.handlers.clone(),
+        kinds: loaded.kinds.clone(),
         files,
         ..Snapshot::default()
     };

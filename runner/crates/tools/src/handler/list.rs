@@ -14,7 +14,7 @@ use hourhand_commands::local::load::load;
 use hourhand_commands::print::output::{note, plain};
 use hourhand_commands::print::table::Table;
 use hourhand_handlers::which_serves::Source;
-use hourhand_handlers::{PinStatus, RegistryConfig, Snapshot, Versions};
+use hourhand_handlers::{IgnoredFile, PinStatus, RegistryConfig, Snapshot, Versions};
 use hourhand_util::units::rfc3339;
 
 use super::fleet::Fleet;
@@ -51,11 +51,14 @@ pub(super) async fn show(
     place: &str,
 ) -> ExitCode {
     let versions = snapshot
-        .handlers
-        .iter()
+        .handlers()
         .map(|(kind, handler)| (kind.clone(), handler.version.full_name()));
     for line in fleet.differing(&versions.collect(), Duration::ZERO).await {
         note(&plain(&format!("warning: {line}")));
+    }
+    for IgnoredFile { file, reason } in &snapshot.ignored {
+        let file = file.display();
+        note(&plain(&format!("warning: {file} has no effect: {reason}")));
     }
     if context.out.json() {
         listing::whole(

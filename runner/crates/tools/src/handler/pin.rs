@@ -6,12 +6,14 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::{note, plain};
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::FoundVersion;
 use hourhand_handlers::versions::pins::{self, StoredVersion};
+use hourhand_handlers::versions::rolled_back::RolledBack;
 use hourhand_handlers::versions::version::VersionKey;
 use hourhand_handlers::which_serves::{Decision, Source};
 use hourhand_sandbox::inspect;
@@ -33,26 +35,44 @@ pub(super) struct PinnedOut<'a> {
     pub(super) not_reached: &'a [String],
 }
 
-/// Pins the previous version, or the one that is named.
+/// Pins the previous version, or the one that is named, and withdraws the versions after it.
 pub(super) async fn rollback(
     context: &mut Context,
     kind: &Name,
     to: Option<&str>,
 ) -> Result<ExitCode, CliError> {
     let subject = ModuleVersions::find(context, kind).await?;
-    match to {
-        Some(name) => {
-            subject
-                .pin_to(context, &subject.named(name, false)?, OnTakeover::Allow)
-                .await
-        }
+    let (version, on_takeover) = match to {
+        Some(name) => (subject.named(name, false)?, OnTakeover::Allow),
         None => {
             subject.check_promoted_is_known().await?;
-            subject
-                .pin_to(context, &subject.version_before()?, OnTakeover::Refuse)
-                .await
+            (subject.version_before()?, OnTakeover::Refuse)
         }
+    };
+    let target = subject.pin_to(context, &version, on_takeover).await?;
+
+    let mut rolled_back = subject.name().rolled_back.clone();
+    rolled_back.add(
+        subject.left_by_rollback_to(&target.version),
+        &target.version,
+    );
+    if let Err(why) = subject.set_rolled_back(&rolled_back) {
+        note(&format!(
+            "warning: {why}: a deploy that deletes the pin ends this rollback"
+        ));
     }
+
+    if let Some(earlier) = subject.with_earlier_manifest(&target.version) {
+        note(&format!(
+            "the manifest is unchanged. This module has also served with an earlier one: `--to {}` goes back to that",
+            earlier.full_name()
+        ));
+    }
+    subject.report(format!(
+        "handler {kind} rolled back to {}",
+        target.version.full_name()
+    ));
+    Ok(subject.answer_with_pin(context, &target).await)
 }
 
 /// Pins a version, or the stable one.
@@ -76,16 +96,30 @@ pub(super) async fn pin(
             ))
         })?,
     };
-    subject.pin_to(context, &version, OnTakeover::Allow).await
+    let target = subject.pin_to(context, &version, OnTakeover::Allow).await?;
+
+    subject.report(format!(
+        "handler {kind} pinned to {}",
+        target.version.full_name()
+    ));
+    Ok(subject.answer_with_pin(context, &target).await)
 }
 
-/// Removes the pin.
+/// Removes the pin, and lets withdrawn versions serve again.
 pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode, CliError> {
     let subject = ModuleVersions::find_without_versions(context, kind).await?;
     let after = subject.survey.decide_with(subject.place, None);
     let serves = after.sources[subject.place].and_then(|source| subject.name().of(source));
     subject.check_steps(serves).await?;
     let (dir, stem) = (subject.survey.dir(), subject.stem());
+
+    // Before the pin goes, so that no runner keeps the directory's version out in between.
+    let was_rolled_back = !subject.name().rolled_back.is_empty();
+    if was_rolled_back {
+        subject
+            .set_rolled_back(&RolledBack::default())
+            .map_err(CliError::failed)?;
+    }
     let removed = pins::remove(dir, stem).map_err(|error| {
         let pin = pins::pin_file(Path::new(""), stem);
         CliError::failed(format!(
@@ -94,7 +128,9 @@ pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode
             pin.display()
         ))
     })?;
-    if !removed {
+    if removed || was_rolled_back {
+        subject.report(format!("handler {kind} unpinned"));
+    } else {
         note(&format!("{kind} was not pinned"));
     }
     for change in subject.changes(&after) {
@@ -203,12 +239,26 @@ impl ModuleVersions<'_> {
         lines
     }
 
+    /// Reports an event, if the store has answered. These commands work without it, and create none.
+    fn report(&self, text: String) {
+        if self.fleet.store.is_some() {
+            actions::report(text);
+        }
+    }
+
+    fn set_rolled_back(&self, rolled_back: &RolledBack) -> Result<(), String> {
+        let versions = self.survey.versions().ok_or("cache_dir is off")?;
+        let written = versions.set_rolled_back(self.stem(), rolled_back);
+        written.map_err(|error| format!("cannot write into {}: {error}", versions.dir().display()))
+    }
+
+    /// Checks a version, and writes its pin.
     async fn pin_to(
         &self,
-        context: &mut Context,
+        context: &Context,
         version: &StoredVersion,
         on_takeover: OnTakeover,
-    ) -> Result<ExitCode, CliError> {
+    ) -> Result<FoundVersion, CliError> {
         let found: FoundVersion = self.survey.found(self.stem(), version);
         let name = self.call(&found.version);
         self.check_loads(context, version, &found)?;
@@ -261,12 +311,18 @@ impl ModuleVersions<'_> {
         }
         if on_takeover == OnTakeover::Refuse && serves_already && self.name().pin.is_none() {
             note(&format!(
-                "{name} was serving already, as the version in the directory cannot: run `rollback` again for an older one"
+                "{name} was serving already, in place of the version in the directory: run `rollback` again for an older one"
             ));
         }
-        let not_reached = self.not_reached(Some(&found), &after).await;
-        self.answer(context, Some(&found.version), &not_reached);
-        Ok(ExitCode::Done)
+        Ok(found)
+    }
+
+    /// Waits for the runners to follow a new pin, and prints the answer.
+    async fn answer_with_pin(&self, context: &mut Context, pinned: &FoundVersion) -> ExitCode {
+        let after = self.survey.decide_with(self.place, Some(pinned));
+        let not_reached = self.not_reached(Some(pinned), &after).await;
+        self.answer(context, Some(&pinned.version), &not_reached);
+        ExitCode::Done
     }
 
     /// Refuses to take the steps from a kind with open runs, if the store answers.

@@ -210,6 +210,23 @@ impl<'a> ModuleVersions<'a> {
         served.map(|served| &served.version)
     }
 
+    /// The versions that a rollback to `target` leaves: those that have served since, and those that would serve without a pin.
+    pub(super) fn left_by_rollback_to(&self, target: &VersionKey) -> Vec<&VersionKey> {
+        let since = self.history.after(target).iter().map(|it| &it.version);
+        since
+            .chain(self.promoted())
+            .chain(self.in_folder())
+            .collect()
+    }
+
+    /// The version before `target`, if it has the same module, and `target` has the manifest that serves now. After a slow
+    /// copy, `target` is then a mixture of two deploys.
+    pub(super) fn with_earlier_manifest(&self, target: &VersionKey) -> Option<&VersionKey> {
+        let earlier = &self.history.before(target)?.version;
+        let keeps_manifest = self.serving()?.manifest == target.manifest;
+        (keeps_manifest && earlier.sha256 == target.sha256).then_some(earlier)
+    }
+
     /// Hashes of all known modules. Modules that are not kept in the cache come first.
     fn hashes(&self) -> Vec<&str> {
         let kept = |sha256: &str| self.kept.iter().any(|version| version.sha256 == sha256);

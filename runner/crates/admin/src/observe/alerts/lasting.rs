@@ -76,7 +76,9 @@ fn subject(problem: &Problem) -> Option<Subject> {
         (State::Broken, Delay::BrokenModule | Delay::BrokenSchedule) => Some(Subject::Broken),
         // Its alert could only arrive once it is over.
         _ if problem.is_trouble(Trouble::AlertWebhook) => None,
-        (_, Delay::Trouble | Delay::NotGranted | Delay::UnservedSchedule) => Some(Subject::Broken),
+        (_, Delay::Trouble | Delay::IgnoredFile | Delay::NotGranted | Delay::UnservedSchedule) => {
+            Some(Subject::Broken)
+        }
         (_, Delay::StoreAtRisk) | (State::Failing, Delay::Expired) => Some(Subject::Failing),
         _ => None,
     }
@@ -199,7 +201,11 @@ fn end(Known { cause, what, .. }: &Known) -> String {
         }
         Delay::RefusedEnqueues => format!("enqueues are no longer refused with status {what}"),
         Delay::RefusingStore => "the store takes new jobs again".to_owned(),
-        Delay::Trouble | Delay::NotGranted | Delay::UnservedSchedule | Delay::StoreAtRisk => {
+        Delay::Trouble
+        | Delay::IgnoredFile
+        | Delay::NotGranted
+        | Delay::UnservedSchedule
+        | Delay::StoreAtRisk => {
             format!("the problem {cause} ({what}) has ended")
         }
         Delay::Failing => format!("kind {what} has few or no new failures"),

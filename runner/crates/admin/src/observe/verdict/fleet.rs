@@ -97,6 +97,7 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
         |_| failing_claims(),
     ));
     problems.extend(of_origins(runners));
+    problems.extend(of_ignored_files(runners));
     problems.extend(of_troubles(runners));
     problems.extend(of_grants(runners));
     problems.extend(
@@ -106,6 +107,18 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
             .map(of_difference),
     );
     problems
+}
+
+fn of_ignored_files(runners: &[LiveRunner]) -> Vec<Problem> {
+    let faults = |runner: &LiveRunner| {
+        let ignored = runner.report.iter().flat_map(|it| &it.ignored);
+        ignored.map(|it| fault(&it.file, &it.reason)).collect()
+    };
+    shared(runners, faults, |file| {
+        let summary = format!("{file} has no effect");
+        Problem::new(State::Broken, Delay::IgnoredFile, summary)
+            .next("remove this cause, or the file; `hourhand handler list` shows what serves")
+    })
 }
 
 fn of_troubles(runners: &[LiveRunner]) -> Vec<Problem> {

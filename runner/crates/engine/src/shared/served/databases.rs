@@ -23,9 +23,7 @@ impl Served {
     pub(crate) fn databases_in_use(&self) -> Vec<(Arc<Database>, Access)> {
         let snapshot = self.registry.snapshot();
         let handlers = snapshot
-            .handlers
-            .iter()
-            .chain(&snapshot.candidates)
+            .handlers_and_candidates()
             .filter(|(kind, _)| self.wants(kind));
         let mut all: Vec<(Arc<Database>, Access)> = Vec::new();
         for (database, access) in handlers.flat_map(|(_, handler)| self.databases_of(handler)) {
@@ -53,8 +51,7 @@ impl Served {
             })
         };
         snapshot
-            .handlers
-            .iter()
+            .handlers()
             .filter(|(kind, _)| self.wants(kind))
             .filter_map(waiting)
             .collect()
@@ -72,8 +69,7 @@ impl Served {
                         |grant: &Grant| grant.access == access && grant.name == *database.name();
                     let snapshot = self.registry.snapshot();
                     let writers = snapshot
-                        .handlers
-                        .iter()
+                        .handlers()
                         .filter(|(_, it)| it.grants.sql.iter().any(is_same));
                     writers.map(|(kind, _)| in_flight.busy(kind) as usize).sum()
                 }

@@ -3,25 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hourhand_admin::fleet::report::{
-    Progress, Refused, RejectedSchedule, ReleaseReport, Report, Serving,
-};
+use hourhand_admin::fleet::report::{Progress, RejectedSchedule, ReleaseReport, Report, Serving};
 use hourhand_admin::observe::status::NotReady;
 use hourhand_core::names::{NAME_BYTES_MAX, Name};
 use hourhand_core::outcome::capped;
-use hourhand_handlers::versions::candidate::stable_stem;
-use hourhand_handlers::which_serves::Source;
-use hourhand_handlers::{HandlerStatus, Snapshot, Status};
-use hourhand_store::BrokenModule;
+use hourhand_handlers::{HandlerStatus, Snapshot};
+use hourhand_store::{BrokenModule, CandidateSeen};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Served;
+use super::file_reports::{FILES_MAX, FileReports};
 
-/// Most files of each list of those that don't load: all runners read the lists once a second.
-const FILES_MAX: usize = 10;
-/// Longest error of a file in a heartbeat, in bytes.
-const ERROR_BYTES_MAX: usize = 200;
+/// Most candidates in a heartbeat.
+const CANDIDATES_MAX: usize = 50;
 /// Longest error of a schedule in a heartbeat, in bytes.
 const SCHEDULE_ERROR_BYTES_MAX: usize = 300;
 /// Most notes in a heartbeat.
@@ -136,8 +131,7 @@ impl Served {
 
     fn not_granted(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
         let lacking = snapshot
-            .handlers
-            .iter()
+            .handlers()
             .filter(|(kind, it)| !it.not_granted.is_empty() && self.wants(kind));
         lacking
             .take(NOTES_MAX)
@@ -158,19 +152,17 @@ impl Served {
             follows,
             ..Report::default()
         };
-        for (kind, handler) in snapshot
-            .handlers
-            .iter()
-            .filter(|(kind, _)| self.wants(kind))
-        {
+        for (kind, versions) in snapshot.kinds.iter().filter(|(kind, _)| self.wants(kind)) {
             let serving = Serving {
-                version: handler.version.full_name(),
-                source: snapshot.sources[kind],
+                version: versions.stable.version.full_name(),
+                source: versions.source,
             };
             report.versions.insert(kind.clone(), serving);
         }
-        let trials = snapshot.trials.iter().filter(|(kind, _)| self.wants(kind));
-        let trials: BTreeMap<_, _> = trials.map(|(_, trial)| (&trial.module, &**trial)).collect();
+        let trials = snapshot.candidates().filter(|(kind, _)| self.wants(kind));
+        let trials: BTreeMap<_, _> = trials
+            .map(|(_, it)| (&it.trial.module, &*it.trial))
+            .collect();
         report.trials = trials.into_values().cloned().collect();
         if report.release.is_some() {
             let wanted =
@@ -193,9 +185,7 @@ impl Served {
                 .extend((more > 0).then(|| format!("the log has {more} more")));
         }
         let with_steps = snapshot
-            .handlers
-            .iter()
-            .chain(&snapshot.candidates)
+            .handlers_and_candidates()
             .filter(|(_, it)| it.steps);
         report.steps = Some(
             with_steps
@@ -204,65 +194,33 @@ impl Served {
                 .collect(),
         );
         report.not_granted = self.not_granted(snapshot);
-        let mut broken = Vec::new();
+
         // Beside all stable versions of a release, only candidates and modules outside this runner's `kinds` can be broken.
-        let has_stable = state
-            .release
-            .as_ref()
-            .is_some_and(|release| release.has_stable);
-        for file in snapshot
-            .files
-            .iter()
-            .filter(|file| !has_stable && file.status == Status::Broken)
-        {
-            let error = capped(file.error.clone().unwrap_or_default(), ERROR_BYTES_MAX);
-            let of_module = snapshot
-                .handlers
-                .iter()
-                .filter(|(_, handler)| handler.name == file.kind);
-            let mut kinds: Vec<Name> = of_module.map(|(kind, _)| kind.clone()).collect();
-            if kinds.is_empty()
-                && !snapshot
-                    .handlers
-                    .keys()
-                    .any(|kind| kind.as_str() == file.kind)
-            {
-                broken.push(BrokenModule {
-                    kind: file.kind.clone(),
-                    error,
-                });
-                continue;
-            }
-            // A pin keeps the directory's files from serving anyway.
-            kinds.retain(|kind| {
-                report
-                    .versions
-                    .get(kind)
-                    .is_some_and(|serving| serving.source != Source::Pin)
-            });
-            if !kinds.is_empty() && !file.has_lost_kind && !is_candidate(file) {
-                let file = file
-                    .file
-                    .file_name()
-                    .unwrap_or_default()
-                    .to_string_lossy()
-                    .into_owned();
-                report.refused.push(Refused { file, kinds, error });
-            }
+        let release = state.release.as_ref();
+        let mut files = FileReports::default();
+        if !release.is_some_and(|release| release.has_stable) {
+            files = FileReports::of(snapshot, |kind| self.wants(kind));
         }
-        broken.truncate(FILES_MAX);
-        report.refused.truncate(FILES_MAX);
+        report.refused = files.refused;
+        report.ignored = files.ignored;
+
         Said {
             of: (snapshot.generation, follows),
-            broken,
+            broken: files.broken,
             report,
         }
     }
-}
 
-/// A candidate that doesn't load keeps no version from serving.
-fn is_candidate(file: &HandlerStatus) -> bool {
-    file.file
-        .file_stem()
-        .is_some_and(|stem| stable_stem(&stem.to_string_lossy()).is_some())
+    /// The candidates of this runner, for its heartbeats.
+    pub(crate) fn candidates(&self) -> Vec<CandidateSeen> {
+        let snapshot = self.registry.snapshot();
+        let seen = snapshot
+            .candidates()
+            .map(|(kind, candidate)| CandidateSeen {
+                kind: kind.clone(),
+                stable: candidate.trial.versions.stable.clone(),
+                candidate: candidate.trial.versions.candidate.clone(),
+            });
+        seen.take(CANDIDATES_MAX).collect()
+    }
 }

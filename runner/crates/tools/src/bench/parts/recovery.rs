@@ -93,7 +93,7 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
 /// Waits until a runner serves the handler that was placed in its directory.
 async fn serves(registry: &Registry, handler: &Measured) -> Result<(), CliError> {
     until("the handler does not load", PATIENCE, async || {
-        Ok(registry.snapshot().handlers.contains_key(&handler.kind))
+        Ok(registry.snapshot().kinds.contains_key(&handler.kind))
     })
     .await
 }

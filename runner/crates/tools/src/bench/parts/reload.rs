@@ -70,7 +70,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
         until(
             "a handler that is gone still serves",
             PATIENCE,
-            async || Ok(!registry.snapshot().handlers.contains_key(kind)),
+            async || Ok(!registry.snapshot().kinds.contains_key(kind)),
         )
         .await?;
         if (drop + 1) % DROPS == 0 {

@@ -57,7 +57,7 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
                 thead {
                     tr {
                         th scope="col" { "Batch" } th scope="col" { "State" } th scope="col" { "Progress" }
-                        @for title in ["Open", "Completed", "Dead letters", "Cancelled"] { th.n scope="col" { (title) } }
+                        @for title in ["Open", "Completed", "Dead", "Cancelled"] { th.n scope="col" { (title) } }
                         th scope="col" { "Changed" } th scope="col" { "Last jobs" }
                     }
                 }

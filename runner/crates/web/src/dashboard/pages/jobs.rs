@@ -58,7 +58,7 @@ pub(super) const FINISHED: &str = "completed,cancelled,dead";
 /// The sections of the first page of all jobs, with their states and sizes. They are read in the order in which a job moves,
 /// so that none is missed.
 const OF_ALL: &[(&str, &str, usize)] = &[
-    ("Waiting", "scheduled,ready,blocked", 40),
+    ("Scheduled, ready or blocked", "scheduled,ready,blocked", 40),
     ("Running", "running", 20),
     ("Finished", FINISHED, 40),
 ];
@@ -73,12 +73,7 @@ pub(crate) fn state_of(view: &JobView) -> Markup {
 
 /// The word for a state, as pages show it.
 pub(crate) fn state(state: State) -> Markup {
-    let word = if state == State::Dead {
-        "dead letter"
-    } else {
-        state.as_str()
-    };
-    html! { span.state.(state.as_str()) { (word) } }
+    html! { span.state.(state.as_str()) { (state.as_str()) } }
 }
 
 /// How far a search came.
@@ -281,11 +276,7 @@ impl List {
             (true, true) => OF_ALL,
             // Both ends of the list: a search may stop before the finished jobs.
             (true, false) => &[
-                (
-                    "Waiting or running",
-                    "scheduled,ready,blocked,running",
-                    PAGE,
-                ),
+                ("Unfinished", "scheduled,ready,blocked,running", PAGE),
                 ("Finished", FINISHED, PAGE),
             ],
             (false, _) if with_id.is_empty() => &[("", "", PAGE)][..],
@@ -314,10 +305,6 @@ impl List {
                 states,
                 found,
             });
-        }
-        if parts == OF_ALL {
-            // What runs and just ran comes first.
-            sections.rotate_left(1);
         }
         if !with_id.is_empty() {
             let title = if with_id.len() > PAGE {

@@ -203,10 +203,10 @@ impl View<'_> {
                     thead {
                         tr {
                             th scope="col" { "Queue" } th scope="col" { "State" }
-                            th.n scope="col" { "Waiting" } th.n scope="col" { "Due now" } th.n scope="col" { "Blocked" }
+                            th.n scope="col" { "Scheduled" } th.n scope="col" { "Ready" } th.n scope="col" { "Blocked" }
                             th.n scope="col" { "Running" } th.n scope="col" { "Retrying" } th.n scope="col" { "Dead" }
                             th.n scope="col" { "Completed" wbr; "/min" } th.n scope="col" { "Failed" wbr; "/min" }
-                            th scope="col" { "Next or oldest due" }
+                            th scope="col" { "First due" }
                             th scope="col" { span.sr { "Actions" } }
                         }
                     }
@@ -259,8 +259,8 @@ impl View<'_> {
             tr id=(format!("queue-{queue}")) {
                 th scope="row" { a.name href=(link("/jobs", &[("queue", name)])) { (queue) } }
                 td.when.(class) { (state) }
-                (count("waiting", counts.scheduled + counts.ready + counts.blocked))
-                (count("due now", counts.ready))
+                (count("scheduled", counts.scheduled))
+                (count("ready", counts.ready))
                 (count("blocked", counts.blocked))
                 (count("running", counts.running))
                 @if retrying.jobs > 0 || retrying.is_partial {

@@ -194,7 +194,9 @@ impl<'a> Problems<'a> {
                         "Show them",
                     )]
                 }
-                Delay::BrokenModule | Delay::Versions | Delay::NotGranted => vec![handlers()],
+                Delay::BrokenModule | Delay::Versions | Delay::IgnoredFile | Delay::NotGranted => {
+                    vec![handlers()]
+                }
                 Delay::DataLost if !is_bound => events(Sort::DataLost, "Review and acknowledge"),
                 Delay::LostRunner => events(Sort::RunnerLost, "Review and acknowledge"),
                 Delay::RefusedEnqueues => events(Sort::EnqueuesRefused, "Show the events"),

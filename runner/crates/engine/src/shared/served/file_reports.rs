@@ -1,0 +1,95 @@
+//! Sorts the files that don't serve into the three lists of a heartbeat. Each such file is in one of them. No IO.
+
+use std::path::Path;
+
+use hourhand_admin::fleet::report::{Ignored, Refused};
+use hourhand_core::names::Name;
+use hourhand_core::outcome::capped;
+use hourhand_handlers::versions::candidate::stable_stem;
+use hourhand_handlers::which_serves::Source;
+use hourhand_handlers::{HandlerStatus, Snapshot, Status};
+use hourhand_store::BrokenModule;
+
+/// Most files of each list: all runners read the lists once a second.
+pub(super) const FILES_MAX: usize = 10;
+/// Longest error of a file in a heartbeat, in bytes.
+const ERROR_BYTES_MAX: usize = 200;
+
+#[derive(Default)]
+pub(super) struct FileReports {
+    /// Modules that don't load, and whose kinds nothing else serves.
+    pub(super) broken: Vec<BrokenModule>,
+    /// Files that don't load, while an earlier version of their module serves in their place.
+    pub(super) refused: Vec<Refused>,
+    /// All other files without effect.
+    pub(super) ignored: Vec<Ignored>,
+}
+
+impl FileReports {
+    /// `is_wanted` returns whether the runner's settings let it serve a kind.
+    pub(super) fn of(snapshot: &Snapshot, is_wanted: impl Fn(&Name) -> bool) -> Self {
+        let mut reports = Self::default();
+
+        for file in &snapshot.files {
+            if file.status == Status::Broken {
+                reports.add_broken(file, snapshot, &is_wanted);
+            }
+        }
+        for ignored in &snapshot.ignored {
+            reports.ignored.push(Ignored {
+                file: name_of(&ignored.file),
+                reason: capped(ignored.reason.clone(), ERROR_BYTES_MAX),
+            });
+        }
+
+        reports.broken.truncate(FILES_MAX);
+        reports.refused.truncate(FILES_MAX);
+        reports.ignored.truncate(FILES_MAX);
+        reports
+    }
+
+    fn add_broken(
+        &mut self,
+        status: &HandlerStatus,
+        snapshot: &Snapshot,
+        is_wanted: impl Fn(&Name) -> bool,
+    ) {
+        let file = name_of(&status.file);
+        let error = capped(status.error.clone().unwrap_or_default(), ERROR_BYTES_MAX);
+
+        let kinds = snapshot.kinds.iter();
+        let of_module: Vec<_> = kinds
+            .filter(|(_, it)| it.stable.name == status.kind)
+            .collect();
+        let is_served = snapshot.kinds.keys().any(|it| it.as_str() == status.kind);
+        if of_module.is_empty() && !is_served {
+            let kind = status.kind.clone();
+            return self.broken.push(BrokenModule { kind, error });
+        }
+
+        // Behind a pin, the file wouldn't serve even if it loaded.
+        let kinds: Vec<Name> = of_module
+            .into_iter()
+            .filter(|(kind, versions)| is_wanted(kind) && versions.source != Source::Pin)
+            .map(|(kind, _)| kind.clone())
+            .collect();
+        if kinds.is_empty() || status.has_lost_kind || is_candidate(&status.file) {
+            self.ignored.push(Ignored {
+                file,
+                reason: error,
+            });
+        } else {
+            self.refused.push(Refused { file, kinds, error });
+        }
+    }
+}
+
+fn name_of(file: &Path) -> String {
+    let name = file.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
+}
+
+fn is_candidate(file: &Path) -> bool {
+    let stem = file.file_stem().unwrap_or_default();
+    stable_stem(&stem.to_string_lossy()).is_some()
+}

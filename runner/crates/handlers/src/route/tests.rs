@@ -1,0 +1,169 @@
+use std::path::Path;
+use std::sync::LazyLock;
+
+use hourhand_sandbox::{Format, Sandbox, SandboxConfig};
+
+use super::*;
+use crate::canary::{Canary, Ramp};
+use crate::manifest::{Operator, effective_of};
+use crate::versions::version::LoadedVersion;
+use crate::{OnTrial, Trial};
+
+/// Any handler. The table names its copies by their `hash`.
+static HANDLER: LazyLock<Handler> = LazyLock::new(|| {
+    let config = SandboxConfig {
+        concurrency: 1,
+        ..SandboxConfig::default()
+    };
+    let sandbox = Sandbox::new(config).unwrap();
+    let module = sandbox.load_as(Format::Sql, "k", b"select 1;").unwrap();
+    let version = LoadedVersion::new(Arc::new(module), None, 0);
+
+    let kinds = [Name::new("k").unwrap()];
+    let effective = effective_of(&kinds, &[], None, &Operator::default());
+    let (kind, effective) = effective.unwrap().remove(0);
+    Handler::new(&kind, Path::new("k.sql"), &version, effective)
+});
+
+/// source | canary | attempt | versions with steps | stage | expected
+///
+/// A running canary has a share of 100 % (`in`) or of 0 % (`out`). `none` is a candidate without a canary.
+const TABLE: &str = "
+    directory | -        | 1 |                  | new        | stable
+    pin       | -        | 3 |                  | new        | stable
+    release   | -        | 1 |                  | new        | stable
+    directory | none     | 1 |                  | new        | stable
+    directory | in       | 1 |                  | new        | candidate, trial, counts for the candidate
+    release   | in       | 1 |                  | new        | candidate, trial, counts for the candidate
+    promoted  | in       | 1 |                  | new        | candidate, trial, counts for the candidate
+    directory | in       | 2 |                  | new        | stable, counts for the candidate
+    directory | in       | 3 |                  | new        | stable
+    directory | out      | 1 |                  | new        | stable, counts for the stable version
+    release   | out      | 2 |                  | new        | stable, counts for the stable version
+    release   | out      | 3 |                  | new        | stable
+    directory | shadow   | 1 |                  | new        | stable, shadow
+    release   | shadow   | 3 |                  | new        | stable, shadow
+    directory | aborted  | 1 |                  | new        | stable
+    release   | aborted  | 1 |                  | new        | stable
+    directory | promoted | 1 |                  | new        | stable
+    release   | promoted | 1 |                  | new        | candidate
+    release   | promoted | 2 |                  | new        | candidate
+
+    directory | -        | 1 | stable           | open       | stable
+    directory | -        | 1 | earlier          | new        | stable
+    directory | -        | 2 | earlier          | open       | earlier
+    release   | -        | 1 | earlier          | open       | earlier
+    directory | -        | 1 |                  | open       | NoVersionWithSteps
+    directory | -        | 1 |                  | event      | stable
+    directory | in       | 1 | stable candidate | open       | candidate, trial, counts for the candidate
+    directory | in       | 2 | stable candidate | open       | stable, counts for the candidate
+    directory | in       | 1 | stable           | new        | candidate, trial, counts for the candidate
+    directory | in       | 1 | stable           | open       | stable
+    directory | in       | 1 | earlier          | open       | earlier
+    directory | in       | 1 |                  | open       | NoVersionWithSteps
+    directory | shadow   | 1 | stable           | open       | stable, shadow
+    directory | shadow   | 1 | earlier          | open       | earlier
+    release   | promoted | 1 | stable           | open       | stable
+    release   | promoted | 1 | candidate        | open       | candidate
+
+    directory | -        | 1 |                  | new, old   | stable
+    directory | -        | 1 | stable           | new, old   | OldRunner
+    directory | -        | 1 | stable           | open, old  | stable
+    directory | -        | 1 | stable           | event, old | stable
+    release   | in       | 1 | candidate        | new, old   | OldRunner
+    release   | in       | 2 | candidate        | new, old   | stable, counts for the candidate
+";
+
+#[test]
+fn source_canary_attempt_and_steps_decide_the_version() {
+    let id = JobId::new("order-7").unwrap();
+
+    for row in TABLE.lines().filter(|row| !row.trim().is_empty()) {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let [source, state, attempt, with_steps, stage, expected] = cells[..] else {
+            panic!("{row}");
+        };
+        let versions = versions(source, state != "-", with_steps);
+        let canaries = canaries(state);
+        let job = JobToRoute {
+            id: &id,
+            attempt: attempt.parse().unwrap(),
+            stage: match stage.trim_end_matches(", old") {
+                "new" => Stage::New,
+                "open" => Stage::OpenRun,
+                _ => Stage::Event,
+            },
+            meets_old_runner: stage.ends_with("old"),
+        };
+
+        let routed = match route(&versions, &canaries, &job) {
+            Ok(route) => described(&route, &canaries),
+            Err(wait) => format!("{wait:?}"),
+        };
+        assert_eq!(routed, expected, "{row}");
+    }
+}
+
+fn trial() -> Trial {
+    Trial {
+        module: "k".to_owned(),
+        kinds: vec![HANDLER.kind.clone()],
+        versions: Versions::of_modules("stable".to_owned(), "candidate".to_owned()),
+        changes_sql: false,
+        drops_steps: Vec::new(),
+    }
+}
+
+fn versions(source: &str, has_candidate: bool, with_steps: &str) -> KindVersions {
+    let handler = |name: &str| {
+        Arc::new(Handler {
+            hash: name.to_owned(),
+            steps: with_steps.contains(name),
+            ..HANDLER.clone()
+        })
+    };
+    KindVersions {
+        stable: handler("stable"),
+        source: serde_json::from_value(source.into()).unwrap(),
+        candidate: has_candidate.then(|| OnTrial {
+            handler: handler("candidate"),
+            trial: Arc::new(trial()),
+        }),
+        last_with_steps: with_steps.contains("earlier").then(|| handler("earlier")),
+    }
+}
+
+fn canaries(state: &str) -> Canaries {
+    let mut canaries = Canaries::default();
+    let (state, percent) = match state {
+        "-" | "none" => return canaries,
+        "in" => (State::Running, 100),
+        "out" => (State::Running, 0),
+        other => (serde_json::from_value(other.into()).unwrap(), 100),
+    };
+    let canary = Canary::new(trial().versions, Ramp::fixed(percent), 1_000, 1);
+    canaries.begin(&trial().kinds, canary.in_state(state), "test");
+    canaries
+}
+
+fn described(route: &Route, canaries: &Canaries) -> String {
+    assert_eq!(route.stable.hash, "stable");
+
+    let mut parts = vec![route.handler.hash.as_str()];
+    if route.is_trial {
+        parts.push("trial");
+    }
+    if let Some(counted_as) = &route.counted_as {
+        let of_candidate = canaries.kinds[&counted_as.kind].counted_as(true);
+        parts.push(if counted_as.name == of_candidate {
+            "counts for the candidate"
+        } else {
+            "counts for the stable version"
+        });
+    }
+    if let Some((_, shadow)) = &route.shadow {
+        assert_eq!(shadow.hash, "candidate");
+        parts.push("shadow");
+    }
+    parts.join(", ")
+}

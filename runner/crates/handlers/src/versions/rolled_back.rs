@@ -1,0 +1,150 @@
+//! The versions of a module that `handler rollback` has withdrawn. Only a pin lets them serve, until `handler unpin`.
+//!
+//! A rollback's pin lies in the handlers directory, where a deploy tool may delete it. So the command also writes this
+//! list, as the JSON file `rolled-back` beside the kept versions. A runner treats a listed version like one that doesn't
+//! load: the version that served last keeps serving.
+
+use std::{fs, io};
+
+use hourhand_util::own_dir;
+use serde::{Deserialize, Serialize};
+
+use super::kept_versions::put;
+use super::pins;
+use super::version::{ManifestKey, VersionKey};
+use crate::Versions;
+
+const FILE: &str = "rolled-back";
+/// The length of the list at which its oldest versions are dropped.
+const LENGTH_MAX: usize = 100;
+
+/// The withdrawn versions of one module name, the oldest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolledBack {
+    versions: Vec<VersionKey>,
+}
+
+impl RolledBack {
+    /// Whether no version is withdrawn.
+    pub fn is_empty(&self) -> bool {
+        self.versions.is_empty()
+    }
+
+    /// Whether this version is withdrawn.
+    pub fn has(&self, version: &VersionKey) -> bool {
+        self.versions.contains(version)
+    }
+
+    /// Records a rollback that leaves these versions, and goes to `target`.
+    pub fn add<'a>(&mut self, left: impl IntoIterator<Item = &'a VersionKey>, target: &VersionKey) {
+        for version in left {
+            self.push(version.clone());
+
+            // A deploy into an emptied directory may copy the module before its manifest.
+            if version.sha256 != target.sha256 {
+                self.push(VersionKey {
+                    sha256: version.sha256.clone(),
+                    manifest: ManifestKey::None,
+                });
+            }
+        }
+        self.remove(target);
+
+        let excess = self.versions.len().saturating_sub(LENGTH_MAX);
+        self.versions.drain(..excess);
+    }
+
+    /// Lets a version serve again.
+    pub fn remove(&mut self, version: &VersionKey) {
+        self.versions.retain(|listed| listed != version);
+    }
+
+    fn push(&mut self, version: VersionKey) {
+        self.remove(&version);
+        self.versions.push(version);
+    }
+}
+
+impl Versions {
+    /// The withdrawn versions of a module.
+    ///
+    /// # Errors
+    /// When the list cannot be read, or other users may write its directory.
+    pub fn rolled_back(&self, stem: &str) -> io::Result<RolledBack> {
+        let dir = self.dir().join(stem);
+        // Each scan asks for each module, and the check of the directory costs several system calls.
+        if !fs::exists(dir.join(FILE))? {
+            return Ok(RolledBack::default());
+        }
+
+        let bytes = fs::read(own_dir::check(&dir)?.join(FILE))?;
+        Ok(serde_json::from_slice(&bytes)?)
+    }
+
+    /// Replaces the withdrawn versions of a module. Only commands call this, so it also writes if `self` is read-only.
+    ///
+    /// # Errors
+    /// When the list cannot be written.
+    pub fn set_rolled_back(&self, stem: &str, rolled_back: &RolledBack) -> io::Result<()> {
+        let dir = self.dir().join(stem);
+        if rolled_back.is_empty() {
+            return pins::gone(&dir.join(FILE)).map(drop);
+        }
+
+        put(
+            &own_dir::make(&dir)?.join(FILE),
+            &serde_json::to_vec(rolled_back)?,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn version(module: &str, manifest: Option<&str>) -> VersionKey {
+        VersionKey {
+            sha256: module.to_owned(),
+            manifest: ManifestKey::of(manifest),
+        }
+    }
+
+    #[test]
+    fn a_bad_module_is_withdrawn_with_its_manifest_and_alone_but_not_with_a_fixed_manifest() {
+        let mut rolled_back = RolledBack::default();
+        rolled_back.add([&version("bad", Some("a"))], &version("good", Some("a")));
+
+        assert!(rolled_back.has(&version("bad", Some("a"))));
+        assert!(rolled_back.has(&version("bad", None)));
+        assert!(!rolled_back.has(&version("bad", Some("fixed"))));
+        assert!(!rolled_back.has(&version("good", Some("a"))));
+    }
+
+    #[test]
+    fn a_bad_manifest_does_not_withdraw_its_module() {
+        let mut rolled_back = RolledBack::default();
+        rolled_back.add([&version("m", Some("bad"))], &version("m", Some("good")));
+
+        assert_eq!(rolled_back.versions, [version("m", Some("bad"))]);
+    }
+
+    #[test]
+    fn the_target_of_a_later_rollback_may_serve_again() {
+        let first = version("first", None);
+        let second = version("second", None);
+        let mut rolled_back = RolledBack::default();
+        rolled_back.add([&second], &first);
+        rolled_back.add([&first, &second], &second);
+
+        assert_eq!(rolled_back.versions, [first]);
+    }
+
+    #[test]
+    fn the_stored_form_stays_readable() {
+        let text = r#"{"versions":[{"sha256":"a","manifest":{"hash":"b"}},{"sha256":"a","manifest":"none"}]}"#;
+        let rolled_back: RolledBack = serde_json::from_str(text).unwrap();
+
+        assert!(rolled_back.has(&version("a", None)));
+        assert_eq!(serde_json::to_string(&rolled_back).unwrap(), text);
+    }
+}

@@ -1,0 +1,180 @@
+//! A rollback in a handlers directory, and the deploys after it. Files without effect are problems.
+
+use std::fs;
+
+use hourhand_handlers::sha256_of;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::waiting::{PATIENCE, eventually};
+use serde_json::Value;
+
+use crate::STORE;
+
+fn hash_of(mark: &str) -> String {
+    sha256_of(&marked("echo", mark, 0))[..12].to_owned()
+}
+
+/// Like `cp`: other files stay.
+fn copy(here: &Hourhand, name: &str, mark: &str) {
+    let staged = here.dir.path().join("staged");
+    fs::write(&staged, marked("echo", mark, 0)).unwrap();
+    fs::rename(staged, here.handlers().join(name)).unwrap();
+}
+
+/// Like `rsync --delete` or `git clean`.
+fn delete_all_but(here: &Hourhand, kept: &str) {
+    for entry in fs::read_dir(here.handlers()).unwrap() {
+        let path = entry.unwrap().path();
+        if path.file_name().is_some_and(|name| name != kept) {
+            fs::remove_file(path).unwrap();
+        }
+    }
+}
+
+fn version_of_next_job(here: &Hourhand) -> String {
+    let id = here.ok(&["enqueue", "echo", "1"]);
+    let job = here.job_in(id.trim(), "completed", PATIENCE);
+    job["handler"].as_str().unwrap().to_owned()
+}
+
+fn waits_for_version(here: &Hourhand, mark: &str) {
+    let hash = hash_of(mark);
+    eventually(mark, PATIENCE, || {
+        (version_of_next_job(here) == hash).then_some(())
+    });
+}
+
+fn ignored_files(here: &Hourhand) -> Vec<Value> {
+    let stats = here.json(&["stats"]);
+    let problems = stats["problems"].as_array().unwrap().iter();
+    problems
+        .filter(|it| it["cause"] == "ignored_file")
+        .cloned()
+        .collect()
+}
+
+fn waits_until_ignored(here: &Hourhand, file: &str, reason: &str) {
+    eventually(reason, PATIENCE, || {
+        let mut problems = ignored_files(here).into_iter();
+        problems.find(|it| it["name"] == file && it.to_string().contains(reason))
+    });
+}
+
+fn waits_until_nothing_is_ignored(here: &Hourhand) {
+    eventually("no file is ignored", PATIENCE, || {
+        ignored_files(here).is_empty().then_some(())
+    });
+}
+
+fn waits_for_event(here: &Hourhand, sort: &str, text: &str) {
+    eventually(text, PATIENCE, || {
+        let events = here.ok(&["events", "--only", sort]);
+        events.contains(text).then_some(())
+    });
+}
+
+fn serves_good_and_then_bad(here: &Hourhand) {
+    for mark in ["good", "bad"] {
+        copy(here, "echo.wasm", mark);
+        waits_for_version(here, mark);
+    }
+    eventually("the history has the bad version", PATIENCE, || {
+        let versions = here.json(&["handler", "versions", "echo"]);
+        (versions["items"][0]["served"] == true).then_some(())
+    });
+}
+
+#[test]
+fn a_rolled_back_version_stays_out_when_deploys_delete_its_pin() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let mut runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+    let reload = format!("{}+none replaces {}+none", hash_of("bad"), hash_of("good"));
+    waits_for_event(&here, "reload", &reload);
+
+    here.ok(&["handler", "rollback", "echo"]);
+    waits_for_version(&here, "good");
+    waits_for_event(&here, "action", "handler echo rolled back");
+
+    delete_all_but(&here, "echo.wasm");
+    waits_until_ignored(&here, "echo.wasm", "was rolled back");
+    assert_eq!(version_of_next_job(&here), hash_of("good"));
+
+    // `rm -rf`, and a copy that comes much later.
+    delete_all_but(&here, "");
+    runner.logs("handler removed");
+    copy(&here, "echo.wasm", "bad");
+    assert_eq!(version_of_next_job(&here), hash_of("good"));
+
+    runner.stop();
+    let _runner = here.runner(&[]);
+    assert_eq!(version_of_next_job(&here), hash_of("good"));
+
+    // Without a pin, a fix serves. It also stays when the bad version comes once more.
+    copy(&here, "echo.wasm", "fixed");
+    waits_for_version(&here, "fixed");
+    waits_until_nothing_is_ignored(&here);
+    copy(&here, "echo.wasm", "bad");
+    waits_until_ignored(&here, "echo.wasm", "was rolled back");
+    assert_eq!(version_of_next_job(&here), hash_of("fixed"));
+
+    here.ok(&["handler", "unpin", "echo"]);
+    waits_for_version(&here, "bad");
+    waits_until_nothing_is_ignored(&here);
+}
+
+#[test]
+fn a_rollback_holds_although_no_runner_has_seen_its_pin() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let mut runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+    runner.stop();
+
+    here.ok(&["handler", "rollback", "echo"]);
+    delete_all_but(&here, "echo.wasm");
+
+    let _runner = here.runner(&[]);
+    assert_eq!(version_of_next_job(&here), hash_of("good"));
+}
+
+#[test]
+fn a_fix_behind_a_pin_is_a_problem_and_a_plain_pin_ends_with_its_file() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let _runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+
+    here.ok(&["handler", "pin", "echo", &hash_of("good")]);
+    waits_for_version(&here, "good");
+    delete_all_but(&here, "echo.wasm");
+    waits_for_version(&here, "bad");
+
+    here.ok(&["handler", "rollback", "echo"]);
+    waits_for_version(&here, "good");
+    waits_until_nothing_is_ignored(&here);
+    copy(&here, "echo.wasm", "fixed");
+    waits_until_ignored(&here, "echo.wasm", "handler unpin echo");
+    assert_eq!(version_of_next_job(&here), hash_of("good"));
+}
+
+#[test]
+fn each_file_without_effect_is_a_problem_until_it_is_removed() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    copy(&here, "echo-1.0.wasm", "one");
+    copy(&here, "echo-1.1.wasm", "two");
+    copy(&here, "mail.WASM", "three");
+    fs::write(here.handlers().join("echo-1.0.next.wasm"), "no module").unwrap();
+    here.manifest("echo", "timeout = '1s'\n");
+
+    let _runner = here.runner(&[]);
+    waits_until_ignored(&here, "echo-1.1.wasm", "already served by");
+    waits_until_ignored(&here, "mail.WASM", "lower case");
+    waits_until_ignored(&here, "echo-1.0.next.wasm", "");
+    waits_until_ignored(&here, "echo.toml", "there is no echo.wasm");
+
+    delete_all_but(&here, "echo-1.0.wasm");
+    waits_until_nothing_is_ignored(&here);
+}
