@@ -21,6 +21,7 @@ use self::commands::{Command, run_command};
 
 mod commands;
 mod flags;
+mod help;
 mod secret;
 
 /// Delayed and scheduled jobs, on time, each in a fresh WebAssembly sandbox.
@@ -165,16 +166,6 @@ pub fn definition() -> clap::Command {
     flags::add(Cli::command(), "")
 }
 
-/// Hides the commands of `handler` that few users need beside `deploy`. clap has `hide_short_help` only for flags.
-fn with_short_help(handler: clap::Command) -> clap::Command {
-    let rare = ["rollback", "pin", "unpin", "canary", "snapshot"];
-    let handler =
-        handler.about("Create, run, test, check or list handlers, and list their versions");
-    rare.into_iter().fold(handler, |handler, name| {
-        handler.mut_subcommand(name, |it| it.hide(true))
-    })
-}
-
 impl Cli {
     /// Parses the arguments of a process. The first is the program's name.
     ///
@@ -182,10 +173,9 @@ impl Cli {
     /// When they are wrong, or ask for help or the version.
     fn read(args: &[OsString]) -> Result<Self, clap::Error> {
         let mut definition = definition();
-        if args.iter().any(|arg| arg == "-h") {
-            definition = definition.mut_subcommand("handler", with_short_help);
-        }
-        let matches = definition.try_get_matches_from_mut(args)?;
+        let matches = definition
+            .try_get_matches_from_mut(args)
+            .map_err(|error| help::improve(error, args))?;
         let mut cli =
             Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
         cli.settings = flags::given(&matches, "");

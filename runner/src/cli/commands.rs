@@ -41,9 +41,9 @@ use super::{Cli, definition, finish};
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Start a runner, which claims due jobs and runs their handlers until SIGTERM or SIGINT
+    /// Start a runner, which runs each job when it is due
     ///
-    /// The exit code is 5 if some outcomes could not be written. Those jobs run again.
+    /// It runs until SIGTERM or SIGINT. The exit code is 5 if some outcomes could not be written. Those jobs run again.
     Run {
         /// Stop once no job that a runner can run is scheduled, ready or running. Future times of schedules don't count
         #[arg(long)]
@@ -60,7 +60,7 @@ pub(super) enum Command {
     /// If only hourhand.env is missing, as in a fresh clone, the command writes that file alone. Otherwise,
     /// if one of these files exists with other contents, the command writes nothing and exits with 4.
     Init(InitArgs),
-    /// Develop handlers: build and load them after every change, and show their jobs as they run
+    /// Build and load handlers after each change, and show their jobs
     Dev(DevArgs),
     /// Enqueue a job and print its id, or enqueue many from NDJSON
     Enqueue(Box<EnqueueArgs>),
@@ -78,7 +78,7 @@ pub(super) enum Command {
     /// unavailable.
     #[command(subcommand)]
     Outbox(OutboxCommand),
-    /// List, show, replay, cancel, retry, reschedule, edit or delete jobs, or print their logs
+    /// List, show, cancel, retry or change jobs, or print their logs
     ///
     /// An id is unique within its queue. Without --queue, these commands search all queues, and exit with 4 if several have
     /// the id.
@@ -107,7 +107,7 @@ pub(super) enum Command {
     /// If you change an entry that a running job has read, the job runs again.
     #[command(subcommand)]
     State(StateCommand),
-    /// Create, run, test, check, snapshot or list handlers; list, pin, unpin or roll back their versions; run a canary
+    /// Create, test, list or roll back handlers
     ///
     /// With `handlers_from = "store"`, the commands `list`, `versions`, `rollback`, `pin` and `unpin` use the releases, and
     /// a change applies to all runners.
@@ -135,14 +135,16 @@ pub(super) enum Command {
     ///
     /// Exit codes: 3 for status 404, 4 for 409, 5 for 429 and 503, 2 for any other 4xx, and 1 for any other 5xx.
     Api(ApiArgs),
-    /// Print a link to the dashboard, and serve the dashboard unless a runner on this machine does
+    /// Print a link to the dashboard
+    ///
+    /// The command also serves the dashboard, unless a runner on this machine does.
     Dashboard,
     /// Report late jobs, new dead letters and missing runners, without running jobs
     Watch,
     /// Test the webhook of alerts
     #[command(subcommand)]
     Alerts(AlertsCommand),
-    /// Show the queues with their job counts, the runners and the problems
+    /// Show the queues, the runners and the problems
     ///
     /// Queues that need attention come first.
     Stats,
