@@ -10,19 +10,20 @@ RELOADS ?= 500
 RUNNERS ?= 200
 STAGES ?= 500000 128
 ARCH =
+REDIS =
 
 help:
 	@awk -F':.*## ' '/^##@ /{printf "\n%s\n", substr($$0, 5)} /^[a-z-]+:.*## /{ \
 		sub(/^full-/, "  AREA=", $$1) || $$1 != "bench-check" && sub(/^bench-/, "  PART=", $$1) || sub(/^/, "make ", $$1); \
 		printf "  %-23s %s\n", $$1, $$2}' Makefile
 
-demo: ## build target/debug/hourhand, and show a runner with a few real jobs; installs sqlite3
-	@echo "demo: building target/debug/hourhand with wasmtime and SQLite, and two example handlers."
+demo: ## build target/debug/hourhand, and show Rust handlers with hot reload; installs sqlite3; on Redis: REDIS=redis://127.0.0.1:6379
+	@echo "demo: building target/debug/hourhand with wasmtime and SQLite, and four example handlers."
 	@echo "demo: the first build takes about 10 minutes on two cores. The demo itself takes seconds."
 	@$(MAKE) --no-print-directory toolchain
 	@scripts/build/setup.sh demo
 	@$(MAKE) --no-print-directory --jobs demo-binary demo-guests
-	@scripts/demo.sh
+	@scripts/demo.sh "$$REDIS"
 
 test: test-tools format ## formatting, lints, cargo test, and the same rules and scenarios on Redis; installs Redis
 	@scripts/test/test.sh
@@ -37,7 +38,7 @@ check: toolchain format types advisories-if-possible ## formatting, lints and kn
 build: toolchain ## build target/release/hourhand
 	cargo build --release --locked --package hourhand
 
-docs: ## build the manual as a site with a search, into target/manual; installs mdBook
+docs: ## build the manual as a site with a search, and the Rust SDK's rustdoc, into target/manual; installs mdBook
 	@scripts/build/docs.sh
 
 ##@ Parts of the build
@@ -71,7 +72,7 @@ demo-binary:
 	@scripts/build/linting-cargo.sh build --bin hourhand
 
 demo-guests:
-	@nice scripts/build/guests.sh faults thumbnail
+	@nice scripts/build/guests.sh pay_timeout greet_v1 greet_v2 spin
 
 ##@ Single checks
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds the manual as a site with a search, into target/manual.
+# Builds the manual as a site with a search into target/manual, and the Rust SDK's rustdoc into target/manual/sdk.
 # mdBook stays beside the compiled dependencies (scripts/build/compiled.sh). With micromamba it is a download; otherwise cargo compiles it.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -20,6 +20,7 @@ mv "$staged/src/book.toml" "$staged"
 sed 's,](docs/,](,g' CHANGELOG.md >"$staged/src/CHANGELOG.md"
 printf '\n[Changelog](CHANGELOG.md)\n' >>"$staged/src/SUMMARY.md"
 sed -i 's,](\.\./\.\./CHANGELOG,](../CHANGELOG,g' "$staged"/src/*/*.md
+sed -i 's,the SDK.s own guide and reference,[&](../sdk/hourhand_sdk/index.html),' "$staged/src/handlers/rust.md"
 scripts/build/copy-examples.sh "$staged/src"
 # mdBook leaves out Markdown files that aren't in the contents.
 find "$staged/src/examples" -name README.md -exec sh -c 'mv "$1" "${1%.md}.txt"' sh {} \;
@@ -33,4 +34,8 @@ if ! warnings=$(MDBOOK_LOG=warn "$tools/env/bin/mdbook" build --dest-dir "$out" 
     echo "docs: $warnings" >&2
     exit 1
 fi
+
+RUSTDOCFLAGS=--deny=warnings cargo doc --quiet --locked --no-deps --package hourhand-sdk --all-features --target-dir "$staged/target"
+cp -r "$staged/target/doc" "$out/sdk"
+rm -f "$out/sdk/.lock"
 echo "docs: open $out/index.html"

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use hourhand_harness::guests::guest;
+use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::eventually;
 
 /// A demo of the test's own, in a process group of its own, as a terminal would have it.
@@ -19,18 +20,22 @@ struct Demo {
 
 impl Demo {
     fn start(binary: &Path) -> Self {
+        Self::start_on(binary, "")
+    }
+
+    fn start_on(binary: &Path, redis_url: &str) -> Self {
         // Built when they are missing, as `make demo` does.
-        guest("faults");
+        guest("pay_timeout");
         let dir = tempfile::tempdir().expect("a folder");
         fs::create_dir(dir.path().join("tmp")).expect("a directory for its own");
         let out = File::create(dir.path().join("out")).expect("a file");
         let child = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/demo.sh"))
+            .arg(redis_url)
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .env("HOME", dir.path())
             .env("TMPDIR", dir.path().join("tmp"))
             .env("HOURHAND_BIN", binary)
-            .env("HOURHAND_DEMO_OUT", dir.path().join("shown"))
             // Settings of the user have no part in it.
             .env("HOURHAND_STORE", "redis://127.0.0.1:1")
             .env("REDIS_URL", "redis://127.0.0.1:1")
@@ -122,57 +127,58 @@ fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_hourhand"))
 }
 
-#[test]
-fn the_demo_closes_an_order_shows_a_retry_and_a_picture_and_leaves_nothing_behind() {
-    let mut demo = Demo::start(binary());
+/// Returns what it has shown.
+fn tells_the_whole_story(mut demo: Demo) -> String {
+    const TWO_SCREENS: usize = 48;
     let code = demo.end();
     let shown = demo.shown();
     assert_eq!(code, Some(0), "{shown}");
+
+    let mut rest = shown.as_str();
     for part in [
-        "hourhand.db",
-        "order-7  scheduled  attempt 0/5",
-        "shaky    scheduled  attempt 2/20  error: attempt 2 fails",
-        "shaky    completed  attempt 3/20",
-        "cat      completed  attempt 1/5",
-        "order-7  completed  attempt 1/5",
-        "/order_close/order-7\n",
-        "The picture, 256 x 170 now",
-        "Where to look next",
+        "order-8 cancelled",
+        "orders closed: 1",
+        "7|closed\n8|paid",
+        "Hello, Ada",
+        "Welcome back, Ada",
+        "Welcome back, Grace",
+        "dead",
+        "timeout after 3000 ms",
     ] {
-        assert!(shown.contains(part), "{part:?} is missing in:\n{shown}");
+        let Some((_, after)) = rest.split_once(part) else {
+            panic!("{part:?} is missing in:\n{shown}");
+        };
+        rest = after;
     }
-    let states = |heading: &str| -> Vec<String> {
-        // Below the heading come the names of the columns and a line.
-        let rows = shown
-            .lines()
-            .skip_while(|line| !line.starts_with(heading))
-            .skip(3)
-            .take(2);
-        rows.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "))
-            .collect()
-    };
-    assert_eq!(
-        states("The orders before"),
-        ["7 unpaid", "8 paid"],
-        "{shown}"
-    );
-    assert_eq!(
-        states("The orders after"),
-        ["7 closed", "8 paid"],
-        "{shown}"
-    );
-    let picture = fs::read(demo.dir.path().join("shown/thumbnail.png")).expect("the thumbnail");
-    assert!(
-        picture.starts_with(b"\x89PNG") && picture.ends_with(b"IEND\xaeB`\x82"),
-        "a whole picture"
-    );
+    assert!(shown.lines().count() <= TWO_SCREENS, "{shown}");
+    shown
+}
+
+#[test]
+fn the_demo_closes_an_order_reloads_a_module_and_stops_a_loop() {
+    tells_the_whole_story(Demo::start(binary()));
+}
+
+#[test]
+fn the_demo_on_redis_keeps_to_a_namespace_of_its_own() {
+    let redis = RedisServer::start();
+    let shown = tells_the_whole_story(Demo::start_on(binary(), &redis.url()));
+
+    let namespace = shown.split([' ', '.']).find(|it| it.starts_with("demo-"));
+    let namespace = namespace.expect("the demo names its namespace");
+    let keys: Vec<String> = redis::cmd("KEYS")
+        .arg("*")
+        .query(&mut redis.client())
+        .expect("keys");
+    assert!(!keys.is_empty());
+    assert!(keys.iter().all(|key| key.contains(namespace)), "{keys:?}");
 }
 
 #[test]
 fn ctrl_c_ends_all_of_the_demo() {
     for everybody in [true, false] {
         let mut demo = Demo::start(binary());
-        demo.shows("What happens to them");
+        demo.shows("--id order-7");
         demo.interrupt(everybody);
         assert_eq!(demo.end(), Some(130), "{}", demo.shown());
     }

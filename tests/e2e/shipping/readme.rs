@@ -1,25 +1,59 @@
-//! The README's first job, typed as it stands.
+//! The README's quick start, typed as it stands, without a checkout.
+
+use std::fs;
 
 use super::newcomer::Newcomer;
 use super::pages::blocks;
+use super::tutorials::saves;
+use hourhand_harness::paths;
+use hourhand_harness::servers::redis_server::RedisServer;
 
+const REDIS_LINE: &str = r#"# store = "redis://127.0.0.1:6379""#;
+
+/// `store_line` replaces the line that moves the jobs to Redis.
+fn follows_the_quick_start(store_line: &str) -> Newcomer {
+    let mut reader = Newcomer::new();
+    let handler = blocks("README.md", None)[0].text();
+
+    for block in blocks("README.md", Some("Quick start")) {
+        let code = block.text();
+        if block.language == "toml" {
+            saves(&mut reader, &code.replace(REDIS_LINE, store_line));
+            continue;
+        }
+
+        reader.follows(&[block]);
+        if code.contains("handler new") {
+            saves(&mut reader, &format!("// src/lib.rs\n{handler}"));
+        } else if code.starts_with("sed ") {
+            reader.reads_in_the_log("another version serves", "hash");
+        }
+    }
+
+    reader.types("hourhand handler rollback pay_timeout");
+    reader
+}
+
+fn has_embedded_store(reader: &Newcomer) -> bool {
+    reader.home.path().join("pay_timeout/hourhand.db").exists()
+}
+
+/// One after the other, because both build `pay_timeout.wasm` in the directory that the tests' projects share.
 #[test]
-fn the_quick_start_does_what_it_shows() {
-    let mut newcomer = Newcomer::with_the_source();
-    newcomer.follows(&blocks("README.md", Some("Quick start")));
-    let store = newcomer.home.path().join("target/shop/hourhand.db");
-    assert!(store.is_file(), "the embedded store is where the page says");
-    let shown = newcomer.types("hourhand handler test handlers/order_close.sql");
-    assert!(shown.contains("unpaid  passed"), "{shown}");
+fn the_quick_start_does_what_it_shows_on_both_stores() {
+    assert!(has_embedded_store(&follows_the_quick_start(REDIS_LINE)));
+
+    let redis = RedisServer::start();
+    let store_line = format!("store = {:?}", redis.url());
+    assert!(!has_embedded_store(&follows_the_quick_start(&store_line)));
 }
 
 #[test]
-fn the_first_screens_show_the_handler_and_the_job_of_the_quick_start() {
-    let quick_start = blocks("README.md", Some("Quick start"));
-    let job = quick_start.last().expect("a block").transcript().remove(0);
+fn the_first_screens_show_the_handler_of_the_demo() {
+    let source = paths::repository().join("guest-examples/pay_timeout/src/lib.rs");
+    let source = fs::read_to_string(source).expect("the handler");
+
     for page in ["README.md", "docs/index.md"] {
-        let shown = blocks(page, None);
-        Newcomer::new().follows(&shown[..1]);
-        assert_eq!(shown[1].transcript()[0], job, "{page}");
+        assert_eq!(blocks(page, None)[0].text(), source.trim_end(), "{page}");
     }
 }
